@@ -42,3 +42,6 @@ func (n Need) met(set uint64) bool {
 	}
 	return true
 }
+
+// Majority is the least number of n nodes such that any two such groups intersect.
+func Majority(n int) int { return n/2 + 1 }
