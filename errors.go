@@ -5,83 +5,79 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
-	"example.com/kvstore/replica"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
 )
 
 // The closed set of errors, for errors.Is. OutcomeOf says what a failed write
 // left behind, Retryable whether trying again can help.
 var (
 	// ErrNotFound: the key has no value: never written, deleted or expired.
-	ErrNotFound = errors.New("kvstore: key not found")
+	ErrNotFound = errs.NotFound
 	// ErrInvalid: an argument or option is wrong; the text says which and why.
-	ErrInvalid = errors.New("kvstore: invalid argument")
+	ErrInvalid = errs.Invalid
 	// ErrKeyTooLarge: the key is longer than Options.MaxKeyBytes.
-	ErrKeyTooLarge = errors.New("kvstore: key too large")
+	ErrKeyTooLarge = errs.KeyTooLarge
 	// ErrValueTooLarge: the value is longer than Options.MaxValueBytes.
-	ErrValueTooLarge = errors.New("kvstore: value too large")
+	ErrValueTooLarge = errs.ValueTooLarge
 	// ErrUnavailable: fewer live owners than the level needs; nothing was sent.
-	ErrUnavailable = errors.New("kvstore: not enough live owners")
+	ErrUnavailable = errs.Unavailable
 	// ErrConflict: other values keep turning up beside what Update writes; see
 	// ConflictError, which carries the current Item.
-	ErrConflict = errors.New("kvstore: conflicting concurrent writes")
+	ErrConflict = errs.Conflict
 	// ErrTooManySiblings: the key has as many concurrent values as it may have.
 	// Read it, merge them and put the result with Replaces.
-	ErrTooManySiblings = errors.New("kvstore: too many siblings")
+	ErrTooManySiblings = errs.TooManySiblings
 	// ErrWrongType: what the key holds is not a Counter, Set or Map as the call wants
 	// it. Delete the key, or use another one.
-	ErrWrongType = errors.New("kvstore: the key holds something else")
+	ErrWrongType = errs.WrongType
 	// ErrOverflow: a count is, or would be, beyond an int64.
-	ErrOverflow = errors.New("kvstore: the count does not fit into 64 bits")
+	ErrOverflow = errs.Overflow
 	// ErrOverloaded: a queue is full, or no file descriptor or memory is left, which the
 	// text says; nothing was done. Retry later.
-	ErrOverloaded = errors.New("kvstore: overloaded")
+	ErrOverloaded = errs.Overloaded
 	// ErrNotReady: the node has not joined, is starting, or the cluster is
 	// agreeing a new epoch. Call Ready, or retry later.
-	ErrNotReady = errors.New("kvstore: not ready")
+	ErrNotReady = errs.NotReady
 	// ErrClockSkew: a clock is further off than Options.MaxClockOffset. A node whose own
 	// clock is lets other members coordinate its calls; this is the error when none can.
-	ErrClockSkew = errors.New("kvstore: clock skew")
+	ErrClockSkew = errs.ClockSkew
 	// ErrTimeout: the deadline passed first. It is also
 	// context.DeadlineExceeded. The outcome of a write is unknown, unless the
 	// deadline had passed before anything was sent: see OutcomeOf.
-	ErrTimeout error = timeoutError{}
+	ErrTimeout = errs.Timeout
 	// ErrPartial: the level can no longer be met though something was sent. The
 	// outcome of a write is unknown.
-	ErrPartial = errors.New("kvstore: too few replicas confirmed")
+	ErrPartial = errs.Partial
 	// ErrNoSpace: the volume is nearly full. Reads and deletes go on, and other writes by
 	// themselves when enough was deleted, has expired, or was made free by others.
-	ErrNoSpace = errors.New("kvstore: no space left on the volume")
+	ErrNoSpace = errs.NoSpace
 	// ErrReadOnly: a sync of the log failed, so this node takes no writes until
 	// it is reopened on a healthy disk.
-	ErrReadOnly = errors.New("kvstore: read-only after a failed sync")
+	ErrReadOnly = errs.ReadOnly
 	// ErrDataLoss: no owner has an undamaged copy.
-	ErrDataLoss = errors.New("kvstore: no undamaged copy is left")
+	ErrDataLoss = errs.DataLoss
 	// ErrClosed: the DB was closed.
-	ErrClosed = errors.New("kvstore: closed")
+	ErrClosed = errs.Closed
 	// ErrLocked: another process, or another DB in this one, has the directory
 	// open.
-	ErrLocked = errors.New("kvstore: data directory is in use")
+	ErrLocked = errs.Locked
 	// ErrIncompatible: the directory has a newer format or belongs to another
 	// cluster or node.
-	ErrIncompatible = errors.New("kvstore: incompatible data directory")
+	ErrIncompatible = errs.Incompatible
 	// ErrCorrupt: a file is damaged; the text says which, where, and what was
 	// expected.
-	ErrCorrupt = errors.New("kvstore: corrupt file")
+	ErrCorrupt = errs.Corrupt
 	// ErrJoinRefused: the cluster will not take this node; the text says why.
 	// Ready returns it.
-	ErrJoinRefused = errors.New("kvstore: join refused")
+	ErrJoinRefused = errs.JoinRefused
 	// ErrListen: the address in Options.Listen cannot be used.
-	ErrListen = errors.New("kvstore: cannot listen")
+	ErrListen = errs.Listen
 )
 
-type timeoutError struct{}
-
-func (timeoutError) Error() string   { return "kvstore: deadline exceeded" }
-func (timeoutError) Timeout() bool   { return true }
-func (timeoutError) Is(t error) bool { return t == context.DeadlineExceeded }
+var errNoContext = errs.Invalidf("nil context")
 
 // An Outcome says what a call did to the stored data.
 type Outcome uint8
@@ -106,6 +102,14 @@ func (o Outcome) String() string {
 	return "unknown"
 }
 
+// failedOutcome is the outcome of a call that failed.
+func failedOutcome(unknown bool) Outcome {
+	if unknown {
+		return Unknown
+	}
+	return NotApplied
+}
+
 // OutcomeOf answers what the write that returned err left behind. An error that
 // is not this package's is Unknown, and so is a BatchError of an Apply some of whose
 // writes were applied: each of its KeyErrors has an outcome of its own.
@@ -113,33 +117,25 @@ func OutcomeOf(err error) Outcome {
 	if err == nil {
 		return Applied
 	}
-	var u updateError
-	if errors.As(err, &u) {
-		return u.outcome
+	if e, ok := errors.AsType[coord.Abort](err); ok {
+		return failedOutcome(e.Unknown)
 	}
-	var b *BatchError
-	if errors.As(err, &b) {
-		return b.outcome()
+	if e, ok := errors.AsType[*BatchError](err); ok {
+		return e.outcome()
 	}
-	var q *QuorumError
-	if errors.As(err, &q) {
-		return q.outcome
+	if e, ok := errors.AsType[*QuorumError](err); ok {
+		return e.outcome
 	}
-	var c *ConflictError
-	if errors.As(err, &c) {
-		return c.outcome
+	if e, ok := errors.AsType[*ConflictError](err); ok {
+		return e.outcome
 	}
-	if isAny(err, ErrNotFound, ErrInvalid, ErrKeyTooLarge, ErrValueTooLarge, ErrUnavailable, ErrOverloaded, ErrNotReady,
-		ErrClockSkew, ErrTooManySiblings, ErrWrongType, ErrOverflow, ErrNoSpace, ErrReadOnly, ErrDataLoss, ErrClosed, ErrLocked, ErrIncompatible, ErrCorrupt, ErrJoinRefused, ErrListen) {
-		return NotApplied
-	}
-	return Unknown
+	return failedOutcome(!errs.NotApplied(err))
 }
 
 // Retryable reports whether the same call may succeed later without a change
 // of its arguments. After an Unknown outcome retry only what is idempotent.
 func Retryable(err error) bool {
-	return !errors.Is(err, ErrJoinRefused) && isAny(err, ErrConflict, ErrUnavailable, ErrOverloaded, ErrNotReady, ErrClockSkew, context.DeadlineExceeded, ErrPartial, ErrNoSpace)
+	return !errors.Is(err, ErrJoinRefused) && errs.Is(err, ErrConflict, ErrUnavailable, ErrOverloaded, ErrNotReady, ErrClockSkew, context.DeadlineExceeded, ErrPartial, ErrNoSpace)
 }
 
 // A QuorumError tells why a request did not reach its level, replica by
@@ -157,26 +153,20 @@ type QuorumError struct {
 	kind    error
 	cause   error // in words, where the kind says less
 	outcome Outcome
-	sloppy  bool // hints may stand in for owners that are down
-}
-
-// A ConflictError says that a write was given up because of values that it had
-// not seen. It matches ErrConflict.
-type ConflictError struct {
-	// Item is the key as it stands: read by the owner that refused the write.
-	Item Item
-
-	outcome Outcome
-	held    replica.Record // of which Item is the view
 }
 
 // Error is one line that ends with the outcome.
-func (e *ConflictError) Error() string {
-	return fmt.Sprintf("%v: key %q; outcome: %v", ErrConflict, e.Item.Key, e.outcome)
+func (e *QuorumError) Error() string {
+	f := coord.Failure{Op: e.Op, Key: e.Key, Level: coord.Level(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
+		Kind: e.kind, Cause: e.cause, Unknown: e.outcome == Unknown}
+	for _, r := range e.Replicas {
+		f.Replicas = append(f.Replicas, coord.ReplicaError(r))
+	}
+	return f.Error()
 }
 
-// Unwrap gives ErrConflict.
-func (e *ConflictError) Unwrap() error { return ErrConflict }
+// Unwrap gives the kind of failure.
+func (e *QuorumError) Unwrap() error { return e.kind }
 
 // A ReplicaError is one replica's part in a QuorumError. Err is nil for a
 // replica that answered well. When nothing was sent (ErrUnavailable) only the
@@ -187,43 +177,92 @@ type ReplicaError struct {
 	Took time.Duration
 }
 
-// Error is one line that ends with the outcome.
-func (e *QuorumError) Error() string {
-	var b strings.Builder
-	switch {
-	case e.Op != opScan:
-		fmt.Fprintf(&b, "%v: %s %q at %v: ", e.kind, e.Op, e.Key, e.Level)
-	case e.Key == "":
-		fmt.Fprintf(&b, "%v: scan at %v: ", e.kind, e.Level)
-	default:
-		fmt.Fprintf(&b, "%v: scan behind %q at %v: ", e.kind, e.Key, e.Level)
-	}
-	switch {
-	case e.Required == 0 && (len(e.Replicas) > 0 || e.outcome == Unknown && !e.reads()):
-		b.WriteString("handed to another member, no usable answer came")
-	case e.Required == 0:
-		b.WriteString("over before anything was sent")
-	default:
-		fmt.Fprintf(&b, "%d of %d needed answers, live owners: %d", e.Received, e.Required, e.Alive)
-	}
-	if e.cause != nil && !slices.ContainsFunc(e.Replicas, func(r ReplicaError) bool { return r.Err == e.cause }) {
-		fmt.Fprintf(&b, "; %v", e.cause)
-	}
-	for _, r := range e.Replicas {
-		if r.Err != nil {
-			fmt.Fprintf(&b, "; %s: %v", r.Node, r.Err)
-		}
-	}
-	if e.reads() {
-		b.WriteString("; outcome: nothing was read")
-	} else {
-		fmt.Fprintf(&b, "; outcome: %v", e.outcome)
-	}
-	return b.String()
+// A ConflictError says that a write was given up because of values that it had
+// not seen. It matches ErrConflict.
+type ConflictError struct {
+	// Item is the key as it stands: read by the owner that refused the write.
+	Item Item
+
+	outcome Outcome
 }
 
-// reads reports whether the request stored nothing for its caller.
-func (e *QuorumError) reads() bool { return e.Op == opGet || e.Op == opScan }
+// Error is one line that ends with the outcome.
+func (e *ConflictError) Error() string {
+	return fmt.Sprintf("%v: key %q; outcome: %v", ErrConflict, e.Item.Key, e.outcome)
+}
 
-// Unwrap gives the kind of failure.
-func (e *QuorumError) Unwrap() error { return e.kind }
+// Unwrap gives ErrConflict.
+func (e *ConflictError) Unwrap() error { return ErrConflict }
+
+// A KeyError is one key's part in a BatchError.
+type KeyError struct {
+	Index int // in the keys or operations of the call
+	Key   string
+	Err   error
+}
+
+// A BatchError names the keys of a GetMany or an Apply that failed. errors.Is and
+// errors.As look at each of their errors.
+type BatchError struct {
+	// Failed are in the order of the call.
+	Failed []KeyError
+	// Of is the number of keys or operations of the call.
+	Of int
+
+	read bool // of a GetMany
+}
+
+// Error tells how many failed, and of the first why.
+func (e *BatchError) Error() string {
+	f := e.Failed[0]
+	return fmt.Sprintf("kvstore: %d of %d keys failed; the first is %q: %v", len(e.Failed), e.Of, f.Key, f.Err)
+}
+
+// Unwrap gives the errors of the keys.
+func (e *BatchError) Unwrap() []error {
+	all := make([]error, len(e.Failed))
+	for i, f := range e.Failed {
+		all[i] = f.Err
+	}
+	return all
+}
+
+// outcome is NotApplied only if nothing of the whole batch was.
+func (e *BatchError) outcome() Outcome {
+	stored := func(f KeyError) bool { return OutcomeOf(f.Err) != NotApplied }
+	return failedOutcome(!e.read && (len(e.Failed) < e.Of || slices.ContainsFunc(e.Failed, stored)))
+}
+
+// outward translates an error of the coordinator into the types that callers know.
+func (db *DB) outward(err error) error {
+	switch e := err.(type) {
+	case *coord.Failure:
+		q := &QuorumError{Op: e.Op, Key: e.Key, Level: Consistency(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
+			kind: e.Kind, cause: e.Cause, outcome: failedOutcome(e.Unknown)}
+		for _, r := range e.Replicas {
+			q.Replicas = append(q.Replicas, ReplicaError(r))
+		}
+		return q
+	case *coord.Conflict:
+		it, err := db.item(e.Key, e.Held)
+		if err != nil {
+			return err
+		}
+		return &ConflictError{Item: it, outcome: failedOutcome(e.Unknown)}
+	}
+	return err
+}
+
+// batchError is the error of a call for many keys, given that of each; nil if none failed.
+func (db *DB) batchError(keys []string, failed []error, read bool) error {
+	e := &BatchError{Of: len(keys), read: read}
+	for i, err := range failed {
+		if err != nil {
+			e.Failed = append(e.Failed, KeyError{Index: i, Key: keys[i], Err: db.outward(err)})
+		}
+	}
+	if e.Failed == nil {
+		return nil
+	}
+	return e
+}

@@ -57,26 +57,9 @@ func (i DamageInfo) String() string {
 	return fmt.Sprintf("this node's data of %d partitions", i.Partitions)
 }
 
-func (l *EventListener) damaged(i DamageInfo) {
-	if l.Damaged != nil {
-		l.Damaged(i)
-	}
-}
-
-func (l *EventListener) healed(i DamageInfo) {
-	if l.Healed != nil {
-		l.Healed(i)
-	}
-}
-
-func (l *EventListener) member(i MemberInfo) {
-	if l.MemberChanged != nil {
-		l.MemberChanged(i)
-	}
-}
-
-func (l *EventListener) epoch(i EpochInfo) {
-	if l.EpochLearned != nil {
-		l.EpochLearned(i)
+// emit calls a listener, unless it is nil.
+func emit[Info any](listener func(Info), info Info) {
+	if listener != nil {
+		listener(info)
 	}
 }

@@ -1,7 +1,7 @@
 package kvstore
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,9 +9,10 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/lsm"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
-	"example.com/kvstore/transport"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -65,115 +66,77 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	if err := db.enter(ctx); err != nil {
 		return Explanation{}, err
 	}
-	defer db.gate.Leave()
-	deadline, err := db.deadline(ctx)
-	if err != nil {
+	defer db.life.Calls.Leave()
+	deadline, ended := db.life.Deadline(ctx)
+	v, err := db.cluster.Serving()
+	if err = cmp.Or(ended, err); err != nil {
 		return Explanation{}, err
 	}
-	v, err := db.serving()
-	if err != nil {
-		return Explanation{}, err
+	e := Explanation{Key: key, Token: ring.Token(key), Partition: v.Partition([]byte(key)), Epoch: v.Number}
+	for _, i := range v.Fallbacks(e.Partition) {
+		e.Fallbacks = append(e.Fallbacks, v.Nodes[i].ID)
 	}
-	token := lsm.Token(bytesOf(key))
-	p := v.ring.Partition(token)
-	e := Explanation{Key: key, Token: token, Partition: p, Epoch: v.epoch.Number}
-	list := v.ring.AppendPreference(nil, p)
-	owners := list[:len(v.ring.Owners(p))]
-	for _, i := range list[len(owners):] {
-		e.Fallbacks = append(e.Fallbacks, v.nodes[i].id)
-	}
-	trips, begun := db.askWhatIsKept(v, key, deadline), now()
+	owners, began := v.Ring.Owners(e.Partition), run.Now()
 	e.Replicas = make([]ReplicaState, len(owners))
-	var asked sync.WaitGroup
+	testimonies := db.inspect.Explain(v, []byte(key), deadline)
+	var reads sync.WaitGroup
 	for n, i := range owners {
-		asked.Go(func() { e.Replicas[n] = db.explainReplica(ctx, v, key, &v.nodes[i], deadline) })
+		reads.Go(func() {
+			got, err := db.coord.GetFrom(ctx, v, &v.Nodes[i], key, deadline)
+			e.Replicas[n] = db.replicaState(v.Nodes[i].ID, got.Record, err)
+		})
 	}
-	asked.Wait()
-	for i, trip := range trips {
-		node := &v.nodes[i]
-		kept, err := trip.whatIsKept(ctx)
-		if err != nil {
-			e.Silent = append(e.Silent, ReplicaError{Node: node.id, Err: err, Took: now().Sub(begun)})
+	reads.Wait()
+	var highest replica.Horizon
+	for from, t := range testimonies(ctx) {
+		if t.Err != nil {
+			e.Silent = append(e.Silent, ReplicaError{Node: v.Nodes[from].ID, Err: t.Err, Took: run.Since(began)})
 			continue
 		}
-		e.take(v, owners, node, &kept)
+		for n, i := range owners {
+			if e.Replicas[n].addKept(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed); t.Owner && int(i) == from {
+				e.Replicas[n].Promised, e.Replicas[n].Horizon = stampTime(t.Promised), stampTime(t.Recorded)
+				highest = replica.Horizon{Promised: max(highest.Promised, t.Promised), Recorded: max(highest.Recorded, t.Recorded)}
+			}
+		}
 	}
+	e.Promised, e.Horizon = stampTime(highest.Promised), stampTime(highest.Recorded)
 	return e, nil
 }
 
-// askWhatIsKept asks each member of v, in their order, and does not wait.
-func (db *DB) askWhatIsKept(v *view, key string, deadline time.Time) []*roundTrip {
-	trips := make([]*roundTrip, len(v.nodes))
-	q := replica.Request{Epoch: v.epoch.Number, Stamp: db.clock.Now(), Key: bytesOf(key)}
-	for i := range v.nodes {
-		n, trip := &v.nodes[i], newRoundTrip()
-		trips[i] = trip
-		err := errDown
-		switch q.To = n.uid; {
-		case n.peer == nil:
-			if err = nil; !db.workers.Run(func() { trip.Complete(0, db.explainOwn(v, []byte(key)), nil) }) {
-				err = ErrOverloaded
-			}
-		case !n.dead && n.peer.Up():
-			if err = n.peer.Call(replica.OpExplain, deadline, q.AppendRead(nil), nil, trip, 0); err != nil {
-				err = sendError(err)
-			}
-		}
-		if err != nil {
-			trip.fail(err)
-		}
+// replicaState describes an owner's answer.
+func (db *DB) replicaState(node string, rec replica.Record, err error) ReplicaState {
+	it, undecodable := KeepSiblings.item("", rec, db.cluster.Time)
+	s := ReplicaState{Node: node, Version: it.Version, Err: cmp.Or(err, undecodable)}
+	switch {
+	case undecodable != nil, errors.Is(err, errs.Damaged):
+		s.State = "damaged"
+	case err != nil:
+		s.State = "no answer"
+	case !rec.Found():
+		s.State = "absent"
+	case it.siblings != nil:
+		s.State = "siblings"
+	case it.found:
+		s.State = "value"
+	case rec.Deleted():
+		s.State = "tombstone"
+	default:
+		s.State = "expired"
 	}
-	return trips
+	return s
 }
 
-// whatIsKept waits for the answer.
-func (r *roundTrip) whatIsKept(ctx context.Context) (replica.ExplainReply, error) {
-	select {
-	case <-r.done:
-	case <-ctx.Done():
-		return replica.ExplainReply{}, contextError(ctx)
-	}
-	var remote *transport.RemoteError
-	if errors.As(r.err, &remote) && replica.Status(remote.Code) == replica.Invalid {
-		return replica.ExplainReply{}, errOlder
-	}
-	if r.err != nil {
-		return replica.ExplainReply{}, callError(r.err)
-	}
-	p, err := replica.DecodeExplainReply(r.body)
-	if err == nil && p.Status != replica.OK {
-		err = statusError(p.Status)
-	}
-	return p, err
-}
-
-// take takes in what a member told.
-func (e *Explanation) take(v *view, owners []int32, from *viewNode, p *replica.ExplainReply) {
-	for n, i := range owners {
-		r := &e.Replicas[n]
-		if p.Owner && v.nodes[i].uid == from.uid {
-			r.Promised, r.Horizon = stampTime(p.Promised), stampTime(p.Recorded)
-			e.Promised, e.Horizon = latest(e.Promised, r.Promised), latest(e.Horizon, r.Horizon)
+// addKept notes what a member keeps for this replica, whose UID is given.
+func (s *ReplicaState) addKept(uid uint64, keeper string, kept []replica.Missed) {
+	for _, m := range kept {
+		if m.Owner == uid && m.Hint {
+			s.Hints = append(s.Hints, keeper)
 		}
-		for _, m := range p.Missed {
-			if m.Owner != v.nodes[i].uid {
-				continue
-			}
-			if m.Hint {
-				r.Hints = append(r.Hints, from.id)
-			}
-			if m.Mark {
-				r.Marks = append(r.Marks, from.id)
-			}
+		if m.Owner == uid && m.Mark {
+			s.Marks = append(s.Marks, keeper)
 		}
 	}
-}
-
-func latest(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return b
-	}
-	return a
 }
 
 func stampTime(stamp uint64) time.Time {
@@ -181,98 +144,6 @@ func stampTime(stamp uint64) time.Time {
 		return time.Time{}
 	}
 	return vclock.StampTime(stamp)
-}
-
-// serveExplain tells another node what this one knows about a key.
-func (db *DB) serveExplain(s served) {
-	q, err := replica.DecodeRead(s.body)
-	if err != nil {
-		db.refuse(s.to, replica.Invalid)
-		return
-	}
-	v := db.admitNode(&q, s)
-	if v == nil {
-		return
-	}
-	key := bytes.Clone(q.Key)
-	if !db.workers.Run(func() { s.to.Reply(db.explainOwn(v, key), nil) }) {
-		db.refuse(s.to, replica.Overloaded)
-	}
-}
-
-// explainOwn is what this node knows about a key, as a message.
-func (db *DB) explainOwn(v *view, key []byte) []byte {
-	p := v.ring.Partition(lsm.Token(key))
-	a := replica.ExplainReply{Reply: replica.Reply{Stamp: db.clock.Now(), Epoch: v.epoch.Number}, Owner: v.owns(p)}
-	if a.Owner {
-		a.Horizon = db.horizons.of(v).at(p)
-	}
-	for _, uid := range v.ownersOf(p) {
-		m := replica.Missed{Owner: uid, Mark: uid == db.uid && db.exchanges.needed(uint32(p))}
-		for _, target := range v.predecessors(uid) { // what is kept is theirs until it is delivered
-			hint := replica.Hint{Target: target, KeyRecord: replica.KeyRecord{Key: key}}
-			mark := replica.Mark{Target: target, Partition: uint32(p)}
-			m.Hint = m.Hint || db.hints.stored(hint.StoreKey())
-			m.Mark = m.Mark || db.hints.stored(mark.StoreKey())
-		}
-		if m.Hint || m.Mark {
-			a.Missed = append(a.Missed, m)
-		}
-	}
-	return a.Append(nil)
-}
-
-// predecessors are the UIDs of the members whose place the one with that UID has, itself
-// included.
-func (v *view) predecessors(uid uint64) []uint64 {
-	all := []uint64{uid}
-	for old, heir := range v.heirs {
-		if heir == uid && old != uid {
-			all = append(all, old)
-		}
-	}
-	return all
-}
-
-// explainReplica asks one owner for its copy.
-func (db *DB) explainReplica(ctx context.Context, v *view, key string, n *viewNode, deadline time.Time) ReplicaState {
-	s := ReplicaState{Node: n.id, State: "no answer"}
-	c := db.reads.Get()
-	if c == nil {
-		s.Err = fmt.Errorf("%w: %d reads are in flight", ErrOverloaded, maxInFlight)
-		return s
-	}
-	defer c.release()
-	db.sweeper.wake()
-	out := c.read(v, bytesOf(key), []target{n.target()}, replica.Need{Count: 1}, false, deadline, ctx.Done())
-	if out.Verdict != replica.Done {
-		if out.damaged {
-			s.State = "damaged"
-		}
-		for _, r := range c.errors() {
-			s.Err = r.Err
-		}
-		return s
-	}
-	if !out.joined.Found() {
-		s.State = "absent"
-		return s
-	}
-	it, err := KeepSiblings.newItem(key, out.joined, db.opts.Clock())
-	s.Version = it.Version
-	switch {
-	case it.Found() && len(it.Siblings()) > 1:
-		s.State = "siblings"
-	case it.Found():
-		s.State = "value"
-	case out.joined.Deleted():
-		s.State = "tombstone"
-	case isAny(err, ErrNotFound):
-		s.State = "expired"
-	default:
-		s.State, s.Err = "damaged", err
-	}
-	return s
 }
 
 // String is a table.

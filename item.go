@@ -4,6 +4,10 @@ import (
 	"fmt"
 	"time"
 
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
@@ -21,9 +25,6 @@ type Item struct {
 
 	found    bool
 	siblings []Item
-	// forgotten is a stamp: where there is no value and no version, all that was
-	// written of the key up to it was deleted, and the deletes forgotten.
-	forgotten uint64
 }
 
 // Found reports whether the key has a value. A Get of a deleted key gives
@@ -65,7 +66,7 @@ func (v Version) MarshalText() ([]byte, error) { return v.seen.MarshalText() }
 func (v *Version) UnmarshalText(text []byte) error {
 	var seen vclock.Version
 	if err := seen.UnmarshalText(text); err != nil {
-		return invalid("version: %v", err)
+		return errs.Invalidf("version: %v", err)
 	}
 	v.seen = seen
 	return nil
@@ -77,7 +78,128 @@ func (v Version) String() string {
 	return string(text)
 }
 
-// plainVersion is the version of a plain write: its dot is the floor.
-func plainVersion(d vclock.Dot) Version {
-	return Version{vclock.Version{Past: vclock.History{Floor: d}}}
+// Limits of the siblings of one key. Those that expired or were deleted do not count. A
+// causal write that would go beyond them, and leaves the key with no fewer siblings than
+// before, gets ErrTooManySiblings.
+const (
+	MaxSiblings     = coord.MaxSiblings     // 100
+	MaxSiblingBytes = coord.MaxSiblingBytes // 1 MiB of values together; one value alone may be larger
+)
+
+// A Resolver says what becomes of values that were written concurrently:
+// LastWriterWins, which is the zero Resolver, KeepSiblings, or a MergeFunc. Nodes of one
+// cluster should have the same.
+type Resolver struct {
+	name  string
+	merge func(a, b []byte) []byte
+}
+
+const mergeName = "merge function"
+
+var (
+	// LastWriterWins shows the concurrent value with the highest stamp. A Put or
+	// Delete without Replaces is plain: it supersedes everything stamped before
+	// it. The default.
+	LastWriterWins Resolver
+	// KeepSiblings makes every Put causal: without Replaces it supersedes
+	// nothing, so that whatever else was written stays beside it, in
+	// Item.Siblings. A Delete without Replaces reads first, at Options.Read, and
+	// deletes what it saw. Item.Value is the sibling with the highest stamp.
+	KeepSiblings = Resolver{name: "keep siblings"}
+)
+
+// MergeFunc is KeepSiblings, but Item.Value is what merge makes of all siblings.
+// The merged value is a view: it is stored when the caller puts it back with
+// Replaces, or by Update, and by nothing else: where many callers put without reading,
+// one of them has to, before the key has MaxSiblings.
+//
+// merge must be commutative, associative and idempotent, or callers see values
+// change that nobody wrote; kvtest.CheckMerge looks for a counter-example. It
+// must not modify its arguments and may return one of them. It is called from many
+// goroutines.
+func MergeFunc(merge func(a, b []byte) []byte) Resolver {
+	return Resolver{name: mergeName, merge: merge}
+}
+
+// causal reports whether every write is a causal one.
+func (r Resolver) causal() bool { return r.name != "" }
+
+// mergesByNothing reports whether this is MergeFunc(nil).
+func (r Resolver) mergesByNothing() bool { return r.name == mergeName && r.merge == nil }
+
+// String names the resolver.
+func (r Resolver) String() string {
+	if r.name == "" {
+		return "last writer wins"
+	}
+	return r.name
+}
+
+// item makes the caller's item of a record, and takes over the record's value.
+func (db *DB) item(key string, rec replica.Record) (Item, error) {
+	return db.opts.Conflicts.item(key, rec, db.cluster.Time)
+}
+
+func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (Item, error) {
+	switch {
+	case !rec.Found():
+		return Item{Key: key}, nil
+	case rec.Causal:
+		set, err := rec.Set()
+		return r.resolve(key, set, now()), err
+	}
+	it := Item{Key: key, Version: Version{coord.PlainVersion(rec.Dot)}, Modified: vclock.StampTime(rec.Dot.Stamp), Expires: deadlineTime(rec.Deadline)}
+	if expired := rec.Deadline != 0 && rec.Expired(now().UnixMilli()) && defences.TTL; !expired && !rec.Tombstone {
+		if it.found, it.Value = true, rec.Value; it.Value == nil {
+			it.Value = []byte{}
+		}
+	}
+	return it, nil
+}
+
+// resolve makes an item of the siblings that are alive, with a version that covers all of
+// them. Counters, sets and maps merge by themselves. Values are copied.
+func (r Resolver) resolve(key string, set vclock.Set, now time.Time) Item {
+	version, alive := vclock.Version{Past: set.History}, coord.Alive(set, now)
+	switch {
+	case len(set.Siblings) == 0:
+		return Item{Key: key, Version: Version{version}}
+	case len(alive) == 0:
+		newest := set.Siblings[0]
+		return Item{Key: key, Version: Version{version}, Modified: vclock.StampTime(newest.Dot.Stamp), Expires: deadlineTime(newest.Deadline)}
+	case len(alive) == 1:
+		return siblingItem(key, alive[0], version)
+	}
+	siblings := make([]Item, len(alive))
+	for i, s := range alive {
+		siblings[i] = siblingItem(key, s, vclock.Version{Own: s.Dot})
+	}
+	merged := alive[0]
+	if state, err := coord.MergeStates(alive); err == nil {
+		merged.Value = state.Append(nil)
+	} else if merged.Value = siblings[0].Value; r.merge != nil {
+		for i, s := range alive[1:] {
+			merged.Value = r.merge(merged.Value, siblings[1+i].Value)
+			if s.Deadline == 0 || merged.Deadline != 0 && s.Deadline > merged.Deadline {
+				merged.Deadline = s.Deadline // of the value that stays longest
+			}
+		}
+	}
+	it := siblingItem(key, merged, version)
+	it.siblings = siblings
+	return it
+}
+
+// siblingItem is the item of one value, which it copies.
+func siblingItem(key string, s vclock.Sibling, version vclock.Version) Item {
+	return Item{Key: key, Value: append(make([]byte, 0, len(s.Value)), s.Value...), found: true,
+		Version: Version{version}, Modified: vclock.StampTime(s.Dot.Stamp), Expires: deadlineTime(s.Deadline)}
+}
+
+// deadlineTime is a record's deadline as a caller sees it.
+func deadlineTime(millis int64) time.Time {
+	if millis == 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(millis)
 }

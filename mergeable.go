@@ -5,20 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/replica"
-	"example.com/kvstore/ring"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/vclock"
 )
-
-// This file changes and reads values that merge by themselves: Counter, Set and Map.
-// The state of one (package crdt) is the value of its key. A change is a causal write
-// whose value its coordinator makes, with the write's own dot, of everything it holds; so
-// an owner's changes of a key are one after the other, as crdt wants them, and
-// states that were changed apart are siblings until the next change merges them.
 
 // Mergeable gives values that merge by themselves. It stands beside KV: a DB has it, and so
 // have the nodes of kvtest.
@@ -58,6 +50,214 @@ var (
 	_ Mutator   = (*DB)(nil)
 )
 
+// Mutate applies m to the counter, set or map at key: what the methods of Counter, Set and
+// Map do, which are the usual way. Its errors are theirs. Default is Options.Write.
+//
+// It reads key at Options.Read, and an owner applies m to that joined with its own copy. So m
+// sees all earlier changes and deletes, even those that this owner has missed.
+func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
+	if err := db.checkKey(key); err != nil {
+		return err
+	}
+	if err := m.Check(); err != nil {
+		return errs.Invalidf("%v", err)
+	}
+	if n := len(m.Append(nil)); n > db.opts.MaxValueBytes {
+		return fmt.Errorf("%w: a change of %d bytes; Options.MaxValueBytes is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
+	}
+	if err := db.enter(ctx); err != nil {
+		return err
+	}
+	defer db.life.Calls.Leave()
+	return db.outward(db.coord.Mutate(ctx, key, m, coord.Level(cmp.Or(level, db.opts.Write))))
+}
+
+// A Counter is a number that all nodes count up and down, also while they do not
+// hear of each other: what was counted on both sides of a partition adds up when they
+// meet. The zero value of a key is 0; DB.Delete sets it back.
+//
+// A Counter is a handle, cheap to make and not to be kept up to date.
+type Counter struct{ at place }
+
+// Counter gives the counter at key.
+func (db *DB) Counter(key string) Counter { return mergeableBy{db}.Counter(key) }
+
+// A RequestID names one Add, so that it can be sent again when its outcome is not
+// known: a counter counts the same id once, whichever node it is sent to, whatever the
+// delta. An id has at most crdt.MaxRequestBytes (64) bytes and must not be used for
+// anything else; "" is none.
+//
+// A counter remembers the last crdt.MaxRequests (256) ids, a map's counters as many
+// each. An id that comes again after 256 others were counted is counted again: so
+// give up a request before that many could have been made. Both sides of a partition count
+// an id that reaches both, and take one back when they meet, provided that
+// neither has counted 256 others by then.
+type RequestID string
+
+func (RequestID) counterOption() {}
+
+// Add counts by delta, which may be negative, at the level in opts, else
+// Options.Write. It reads first, at Options.Read, as Update does.
+//
+// With a RequestID it is safe to retry until it succeeds. Without one a retry after an
+// Unknown outcome may count twice.
+//
+// Errors beside those of Update: ErrWrongType if the key holds something else,
+// ErrOverflow if the count would leave the range of an int64, or what one coordinator
+// has counted would. Both leave nothing behind.
+//
+// The value of the key takes some 30 bytes, 34 to 43 for each node that coordinated an Add,
+// and 11 and the id for each id remembered. Each Add rewrites it. What a node counted before
+// it started anew takes as much again, until all owners have agreed on a horizon, which takes
+// them half a minute when all are up, and the next Add.
+func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) error {
+	m := crdt.Mutation{Delta: delta}
+	for _, o := range opts {
+		if id, ok := o.(RequestID); ok {
+			m.Request = string(id)
+		}
+	}
+	return c.at.change(ctx, m, levelIn(opts, Default))
+}
+
+// Value gives the count, at the level in opts, else Options.Read: at Quorum it includes
+// every Add that was acknowledged at Quorum before it began. A counter that was
+// never added to is 0.
+//
+// Errors beside those of Get: ErrWrongType; ErrOverflow, where what was counted apart is
+// together beyond an int64, until enough is counted back.
+func (c Counter) Value(ctx context.Context, opts ...GetOption) (int64, error) {
+	s, err := c.at.read(ctx, opts)
+	if err != nil {
+		return 0, err
+	}
+	n, err := s.Count()
+	if err != nil {
+		return 0, errs.FromCRDT(c.at.key, err)
+	}
+	return n, nil
+}
+
+// A Set is a set of byte strings that all nodes change, also while they do not hear of each
+// other. What was added on either side of a partition is in it when they meet; a Remove
+// removes what its author could see, so an element that is removed and added concurrently
+// stays. DB.Delete empties it.
+//
+// A Set is a handle, cheap to make and not to be kept up to date.
+type Set struct{ at place }
+
+// Set gives the set at key.
+func (db *DB) Set(key string) Set { return mergeableBy{db}.Set(key) }
+
+// Add adds an element of at most crdt.MaxNameBytes (4 KiB): see Update.
+func (s Set) Add(ctx context.Context, element string, opts ...ChangeOption) error {
+	return s.Update(ctx, []string{element}, nil, opts...)
+}
+
+// Remove removes an element: see Update.
+func (s Set) Remove(ctx context.Context, element string, opts ...ChangeOption) error {
+	return s.Update(ctx, nil, []string{element}, opts...)
+}
+
+// Update adds and removes elements in one write, at the level in opts, else
+// Options.Write. It reads first, at Options.Read: that is what it removes from. What is
+// in both is in the set afterwards. It is safe to retry.
+//
+// Errors beside those of DB.Update: ErrWrongType if the key holds something else;
+// ErrValueTooLarge if the set would grow beyond Options.MaxValueBytes, or the change
+// alone is larger, where each element takes its bytes and 11 more; ErrInvalid for an element that is too long. They leave
+// nothing behind. What two sides made too large together can be read, and made
+// smaller.
+//
+// Each Update reads and rewrites the whole set; a set of many elements is better spread
+// over several keys. What was removed takes no room; each node that coordinated an Update
+// lately takes some 16 bytes.
+func (s Set) Update(ctx context.Context, add, remove []string, opts ...ChangeOption) error {
+	return s.at.change(ctx, crdt.Mutation{Add: add, Drop: remove}, levelIn(opts, Default))
+}
+
+// Elements gives what is in the set, in ascending order, at the level in opts, else
+// Options.Read; none for a set that was never changed. Errors: those of Get, but
+// ErrNotFound, and ErrWrongType.
+func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) {
+	state, err := s.at.read(ctx, opts)
+	return state.Elements(), err
+}
+
+// Contains reports whether an element is in the set. It reads all of it.
+func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
+	state, err := s.at.read(ctx, opts)
+	return state.Contains(element), err
+}
+
+// A Map is a record of named fields that all nodes change, also while they do not hear of
+// each other: counters, sets and registers, each of which merges by itself. A field
+// is named by its name and its kind, so a counter and a set of one name are two fields. A field
+// comes to be with its first change; a set of which the last element was removed is
+// gone.
+//
+// A Map is a handle, cheap to make and not to be kept up to date. Each change of a
+// field reads and rewrites the whole map, as Set.Update says.
+type Map struct{ at place }
+
+// Map gives the map at key.
+func (db *DB) Map(key string) Map { return mergeableBy{db}.Map(key) }
+
+// Counter gives a field of the map; a name has at most crdt.MaxNameBytes (4 KiB).
+func (m Map) Counter(name string) Counter { return Counter{m.at.fieldOf(name, crdt.CounterKind)} }
+
+// Set gives a field of the map.
+func (m Map) Set(name string) Set { return Set{m.at.fieldOf(name, crdt.SetKind)} }
+
+// Register gives a field of the map.
+func (m Map) Register(name string) Register { return Register{m.at.fieldOf(name, crdt.RegisterKind)} }
+
+// Remove removes a field, as far as its author could see it: what was added to its set, or
+// assigned, concurrently stays. A counter to which a node added concurrently keeps
+// all that this node had counted, with what it has taken over from former starts of nodes.
+func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) error {
+	p := m.at
+	p.field = f
+	return p.change(ctx, crdt.Mutation{Remove: true}, levelIn(opts, Default))
+}
+
+// State reads the whole map at once, at the level in opts, else Options.Read: its Fields,
+// and of each Field the Count, the Elements or the Values. Errors: those of Get, but
+// ErrNotFound, and ErrWrongType.
+func (m Map) State(ctx context.Context, opts ...GetOption) (crdt.State, error) {
+	return m.at.read(ctx, opts)
+}
+
+// A Register is a field of a Map that holds a value. Of values that were put concurrently it
+// keeps all, until the next Put.
+type Register struct{ at place }
+
+// Put puts a value, in place of those that its author could see, at the level in opts,
+// else Options.Write. Errors are those of Set.Update. It is safe to retry.
+func (r Register) Put(ctx context.Context, value []byte, opts ...ChangeOption) error {
+	return r.at.change(ctx, crdt.Mutation{Value: value}, levelIn(opts, Default))
+}
+
+// Value gives the value with the highest stamp, at the level in opts, else
+// Options.Read. It fails with ErrNotFound where there is none, and with ErrWrongType.
+func (r Register) Value(ctx context.Context, opts ...GetOption) ([]byte, error) {
+	all, err := r.Values(ctx, opts...)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(all) == 0:
+		return nil, fmt.Errorf("%w: field %q of %q", ErrNotFound, r.at.field.Name, r.at.key)
+	}
+	return all[0], nil
+}
+
+// Values gives all values that were put concurrently, the one with the highest stamp
+// first, and none where there is none. They are the caller's own.
+func (r Register) Values(ctx context.Context, opts ...GetOption) ([][]byte, error) {
+	state, err := r.at.read(ctx, opts)
+	return state.Values(), err
+}
+
 // A place is where such a value is: a key, or a field of the map at a key.
 type place struct {
 	by    Mutator
@@ -78,7 +278,7 @@ func (p place) change(ctx context.Context, m crdt.Mutation, level Consistency) e
 	return p.by.Mutate(ctx, p.key, m, level)
 }
 
-// read gives the state at a place; one that was never changed where there is nothing.
+// read gives the state at a place, which is empty if there is no value.
 func (p place) read(ctx context.Context, opts []GetOption) (crdt.State, error) {
 	it, err := p.by.Get(ctx, p.key, opts...)
 	if err != nil && !errors.Is(err, ErrNotFound) {
@@ -89,7 +289,7 @@ func (p place) read(ctx context.Context, opts []GetOption) (crdt.State, error) {
 		err = fmt.Errorf("%w: a %v, not a %v", crdt.ErrKind, s.Kind(), p.kind)
 	}
 	if err != nil {
-		return crdt.State{}, typeError(p.key, err)
+		return crdt.State{}, errs.FromCRDT(p.key, err)
 	}
 	if p.field != (crdt.Field{}) {
 		s, _ = s.Field(p.field)
@@ -97,144 +297,14 @@ func (p place) read(ctx context.Context, opts []GetOption) (crdt.State, error) {
 	return s, nil
 }
 
-// state gives the state in an item; one that was never changed if it is not Found.
+// state merges the states in an item.
 func (it *Item) state() (crdt.State, error) {
-	switch {
-	case it.siblings != nil:
-		return mergeStates(it.siblings)
-	case it.found:
+	if it.found && it.siblings == nil {
 		return crdt.Decode(it.Value)
 	}
-	return crdt.State{}, nil
-}
-
-// mergeStates gives the state of values that merge by themselves.
-func mergeStates(values []Item) (crdt.State, error) {
-	var all crdt.State
+	values := make([]vclock.Sibling, len(it.siblings))
 	for i := range values {
-		s, err := crdt.Decode(values[i].Value)
-		if err == nil {
-			all, err = all.Merge(s)
-		}
-		if err != nil {
-			return crdt.State{}, err
-		}
+		values[i].Value = it.siblings[i].Value
 	}
-	return all, nil
-}
-
-// typeError is the error of a call that met something else at its key than it wants.
-func typeError(key string, err error) error {
-	switch {
-	case errors.Is(err, crdt.ErrOverflow):
-		return fmt.Errorf("%w: key %q", ErrOverflow, key)
-	case errors.Is(err, crdt.ErrLimit):
-		return invalid("%v", err)
-	}
-	return fmt.Errorf("%w than the call wants: key %q: %v; use another key, or delete this one first", ErrWrongType, key, err)
-}
-
-// levelOf gives the level among options of a change.
-func levelOf(opts []ChangeOption) (level Consistency) {
-	for _, o := range opts {
-		if c, ok := o.(Consistency); ok && c != Default {
-			level = c
-		}
-	}
-	return level
-}
-
-// Mutate applies m to the counter, set or map at key: what the methods of Counter, Set and
-// Map do, which are the usual way. Its errors are theirs. Default is Options.Write.
-//
-// It reads key at Options.Read, and has an owner apply m to that and to what it
-// holds itself. So m meets all that was done before, also where that owner missed it: what
-// was removed by a Delete stays away, and what a set lost was in it.
-func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
-	if level == Default {
-		level = db.opts.Write
-	}
-	if err := db.checkKey(key); err != nil {
-		return err
-	}
-	if err := m.Check(); err != nil {
-		return invalid("%v", err)
-	}
-	if n := len(m.Append(nil)); n > db.opts.MaxValueBytes {
-		return fmt.Errorf("%w: a change of %d bytes; Options.MaxValueBytes is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
-	}
-	if err := db.enter(ctx); err != nil {
-		return err
-	}
-	defer db.gate.Leave()
-	db.metrics.updates.Add(1)
-	ctx, cancel := context.WithDeadline(ctx, now().Add(db.opts.MaxRequest))
-	defer cancel()
-	var base replica.Record
-	out := causalResult{}
-	db.askAhead(key)
-	_, err := db.read(ctx, key, db.opts.Read, &base)
-	if err == nil || errors.Is(err, ErrNotFound) {
-		out, err = db.writeCausal(ctx, &causalWrite{op: opUpdate, key: key, level: db.levelIn(ctx, key, level), mutation: &m, base: base})
-	}
-	if err != nil {
-		db.metrics.failedWrites.Add(1)
-		var q *QuorumError
-		if errors.As(err, &q) {
-			q.Op = opUpdate
-		}
-		return err
-	}
-	if s := sessionOf(ctx); s != nil {
-		s.note(key, out.version)
-	}
-	return nil
-}
-
-// nextMutation makes the record of a mutation, of which the coordinator holds set, while
-// its horizon is recorded. The key is locked.
-func (db *DB) nextMutation(ctx context.Context, v *view, w *causalWrite, set vclock.Set, recorded uint64, above vclock.Dot, deadline time.Time) (causalStep, error) {
-	read := w.base
-	// What this node has not got behind its horizon was deleted and forgotten. An owner
-	// that was asked at a low level may not have known that yet.
-	lost, lose, err := replica.Forgotten(read, replica.FromSet(set), horizonDot(recorded))
-	if err == nil && lose && defences.ForgottenBase {
-		read, err = replica.Join(read, lost)
-	}
-	base, baseErr := read.Set()
-	if err = cmp.Or(err, baseErr); err != nil {
-		return causalStep{}, invalid("what was read of key %q: %v", w.key, err)
-	}
-	set = vclock.Join(set, base)
-	it, err := KeepSiblings.view(w.key, set, db.opts.Clock())
-	if err != nil && !errors.Is(err, ErrNotFound) {
-		return causalStep{}, err
-	}
-	before, err := it.state()
-	if err != nil {
-		return causalStep{}, typeError(w.key, err)
-	}
-	for _, d := range []vclock.Dot{set.Max(), before.Context().Max()} {
-		if above.Less(d) {
-			above = d
-		}
-	}
-	stamp, err := db.stamp(ctx, v, above.Stamp, deadline)
-	if err != nil {
-		return causalStep{}, refused(err)
-	}
-	// The actor is read after the record, as in nextCausal.
-	dot := vclock.Dot{Stamp: stamp, Actor: db.causal.Load()}
-	ended, alone := db.horizons.endedBelow(v, v.ring.Partition(ring.Token(w.key)), recorded)
-	after, err := before.See(set.History).TakeOver(*w.mutation, dot, ended)
-	if err != nil {
-		return causalStep{}, typeError(w.key, err)
-	}
-	value := after.Append(nil)
-	// What two sides have made too large together may be made smaller.
-	if n := len(value); n > hardValueBytes || n > db.opts.MaxValueBytes && n > len(before.Append(nil)) {
-		return causalStep{}, fmt.Errorf("%w: a %v of %d bytes; Options.MaxValueBytes is %d", ErrValueTooLarge, after.Kind(), n, db.opts.MaxValueBytes)
-	}
-	next, version := set.Replace(vclock.Version{Past: set.History}, vclock.Sibling{Dot: dot, Value: value})
-	return causalStep{dot: dot, version: version, record: replica.FromSet(next), heir: ended != nil && !alone}, nil
+	return coord.MergeStates(values)
 }

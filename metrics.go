@@ -3,48 +3,10 @@ package kvstore
 import (
 	"fmt"
 	"strings"
-	"sync/atomic"
 
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/transport"
 )
-
-// counters are what a node counts as it works.
-type counters struct {
-	gets, failedGets            atomic.Uint64
-	puts, deletes, failedWrites atomic.Uint64
-	restamps, writeBacks        atomic.Uint64
-	spareReads                  atomic.Uint64
-	servedReads, servedWrites   atomic.Uint64
-	servedRecords               atomic.Uint64
-	hintsKept, hintsDelivered   atomic.Uint64
-	hintsCounted                atomic.Uint64
-	hintsRefused, hintsDropped  atomic.Uint64
-	hintsYielded                atomic.Uint64
-	forwards, forwarded         atomic.Uint64
-	updates, reruns             atomic.Uint64
-	servedBatches               atomic.Uint64
-	servedDigests, digestMisses atomic.Uint64
-	expired                     atomic.Uint64
-
-	exchanges, failedExchanges       atomic.Uint64
-	exchangeBytes, exchangeTokens    atomic.Uint64
-	exchangedSent, exchangedReceived atomic.Uint64
-	rounds, failedRounds, rereads    atomic.Uint64
-	damages, healed, missing         atomic.Uint64
-}
-
-// exchanged counts an exchange.
-func (c *counters) exchanged(r *exchangeResult, err error) {
-	c.exchanges.Add(1)
-	if err != nil {
-		c.failedExchanges.Add(1)
-	}
-	c.exchangeBytes.Add(uint64(r.bytes))
-	c.exchangeTokens.Add(uint64(r.tokens))
-	c.exchangedSent.Add(uint64(r.sent))
-	c.exchangedReceived.Add(uint64(r.received))
-}
 
 // Metrics is a snapshot of what a node did since it was opened.
 type Metrics struct {
@@ -113,36 +75,30 @@ type Metrics struct {
 
 // Metrics gives a snapshot. After Close it is the last one.
 func (db *DB) Metrics() Metrics {
-	c := &db.metrics
+	c, o, h, r := &db.coord.Counts, &db.owner.Counts, &db.hints.Counts, &db.repair.Counts
 	m := Metrics{
-		Gets: c.gets.Load(), Puts: c.puts.Load(), Deletes: c.deletes.Load(),
-		FailedGets: c.failedGets.Load(), FailedWrites: c.failedWrites.Load(),
-		Restamps: c.restamps.Load(), WriteBacks: c.writeBacks.Load(), SpareReads: c.spareReads.Load(),
-		ServedReads: c.servedReads.Load(), ServedWrites: c.servedWrites.Load(), ServedRecords: c.servedRecords.Load(),
-		HintsKept: c.hintsKept.Load(), HintsDelivered: c.hintsDelivered.Load(), HintsRefused: c.hintsRefused.Load(), HintsDropped: c.hintsDropped.Load(),
-		HintsCounted: c.hintsCounted.Load(), HintsYielded: c.hintsYielded.Load(),
-		Updates: c.updates.Load(), Reruns: c.reruns.Load(), Forwards: c.forwards.Load(), ServedForwards: c.forwarded.Load(), ServedBatches: c.servedBatches.Load(),
-		ServedDigests: c.servedDigests.Load(), DigestMisses: c.digestMisses.Load(), Expired: c.expired.Load(),
-		Engine: db.tree.Metrics(),
+		Gets: c.Gets.Load(), Puts: c.Puts.Load(), Deletes: c.Deletes.Load(), Updates: c.Updates.Load(),
+		FailedGets: c.FailedGets.Load(), FailedWrites: c.FailedWrites.Load(), Restamps: c.Restamps.Load(),
+		WriteBacks: c.WriteBacks.Load(), SpareReads: c.SpareReads.Load(), DigestMisses: c.DigestMisses.Load(),
+		Reruns: c.Reruns.Load(), Forwards: c.Forwards.Load(), ServedForwards: c.ServedForwards.Load(),
+
+		ServedReads: o.Reads.Load(), ServedWrites: o.Writes.Load(), ServedBatches: o.Batches.Load(),
+		ServedDigests: o.Digests.Load(), Rereads: o.Rereads.Load(),
+
+		HintsKept: h.Kept.Load(), HintsDelivered: h.Delivered.Load(), HintsRefused: h.Refused.Load(),
+		HintsDropped: h.Dropped.Load(), HintsYielded: h.Yielded.Load(), HintsCounted: h.Counted.Load(),
+
+		Exchanges: r.Exchanges.Load(), FailedExchanges: r.FailedExchanges.Load(), ExchangeBytes: r.Bytes.Load(),
+		ExchangeTokens: r.Tokens.Load(), ExchangedSent: r.Sent.Load(), ExchangedReceived: r.Received.Load(),
+		ServedRecords: r.ServedRecords.Load(), FailedRounds: r.FailedRounds.Load(), NeedExchange: db.repair.Needs().Len(),
+		Damages: r.Damages.Load(), Healed: r.Healed.Load(), Missing: r.Missing.Load(),
+
+		Rounds: db.store.Horizons.Raised.Load(), Incomplete: db.store.Damage.Incomplete().Len(),
+		Engine: db.store.Engine().Metrics(), Expired: db.cluster.Dropped.Load(), Transport: db.cluster.Metrics(),
 	}
-	m.Exchanges, m.FailedExchanges, m.ExchangeBytes = c.exchanges.Load(), c.failedExchanges.Load(), c.exchangeBytes.Load()
-	m.ExchangeTokens, m.ExchangedSent, m.ExchangedReceived = c.exchangeTokens.Load(), c.exchangedSent.Load(), c.exchangedReceived.Load()
-	m.Rounds, m.FailedRounds, m.Rereads = c.rounds.Load(), c.failedRounds.Load(), c.rereads.Load()
-	m.NeedExchange = db.exchanges.waiting()
-	m.Damages, m.Healed, m.Missing = c.damages.Load(), c.healed.Load(), c.missing.Load()
-	if v := db.view.Load(); v != nil {
-		for _, lost := range db.damage.incomplete(v) {
-			if lost {
-				m.Incomplete++
-			}
-		}
-	}
-	for _, h := range *db.hints.pending.Load() {
-		m.PendingHints += h.Hints
-		m.PendingHintBytes += h.Bytes
-	}
-	if db.mux != nil {
-		m.Transport = db.mux.Metrics()
+	for _, kept := range db.hints.Pending() {
+		m.PendingHints += kept.Hints
+		m.PendingHintBytes += kept.Bytes
 	}
 	return m
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/transport"
@@ -16,11 +17,6 @@ import (
 const (
 	MaxPartitions = 1 << 16
 	MaxReplicas   = 16
-	// hardKeyBytes and hardValueBytes are what the formats can say.
-	hardKeyBytes   = 1<<16 - 1
-	hardValueBytes = 8 << 20
-	// hardRecordBytes bounds all siblings of a key together.
-	hardRecordBytes = 2 * hardValueBytes
 )
 
 // A SyncPolicy says when a write is acknowledged: see lsm.SyncPolicy.
@@ -173,10 +169,7 @@ type Options struct {
 
 // withDefaults returns a copy with every default filled in.
 func (o *Options) withDefaults(dir string) Options {
-	var e Options
-	if o != nil {
-		e = *o
-	}
+	e := *o
 	setDefault(&e.Cluster, "kvstore")
 	setDefault(&e.N, 3)
 	setDefault(&e.Read, Quorum)
@@ -186,7 +179,7 @@ func (o *Options) withDefaults(dir string) Options {
 	if e.Proxy {
 		e.Weight = 0
 	}
-	setDefault(&e.MemoryBytes, defaultMemory())
+	setDefault(&e.MemoryBytes, lsm.DefaultMemory())
 	setDefault(&e.HintBytes, 64<<20)
 	if e.ColdDir != "" {
 		setDefault(&e.ColdAfter, 7*24*time.Hour)
@@ -207,7 +200,7 @@ func (o *Options) withDefaults(dir string) Options {
 		}
 	}
 	if e.Clock == nil {
-		e.Clock = wallClock
+		e.Clock = run.Now
 	}
 	e.Seeds = append([]string(nil), e.Seeds...)
 	return e
@@ -240,3 +233,6 @@ func (o Options) String() string {
 	}
 	return b.String()
 }
+
+// ownMemory is the file system of a node without a directory. Nobody else can reach it.
+type ownMemory struct{ vfs.FS }

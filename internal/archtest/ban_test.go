@@ -71,8 +71,8 @@ type permit struct {
 
 // permits are the few places where the outside world begins.
 var permits = map[string]permit{
-	"clock.go":                 {[]string{"time"}, "the default of Options.Clock"},
-	"kvstore.go":               {[]string{"math/rand/v2"}, "the default of Options.Seed"},
+	"internal/run/wait.go":     {[]string{"time"}, "the default of Options.Clock"},
+	"internal/run/random.go":   {[]string{"math/rand/v2"}, "the default of Options.Seed"},
 	"internal/names/names.go":  {[]string{"net"}, "the DNS"},
 	"lsm/clock.go":             {[]string{"time"}, "the default clock of a tree that is used alone"},
 	"lsm/random.go":            {[]string{"crypto/rand"}, "the default source of what nobody may foresee"},

@@ -40,7 +40,7 @@ type edges struct {
 // below that directory which have no line of their own. A package that does not
 // exist yet may have its line already.
 //
-// A new edge is a decision: say why in docs/design/, then add it here.
+// A new edge is a decision: say why in docs/architecture.md, then add it here.
 var graph = map[string]edges{
 	// Leaves: pure values, useful alone.
 	"ring":   {modules: []string{xxhash}},
@@ -77,12 +77,19 @@ var graph = map[string]edges{
 	"topology":                {imports: []string{"ring"}},
 	"replica":                 {imports: []string{"ring", "vclock", "merkle", "topology"}, tests: []string{"crdt"}}, // of counters whose actors end
 
+	// The parts of a node, from the bottom up.
+	"internal/errs":    {imports: []string{"crdt", "internal/run", "lsm", "replica", "transport"}},
+	"internal/store":   {imports: part("lsm", "lsm/vfs", "topology")},
+	"internal/cluster": {imports: part("gossip", "internal/names", "internal/store", "topology", "transport")},
+	"internal/owner":   {imports: part("internal/cluster", "internal/store", "lsm", "transport")},
+	"internal/hints":   {imports: part("internal/cluster", "internal/store", "lsm")},
+	"internal/repair":  {imports: part("internal/cluster", "internal/hints", "internal/store", "lsm", "merkle")},
+	"internal/coord":   {imports: part("crdt", "internal/cluster", "internal/hints", "internal/owner", "internal/store", "lsm")},
+	"internal/inspect": {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store")},
+
 	// The root wires the above.
-	".": {
-		imports: []string{"ring", "vclock", "merkle", "crdt", "lsm", "lsm/vfs", "transport", "gossip", "topology", "replica", "internal/names", "internal/defences", "internal/run"},
-		modules: []string{xxhash, xsync, xsys, xtime},
-		tests:   []string{"kvtest", "internal/check"},
-	},
+	".": {imports: part("crdt", "gossip", "internal/cluster", "internal/coord", "internal/hints", "internal/inspect", "internal/owner",
+		"internal/repair", "internal/store", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
 	"client":       {imports: []string{".", "ring", "transport"}, tests: []string{"kvtest"}},
@@ -93,13 +100,20 @@ var graph = map[string]edges{
 	"examples/...": {imports: []string{".", "admin", "client", "crdt", "gateway", "kvtest"}},
 
 	// Tests of the project itself.
-	"internal/check":    {imports: []string{"vclock", "crdt"}, modules: []string{porcupine}},
-	"internal/archtest": {},
-	"internal/upgrade":  {},
+	"internal/check":          {imports: []string{"vclock", "crdt"}, modules: []string{porcupine}},
+	"internal/archtest":       {},
+	"internal/upgrade":        {},
+	"internal/nodetest":       {tests: part(".", "crdt", "internal/check", "internal/nodetest/probe", "kvtest", "lsm/vfs", "topology", "transport")},
+	"internal/nodetest/probe": {imports: part(".", "crdt", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
+}
+
+// part adds what every part of a node may import.
+func part(imports ...string) []string {
+	return append(imports, "internal/defences", "internal/errs", "internal/run", "replica", "ring", "vclock")
 }
 
 // aboveRoot are the only packages that may import the root package.
-var aboveRoot = []string{"client", "gateway", "admin", "kvtest", "cmd/...", "examples/...", "bench/...", "contrib/..."}
+var aboveRoot = []string{"client", "gateway", "admin", "kvtest", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/nodetest", "internal/nodetest/probe"}
 
 // withoutIO are state machines and pure values: what they know of the world is
 // handed to them, so they have no use for these.
@@ -122,7 +136,7 @@ func checkImports(s source, module string, requires []requirement) []string {
 	pkg := s.pkg()
 	line, allowed, known := lookup(pkg)
 	if !known {
-		return []string{fmt.Sprintf("%s: package %s is not in the import graph; decide in docs/design/ who it may import and add it to graph in internal/archtest/graph_test.go", s.name, pkg)}
+		return []string{fmt.Sprintf("%s: package %s is not in the import graph; decide in docs/architecture.md who it may import and add it to graph in internal/archtest/graph_test.go", s.name, pkg)}
 	}
 	var violations []string
 	add := func(format string, args ...any) {
@@ -138,7 +152,7 @@ func checkImports(s source, module string, requires []requirement) []string {
 				add("imports the root package; only %s may: what it needs of the root belongs in a package below", strings.Join(aboveRoot, ", "))
 				continue
 			}
-			add("imports %s, an edge that the import graph does not have; decide it in docs/design/, then add it to %q in internal/archtest/graph_test.go", inside, line)
+			add("imports %s, an edge that the import graph does not have; decide it in docs/architecture.md, then add it to %q in internal/archtest/graph_test.go", inside, line)
 		case standard(imported):
 			if !s.test() && slices.Contains(withoutIO, pkg) && slices.ContainsFunc(ioPackages, func(p string) bool { return imported == p || strings.HasPrefix(imported, p+"/") }) {
 				add("imports %s, but %s does no I/O: hand it what it needs", imported, pkg)

@@ -28,3 +28,25 @@ func (w *Workers) Run(fn func()) bool {
 
 // Wait returns when the last function has. Nobody may call Run any more.
 func (w *Workers) Wait() { w.wg.Wait() }
+
+// Each calls f for each of all, so many at a time, and waits.
+func Each[T any](atOnce int, all []T, f func(T)) {
+	if len(all) == 1 {
+		f(all[0])
+		return
+	}
+	var wg sync.WaitGroup
+	next := make(chan T)
+	for range min(atOnce, len(all)) {
+		wg.Go(func() {
+			for x := range next {
+				f(x)
+			}
+		})
+	}
+	for _, x := range all {
+		next <- x
+	}
+	close(next)
+	wg.Wait()
+}

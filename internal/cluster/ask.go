@@ -1,0 +1,101 @@
+package cluster
+
+import (
+	"bytes"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
+)
+
+// An Answer is what came of a request to another node.
+type Answer struct {
+	// Body is the whole reply, if one came, and Epoch the epoch that it names.
+	Body  []byte
+	Epoch uint64
+	// Err is why no reply came, or what its status means.
+	Err error
+	// Unsure says that the node may have carried the request out in spite of Err.
+	Unsure bool
+}
+
+// completion makes a function a transport.Completion.
+type completion func(body []byte, err error)
+
+// Complete calls f.
+func (f completion) Complete(_ uint64, body []byte, err error) { f(body, err) }
+
+// Send sends head and body to another node. Unless it fails, in which case nothing was
+// sent, done is called once, soon after the deadline at the latest. done must not block.
+func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
+	heed := op < replica.OpHint || op == replica.OpRound || op == replica.OpExchange && head[0] == replica.ExchangeOpen
+	err := to.Peer.Call(op, deadline, head, body, completion(func(body []byte, err error) {
+		if err != nil {
+			done(Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)})
+			return
+		}
+		p, _, err := replica.CutReply(body)
+		if err != nil {
+			done(Answer{Err: err, Unsure: true})
+			return
+		}
+		if heed {
+			c.Heard(&p, to)
+		}
+		done(Answer{bytes.Clone(body), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain})
+	}), 0)
+	if err != nil {
+		return errs.FromSend(err)
+	}
+	return nil
+}
+
+// Ask is Send for a caller that waits. Exactly one answer comes on the channel.
+func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.Time) <-chan Answer {
+	answer := make(chan Answer, 1)
+	if err := c.Send(to, op, head, body, deadline, func(a Answer) { answer <- a }); err != nil {
+		answer <- Answer{Err: err}
+	}
+	return answer
+}
+
+// AskWhileUp asks the member uid and waits for its answer, but only as long as the member
+// is up and the epoch lasts.
+func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
+	var answer <-chan Answer
+	for {
+		v := c.View()
+		switch to := v.Reach(uid); {
+		case to == nil:
+			return Answer{Err: errs.Down}
+		case v.Number != epoch:
+			return Answer{Err: errs.Stale}
+		case answer == nil:
+			answer = c.Ask(to, op, msg, nil, deadline)
+		}
+		select {
+		case a := <-answer:
+			return a
+		case <-v.replaced:
+		case <-c.life.Context().Done():
+			return Answer{Err: errs.Closed}
+		}
+	}
+}
+
+// Decode decodes the reply in a, or gives its error.
+func Decode[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error) {
+	if a.Err != nil {
+		return reply, a.Err
+	}
+	return decode(a.Body)
+}
+
+// Heard takes in the stamp and the epoch of a reply. Send does that itself; the calls of
+// single reads and writes, which must not allocate, use Node.Peer and Heard instead.
+func (c *Cluster) Heard(p *replica.Reply, from *Node) {
+	_ = c.store.Clock.Observe(p.Stamp) // one that is too far ahead is ignored
+	if p.Epoch > c.View().Number {
+		c.members.hear(from.Addr, p.Epoch)
+	}
+}

@@ -1,0 +1,125 @@
+package cluster
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// This file is both ends of OpClock. Each field has 8 bytes; older versions know only the
+// forms without the brackets.
+//
+//	request: UID | actor | stamp reached [| 1]
+//	reply:   wall time | highest stamp reached by the asker's other starts [| stamp | shared]
+
+// A start is one run of a member, and the highest store.Clock.Reached that it has told.
+type start struct{ actor, reached uint64 }
+
+// maxStarts bounds the starts that are remembered of one member. The highest ones stay.
+const maxStarts = 8
+
+// ask asks a member for its time, in the long form or the short one.
+func (c *clocks) ask(n *Node, long bool) {
+	sent := run.Now()
+	request := words(c.store.Self.UID, c.store.Self.Actor, c.store.Clock.Reached())
+	if long {
+		request = append(request, words(1)...)
+	}
+	_ = n.Peer.Call(replica.OpClock, sent.Add(c.life.MaxRequest), request, nil, completion(func(body []byte, err error) {
+		switch {
+		case err != nil:
+		case long && len(body) < 32:
+			c.ask(n, false)
+		case len(body) >= 16:
+			c.answered(n.ID, body, run.Since(sent))
+		}
+	}), 0)
+}
+
+func (c *clocks) answered(id string, body []byte, took time.Duration) {
+	theirs := time.Unix(0, int64(word(body, 0)))
+	r := reading{at: run.Now(), wall: theirs.Add(took / 2), within: took / 2}
+	r.apart = max(r.wall.Sub(c.life.Clock()).Abs()-r.within, 0)
+	// Stamps must not follow a time that no member has reached. If either node was frozen the
+	// round trip was long, and nobody knows in which direction.
+	wayBack := min(took, c.life.MaxClockOffset) / 2
+	if len(body) >= 32 {
+		r.stamps, r.shared = sharedTime(word(body, 2), wayBack), word(body, 3) != 0
+	} else { // an older version, whose stamps follow its wall clock
+		r.stamps, r.shared = store.SharedTime{Time: theirs.Add(wayBack), At: r.at}, true
+	}
+	if !defences.OldCopy || !c.store.Clock.RolledBack(word(body, 1)) {
+		c.note(id, r)
+		return
+	}
+	c.life.Workers.Run(func() { // the reading may make the node Trusted, so it comes second
+		if c.store.Damage.Doubt("another member knows of later writes") == nil {
+			c.note(id, r)
+		}
+	})
+}
+
+func (c *clocks) answer(request []byte) []byte {
+	wall, reached := uint64(c.life.Clock().UnixNano()), uint64(0)
+	if uid := word(request, 0); len(request) >= 24 && c.View().Node(uid) != nil {
+		reached = c.noteStart(uid, start{word(request, 1), word(request, 2)})
+	}
+	switch {
+	case len(request) == 1 && request[0] == askLogDelay:
+		return words(wall, reached, uint64(c.store.Throttle.Delay()))
+	case len(request) < 32:
+		return words(wall, reached)
+	}
+	stamp, shared := c.store.Clock.Position(c.Ready())
+	if shared {
+		return words(wall, reached, stamp, 1)
+	}
+	return words(wall, reached, stamp, 0)
+}
+
+// noteStart remembers what a member has reached in its present start, and gives the highest
+// that its other starts had.
+func (c *clocks) noteStart(uid uint64, present start) (before uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	starts := c.mu.starts[uid]
+	i := slices.IndexFunc(starts, func(l start) bool { return l.actor == present.actor })
+	if i < 0 {
+		i = len(starts)
+		starts = append(starts, present)
+	}
+	starts[i].reached = max(starts[i].reached, present.reached)
+	for _, l := range starts {
+		if l.actor != present.actor {
+			before = max(before, l.reached)
+		}
+	}
+	if len(starts) > maxStarts {
+		slices.SortFunc(starts, func(a, b start) int { return cmp.Compare(b.reached, a.reached) })
+		starts = starts[:maxStarts]
+	}
+	c.mu.starts[uid] = starts
+	return before
+}
+
+// words encodes numbers of 8 bytes.
+func words(all ...uint64) (b []byte) {
+	for _, n := range all {
+		b = binary.LittleEndian.AppendUint64(b, n)
+	}
+	return b
+}
+
+// word decodes the i-th of them, or gives 0 if b is too short.
+func word(b []byte, i int) uint64 {
+	if len(b) < 8*(i+1) {
+		return 0
+	}
+	return binary.LittleEndian.Uint64(b[8*i:])
+}

@@ -1,0 +1,185 @@
+package cluster
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// readingsKept is for how many gossip intervals a reading of another clock counts.
+const readingsKept = 5
+
+// clocks compares this node's wall clock, and the time that its stamps follow, with those of
+// the live members (rule: clock-bound).
+type clocks struct {
+	*Cluster
+	// wrong says that the wall clock is not within MaxClockOffset of more than half of all
+	// clocks, its own included. Of two that disagree both are wrong.
+	wrong atomic.Bool
+	// offset is how far the median clock is ahead of this one, in nanoseconds.
+	offset atomic.Int64
+	// split says that no majority of the clocks agrees on any time.
+	split atomic.Bool
+	mu    struct {
+		sync.Mutex
+		readings map[string]reading // by node ID
+		starts   map[uint64][]start // by UID
+	}
+}
+
+// A reading is another member's clock as it was seen at one time.
+type reading struct {
+	at     time.Time        // by run.Now
+	wall   time.Time        // what it showed then
+	within time.Duration    // the error of wall, either way: half the round trip
+	apart  time.Duration    // the least by which it differed from the local one
+	stamps store.SharedTime // what its stamps follow; zero if it does not know
+	shared bool             // it shares that time with others
+}
+
+// ClockWrong reports whether this node's wall clock is far from most others.
+func (c *Cluster) ClockWrong() bool { return c.clocks.wrong.Load() }
+
+// Time is the wall time by which TTLs are judged, corrected if the local clock is wrong.
+func (c *Cluster) Time() time.Time {
+	if c.ClockWrong() {
+		return c.life.Clock().Add(time.Duration(c.clocks.offset.Load()))
+	}
+	return c.life.Clock()
+}
+
+// CheckTime fails if even Time cannot be relied on, because the clocks have no majority.
+func (c *Cluster) CheckTime() error {
+	if !c.clocks.split.Load() {
+		return nil
+	}
+	return c.CheckWallClock()
+}
+
+// CheckWallClock fails if this node would misjudge TTLs, and so may not coordinate reads.
+func (c *Cluster) CheckWallClock() error {
+	if !c.ClockWrong() || c.View().Alone() {
+		return nil
+	}
+	return fmt.Errorf("%w: this node's wall clock is more than Options.MaxClockOffset (%v) from most of the other live members' clocks; set it right", errs.ClockSkew, c.life.MaxClockOffset)
+}
+
+// CheckStamps fails if this node may not coordinate writes: its wall clock is wrong, or the
+// others would refuse its stamps.
+func (c *Cluster) CheckStamps() error {
+	if v := c.View(); v == nil || len(v.Nodes) == 1 || c.ClockWrong() {
+		return c.CheckWallClock()
+	}
+	if lead := c.store.Clock.Excess(c.store.Clock.Last()); lead > 0 {
+		return fmt.Errorf("%w: this node's stamps are ahead of the other members', as its clock was wrong; it coordinates writes again in %v", errs.ClockSkew, lead)
+	}
+	return nil
+}
+
+// compare judges the local clock anew and asks every live member for its time.
+func (c *clocks) compare() {
+	c.mu.Lock()
+	c.judgeLocked()
+	c.mu.Unlock()
+	v := c.View()
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; !n.Local() && !n.Dead {
+			c.ask(n, true)
+		}
+	}
+}
+
+// note files a reading and judges the own clock again.
+func (c *clocks) note(id string, r reading) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.readings[id] = r
+	c.judgeLocked()
+}
+
+func (c *clocks) expireLocked() {
+	maps.DeleteFunc(c.mu.readings, func(_ string, r reading) bool { return run.Since(r.at) > readingsKept*c.cfg.GossipInterval })
+}
+
+func (c *clocks) judgeLocked() {
+	c.expireLocked()
+	wall, bound := c.life.Clock(), c.life.MaxClockOffset
+	offsets, closeThen, closeNow := []time.Duration{0}, 1, 1 // the local clock counts too
+	for _, r := range c.mu.readings {
+		offset := r.wall.Add(run.Since(r.at)).Sub(wall)
+		offsets = append(offsets, offset)
+		if r.apart <= bound {
+			closeThen++
+		}
+		if offset.Abs() <= bound+r.within {
+			closeNow++
+		}
+	}
+	slices.Sort(offsets)
+	median, majority := offsets[len(offsets)/2], replica.Majority(len(offsets))
+	agree := slices.DeleteFunc(offsets, func(d time.Duration) bool { return (d - median).Abs() > bound })
+	c.offset.Store(int64(median))
+	c.wrong.Store(closeThen < majority)
+	c.split.Store(len(agree) < majority)
+	c.shareLocked(wall, closeNow >= majority)
+}
+
+// shareLocked works out the time that the members share: the median of where their stamps
+// stand, or the wall clock if that is later and most clocks confirm it.
+func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
+	if n := len(c.View().Nodes); n == 1 || len(c.mu.readings)+1 < replica.Majority(n) {
+		return // what is known runs on
+	}
+	stamp, shared := c.store.Clock.Position(c.Ready())
+	own := reading{shared: shared, stamps: sharedTime(stamp, 0)}
+	byShared := map[bool][]time.Time{}
+	for _, r := range append(slices.Collect(maps.Values(c.mu.readings)), own) {
+		if r.stamps != (store.SharedTime{}) {
+			byShared[r.shared] = append(byShared[r.shared], r.stamps.Now(wall))
+		}
+	}
+	times := byShared[true]
+	if times == nil {
+		times = byShared[false]
+	}
+	if times == nil {
+		return // all that answered are as new as this node
+	}
+	slices.SortFunc(times, time.Time.Compare)
+	t := times[(len(times)-1)/2]
+	if confirmed && t.Before(wall) {
+		t = wall
+	}
+	c.store.Clock.Share(t)
+}
+
+// sharedTime is where stamps stand now that stood at stamp so long ago. It is zero for 0.
+func sharedTime(stamp uint64, ago time.Duration) store.SharedTime {
+	if stamp == 0 {
+		return store.SharedTime{}
+	}
+	return store.SharedTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
+}
+
+// known is the number of clocks that were read lately, the local one included. A new node
+// knows none until all live members have answered: perhaps only one of them has stamped
+// anything yet, and all have to follow that one.
+func (c *clocks) known() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.expireLocked()
+	unheard := func(n Node) bool { return !n.Local() && !n.Dead && c.mu.readings[n.ID].at.IsZero() }
+	if stamp, _ := c.store.Clock.Position(c.Ready()); stamp == 0 && slices.ContainsFunc(c.View().Nodes, unheard) {
+		return 0
+	}
+	return len(c.mu.readings) + 1
+}

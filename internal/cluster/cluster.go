@@ -1,0 +1,162 @@
+package cluster
+
+import (
+	"crypto/tls"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/transport"
+)
+
+// leaveTime bounds how long Close waits for the other members to hang up.
+const leaveTime = time.Second
+
+// A Config has the options that concern the cluster. Fields without a comment are those
+// of kvstore.Options.
+type Config struct {
+	Cluster, Listen, Advertise   string
+	Zone, DataCenter             string
+	Weight                       float64
+	Seeds                        []string
+	Bootstrap, SloppyQuorum      bool
+	N, Partitions                int
+	MemoryBytes                  int64
+	GossipInterval, SuspectAfter time.Duration
+	ClusterKey                   []byte
+	TLS                          *tls.Config
+	Transport                    transport.Transport
+
+	// CheckOptions fails if the options contradict how the cluster was formed.
+	CheckOptions func(*View) error
+	// MemberChanged and EpochLearned are events. They must not block.
+	MemberChanged func(id, addr, before, state string)
+	EpochLearned  func(number uint64, members int)
+}
+
+// deadAfter is how long it takes, with a margin, until a silent member counts as dead.
+func (c *Config) deadAfter() time.Duration { return 2*c.SuspectAfter + 5*c.GossipInterval }
+
+// A Cluster is one node's membership.
+type Cluster struct {
+	// Dropped counts requests whose senders had given up when their turn came.
+	Dropped atomic.Uint64
+
+	life     *run.Life
+	store    *store.Store
+	cfg      Config
+	mux      *transport.Mux     // nil without a listener
+	handlers [256]func(Request) // by operation
+	members  *members
+	clocks   clocks
+
+	view    atomic.Pointer[View]
+	started atomic.Bool // connections arrive as soon as the listener is open
+	trusted atomic.Bool
+	ready   atomic.Bool
+}
+
+// New returns a cluster that does nothing before Listen and Start.
+func New(life *run.Life, st *store.Store, cfg Config) *Cluster {
+	cfg.Bootstrap = cfg.Bootstrap && !st.Self.Wiped
+	c := &Cluster{life: life, store: st, cfg: cfg}
+	c.members = &members{Cluster: c, inbox: make(chan inbound, inboxLen), lastUse: map[string]time.Time{},
+		settled: make(chan struct{}), learned: run.Now(), rejected: rejected{log: life.Logger}}
+	c.clocks.Cluster = c
+	c.clocks.mu.readings, c.clocks.mu.starts = map[string]reading{}, map[uint64][]start{}
+	return c
+}
+
+// Listen opens the listener, if there is to be one, and takes up the epoch that the
+// directory knows.
+func (c *Cluster) Listen() error {
+	chain, state, err := c.store.LoadEpochs()
+	if err != nil {
+		return err
+	}
+	addr := ""
+	if c.cfg.Listen != "" {
+		if err := c.openMux(); err != nil {
+			return fmt.Errorf("%w on %q: %w; choose an address of this machine on which no other process listens", errs.Listen, c.cfg.Listen, err)
+		}
+		addr = c.mux.Addr()
+	} else if n := len(chain); n > 0 && len(chain[n-1].Members) > 1 {
+		return errs.Invalidf("Options.Listen is empty, but the node is a member of a cluster of %d nodes; set the address that they reach it at", len(chain[n-1].Members))
+	}
+	if err := c.members.open(addr, chain, state); err != nil {
+		return err
+	}
+	return c.cfg.CheckOptions(c.View())
+}
+
+func (c *Cluster) openMux() (err error) {
+	t, m := c.cfg.Transport, c.members
+	if t == nil {
+		t = transport.TCP()
+	}
+	c.mux, err = transport.NewMux(t, transport.MuxConfig{
+		Listen: c.cfg.Listen, Advertise: c.cfg.Advertise, ClusterKey: c.cfg.ClusterKey, TLS: c.cfg.TLS,
+		Identity: c.identity, Handle: c.dispatch, Refused: m.rejected.note, Seed: c.seed(),
+		NameOf: func(addr string) string { return m.seeds.nameOf(addr) },
+		Limits: transport.Limits{
+			FrameBytes: store.MaxRecordBytes + 2*store.MaxKeyBytes,
+			QueueBytes: int(max(c.cfg.MemoryBytes/64, 2*store.MaxValueBytes)),
+		},
+	})
+	return err
+}
+
+// seed is for the random choices of the protocols in this start.
+func (c *Cluster) seed() uint64 { return c.store.Self.Rand(c.store.Self.Starts).Uint64() }
+
+// identity is what this node says of itself when a connection opens.
+func (c *Cluster) identity() transport.Identity {
+	id := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Boot: c.store.Self.Actor}
+	if c.started.Load() {
+		id.Addr = c.mux.Addr()
+		if v := c.View(); v != nil {
+			id.Cluster = v.Cluster
+		}
+	}
+	return id
+}
+
+// Start has the node take part. One that may form a cluster waits a moment for that, so
+// that its first calls succeed like those of a node without seeds.
+func (c *Cluster) Start() {
+	m := c.members
+	founds := m.first != nil
+	c.started.Store(true)
+	c.life.Go(m.loop)
+	m.seeds.watch(c.life)
+	if founds {
+		_, _ = run.Wait(c.life.Context(), run.Now().Add(foundSoon), m.settled)
+	}
+}
+
+// Goodbye tells the connected members that this node is closing, and waits briefly until
+// they have their answers and hang up.
+func (c *Cluster) Goodbye() {
+	if c.mux != nil {
+		c.mux.Leave(leaveTime)
+	}
+}
+
+// Close closes the listener and all connections.
+func (c *Cluster) Close() error {
+	if c.mux == nil {
+		return nil
+	}
+	return c.mux.Close()
+}
+
+// Metrics are those of the connections.
+func (c *Cluster) Metrics() transport.Metrics {
+	if c.mux == nil {
+		return transport.Metrics{}
+	}
+	return c.mux.Metrics()
+}

@@ -1,0 +1,89 @@
+package cluster
+
+import (
+	"errors"
+	"io"
+	"net"
+	"syscall"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/topology"
+	"example.com/kvstore/transport"
+)
+
+// foundAfter is how long a node with Options.Bootstrap waits for seeds that are silent.
+const foundAfter = 5 * time.Second
+
+// foundSoon is how long Open waits until the cluster is formed, at most: seeds that refuse the
+// connection take some milliseconds.
+const foundSoon = time.Second
+
+// prepareFounding draws the first epoch of a new node that may form a cluster. If there
+// is no seed to ask first it saves the epoch and gives it as a chain.
+func (m *members) prepareFounding(self topology.Member) ([]*topology.Epoch, error) {
+	if len(m.cfg.Seeds) > 0 && !m.cfg.Bootstrap {
+		return nil, nil
+	}
+	var id [16]byte
+	draw := m.store.Self.Rand(m.store.Self.Starts)
+	for i := range id {
+		id[i] = byte(draw.Uint32())
+	}
+	first, err := topology.Bootstrap(id, m.cfg.Cluster, self, m.cfg.Partitions, m.cfg.N, m.cfg.SloppyQuorum)
+	if err != nil {
+		return nil, errs.Invalidf("%w", err)
+	}
+	if m.seeds.others() {
+		m.first = first
+		return nil, nil
+	}
+	chain := []*topology.Epoch{first}
+	return chain, m.store.SaveEpochs(nil, chain)
+}
+
+// found forms the cluster that Options.Bootstrap asks for, unless a seed is a member of one.
+// Then this node joins instead: it may be the founder, back with an empty disk.
+func (m *members) found(t time.Time) error {
+	if m.first == nil {
+		return nil
+	}
+	if m.foundAt.IsZero() {
+		m.foundAt = t.Add(foundAfter)
+	}
+	silent := m.seeds.missing()
+	for _, addr := range m.seeds.addrs() {
+		p := m.mux.Peer(addr)
+		id, err := p.Remote(), p.Err()
+		switch {
+		case id.Cluster != [16]byte{}:
+			m.first = nil // for good: that member may be away in a moment
+			return nil
+		case handshakeFailed(err):
+			return nil // it may be a member
+		case id.Node != "" && id.Addr == "":
+			p.Close() // it is starting, and says only on the next connection what it is
+			m.foundAt = t.Add(foundAfter)
+			return nil
+		case id.Boot == m.store.Self.Actor: // a name of this node: the next connection may lead to another one
+			silent = true
+		case id.Node == "" && !errs.Is(err, syscall.ECONNREFUSED, transport.ErrWrongCluster):
+			silent = true
+		}
+	}
+	if silent && t.Before(m.foundAt) {
+		return nil
+	}
+	first := m.first
+	m.first = nil
+	return m.apply(m.agent.Found(t, first))
+}
+
+// handshakeFailed reports whether a node runs but does not agree with this one on a key,
+// certificates or a version. A connection that just ends says nothing: proxies do that for
+// nodes that are not there.
+func handshakeFailed(err error) bool {
+	var op *net.OpError
+	ended := errors.Is(err, io.EOF) || errors.As(err, &op) && op.Op != "remote error"
+	return errs.Is(err, transport.ErrBadKey, transport.ErrTLS, transport.ErrVersion) && !ended
+}

@@ -1,0 +1,162 @@
+package cluster
+
+import (
+	"bytes"
+	"errors"
+	"time"
+
+	"example.com/kvstore/gossip"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/topology"
+	"example.com/kvstore/transport"
+)
+
+// meta is what a node says of itself in gossip. Later versions may append to it.
+//
+//	epoch 8 | UID 8 | flags 1
+type meta []byte
+
+const metaLen = 17
+
+const (
+	flagReplacing = 1 << iota // see store.Damage.Replacing
+	flagDegraded              // see logSpeed
+)
+
+func (b meta) has(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
+
+// isOf reports whether b is of the directory uid, and not of another under the same name.
+func (b meta) isOf(uid uint64) bool { return len(b) < 16 || word(b, 1) == uid }
+
+func (m *members) ownMeta() meta {
+	var epoch uint64
+	if place := m.store.Place(); place != nil {
+		epoch = place.Number
+	}
+	var flags byte
+	if m.store.Damage.Replacing() {
+		flags |= flagReplacing
+	}
+	if m.logSpeed.degraded {
+		flags |= flagDegraded
+	}
+	return append(words(epoch, m.store.Self.UID), flags)
+}
+
+// advertise has gossip spread this node's meta if it has changed.
+func (m *members) advertise() {
+	if b := m.ownMeta(); !bytes.Equal(b, m.sentMeta) {
+		m.sentMeta = b
+		_ = m.gossip.SetMeta(b) // metaLen is within its limit
+	}
+}
+
+// gossips reports whether this node takes part in gossip. Only members do: a node that was
+// refused must not be taken for the member whose name it has.
+func (m *members) gossips() bool {
+	v := m.View()
+	return m.gossip != nil && v != nil && v.Self >= 0
+}
+
+func (m *members) tickGossip(now time.Time) {
+	if m.logSpeed.sample(m.store.Throttle.Delay()) {
+		m.publish()
+	}
+	m.advertise()
+	if m.seeds.fresh.Swap(false) {
+		m.gossip.SetSeeds(m.contacts())
+	}
+	m.sendGossip(m.gossip.Tick(now))
+	m.snapshotGossip()
+}
+
+func (m *members) sendGossip(msgs []gossip.Message) {
+	for _, msg := range msgs {
+		m.send(msg.Addr, replica.OpGossip, msg.Body)
+	}
+}
+
+func (m *members) snapshotGossip() {
+	all := m.gossip.Members()
+	m.states.Store(&all)
+}
+
+// Gossip is what gossip has lately said of each node, by ID.
+func (c *Cluster) Gossip() map[string]gossip.Member {
+	states := map[string]gossip.Member{}
+	if all := c.members.states.Load(); all != nil {
+		for _, g := range *all {
+			states[g.ID] = g
+		}
+	}
+	return states
+}
+
+// gossipOf is what gossip says of a member now.
+func (m *members) gossipOf(member topology.Member) (gossip.Member, bool) {
+	if m.gossip != nil {
+		for _, g := range m.gossip.Members() {
+			if g.ID == member.ID && meta(g.Meta).isOf(member.UID) {
+				return g, true
+			}
+		}
+	}
+	return gossip.Member{}, false
+}
+
+// noteChanges takes in what gossip found out: liveness, addresses, epochs.
+func (m *members) noteChanges() {
+	if m.gossip == nil {
+		return
+	}
+	changes := m.gossip.Changes()
+	if len(changes) == 0 {
+		return
+	}
+	known := m.View()
+	for _, c := range changes {
+		if c.State != c.Before {
+			m.life.Logger.Info("kvstore: member", "peer", c.ID, "state", c.State.String(), "before", c.Before.String())
+			m.cfg.MemberChanged(c.ID, c.Addr, c.Before.String(), c.State.String())
+		}
+		if c.State == gossip.Alive && c.ID != m.store.Self.ID {
+			// It is alive: dial again without waiting out the backoff. But one that is
+			// closing still has calls to answer.
+			if p := m.mux.Peer(c.Addr); !p.Up() && !errors.Is(p.Err(), transport.ErrLeaving) {
+				p.Close()
+			}
+		}
+		if n := word(c.Meta, 0); known != nil && n > known.Number {
+			m.hear(c.Addr, n)
+		}
+	}
+	m.publish()
+}
+
+// A node is degraded once its log has taken more than slowLog in slowSamples gossip
+// intervals in a row, and until it has taken at most half of that in as many.
+const slowLog, slowSamples = 100 * time.Millisecond, 3
+
+// logSpeed is a node's judgement of its own log. It tells the others, so that all of them
+// choose the same owner to coordinate the causal writes of a key.
+type logSpeed struct {
+	degraded bool
+	contrary int // samples in a row that say otherwise
+}
+
+// sample takes in the log's present delay and reports whether the judgement has changed.
+func (s *logSpeed) sample(delay time.Duration) (changed bool) {
+	limit := slowLog
+	if s.degraded {
+		limit /= 2
+	}
+	if slow := delay > limit; slow == s.degraded {
+		s.contrary = 0
+		return false
+	}
+	if s.contrary++; s.contrary < slowSamples {
+		return false
+	}
+	s.degraded, s.contrary = !s.degraded, 0
+	return true
+}

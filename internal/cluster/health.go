@@ -1,0 +1,160 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
+)
+
+const (
+	// latencyWindow is how far back the mean latency looks. A much shorter stall hardly shows.
+	latencyWindow = time.Second
+	// HangsAfter is how long a member may take over a probe, or over a write to its log,
+	// before it counts as hanging. A distant one gets more time, up to maxProbeWait.
+	HangsAfter, maxProbeWait = 200 * time.Millisecond, time.Second
+	// wellFor is how long a good answer spares the next probe.
+	wellFor = 10 * time.Millisecond
+	// askLogDelay is the body of an OpClock request that is a probe.
+	askLogDelay = 1
+)
+
+// Health is what this node has seen of a member: how long it takes over reads, and
+// whether it hangs because its process or its disk stands still.
+type Health struct {
+	// latency is a mean over time of single reads, in nanoseconds: an answer weighs as much
+	// as the time since the one before. It is 0 before the first.
+	latency  atomic.Int64
+	answered atomic.Int64 // the last answer, in Unix nanoseconds
+	retried  atomic.Int64 // the last time that RetryDue was true
+	silent   atomic.Bool  // it ignored a probe and has not answered a read since
+
+	mu struct {
+		sync.Mutex
+		well  time.Time     // when it was last known not to hang
+		took  time.Duration // by the last probe that it answered in time
+		hangs bool
+		probe *probe // the one under way, or nil
+	}
+}
+
+type probe struct {
+	sent time.Time
+	done chan struct{} // closed when it is answered or has failed
+}
+
+// NoteRead takes in how long a read took, or has gone unanswered. Of two concurrent calls
+// one may be lost.
+func (h *Health) NoteRead(now time.Time, took time.Duration) {
+	if took < SpareAfter && h.silent.Load() {
+		h.silent.Store(false)
+	}
+	last, mean := h.answered.Swap(now.UnixNano()), h.latency.Load()
+	if last == 0 {
+		h.latency.Store(int64(took))
+		return
+	}
+	since := float64(max(now.UnixNano()-last, 0))
+	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
+}
+
+// NoteWrite takes in that the member has just coordinated a write.
+func (h *Health) NoteWrite() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.mu.well, h.mu.hangs = run.Now(), false
+}
+
+// RetryDue is true once a latencyWindow. A slow member is then asked as well, or nobody
+// would learn that it is quick again.
+func (h *Health) RetryDue(now time.Time) bool {
+	last := h.retried.Load()
+	return now.UnixNano()-last > int64(latencyWindow) && h.retried.CompareAndSwap(last, now.UnixNano())
+}
+
+// Hangs reports whether a member hangs, and probes it unless that is known. One that was
+// seen to hang is not waited for again until it has answered.
+func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
+	switch {
+	case !defences.Pulse:
+		return false
+	case n.Local():
+		return c.store.Throttle.Delay() > HangsAfter
+	}
+	h := n.Health
+	p, wait := h.startProbe(n.Peer)
+	if p == nil || wait == 0 {
+		return p != nil
+	}
+	_, err := run.Wait(ctx, p.sent.Add(wait), p.done)
+	if ctx.Err() != nil {
+		return false // the call fails by itself
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err != nil {
+		h.silent.Store(true)
+		h.mu.hangs = h.mu.hangs || h.mu.probe == p
+	}
+	return h.mu.hangs
+}
+
+// Probe sends the probe of a later call of Hangs now, and does not wait.
+func (n *Node) Probe() {
+	if !n.Local() && defences.Pulse {
+		n.Health.startProbe(n.Peer)
+	}
+}
+
+// startProbe gives the probe under way, or a new one, and how long its answer may take.
+// The probe is nil if the member is known to be well; the time is 0 if it is known to hang.
+func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration) {
+	h.mu.Lock()
+	now := run.Now()
+	if now.Sub(h.mu.well) < wellFor {
+		h.mu.Unlock()
+		return nil, 0
+	}
+	if !h.mu.hangs {
+		wait = min(HangsAfter+2*h.mu.took, maxProbeWait)
+	}
+	first := h.mu.probe == nil
+	if first {
+		h.mu.probe = &probe{sent: now, done: make(chan struct{})}
+	}
+	p = h.mu.probe
+	h.mu.Unlock()
+	if first {
+		if err := peer.Call(replica.OpClock, now.Add(maxProbeWait), []byte{askLogDelay}, nil, completion(h.endProbe), 0); err != nil {
+			h.endProbe(nil, err)
+		}
+	}
+	return p, wait
+}
+
+// endProbe takes the answer. A failed connection is no sign of hanging: whoever forwards
+// a write over it is told at once.
+func (h *Health) endProbe(body []byte, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	p := h.mu.probe
+	h.mu.probe = nil
+	defer close(p.done)
+	if err != nil {
+		h.mu.hangs = errs.FromCall(err) == errs.Timeout
+		return
+	}
+	if !h.mu.hangs {
+		h.mu.took = run.Since(p.sent)
+	}
+	// An older version does not tell the delay of its log.
+	if h.mu.hangs = len(body) == 24 && time.Duration(word(body, 2)) > HangsAfter; !h.mu.hangs {
+		h.mu.well = run.Now()
+	}
+}

@@ -1,0 +1,248 @@
+package cluster
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+const (
+	// inboxLen bounds the queue of messages to the loop; beyond it they are
+	// dropped, and both protocols repeat themselves.
+	inboxLen = 1024
+	// peerIdle is how long a connection to an address outside the cluster is
+	// kept after its last use.
+	peerIdle = time.Minute
+	// busyEvery is how often the agent runs while an epoch is being agreed, which
+	// is taken to be so for busyFor after each of its messages.
+	busyEvery = 50 * time.Millisecond
+	busyFor   = 5 * time.Second
+)
+
+// members runs the two state machines of membership: gossip for who is alive, and the
+// topology agent for who owns what.
+type members struct {
+	*Cluster
+	// inbox has capacity inboxLen and is never closed. There is one for all messages because
+	// a select picks at random among ready channels, and a seed must give one trace.
+	inbox chan inbound
+	seeds *seeds
+
+	// Owned by loop.
+	gossip    *gossip.Gossip // nil without a listener
+	agent     *topology.Agent
+	pending   []topology.Effects   // what the agent asked for and the disk has not taken
+	unfence   bool                 // the agent wants the fence lowered
+	busyUntil time.Time            // an epoch is probably being agreed until then
+	learned   time.Time            // when the last epoch was learned, or the node started
+	first     *topology.Epoch      // of the cluster that this node may form: see found
+	foundAt   time.Time            // when it stops waiting for silent seeds
+	lastUse   map[string]time.Time // of connections, by address
+	sentMeta  meta
+	logSpeed  logSpeed
+	reported  reported
+
+	// Read by any goroutine.
+	reach    reach
+	rejected rejected
+	states   atomic.Pointer[[]gossip.Member]
+	fatal    atomic.Pointer[error] // why the node will never be ready
+	denied   atomic.Pointer[error] // why it has not been admitted so far
+	settled  chan struct{}         // closed when it is ready, or fatal is set
+	settle   sync.Once
+}
+
+// An inbound is a message of OpGossip or OpTopology. Without an op it is the news that the
+// node at addr knows a newer epoch.
+type inbound struct {
+	op    replica.Op
+	body  []byte
+	addr  string
+	epoch uint64
+	saved chan<- error
+}
+
+// SaveAgain makes durable again what this node knows of the cluster.
+func (c *Cluster) SaveAgain() error {
+	saved := make(chan error, 1)
+	c.members.queue(inbound{saved: saved})
+	failed, err := run.Wait(c.life.Context(), run.Now().Add(c.life.MaxRequest), saved)
+	return cmp.Or(err, failed)
+}
+
+// open sets both machines up from what the directory knows.
+func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err error) {
+	me := &m.store.Self
+	m.seeds = newSeeds(m.cfg.Seeds, addr, m.ready.Load)
+	self := topology.Member{Addr: addr, UID: me.UID, Node: ring.Node{ID: me.ID, Zone: m.cfg.Zone, DataCenter: m.cfg.DataCenter, Weight: m.cfg.Weight}}
+	if len(chain) == 0 {
+		if chain, err = m.prepareFounding(self); err != nil {
+			return err
+		}
+	}
+	if err := m.openAgent(self, chain, state); err != nil {
+		return err
+	}
+	if len(chain) > 0 {
+		if err := m.store.Resume(chain); err != nil {
+			return err
+		}
+	}
+	if m.mux != nil {
+		m.gossip = gossip.New(gossip.Config{ID: me.ID, Addr: addr, Incarnation: me.Starts, Seeds: m.seeds.addrs(),
+			Interval: m.cfg.GossipInterval, SuspectAfter: m.cfg.SuspectAfter, Seed: m.seed(), Meta: m.ownMeta()})
+	}
+	if len(chain) == 0 {
+		m.agent.Join(run.Now())
+		return nil
+	}
+	m.publish()
+	m.checkReplaced()
+	m.checkReady()
+	return nil
+}
+
+// receive queues a message for the loop. body is copied. Gossip leaves half of
+// the inbox to the others.
+func (m *members) receive(op replica.Op, body []byte) {
+	if op != replica.OpGossip || len(m.inbox) < inboxLen/2 {
+		m.queue(inbound{op: op, body: append([]byte(nil), body...)})
+	}
+}
+
+// hear tells the loop that the node at addr knows epoch n.
+func (m *members) hear(addr string, n uint64) { m.queue(inbound{addr: addr, epoch: n}) }
+
+func (m *members) queue(in inbound) {
+	select {
+	case m.inbox <- in:
+	default:
+	}
+}
+
+func (m *members) loop() {
+	due := run.Now() // the next tick
+	for !m.life.Stopped() {
+		var err error
+		if !run.Now().Before(due) {
+			err = m.tick()
+			due = m.nextTick()
+		} else if in, none := run.Wait(m.life.Context(), due, m.inbox); none != nil {
+			continue
+		} else if err = m.step(in); in.op == replica.OpTopology {
+			due = m.nextTick()
+		}
+		if err != nil {
+			m.fail(err)
+			return
+		}
+		m.noteChanges()
+		m.checkReady()
+	}
+}
+
+// step hands one message to its machine.
+func (m *members) step(in inbound) error {
+	now := run.Now()
+	if in.op == replica.OpTopology {
+		m.busyUntil = now.Add(busyFor)
+	}
+	switch {
+	case in.op == replica.OpGossip:
+		if m.gossips() {
+			m.sendGossip(m.gossip.Step(now, in.body))
+		}
+	case in.saved != nil:
+		in.saved <- m.store.SaveEpochs(m.agent.State(), m.agent.Chain(0))
+	case len(m.pending) > 0: // dropped: the protocol repeats itself
+	case in.op == replica.OpTopology:
+		return m.apply(m.agent.Step(now, in.body))
+	default:
+		m.lastUse[in.addr] = now
+		return m.apply(m.agent.Heard(now, in.addr, in.epoch))
+	}
+	return nil
+}
+
+// tick lets time pass for both machines.
+func (m *members) tick() error {
+	now := run.Now()
+	m.report(now)
+	m.seek(now)
+	if m.gossips() && !now.Before(m.gossip.Next()) {
+		m.tickGossip(now)
+		m.clocks.compare()
+		m.closeIdle(now)
+	}
+	if len(m.pending) > 0 {
+		return m.apply()
+	}
+	if err := m.found(now); err != nil {
+		return err
+	}
+	if err := m.apply(m.agent.Tick(now)); err != nil {
+		return err
+	}
+	if err := m.agent.Denied(); err != nil {
+		m.denied.Store(&err)
+	}
+	// A disk that hangs keeps the loop here, so that the others take the node for dead.
+	if err := m.store.Clock.Refresh(); !cannotWrite(err) {
+		return err
+	}
+	return nil
+}
+
+func (m *members) nextTick() time.Time {
+	t := run.Now()
+	next := t.Add(m.cfg.GossipInterval)
+	if !m.ready.Load() || m.agent.Fenced() || t.Before(m.busyUntil) {
+		next = t.Add(busyEvery)
+	}
+	if m.gossips() && m.gossip.Next().Before(next) {
+		next = m.gossip.Next()
+	}
+	return next
+}
+
+// send is best effort: both protocols repeat themselves.
+func (m *members) send(addr string, op replica.Op, body []byte) {
+	m.lastUse[addr] = run.Now()
+	_ = m.mux.Peer(addr).Send(op, nil, body)
+}
+
+// closeIdle closes unused connections to addresses that are neither a member's nor a seed's.
+func (m *members) closeIdle(now time.Time) {
+	keep := m.seeds.addrs()
+	for _, n := range m.View().Nodes {
+		keep = append(keep, n.Addr)
+	}
+	for addr, used := range m.lastUse {
+		if now.Sub(used) > peerIdle && !slices.Contains(keep, addr) {
+			m.mux.Peer(addr).Close()
+			delete(m.lastUse, addr)
+		}
+	}
+}
+
+// contacts are the addresses at which other nodes may be: the seeds, and where the members
+// were when they joined.
+func (m *members) contacts() []string {
+	addrs := m.seeds.addrs()
+	if place := m.store.Place(); place != nil {
+		for _, member := range place.Members {
+			if member.ID != m.store.Self.ID && !slices.Contains(addrs, member.Addr) {
+				addrs = append(addrs, member.Addr)
+			}
+		}
+	}
+	return addrs
+}

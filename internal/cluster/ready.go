@@ -1,0 +1,175 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/topology"
+)
+
+// Ready reports whether this node coordinates calls.
+func (c *Cluster) Ready() bool { return c.ready.Load() }
+
+// Trusted reports whether a majority was asked if the directory is an older copy of
+// itself. Until then nobody may read from it (rule: older-copy).
+func (c *Cluster) Trusted() bool { return c.trusted.Load() }
+
+// Serving gives the view to coordinate a call in, or why there is none.
+func (c *Cluster) Serving() (*View, error) {
+	if c.Ready() {
+		return c.View(), nil
+	}
+	return nil, c.NotReady()
+}
+
+// AwaitReady waits until the node is ready, or never will be, or ctx ends.
+func (c *Cluster) AwaitReady(ctx context.Context) error {
+	err := c.life.Background(ctx, func(ctx context.Context) error {
+		_, err := run.Wait(ctx, run.Forever, c.members.settled)
+		return err
+	})
+	switch fatal := c.members.fatal.Load(); {
+	case err == errs.Closed:
+		return err
+	case c.Ready():
+		return nil
+	case err != nil:
+		return fmt.Errorf("%w: %w", c.NotReady(), ctx.Err())
+	case fatal != nil && errors.Is(*fatal, errs.JoinRefused):
+		return *fatal
+	}
+	return c.NotReady()
+}
+
+// checkReady declares the node ready once it is a member, hears from a majority of the
+// members, has compared clocks with them, and the time has passed its earlier stamps.
+func (m *members) checkReady() {
+	v := m.View()
+	if m.Ready() || v == nil || v.Self < 0 {
+		return
+	}
+	majority := replica.Majority(len(v.Nodes))
+	if m.clocks.known() < majority {
+		return
+	}
+	m.trusted.Store(true)
+	alive := 1
+	if len(v.Nodes) > 1 && m.store.Clock.StartsIn() == 0 {
+		for _, g := range m.gossip.Members() {
+			if g.ID != m.store.Self.ID && v.Ring.Index(g.ID) >= 0 && g.State == gossip.Alive && m.mux.Peer(g.Addr).Up() {
+				alive++
+			}
+		}
+	}
+	if alive >= majority {
+		m.ready.Store(true)
+		m.settle.Do(func() { close(m.settled) })
+	}
+}
+
+// fail notes the first reason why this node can't take its place.
+func (m *members) fail(err error) {
+	if m.fatal.CompareAndSwap(nil, &err) {
+		m.life.Logger.Error("kvstore: this node does not take part in the cluster", "err", err)
+		m.settle.Do(func() { close(m.settled) })
+	}
+}
+
+// NotReady tells why the node does not coordinate, and what helps.
+func (c *Cluster) NotReady() error {
+	if c.life.Closing.Load() {
+		return errs.Closed
+	}
+	m := c.members
+	if p := m.fatal.Load(); p != nil {
+		return fmt.Errorf("%w: %w", errs.NotReady, *p)
+	}
+	v := c.View()
+	if v == nil {
+		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMember())
+	}
+	if wait := c.store.Clock.StartsIn(); wait > 0 {
+		return fmt.Errorf("%w: the clock must first pass stamps that this node issued before it was last stopped, in %v", errs.NotReady, wait)
+	}
+	var why reasons
+	if err := m.unreached(); err != nil {
+		why = append(why, err)
+	}
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; n.Peer != nil {
+			if err := n.Peer.Err(); err != nil {
+				why = append(why, fmt.Errorf("%s at %s: %w", n.ID, n.Addr, err))
+			}
+		}
+	}
+	if err := m.rejected.lately(); err != nil {
+		why = append(why, err)
+	}
+	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, len(v.Nodes))
+	if why = append(why, m.seeds.trouble()...); why != nil {
+		return fmt.Errorf("%w: %w", waiting, why)
+	}
+	return waiting
+}
+
+// notMember tells why a node that is to join is no member yet.
+func (m *members) notMember() error {
+	if p := m.denied.Load(); p != nil {
+		if errors.Is(*p, topology.ErrNameTaken) {
+			return fmt.Errorf("%w; if that directory is lost, wait: this node takes its place when the members take the old one for dead; else choose another Options.NodeID", *p)
+		}
+		return fmt.Errorf("%w; this node asks on", *p)
+	}
+	if err := m.unreached(); err != nil {
+		return err
+	}
+	why, addrs := m.seeds.trouble(), m.seeds.addrs()
+	if err := m.rejected.lately(); err != nil {
+		why = append(why, err)
+	}
+	if len(addrs) == 0 && why == nil && len(m.seeds.names) == 0 {
+		return fmt.Errorf("Options.Seeds has no other address than %s, which is what this node tells as its own; correct Advertise or Listen if another node is there, else add a seed, or leave Seeds out to form a new cluster", m.seeds.own)
+	}
+	outside, silent := 0, 0
+	for _, addr := range addrs {
+		p := m.mux.Peer(addr)
+		switch err := p.Err(); {
+		case err != nil:
+			why = append(why, fmt.Errorf("%s: %w", addr, err))
+		case p.Remote().Node == "" || p.Remote().Boot == m.store.Self.Actor:
+			silent++
+		case m.outside(addr):
+			outside++
+		default:
+			return fmt.Errorf("%s is asked; it lets a new node in when all members are up, and one that lost its directory when they take the old one for dead", addr)
+		}
+	}
+	switch {
+	case outside > 0 && outside == len(addrs) && why == nil && !m.cfg.Bootstrap:
+		return errors.New("all seeds answer, and none is a member of a cluster; if there is none yet, start one of these nodes, and only one, with Options.Bootstrap")
+	case why != nil && outside == 0:
+		return fmt.Errorf("no seed answers: %w", why)
+	case why != nil:
+		return fmt.Errorf("no seed that answers is a member; waiting for the others: %w", why)
+	}
+	return errors.New("waiting for an answer of the seeds")
+}
+
+// reasons are errors on one line.
+type reasons []error
+
+func (r reasons) Error() string {
+	var all []string
+	for _, err := range r {
+		all = append(all, err.Error())
+	}
+	return strings.Join(all, "; ")
+}
+
+func (r reasons) Unwrap() []error { return r }

@@ -1,0 +1,134 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
+)
+
+// A Request comes from another node and must be answered once. It is passed by value so
+// that it stays on the stack.
+type Request struct {
+	transport.Responder
+	// Body is valid until the handler returns, unless the handler was called by Later.
+	Body     []byte
+	Deadline time.Time
+	From     string // the sender's address
+	Op       replica.Op
+
+	onWorker bool
+	cluster  *Cluster
+}
+
+// Handle has serve answer the requests of an operation, on the connection's reader.
+func (c *Cluster) Handle(op replica.Op, serve func(Request)) { c.handlers[op] = serve }
+
+// HandleLater is Handle for a function that may block.
+func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
+	c.Handle(op, func(r Request) { r.Later(serve) })
+}
+
+func (c *Cluster) dispatch(r *transport.Request) {
+	switch serve := c.handlers[r.Op]; {
+	case !c.started.Load():
+		r.Fail(uint8(replica.NotReady), "starting")
+	case serve != nil:
+		q := Request{Responder: r.Responder, Body: r.Body, Deadline: r.Deadline, From: r.From.Addr, Op: r.Op, cluster: c}
+		if limit := run.Now().Add(c.life.MaxRequest); limit.Before(q.Deadline) {
+			q.Deadline = limit
+		}
+		serve(q)
+	case r.Op == replica.OpClock:
+		r.Reply(c.clocks.answer(r.Body), nil)
+	case r.Op == replica.OpReach:
+		c.members.answerReach(r)
+	case r.Op == replica.OpGossip, r.Op == replica.OpTopology:
+		c.members.receive(r.Op, r.Body)
+	default:
+		r.Fail(uint8(replica.Invalid), "unknown operation; this node may be older than the sender")
+	}
+}
+
+// Answer replies with a status and nothing else.
+func (r Request) Answer(s replica.Status) {
+	var head [64]byte
+	p := r.cluster.store.Head(s)
+	r.Reply(p.AppendHead(head[:0]), nil)
+}
+
+// Later calls serve on a worker, with a request that has its own copy of the body. If all
+// workers are busy it answers Overloaded.
+func (r Request) Later(serve func(Request)) {
+	if r.onWorker {
+		serve(r)
+		return
+	}
+	kept := r
+	kept.Body, kept.onWorker = bytes.Clone(r.Body), true
+	if !r.cluster.life.Workers.Run(func() { serve(kept) }) {
+		r.Answer(replica.Overloaded)
+	}
+}
+
+// RetryAfter waits on a worker and then handles the request again.
+func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
+	r.Later(func(r Request) {
+		if wait(r.cluster.life.Context(), r.Deadline) != nil {
+			r.Answer(replica.NotReady)
+			return
+		}
+		r.cluster.handlers[r.Op](r)
+	})
+}
+
+// Admit checks what all requests have in common, given the error of decoding this one and
+// its first three fields. It gives the view to serve it in, or nil if it has dealt with the
+// request: by a refusal, or by handling it again once this node knows the sender's epoch.
+func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
+	c := r.cluster
+	switch v := c.View(); {
+	case malformed != nil:
+		r.Answer(replica.Invalid)
+	case v == nil || c.life.Closing.Load():
+		r.Answer(replica.NotReady)
+	case c.Expired(r.Deadline):
+		r.Answer(replica.Overloaded)
+	case c.store.Clock.Observe(stamp) != nil:
+		r.Answer(replica.ClockSkew)
+	case to != c.store.Self.UID: // this address was another member's
+		r.Answer(replica.NotOwner)
+	case epoch > v.Number:
+		c.members.hear(r.From, epoch)
+		r.RetryAfter(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })
+	default:
+		return v
+	}
+	return nil
+}
+
+// AdmitKey is Admit for a request that only an owner of its key may serve.
+func (r Request) AdmitKey(malformed error, q *replica.Request) *View {
+	v := r.Admit(malformed, q.To, q.Epoch, q.Stamp)
+	if v == nil {
+		return nil
+	}
+	if s := v.Admit(q.Epoch, v.Partition(q.Key)); s != replica.OK {
+		r.Answer(s)
+		return nil
+	}
+	return v
+}
+
+// Expired reports whether nobody waits any more for work whose turn has come, and counts it.
+func (c *Cluster) Expired(deadline time.Time) bool {
+	if !defences.Expiry || !run.Now().After(deadline) {
+		return false
+	}
+	c.Dropped.Add(1)
+	return true
+}

@@ -1,0 +1,67 @@
+package cluster
+
+import (
+	"math"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+)
+
+// SpareAfter is how long a read waits for the owners it asked before it asks one more.
+// The failure detector takes seconds to notice one that stopped with its connections open.
+const SpareAfter = 100 * time.Millisecond
+
+// An owner is slow if it takes slowFactor times as long as the quickest one, and
+// slowSlack more.
+const slowFactor, slowSlack = 4, 5 * time.Millisecond
+
+// A Target is a member as one call sees it.
+type Target struct {
+	*Node
+	// Down says that it was not Up when the call began.
+	Down bool
+	// Slow says that it answers reads much later than the other owners.
+	Slow bool
+	// StandIn, if not nil, keeps a counted hint for it.
+	StandIn *Node
+}
+
+// Target is n for a call that begins now.
+func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up()} }
+
+// Targets gives the owners of partition p, in dst's memory, in the order in which a read
+// should ask them: by Rank, and then in the order of preference.
+func (v *View) Targets(dst []Target, p int) []Target {
+	dst = dst[:0]
+	quickest := int64(math.MaxInt64 / (2 * slowFactor))
+	for _, i := range v.Ring.Owners(p) {
+		t := v.Nodes[i].Target()
+		if mean := t.Health.latency.Load(); mean > 0 && !t.Down {
+			quickest = min(quickest, mean)
+		}
+		dst = append(dst, t)
+	}
+	for i := range dst { // a stable insertion sort
+		h := dst[i].Health
+		dst[i].Slow = defences.Paces && (h.latency.Load() > slowFactor*quickest+int64(slowSlack) || h.silent.Load())
+		for j := i; j > 0 && dst[j].Rank() < dst[j-1].Rank(); j-- {
+			dst[j], dst[j-1] = dst[j-1], dst[j]
+		}
+	}
+	return dst
+}
+
+// Rank orders targets: this node, live ones near and far, slow ones, those that are down.
+func (t *Target) Rank() int {
+	switch {
+	case t.Down:
+		return 4
+	case t.Slow:
+		return 3
+	case t.Local():
+		return 0
+	case t.Near:
+		return 1
+	}
+	return 2
+}

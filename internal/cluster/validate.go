@@ -1,0 +1,127 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/transport"
+)
+
+// Validate refuses addresses and protection that cannot work.
+func (c *Config) Validate() error {
+	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised())
+}
+
+// validateAddresses refuses Listen, Advertise and Seeds that cannot work.
+func (c *Config) validateAddresses() error {
+	switch {
+	case c.Advertise != "" && c.Listen == "":
+		return errs.Invalidf("Options.Advertise needs Listen: there is nothing to reach")
+	case len(c.Seeds) > 0 && c.Listen == "":
+		return errs.Invalidf("Options.Seeds need Listen: the other members must be able to reach this node")
+	}
+	for _, s := range c.Seeds {
+		if c.Transport != nil && !strings.Contains(s, "://") {
+			continue // an address in the words of that transport
+		}
+		if err := validateSeed(s); err != nil {
+			return errs.Invalidf("Options.Seeds: %v", err)
+		}
+	}
+	for _, a := range []struct{ name, addr string }{{"Listen", c.Listen}, {"Advertise", c.Advertise}} {
+		if a.addr == "" || c.Transport != nil {
+			continue // none, or in the words of that transport
+		}
+		if err := validateAddr(a.addr); err != nil {
+			return errs.Invalidf("Options.%s: %v", a.name, err)
+		}
+	}
+	return nil
+}
+
+// validateProtection refuses a ClusterKey or TLS that cannot work, and a listener that
+// strangers can reach without either.
+func (c *Config) validateProtection() error {
+	switch {
+	case (len(c.ClusterKey) > 0 || c.TLS != nil) && c.Listen == "":
+		return errs.Invalidf("Options.ClusterKey and TLS need Listen: there is no connection to protect")
+	case len(c.ClusterKey) > 0 && len(c.ClusterKey) < 16:
+		return errs.Invalidf("Options.ClusterKey has %d bytes; use at least 16 random ones", len(c.ClusterKey))
+	}
+	if c.TLS != nil {
+		if err := transport.CheckTLS(c.TLS, len(c.ClusterKey) > 0); err != nil {
+			return errs.Invalidf("Options.TLS: %v", err)
+		}
+	}
+	if c.Listen != "" && c.Transport == nil && len(c.ClusterKey) == 0 && c.TLS == nil && !loopback(c.Listen) {
+		return errs.Invalidf("Options.Listen is %q, which is not a loopback address, without ClusterKey or TLS: anyone who reaches it could read and write; set ClusterKey (a shared secret) or TLS", c.Listen)
+	}
+	return nil
+}
+
+// validateAdvertised refuses an address that tells the others nothing.
+func (c *Config) validateAdvertised() error {
+	if c.Transport == nil && c.Advertise != "" && unspecified(c.Advertise) {
+		return errs.Invalidf("Options.Advertise is %q, which names no host: peers would look for this node on their own machine; set it to this machine's name or address", c.Advertise)
+	}
+	if c.Transport == nil && c.Advertise == "" && unspecified(c.Listen) {
+		return errs.Invalidf("Options.Listen is %q, every address of this machine: set Advertise to the one that peers can reach", c.Listen)
+	}
+	return nil
+}
+
+// validateAddr refuses what is not host:port.
+func validateAddr(addr string) error {
+	_, port, err := net.SplitHostPort(addr)
+	if err == nil && port != "" {
+		n, bad := strconv.Atoi(port)
+		if bad != nil || n >= 0 && n <= 65535 { // ports have names, too
+			return nil
+		}
+	}
+	return fmt.Errorf("%q is not host:port, with a port from 0 to 65535", addr)
+}
+
+// validateSeed refuses what can never be an address.
+func validateSeed(seed string) error {
+	scheme, name, ok := strings.Cut(seed, "://")
+	if !ok {
+		scheme, name = "", seed
+	}
+	switch scheme {
+	case "srv":
+		if name == "" {
+			return fmt.Errorf("%q has no name", seed)
+		}
+		if strings.Contains(name, ":") {
+			return fmt.Errorf("%q has a port; leave it out, the SRV record tells it", seed)
+		}
+		return nil
+	case "", "dns":
+		host, port, err := net.SplitHostPort(name)
+		if err != nil || host == "" || port == "" || port == "0" || validateAddr(name) != nil {
+			return fmt.Errorf("%q is not host:port, with a port from 1 to 65535", seed)
+		}
+		return nil
+	}
+	return fmt.Errorf("%q: use host:port, dns://name:port or srv://name", seed)
+}
+
+// unspecified reports whether addr stands for every address of the machine.
+func unspecified(addr string) bool {
+	host, _, err := net.SplitHostPort(addr)
+	ip, _ := netip.ParseAddr(host)
+	return err == nil && (host == "" || ip.IsUnspecified())
+}
+
+// loopback reports whether addr can only be reached from this machine.
+func loopback(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr)
+	ip, _ := netip.ParseAddr(host)
+	return host == "localhost" || ip.IsLoopback()
+}

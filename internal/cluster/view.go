@@ -1,0 +1,163 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/transport"
+)
+
+// A View is an epoch and, for each of its members, how to reach it. It is immutable.
+type View struct {
+	*store.Place
+	// Nodes are the members, in the order of Ring.Nodes.
+	Nodes []Node
+	// Groups are this node's partitions, grouped by their owners. They are worked out once
+	// an epoch and must not be modified.
+	Groups func() []Group
+
+	replaced chan struct{} // closed when there is a newer view
+}
+
+// A Node is one member of a view.
+type Node struct {
+	ID, Addr string
+	UID      uint64
+	Peer     *transport.Peer // nil for this node
+	Centre   string          // its data centre
+	Near     bool            // which is this node's
+	Dead     bool            // by the failure detector
+	Degraded bool            // its log is slow, by its own word
+	Health   *Health         // the same in all views
+}
+
+// A Group is partitions that have the same owners.
+type Group struct {
+	Owners     []uint64 // UIDs, ascending
+	Partitions ring.Set
+}
+
+// View is the present view, nil before the node knows an epoch.
+func (c *Cluster) View() *View { return c.view.Load() }
+
+// AwaitEpoch waits until this node, a member, knows epoch n.
+func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) error {
+	for v := c.View(); v.Number < n; v = c.View() {
+		if _, err := run.Wait(ctx, deadline, v.replaced); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Local reports whether n is this node.
+func (n *Node) Local() bool { return n.Peer == nil }
+
+// Up reports whether neither the failure detector nor the connection has given n up.
+func (n *Node) Up() bool { return n.Local() || !n.Dead && n.Peer.Up() }
+
+// Node is the member with this UID, or nil. v may be nil.
+func (v *View) Node(uid uint64) *Node {
+	for i := 0; v != nil && i < len(v.Nodes); i++ {
+		if v.Nodes[i].UID == uid {
+			return &v.Nodes[i]
+		}
+	}
+	return nil
+}
+
+// Reach is the member with this UID if it is another node and up, else nil.
+func (v *View) Reach(uid uint64) *Node {
+	if n := v.Node(uid); n != nil && !n.Local() && n.Up() {
+		return n
+	}
+	return nil
+}
+
+// Owners are the UIDs of the owners of partition p, ascending.
+func (v *View) Owners(p int) (uids []uint64) {
+	for _, i := range v.Ring.Owners(p) {
+		uids = append(uids, v.Members[i].UID)
+	}
+	slices.Sort(uids)
+	return uids
+}
+
+// Fallbacks are the members that follow the owners in the preference list of partition p.
+func (v *View) Fallbacks(p int) []int32 {
+	return v.Ring.AppendPreference(nil, p)[len(v.Ring.Owners(p)):]
+}
+
+// Shared are the partitions that both this node and the member uid own.
+func (v *View) Shared(uid uint64) ring.Set {
+	shared := v.Ring.NewSet()
+	for _, g := range v.Groups() {
+		if slices.Contains(g.Owners, uid) {
+			for p := range g.Partitions.All() {
+				shared.Add(p)
+			}
+		}
+	}
+	return shared
+}
+
+func (v *View) groups() (groups []Group) {
+	byOwners := map[string]Group{}
+	for p := range v.Owned.All() {
+		owners := v.Owners(p)
+		name := fmt.Sprint(owners)
+		if _, ok := byOwners[name]; !ok {
+			byOwners[name] = Group{owners, v.Ring.NewSet()}
+		}
+		byOwners[name].Partitions.Add(p)
+	}
+	for _, name := range slices.Sorted(maps.Keys(byOwners)) {
+		groups = append(groups, byOwners[name])
+	}
+	return groups
+}
+
+// publish makes a new view of the epoch in force and of what gossip knows of its members.
+func (m *members) publish() {
+	place, old := m.store.Place(), m.View()
+	if place == nil {
+		return
+	}
+	v := &View{Place: place, replaced: make(chan struct{})}
+	newEpoch := old == nil || old.Place != place
+	if v.Groups = sync.OnceValue(v.groups); !newEpoch {
+		v.Groups = old.Groups
+	}
+	if m.gossip != nil {
+		m.advertise()
+		if newEpoch {
+			m.gossip.SetSeeds(m.contacts())
+		}
+		m.snapshotGossip()
+	}
+	states := m.Gossip()
+	for i, member := range place.Members {
+		n := Node{ID: member.ID, UID: member.UID, Addr: member.Addr, Centre: member.DataCenter, Near: member.DataCenter == m.cfg.DataCenter, Health: &Health{}}
+		if before := old.Node(n.UID); before != nil {
+			n.Health = before.Health
+		}
+		if g, ok := states[n.ID]; ok && meta(g.Meta).isOf(n.UID) {
+			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, meta(g.Meta).has(flagDegraded)
+		}
+		if int32(i) != place.Self {
+			n.Peer = m.mux.Peer(n.Addr)
+		}
+		v.Nodes = append(v.Nodes, n)
+	}
+	if m.view.Store(v); old != nil {
+		close(old.replaced)
+	}
+}

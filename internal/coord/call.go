@@ -1,0 +1,84 @@
+package coord
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/run"
+)
+
+// A call is what readCall and writeCall have in common: a pooled request to several owners.
+// The coordinator and each outstanding answer hold a reference. The last one returns the call
+// to its pool, which is after the coordinator has left if an owner is slow.
+type call struct {
+	*Coordinator
+	refs    atomic.Int32
+	targets []cluster.Target
+	head    []byte        // memory for the request
+	decided chan struct{} // capacity 1; sent to when waiting is cleared by another goroutine
+
+	mu       sync.Mutex // guards what follows, and what the embedding type says
+	waiting  bool       // the coordinator waits for answers
+	deadline time.Time
+}
+
+// wakeLocked ends the coordinator's wait. It never blocks.
+func (c *call) wakeLocked() {
+	if c.waiting {
+		c.waiting = false
+		c.decided <- struct{}{}
+	}
+}
+
+// awaitAndLock waits until the call is decided or done is closed, and returns with mu held.
+func (c *call) awaitAndLock(done <-chan struct{}) {
+	select {
+	case <-c.decided:
+		c.mu.Lock()
+	case <-done:
+		c.mu.Lock()
+		c.wakeLocked()
+		<-c.decided // leave it empty for the next use
+	}
+}
+
+// sweepEvery is the resolution of deadlines and of spare reads. The odd nanoseconds keep it
+// apart from the transport's sweeps: a simulation cannot order two timers of one instant.
+const sweepEvery = 25*time.Millisecond + 19*time.Nanosecond
+
+// A sweeper looks at all calls in flight now and then, which spares each a timer. The
+// transport ends remote requests by itself, but a disk that hangs says nothing.
+type sweeper struct {
+	asleep atomic.Bool // while there are no calls
+	alarm  run.Signal
+}
+
+// wake must be called when a call is taken into use.
+func (s *sweeper) wake() {
+	if s.asleep.Load() && s.asleep.CompareAndSwap(true, false) {
+		s.alarm.Set()
+	}
+}
+
+func (c *Coordinator) sweep() {
+	for s := &c.sweeper; c.life.Pause(sweepEvery); {
+		now := run.Now()
+		for _, w := range c.writes.Every() {
+			w.mu.Lock()
+			if now.After(w.deadline) {
+				w.wakeLocked()
+			}
+			w.mu.Unlock()
+		}
+		for _, r := range c.reads.Every() {
+			r.sweep(now)
+		}
+		s.asleep.Store(true)
+		if c.life.Calls.Inside() > 0 { // they may have seen the sweeper awake
+			s.wake()
+		}
+		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)
+	}
+}

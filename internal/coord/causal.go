@@ -1,0 +1,169 @@
+package coord
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// A result is what a causal write, or a forwarded call, has made.
+type result struct {
+	// version is what the author of a write has seen afterwards.
+	version vclock.Version
+	// Found joins what the owners that answered hold.
+	Found
+}
+
+// putCausal carries out a causal put or delete. A delete that does not say what it deletes
+// reads first.
+func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, error) {
+	if w.Op == OpDelete && !w.Replaces {
+		got, err := c.getInSession(ctx, w.Key, c.cfg.Read)
+		set, bad := got.Set()
+		if err = cmp.Or(err, bad); err != nil || !got.Found() {
+			return vclock.Version{}, asPartOf(OpDelete, err)
+		}
+		w.Seen = vclock.Version{Past: set.History}
+	}
+	out, err := c.routeCausal(ctx, &w)
+	return out.version, err
+}
+
+// routeCausal finds an owner to coordinate w: this node if it is one, else another. Updates and
+// mutations go to the first healthy owner from everywhere, so that they have an order as long
+// as nothing fails. At a local level only the owners in this data centre are asked.
+func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (result, error) {
+	f := w.failure()
+	v, deadline, err := c.begin(ctx)
+	for range maxAttempts {
+		if err != nil {
+			return result{}, f.Because(err)
+		}
+		p := v.Partition(bytesOf(w.Key))
+		targets, _, failed := choose(v, p, &f, nil)
+		if failed != nil {
+			return result{}, failed
+		}
+		if w.Level.local() {
+			targets = slices.DeleteFunc(targets, far)
+		}
+		if w.sole || w.mutation != nil {
+			inRingOrder(v, p, targets)
+		}
+		healthyFirst(targets)
+		out, epoch, failed := c.delegate(ctx, v, targets, w, &f, deadline)
+		if failed != errAllRefused {
+			return out, failed
+		}
+		if epoch = max(epoch, c.store.Place().Number); epoch <= v.Number {
+			return result{}, f.Because(cmp.Or(c.cluster.CheckStamps(), errs.Partial))
+		}
+		v, err = c.catchUp(ctx, epoch, deadline)
+	}
+	return result{}, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, maxAttempts))
+}
+
+// coordinateCausal carries out a causal write at this node, an owner.
+func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (result, error) {
+	if c.cluster.CheckStamps() != nil {
+		return result{}, refusal{errs.ClockSkew}
+	}
+	if !w.sole {
+		return c.storeCausal(ctx, v, *w, deadline)
+	}
+	if err := c.precedence.await(ctx, w.Key, w.from, deadline); err != nil {
+		return result{}, w.failure().Because(err)
+	}
+	out, err := c.storeCausal(ctx, v, *w, deadline)
+	if errors.Is(err, errs.Conflict) {
+		c.precedence.stay(w.Key, w.from)
+	} else {
+		c.precedence.leave(w.Key, w.from)
+	}
+	return out, err
+}
+
+// storeCausal syncs a causal write in the local log, and then sends it to the other owners.
+func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (result, error) {
+	f, p := w.failure(), v.Partition(bytesOf(w.Key))
+	if _, _, err := choose(v, p, &f, nil); err != nil {
+		return result{}, err
+	}
+	w.above = vclock.Dot{}
+	for attempt := range maxAttempts {
+		call := c.writes.Get() // first, so that an overloaded node stores nothing
+		if call == nil {
+			return result{}, f.Because(errTooManyWrites)
+		}
+		c.sweeper.wake()
+		step, err := c.applyCausal(ctx, v, &w, &f, deadline)
+		if err != nil {
+			c.writes.Put(call)
+			_, isRefusal := err.(refusal)
+			switch conflict, isConflict := err.(*Conflict); {
+			case isConflict:
+				conflict.Unknown = f.Unknown
+			case errors.Is(err, errs.Behind) && attempt == 0:
+				continue // the horizon moved meanwhile, which is rare
+			case !isRefusal || f.Unknown:
+				err = f.Because(err)
+			}
+			return result{}, err
+		}
+		f.Unknown = true // until enough others have it too
+		beside, err := c.replicate(ctx, v, call, step.record, &f, deadline)
+		if err != nil {
+			return result{}, err
+		}
+		held, err := replica.Join(step.record, beside)
+		set, bad := held.Set()
+		switch err = cmp.Or(err, bad); {
+		case err != nil:
+			return result{}, f.Because(err)
+		case set.Floor.Less(step.dot) || !defences.Restamp:
+			return result{step.version, Found{Record: held}}, nil
+		case step.dot.Stamp <= c.store.Horizons.At(p).Promised:
+			// The clock has jumped, and the floor may be of an owner that retired this actor.
+			return result{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
+		}
+		// A plain write that this node had not heard of hides this one. The next attempt goes
+		// above it and supersedes the first (rule: not-shadowed).
+		c.Counts.Restamps.Add(1)
+		w.Seen, w.above, w.base = step.version, set.Max(), held
+	}
+	return result{}, f.Because(fmt.Errorf("%w: it was superseded %d times in a row", errs.Timeout, maxAttempts))
+}
+
+// replicate sends a causal record that is synced here to the other owners, again in each newer
+// epoch that it meets. It gives what they hold beside it, and uses up call.
+func (c *Coordinator) replicate(ctx context.Context, v *cluster.View, call *writeCall, rec replica.Record, f *Failure, deadline time.Time) (beside replica.Record, err error) {
+	var room targetRoom
+	for key := bytesOf(f.Key); call != nil; call = c.writes.Get() {
+		targets, need, err := choose(v, v.Partition(key), f, room[:0])
+		if err != nil {
+			c.writes.Put(call)
+			return beside, err
+		}
+		switch out := call.send(ctx, v, &replica.Request{Key: key, Record: rec}, targets, need, f, deadline); {
+		case out.Verdict == replica.Done:
+			return out.beside, nil
+		case out.epoch > v.Number:
+			v, err = c.catchUp(ctx, out.epoch, deadline)
+		default:
+			err = waitError(ctx, out.Verdict)
+		}
+		if err != nil {
+			return beside, f.Because(err)
+		}
+	}
+	return beside, f.Because(errTooManyWrites)
+}

@@ -1,0 +1,103 @@
+package coord
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/owner"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+const (
+	// MaxInFlight bounds the reads, and the writes, that one node coordinates at a time.
+	MaxInFlight = 1 << 14
+	// maxAttempts bounds how often one call is sent: again under a higher stamp, in a newer
+	// epoch, or for a second look.
+	maxAttempts = 16
+	// keepValueBytes is the largest buffer that a pooled call keeps. Pools never shrink, so
+	// this bounds what a burst leaves behind.
+	keepValueBytes = 4 << 10
+)
+
+var (
+	errTooManyReads  = fmt.Errorf("%w: %d reads are in flight", errs.Overloaded, MaxInFlight)
+	errTooManyWrites = fmt.Errorf("%w: %d writes are in flight", errs.Overloaded, MaxInFlight)
+)
+
+// A Config has the options that concern calls, as in kvstore.Options.
+type Config struct {
+	Read, Write   Level
+	MaxValueBytes int
+}
+
+// A Coordinator carries out the calls of one node.
+type Coordinator struct {
+	// Counts are for kvstore.Metrics.
+	Counts struct {
+		Gets, Puts, Deletes, Updates, FailedGets, FailedWrites atomic.Uint64
+		Restamps, WriteBacks, SpareReads, DigestMisses         atomic.Uint64
+		Reruns, Forwards, ServedForwards                       atomic.Uint64
+	}
+
+	life    *run.Life
+	store   *store.Store
+	cluster *cluster.Cluster
+	owner   *owner.Owner
+	hints   *hints.Hints
+	cfg     Config
+
+	writes  *run.Pool[writeCall]
+	reads   *run.Pool[readCall]
+	sweeper sweeper
+	// forwarded has workers of its own, so that calls which wait for other nodes do not use
+	// up those that reads need.
+	forwarded *run.Workers
+	// updating is held by an Update from its read to its write, and applying by a causal write
+	// from its local read to its sync. updating is taken first.
+	updating, applying keyLocks
+	precedence         precedence
+}
+
+// New registers the handler of forwarded calls.
+func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
+	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
+	c.writes, c.reads = run.NewPool(MaxInFlight, c.newWriteCall), run.NewPool(MaxInFlight, c.newReadCall)
+	c.sweeper.alarm = run.NewSignal()
+	cl.Handle(replica.OpForward, c.serveForward)
+	return c
+}
+
+// Start begins to watch the deadlines of calls.
+func (c *Coordinator) Start() { c.life.Go(c.sweep) }
+
+// Close waits for the forwarded calls. No more requests may arrive.
+func (c *Coordinator) Close() { c.forwarded.Wait() }
+
+// begin gives the view and the deadline of a call.
+func (c *Coordinator) begin(ctx context.Context) (*cluster.View, time.Time, error) {
+	deadline, err := c.life.Deadline(ctx)
+	if err != nil {
+		return nil, deadline, err
+	}
+	v, err := c.cluster.Serving()
+	return v, deadline, err
+}
+
+// catchUp gives the view for another attempt, once this node knows an epoch.
+func (c *Coordinator) catchUp(ctx context.Context, epoch uint64, deadline time.Time) (*cluster.View, error) {
+	if err := c.cluster.AwaitEpoch(ctx, epoch, deadline); err != nil {
+		return nil, err
+	}
+	return c.cluster.Serving()
+}
+
+// bytesOf views a key's bytes. They must not be modified.
+func bytesOf(key string) []byte { return unsafe.Slice(unsafe.StringData(key), len(key)) }

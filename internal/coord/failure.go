@@ -1,0 +1,194 @@
+package coord
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+)
+
+// The names of calls in errors.
+const (
+	OpGet    = "get"
+	OpPut    = "put"
+	OpDelete = "delete"
+	OpUpdate = "update"
+	OpScan   = "scan"
+)
+
+// A Failure describes a call and, once Kind is set, why it did not reach its level. The root
+// package makes a QuorumError of it, which documents the fields.
+type Failure struct {
+	Op, Key                   string
+	Level                     Level
+	Required, Received, Alive int
+	Replicas                  []ReplicaError
+
+	// Kind is what errors.Is finds. Cause adds to the text where Kind says too little.
+	Kind, Cause error
+	// Unknown says that something may have been stored.
+	Unknown bool
+
+	sloppy bool
+}
+
+// A ReplicaError is one replica's part in a Failure.
+type ReplicaError struct {
+	Node string
+	Err  error
+	Took time.Duration
+}
+
+// Error is one line that ends with the outcome.
+func (e *Failure) Error() string {
+	var b strings.Builder
+	switch {
+	case e.Op != OpScan:
+		fmt.Fprintf(&b, "%v: %s %q at %v: ", e.Kind, e.Op, e.Key, e.Level)
+	case e.Key == "":
+		fmt.Fprintf(&b, "%v: scan at %v: ", e.Kind, e.Level)
+	default:
+		fmt.Fprintf(&b, "%v: scan behind %q at %v: ", e.Kind, e.Key, e.Level)
+	}
+	switch {
+	case e.Required == 0 && (len(e.Replicas) > 0 || e.Unknown && !e.reads()):
+		b.WriteString("handed to another member, no usable answer came")
+	case e.Required == 0:
+		b.WriteString("over before anything was sent")
+	default:
+		fmt.Fprintf(&b, "%d of %d needed answers, live owners: %d", e.Received, e.Required, e.Alive)
+	}
+	if e.Cause != nil && !slices.ContainsFunc(e.Replicas, func(r ReplicaError) bool { return r.Err == e.Cause }) {
+		fmt.Fprintf(&b, "; %v", e.Cause)
+	}
+	for _, r := range e.Replicas {
+		if r.Err != nil {
+			fmt.Fprintf(&b, "; %s: %v", r.Node, r.Err)
+		}
+	}
+	switch {
+	case e.reads():
+		b.WriteString("; outcome: nothing was read")
+	case e.Unknown:
+		b.WriteString("; outcome: unknown")
+	default:
+		b.WriteString("; outcome: not applied")
+	}
+	return b.String()
+}
+
+// reads reports whether the request stored nothing for its caller.
+func (e *Failure) reads() bool { return e.Op == OpGet || e.Op == OpScan }
+
+// Unwrap gives the kind of failure.
+func (e *Failure) Unwrap() error { return e.Kind }
+
+// Because gives the error of a call that cause has ended. If something may have been stored, a
+// cause that promises the opposite becomes Partial and stays in the text only.
+func (e Failure) Because(cause error) error {
+	e.Kind = cause
+	switch {
+	case errs.Is(cause, errs.Timeout, context.Canceled):
+	case e.Unknown && cause != errs.Partial:
+		e.Kind, e.Cause = errs.Partial, cause
+	case !e.Unknown && cause == errs.Partial:
+		if shared := e.sharedRefusal(); shared != nil {
+			e.Kind = shared
+		} else if !e.reads() {
+			e.Kind = errs.Unavailable
+		}
+	case errors.Is(cause, errs.ClockSkew) && len(e.Replicas) > 0: // nor has another member coordinated it
+		e.Kind, e.Cause = errs.ClockSkew, cause
+	case !errs.Is(cause, errs.Partial, errs.Unavailable, errs.DataLoss):
+		return cause // of the call itself, not of its quorum
+	}
+	return &e
+}
+
+// sharedRefusal is the kind of error that every failed replica gave, if there is one. Damaged
+// copies are a loss only if there are no others, as there may be in another data centre.
+func (e *Failure) sharedRefusal() error {
+	if len(e.Replicas) > 0 && !e.Level.local() && !slices.ContainsFunc(e.Replicas, func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }) {
+		return errs.DataLoss
+	}
+	for _, kind := range []error{errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.NoSpace, errs.ReadOnly, errs.Invalid} {
+		failed, shared := 0, 0
+		for _, r := range e.Replicas {
+			if r.Err != nil && r.Err != errs.NoAnswer {
+				failed++
+				if errors.Is(r.Err, kind) {
+					shared++
+				}
+			}
+		}
+		if failed > 0 && failed == shared {
+			return kind
+		}
+	}
+	return nil
+}
+
+// downReplicas names the targets that are down.
+func downReplicas(targets []cluster.Target) []ReplicaError {
+	var out []ReplicaError
+	for _, t := range targets {
+		if t.Down {
+			out = append(out, ReplicaError{Node: t.ID, Err: errs.Down})
+		}
+	}
+	return out
+}
+
+// waitError says why a wait ended without the level: the level became
+// impossible, the context was cancelled, or time ran out.
+func waitError(ctx context.Context, v replica.Verdict) error {
+	switch {
+	case v == replica.Impossible:
+		return errs.Partial
+	case ctx.Err() != nil:
+		return run.Ended(ctx)
+	}
+	return errs.Timeout
+}
+
+// asPartOf gives the failure of a read or a write the name of the call that it was made for.
+func asPartOf(op string, err error) error {
+	if f, ok := err.(*Failure); ok {
+		f.Op = op
+	}
+	return err
+}
+
+// A Conflict is the error of an Update that met values which it had not seen.
+type Conflict struct {
+	Key     string
+	Held    replica.Record // by the owner that refused
+	Unknown bool           // as in a Failure
+}
+
+// Error is that of its kind.
+func (e *Conflict) Error() string { return errs.Conflict.Error() }
+
+// Unwrap gives its kind.
+func (e *Conflict) Unwrap() error { return errs.Conflict }
+
+// A refusal says that one coordinator did nothing, for a reason that another one
+// may not have.
+type refusal struct{ error }
+
+func (r refusal) Unwrap() error { return r.error }
+
+// refused makes err a refusal, unless it is the caller's time that is over.
+func refused(err error) error {
+	if errs.Is(err, errs.Timeout, context.Canceled) {
+		return err
+	}
+	return refusal{err}
+}

@@ -1,0 +1,171 @@
+package coord
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// A call is forwarded in one hop: a causal write to an owner, and any call to a member with a
+// good clock while this node's is wrong (rule: handed-over).
+
+// maxHandOvers bounds the members that are asked to stand in for a wrong clock.
+const maxHandOvers = 16
+
+var errAllRefused = errors.New("no member coordinates the call")
+
+func (c *Coordinator) mustReadElsewhere() bool {
+	return c.cluster.CheckWallClock() != nil && defences.HandOver
+}
+func (c *Coordinator) mustWriteElsewhere() bool {
+	return c.cluster.CheckStamps() != nil && defences.HandOver
+}
+
+// handOver has another member coordinate a plain write or, with OpGet, a read. It prefers near
+// members, and among them the key's owners. At a local level it asks no others.
+func (c *Coordinator) handOver(ctx context.Context, w Write) (result, error) {
+	f := w.failure()
+	v, deadline, err := c.begin(ctx)
+	if err != nil {
+		return result{}, f.Because(err)
+	}
+	order := slices.Clone(v.Ring.Owners(v.Partition(bytesOf(w.Key))))
+	for i := range int32(len(v.Nodes)) {
+		if !slices.Contains(order, i) {
+			order = append(order, i)
+		}
+	}
+	var up []cluster.Target
+	for _, i := range order {
+		if t := v.Nodes[i].Target(); !t.Local() && !t.Down && (t.Near || !w.Level.local()) {
+			up = append(up, t)
+		}
+	}
+	slices.SortStableFunc(up, func(a, b cluster.Target) int { return cmp.Compare(a.Rank(), b.Rank()) })
+	healthyFirst(up)
+	out, _, err := c.delegate(ctx, v, up[:min(len(up), maxHandOvers)], &w, &f, deadline)
+	if err == errAllRefused {
+		err = f.Because(cmp.Or(c.cluster.CheckStamps(), errs.ClockSkew))
+	}
+	return out, err
+}
+
+// delegate offers a call to the candidates in turn until one takes it. If none does it gives
+// errAllRefused, with their reasons in f, and the newest epoch that they named.
+//
+// A write stays with one coordinator while its outcome is open, or it could be applied twice.
+// So candidates that hang come last (rule: one-coordinator).
+func (c *Coordinator) delegate(ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time) (out result, epoch uint64, err error) {
+	f.Replicas = nil
+	for i, n := 0, len(candidates); i < len(candidates); i++ {
+		t := candidates[i]
+		if i < n && !t.Down && c.cluster.Hangs(ctx, t.Node) {
+			candidates = append(candidates, t)
+			continue
+		}
+		began := run.Now()
+		switch {
+		case t.Down:
+			err = refusal{errs.Down}
+		case t.Local():
+			out, err = c.coordinateCausal(ctx, v, w, deadline)
+		default:
+			out, err = c.forward(ctx, v, t.Node, w, &epoch, deadline)
+		}
+		no, ok := err.(refusal)
+		if !ok || w.Causal && !t.Down && !defences.NextOwner {
+			return out, epoch, err
+		}
+		f.Replicas = append(f.Replicas, ReplicaError{Node: t.ID, Err: no.error, Took: run.Since(began)})
+	}
+	return result{}, epoch, errAllRefused
+}
+
+// request is w as a message. writeOf is the reverse.
+func (w *Write) request() *replica.ForwardRequest {
+	q := &replica.ForwardRequest{Level: uint8(w.Level), Get: w.Op == OpGet, Tombstone: w.Op == OpDelete, Sole: w.sole, Sloppy: w.Sloppy, TTL: w.TTL, Seen: w.Seen, Value: w.Value}
+	if q.Key, q.Plain = bytesOf(w.Key), !w.Causal && !q.Get; q.Plain {
+		q.Seen = vclock.Version{Own: w.above}
+	}
+	if w.mutation != nil {
+		q.Mutation, q.Base = w.mutation.Append(nil), w.base
+	}
+	return q
+}
+
+// forward has another member coordinate w, and raises *epoch to that of its answer.
+func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time) (result, error) {
+	f, q := w.failure(), w.request()
+	q.To, q.Epoch, q.Stamp = to.UID, v.Number, c.store.Clock.Now()
+	head, err := q.AppendHead(nil)
+	if err != nil {
+		return result{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
+	}
+	c.Counts.Forwards.Add(1)
+	a, err := c.awaitForward(ctx, to, c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline), w.stuck)
+	*epoch = max(*epoch, a.Epoch)
+	switch {
+	case err != nil, a.Unsure && (!f.reads() || a.Err == errs.Timeout):
+		f.Unknown, f.Replicas = !f.reads(), []ReplicaError{{Node: to.ID, Err: cmp.Or(a.Err, errs.NoAnswer)}}
+		return result{}, f.Because(cmp.Or(err, a.Err))
+	case a.Err == errs.Timeout: // before it was sent
+		return result{}, f.Because(a.Err)
+	case a.Err != nil:
+		return result{}, refusal{a.Err}
+	}
+	p, err := replica.DecodeForwardReply(a.Body)
+	if f.Unknown = !f.reads() && (err != nil || p.Unknown); err != nil {
+		return result{}, f.Because(err)
+	}
+	_ = c.store.Clock.ObserveRecord(&p.Held) // it is true even if too far ahead, and not stored here
+	if p.Fault != replica.NoFault {
+		return result{}, faultError(&p, &f, to.ID)
+	}
+	if !f.reads() {
+		to.Health.NoteWrite()
+	}
+	return result{p.Version, Found{p.Held, p.Dot.Stamp}}, nil
+}
+
+// awaitForward waits for an answer. If the member is found to hang meanwhile it calls stuck,
+// unless that is nil, and waits on.
+func (c *Coordinator) awaitForward(ctx context.Context, to *cluster.Node, answer <-chan cluster.Answer, stuck func()) (cluster.Answer, error) {
+	for look := run.Now(); stuck != nil && ctx.Err() == nil; {
+		look = look.Add(cluster.HangsAfter)
+		if a, err := run.Wait(ctx, look, answer); err == nil {
+			return a, nil
+		} else if ctx.Err() == nil && c.cluster.Hangs(ctx, to) {
+			stuck()
+			break
+		}
+	}
+	return run.Wait(ctx, run.Forever, answer)
+}
+
+// faultError is what the failure of another coordinator means to the caller.
+func faultError(p *replica.ForwardReply, f *Failure, node string) error {
+	if p.Fault == replica.FaultConflict {
+		return &Conflict{Key: f.Key, Held: p.Held, Unknown: f.Unknown}
+	}
+	f.Required, f.Received, f.Alive = int(p.Required), int(p.Received), int(p.Alive)
+	kind := errs.FromFault(p.Fault)
+	told := fmt.Errorf("%w, says %s: %s", kind, node, p.Text)
+	switch {
+	case errs.Is(kind, errs.Unavailable, errs.Timeout, errs.Partial, errs.DataLoss):
+		f.Replicas = []ReplicaError{{Node: node, Err: errors.New(p.Text)}}
+		return f.Because(kind)
+	case f.Unknown, errs.Is(kind, errs.TooManySiblings, errs.Invalid, errs.WrongType, errs.Overflow, errs.ValueTooLarge):
+		return f.Because(told)
+	}
+	return refusal{told}
+}

@@ -1,0 +1,180 @@
+package coord
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/bits"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// Found is what a read gives: the joined record, whose value is the caller's own, or none.
+type Found struct {
+	replica.Record
+	// purgedUpTo is, if there is no record, a stamp up to which all that was written of the
+	// key has been deleted and purged.
+	purgedUpTo uint64
+}
+
+// found copies a record out of memory that will be used again.
+func found(rec replica.Record, horizon uint64) Found {
+	if !rec.Found() {
+		return Found{purgedUpTo: horizon}
+	}
+	rec.Value = append(make([]byte, 0, len(rec.Value)), rec.Value...)
+	return Found{Record: rec}
+}
+
+// Get reads a key. A key without a record is no error.
+func (c *Coordinator) Get(ctx context.Context, key string, level Level) (Found, error) {
+	c.Counts.Gets.Add(1)
+	got, err := c.getInSession(ctx, key, level)
+	if err != nil {
+		c.Counts.FailedGets.Add(1)
+	}
+	return got, err
+}
+
+// GetFrom reads the copy of one owner and repairs nothing. The error is that owner's.
+func (c *Coordinator) GetFrom(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (Found, error) {
+	call, f := c.reads.Get(), Failure{Key: key}
+	if call == nil {
+		return Found{}, errTooManyReads
+	}
+	out := call.read(ctx, v, []cluster.Target{n.Target()}, replica.Need{Count: 1}, false, &f, deadline)
+	switch {
+	case out.Verdict == replica.Done:
+		return out.Found, nil
+	case len(f.Replicas) > 0 && f.Replicas[0].Err != nil:
+		return Found{}, f.Replicas[0].Err
+	case out.damaged:
+		return Found{}, errs.Damaged
+	}
+	return Found{}, errs.NoAnswer
+}
+
+func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, error) {
+	if c.mustReadElsewhere() {
+		out, err := c.handOver(ctx, Write{Op: OpGet, Key: key, Level: level})
+		return out.Found, err
+	}
+	return c.getHere(ctx, key, level)
+}
+
+// getHere coordinates a read on this node.
+func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Found, error) {
+	f := Failure{Op: OpGet, Key: key, Level: level}
+	deadline, err := c.life.Deadline(ctx)
+	var room targetRoom
+	digests := true
+	for range maxAttempts {
+		var v *cluster.View
+		if err == nil {
+			v, err = c.readable(ctx, deadline)
+		}
+		if err != nil {
+			return Found{}, f.Because(err)
+		}
+		targets, need, failed := choose(v, v.Partition(bytesOf(key)), &f, room[:0])
+		if failed != nil {
+			return Found{}, failed
+		}
+		if f.Required == 1 && targets[0].Local() {
+			if got, ok := c.getLocal(key, len(targets) == 1 && ctx.Done() == nil); ok {
+				return got, nil
+			}
+		}
+		call := c.reads.Get()
+		if call == nil {
+			return Found{}, f.Because(errTooManyReads)
+		}
+		out := call.read(ctx, v, targets, need, digests && len(targets) <= replica.MaxDigests, &f, deadline)
+		switch {
+		case out.Verdict != replica.Done && out.damaged && !level.local():
+			err = errs.DataLoss
+		case out.Verdict != replica.Done:
+			err = waitError(ctx, out.Verdict)
+		case out.unclear && defences.Digests:
+			c.Counts.DigestMisses.Add(1)
+			digests = false
+		default:
+			var again bool
+			if again, err = c.writeBack(ctx, v, targets, holdersNeeded(targets, need), &out, &f, deadline); err == nil && !again {
+				return out.Found, nil
+			}
+		}
+		if err != nil && out.epoch > v.Number {
+			err = c.cluster.AwaitEpoch(ctx, out.epoch, deadline)
+		}
+	}
+	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: it met a newer epoch, or took long to repair, %d times in a row", errs.Timeout, maxAttempts)))
+}
+
+// readable gives the view to read in, once the fence is down.
+func (c *Coordinator) readable(ctx context.Context, deadline time.Time) (*cluster.View, error) {
+	if c.cluster.Ready() {
+		if err := c.store.Fence.Await(ctx, deadline); err != nil {
+			return nil, err
+		}
+	}
+	return c.cluster.Serving()
+}
+
+// getLocal is the short way of a read for which the local copy is enough. It touches the disk,
+// which may hang, only if told to. If it is not ok another owner may do better.
+func (c *Coordinator) getLocal(key string, disk bool) (got Found, ok bool) {
+	if ok = c.store.Peek(bytesOf(key), func(own store.Copy) { got = found(own.Record, own.Horizon.Stamp) }); ok || !disk {
+		return got, ok
+	}
+	own, err := c.store.Read(bytesOf(key))
+	return found(own.Record, own.Horizon.Stamp), err == nil
+}
+
+// writeBack waits until so many of the targets hold what a read has joined, and repairs the
+// others without waiting. Otherwise a write that reached few owners could be seen by one read
+// and not by the next (I4). If that took long the caller must read again: an owner that held
+// the record may have lost it since, and healed without it.
+func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []cluster.Target, holders int, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
+	have := bits.OnesCount64(read.holders)
+	need := max(holders-have, 0)
+	if !read.Record.Found() || read.agreed && need == 0 || !defences.WriteBack {
+		return false, nil
+	}
+	if !defences.WaitBack {
+		need = 0
+	}
+	var room targetRoom
+	behind := room[:0]
+	for i, t := range targets {
+		if read.holders>>i&1 == 0 && !t.Down {
+			behind = append(behind, t)
+		}
+	}
+	if need > len(behind) {
+		f.Replicas = downReplicas(targets)
+		return false, errs.Unavailable
+	}
+	if !defences.ReadRepair {
+		behind = behind[len(behind)-need:]
+	}
+	call := c.writes.Get()
+	if call == nil && need == 0 {
+		return false, nil // the next read repairs
+	} else if call == nil {
+		return false, errTooManyWrites
+	}
+	c.Counts.WriteBacks.Add(1)
+	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, replica.Need{Count: need}, f, deadline)
+	if out.Verdict == replica.Done {
+		return need > 0 && run.Since(read.start) >= c.store.Damage.HealsAfter() && defences.LookAgain, nil
+	}
+	f.Received, f.Unknown, read.epoch = f.Received+have, false, max(read.epoch, out.epoch) // a read stores nothing new
+	return false, waitError(ctx, out.Verdict)
+}

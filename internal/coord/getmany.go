@@ -1,0 +1,118 @@
+package coord
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+)
+
+// GetMany reads the keys whose entry in failed is nil, and sets that entry where it cannot.
+func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, failed []error) []Found {
+	c.Counts.Gets.Add(uint64(len(keys)))
+	var todo []int
+	for i := range keys {
+		if failed[i] == nil {
+			todo = append(todo, i)
+		}
+	}
+	c.Counts.FailedGets.Add(uint64(len(keys) - len(todo)))
+	got := make([]Found, len(keys))
+	if sessionOf(ctx) == nil && len(todo) > 1 && !c.mustReadElsewhere() {
+		todo = c.getTogether(ctx, keys, level, todo, got)
+	}
+	run.Each(oneByOne, todo, func(i int) {
+		if got[i], failed[i] = c.getInSession(ctx, keys[i], level); failed[i] != nil {
+			c.Counts.FailedGets.Add(1)
+		}
+	})
+	return got
+}
+
+// A keyRead is one key among those that are read together.
+type keyRead struct {
+	replica.Read
+	index   int // in the call
+	key     string
+	targets []cluster.Target
+	asked   int // targets[:asked] were
+	holders int // see holdersNeeded
+}
+
+func (k *keyRead) pending() bool { return k.Verdict() == replica.Pending }
+
+// askNext adds the key, the n-th of its call, to the share of its next owner if that has room.
+func (k *keyRead) askNext(n int, all *shares) {
+	if s := all.of(k.targets[k.asked].Node); s.keyBytes+len(k.key) <= replica.ManyBytes {
+		s.add(slot{n, k.asked}, k.key, replica.Record{})
+	}
+	k.asked++
+}
+
+// getTogether reads keys with one message to each owner. It gives those that must be read one
+// by one, to repair a difference or to learn the reason of a failure.
+func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Level, todo []int, got []Found) (left []int) {
+	deadline, ended := c.life.Deadline(ctx)
+	v, err := c.readable(ctx, deadline)
+	if ended != nil || err != nil {
+		return todo
+	}
+	var reads []*keyRead
+	var first shares
+	for _, i := range todo {
+		targets, need, err := choose(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: level}, nil)
+		if err != nil || len(need.Groups) > 0 {
+			left = append(left, i)
+			continue
+		}
+		k := &keyRead{Read: replica.NewRead(need, len(targets)), index: i, key: keys[i], targets: targets, holders: holdersNeeded(targets, need)}
+		for range need.Count {
+			k.askNext(len(reads), &first)
+		}
+		reads = append(reads, k)
+	}
+	c.collectReads(ctx, v, first, reads, deadline)
+	for _, k := range reads {
+		if k.Verdict() == replica.Done && k.Agreed() && (!k.Joined().Found() || k.Holders() >= k.holders) {
+			got[k.index] = found(k.Joined(), 0)
+		} else {
+			left = append(left, k.index)
+		}
+	}
+	return left
+}
+
+// collectReads sends the shares and counts what comes back in time. After each SpareAfter it
+// asks one more owner of every key that is still open.
+func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first shares, reads []*keyRead, deadline time.Time) {
+	answered := make(chan *share, (1+replica.MaxOwners)*len(v.Nodes)) // all that may be asked
+	c.sendShares(v, replica.OpReadMany, first, answered, deadline)
+	spareAt := run.Now().Add(cluster.SpareAfter)
+	for outstanding := len(first); outstanding > 0 && slices.ContainsFunc(reads, (*keyRead).pending); {
+		if s, err := run.Wait(ctx, earlier(spareAt, deadline), answered); err == nil {
+			outstanding--
+			for n, at := range s.slots {
+				if s.failed.err != nil || s.reply.Answers[n].Status != replica.OK || c.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) != nil {
+					reads[at.key].Fail(at.target)
+				} else {
+					reads[at.key].Answer(at.target, s.reply.Answers[n].Record)
+				}
+			}
+			continue
+		} else if ctx.Err() != nil || !spareAt.Before(deadline) {
+			return
+		}
+		var spares shares
+		for n, k := range reads {
+			if k.pending() && k.asked < len(k.targets) {
+				k.askNext(n, &spares)
+			}
+		}
+		c.Counts.SpareReads.Add(uint64(len(spares)))
+		c.sendShares(v, replica.OpReadMany, spares, answered, deadline)
+		outstanding, spareAt = outstanding+len(spares), run.Now().Add(cluster.SpareAfter)
+	}
+}

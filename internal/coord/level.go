@@ -1,0 +1,99 @@
+package coord
+
+import (
+	"fmt"
+	"math/bits"
+	"slices"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
+)
+
+// A Level is a kvstore.Consistency: the numbers are the same, here and in messages.
+type Level uint8
+
+// The levels. AtLeast+n is that of n owners.
+const (
+	Default Level = iota
+	One
+	Quorum
+	All
+	LocalOne
+	LocalQuorum
+	EachQuorum
+	AtLeast Level = 128
+)
+
+// String gives the level's name.
+func (c Level) String() string {
+	names := [...]string{"default", "one", "quorum", "all", "local one", "local quorum", "each quorum"}
+	switch {
+	case c == AtLeast+127:
+		return "at least 127 or more"
+	case c == AtLeast:
+		return "at least 0 or less"
+	case c > AtLeast:
+		return fmt.Sprintf("at least %d", c-AtLeast)
+	case int(c) < len(names):
+		return names[c]
+	}
+	return fmt.Sprintf("level %d", uint8(c))
+}
+
+// Required is how many out of so many owners must answer, at the least. It fails for a level
+// that they can never meet.
+func (c Level) Required(owners int) (int, error) {
+	need := 0
+	switch {
+	case c == One:
+		need = 1
+	case c == Quorum:
+		need = replica.Majority(owners)
+	case c == All:
+		need = owners
+	case c == LocalOne, c == LocalQuorum, c == EachQuorum:
+		need = 1 // at least: see need
+	case c > AtLeast:
+		need = int(c - AtLeast)
+	}
+	switch {
+	case need == 0:
+		return 0, errs.Invalidf("unknown level %q; use One, Quorum, All, AtLeast(n) with n from 1, LocalOne, LocalQuorum or EachQuorum", c)
+	case need > owners:
+		return 0, errs.Invalidf("level %q needs more owners than a key has, which is %d; raise Options.N or lower the level", c, owners)
+	}
+	return need, nil
+}
+
+// need says which of the targets must answer.
+func (c Level) need(targets []cluster.Target) (need replica.Need, err error) {
+	if !c.byCentre() {
+		need.Count, err = c.Required(len(targets))
+		return need, err
+	}
+	var centres []string
+	for i, t := range targets {
+		if c.local() && !t.Near {
+			continue
+		}
+		if !slices.Contains(centres, t.Centre) {
+			centres, need.Groups = append(centres, t.Centre), append(need.Groups, replica.Group{})
+		}
+		g := &need.Groups[slices.Index(centres, t.Centre)]
+		g.Of |= 1 << i
+		if g.Count = 1; c != LocalOne {
+			g.Count = replica.Majority(bits.OnesCount64(g.Of))
+		}
+	}
+	if centres == nil {
+		return need, errs.Unavailable
+	}
+	return need, nil
+}
+
+// local reports whether only owners in the own data centre count.
+func (c Level) local() bool { return c == LocalOne || c == LocalQuorum }
+
+// byCentre reports whether owners are counted within data centres.
+func (c Level) byCentre() bool { return c.local() || c == EachQuorum }

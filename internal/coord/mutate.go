@@ -1,0 +1,118 @@
+package coord
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// Mutate changes the counter, set or map at a key. That is a causal write whose coordinator
+// makes the value, with the write's own dot, from all that it holds and all that a read has
+// found. So one owner's changes are in sequence, as package crdt requires, and states that were
+// changed apart are siblings until the next change merges them.
+func (c *Coordinator) Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (err error) {
+	c.Counts.Updates.Add(1)
+	ctx, cancel := context.WithDeadline(ctx, run.Now().Add(c.life.MaxRequest))
+	defer cancel()
+	base, err := c.readForUpdate(ctx, key)
+	if err == nil {
+		err = c.MutateFrom(ctx, key, base, m, level)
+	}
+	if err != nil {
+		c.Counts.FailedWrites.Add(1)
+	}
+	return asPartOf(OpUpdate, err)
+}
+
+// MutateFrom is the second half of Mutate; base is what was read.
+func (c *Coordinator) MutateFrom(ctx context.Context, key string, base replica.Record, m crdt.Mutation, level Level) error {
+	s := sessionOf(ctx)
+	out, err := c.routeCausal(ctx, &Write{Op: OpUpdate, Key: key, Level: s.level(c.cluster.View(), key, level), Causal: true, mutation: &m, base: base})
+	if err == nil {
+		s.note(key, out.version)
+	}
+	return err
+}
+
+// MergeStates merges values that are counters, sets or maps.
+func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
+	for i := range values {
+		s, err := crdt.Decode(values[i].Value)
+		if err == nil && i > 0 {
+			s, err = all.Merge(s)
+		}
+		if all = s; err != nil {
+			return crdt.State{}, err
+		}
+	}
+	return all, nil
+}
+
+// nextMutation is the end of nextCausal for a mutation; own is the local copy.
+func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalStep, deadline time.Time) (causalStep, error) {
+	// What this node lacks behind its horizon was deleted and purged. An owner that was read
+	// at a low level may not have known that.
+	read := w.base
+	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.HorizonDot(step.horizon))
+	if err == nil && purged && defences.ForgottenBase {
+		read, err = replica.Join(read, deletes)
+	}
+	base, bad := read.Set()
+	if err = cmp.Or(err, bad); err != nil {
+		return step, errs.Invalidf("what was read of key %q: %v", w.Key, err)
+	}
+	set := vclock.Join(own, base)
+	before, err := MergeStates(Alive(set, c.life.Clock()))
+	if err != nil {
+		return step, errs.FromCRDT(w.Key, err)
+	}
+	if step.dot, err = c.causalDot(ctx, max(w.above.Stamp, set.Max().Stamp, before.Context().Max().Stamp), deadline); err != nil {
+		return step, err
+	}
+	after, err := before.See(set.History).TakeOver(*w.mutation, step.dot, c.endedActors(v, v.Partition(bytesOf(w.Key)), &step))
+	if err != nil {
+		return step, errs.FromCRDT(w.Key, err)
+	}
+	value := after.Append(nil)
+	// What two sides have made too large together may still be made smaller.
+	if n := len(value); n > store.MaxValueBytes || n > c.cfg.MaxValueBytes && n > len(before.Append(nil)) {
+		return step, fmt.Errorf("%w: a %v of %d bytes; Options.MaxValueBytes is %d", errs.ValueTooLarge, after.Kind(), n, c.cfg.MaxValueBytes)
+	}
+	set, step.version = set.Replace(vclock.Version{Past: set.History}, vclock.Sibling{Dot: step.dot, Value: value})
+	step.record = replica.FromSet(set)
+	return step, nil
+}
+
+// endedActors tells the dots whose counts a step in partition p may take over, or is nil. That
+// keeps counters from growing with each start of a node: see crdt/DESIGN.md.
+//
+// Only one owner may do so under each horizon. It is the first owner of one of the data
+// centres, since changes go through these.
+func (c *Coordinator) endedActors(v *cluster.View, p int, step *causalStep) func(vclock.Dot) bool {
+	if len(v.Ring.Owners(p)) == 1 {
+		return (&replica.Ended{Horizon: step.horizon, Current: []uint64{step.dot.Actor}}).Has
+	}
+	var firsts []int32
+	for _, i := range v.Ring.Owners(p) {
+		if !slices.ContainsFunc(firsts, func(j int32) bool { return v.Nodes[i].Centre == v.Nodes[j].Centre }) {
+			firsts = append(firsts, i)
+		}
+	}
+	ended := c.store.Horizons.Ended(p, v.Number, step.horizon)
+	if ended == nil || firsts[run.Mix(step.horizon)%uint64(len(firsts))] != v.Self {
+		return nil
+	}
+	step.tookOver = true
+	return ended.Has
+}

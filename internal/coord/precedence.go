@@ -1,0 +1,132 @@
+package coord
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/run"
+)
+
+// precedenceTime is how long an Update that was refused precedes those of other
+// nodes: enough for its function and a round trip, and hardly felt by the others
+// when it does not come back.
+const precedenceTime = 100 * time.Millisecond
+
+// A precedence keeps Updates from starving at a key's first owner. A node whose Update lost
+// against a faster one gets in line, and the others wait for its next attempt, for at most
+// precedenceTime. Otherwise distant nodes and slow functions would lose for ever. There is no
+// line until somebody loses, and only Updates wait: it is not a lock.
+type precedence struct {
+	mu struct {
+		sync.Mutex
+		lines map[string]*line // by key
+	}
+}
+
+// A line has one place for each node that updates a key: there are no more than
+// members. It is never empty.
+type line struct {
+	places []*waiter
+	// timeout takes the first place away from a node that does not come.
+	timeout *time.Timer
+}
+
+// A waiter is the place of a node, which is known by its address; this node is "".
+type waiter struct {
+	node  string
+	first chan struct{} // closed when it is the first
+}
+
+// await waits until node is the first in line at key, or there is none.
+func (p *precedence) await(ctx context.Context, key, node string, deadline time.Time) error {
+	p.mu.Lock()
+	l := p.mu.lines[key]
+	if l == nil {
+		p.mu.Unlock()
+		return nil
+	}
+	mine := l.places[l.join(node)]
+	p.mu.Unlock()
+	_, err := run.Wait(ctx, deadline, mine.first)
+	if err != nil {
+		p.leave(key, node)
+	}
+	return err
+}
+
+// stay gives node, which was refused, the first place at key, or the last one if
+// somebody else has that.
+func (p *precedence) stay(key, node string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l := p.mu.lines[key]
+	if l == nil {
+		if p.mu.lines == nil {
+			p.mu.lines = map[string]*line{}
+		}
+		l = &line{}
+		p.mu.lines[key] = l
+	}
+	if l.join(node) == 0 {
+		p.admitLocked(key, l)
+	}
+}
+
+// leave ends node's place at key, if it has one.
+func (p *precedence) leave(key, node string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if l := p.mu.lines[key]; l != nil {
+		if i := l.find(node); i >= 0 {
+			p.removeLocked(key, l, i)
+		}
+	}
+}
+
+func (p *precedence) removeLocked(key string, l *line, i int) {
+	l.places = slices.Delete(l.places, i, i+1)
+	switch {
+	case i > 0:
+	case len(l.places) > 0:
+		p.admitLocked(key, l)
+	default:
+		l.timeout.Stop()
+		delete(p.mu.lines, key)
+	}
+}
+
+// admitLocked gives the first in line its turn, which lasts precedenceTime.
+func (p *precedence) admitLocked(key string, l *line) {
+	first := l.places[0]
+	select {
+	case <-first.first: // it has lost again
+	default:
+		close(first.first)
+	}
+	if l.timeout != nil {
+		l.timeout.Stop()
+	}
+	l.timeout = time.AfterFunc(precedenceTime, func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.mu.lines[key] == l && l.places[0] == first {
+			p.removeLocked(key, l, 0)
+		}
+	})
+}
+
+// join gives the index of node's place, the last one if it had none.
+func (l *line) join(node string) int {
+	if i := l.find(node); i >= 0 {
+		return i
+	}
+	l.places = append(l.places, &waiter{node: node, first: make(chan struct{})})
+	return len(l.places) - 1
+}
+
+// find gives the index of node's place, or -1.
+func (l *line) find(node string) int {
+	return slices.IndexFunc(l.places, func(x *waiter) bool { return x.node == node })
+}

@@ -1,0 +1,150 @@
+package coord
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// A Write is a put, a delete or an update on its way, here or forwarded by another node.
+type Write struct {
+	Op, Key string
+	Value   []byte
+	Level   Level
+	TTL     time.Duration // 0 is for ever
+	Sloppy  bool
+	// A Causal write supersedes Seen and nothing else. Replaces says that the caller gave Seen.
+	Causal, Replaces bool
+	Seen             vclock.Version
+
+	// Of a plain write.
+	above vclock.Dot     // it must be stamped above this
+	sent  replica.Record // once it is stamped
+	tried bool           // owners may have it already
+
+	// Of a causal write.
+	sole     bool           // a value that Seen does not cover is a Conflict
+	mutation *crdt.Mutation // if not nil it makes the value, of the owner's copy joined with base
+	base     replica.Record
+	from     string // the address of the node that forwarded it, or ""
+	stuck    func() // if not nil it is called when the owner that has the write hangs
+}
+
+func (w *Write) failure() Failure {
+	return Failure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.tried, sloppy: w.Sloppy}
+}
+
+// Put carries out a put or a delete and gives its version.
+func (c *Coordinator) Put(ctx context.Context, w *Write) (vclock.Version, error) {
+	c.count(w)
+	return c.put(ctx, w)
+}
+
+func (c *Coordinator) count(w *Write) {
+	if w.Op == OpPut {
+		c.Counts.Puts.Add(1)
+	} else {
+		c.Counts.Deletes.Add(1)
+	}
+}
+
+func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version, err error) {
+	s := sessionOf(ctx)
+	if w.Level = s.level(c.cluster.View(), w.Key, w.Level); s != nil && defences.SessionFloor {
+		w.above = s.max(w.Key)
+	}
+	switch {
+	case w.Causal:
+		version, err = c.putCausal(ctx, *w)
+	case !w.tried && c.mustWriteElsewhere():
+		var out result
+		out, err = c.handOver(ctx, *w)
+		version = out.version
+	default:
+		version, err = c.putPlain(ctx, w)
+	}
+	if err != nil {
+		c.Counts.FailedWrites.Add(1)
+		return vclock.Version{}, err
+	}
+	s.note(w.Key, version)
+	return version, nil
+}
+
+// putPlain sends a plain write until it is acknowledged under one dot.
+func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
+	f := w.failure()
+	v, deadline, err := c.begin(ctx)
+	var room targetRoom
+	for range maxAttempts {
+		if err != nil {
+			return none, f.Because(err)
+		}
+		targets, need, failed := choose(v, v.Partition(bytesOf(w.Key)), &f, room[:0])
+		if failed != nil {
+			return none, failed
+		}
+		if err := c.stampPlain(ctx, w, deadline); err != nil {
+			return none, f.Because(err)
+		}
+		call := c.writes.Get()
+		if call == nil {
+			return none, f.Because(errTooManyWrites)
+		}
+		switch out := call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, &f, deadline); {
+		case out.Verdict == replica.Done:
+			return PlainVersion(w.sent.Dot), nil
+		case out.Verdict == replica.Restamp:
+			c.restamp(w, out.newer)
+			v, err = c.cluster.Serving()
+		case out.epoch > v.Number:
+			v, err = c.catchUp(ctx, out.epoch, deadline)
+		default:
+			return none, f.Because(waitError(ctx, out.Verdict))
+		}
+	}
+	return none, f.Because(fmt.Errorf("%w: it was superseded or met a newer epoch %d times in a row", errs.Timeout, maxAttempts))
+}
+
+// PlainVersion is the version of a plain write, which has seen all that is stamped below it.
+func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
+
+// stampPlain gives a plain write its dot, unless it has one (rule: one-dot).
+func (c *Coordinator) stampPlain(ctx context.Context, w *Write, deadline time.Time) error {
+	if w.sent.Found() {
+		return nil
+	}
+	stamp, err := c.stamp(ctx, w.above.Stamp, deadline)
+	if err == nil {
+		w.sent = replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: c.store.Self.Actor}, Tombstone: w.Op == OpDelete, Deadline: c.expiry(w.TTL), Value: w.Value}
+	}
+	return err
+}
+
+// restamp has the next attempt go above a write that an owner holds (rule: superseded).
+func (c *Coordinator) restamp(w *Write, newer vclock.Dot) {
+	c.Counts.Restamps.Add(1)
+	w.above, w.sent = newer, replica.Record{}
+}
+
+// stamp issues a stamp, unless other nodes would refuse it.
+func (c *Coordinator) stamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
+	if err := c.cluster.CheckStamps(); err != nil {
+		return 0, err
+	}
+	return c.store.Clock.Next(ctx, above, deadline)
+}
+
+// expiry is the deadline of a value that is stamped now; 0 is never.
+func (c *Coordinator) expiry(ttl time.Duration) int64 {
+	if ttl == 0 {
+		return 0
+	}
+	return c.life.Clock().Add(ttl).UnixMilli()
+}

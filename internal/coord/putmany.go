@@ -1,0 +1,183 @@
+package coord
+
+import (
+	"context"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+)
+
+// PutMany carries out the writes whose entry in failed is nil, and sets that entry where one
+// fails. Their values must not change afterwards, since hints may follow.
+//
+// Plain writes go together, and of several to one key only the last. Causal and sloppy ones go
+// one by one, in their order, and with them all others to the same key.
+func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []error) {
+	allSingly := sessionOf(ctx) != nil || len(writes) == 1 || c.mustWriteElsewhere()
+	var sequences [][]int
+	sequence, last := map[string]int{}, map[string]int{} // by key
+	for i := range writes {
+		if w := &writes[i]; failed[i] == nil {
+			last[w.Key] = i
+			if _, ok := sequence[w.Key]; !ok && (w.Causal || w.Sloppy || allSingly) {
+				sequence[w.Key], sequences = len(sequences), append(sequences, nil)
+			}
+		}
+	}
+	var together, overwritten []int
+	for i := range writes {
+		switch n, singly := sequence[writes[i].Key]; {
+		case failed[i] != nil:
+		case singly:
+			c.count(&writes[i])
+			sequences[n] = append(sequences[n], i)
+		case last[writes[i].Key] == i:
+			c.count(&writes[i])
+			together = append(together, i)
+		default:
+			overwritten = append(overwritten, i)
+		}
+	}
+	for _, i := range c.putTogether(ctx, writes, together, failed) {
+		sequences = append(sequences, []int{i})
+	}
+	run.Each(oneByOne, sequences, func(sequence []int) {
+		for _, i := range sequence {
+			_, failed[i] = c.put(ctx, &writes[i])
+		}
+	})
+	for _, i := range overwritten {
+		failed[i] = failed[last[writes[i].Key]]
+	}
+}
+
+// A keyWrite is one write among those that go together.
+type keyWrite struct {
+	tally
+	index   int // in the call
+	failure Failure
+	targets []cluster.Target
+	acked   replica.Record // what the caller was told is stored, if anything
+}
+
+// A batch is writes that were sent together.
+type batch struct {
+	*Coordinator
+	keys        []keyWrite
+	answered    chan *share
+	outstanding int // shares
+}
+
+// putTogether sends plain writes with one message to each owner. It gives those that must go
+// on one by one: superseded ones, and under the same dot those that met a newer epoch.
+func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
+	v, deadline, err := c.begin(ctx)
+	if len(todo) == 0 || err != nil || c.store.Accepts() != replica.OK {
+		return todo // each finds out why
+	}
+	fail := func(i int, err error) {
+		failed[i] = err
+		c.Counts.FailedWrites.Add(1)
+	}
+	b := &batch{Coordinator: c, keys: make([]keyWrite, 0, len(todo))}
+	var all shares
+	for _, i := range todo {
+		w := &writes[i]
+		k := keyWrite{index: i, failure: w.failure()}
+		var need replica.Need
+		if k.targets, need, err = choose(v, v.Partition(bytesOf(w.Key)), &k.failure, nil); err != nil {
+			fail(i, err)
+		} else if err := c.stampPlain(ctx, w, deadline); err != nil {
+			fail(i, k.failure.Because(err))
+		} else {
+			for j, t := range k.targets {
+				all.of(t.Node).add(slot{len(b.keys), j}, w.Key, w.sent)
+			}
+			k.reset(need, len(k.targets))
+			b.keys = append(b.keys, k)
+		}
+	}
+	b.answered, b.outstanding = make(chan *share, len(all)), len(all)
+	c.sendShares(v, replica.OpWriteMany, all, b.answered, deadline)
+	b.awaitVerdicts(ctx, deadline)
+	for n := range b.keys {
+		k, w := &b.keys[n], &writes[b.keys[n].index]
+		if k.Verdict() == replica.Done {
+			k.acked = w.sent
+			continue
+		}
+		k.report(&k.failure, k.targets)
+		switch w.tried = k.failure.Unknown; {
+		case k.Verdict() == replica.Restamp:
+			c.restamp(w, k.Newer())
+			left = append(left, k.index)
+		case k.Verdict() == replica.Impossible && max(k.epoch, c.store.Place().Number) > v.Number:
+			left = append(left, k.index)
+		default:
+			fail(k.index, k.failure.Because(waitError(ctx, k.Verdict())))
+		}
+	}
+	b.keepHints(deadline)
+	return left
+}
+
+// awaitVerdicts counts answers until every write is decided or the time is over.
+func (b *batch) awaitVerdicts(ctx context.Context, deadline time.Time) {
+	for {
+		var until time.Time
+		for n := range b.keys {
+			if k := &b.keys[n]; k.Verdict() == replica.Pending {
+				until = deadline
+				break
+			} else if k.refusedSoFar() {
+				until = earlier(deadline, run.Now().Add(cluster.SpareAfter))
+			}
+		}
+		if until.IsZero() || !b.countNext(ctx, until) {
+			return
+		}
+	}
+}
+
+// countNext waits for one more owner's answer and reports whether it came.
+func (b *batch) countNext(ctx context.Context, until time.Time) bool {
+	if b.outstanding == 0 {
+		return false
+	}
+	s, err := run.Wait(ctx, until, b.answered)
+	if err != nil {
+		return false
+	}
+	b.outstanding--
+	for n, at := range s.slots {
+		a := s.failed
+		if a.err == nil && defences.BatchStatus {
+			a = b.ackOf(s.reply.Answers[n].Status, s.reply.Answers[n].Dot, s.reply.Epoch)
+		}
+		b.keys[at.key].note(at.target, a)
+	}
+	return true
+}
+
+// keepHints has hints kept for the owners that missed an acknowledged write. It leaves the
+// wait for late answers to a worker.
+func (b *batch) keepHints(deadline time.Time) {
+	keep := func() {
+		for n := range b.keys {
+			if k := &b.keys[n]; k.acked.Found() {
+				b.hints.Keep(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.missed(k.targets))
+			}
+		}
+	}
+	if b.outstanding == 0 || !b.life.Workers.Run(func() {
+		// The transport ends every request at the deadline, but a disk that hangs does not.
+		for b.countNext(b.life.Context(), deadline.Add(time.Second)) {
+		}
+		keep()
+	}) {
+		keep()
+	}
+}

@@ -1,0 +1,222 @@
+package coord
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// A readCall is one read at a set of owners in one epoch. It asks as many as the level needs,
+// and then one more for each that fails or keeps it waiting.
+type readCall struct {
+	call
+	key []byte // of a string, so it never changes
+
+	// Guarded by mu.
+	state          replica.Read
+	start, spareAt time.Time
+	first          int    // targets[:first] are asked at the start
+	asked          int    // targets[:asked] were asked
+	epoch          uint64 // the newest that a refusal named
+	answers        []answer
+	values         [][]byte // memory for the answers' values, by target
+}
+
+// A readResult is how a readCall stood when the coordinator stopped waiting.
+type readResult struct {
+	replica.Verdict
+	Found
+	start   time.Time
+	holders uint64 // a bit for each target that is known to hold the record
+	agreed  bool   // all answers were the same
+	unclear bool   // digests differed, so the record is not known
+	damaged bool   // every copy is
+	epoch   uint64
+}
+
+func (c *Coordinator) newReadCall() *readCall {
+	return &readCall{call: call{Coordinator: c, decided: make(chan struct{}, 1)}}
+}
+
+// read asks the targets, which it may reorder, until enough have answered. Unless it succeeds
+// it reports to f. Afterwards c must not be used.
+func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, deadline time.Time) readResult {
+	defer c.release()
+	c.sweeper.wake()
+	c.refs.Store(1)
+	start, first := run.Now(), len(targets)
+	if len(need.Groups) == 0 {
+		first = withSlowOwner(targets, need.Count, start)
+	}
+	c.key, c.targets, c.head = bytesOf(f.Key), append(c.targets[:0], targets...), c.head[:0]
+	q := replica.Request{Epoch: v.Number, Stamp: c.store.Clock.Now(), Key: c.key}
+	for i, t := range targets { // the first owner gives the whole record, and so do spares
+		q.To, q.Digest = t.UID, digests && i > 0 && i < first
+		c.head = q.AppendRead(c.head)
+	}
+	c.mu.Lock()
+	c.state, c.start, c.spareAt = replica.NewRead(need, len(targets)), start, start.Add(cluster.SpareAfter)
+	c.waiting, c.deadline, c.first, c.asked, c.epoch = true, deadline, first, 0, 0
+	c.answers, c.values = slices.Grow(c.answers[:0], len(targets))[:len(targets)], slices.Grow(c.values[:0], len(targets))[:len(targets)]
+	clear(c.answers)
+	c.mu.Unlock()
+
+	local := -1 // comes last, so that the others work meanwhile
+	for range first {
+		if i := c.next(); i >= 0 && targets[i].Local() {
+			local = i
+		} else {
+			c.ask(i)
+		}
+	}
+	c.ask(local)
+
+	c.awaitAndLock(ctx.Done())
+	s := &c.state
+	out := readResult{unclear: !s.Settle(), Verdict: s.Verdict(), start: start, agreed: s.Agreed(), damaged: s.AllDamaged(), epoch: c.epoch}
+	for i := range targets {
+		if s.Holds(i) {
+			out.holders |= 1 << i
+		}
+	}
+	if out.Verdict != replica.Done {
+		f.Received, f.Replicas = s.Answered(), replicaErrors(targets[:c.asked], c.answers, start)
+	}
+	joined, horizon := s.Joined(), s.Horizon()
+	c.mu.Unlock()
+	out.Found = found(joined, horizon)
+	return out
+}
+
+// withSlowOwner gives how many targets to ask at first: n, or one more if it is time to try a
+// slow owner again. That one is moved up; the call does not wait for it.
+func withSlowOwner(targets []cluster.Target, n int, now time.Time) int {
+	for i := n; i < len(targets); i++ {
+		if targets[i].Slow && targets[i].Health.RetryDue(now) {
+			targets[i], targets[n] = targets[n], targets[i]
+			return n + 1
+		}
+	}
+	return n
+}
+
+// next claims the next target to ask, or returns -1.
+func (c *readCall) next() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.waiting || c.asked == len(c.targets) {
+		return -1
+	}
+	c.asked++
+	return c.asked - 1
+}
+
+// ask asks target i, unless that is -1, and does not block. It leads to one call of note.
+func (c *readCall) ask(i int) {
+	if i < 0 {
+		return
+	}
+	c.refs.Add(1)
+	if t, size := &c.targets[i], len(c.head)/len(c.targets); !t.Local() {
+		if err := t.Peer.Call(replica.OpRead, c.deadline, c.head[i*size:(i+1)*size], nil, c, uint64(i)); err != nil {
+			c.note(i, store.Copy{}, 0, errs.FromSend(err))
+		}
+	} else if !c.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) }) && !c.store.Go(func() {
+		own, err := c.store.Read(c.key)
+		c.note(i, own, 0, err)
+	}) {
+		c.note(i, store.Copy{}, 0, errs.Overloaded)
+	}
+}
+
+// Complete takes the answer of another node. It must not block.
+func (c *readCall) Complete(tag uint64, body []byte, err error) {
+	var p replica.Reply
+	if err != nil {
+		err = errs.FromCall(err)
+	} else if p, err = replica.DecodeReadReply(body); err == nil {
+		c.cluster.Heard(&p, c.targets[tag].Node)
+		err = errs.FromStatus(p.Status)
+	}
+	c.note(int(tag), store.Copy{Record: p.Record, Horizon: p.Dot}, p.Epoch, err)
+}
+
+// note counts the answer of target i, asks another one if it failed, and drops its reference.
+func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
+	if err == nil {
+		err = c.store.Clock.ObserveRecord(&held.Record)
+	}
+	now := run.Now()
+	c.mu.Lock()
+	if c.answers[i] = (answer{true, err, now.Sub(c.start)}); err == nil && i < c.first {
+		c.targets[i].Health.NoteRead(now, c.answers[i].took)
+	}
+	switch {
+	case !c.waiting: // the coordinator may be using the joined value
+	case err == nil && held.Found():
+		c.values[i] = append(c.values[i][:0], held.Value...)
+		held.Value = c.values[i]
+		c.state.Answer(i, held.Record)
+	case err == nil:
+		c.state.Absent(i, held.Horizon.Stamp)
+	case errors.Is(err, errs.Damaged):
+		c.state.Damaged(i)
+	default:
+		c.epoch = max(c.epoch, epoch)
+		c.state.Fail(i)
+	}
+	if c.state.Verdict() != replica.Pending {
+		c.wakeLocked()
+	}
+	c.mu.Unlock()
+	if err != nil {
+		c.ask(c.next())
+	}
+	c.release()
+}
+
+// sweep ends the wait at the deadline, and before that asks a spare owner when it is time.
+func (c *readCall) sweep(now time.Time) {
+	c.mu.Lock()
+	if now.After(c.deadline) {
+		c.wakeLocked()
+	}
+	spare := c.waiting && now.After(c.spareAt) && c.asked < len(c.targets) && defences.SpareReads
+	if spare {
+		c.spareAt = now.Add(cluster.SpareAfter)
+		c.refs.Add(1) // the coordinator waits, so it still holds one
+		for i := range min(c.first, c.asked) {
+			if !c.answers[i].done {
+				c.targets[i].Health.NoteRead(now, now.Sub(c.start))
+			}
+		}
+	}
+	c.mu.Unlock()
+	if spare {
+		c.Counts.SpareReads.Add(1)
+		c.ask(c.next())
+		c.release()
+	}
+}
+
+// release drops one reference.
+func (c *readCall) release() {
+	if c.refs.Add(-1) != 0 {
+		return
+	}
+	c.key = nil
+	for i, b := range c.values { // nobody else refers to c
+		if cap(b) > keepValueBytes {
+			c.values[i] = nil
+		}
+	}
+	c.reads.Put(c)
+}

@@ -1,0 +1,195 @@
+package coord
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// maxSpan bounds the partitions of one page.
+	maxSpan = 512
+	// firstPageWait is how long a scan waits for a page, which may be a megabyte, before it
+	// asks other owners. Each time that happens the wait grows by pageWaitFactor, so that few
+	// pages are asked for in vain if all owners are slow.
+	firstPageWait, pageWaitFactor = 5 * cluster.SpareAfter, 4
+)
+
+// A Scan reads all keys in the order of their tokens, a page at a time.
+type Scan struct {
+	*Coordinator
+	level  Level
+	prefix string
+	after  string // all keys up to this one have been given
+	lo     uint64 // where the next page begins
+	span   int    // how many partitions it may have
+	wait   time.Duration
+	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
+	strikes map[uint64]int
+}
+
+// NewScan begins a scan of the keys with a prefix, behind the key after unless that is "".
+func (c *Coordinator) NewScan(level Level, prefix, after string) *Scan {
+	s := &Scan{Coordinator: c, level: level, prefix: prefix, after: after, span: maxSpan, wait: firstPageWait, strikes: map[uint64]int{}}
+	if after != "" {
+		s.lo = ring.Token(after)
+	}
+	return s
+}
+
+// Page reads the next records, tombstones among them, and reports whether there are more. That
+// may be so after DataLoss too, which skips a partition. The values are the caller's own.
+func (s *Scan) Page(ctx context.Context) (records []replica.KeyRecord, more bool, err error) {
+	f := Failure{Op: OpScan, Key: s.after, Level: s.level}
+	deadline, err := s.life.Deadline(ctx)
+	if err != nil {
+		return nil, false, f.Because(err)
+	}
+	failed := map[uint64]error{} // by UID: these are not asked for this page again
+	for range maxAttempts + 2*replica.MaxOwners {
+		v, err := s.readable(ctx, deadline)
+		if err = cmp.Or(err, s.cluster.CheckTime()); err != nil { // a scan is never handed over
+			return nil, false, f.Because(err)
+		}
+		p := v.Ring.Partition(s.lo)
+		chosen, spare, tooFew := s.choose(v, p, failed, &f)
+		switch {
+		case tooFew != nil && len(failed) > 0 && s.span > 1:
+			s.span = 1 // perhaps they failed because of a later partition
+			clear(failed)
+			continue
+		case errors.Is(tooFew, errs.DataLoss):
+			_, hi := v.Tokens(p)
+			return nil, s.skipTo(hi), tooFew
+		case len(chosen) == 0:
+			return nil, false, tooFew
+		}
+		hi, start, until := s.pageEnd(v, chosen, failed), run.Now(), deadline
+		if spare && defences.SpareReads {
+			until = earlier(deadline, start.Add(s.wait))
+		}
+		pages, answers := s.askPages(ctx, v, chosen, hi, until, deadline)
+		if len(pages) < len(chosen) {
+			f.Received, f.Replicas = len(pages), replicaErrors(chosen, answers, start)
+			if ctx.Err() != nil || !run.Now().Before(deadline) {
+				return nil, false, f.Because(waitError(ctx, replica.Pending))
+			}
+			s.blame(chosen, answers, failed)
+			continue
+		}
+		if tooFew != nil {
+			return nil, false, tooFew
+		}
+		records, last, err := s.merge(ctx, pages)
+		if errors.Is(err, errs.DataLoss) {
+			continue // it was found just now, and the next pages will end before it
+		} else if err != nil {
+			return nil, false, err
+		}
+		if s.span = min(2*s.span, maxSpan); last == nil {
+			return records, s.skipTo(hi), nil
+		}
+		s.after, s.lo = string(last), ring.Token(string(last))
+		return records, true, nil
+	}
+	return nil, false, f.Because(fmt.Errorf("%w: owners failed again and again", errs.Timeout))
+}
+
+// skipTo goes on behind the token hi, and reports whether there is anything.
+func (s *Scan) skipTo(hi uint64) (more bool) {
+	s.lo = hi + 1
+	return hi < store.LastToken
+}
+
+// blame notes who gave no page: those that failed are not asked for it again.
+func (s *Scan) blame(chosen []cluster.Target, answers []answer, failed map[uint64]error) {
+	waited := false
+	for i, a := range answers {
+		if !a.done {
+			waited = true
+		} else if a.err != nil {
+			failed[chosen[i].UID] = a.err
+		} else {
+			continue
+		}
+		s.strikes[chosen[i].UID]++
+	}
+	if waited {
+		s.wait *= pageWaitFactor
+		s.Counts.SpareReads.Add(1)
+	}
+}
+
+// choose gives the owners of partition p to ask: no more than the level needs, those with the
+// fewest strikes, in an order that is the same for partitions with the same owners. spare says
+// that there are others. If too few are left and all the rest are damaged it gives those that
+// are left along with the error, since it matters whether any of them has a good copy.
+func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
+	targets, need, err := choose(v, p, f, nil)
+	if err != nil {
+		return nil, false, err
+	}
+	var out uint64 // targets that are not asked
+	order := make([]int, len(targets))
+	replicas := make([]ReplicaError, len(targets))
+	for i, t := range targets {
+		order[i], replicas[i] = i, ReplicaError{Node: t.ID, Err: failed[t.UID]}
+		if t.Down {
+			replicas[i].Err = errs.Down
+		}
+		if replicas[i].Err != nil {
+			out |= 1 << i
+		}
+	}
+	if !need.Possible(out, len(targets)) {
+		f.Replicas = replicas
+		err = f.Because(errs.Partial)
+		if slices.ContainsFunc(replicas, func(r ReplicaError) bool { return r.Err != nil && !errors.Is(r.Err, errs.Damaged) }) {
+			return nil, false, err
+		}
+	}
+	slices.SortFunc(order, func(i, j int) int {
+		a, b := &targets[i], &targets[j]
+		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(a.Rank(), b.Rank()), strings.Compare(a.ID, b.ID))
+	})
+	for _, i := range slices.Backward(order) {
+		if out>>i&1 == 0 && need.Possible(out|1<<i, len(targets)) {
+			out |= 1 << i
+			spare = true
+		}
+	}
+	for _, i := range order {
+		if out>>i&1 == 0 {
+			chosen = append(chosen, targets[i])
+		}
+	}
+	return chosen, spare, err
+}
+
+// pageEnd is the last token of the run of partitions for which the same owners are chosen.
+func (s *Scan) pageEnd(v *cluster.View, chosen []cluster.Target, failed map[uint64]error) uint64 {
+	p := v.Ring.Partition(s.lo)
+	_, hi := v.Ring.Range(p)
+	end := min(p+s.span, v.Ring.Partitions())
+	for p++; p < end; p++ {
+		f := Failure{Op: OpScan, Level: s.level}
+		other, _, err := s.choose(v, p, failed, &f)
+		if err != nil || !slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool { return a.UID == b.UID }) {
+			break
+		}
+		_, hi = v.Ring.Range(p)
+	}
+	return min(hi, store.LastToken)
+}

@@ -1,0 +1,97 @@
+package coord
+
+import (
+	"bytes"
+	"context"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/owner"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// askPages asks each of the owners for the page that ends at hi, and waits for them until the
+// given time. It gives the pages that came, and what each owner did.
+func (s *Scan) askPages(ctx context.Context, v *cluster.View, chosen []cluster.Target, hi uint64, until, deadline time.Time) (pages []replica.ScanReply, answers []answer) {
+	type reply struct {
+		from int
+		page replica.ScanReply
+		err  error
+	}
+	start, replies := run.Now(), make(chan reply, len(chosen))
+	for i, t := range chosen {
+		q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: s.lo, Hi: hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
+		done := func(page replica.ScanReply, err error) {
+			if err == nil && page.More && !advances(&q, page.Last) {
+				err = replica.ErrMalformed // the same page would be asked for without end
+			}
+			replies <- reply{i, page, err}
+		}
+		var err error
+		if !t.Local() {
+			err = s.cluster.Send(t.Node, replica.OpScan, q.Append(nil), nil, deadline, func(a cluster.Answer) { done(cluster.Decode(a, replica.DecodeScanReply)) })
+		} else if !s.store.Go(func() { done(s.owner.Page(&q, deadline)) }) {
+			err = errs.Overloaded
+		}
+		if err != nil {
+			done(replica.ScanReply{}, err)
+		}
+	}
+	answers = make([]answer, len(chosen))
+	for range chosen {
+		r, err := run.Wait(ctx, until, replies)
+		if err != nil {
+			break
+		}
+		if answers[r.from] = (answer{true, r.err, run.Since(start)}); r.err == nil {
+			pages = append(pages, r.page)
+		}
+	}
+	return pages, answers
+}
+
+// advances reports whether a page that ends with the key last has gone on from where q
+// begins, and not beyond its end.
+func advances(q *replica.ScanRequest, last []byte) bool {
+	token := lsm.Token(last)
+	return token >= q.Lo && token <= q.Hi && (len(q.After) == 0 || owner.CompareKeys(last, q.After) > 0)
+}
+
+// merge joins the owners' pages up to the key last, where the shortest one ends; nil if all are
+// whole. A key on which the owners differ is read again, which repairs it.
+func (s *Scan) merge(ctx context.Context, pages []replica.ScanReply) (records []replica.KeyRecord, last []byte, err error) {
+	for _, p := range pages {
+		if p.More && (last == nil || owner.CompareKeys(p.Last, last) < 0) {
+			last = p.Last
+		}
+	}
+	for {
+		var key []byte // the next one in the order
+		for _, p := range pages {
+			if len(p.Records) > 0 && (key == nil || owner.CompareKeys(p.Records[0].Key, key) < 0) {
+				key = p.Records[0].Key
+			}
+		}
+		if key == nil || last != nil && owner.CompareKeys(key, last) > 0 {
+			return records, last, nil
+		}
+		r := replica.NewRead(replica.Need{Count: len(pages)}, len(pages))
+		for i := range pages {
+			var rec replica.Record
+			if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {
+				rec, p.Records = p.Records[0].Record, p.Records[1:]
+			}
+			r.Answer(i, rec)
+		}
+		got := found(r.Joined(), 0)
+		if r.Verdict() != replica.Done || !r.Agreed() || s.store.Clock.ObserveRecord(&got.Record) != nil {
+			if got, err = s.get(ctx, string(key), s.level); err != nil {
+				return nil, nil, err
+			}
+		}
+		records = append(records, replica.KeyRecord{Key: key, Record: got.Record})
+	}
+}

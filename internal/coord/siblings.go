@@ -1,0 +1,54 @@
+package coord
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/vclock"
+)
+
+// The limits of the siblings of one key, which the root package documents.
+const MaxSiblings, MaxSiblingBytes = 100, 1 << 20
+
+// replaceSiblings adds value to a set in the place of what seen covers.
+//
+// It leaves out siblings that have expired even by the slowest clock. The history has seen
+// them, so a join drops them at the other owners too, and what they replaced never comes back.
+// Only if there would be too many does it leave out all that are not alive now.
+func replaceSiblings(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowest time.Time) (vclock.Set, vclock.Version, error) {
+	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return expired(s, slowest) })
+	next, version := set.Replace(seen, value)
+	if checkSiblings(next) == nil || !defences.SiblingLimit {
+		return next, version, nil
+	}
+	set.Siblings = Alive(set, now)
+	if next, version = set.Replace(seen, value); len(next.Siblings) < len(set.Siblings) {
+		return next, version, nil
+	}
+	return next, version, checkSiblings(next)
+}
+
+// checkSiblings fails if a set is beyond the limits. A single value never is.
+func checkSiblings(set vclock.Set) error {
+	n, size := len(set.Siblings), 0
+	for i := range set.Siblings {
+		size += len(set.Siblings[i].Value)
+	}
+	if n < 2 || n <= MaxSiblings && size <= MaxSiblingBytes {
+		return nil
+	}
+	return fmt.Errorf("%w: %d with %d bytes; at most %d with %d bytes may stand beside each other: read the key, merge them, and put the result with Replaces",
+		errs.TooManySiblings, n, size, MaxSiblings, MaxSiblingBytes)
+}
+
+// Alive gives the siblings that are neither deleted nor expired.
+func Alive(set vclock.Set, now time.Time) []vclock.Sibling {
+	return slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return s.Tombstone || expired(s, now) })
+}
+
+func expired(s vclock.Sibling, now time.Time) bool {
+	return s.Deadline != 0 && s.Deadline <= now.UnixMilli()
+}

@@ -1,0 +1,104 @@
+package coord
+
+import (
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// An answer is one owner's part in a call.
+type answer struct {
+	done bool
+	err  error
+	took time.Duration
+}
+
+func replicaErrors(targets []cluster.Target, answers []answer, start time.Time) []ReplicaError {
+	out := make([]ReplicaError, len(targets))
+	for i, t := range targets {
+		a := answers[i]
+		if !a.done {
+			a = answer{err: errs.NoAnswer, took: run.Now().Sub(start)}
+		}
+		out[i] = ReplicaError{Node: t.ID, Err: a.err, Took: a.took}
+	}
+	return out
+}
+
+// An ack is what one owner said to a write.
+type ack struct {
+	err    error      // nil if it has the write
+	unsure bool       // it may have the write in spite of err
+	newer  vclock.Dot // what it holds, if err is Superseded
+	epoch  uint64     // that it knows
+}
+
+// ackOf reads an owner's reply.
+func (c *Coordinator) ackOf(status replica.Status, newer vclock.Dot, epoch uint64) ack {
+	switch {
+	case status == replica.OK, status == replica.Superseded && !defences.Restamp:
+		return ack{}
+	case status == replica.Superseded && c.store.Clock.Observe(newer.Stamp) != nil:
+		return ack{err: errs.ClockSkew, unsure: true} // it took a stamp that others refuse
+	}
+	return ack{errs.FromStatus(status), status == replica.Uncertain, newer, epoch}
+}
+
+// A tally counts the owners' answers to one write, made alone or in a batch.
+type tally struct {
+	replica.Write
+	start   time.Time
+	answers []answer // by target
+	pending int
+	unsure  bool   // an owner that failed may have the write
+	epoch   uint64 // the newest that a refusal named
+}
+
+func (t *tally) reset(need replica.Need, owners int) {
+	*t = tally{Write: replica.NewWrite(need, owners), start: run.Now(), answers: slices.Grow(t.answers[:0], owners)[:owners], pending: owners}
+	clear(t.answers)
+}
+
+func (t *tally) note(i int, a ack) {
+	switch a.err {
+	case nil:
+		t.Ack(i)
+	case errs.Superseded:
+		t.Superseded(i, a.newer)
+	default:
+		t.Fail(i)
+		t.unsure, t.epoch = t.unsure || a.unsure, max(t.epoch, a.epoch)
+	}
+	t.answers[i] = answer{true, a.err, run.Since(t.start)}
+	t.pending--
+}
+
+// refusedSoFar reports whether the write has failed and all that answered refused it. The rest
+// is worth a short wait: if they refuse too, the caller learns that nothing was stored.
+func (t *tally) refusedSoFar() bool {
+	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
+}
+
+// report puts into f how a write stands that has not met its level. An owner that holds a
+// newer write may keep this one as well.
+func (t *tally) report(f *Failure, targets []cluster.Target) {
+	f.Received, f.Replicas = t.Acked(), replicaErrors(targets, t.answers, t.start)
+	f.Unknown = f.Unknown || t.Verdict() == replica.Restamp || (t.Acked() > 0 || t.unsure || t.pending > 0) && defences.Outcomes
+}
+
+// missed are the owners for which a hint of the write is of use.
+func (t *tally) missed(targets []cluster.Target) (uids []uint64) {
+	for i, a := range t.answers {
+		final := targets[i].StandIn == nil && (a.err == errs.Superseded || a.err == errs.Behind)
+		if !a.done || a.err != nil && !final {
+			uids = append(uids, targets[i].UID)
+		}
+	}
+	return uids
+}

@@ -1,0 +1,99 @@
+package coord
+
+import (
+	"cmp"
+	"math/bits"
+	"slices"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
+)
+
+// targetRoom holds the targets of a call on its stack, unless there are unusually many.
+type targetRoom [8]cluster.Target
+
+// choose gives, in dst's memory, the owners of partition p that the call f goes to, and which
+// of them must answer. It fills in the numbers of f, and fails if too few are up. A read at a
+// local level stays in this data centre; a write goes to all owners.
+func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
+	targets := v.Targets(dst, p)
+	need, err := f.Level.need(targets)
+	switch {
+	case f.sloppy && !v.Sloppy:
+		return nil, need, errs.Invalidf("Sloppy, but the cluster was formed without Options.SloppyQuorum")
+	case f.sloppy:
+		findStandIns(v, p, f.Level, targets)
+	case err == nil && f.Level.local() && f.reads():
+		targets, need = slices.DeleteFunc(targets, far), replica.Need{Count: need.Total()}
+	}
+	var down uint64
+	for i := range targets {
+		if targets[i].Down && targets[i].StandIn == nil {
+			down |= 1 << i
+		}
+	}
+	f.Required, f.Alive = need.Total(), len(targets)-bits.OnesCount64(down)
+	if err == nil && !need.Possible(down, len(targets)) {
+		f.Replicas, err = downReplicas(targets), errs.Unavailable
+	}
+	if err != nil {
+		return nil, need, f.Because(err)
+	}
+	return targets, need, nil
+}
+
+func far(t cluster.Target) bool { return !t.Near }
+
+// holdersNeeded is how many of the targets must hold what a read returns: a majority if the
+// read needs as many answers, else none (rule: write-back).
+func holdersNeeded(targets []cluster.Target, need replica.Need) int {
+	if majority := replica.Majority(len(targets)); need.Total() >= majority {
+		return majority
+	}
+	return 0
+}
+
+// findStandIns finds, for each owner that is down, a live member to keep a counted hint: the
+// next fallback, or else this node, in the owner's data centre if the level counts by centre.
+// Each stands in for one owner, so that there are as many copies as the level counts.
+func findStandIns(v *cluster.View, p int, level Level, targets []cluster.Target) {
+	if !slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Down }) {
+		return
+	}
+	free := v.Fallbacks(p)
+	if v.Self >= 0 && !v.Owned.Has(p) && !slices.Contains(free, v.Self) {
+		free = append(free, v.Self)
+	}
+	for i, t := range targets {
+		fits := func(j int32) bool {
+			return t.Down && v.Nodes[j].Up() && (!level.byCentre() || v.Nodes[j].Centre == t.Centre)
+		}
+		if n := slices.IndexFunc(free, fits); n >= 0 {
+			targets[i].StandIn = &v.Nodes[free[n]]
+			free = slices.Delete(free, n, n+1)
+		}
+	}
+}
+
+// inRingOrder orders the owners of partition p in the same way at every node.
+func inRingOrder(v *cluster.View, p int, targets []cluster.Target) {
+	position := func(t cluster.Target) int {
+		return slices.IndexFunc(v.Ring.Owners(p), func(i int32) bool { return v.Nodes[i].UID == t.UID })
+	}
+	slices.SortFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(position(a), position(b)) })
+}
+
+// healthyFirst moves degraded targets behind the others, and dead ones to the end.
+func healthyFirst(targets []cluster.Target) {
+	class := func(t *cluster.Target) int {
+		switch {
+		case t.Down:
+			return 2
+		case t.Degraded:
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(class(&a), class(&b)) })
+}

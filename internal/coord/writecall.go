@@ -1,0 +1,206 @@
+package coord
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// A writeCall is one record on its way to a set of owners, under one dot and in one epoch.
+type writeCall struct {
+	call
+	local     store.Write // this node's share
+	self      int         // its index among the targets
+	writeBack bool
+	// hint is a copy of the record, if it was acknowledged before every owner had it.
+	hint replica.KeyRecord
+
+	// Guarded by mu.
+	tally  tally
+	beside replica.Record
+}
+
+// A writeResult is how a writeCall stood when the coordinator stopped waiting.
+type writeResult struct {
+	replica.Verdict
+	newer  vclock.Dot     // to restamp above
+	epoch  uint64         // the newest that a refusal named
+	beside replica.Record // what owners hold that a causal write did not send, joined
+}
+
+func (c *Coordinator) newWriteCall() *writeCall {
+	w := &writeCall{call: call{Coordinator: c, decided: make(chan struct{}, 1)}}
+	w.local = store.Write{Records: make([]replica.KeyRecord, 1), Origin: store.Local, Done: w.localDone}
+	return w
+}
+
+// send sends q to the targets and waits until enough of them have synced it, or that has become
+// impossible, or the time is over. Unless it succeeds it reports to f. A causal record that is
+// no write-back has been synced here already. Afterwards c must not be used.
+func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *Failure, deadline time.Time) writeResult {
+	defer c.release()
+	c.sweeper.wake()
+	c.refs.Store(int32(1 + len(targets)))
+	c.targets, c.self, c.writeBack = append(c.targets[:0], targets...), -1, q.Repair
+	c.mu.Lock()
+	c.tally.reset(need, len(targets))
+	if c.waiting, c.deadline = true, deadline; need.None() {
+		c.wakeLocked()
+	}
+	c.mu.Unlock()
+
+	q.Epoch, q.Stamp = v.Number, c.store.Clock.Now()
+	c.fanOut(v, q, deadline)
+
+	c.awaitAndLock(ctx.Done())
+	out := writeResult{c.tally.Verdict(), c.tally.Newer(), c.tally.epoch, c.beside}
+	if out.Verdict != replica.Done {
+		c.tally.report(f, targets)
+	}
+	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
+	c.beside = replica.Record{}
+	c.mu.Unlock()
+	if mayNeedHint {
+		value := append(c.hint.Value[:0], q.Record.Value...)
+		c.hint.Key, c.hint.Record = append(c.hint.Key[:0], q.Key...), q.Record
+		c.hint.Value = value
+	}
+	return out
+}
+
+// fanOut asks every target, this node last. Each leads to one call of note.
+func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, deadline time.Time) {
+	op := replica.OpWrite
+	if q.Record.Causal && !q.Repair {
+		op = replica.OpCausal
+	}
+	c.head = q.AppendWriteHead(c.head[:0])
+	for i, t := range c.targets {
+		switch {
+		case t.StandIn != nil:
+			c.askStandIn(v, i, *q, deadline)
+		case t.Local():
+			c.self = i
+		default:
+			replica.Redirect(c.head, t.UID)
+			if err := t.Peer.Call(op, deadline, c.head, q.Record.Value, c, uint64(i)); err != nil {
+				c.note(i, ack{err: errs.FromSend(err)})
+			}
+		}
+	}
+	switch {
+	case c.self < 0:
+	case op == replica.OpCausal:
+		c.note(c.self, ack{})
+	default:
+		c.local.Records[0], c.local.Epoch, c.local.Source = replica.KeyRecord{Key: q.Key, Record: q.Record}, v.Number, replica.Fresh
+		if q.Repair {
+			c.local.Source = replica.WrittenBack
+		}
+		c.owner.Write(&c.local, deadline)
+	}
+}
+
+// askStandIn has a counted hint kept in the place of target i.
+func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadline time.Time) {
+	n, owners := c.targets[i].StandIn, []uint64{c.targets[i].UID}
+	if n.Local() {
+		c.hints.Count(v, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.ackOf(s, vclock.Dot{}, 0)) })
+		return
+	}
+	q.To = n.UID
+	hint := replica.HintRequest{Request: q, Targets: owners, Counted: true}
+	if err := n.Peer.Call(replica.OpHint, deadline, hint.AppendHead(nil), q.Record.Value, c, uint64(i)); err != nil {
+		c.note(i, ack{err: errs.FromSend(err)})
+	}
+}
+
+// Complete takes the answer of another node. It must not block.
+func (c *writeCall) Complete(tag uint64, body []byte, err error) {
+	if err != nil {
+		c.note(int(tag), ack{err: errs.FromCall(err), unsure: errs.MayHaveActed(err)})
+		return
+	}
+	p, err := replica.DecodeReply(body)
+	if err == nil && p.Record.Found() {
+		err = c.joinBeside(p.Record)
+	}
+	if err != nil {
+		c.note(int(tag), ack{err: err, unsure: true})
+		return
+	}
+	c.cluster.Heard(&p, cmp.Or(c.targets[tag].StandIn, c.targets[tag].Node))
+	c.note(int(tag), c.ackOf(p.Status, p.Dot, p.Epoch))
+}
+
+// joinBeside takes in what an owner holds beside a causal write.
+func (c *writeCall) joinBeside(rec replica.Record) error {
+	if rec.Digest {
+		return replica.ErrMalformed
+	}
+	if err := c.store.Clock.ObserveRecord(&rec); err != nil {
+		return err
+	}
+	rec.Value = bytes.Clone(rec.Value)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	joined, err := replica.Join(c.beside, rec)
+	if err == nil && c.waiting {
+		c.beside = joined
+	}
+	return err
+}
+
+// localDone takes this node's answer.
+func (c *writeCall) localDone(logErr error) {
+	c.local.Records[0] = replica.KeyRecord{}
+	a := c.ackOf(c.local.Answers[0].Status, c.local.Answers[0].Dot, c.store.Place().Number)
+	if logErr != nil {
+		a.err = logErr // it says more than the status
+	}
+	c.note(c.self, a)
+}
+
+// note counts the answer of target i and drops its reference.
+func (c *writeCall) note(i int, a ack) {
+	c.mu.Lock()
+	switch c.tally.note(i, a); {
+	case !c.waiting || c.tally.Verdict() == replica.Pending:
+	case c.writeBack || !c.tally.refusedSoFar():
+		c.wakeLocked()
+	default:
+		c.deadline = earlier(c.deadline, run.Now().Add(cluster.SpareAfter))
+	}
+	c.mu.Unlock()
+	c.release()
+}
+
+// release drops one reference. With the last one it is known which owners need a hint.
+func (c *writeCall) release() {
+	if c.refs.Add(-1) != 0 {
+		return
+	}
+	if c.hint.Found() {
+		c.hints.Keep(c.hint, c.tally.missed(c.targets))
+		c.hint.Dot = vclock.Dot{}
+	}
+	if cap(c.hint.Value) > keepValueBytes {
+		c.hint.Value = nil
+	}
+	c.writes.Put(c)
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}

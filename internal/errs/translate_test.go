@@ -1,0 +1,44 @@
+package errs
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
+)
+
+// TestRoundTrip: what crosses the wire as a status or a fault arrives as the same error.
+func TestRoundTrip(t *testing.T) {
+	for _, row := range table {
+		sent, want := fmt.Errorf("wrapped: %w", row.err), row.err
+		if want == Closed {
+			want = NotReady // the node that hears it is not closed
+		}
+		if row.status != 0 {
+			require.Equal(t, want, FromStatus(Status(sent)))
+		}
+		if row.fault != 0 {
+			require.Equal(t, want, FromFault(Fault(sent)))
+		}
+		for _, err := range row.engine {
+			require.ErrorIs(t, FromEngine(err), row.err)
+			require.Equal(t, row.status, Status(err))
+		}
+	}
+}
+
+// TestUnknownErrors: what is not understood never passes for success, or for "nothing stored".
+func TestUnknownErrors(t *testing.T) {
+	require.Equal(t, replica.Uncertain, Status(io.EOF))
+	require.Equal(t, replica.Uncertain, Status(errors.Join(lsm.ErrReadOnly, lsm.ErrUncertain)))
+	require.False(t, NotApplied(FromFault(Fault(io.EOF))))
+	require.Error(t, FromStatus(200))
+	require.Error(t, FromFault(200))
+	require.Error(t, FromCall(&transport.RemoteError{Code: uint8(replica.OK)}))
+}

@@ -1,0 +1,216 @@
+package hints
+
+import (
+	"bytes"
+	"iter"
+	"maps"
+	"runtime"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// A delivery is one message to an owner, of hints or of marks.
+type delivery struct {
+	owner   uint64
+	hints   []store.Entry           // their keys and versions when they were read
+	counted bool                    // all of them are, or none
+	marks   map[replica.Mark]uint64 // and how often each had been set
+	worked  time.Duration           // to read the hints
+	answer  cluster.Answer
+}
+
+// A cursor walks once over the hints for one owner.
+type cursor struct {
+	next  func() (store.Entry, error, bool)
+	stop  func()
+	ahead store.Entry // if present: read, and not yet sent
+}
+
+// deliver sends the next message to each owner that is due for one.
+func (h *Hints) deliver() {
+	up := func(owner uint64) bool { return h.reach(owner) != nil }
+	for !h.life.Stopped() {
+		owner, credit, ok := h.handoff.Due(run.Now(), up)
+		if !ok {
+			break
+		}
+		if !h.send(owner, credit) {
+			h.failed(owner)
+		}
+	}
+	// An idle cursor would keep tables on disk that have been compacted since.
+	for _, owner := range slices.Sorted(maps.Keys(h.cursors)) {
+		if n, _, _ := h.handoff.Pending(owner); n == 0 || !up(owner) {
+			h.closeCursor(owner)
+		}
+	}
+}
+
+// reach is the owner, or the member that replaced it, if it is up.
+func (h *Hints) reach(owner uint64) *cluster.Node {
+	if v := h.cluster.View(); v != nil {
+		return v.Reach(v.Successor(owner))
+	}
+	return nil
+}
+
+// send sends hints up to the credit or, with a credit of 0, the owner's marks.
+func (h *Hints) send(owner uint64, credit int) bool {
+	to := h.reach(owner)
+	if to == nil {
+		return false
+	}
+	began, head := run.Now(), h.store.Head(replica.OK)
+	d := &delivery{owner: owner, marks: map[replica.Mark]uint64{}}
+	op, msg := replica.OpBatch, []byte(nil)
+	if credit == 0 {
+		q := replica.Needs{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
+		for _, m := range sortedMarks(h.marks) {
+			if m.Target == owner {
+				d.marks[m], q.Partitions = h.marks[m], append(q.Partitions, m.Partition)
+			}
+		}
+		op, msg = replica.OpNeeds, q.Append(nil)
+	} else {
+		q := replica.Batch{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
+		if !h.fill(d, &q, credit) {
+			return false
+		}
+		msg, d.worked = q.Append(nil), run.Since(began)
+	}
+	return h.cluster.Send(to, op, msg, nil, began.Add(h.life.MaxRequest), func(a cluster.Answer) {
+		d.answer = a
+		h.post(true, func(in *inbox) { in.answers = append(in.answers, d) })
+	}) == nil
+}
+
+// fill reads at least one hint into q, and more up to the credit. It reports whether it could.
+func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
+	c, resumed := h.cursors[d.owner]
+	if !resumed {
+		c = &cursor{}
+		c.next, c.stop = iter.Pull2(h.store.ScanOutbox)
+		h.cursors[d.owner] = c
+	}
+	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.Entry{}) {
+		hint, err := c.peek(d.owner)
+		if err != nil {
+			return false
+		}
+		if !c.ahead.Present {
+			h.closeCursor(d.owner)
+			break
+		}
+		if size += hint.Size(); len(q.Records) > 0 && (size > credit || hint.Counted != q.Counted) {
+			break
+		}
+		q.Counted, d.counted = hint.Counted, hint.Counted
+		q.Records = append(q.Records, hint.KeyRecord)
+		d.hints = append(d.hints, store.Entry{Key: c.ahead.Key, Version: c.ahead.Version})
+	}
+	switch {
+	case len(q.Records) > 0:
+		return true
+	case resumed:
+		return h.fill(d, q, credit) // from the beginning
+	}
+	n, _, size := h.handoff.Pending(d.owner) // a whole walk found none, so the counts were wrong
+	h.handoff.Kept(d.owner, -n, -size)
+	return false
+}
+
+// peek reads the owner's next hint into c.ahead, which is not present at the end.
+func (c *cursor) peek(owner uint64) (replica.Hint, error) {
+	for !c.ahead.Present {
+		e, err, ok := c.next()
+		if err != nil || !ok {
+			return replica.Hint{}, err
+		}
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && hint.Target == owner {
+			e.Key, e.Value = bytes.Clone(e.Key), bytes.Clone(e.Value)
+			c.ahead = e
+		}
+	}
+	return replica.DecodeHint(c.ahead.Key, c.ahead.Value)
+}
+
+func (h *Hints) closeCursor(owner uint64) {
+	if c := h.cursors[owner]; c != nil {
+		c.stop()
+		delete(h.cursors, owner)
+	}
+}
+
+// failed has the delivery to an owner begin again after a pause.
+func (h *Hints) failed(owner uint64) {
+	h.handoff.Failed(run.Now(), owner)
+	h.closeCursor(owner)
+}
+
+// delivered deletes what an owner has confirmed, unless it was written again meanwhile, and
+// notes the owner's credit.
+func (h *Hints) delivered(d *delivery) {
+	reply, err := replica.BatchReply{}, d.answer.Err
+	if err == nil && len(d.hints) > 0 {
+		reply, err = replica.DecodeBatchReply(d.answer.Body, len(d.hints))
+	}
+	if err != nil && defences.HintAck {
+		h.failed(d.owner)
+		return
+	} else if err != nil {
+		reply.Statuses = make([]replica.Status, len(d.hints)) // all OK
+	}
+	began := run.Now()
+	deletes, size, retry := h.confirmed(d, reply.Statuses)
+	hints := len(deletes)
+	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
+	for _, m := range sortedMarks(d.marks) {
+		deletes = append(deletes, h.markEntry(m, false))
+	}
+	d.worked += run.Since(began)
+	if h.store.WriteOutbox(deletes) != nil {
+		h.handoff.Failed(run.Now(), d.owner) // they are delivered again
+		return
+	}
+	for m := range d.marks {
+		delete(h.marks, m)
+	}
+	h.handoff.Kept(d.owner, -hints, -size)
+	h.handoff.Marked(d.owner, -len(d.marks))
+	if retry {
+		h.failed(d.owner)
+		return
+	}
+	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseAfter(d.worked))
+	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
+}
+
+// confirmed gives the entries that delete the hints which are done with, their size, and
+// whether others have to be sent again.
+func (h *Hints) confirmed(d *delivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
+	for i, sent := range d.hints {
+		if i%yieldEvery == 0 {
+			runtime.Gosched()
+		}
+		switch s := statuses[i]; {
+		case s == replica.OK:
+			h.Counts.Delivered.Add(1)
+		case s == replica.Behind, !d.counted && (s == replica.Invalid || s == replica.NotOwner): // for good
+			h.Counts.Refused.Add(1)
+		default:
+			retry = true
+			continue
+		}
+		if e, _ := h.store.ReadOutbox(sent.Key); e.Present && (e.Version == sent.Version || !defences.HintStamps) {
+			deletes, size = append(deletes, store.Entry{Key: e.Key, Version: e.Version}), size+e.Size()
+			h.recount = h.recount || d.counted
+		}
+	}
+	return deletes, size, retry
+}

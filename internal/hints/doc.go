@@ -1,0 +1,17 @@
+// Package hints keeps acknowledged writes for owners that missed them, and delivers them
+// when the owner is back.
+//
+// There is one hint for each owner and key, in the store's outbox. Where there is no room
+// or no time for a hint, a mark says instead that the owner has to exchange the partition.
+// A counted hint stands in for an owner in a Sloppy write.
+//
+// Rules:
+//   - A hint is deleted only when its owner has the record on disk or has refused it for
+//     good (rule: hint-until-held).
+//   - A counted hint is never replaced by a mark. It is taken only above this node's floor,
+//     and the floor stays below it. No horizon passes any member's floor, so no owner
+//     refuses the hint, or purges a newer tombstone, while it is on its way.
+//   - One loop owns the state and writes the outbox; others leave work in its inbox.
+//
+// It calls cluster and store. Packages coord, repair and inspect call it.
+package hints

@@ -1,0 +1,67 @@
+package hints
+
+import (
+	"cmp"
+	"math"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// RaiseFloor raises the floor to a stamp, or as far as the counted hints here allow,
+// durably, and gives it. If the deadline passes first it fails with Overloaded.
+func (h *Hints) RaiseFloor(to uint64, again bool, deadline time.Time) (uint64, error) {
+	type result struct {
+		floor uint64
+		err   error
+	}
+	raised := make(chan result, 1)
+	h.post(true, func(in *inbox) {
+		in.raises = append(in.raises, func() {
+			floor, err := h.raiseFloor(to, again)
+			raised <- result{floor, errs.FromEngine(err)}
+		})
+	})
+	r, err := run.Wait(h.life.Context(), deadline, raised)
+	if err == errs.Timeout {
+		err = errs.Overloaded
+	}
+	return r.floor, cmp.Or(err, r.err)
+}
+
+func (h *Hints) raiseFloor(to uint64, again bool) (uint64, error) {
+	if h.recount {
+		lowest := uint64(math.MaxUint64)
+		for e, err := range h.store.ScanOutbox {
+			if err != nil {
+				return 0, err
+			}
+			if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil {
+				lowest = min(lowest, countedStamp(&hint))
+			}
+		}
+		h.lowest, h.recount = lowest, false
+	}
+	limit := h.lowest - 1
+	if to = min(to, limit); to > h.floor || again {
+		to = max(to, h.floor)
+		if err := h.store.Keys.Set(store.Number(store.KeyHintFloor, to)); err != nil {
+			return 0, err
+		}
+		h.floor = to
+	}
+	return min(h.floor, limit), nil
+}
+
+// countedStamp is the stamp that a hint keeps the floor below: the greatest one there is,
+// unless the hint is counted.
+func countedStamp(hint *replica.Hint) uint64 {
+	if !hint.Counted {
+		return math.MaxUint64
+	}
+	stamp, _ := store.LowestStamp(&hint.KeyRecord) // it was checked when it came in
+	return stamp
+}

@@ -1,0 +1,129 @@
+package inspect
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+// conditionWait is how long a member may take to answer, or to write to its log, and still
+// count towards a quorum.
+const conditionWait = 500 * time.Millisecond
+
+// A Condition is how one member stands. Its fields are those of kvstore.MemberStatus.
+type Condition struct {
+	Partitions, Primary, Lacking int
+	SafeToStop                   bool
+
+	told    *replica.ConditionReply // nil if it did not answer
+	waiting int                     // hints and marks that others keep for it
+}
+
+// serves reports whether the member counts towards the quorums of partition p.
+func (c *Condition) serves(p int) bool {
+	return c.told != nil && !c.told.Refuses && !ring.Set(c.told.Incomplete).Has(p)
+}
+
+func (in *Inspector) ownCondition(v *cluster.View, _ []byte) []byte {
+	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: in.store.Engine().Refuses() || in.store.Throttle.Delay() > conditionWait}
+	incomplete, needed := v.Owned, v.Owned.Intersect(in.repair.Needs())
+	if in.cluster.Trusted() {
+		incomplete = v.Owned.Intersect(in.store.Damage.Incomplete())
+	}
+	if incomplete.Len()+needed.Len() > 0 {
+		p.Incomplete, p.Needed = incomplete, needed
+	}
+	for uid, b := range in.hints.Pending() {
+		if b.Hints > 0 || b.Partitions > 0 {
+			p.Kept = append(p.Kept, replica.Kept{Target: uid, Hints: uint32(b.Hints), Partitions: uint32(b.Partitions)})
+		}
+	}
+	return p.Append(nil)
+}
+
+// Conditions gives the condition of each member, in the order of v.Nodes, and the number of
+// partitions that lose their quorum if one more member goes.
+func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Condition, atRisk int) {
+	all = make([]Condition, len(v.Nodes))
+	own, waiting := make(chan cluster.Answer, 1), map[uint64]int{}
+	own <- cluster.Answer{Body: in.ownCondition(v, nil)}
+	anyKey := []byte{'*'} // the request has the form of a read
+	deadline := run.Now().Add(conditionWait)
+	for i, a := range collect(ctx, in.askAll(v, replica.OpCondition, anyKey, own, deadline), deadline) {
+		// An older version is there, but does not say what it lacks.
+		if p, err := cluster.Decode(a, replica.DecodeConditionReply); err == nil || err == errs.Older {
+			all[i].told = &p
+			for _, k := range p.Kept {
+				waiting[v.Successor(k.Target)] += int(k.Hints) + int(k.Partitions)
+			}
+		}
+	}
+	for i := range all {
+		all[i].SafeToStop, all[i].waiting = true, waiting[v.Nodes[i].UID]
+	}
+	for p := range v.Ring.Partitions() {
+		all[v.Ring.Owners(p)[0]].Primary++
+		for _, i := range v.Ring.Owners(p) {
+			c := &all[i]
+			if c.Partitions++; c.told == nil || ring.Set(c.told.Incomplete).Has(p) || ring.Set(c.told.Needed).Has(p) {
+				c.Lacking++ // one that is silent may come back with nothing
+			}
+		}
+		if judge(v, p, all) {
+			atRisk++
+		}
+	}
+	for i := range all {
+		all[i].Lacking = min(all[i].Lacking+all[i].waiting, all[i].Partitions)
+	}
+	return all, atRisk
+}
+
+// judge clears SafeToStop of the owners that partition p cannot do without, and reports
+// whether p is at risk.
+func judge(v *cluster.View, p int, all []Condition) (atRisk bool) {
+	for n, owners := range quorums(v, p) {
+		serving, majority := 0, replica.Majority(len(owners))
+		for _, i := range owners {
+			if all[i].serves(p) {
+				serving++
+			}
+		}
+		atRisk = atRisk || serving <= majority && (n == 0 || len(owners) > 2)
+		for j, i := range owners {
+			left := serving
+			if all[i].serves(p) {
+				left--
+			}
+			if len(owners) == 2 && left > 0 { // what the other one missed, only this one has
+				if other := &all[owners[1-j]]; other.waiting > 0 || ring.Set(other.told.Needed).Has(p) {
+					left = 0
+				}
+			}
+			if left < min(majority, len(owners)-1) {
+				all[i].SafeToStop = false
+			}
+		}
+	}
+	return atRisk
+}
+
+// quorums are the groups of owners of partition p of which calls need a majority: all of them,
+// and where there are several data centres those in each.
+func quorums(v *cluster.View, p int) [][]int32 {
+	owners := v.Ring.Owners(p)
+	all := [][]int32{owners}
+	for _, i := range owners {
+		near := slices.DeleteFunc(slices.Clone(owners), func(j int32) bool { return v.Nodes[j].Centre != v.Nodes[i].Centre })
+		if near[0] == i && len(near) < len(owners) {
+			all = append(all, near)
+		}
+	}
+	return all
+}

@@ -1,0 +1,48 @@
+package inspect
+
+import (
+	"context"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
+)
+
+// A Testimony is what one member says about a key, or why it does not.
+type Testimony struct {
+	replica.ExplainReply
+	Err error
+}
+
+// Explain asks each member, in the order of v.Nodes, for its horizon of a key and for the
+// hints and marks that it keeps for the key's owners. It gives a function that waits for them.
+func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []Testimony {
+	own := make(chan cluster.Answer, 1)
+	if !in.store.Go(func() { own <- cluster.Answer{Body: in.ownExplanation(v, key)} }) {
+		own <- cluster.Answer{Err: errs.Overloaded}
+	}
+	asked := in.askAll(v, replica.OpExplain, key, own, deadline)
+	return func(ctx context.Context) (all []Testimony) {
+		for _, a := range collect(ctx, asked, deadline) {
+			p, err := cluster.Decode(a, replica.DecodeExplainReply)
+			all = append(all, Testimony{p, err})
+		}
+		return all
+	}
+}
+
+func (in *Inspector) ownExplanation(v *cluster.View, key []byte) []byte {
+	p := v.Partition(key)
+	reply := replica.ExplainReply{Reply: in.store.Head(replica.OK), Owner: v.Owned.Has(p)}
+	if reply.Owner {
+		reply.Horizon = in.store.Horizons.At(p)
+	}
+	for _, uid := range v.Owners(p) {
+		hint, mark := in.hints.Has(key, uid)
+		if mark = mark || uid == in.store.Self.UID && in.repair.Needs().Has(p); hint || mark {
+			reply.Missed = append(reply.Missed, replica.Missed{Owner: uid, Hint: hint, Mark: mark})
+		}
+	}
+	return reply.Append(nil)
+}

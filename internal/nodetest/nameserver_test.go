@@ -1,0 +1,129 @@
+package nodetest
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A nameServer answers the questions of this process while a test runs, on loopback.
+type nameServer struct {
+	conn net.PacketConn
+	mu   sync.Mutex
+	host map[string][]string // IPv4 addresses by name; none: there is no such name
+	srv  map[string]string   // target by name, ended by a dot, and its port
+	port uint16
+	mute map[string]bool // names about which it is silent
+	seen map[string]int  // questions
+}
+
+// names is the name server that answers now, if there is one.
+var names atomic.Pointer[nameServer]
+
+// Questions may outlive the test that they are of, so the resolver of this process is changed
+// once, before anything runs.
+func init() {
+	dialer := net.Dialer{Resolver: net.DefaultResolver}
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		s := names.Load()
+		if s == nil {
+			return nil, errors.New("no name server of a test runs")
+		}
+		return dialer.DialContext(ctx, "udp", s.conn.LocalAddr().String())
+	}}
+}
+
+func serveNames(t *testing.T) *nameServer {
+	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
+	require.NoError(t, err)
+	s := &nameServer{conn: conn, host: map[string][]string{}, srv: map[string]string{}, mute: map[string]bool{}, seen: map[string]int{}}
+	require.True(t, names.CompareAndSwap(nil, s), "one test at a time")
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		s.serve()
+	}()
+	t.Cleanup(func() {
+		names.Store(nil)
+		conn.Close()
+		<-done
+	})
+	return s
+}
+
+// set gives a name addresses.
+func (s *nameServer) set(name string, addrs ...string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.host[name] = addrs
+}
+
+// asked is how many questions about a name came.
+func (s *nameServer) asked(name string) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.seen[name]
+}
+
+func (s *nameServer) serve() {
+	q := make([]byte, 1500)
+	for {
+		n, from, err := s.conn.ReadFrom(q)
+		if err != nil {
+			return
+		}
+		if r := s.answer(q[:n]); r != nil {
+			_, _ = s.conn.WriteTo(r, from)
+		}
+	}
+}
+
+// answer builds the answer to a question (RFC 1035, section 4): nil is silence.
+func (s *nameServer) answer(q []byte) []byte {
+	const a, srv = 1, 33
+	end, labels := 12, []string(nil)
+	for q[end] != 0 {
+		labels = append(labels, string(q[end+1:end+1+int(q[end])]))
+		end += 1 + int(q[end])
+	}
+	name, kind := strings.Join(labels, "."), binary.BigEndian.Uint16(q[end+1:])
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.seen[name]++
+	if s.mute[name] {
+		return nil
+	}
+	r := append([]byte{q[0], q[1], 0x85, 0x80, 0, 1, 0, 0, 0, 0, 0, 0}, q[12:end+5]...)
+	record := func(kind byte, data ...byte) {
+		r[7]++
+		r = append(r, 0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 1, 0, byte(len(data)))
+		r = append(r, data...)
+	}
+	switch target, ok := s.srv[name]; {
+	case ok && kind == srv:
+		data := binary.BigEndian.AppendUint16([]byte{0, 0, 0, 0}, s.port)
+		for label := range strings.SplitSeq(strings.TrimSuffix(target, "."), ".") {
+			if label != "" {
+				data = append(append(data, byte(len(label))), label...)
+			}
+		}
+		record(srv, append(data, 0)...)
+	case kind == a:
+		for _, addr := range s.host[name] {
+			ip := netip.MustParseAddr(addr).As4()
+			record(a, ip[:]...)
+		}
+	}
+	if len(s.host[name]) == 0 && s.srv[name] == "" {
+		r[3] |= 3 // no such name
+	}
+	return r
+}

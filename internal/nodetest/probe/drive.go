@@ -1,0 +1,146 @@
+package probe
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/repair"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/merkle"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/topology"
+	"example.com/kvstore/vclock"
+)
+
+// RaiseFence raises a member's fence, as a promise for a join does, and gives
+// what lowers it.
+func RaiseFence(db *kvstore.DB) (lower func()) {
+	Store(db).Fence.Raise()
+	return Store(db).Fence.Lower
+}
+
+// Observe has a node take in the stamps of a record from elsewhere.
+func Observe(db *kvstore.DB, r replica.Record) error { return Store(db).Clock.ObserveRecord(&r) }
+
+// Stamp issues a stamp for nothing.
+func Stamp(db *kvstore.DB) {
+	if _, err := Store(db).Clock.Next(context.Background(), 0, run.Now().Add(time.Second)); err != nil {
+		panic(err)
+	}
+}
+
+// Miss has a node keep a write of a key for an owner, as if that had missed it.
+func Miss(db *kvstore.DB, key string, owner uint64) {
+	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.Now(), Actor: 1}, Value: []byte("v")}
+	(*field[*hints.Hints](db, "hints")).KeepHere(replica.KeyRecord{Key: []byte(key), Record: rec}, []uint64{owner})
+}
+
+// Strain has a node find that a client's write to its disk took so long.
+func Strain(db *kvstore.DB, took time.Duration) {
+	t := &Store(db).Throttle
+	t.Ended(t.Began(nil).Add(-took), nil, nil)
+}
+
+// Charge has a node count so many bytes of background work.
+func Charge(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(bytes) }
+
+// TakeRound carries a node that is alone through a round for all partitions, repeats
+// its last step, and gives what came of each.
+func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
+	v, life := Cluster(db).View(), lifeOf(db)
+	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned, Horizon: vclock.NewStamp(life.Clock().Add(-life.MaxRequest))}
+	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord, replica.RoundRecord} {
+		reply, _ := repairOf(db).AskStep(UID(db), m)
+		statuses = append(statuses, reply.Status)
+	}
+	return statuses
+}
+
+// DriveRounds has a node drive the rounds that are its own now.
+func DriveRounds(db *kvstore.DB) (failed []error) {
+	v := Cluster(db).View()
+	for _, g := range repairOf(db).Driven(v) {
+		failed = append(failed, repairOf(db).Round(v, g))
+	}
+	return failed
+}
+
+// AddLate adds an element to the set at a key, of which it has read what was deleted and
+// forgotten before it writes.
+func AddLate(db *kvstore.DB, key, element string) error {
+	ctx := context.Background()
+	base, err := coordOf(db).Get(ctx, key, coord.Quorum)
+	if err = cmp.Or(err, Forget(db, key)); err != nil {
+		return err
+	}
+	return coordOf(db).MutateFrom(ctx, key, base.Record, crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}}, coord.Quorum)
+}
+
+// Exchange runs one routine exchange with each peer and gives the bytes moved.
+func Exchange(db *kvstore.DB) (bytes int, err error) {
+	v := Cluster(db).View()
+	for _, n := range v.Nodes {
+		if !n.Local() && v.Shared(n.UID).Len() > 0 {
+			r, err := repairOf(db).Exchange(lifeOf(db).Context(), n.UID, repair.Piece{Purpose: repair.Routine, AboveHorizon: true})
+			if err != nil {
+				return 0, err
+			}
+			bytes += r.Bytes
+		}
+	}
+	return bytes, nil
+}
+
+// ExchangeWith has a node compare the partition of a key with another one, and then ask
+// that one for it without looking at who owns it.
+func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
+	v := Cluster(db).View()
+	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
+	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.Piece{Partitions: partitions})
+	q := replica.OpenExchange{To: uid, Epoch: v.Number, From: UID(db), Range: merkle.Range{Hi: store.LastToken},
+		Floors: replica.FloorRuns(Store(db).Horizons.Floors()), Partitions: partitions}
+	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
+}
+
+// Lag remembers a node's epoch. lag puts the node back into it, until catchUp.
+func Lag(db *kvstore.DB) (lag func() (catchUp func())) {
+	view, place := field[atomic.Pointer[cluster.View]](Cluster(db), "view"), field[atomic.Pointer[store.Place]](Store(db), "place")
+	remembered := *view.Load()
+	return func() func() {
+		old := remembered
+		*field[chan struct{}](&old, "replaced") = make(chan struct{})
+		place.Store(old.Place)
+		newer := view.Swap(&old)
+		return func() {
+			place.Store(newer.Place)
+			close(*field[chan struct{}](view.Swap(newer), "replaced"))
+		}
+	}
+}
+
+// EnterEpoch has a node enter its epoch once more, and stay in the middle of that until end.
+func EnterEpoch(db *kvstore.DB) (end func()) {
+	chain := slices.Repeat([]*topology.Epoch{Store(db).Place().Epoch}, int(Store(db).Place().Number))
+	step := make(chan struct{})
+	go func() {
+		defer close(step)
+		_ = Store(db).Enter(chain, nil, func() {
+			step <- struct{}{}
+			step <- struct{}{}
+		})
+	}()
+	<-step
+	return func() {
+		<-step
+		<-step
+	}
+}

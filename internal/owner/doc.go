@@ -1,0 +1,12 @@
+// Package owner does what an owner of a key does: it stores, reads and refuses, for the
+// local coordinator and for those on other nodes.
+//
+// Rules:
+//   - Local and remote writes take the same way, Write.
+//   - A write is acknowledged when it is synced (rule: synced-ack).
+//   - Nothing is read while the fence is up or the directory is not trusted.
+//   - A record older than the promise is taken only if other owners vouch for it
+//     (rule: refuse-promised, reread.go).
+//
+// It calls cluster and store. Package coord calls it.
+package owner

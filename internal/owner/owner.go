@@ -1,0 +1,35 @@
+package owner
+
+import (
+	"sync/atomic"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
+)
+
+// An Owner serves this node's copy.
+type Owner struct {
+	// Counts are for kvstore.Metrics.
+	Counts struct{ Reads, Writes, Batches, Digests, Rereads atomic.Uint64 }
+
+	life    *run.Life
+	store   *store.Store
+	cluster *cluster.Cluster
+	replies *transport.Flusher
+}
+
+// New registers the handlers of an owner. replies belongs to the log's goroutine, which
+// flushes it after each group: one write to each connection for all answers.
+func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
+	o := &Owner{life: life, store: st, cluster: cl, replies: replies}
+	cl.Handle(replica.OpWrite, o.serveWrite)
+	cl.Handle(replica.OpCausal, o.serveWrite)
+	cl.Handle(replica.OpWriteMany, o.serveWriteMany)
+	cl.Handle(replica.OpRead, o.serveRead)
+	cl.HandleLater(replica.OpReadMany, o.serveReadMany)
+	cl.HandleLater(replica.OpScan, o.serveScan)
+	return o
+}

@@ -1,0 +1,72 @@
+package owner
+
+import (
+	"bytes"
+	"cmp"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// What one page of a scan holds, and looks at, at most.
+const (
+	pageRecords = 1024
+	pageBytes   = 1 << 20
+	pageLooks   = 1 << 14
+)
+
+// CompareKeys compares two keys in the order of a Scan.
+func CompareKeys(a, b []byte) int {
+	return cmp.Or(cmp.Compare(lsm.Token(a), lsm.Token(b)), bytes.Compare(a, b))
+}
+
+func (o *Owner) serveScan(r cluster.Request) {
+	q, err := replica.DecodeScan(r.Body)
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.readable(r) {
+		return
+	}
+	if p, err := o.Page(&q, r.Deadline); err != nil {
+		r.Answer(errs.Status(err))
+	} else {
+		r.Reply(p.Append(nil), nil)
+	}
+}
+
+// Page reads one page of a scan. The page ends before damaged data; if nothing precedes
+// that, it fails. It waits for the disk.
+func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanReply, error) {
+	place := o.store.Place()
+	p := replica.ScanReply{Reply: o.store.Head(replica.OK)}
+	for i := place.Ring.Partition(q.Lo); i <= place.Ring.Partition(q.Hi); i++ {
+		if s := place.Admit(q.Epoch, i); s != replica.OK {
+			return p, errs.FromStatus(s)
+		}
+	}
+	looks, size, began := 0, 0, run.Now()
+	until := began.Add(deadline.Sub(began) / 2) // so that a short page arrives in time
+	for rec, err := range o.store.Engine().Scan(q.Lo, min(q.Hi, store.LastToken)) {
+		if err != nil && (looks == 0 || errs.Status(err) != replica.Damaged) {
+			return p, errs.FromEngine(err)
+		}
+		if err == nil && len(q.After) > 0 && CompareKeys(rec.Key, q.After) <= 0 {
+			continue
+		}
+		if err != nil || looks == pageLooks || len(p.Records) == pageRecords || size >= pageBytes || looks > 0 && run.Now().After(until) {
+			p.More = true
+			break
+		}
+		looks++
+		if p.Last = bytes.Clone(rec.Key); bytes.HasPrefix(rec.Key, q.Prefix) {
+			size += len(rec.Key) + len(rec.Value)
+			rec.Value = bytes.Clone(rec.Value)
+			p.Records = append(p.Records, replica.KeyRecord{Key: p.Last, Record: store.Record(rec)})
+		}
+	}
+	o.Counts.Reads.Add(1)
+	return p, nil
+}

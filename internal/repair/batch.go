@@ -1,0 +1,60 @@
+package repair
+
+import (
+	"sync/atomic"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// serveBatch stores a batch of exchanged records, or of hints for this node. It answers when
+// they are synced, with the credit for the next batch.
+func (r *Repair) serveBatch(q cluster.Request) {
+	began := run.Now()
+	b, err := replica.DecodeBatch(q.Body)
+	if q.Admit(err, b.To, b.Epoch, b.Stamp) == nil {
+		return
+	}
+	w := &store.Write{Records: b.Records, Epoch: b.Epoch}
+	if !b.Exchanged {
+		if r.lastHint.Store(began.UnixNano()); b.Counted {
+			w.Source = replica.Counted
+		}
+	} else if s := r.sessions.find(b.Session, 0); s != nil {
+		w.Source, w.Valid = replica.Exchanged, s.horizonUnmoved
+	} else {
+		q.Answer(replica.Stale)
+		return
+	}
+
+	// The reply needs the log's answer and the credit. Whichever comes second sends it.
+	var p replica.BatchReply
+	var oneIsIn atomic.Bool
+	reply := func() {
+		if oneIsIn.Swap(true) {
+			q.Reply(p.Append(nil), nil)
+		}
+	}
+	w.Done = func(err error) {
+		r.Counts.ServedRecords.Add(uint64(w.Stored))
+		p.Reply = r.store.Head(errs.Status(err))
+		for _, a := range w.Answers {
+			p.Statuses = append(p.Statuses, a.Status)
+		}
+		reply()
+	}
+	if r.store.Take(w) != store.Handled {
+		q.Answer(replica.NotReady)
+		return
+	}
+	if b.Exchanged {
+		p.Credit = r.store.Throttle.Credit(len(q.Body), 0)
+		r.sessions.find(b.Session, p.Credit.After) // it must outlast the pause
+	} else {
+		p.Credit = r.store.Throttle.Credit(len(q.Body), run.Since(began))
+	}
+	reply()
+}

@@ -1,0 +1,241 @@
+package repair
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"iter"
+	"math"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/merkle"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+const (
+	// maxCompared bounds the records of one snapshot, which take 24 bytes each and as much
+	// again in the tree. A range that has more is shortened.
+	maxCompared = 1 << 17
+	// A scan pauses after every scanRun records. While the throttle slows background work
+	// down the pause is scanPause times the slowdown, up to maxSlowdown: scans only read.
+	scanRun, scanPause, maxSlowdown = 256, 5 * time.Millisecond, 16
+	// lookupRun is how many single tokens are read between pauses.
+	lookupRun = 32
+	// While clients write, a routine comparison spans at most routineTokens, and works on one
+	// message for at most MaxRequest/routineShare. What is overwritten between the scans of
+	// the two sides shows up as a difference, so the scans had better be short.
+	routineTokens, routineShare = 1 << 60, 40
+)
+
+// A comparison is what two owners compare in one exchange. Each side has its own.
+type comparison struct {
+	*Repair
+	merkle.Range
+	view       *cluster.View
+	partitions ring.Set // that take part
+	cut        uint64   // newer records are left out
+	above      bool     // and so are those behind the floors
+	// floors are, by partition, the lower of the two sides' horizons; ownFloors are this
+	// node's when the exchange began.
+	floors, ownFloors []vclock.Dot
+	// incomplete are the partitions of which this node lost data, or nil. With salvage what
+	// is left of them is compared; otherwise they are left out.
+	incomplete ring.Set
+	salvage    bool
+	// routine says that nobody waits for the exchange and that others will follow. It then
+	// takes a small share of a core while clients write. Other exchanges keep their pace,
+	// or they might fall behind the clients.
+	routine bool
+}
+
+// begin decides which partitions are compared with the member uid: those named, or all that
+// both own if named is empty. A named one that cannot be compared is an error.
+func (c *comparison) begin(uid uint64, named ring.Set) error {
+	c.floors, c.incomplete, c.partitions = c.store.Horizons.Floors(), c.store.Damage.Incomplete(), c.view.Shared(uid)
+	c.ownFloors = slices.Clone(c.floors)
+	if len(named) > 0 {
+		if c.partitions = c.partitions.Intersect(named); c.partitions.Len() < named.Len() {
+			return errs.NotOwner
+		}
+	}
+	if !c.salvage {
+		if c.partitions = c.partitions.Without(c.incomplete); named.Overlaps(c.incomplete) {
+			return errs.Damaged
+		}
+	}
+	return nil
+}
+
+// checkOlderCopy fails if the other side has a horizon that this node never promised: then
+// its directory is an older copy of itself (rule: older-copy).
+func (c *comparison) checkOlderCopy(theirs []vclock.Dot) error {
+	for p := range c.partitions.All() {
+		if theirs[p].Stamp > c.store.Horizons.At(p).Promised && defences.OldCopy {
+			_ = c.store.Damage.Doubt("another owner's horizon is above what this node has promised")
+			return errs.Damaged
+		}
+	}
+	return nil
+}
+
+// horizonUnmoved reports whether the horizon of partition p is what it was at the beginning.
+// If so, nothing that the other side held then can have been purged here since.
+func (c *comparison) horizonUnmoved(p int) bool {
+	return c.store.Horizons.Floor(p) == c.ownFloors[p] || !defences.Promise
+}
+
+// workUntil is when the work on one message ends. The rest goes into the next one.
+func (c *comparison) workUntil() time.Time {
+	if c.routine && c.store.Throttle.Busy() {
+		return run.Now().Add(c.life.MaxRequest / routineShare)
+	}
+	return run.Now().Add(c.life.MaxRequest / 4)
+}
+
+// yield pauses, for at least the given time, after work that began at *since, and resets that.
+func (c *comparison) yield(ctx context.Context, since *time.Time, least time.Duration) error {
+	if c.routine {
+		least = max(least, c.store.Throttle.PauseAfter(run.Since(*since)))
+	}
+	err := run.Pause(ctx, least)
+	*since = run.Now()
+	return err
+}
+
+// scan gives the local records of the range, from the tables that have dots above a floor.
+func (c *comparison) scan(floor vclock.Dot) iter.Seq2[lsm.Record, error] {
+	engine, hi := c.store.Engine(), min(c.Hi, store.LastToken)
+	if c.salvage {
+		return engine.Salvage(c.Lo, hi)
+	}
+	return func(yield func(lsm.Record, error) bool) { // one scan for each run of complete partitions
+		for p, last := c.view.Ring.Partition(c.Lo), c.view.Ring.Partition(hi); p <= last; p++ {
+			if c.incomplete.Has(p) {
+				continue
+			}
+			from, _ := c.view.Tokens(p)
+			for p < last && !c.incomplete.Has(p+1) {
+				p++
+			}
+			_, to := c.view.Tokens(p)
+			for rec, err := range engine.ScanAbove(max(from, c.Lo), min(to, hi), floor) {
+				if !yield(rec, err) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// lowestFloor is the dot up to which no record takes part.
+func (c *comparison) lowestFloor() vclock.Dot {
+	if !c.above {
+		return vclock.Dot{}
+	}
+	lowest := store.HorizonDot(math.MaxUint64)
+	for p := range c.partitions.All() {
+		if c.floors[p].Less(lowest) {
+			lowest = c.floors[p]
+		}
+	}
+	return lowest
+}
+
+// snapshot scans the local records. If there are more than maxCompared, or more than can be
+// read in time, it lowers c.Hi. read is how many it looked at.
+func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err error) {
+	floor, last, since, until := c.lowestFloor(), uint64(0), run.Now(), c.workUntil()
+	if c.routine && c.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
+		c.Hi = c.Lo + routineTokens
+	}
+	for rec, err := range c.scan(floor) {
+		if err != nil {
+			return nil, read, errs.FromEngine(err)
+		}
+		if (since.After(until) || len(s) >= maxCompared) && last < rec.Token {
+			c.Hi = last
+			break
+		}
+		if read++; read%scanRun == 0 {
+			var pause time.Duration
+			if n := min(c.store.Throttle.Slowdown(), maxSlowdown); n > 1 {
+				pause = time.Duration(n) * scanPause
+			}
+			if err := c.yield(ctx, &since, pause); err != nil {
+				return nil, read, err
+			}
+		}
+		last = rec.Token
+		p, r := c.view.Ring.Partition(rec.Token), replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
+		if !c.partitions.Has(p) || rec.Min.Stamp > c.cut || c.above && !c.floors[p].Less(rec.Max) || r.Gone(c.floors[p].Stamp) {
+			continue
+		}
+		if r.Causal && !floor.IsZero() { // it may have siblings in the tables that were skipped
+			if whole, err := c.store.Read(rec.Key); err != nil {
+				return nil, read, err
+			} else if whole.Found() {
+				r.Record = whole.Record
+			}
+		}
+		s = append(s, leaf{rec.Token, r.Digest()})
+	}
+	return s, read, nil
+}
+
+// atToken reads what this node holds at a token now, but for what may have been purged.
+func (c *comparison) atToken(token uint64) (own []replica.KeyRecord, err error) {
+	p := c.view.Ring.Partition(token)
+	if token > store.LastToken || !c.partitions.Has(p) {
+		return nil, nil
+	}
+	scan := c.store.Engine().Scan
+	if c.salvage {
+		scan = c.store.Engine().Salvage
+	}
+	for rec, err := range scan(token, token) {
+		if err != nil {
+			return nil, errs.FromEngine(err)
+		}
+		if r := store.Record(rec); !r.Gone(c.floors[p].Stamp) {
+			r.Value = bytes.Clone(r.Value)
+			own = append(own, replica.KeyRecord{Key: bytes.Clone(rec.Key), Record: r})
+		}
+	}
+	return own, nil
+}
+
+// A snapshot has the digest of each record that one side holds, in the order of tokens.
+type snapshot []leaf
+
+type leaf struct {
+	token  uint64
+	digest merkle.Digest
+}
+
+// read is a merkle.Reader.
+func (s snapshot) read(lo, hi uint64, each func(token uint64, d merkle.Digest)) error {
+	i, _ := slices.BinarySearchFunc(s, lo, func(l leaf, token uint64) int { return cmp.Compare(l.token, token) })
+	for ; i < len(s) && s[i].token <= hi; i++ {
+		each(s[i].token, s[i].digest)
+	}
+	return nil
+}
+
+func (s snapshot) tree(shape merkle.Shape) (*merkle.Tree, error) {
+	b := merkle.NewBuilder(shape)
+	for _, l := range s {
+		if err := b.Add(l.token, l.digest); err != nil {
+			return nil, err
+		}
+	}
+	return b.Tree(), nil
+}

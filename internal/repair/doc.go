@@ -1,0 +1,17 @@
+// Package repair brings the owners of a partition together again. Both ends of each of its
+// protocols are here; DESIGN.md has the reasons.
+//
+//	exchange  two owners compare hash trees and send what differs  exchange*.go
+//	schedule  with whom to exchange what, and when                 schedule.go, needs.go
+//	round     all owners prove a horizon, so tombstones can go     round*.go
+//	heal      an owner that lost data gets it back                 heal.go
+//
+// Rules:
+//   - An exchange compares records up to a cut in the past, reads each one again before it
+//     sends it, and joins what arrives (rule: exchange-at-a-cut).
+//   - A round needs all owners, complete and in one epoch (rule: horizon).
+//   - A heal needs N−W+1 complete owners, which promise first (rule: incomplete-owner).
+//   - All of it yields to clients, by store.Throttle, and no request outlasts MaxRequest.
+//
+// It calls hints, cluster and store. The root package and inspect call it.
+package repair

@@ -1,0 +1,267 @@
+package repair
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/merkle"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+const (
+	// maxOpens bounds how often one exchange is opened. Horizons only rise, so both sides
+	// normally have the same floors the second time.
+	maxOpens = 3
+	// cutMargin is how far the cut lies behind the slowest clock. Newer writes may still be on
+	// their way.
+	cutMargin = time.Second
+	// maxQuestions bounds the messages of one comparison of trees.
+	maxQuestions = 10_000
+)
+
+// A Purpose says what an exchange is for, and so what it compares and sends.
+type Purpose uint8
+
+const (
+	// Needed is asked for by a mark or by a caller. Each side gets what it lacks.
+	Needed Purpose = iota
+	// Routine is the same when nobody waits for it: see comparison.routine.
+	Routine
+	// Those below have no cut, and are about what this node lacks.
+	merge            // the second step of a round
+	healFromComplete // also drops what the other side has purged
+	healFromDamaged  // the other side lost data too
+)
+
+// A Piece is what one exchange compares: from a token on, as far as one snapshot reaches.
+type Piece struct {
+	Purpose Purpose
+	From    uint64
+	// Partitions are those to compare; nil is all that both own.
+	Partitions ring.Set
+	// AboveHorizon leaves out what the owners have already proven to be equal.
+	AboveHorizon bool
+}
+
+// A Result is what one exchange did.
+type Result struct {
+	// End is the last token that was compared. Last says that no piece has to follow.
+	End  uint64
+	Last bool
+	// Tokens differed. Records were Sent and Received, in messages of so many Bytes.
+	Tokens, Sent, Received, Bytes int
+
+	read   int          // local records that were looked at
+	floors []vclock.Dot // the other side's horizons
+}
+
+// Covered are those of the partitions that lie at or below r.End.
+func (r *Result) Covered(v *cluster.View, partitions ring.Set) ring.Set {
+	return v.Ring.Select(func(p int) bool {
+		_, hi := v.Tokens(p)
+		return partitions.Has(p) && hi <= r.End
+	})
+}
+
+// An exchange is the state of the side that began it.
+type exchange struct {
+	comparison
+	ctx     context.Context
+	with    *cluster.Node
+	purpose Purpose
+	session uint64
+	credit  int // bytes that the other side takes at once
+	result  Result
+}
+
+// Exchange compares a piece with the member uid and moves the records that differ. ctx must
+// end when the node stops.
+func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result, error) {
+	if err := r.asking.LockBefore(ctx, run.Forever); err != nil {
+		return Result{}, err
+	}
+	defer r.asking.Unlock()
+	v, named := r.cluster.View(), piece.Partitions
+	x := &exchange{ctx: ctx, with: v.Reach(uid), purpose: piece.Purpose, credit: replica.BatchBytes, comparison: comparison{
+		Repair: r, view: v, Range: merkle.Range{Lo: piece.From, Hi: store.LastToken}, cut: r.cutNow(),
+		above: piece.AboveHorizon, routine: piece.Purpose == Routine, salvage: piece.Purpose >= healFromComplete}}
+	if piece.Purpose >= merge {
+		x.cut = math.MaxUint64
+	}
+	if x.with == nil {
+		return Result{}, errs.Down
+	}
+	if err := x.begin(uid, named); err != nil {
+		return Result{}, err
+	}
+	if list := named.List(); list != nil {
+		lo, _ := v.Tokens(int(list[0]))
+		_, x.Hi = v.Tokens(int(list[len(list)-1]))
+		x.Lo = max(x.Lo, lo)
+	} else if x.incomplete != nil {
+		named = x.partitions
+	}
+	last := x.Hi
+	err := x.run(named)
+	x.result.End, x.result.Last = x.Hi, x.Hi >= last
+
+	r.Counts.Exchanges.Add(1)
+	r.Counts.Bytes.Add(uint64(x.result.Bytes))
+	r.Counts.Tokens.Add(uint64(x.result.Tokens))
+	r.Counts.Sent.Add(uint64(x.result.Sent))
+	r.Counts.Received.Add(uint64(x.result.Received))
+	if err != nil {
+		r.Counts.FailedExchanges.Add(1)
+	}
+	return x.result, err
+}
+
+// exchangeAll goes through all pieces, trying each up to tries times. after sees the outcome
+// of every try, and ends the whole by returning an error.
+func (r *Repair) exchangeAll(uid uint64, piece Piece, tries int, after func(Result, error) error) error {
+	for failed := 0; ; {
+		result, err := r.Exchange(r.life.Context(), uid, piece)
+		if stop := after(result, err); stop != nil || err == nil && result.Last {
+			return stop
+		}
+		if err == nil {
+			piece.From, failed = result.End+1, 0
+		} else if failed++; failed == tries || !r.life.Pause(retryPause) {
+			return err
+		}
+	}
+}
+
+// cutNow is the cut of an exchange that begins now.
+func (r *Repair) cutNow() uint64 { return r.store.Clock.In(-r.life.MaxClockOffset - cutMargin) }
+
+// run carries the exchange through, and lowers x.Hi to how far it came. A failure after some
+// progress is not reported: if it lasts, the next piece meets it.
+func (x *exchange) run(named ring.Set) error {
+	defer x.end()
+	own, opened, err := x.open(named)
+	if err != nil {
+		return err
+	}
+	tokens, err := x.diff(own, &opened)
+	if err != nil {
+		return err
+	}
+	if x.routine { // what was overwritten since is left for the next time
+		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.store.Engine().Overwritten(t, store.HorizonDot(x.cut)) })
+	}
+	x.result.Tokens = len(tokens)
+	done, err := x.transfer(tokens)
+	if done == len(tokens) || done == 0 || err != nil && x.ctx.Err() != nil {
+		return err
+	}
+	x.result.Tokens, x.Hi = done, tokens[done-1]
+	return nil
+}
+
+// ask sends one message and waits for the answer.
+func (x *exchange) ask(op replica.Op, msg []byte) cluster.Answer {
+	a, err := run.Wait(x.ctx, run.Forever, x.cluster.Ask(x.with, op, msg, nil, x.deadline()))
+	x.result.Bytes += len(msg) + len(a.Body)
+	a.Err = cmp.Or(err, a.Err)
+	return a
+}
+
+// open takes the local snapshot and has the other side build its tree. Either side may
+// shorten the range, and either may have the lower floors.
+func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOpened, err error) {
+	asked, read := x.Range, 0
+	for range maxOpens {
+		x.Range = asked
+		own, read, err = x.snapshot(x.ctx)
+		if x.result.read += read; err != nil {
+			return nil, opened, err
+		}
+		q := replica.OpenExchange{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), From: x.store.Self.UID,
+			Above: x.above, Rest: x.purpose == healFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cut,
+			Count: uint64(len(own)), Floors: replica.FloorRuns(x.floors), Partitions: named}
+		if opened, err = cluster.Decode(x.ask(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened); err != nil {
+			return nil, opened, err
+		}
+		x.session, x.result.floors = opened.Session, replica.Floors(opened.Floors, len(x.floors))
+		switch {
+		case !x.salvage && x.checkOlderCopy(x.result.floors) != nil:
+			return nil, opened, errs.Damaged
+		case x.session == 0:
+			replica.LowerFloors(x.floors, opened.Floors)
+			continue
+		case opened.Shape.Lo != x.Lo || opened.Shape.Hi > x.Hi:
+			return nil, opened, replica.ErrMalformed
+		}
+		x.Range, x.partitions = opened.Shape.Range, x.partitions.Without(opened.Lost)
+		outside := func(l leaf) bool { return l.token > x.Hi || !x.partitions.Has(x.view.Ring.Partition(l.token)) }
+		return slices.DeleteFunc(own, outside), opened, nil
+	}
+	return nil, opened, fmt.Errorf("kvstore: %d different horizons in one exchange", maxOpens)
+}
+
+// end gives the session up, if there is one, and does not wait for the answer.
+func (x *exchange) end() {
+	if x.session != 0 {
+		msg := replica.AppendAsk(nil, replica.ExchangeEnd, x.session)
+		x.cluster.Ask(x.with, replica.OpExchange, msg, nil, x.deadline())
+		x.result.Bytes += len(msg)
+	}
+}
+
+// diff finds the tokens at which the two sides differ.
+func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []uint64, err error) {
+	tree, err := own.tree(opened.Shape)
+	if err != nil {
+		return nil, err
+	}
+	var salt merkle.Salt // drawn after both trees were built
+	for i, draw := 0, x.store.Self.Rand(x.draw()); i < len(salt); i++ {
+		salt[i] = byte(draw.Uint32())
+	}
+	var found []merkle.Difference
+	for n, diff := 0, merkle.NewDiff(tree, opened.Root, salt, own.read); !diff.Done(); n++ {
+		if n == maxQuestions {
+			return nil, fmt.Errorf("kvstore: a comparison of more than %d messages", maxQuestions)
+		}
+		a := x.ask(replica.OpExchange, diff.Request(replica.AppendAsk(nil, replica.ExchangeAsk, x.session)))
+		if a.Err != nil {
+			return nil, a.Err
+		}
+		_, body, _ := replica.CutReply(a.Body)
+		if err := diff.Step(body, func(d merkle.Difference) { found = append(found, d) }); err != nil {
+			return nil, err
+		}
+	}
+	for _, d := range found {
+		if x.purpose != merge || !d.Here && !x.arrivedSince(d, salt) {
+			tokens = append(tokens, d.Token)
+		}
+	}
+	slices.Sort(tokens)
+	return slices.Compact(tokens), nil
+}
+
+// arrivedSince reports whether memory has by now a record that only the other side had. While
+// clients write, most of what differs is on its way to both.
+func (x *exchange) arrivedSince(d merkle.Difference, salt merkle.Salt) (held bool) {
+	x.store.Engine().Latest(d.Token, func(r lsm.Record) {
+		if r.Kind == lsm.Causal && len(r.Value) > versionBytes {
+			return // to hash it would hold up writers; it is looked at like the rest
+		}
+		kr := replica.KeyRecord{Key: r.Key, Record: store.Record(r)}
+		held = held || salt.Short(kr.Digest()) == d.Short
+	})
+	return held
+}

@@ -1,0 +1,139 @@
+package repair
+
+import (
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/merkle"
+	"example.com/kvstore/replica"
+)
+
+// serveExchange answers one message of an exchange that another node began.
+func (r *Repair) serveExchange(q cluster.Request) {
+	var reply []byte
+	var err error
+	if len(q.Body) > 0 && q.Body[0] == replica.ExchangeOpen {
+		o, malformed := replica.DecodeOpenExchange(q.Body)
+		v := q.Admit(malformed, o.To, o.Epoch, o.Stamp)
+		if v == nil {
+			return
+		}
+		reply, err = r.openSession(v, &o, q.Deadline)
+	} else {
+		reply, err = r.continueSession(q.Body)
+	}
+	if err != nil {
+		q.Answer(errs.Status(err))
+	} else {
+		q.Reply(reply, nil)
+	}
+}
+
+// openSession builds this node's tree, of as much of the range as goes into one snapshot.
+func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline time.Time) (reply []byte, err error) {
+	switch {
+	case !r.cluster.Trusted():
+		return nil, errs.NotReady
+	case o.Epoch != v.Number:
+		return nil, errs.Stale
+	case !r.sessions.reserve(deadline.Add(-r.life.MaxRequest / 2)):
+		return nil, errs.Overloaded
+	}
+	p := replica.ExchangeOpened{Reply: r.store.Head(replica.OK), Shape: merkle.NewShape(o.Lo, o.Hi, 0)}
+	defer func() {
+		if p.Session == 0 {
+			r.sessions.places.Unlock()
+		}
+	}()
+	s := &session{comparison: comparison{Repair: r, view: v, Range: o.Range, cut: o.Cut, above: o.Above, routine: o.Patient, salvage: o.Rest}}
+	if err := s.begin(o.From, o.Partitions); err != nil {
+		return nil, err
+	}
+	theirs := replica.Floors(o.Floors, len(s.floors))
+	if !o.Rest && s.checkOlderCopy(theirs) != nil {
+		return nil, errs.Damaged
+	}
+	p.Floors = replica.FloorRuns(s.ownFloors)
+	replica.LowerFloors(s.floors, o.Floors)
+	for i := range s.partitions.All() {
+		if theirs[i] != s.floors[i] {
+			return p.Append(nil), nil // no session: the asker opens again with the lower floors
+		}
+	}
+	if s.leaves, _, err = s.snapshot(r.life.Context()); err != nil {
+		return nil, err
+	}
+	records := max(min(o.Count, maxCompared), uint64(len(s.leaves)))
+	if s.tree, err = s.leaves.tree(merkle.NewShape(s.Lo, s.Hi, records)); err != nil {
+		return nil, errs.Damaged
+	}
+	if !s.salvage {
+		p.Lost = s.incomplete
+	}
+	p.Root, p.Shape, p.Session = s.tree.Root(), s.tree.Shape(), r.sessions.add(s)
+	return p.Append(nil), nil
+}
+
+func (r *Repair) continueSession(msg []byte) ([]byte, error) {
+	kind, id, body, err := replica.DecodeAsk(msg)
+	head := r.store.Head(replica.OK)
+	switch s := r.sessions.find(id, 0); {
+	case err != nil:
+	case kind == replica.ExchangeEnd:
+		r.sessions.end(id)
+		return head.AppendHead(nil), nil
+	case s == nil:
+		return nil, errs.Stale
+	case kind == replica.ExchangeAsk:
+		if reply, err := s.tree.Answer(head.AppendHead(nil), body, s.leaves.read); err == nil {
+			return reply, nil
+		}
+	case kind == replica.ExchangeVersions:
+		if theirs, err := replica.DecodeTokenVersions(body); err == nil && len(theirs) > 0 {
+			return s.answerVersions(theirs)
+		}
+	}
+	return nil, errs.Invalid
+}
+
+// answerVersions compares what the asker holds at some tokens with what is here now.
+func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
+	m := replica.ExchangeMissing{Reply: s.store.Head(replica.OK)}
+	size, missing, since, until := 0, 0, run.Now(), s.workUntil()
+	for i, t := range theirs {
+		if (i+1)%lookupRun == 0 && s.yield(s.life.Context(), &since, 0) != nil {
+			return nil, errs.NotReady
+		}
+		if i > 0 && run.Now().After(until) {
+			break
+		}
+		own, err := s.atToken(t.Token)
+		if err != nil {
+			return nil, err
+		}
+		send, want := t.Compare(own)
+		for _, j := range send {
+			size += own[j].Size()
+		}
+		for _, key := range want {
+			size += 2 + len(key)
+		}
+		if i > 0 && size > replica.BatchBytes {
+			break
+		}
+		for _, j := range send {
+			m.Records = append(m.Records, own[j])
+		}
+		m.Wanted = append(m.Wanted, want...)
+		m.Answered++
+		for j, key := range t.Keys {
+			if s.missing(key, t.Versions[j].Dot) {
+				missing++
+			}
+		}
+	}
+	s.reportMissing(missing)
+	return m.Append(nil), nil
+}

@@ -1,0 +1,170 @@
+package repair
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// versionBytes bounds the versions that are sent in one message.
+const versionBytes = 64 << 10
+
+// transfer moves the records at the tokens that differ, for about MaxRequest. It gives how
+// many of the tokens it has finished.
+func (x *exchange) transfer(tokens []uint64) (done int, err error) {
+	for over := x.deadline(); done < len(tokens) && (done == 0 || run.Now().Before(over)); {
+		n, err := x.transferSome(tokens[done:], over)
+		if err != nil {
+			return done, err
+		}
+		done += n
+	}
+	return done, nil
+}
+
+// transferSome finishes the first of the tokens: it tells the local versions, and learns what
+// each side lacks. It pauses last, since the session may expire during a long pause.
+func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err error) {
+	msg, told, err := x.versions(tokens)
+	if err != nil {
+		return 0, err
+	}
+	m, err := cluster.Decode(x.ask(replica.OpExchange, msg), replica.DecodeExchangeMissing)
+	if done = int(m.Answered); err != nil || done <= 0 || done > told {
+		return 0, cmp.Or(err, replica.ErrMalformed)
+	}
+	pause, err := x.receive(m.Records)
+	switch {
+	case err != nil, x.purpose == healFromDamaged:
+	case x.purpose == healFromComplete:
+		err = x.dropPurged(m.Wanted)
+	default:
+		if m.Wanted, err = x.send(m.Wanted, tokens[0], over); len(m.Wanted) > 0 { // left for the next piece
+			unsent, _ := slices.BinarySearch(tokens, lsm.Token(m.Wanted[0]))
+			done = min(done, unsent)
+		}
+	}
+	if err != nil {
+		return 0, err
+	}
+	return done, run.Pause(x.ctx, pause)
+}
+
+// versions makes the message that tells what this node holds at the first n of the tokens.
+func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
+	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
+	since, until, limit := run.Now(), x.workUntil(), versionBytes/x.store.Throttle.Slowdown()
+	for ; n < len(tokens) && len(msg) < limit && (n == 0 || run.Now().Before(until)); n++ {
+		own, err := x.atToken(tokens[n])
+		if err == nil && (n+1)%lookupRun == 0 {
+			err = x.yield(x.ctx, &since, 0)
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+		t := replica.TokenVersions{Token: tokens[n]}
+		for i := range own {
+			t.Keys, t.Versions = append(t.Keys, own[i].Key), append(t.Versions, own[i].Version())
+		}
+		msg = replica.AppendTokenVersions(msg, &t)
+	}
+	return msg, n, nil
+}
+
+// receive stores what this node lacked, and gives how long to pause before more.
+func (x *exchange) receive(records []replica.KeyRecord) (pause time.Duration, err error) {
+	size, missing := 0, 0
+	for i := range records {
+		if size += records[i].Size(); x.missing(records[i].Key, records[i].Dot) {
+			missing++
+		}
+	}
+	x.reportMissing(missing)
+	n, err := x.take(records)
+	if x.result.Received += n; err != nil || size == 0 {
+		return 0, err
+	}
+	return x.store.Throttle.Charge(size), nil
+}
+
+// take joins records into the local copy and gives how many were stored.
+func (x *exchange) take(records []replica.KeyRecord) (int, error) {
+	if len(records) == 0 {
+		return 0, nil
+	}
+	w := store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged, Valid: x.horizonUnmoved}
+	err := x.store.TakeAndWait(&w)
+	return w.Stored, err
+}
+
+// send sends the present records of the keys, as fast as the other side takes them: those at
+// the token first, and others until the time is over. It gives the keys that are left.
+func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]byte, err error) {
+	for len(keys) > 0 && (lsm.Token(keys[0]) == first || !run.Now().After(over)) {
+		b := replica.Batch{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), Exchanged: true, Session: x.session}
+		size, until := 0, x.workUntil()
+		for ; len(keys) > 0 && len(b.Records) < replica.BatchRecords && (size == 0 || run.Now().Before(until)); keys = keys[1:] {
+			own, err := x.store.Read(keys[0])
+			if err != nil {
+				return nil, err
+			}
+			if r := (replica.KeyRecord{Key: keys[0], Record: own.Record}); r.Found() {
+				if size += r.Size(); size > x.credit && len(b.Records) > 0 {
+					break
+				}
+				b.Records = append(b.Records, r)
+			}
+		}
+		if len(b.Records) == 0 {
+			break
+		}
+		a := x.ask(replica.OpBatch, b.Append(nil))
+		p, err := replica.DecodeBatchReply(a.Body, len(b.Records))
+		if err = cmp.Or(a.Err, err); err != nil {
+			return nil, err
+		}
+		x.result.Sent += len(b.Records)
+		x.credit = int(min(p.Credit.Bytes, replica.BatchBytes))
+		if err := run.Pause(x.ctx, p.Credit.After); err != nil {
+			return nil, err
+		}
+	}
+	return keys, nil
+}
+
+// dropPurged deals with keys of which a complete owner lacks something that is here. What
+// lies behind its horizon was deleted and purged there, so it is deleted here too.
+func (x *exchange) dropPurged(keys [][]byte) error {
+	var deletes []replica.KeyRecord
+	for _, key := range keys {
+		own, err := x.atToken(lsm.Token(key))
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(own, func(r replica.KeyRecord) bool { return bytes.Equal(r.Key, key) })
+		floor := x.result.floors[x.view.Partition(key)]
+		if i < 0 || floor.IsZero() || !defences.HealDrop {
+			continue
+		}
+		q := replica.Request{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), Key: key}
+		there, err := cluster.Decode(x.ask(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
+		if err != nil {
+			return err
+		}
+		if rec, ok, err := replica.Forgotten(own[i].Record, there.Record, floor); err != nil {
+			return err
+		} else if ok {
+			deletes = append(deletes, replica.KeyRecord{Key: key, Record: rec})
+		}
+	}
+	_, err := x.take(deletes)
+	return err
+}

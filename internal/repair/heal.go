@@ -1,0 +1,206 @@
+package repair
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+const (
+	// healRetry is the pause after a heal that did not finish.
+	healRetry = 5 * time.Second
+	// healTries is how often one piece of a heal is tried.
+	healTries = 4
+)
+
+// healLoop makes this node a complete owner again whenever it has lost data.
+func (r *Repair) healLoop() {
+	var loss store.Loss
+	for next := run.Forever; ; {
+		if _, _ = run.Wait(r.life.Context(), next, r.store.Damage.News()); r.life.Stopped() {
+			return
+		}
+		next = run.Forever
+		if wait := r.heal(&loss); wait > 0 {
+			next = run.Now().Add(wait + r.store.Self.Jitter())
+		}
+	}
+}
+
+// heal does what can be done now, and says when to try again; 0 if all is well. loss is the
+// damage that was assessed last.
+func (r *Repair) heal(loss *store.Loss) time.Duration {
+	v, damage, log := r.cluster.View(), &r.store.Damage, r.life.Logger
+	switch {
+	case !damage.Any():
+		return 0
+	case v == nil || v.Self < 0, r.cluster.ClockWrong(): // others would promise up to a wrong time
+		return healRetry
+	}
+	if err := r.prepareHeal(v, loss); err != nil {
+		log.Warn("kvstore: the healing of lost data cannot begin yet", "err", err)
+		return healRetry
+	}
+	// The others must not promise what lies ahead of their clocks.
+	if wait := vclock.StampTime(loss.UpTo).Add(damage.HealsAfter() - r.life.MaxClockOffset).Sub(r.store.Clock.Time()); wait > 0 {
+		return wait + time.Millisecond
+	}
+	for _, g := range groupsOf(v, damage.Incomplete()) {
+		if err := r.healGroup(v, g, *loss); err != nil {
+			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
+		}
+		if r.life.Stopped() || damage.Since(*loss) {
+			break
+		}
+	}
+	if damage.Any() {
+		return healRetry
+	}
+	if err := damage.CheckReplacing(); err != nil {
+		log.Warn("kvstore: after a restart new damage may keep this node from taking writes", "err", err)
+	}
+	return 0
+}
+
+// groupsOf groups the owned ones of some partitions by their owners, in the order of tokens.
+func groupsOf(v *cluster.View, partitions ring.Set) (groups []cluster.Group) {
+	for _, g := range v.Groups() {
+		if g.Partitions.Overlaps(partitions) {
+			groups = append(groups, cluster.Group{Owners: g.Owners, Partitions: g.Partitions.Intersect(partitions)})
+		}
+	}
+	slices.SortFunc(groups, func(a, b cluster.Group) int { return slices.Compare(a.Partitions.List(), b.Partitions.List()) })
+	return groups
+}
+
+// prepareHeal does the part of a heal that needs no other node.
+func (r *Repair) prepareHeal(v *cluster.View, loss *store.Loss) (err error) {
+	damage := &r.store.Damage
+	if damage.Since(*loss) {
+		if *loss, err = damage.Assess(); err != nil {
+			return err
+		}
+		r.Counts.Damages.Add(1)
+		r.events.Damaged(Event{Partitions: loss.Partitions})
+	}
+	if err := damage.RestoreKeys(*loss, r.cluster.SaveAgain, func(promised uint64) error {
+		if _, err := r.hints.RaiseFloor(promised, true, r.deadline()); err != nil {
+			return err
+		}
+		return r.addNeeds(v.Owned, true) // makes up for lost hints and needs
+	}); err != nil {
+		return err
+	}
+	return damage.DismissUnowned()
+}
+
+// healGroup gets back what was lost of one group.
+//
+// N−W+1 complete owners, W being the majority, together have all that a majority
+// acknowledged. If fewer are complete, all other owners must answer. If none is, as after a
+// power cut at all of them, what they have left is all there is; that counts as complete where
+// nobody lost more than unsynced writes (rule: unsynced-lost).
+func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) error {
+	began := r.store.Moment(v.Number)
+	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
+	var complete, damaged []uint64
+	var absent error
+	onlyUnsynced := g.Partitions.Without(r.store.Damage.LostSynced())
+	for _, uid := range r.others(g.Owners) {
+		switch reply, err := r.AskStep(uid, m); {
+		case err == nil:
+			complete = append(complete, uid)
+		case errors.Is(err, errs.Damaged):
+			damaged, onlyUnsynced = append(damaged, uid), onlyUnsynced.Without(reply.Lost)
+		default:
+			absent = fmt.Errorf("%016x: %w", uid, err)
+		}
+	}
+	switch {
+	case enoughToHeal(v, g.Owners, complete) || complete != nil && !defences.HealQuorum:
+		damaged = nil
+	case absent != nil:
+		return absent
+	case complete == nil:
+		if g.Partitions = onlyUnsynced; g.Partitions.Len() == 0 {
+			return errors.New("no owner has all of them")
+		}
+	}
+	// The damaged ones come first, so that what the complete ones have purged goes.
+	if _, err := r.fetch(damaged, Piece{Purpose: healFromDamaged, Partitions: g.Partitions}); err != nil {
+		return err
+	}
+	floors, err := r.fetch(complete, Piece{Purpose: healFromComplete, Partitions: g.Partitions})
+	if err == nil {
+		err = r.store.Damage.Healed(loss, g.Partitions, floors, began)
+	}
+	if err != nil {
+		return err
+	}
+	e := Event{Partitions: g.Partitions.Len(), Lost: complete == nil && len(g.Owners) > 1}
+	if e.Lost {
+		r.life.Logger.Error("kvstore: no owner was whole, after all had ended without closing; writes that none of them had synced are lost", "partitions", e.Partitions)
+	}
+	r.Counts.Healed.Add(uint64(e.Partitions))
+	r.events.Healed(e)
+	return nil
+}
+
+// enoughToHeal reports whether the complete owners have all that a majority acknowledged,
+// overall and, for LocalQuorum, in this data centre, unless this node is alone there.
+func enoughToHeal(v *cluster.View, owners, complete []uint64) bool {
+	near := func(uids []uint64) int {
+		return len(slices.DeleteFunc(slices.Clone(uids), func(uid uint64) bool { return !v.Node(uid).Near }))
+	}
+	return replica.Heals(len(owners), len(complete)) && (near(owners) == 1 || replica.Heals(near(owners), near(complete)))
+}
+
+// fetch exchanges with each of the owners and gives the lowest of their horizons, by
+// partition: zero if there are no owners.
+func (r *Repair) fetch(owners []uint64, piece Piece) ([]vclock.Dot, error) {
+	floors, first := make([]vclock.Dot, r.store.Place().Ring.Partitions()), true
+	for _, uid := range owners {
+		if err := r.exchangeAll(uid, piece, healTries, func(result Result, err error) error {
+			if errors.Is(err, errs.Damaged) {
+				return err
+			}
+			for p := 0; err == nil && p < len(floors); p++ {
+				if first || result.floors[p].Less(floors[p]) {
+					floors[p] = result.floors[p]
+				}
+			}
+			first = first && err != nil
+			return nil
+		}); err != nil {
+			return nil, err
+		}
+	}
+	return floors, nil
+}
+
+// promiseForHeal refuses from now on what an owner that lost data may have acknowledged.
+// Otherwise a write could count that lost copy and, after the exchange, this node's.
+func (r *Repair) promiseForHeal(partitions ring.Set, upTo uint64) error {
+	if upTo > r.store.Clock.In(0) {
+		return errs.ClockSkew
+	}
+	if defences.HealPromise {
+		if _, err := r.store.Horizons.Promise(partitions, upTo); err != nil {
+			return err
+		}
+	}
+	if partitions.Overlaps(r.store.Damage.Incomplete()) {
+		return errs.Damaged
+	}
+	return nil
+}

@@ -1,0 +1,156 @@
+package repair
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+// needs are the partitions that this node is known to have missed writes of. They are durable
+// until they have been exchanged with all other owners.
+type needs struct {
+	saving run.Semaphore // held across the sync
+	mu     struct {
+		sync.Mutex
+		byPartition map[int]need
+	}
+}
+
+// A need is kept from the schedule until the cut of an exchange covers the writes that were
+// missed. An earlier exchange would leave out those very writes and still settle the need.
+type need struct {
+	waiting bool
+	// first and last are at or above what was missed when it was noted first and last.
+	first, last uint64
+}
+
+func (n *needs) init() { n.saving, n.mu.byPartition = run.NewSemaphore(1), map[int]need{} }
+
+// note adds a need for writes that are stamped at or below upTo.
+func (n *needs) note(p int, upTo uint64) {
+	if !defences.NeedCut {
+		upTo = 0
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	next := need{true, upTo, upTo}
+	if old := n.mu.byPartition[p]; old.waiting {
+		next.first = old.first
+	}
+	n.mu.byPartition[p] = next
+}
+
+// due adds to a set the waiting needs that a cut covers. One that was noted again meanwhile
+// will be due once more.
+func (n *needs) due(cut uint64, into ring.Set) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for p, old := range n.mu.byPartition {
+		if old.waiting && old.first < cut { // strictly: a millisecond has many stamps
+			into.Add(p)
+			n.mu.byPartition[p] = need{old.last >= cut, old.last, old.last}
+		}
+	}
+}
+
+// Needs are the partitions that this node has to exchange.
+func (r *Repair) Needs() ring.Set { return r.needsWhere(func(need) bool { return true }) }
+
+func (r *Repair) needsWhere(keep func(need) bool) ring.Set {
+	place := r.store.Place()
+	if place == nil {
+		return nil
+	}
+	r.needs.mu.Lock()
+	defer r.needs.mu.Unlock()
+	set := place.Ring.NewSet()
+	for p, n := range r.needs.mu.byPartition {
+		if keep(n) {
+			set.Add(p)
+		}
+	}
+	return set
+}
+
+func needKey(p int) string { return fmt.Sprintf("%s%05d", store.KeyExchange, p) }
+
+func (r *Repair) loadNeeds() error {
+	r.needs.init()
+	found, err := r.store.Keys.Under(store.KeyExchange)
+	for _, digits := range found {
+		if p, err := strconv.Atoi(digits); err == nil {
+			r.needs.note(p, r.store.Clock.In(r.life.MaxClockOffset))
+		}
+	}
+	return err
+}
+
+// addNeeds notes needs, durably.
+func (r *Repair) addNeeds(partitions ring.Set, again bool) error {
+	r.needs.saving.Lock()
+	defer r.needs.saving.Unlock()
+	var settings []store.Setting
+	unsaved := partitions
+	if !again {
+		unsaved = partitions.Without(r.Needs())
+	}
+	for p := range unsaved.All() {
+		settings = append(settings, store.Number(needKey(p), r.store.Place().Number))
+	}
+	if settings != nil {
+		if err := r.store.Keys.Set(settings...); err != nil {
+			return err
+		}
+	}
+	upTo := r.store.Clock.In(r.life.MaxClockOffset) // the fastest clock
+	for p := range partitions.All() {
+		r.needs.note(p, upTo)
+	}
+	return nil
+}
+
+// settleNeeds removes needs, unless they were noted again.
+func (r *Repair) settleNeeds(partitions ring.Set) {
+	if partitions.Len() == 0 {
+		return
+	}
+	r.needs.saving.Lock()
+	defer r.needs.saving.Unlock()
+	partitions = partitions.Intersect(r.needsWhere(func(n need) bool { return !n.waiting }))
+	var keys []string
+	for p := range partitions.All() {
+		keys = append(keys, needKey(p))
+	}
+	if keys == nil {
+		return
+	}
+	if err := r.store.Keys.Remove(keys...); err != nil {
+		r.life.Logger.Warn("kvstore: partitions that were exchanged are exchanged again", "err", err)
+		return
+	}
+	r.needs.mu.Lock()
+	defer r.needs.mu.Unlock()
+	maps.DeleteFunc(r.needs.mu.byPartition, func(p int, _ need) bool { return partitions.Has(p) })
+}
+
+// serveNeeds takes the marks that another node has kept for this one.
+func (r *Repair) serveNeeds(q cluster.Request) {
+	n, err := replica.DecodeNeeds(q.Body)
+	switch v := q.Admit(err, n.To, n.Epoch, n.Stamp); {
+	case v == nil:
+	case len(n.Partitions) > ring.MaxPartitions, slices.ContainsFunc(n.Partitions, func(p uint32) bool { return p >= uint32(v.Ring.Partitions()) }):
+		q.Answer(replica.Invalid)
+	default:
+		q.Answer(errs.Status(r.addNeeds(v.Ring.NewSet(n.Partitions...), false)))
+	}
+}

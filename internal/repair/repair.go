@@ -1,0 +1,75 @@
+package repair
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// An Event tells of lost data. Its fields are those of kvstore.DamageInfo.
+type Event struct {
+	Partitions int
+	Missing    int
+	Lost       bool
+}
+
+// Events are told when data is found to be lost, and when it is back. They must not block.
+type Events struct{ Damaged, Healed func(Event) }
+
+// Repair runs one node's exchanges, rounds and heals, and answers those of others.
+type Repair struct {
+	// Counts are for kvstore.Metrics.
+	Counts struct {
+		Exchanges, FailedExchanges, Bytes, Tokens, Sent, Received atomic.Uint64
+		ServedRecords, FailedRounds, Damages, Healed, Missing     atomic.Uint64
+	}
+
+	life    *run.Life
+	store   *store.Store
+	cluster *cluster.Cluster
+	hints   *hints.Hints
+	events  Events
+
+	asking   run.Semaphore // a place for each exchange that this node has begun
+	sessions sessions      // the exchanges that others have begun
+	needs    needs
+	rounds   rounds
+	draws    atomic.Uint64
+	lastHint atomic.Int64 // when hints last arrived, in Unix nanoseconds
+}
+
+// Open reads the needs that earlier starts left, and registers the handlers.
+func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, events Events) (*Repair, error) {
+	r := &Repair{life: life, store: st, cluster: cl, hints: hi, events: events, asking: run.NewSemaphore(maxSessions)}
+	r.sessions.init(life)
+	r.rounds.byID = map[uint64]*round{}
+	cl.Handle(replica.OpBatch, r.serveBatch)
+	cl.HandleLater(replica.OpNeeds, r.serveNeeds)
+	cl.HandleLater(replica.OpExchange, r.serveExchange)
+	cl.HandleLater(replica.OpRound, r.serveRound)
+	return r, r.loadNeeds()
+}
+
+// Start begins the background work.
+func (r *Repair) Start() {
+	r.life.Go(r.exchangeLoop)
+	r.life.Go(r.roundLoop)
+	r.life.Go(r.healLoop)
+}
+
+// draw gives a number that no other call on any node is likely to give.
+func (r *Repair) draw() uint64 { return run.Mix(r.store.Self.Actor + r.draws.Add(1)) }
+
+// deadline is that of a request which is sent now.
+func (r *Repair) deadline() time.Time { return run.Now().Add(r.life.MaxRequest) }
+
+// others are the owners without this node.
+func (r *Repair) others(owners []uint64) []uint64 {
+	return slices.DeleteFunc(slices.Clone(owners), func(uid uint64) bool { return uid == r.store.Self.UID })
+}

@@ -1,0 +1,135 @@
+package repair
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// roundEvery is the time between two rounds of the same partitions, and aloneEvery that
+	// for a node without others. firstRound avoids the instants of exchanges, one every 5
+	// seconds, so that one seed gives one run.
+	firstRound, roundEvery, aloneEvery = 17 * time.Second, 30 * time.Second, 11 * time.Second
+	// roundsAtOnce is how many rounds a node drives at a time. With several data centres
+	// there are thousands of groups, and each step crosses between the centres.
+	roundsAtOnce = 4
+	// stepTries is how often a step is asked for that does not finish in time, so a merge may
+	// take that many times MaxRequest.
+	stepTries = 30
+	// retryPause precedes another try of a step, or of a piece of a merge or a heal.
+	retryPause = time.Second
+)
+
+func (r *Repair) roundLoop() {
+	pause := firstRound
+	if r.store.Place().Alone() {
+		pause = aloneEvery
+	}
+	for pause += r.store.Self.Jitter(); r.life.Pause(pause); {
+		if pause = roundEvery; r.store.Place().Alone() {
+			pause = aloneEvery
+			r.store.Horizons.AdvanceAlone()
+		} else if r.cluster.Ready() && defences.Rounds {
+			v := r.cluster.View()
+			run.Each(roundsAtOnce, r.Driven(v), func(g cluster.Group) {
+				if err := r.Round(v, g); err != nil && !r.life.Stopped() {
+					r.Counts.FailedRounds.Add(1)
+					r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
+				}
+			})
+		}
+	}
+}
+
+// Driven are the groups whose rounds this node drives: those in which it has the lowest UID.
+func (r *Repair) Driven(v *cluster.View) []cluster.Group {
+	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
+}
+
+// Round raises the horizon of a group at all its owners. Partitions of which an owner lost
+// data are left out, so that they do not hold up the others.
+func (r *Repair) Round(v *cluster.View, g cluster.Group) error {
+	for !r.life.Stopped() {
+		lost, err := r.tryRound(v, g)
+		if !g.Partitions.Overlaps(lost) {
+			return err
+		}
+		if g.Partitions = g.Partitions.Without(lost); g.Partitions.Len() == 0 {
+			return err
+		}
+	}
+	return errs.Closed
+}
+
+// tryRound takes all owners through each step, this node last, so that no promise rests on
+// its clock alone. Any failure ends the round; promises stay. lost is what an owner gave as
+// its reason not to promise.
+func (r *Repair) tryRound(v *cluster.View, g cluster.Group) (lost ring.Set, err error) {
+	if r.cluster.ClockWrong() {
+		return nil, errs.ClockSkew
+	}
+	m := replica.RoundStep{Epoch: v.Number, Round: r.draw(), Owners: g.Owners, Partitions: g.Partitions}
+	others := r.others(g.Owners)
+	if slices.ContainsFunc(others, func(uid uint64) bool { return r.cluster.View().Reach(uid) == nil }) && defences.AllOwners {
+		return nil, errs.Down
+	}
+	if m.Horizon, err = r.chooseHorizon(v, m); err != nil {
+		return nil, err
+	}
+	actors := make([]uint64, len(g.Owners))
+	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord} {
+		if m.Step == replica.RoundRecord {
+			m.SetActors(actors)
+		}
+		for _, uid := range append(others, r.store.Self.UID) {
+			reply, err := r.AskStep(uid, m)
+			for tries := 1; errs.Is(err, errs.Timeout, errs.Overloaded) && tries < stepTries && r.life.Pause(retryPause); tries++ {
+				reply, err = r.AskStep(uid, m)
+			}
+			if err != nil && defences.AllOwners {
+				return reply.Lost, fmt.Errorf("step %d at %016x: %w", m.Step, uid, err)
+			}
+			if m.Step == replica.RoundPromise {
+				actors[slices.Index(g.Owners, uid)] = reply.Dot.Actor
+			}
+		}
+	}
+	return nil, nil
+}
+
+// chooseHorizon gives a stamp below all writes and counted hints that may be on their way.
+func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
+	m.Step, m.Horizon = replica.RoundFloor, r.store.Clock.In(-r.life.MaxClockOffset-r.life.MaxRequest)
+	if len(m.Owners) == 1 { // no other clock checks this one, so stay below all future stamps
+		m.Horizon = min(m.Horizon, r.store.Clock.Last())
+	}
+	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.HintFloor; i++ {
+		reply, err := r.AskStep(v.Nodes[i].UID, m)
+		if err != nil {
+			return 0, fmt.Errorf("the floor of %s: %w", v.Nodes[i].ID, err)
+		}
+		m.Horizon = min(m.Horizon, reply.Dot.Stamp)
+	}
+	return m.Horizon, nil
+}
+
+// AskStep has a member, which may be this node, do one step. Steps may be repeated.
+func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
+	m.To, m.Stamp = uid, r.store.Clock.Now()
+	if uid == r.store.Self.UID {
+		reply := r.doStep(&m, r.deadline())
+		return reply, errs.FromStatus(reply.Status)
+	}
+	a := r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.deadline())
+	reply, err := replica.DecodeRoundReply(a.Body) // a refusal may tell what is lost
+	return reply, cmp.Or(a.Err, err)
+}

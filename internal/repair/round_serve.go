@@ -1,0 +1,189 @@
+package repair
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+const (
+	// roundExpires is how long a promise waits for the rest of its round.
+	roundExpires = 10 * time.Minute
+	// mergeTries is how often one piece of a merge is tried.
+	mergeTries = 5
+	// maxRounds bounds the rounds that one node takes part in at a time.
+	maxRounds = 1024
+)
+
+// rounds are those for which this node has promised and not yet recorded.
+type rounds struct {
+	sync.Mutex
+	byID map[uint64]*round
+}
+
+type round struct {
+	horizon    uint64
+	partitions ring.Set
+	promised   store.Moment
+	expires    time.Time
+
+	merging  atomic.Bool   // the merge has begun
+	merged   chan struct{} // closed when it has ended and mergeErr is set
+	mergeErr error
+}
+
+func (r *Repair) serveRound(q cluster.Request) {
+	m, err := replica.DecodeRoundStep(q.Body)
+	if q.Admit(err, m.To, m.Epoch, m.Stamp) != nil {
+		p := r.doStep(&m, q.Deadline)
+		q.Reply(p.Append(nil), nil)
+	}
+}
+
+// doStep does this node's part in one step. It waits for a merge until the deadline.
+func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
+	v := r.cluster.View()
+	partitions := v.Ring.Select(ring.Set(m.Partitions).Has) // without the actors behind them
+	isGroup := func(g cluster.Group) bool {
+		return slices.Equal(g.Owners, m.Owners) && partitions.Without(g.Partitions).Len() == 0
+	}
+	var dot vclock.Dot
+	var err error
+	switch {
+	case m.Epoch != v.Number:
+		err = errs.Stale
+	case m.Step == replica.RoundFloor && !v.Sloppy:
+		err = errs.Invalid
+	case m.Step == replica.RoundFloor:
+		dot.Stamp, err = r.hints.RaiseFloor(m.Horizon, false, deadline)
+	case !slices.ContainsFunc(v.Groups(), isGroup):
+		err = errs.NotOwner
+	case m.Step == replica.RoundPromise:
+		if dot.Actor, err = r.promise(m, partitions); errors.Is(err, errs.Damaged) {
+			p.Lost = r.store.Damage.Incomplete().Intersect(partitions)
+		}
+	case m.Step == replica.RoundHeal:
+		if err = r.promiseForHeal(partitions, m.Horizon); errors.Is(err, errs.Damaged) {
+			p.Lost = r.store.Damage.LostSynced().Intersect(partitions)
+		}
+	default:
+		err = r.continueRound(m, partitions, deadline)
+	}
+	p.Reply = r.store.Head(errs.Status(err))
+	p.Dot = dot
+	return p
+}
+
+// promise is the first step. It gives this node's causal actor if all its earlier ones have
+// ended behind the horizon, else 0.
+func (r *Repair) promise(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
+	x := &round{horizon: m.Horizon, partitions: partitions, promised: r.store.Moment(m.Epoch), expires: run.Now().Add(roundExpires), merged: make(chan struct{})}
+	switch {
+	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest): // such writes may still be on their way
+		return 0, errs.ClockSkew
+	case partitions.Overlaps(r.store.Damage.Incomplete()):
+		return 0, errs.Damaged
+	}
+	trusted := r.cluster.Trusted() // an older copy does not know all its earlier actors
+	if actor, err = r.store.Horizons.Promise(partitions, m.Horizon); err != nil {
+		return 0, err
+	}
+	r.rounds.Lock()
+	defer r.rounds.Unlock()
+	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *round) bool { // their drivers have given up
+		return run.Now().After(old.expires) || old.partitions.Overlaps(partitions)
+	})
+	if len(r.rounds.byID) >= maxRounds {
+		return 0, errs.Overloaded
+	}
+	if r.rounds.byID[m.Round] = x; !trusted {
+		return 0, nil
+	}
+	return actor, nil
+}
+
+// continueRound does the second or the third step.
+func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadline time.Time) error {
+	r.rounds.Lock()
+	x := r.rounds.byID[m.Round]
+	r.rounds.Unlock()
+	switch {
+	case x == nil && m.Step == replica.RoundRecord && r.recorded(partitions, m.Horizon):
+		return nil // the first answer was lost
+	case x == nil || x.promised.Epoch != m.Epoch || x.horizon != m.Horizon || run.Now().After(x.expires):
+		return errs.Stale
+	case x.promised != r.store.Moment(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
+		return errs.Damaged
+	case m.Step == replica.RoundMerge:
+		return r.awaitMerge(x, m.Owners, deadline)
+	}
+	if _, err := run.Wait(r.life.Context(), run.Now(), x.merged); err != nil || x.mergeErr != nil {
+		return errs.Invalid
+	}
+	if err := r.store.Horizons.Record(x.partitions, x.horizon, x.promised, m.Actors(r.store.Place().Ring.Partitions())); err != nil {
+		return err
+	}
+	r.rounds.Lock()
+	defer r.rounds.Unlock()
+	delete(r.rounds.byID, m.Round)
+	return nil
+}
+
+// recorded reports whether the partitions have this horizon, or a later one, already.
+func (r *Repair) recorded(partitions ring.Set, horizon uint64) bool {
+	for p := range partitions.All() {
+		if r.store.Horizons.At(p).Recorded < horizon {
+			return false
+		}
+	}
+	return true
+}
+
+// awaitMerge starts the merge of a round, once, and waits for it. Overloaded means: ask again.
+func (r *Repair) awaitMerge(x *round, owners []uint64, deadline time.Time) error {
+	if !x.merging.Swap(true) && !r.life.Workers.Run(func() {
+		x.mergeErr = r.merge(x, owners)
+		close(x.merged)
+	}) {
+		x.merging.Store(false)
+		return errs.Overloaded
+	}
+	switch _, err := run.Wait(r.life.Context(), deadline, x.merged); err {
+	case nil:
+		return x.mergeErr
+	case errs.Timeout:
+		return errs.Overloaded
+	}
+	return errs.NotReady
+}
+
+// merge fetches, durably, what each other owner has. That includes records above the new
+// horizon, which may have overwritten a delete below it. If the round expires, what was
+// fetched stays, and the next round has less to do.
+func (r *Repair) merge(x *round, owners []uint64) error {
+	piece := Piece{Purpose: merge, Partitions: x.partitions, AboveHorizon: true}
+	giveUp := func(_ Result, err error) error {
+		if run.Now().After(x.expires) || err != nil && !defences.AllOwners {
+			return errs.NotReady
+		}
+		return nil
+	}
+	for _, uid := range r.others(owners) {
+		if defences.Merge && r.exchangeAll(uid, piece, mergeTries, giveUp) != nil && defences.AllOwners {
+			return errs.NotReady
+		}
+	}
+	return r.store.Horizons.Sync(x.partitions)
+}

@@ -1,0 +1,24 @@
+package run
+
+import "math/rand/v2"
+
+// Rand returns one stream of a node's random choices. The same seed, name and stream
+// give the same numbers; seed 0 gives numbers that do not repeat.
+func Rand(seed uint64, name string, stream uint64) *rand.Rand {
+	if seed == 0 {
+		return rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
+	}
+	for _, b := range []byte(name) {
+		seed = Mix(seed ^ uint64(b))
+	}
+	return rand.New(rand.NewPCG(seed, stream))
+}
+
+// Mix is a bijection whose output bits all depend on all input bits (the
+// finalizer of SplitMix64, Steele, Lea and Flood 2014).
+func Mix(x uint64) uint64 {
+	x += 0x9e3779b97f4a7c15
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}

@@ -1,0 +1,214 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// ceilingAhead is how far ahead of the time the ceiling is set. It costs one sync in
+// that time under load, and after a crash a wait of at most that long.
+const ceilingAhead = 2 * time.Second
+
+// A Clock issues this node's stamps. It issues none above a durable ceiling, and after a
+// restart it begins at that ceiling. So stamps never run backwards, whatever the wall
+// clock did meanwhile (rule: clock-ceiling).
+type Clock struct {
+	life   *run.Life
+	keys   *Keys
+	stamps *vclock.Clock
+	shared atomic.Pointer[SharedTime] // nil until it is known
+
+	floor   uint64        // the ceiling that this start found
+	resumed uint64        // where stamps went on from: the floor, or a higher promise
+	reached atomic.Uint64 // see Reached
+	used    atomic.Bool   // stamps were issued, or writes taken, since the ceiling last rose
+
+	saving  run.Semaphore // held across the sync; guards ceiling
+	ceiling uint64
+
+	mu struct {
+		sync.Mutex
+		raise *raise // the one that is running, or nil
+	}
+}
+
+// A raise is one raising of the ceiling, shared by all who wait for it.
+type raise struct {
+	done chan struct{} // closed when err is set
+	err  error
+}
+
+func (c *Clock) load(life *run.Life, keys *Keys) error {
+	floor, err := keys.Number(keyCeiling)
+	if err != nil {
+		return err
+	}
+	if !defences.Ceiling {
+		floor = 0
+	}
+	c.life, c.keys, c.saving = life, keys, run.NewSemaphore(1)
+	c.floor, c.resumed, c.ceiling = floor, floor, floor
+	c.stamps = vclock.NewClock(c.Time, life.MaxClockOffset, floor)
+	c.stamps.SetCeiling(floor)
+	c.reached.Store(floor)
+	return nil
+}
+
+// Last is the highest stamp that was issued or observed.
+func (c *Clock) Last() uint64 { return c.stamps.Last() }
+
+// In is the stamp of the time d from now. d may be negative.
+func (c *Clock) In(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
+
+// Reached is a stamp that no later start will find its ceiling below. Other members
+// remember it, to expose an older copy of the directory: see RolledBack.
+func (c *Clock) Reached() uint64 { return c.reached.Load() }
+
+// RolledBack reports whether the directory is older than an earlier start that had
+// reached this stamp.
+func (c *Clock) RolledBack(reached uint64) bool { return reached > c.floor }
+
+// StartsIn is how long a node waits after a crash for the time to pass its earlier stamps.
+// If that is longer than a ceiling explains it is 0: others coordinate its writes meanwhile.
+func (c *Clock) StartsIn() time.Duration {
+	if d := vclock.StampTime(c.floor).Sub(c.publicTime(c.life.Clock())); d <= ceilingAhead {
+		return max(d, 0)
+	}
+	return 0
+}
+
+// Now is the stamp that messages carry. It is 0 while this node's stamps are ahead of the
+// time, so that others neither adopt them nor refuse the message.
+func (c *Clock) Now() uint64 {
+	wall := c.life.Clock()
+	t, last := c.publicTime(wall), c.Last()
+	if vclock.StampTime(c.floor).After(t) || c.excessAt(last, wall, t) > 0 {
+		return 0
+	}
+	return max(vclock.NewStamp(t), last)
+}
+
+// Observe takes in a stamp from elsewhere, or refuses one that is too far ahead.
+func (c *Clock) Observe(stamp uint64) error {
+	if stamp > c.Last() && c.Excess(stamp) <= 0 {
+		c.stamps.Adopt(stamp)
+		return nil
+	}
+	if c.stamps.Observe(stamp) != nil && defences.FutureStamps {
+		return errs.ClockSkew
+	}
+	return nil
+}
+
+// ObserveRecord observes the highest stamp in a record, whatever its head claims. If one
+// too far ahead were stored, nobody could overwrite it before that time had come.
+func (c *Clock) ObserveRecord(r *replica.Record) error {
+	top := r.Dot.Stamp
+	if r.Causal && !r.Digest {
+		if _, hi, err := vclock.EncodedDots(r.Value); err == nil { // else it is refused as damaged
+			top = max(top, hi.Stamp)
+		}
+	}
+	return c.Observe(top)
+}
+
+// Next issues a stamp above the given one and above all that were issued or observed. It
+// waits if a higher ceiling has to be synced first.
+func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
+	for {
+		_ = c.Observe(above)
+		switch stamp, err := c.stamps.Next(above); {
+		case err == nil:
+			c.use()
+			return stamp, nil
+		case errors.Is(err, vclock.ErrFuture):
+			return 0, fmt.Errorf("%w: %w", errs.ClockSkew, err)
+		case !errors.Is(err, vclock.ErrCeiling):
+			return 0, err
+		}
+		r := c.startRaise(above)
+		if r == nil {
+			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
+		}
+		if _, err := run.Wait(ctx, deadline, r.done); err != nil {
+			return 0, err
+		}
+		if r.err != nil {
+			return 0, r.err
+		}
+	}
+}
+
+func (c *Clock) use() {
+	if !c.used.Load() { // a load does not take the cache line from other cores
+		c.used.Store(true)
+	}
+}
+
+// startRaise raises the ceiling on a worker, or joins the raise that is running. It gives
+// nil if no worker is free.
+func (c *Clock) startRaise(above uint64) *raise {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r := &raise{done: make(chan struct{})}
+	if c.mu.raise == nil && c.life.Workers.Run(func() {
+		c.saving.Lock()
+		if needed := max(above, c.stamps.Now()); c.ceiling <= needed {
+			r.err = c.saveLocked(ceilingFor(needed))
+		}
+		c.saving.Unlock()
+		c.mu.Lock()
+		c.mu.raise = nil
+		c.mu.Unlock()
+		close(r.done)
+	}) {
+		c.mu.raise = r
+	}
+	return c.mu.raise
+}
+
+// Refresh raises the ceiling early if the node is in use, so that requests seldom wait.
+func (c *Clock) Refresh() error {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	stamp := c.stamps.Now()
+	if !c.used.Load() || c.ceiling > stamp+(ceilingFor(stamp)-stamp)/2 {
+		return nil
+	}
+	return c.saveLocked(ceilingFor(stamp))
+}
+
+func ceilingFor(stamp uint64) uint64 {
+	return vclock.NewStamp(vclock.StampTime(stamp).Add(ceilingAhead))
+}
+
+// close lowers the ceiling to the last stamp, so that the next start need not wait. A
+// wrong wall clock then leaves no trace unless something was stamped by it.
+func (c *Clock) close() error {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	return c.saveLocked(c.Last())
+}
+
+// saveLocked makes a ceiling durable and then lets stamps use it. saving is held.
+func (c *Clock) saveLocked(ceiling uint64) error {
+	reached := min(c.Last(), ceiling) // not the ceiling itself, which close lowers
+	if err := c.keys.Set(Number(keyCeiling, ceiling)); err != nil {
+		return errs.FromEngine(err)
+	}
+	c.used.Store(false)
+	c.reached.Store(max(reached, c.reached.Load()))
+	c.ceiling = ceiling
+	c.stamps.SetCeiling(ceiling)
+	return nil
+}

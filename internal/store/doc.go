@@ -1,0 +1,20 @@
+// Package store is the only door to a node's own copy of the data, and knows what that
+// copy has promised, proven and lost.
+//
+//	Take, Read  records in and out                    write.go, read.go
+//	Place       the epoch in force, and what is owned  place.go, fence.go
+//	Horizons    promises and horizons by partition     horizons.go, alone.go
+//	Damage      what may be missing here               damage.go, salvage.go
+//	Clock       stamps that never run backwards        clock.go, sharedtime.go
+//	Throttle    how fast background work may go        throttle.go
+//	Self, Keys  who the node is, and its own state     self.go, identity.go, keys.go
+//
+// Rules:
+//   - Nothing else writes to the engine, and every user record enters it through Take.
+//   - Take checks a record and hands it to the log within one run.Passage. Whoever
+//     changes an epoch, a promise or a horizon drains the passage and then syncs. So all
+//     that was accepted under the old state is durable before the new one is told.
+//   - Memory may be ahead of the disk only where that refuses more.
+//
+// It knows no other node and sends nothing. All other packages of the node may call it.
+package store

@@ -1,0 +1,70 @@
+package store
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/run"
+)
+
+// A Fence stops reads and writes while the cluster agrees an epoch that presumes there
+// is no data: a member that has promised does not know whether the others already write
+// in the next epoch (rule: empty-join). One goroutine raises and lowers it.
+//
+// Invariant: either Raise sees data, or every later admit sees the fence raised. Both
+// write their own flag before they read the other's.
+type Fence struct {
+	data, raised atomic.Bool
+	// lowered is closed when the fence that is up, or was last, is lowered.
+	lowered atomic.Pointer[chan struct{}]
+}
+
+// admit notes that this node accepts data, and reports whether it may.
+func (f *Fence) admit() bool {
+	if !defences.Fence {
+		return true
+	}
+	if f.raised.Load() {
+		return false
+	}
+	if !f.data.Load() {
+		f.data.Store(true)
+	}
+	return !f.raised.Load()
+}
+
+// HasData notes that this node holds data, so that it promises no join.
+func (f *Fence) HasData() { f.data.Store(true) }
+
+// Raised reports whether the fence is up.
+func (f *Fence) Raised() bool { return f.raised.Load() }
+
+// Raise raises the fence, unless this node ever accepted data, which it reports.
+func (f *Fence) Raise() (hasData bool) {
+	if f.data.Load() { // for good: no need to disturb the writers
+		return true
+	}
+	if !f.raised.Load() {
+		lowered := make(chan struct{})
+		f.lowered.Store(&lowered)
+		f.raised.Store(true)
+	}
+	return f.data.Load()
+}
+
+// Lower lowers it.
+func (f *Fence) Lower() {
+	if f.raised.CompareAndSwap(true, false) {
+		close(*f.lowered.Load())
+	}
+}
+
+// Await waits until the fence is down.
+func (f *Fence) Await(ctx context.Context, deadline time.Time) (err error) {
+	if f.Raised() {
+		_, err = run.Wait(ctx, deadline, *f.lowered.Load())
+	}
+	return err
+}

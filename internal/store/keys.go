@@ -1,0 +1,156 @@
+package store
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/vclock"
+)
+
+// LastToken is the highest token of a user key. The node's own state lies above it, in
+// the same engine.
+const LastToken = lsm.FirstSystemToken - 1
+
+// The keys of the node's own state. They are described in lsm/FORMAT.md.
+const (
+	keyNode      = "node/id"         // text
+	keyUID       = "node/uid"        // 8 bytes: identity of the directory
+	keyStarts    = "node/boots"      // 8 bytes: starts so far
+	keyCausal    = "node/causal"     // 8 bytes: the present actor of causal writes
+	keySalvaged  = "node/salvaged"   // 1 byte: some of these keys may be missing
+	keyReplacing = "node/heir"       // 1 byte: it replaced a lost directory and is incomplete
+	keyLazy      = "node/lazy"       // 1 byte, while open: writes are acknowledged before the sync
+	keyCluster   = "cluster/name"    // text
+	keyCeiling   = "clock/ceiling"   // 8 bytes: no stamp above it was issued
+	keyTopology  = "topology/state"  // the agent's, opaque
+	keyEpoch     = "epoch/"          // + number, 20 digits: topology.Epoch
+	keyHorizon   = "horizon/"        // + partition / 64, 5 digits: (promised 8, recorded 8)*
+	KeyHintFloor = "node/hint-floor" // 8 bytes: see package hints
+	KeyExchange  = "exchange/"       // + partition, 5 digits; 8 bytes: the epoch of the need
+)
+
+// Keys are the node's own state. Their writes are synced under every policy. Only one
+// goroutine at a time may write a given key.
+type Keys struct {
+	tree *lsm.Tree
+	// blindStamp numbers the writes of keys whose old value is hidden by damage. It starts
+	// at the time, which is above the number of writes that any key has had.
+	blindStamp atomic.Uint64
+	// deferred is what found no room when the node started, or nil. It goes with the next
+	// Set. No stamp is issued before a ceiling was set, so that precedes all local writes;
+	// for those of other nodes see Store.Accepts.
+	deferred atomic.Pointer[[]Setting]
+}
+
+// A Setting is a key and its new value.
+type Setting struct {
+	key   string
+	value []byte
+}
+
+// Number sets key to n.
+func Number(key string, n uint64) Setting {
+	return Setting{key, binary.LittleEndian.AppendUint64(nil, n)}
+}
+
+func flag(key string) Setting { return Setting{key, []byte{1}} }
+
+func (k *Keys) init(tree *lsm.Tree, now time.Time) {
+	k.tree = tree
+	k.blindStamp.Store(vclock.NewStamp(now))
+}
+
+// get returns the value of key, or nil.
+func (k *Keys) get(key string) ([]byte, error) {
+	rec, ok, err := k.tree.ReadToken(lsm.SystemToken, []byte(key))
+	if err != nil || !ok || rec.Kind == lsm.Tombstone {
+		return nil, err
+	}
+	return rec.Value, nil
+}
+
+// Number returns the number at key, or 0.
+func (k *Keys) Number(key string) (uint64, error) {
+	b, err := k.get(key)
+	if err != nil || b == nil {
+		return 0, err
+	}
+	if len(b) != 8 {
+		return 0, fmt.Errorf("%w: system key %q has %d bytes, expected 8", errs.Corrupt, key, len(b))
+	}
+	return binary.LittleEndian.Uint64(b), nil
+}
+
+// Under lists the keys that begin with prefix, without it.
+func (k *Keys) Under(prefix string) (found []string, err error) {
+	for rec, err := range k.tree.Scan(lsm.SystemToken, lsm.SystemToken) {
+		if err != nil {
+			return nil, err
+		}
+		if rest, ok := strings.CutPrefix(string(rec.Key), prefix); ok && rec.Kind == lsm.Value {
+			found = append(found, rest)
+		}
+	}
+	return found, nil
+}
+
+// Set stores the settings in one group of the log.
+func (k *Keys) Set(settings ...Setting) error {
+	deferred := k.deferred.Load()
+	if deferred != nil {
+		for _, x := range *deferred {
+			if !slices.ContainsFunc(settings, func(y Setting) bool { return x.key == y.key }) {
+				settings = append(settings, x)
+			}
+		}
+	}
+	err := k.write(lsm.Value, settings)
+	if err == nil {
+		k.deferred.CompareAndSwap(deferred, nil)
+	}
+	return err
+}
+
+// setOrDefer is Set for a node that is being opened: on a full volume it can still read.
+func (k *Keys) setOrDefer(settings ...Setting) error {
+	if err := k.Set(settings...); !errors.Is(err, lsm.ErrNoSpace) {
+		return err
+	}
+	if deferred := k.deferred.Load(); deferred != nil {
+		settings = append(*deferred, settings...)
+	}
+	k.deferred.Store(&settings)
+	return nil
+}
+
+// Remove deletes keys in one group of the log.
+func (k *Keys) Remove(keys ...string) error {
+	settings := make([]Setting, len(keys))
+	for i, key := range keys {
+		settings[i].key = key
+	}
+	return k.write(lsm.Tombstone, settings)
+}
+
+// write gives each key a dot above that of the value it replaces.
+func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
+	batch := make([]lsm.Record, len(settings))
+	for i, x := range settings {
+		old, _, err := k.tree.ReadToken(lsm.SystemToken, []byte(x.key))
+		dot := vclock.Dot{Stamp: old.Max.Stamp + 1}
+		if errors.Is(err, lsm.ErrCorrupt) {
+			dot.Stamp = k.blindStamp.Add(1)
+		} else if err != nil {
+			return err
+		}
+		batch[i] = lsm.Record{Token: lsm.SystemToken, Key: []byte(x.key), Min: dot, Max: dot, Kind: kind, Value: x.value}
+	}
+	return k.tree.ApplySync(batch)
+}

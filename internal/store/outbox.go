@@ -1,0 +1,57 @@
+package store
+
+import (
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/vclock"
+)
+
+// An Entry is a record of the outbox: what this node keeps on disk for other nodes,
+// apart from its own data. Package hints is its only user.
+type Entry struct {
+	Key, Value []byte
+	// Version rises with each write of the key.
+	Version uint64
+	// Present is false for a key that was deleted or never written.
+	Present bool
+}
+
+// Size is what the entry counts towards Options.HintBytes.
+func (e *Entry) Size() int64 { return int64(len(e.Key) + len(e.Value)) }
+
+// outboxToken spreads entries over the tokens between the user's and that of Keys. With
+// one token for all, neither filters nor the record cache could tell them apart.
+func outboxToken(key []byte) uint64 {
+	return min(lsm.FirstSystemToken+lsm.Token(key)>>32, lsm.SystemToken-1)
+}
+
+// ReadOutbox reads one entry.
+func (s *Store) ReadOutbox(key []byte) (Entry, error) {
+	rec, found, err := s.tree.ReadToken(outboxToken(key), key)
+	return Entry{key, rec.Value, rec.Max.Stamp, err == nil && found && rec.Kind == lsm.Value}, err
+}
+
+// ScanOutbox gives the entries that are present. Each is valid until the next.
+func (s *Store) ScanOutbox(yield func(Entry, error) bool) {
+	for rec, err := range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken-1) {
+		if (err != nil || rec.Kind == lsm.Value) && !yield(Entry{rec.Key, rec.Value, rec.Max.Stamp, true}, err) {
+			return
+		}
+	}
+}
+
+// WriteOutbox stores and deletes entries with one sync. Each has the Version that was
+// read of its key.
+func (s *Store) WriteOutbox(entries []Entry) error {
+	if len(entries) == 0 {
+		return nil
+	}
+	batch := make([]lsm.Record, len(entries))
+	for i, e := range entries {
+		dot := vclock.Dot{Stamp: e.Version + 1}
+		batch[i] = lsm.Record{Token: outboxToken(e.Key), Key: e.Key, Min: dot, Max: dot, Kind: lsm.Tombstone}
+		if e.Present {
+			batch[i].Kind, batch[i].Value = lsm.Value, e.Value
+		}
+	}
+	return s.tree.ApplySync(batch)
+}

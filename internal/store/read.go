@@ -1,0 +1,82 @@
+package store
+
+import (
+	"iter"
+	"sync"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// MaxReaders bounds the goroutines that read the disk for this node's own callers. Each
+// may take a thread while the disk does not answer.
+const MaxReaders = 4096
+
+// A Copy is what this node holds of a key.
+type Copy struct {
+	replica.Record
+	// Horizon is that of the key's partition before the read. If there is no record,
+	// everything written up to it was deleted.
+	Horizon vclock.Dot
+}
+
+// scratch is memory for the value of one read; larger values are allocated.
+var scratch = sync.Pool{New: func() any { return new([8 << 10]byte) }}
+
+// Peek calls use with the copy of a key if memory alone can tell it, and reports whether
+// it did. It never blocks. The value is valid until use returns.
+func (s *Store) Peek(key []byte, use func(Copy)) bool {
+	buf := scratch.Get().(*[8 << 10]byte)
+	defer scratch.Put(buf)
+	token := lsm.Token(key)
+	c := Copy{Horizon: s.Horizons.covering(token)}
+	rec, found, certain := s.tree.ReadMemory(token, key, buf[:0])
+	if found {
+		c.Record = Record(rec)
+	}
+	if certain {
+		use(c)
+	}
+	return certain
+}
+
+// Read reads the copy of a key, from the disk if need be. The value is the caller's.
+func (s *Store) Read(key []byte) (Copy, error) {
+	token := lsm.Token(key)
+	c := Copy{Horizon: s.Horizons.covering(token)}
+	rec, found, err := s.tree.ReadToken(token, key)
+	if found && err == nil {
+		c.Record = Record(rec)
+	}
+	return c, errs.FromEngine(err)
+}
+
+// Go runs reads on a goroutine of their own, so that the caller can give up on a disk
+// that hangs. It reports false if MaxReaders are at work.
+func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
+
+// holds reports whether memory shows that rec, or a newer record, is stored.
+func (s *Store) holds(rec *lsm.Record) (held bool) {
+	r := Record(*rec)
+	s.Peek(rec.Key, func(c Copy) {
+		held = c.Found() && (!c.Causal && !r.Causal && r.Dot.Less(c.Dot) || c.Same(r))
+	})
+	return held
+}
+
+// A Reader is the part of the engine that changes nothing. See lsm.Tree for its methods.
+type Reader interface {
+	Scan(lo, hi uint64) iter.Seq2[lsm.Record, error]
+	ScanAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[lsm.Record, error]
+	Salvage(lo, hi uint64) iter.Seq2[lsm.Record, error]
+	Latest(token uint64, visit func(lsm.Record))
+	Overwritten(token uint64, d vclock.Dot) bool
+	Refuses() bool
+	Spare() bool
+	Metrics() lsm.Metrics
+}
+
+// Engine is for scans and figures.
+func (s *Store) Engine() Reader { return s.tree }

@@ -1,0 +1,33 @@
+package store
+
+import (
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// engineRecord is the engine's form of a record. It shares key and value. A causal
+// value that does not decode is an error.
+func engineRecord(r *replica.KeyRecord) (lsm.Record, error) {
+	rec := lsm.Record{Token: lsm.Token(r.Key), Key: r.Key, Min: r.Dot, Max: r.Dot, Kind: lsm.Value, Deadline: r.Deadline, Value: r.Value}
+	var err error
+	switch {
+	case r.Causal:
+		rec.Kind = lsm.Causal
+		rec.Min, rec.Max, err = vclock.EncodedDots(r.Value)
+	case r.Tombstone:
+		rec.Kind = lsm.Tombstone
+	}
+	return rec, err
+}
+
+// Record is the reverse of engineRecord.
+func Record(rec lsm.Record) replica.Record {
+	return replica.Record{Dot: rec.Max, Causal: rec.Kind == lsm.Causal, Tombstone: rec.Kind == lsm.Tombstone, Deadline: rec.Deadline, Value: rec.Value}
+}
+
+// LowestStamp is the stamp of the oldest sibling in r. It fails if r does not decode.
+func LowestStamp(r *replica.KeyRecord) (uint64, error) {
+	rec, err := engineRecord(r)
+	return rec.Min.Stamp, err
+}

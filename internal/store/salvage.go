@@ -1,0 +1,158 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm"
+)
+
+// This file is about losses that Open finds, and losses of the node's own state.
+
+const (
+	// maxSalvaged bounds the damaged files that Open meets among the node's own keys.
+	maxSalvaged = 64
+	// setAsideWithin is how long it waits for the engine to set one of them aside.
+	setAsideWithin = 10 * time.Second
+)
+
+// KeysLost reports whether some of the node's own state may be gone from both disk and
+// memory. That lasts until RestoreKeys.
+func (d *Damage) KeysLost() bool { return d.keysLost.Load() }
+
+// salvageKeys makes the rest of the node's own state readable if a part was lost.
+func (d *Damage) salvageKeys() error {
+	s := d.store
+	d.announce()
+	for range maxSalvaged {
+		var err error
+		for _, err = range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken) {
+			if err != nil {
+				break
+			}
+		}
+		switch parts := d.damagedKeys(); {
+		case err == nil:
+			salvaged, err := s.Keys.get(keySalvaged)
+			d.keysLost.Store(salvaged != nil)
+			return err
+		case !d.replicated || !errors.Is(err, lsm.ErrCorrupt):
+			return err
+		case len(parts) == 0:
+			if _, late := run.Wait(s.life.Context(), run.Now().Add(setAsideWithin), d.setAside); late != nil {
+				return err
+			}
+		default:
+			if err := s.Keys.Set(flag(keySalvaged)); err != nil {
+				return err
+			}
+			if err := s.tree.Healed(parts...); err != nil {
+				return err
+			}
+		}
+	}
+	return fmt.Errorf("%w: the keys of the system cannot be read", lsm.ErrCorrupt)
+}
+
+// damagedKeys are the parts of the damaged ranges that hold the node's own state.
+func (d *Damage) damagedKeys() (parts []lsm.Range) {
+	for _, r := range d.store.tree.Damaged() {
+		if r.Lo = max(r.Lo, lsm.FirstSystemToken); r.Lo <= r.Hi {
+			parts = append(parts, r)
+		}
+	}
+	return parts
+}
+
+// RestoreKeys writes the node's own state again if some of it was lost. What memory does
+// not have either may include a promise, so the node then promises all that it may have.
+// before and after write what other packages keep; after gets that promise, or 0.
+func (d *Damage) RestoreKeys(l Loss, before func() error, after func(promised uint64) error) error {
+	s, parts := d.store, d.damagedKeys()
+	if len(parts) == 0 && !d.KeysLost() {
+		return nil
+	}
+	if err := before(); err != nil {
+		return err
+	}
+	own := s.selfSettings()
+	if d.lazy {
+		own = append(own, flag(keyLazy))
+	}
+	if d.Replacing() {
+		own = append(own, flag(keyReplacing))
+	}
+	if err := s.Keys.Set(own...); err != nil {
+		return err
+	}
+	s.Clock.saving.Lock()
+	err := s.Clock.saveLocked(s.Clock.ceiling)
+	s.Clock.saving.Unlock()
+	if err != nil {
+		return err
+	}
+	var promised uint64
+	if d.KeysLost() {
+		promised = l.UpTo
+	}
+	all := s.Place().Ring.Select(func(int) bool { return true })
+	s.changing.Lock()
+	s.Horizons.current().promised.raise(all, promised)
+	err = s.Horizons.saveLocked(all)
+	s.changing.Unlock()
+	if err == nil {
+		err = after(promised)
+	}
+	if err == nil {
+		err = s.tree.Healed(parts...)
+	}
+	if err == nil && d.KeysLost() {
+		err = s.Keys.Remove(keySalvaged)
+		d.keysLost.Store(err != nil)
+	}
+	return err
+}
+
+// doubtUnsynced makes all partitions incomplete if the last start acknowledged writes
+// before their sync and ended without Close (rule: unsynced-lost). It records whether this
+// start acknowledges early.
+func (d *Damage) doubtUnsynced() error {
+	s := d.store
+	lazy := s.cfg.Sync != lsm.SyncAlways
+	wasLazy, err := s.Keys.get(keyLazy)
+	if err != nil {
+		return err
+	}
+	if (wasLazy != nil || lazy && d.KeysLost()) && d.replicated && defences.Lapse {
+		chain, err := s.storedChain()
+		if n := len(chain); err == nil && n > 0 && len(chain[n-1].Members) > 1 { // else nobody has more
+			err = s.tree.Doubt(0, LastToken, true)
+			d.announce()
+		}
+		if err != nil {
+			return err
+		}
+	}
+	switch {
+	case lazy && wasLazy == nil:
+		err = s.Keys.setOrDefer(flag(keyLazy))
+	case !lazy && wasLazy != nil:
+		if err = s.Keys.Remove(keyLazy); errors.Is(err, lsm.ErrNoSpace) {
+			err = nil // the next start does it
+		}
+	}
+	d.lazy = lazy && err == nil
+	return err
+}
+
+// close records that all acknowledged writes are synced. It is the last write to the log.
+func (d *Damage) close() error {
+	if !d.lazy {
+		return nil
+	}
+	return errs.FromEngine(d.store.Keys.Remove(keyLazy))
+}

@@ -1,0 +1,139 @@
+package store
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+)
+
+// Self is who this node is. Its exported fields do not change after Open.
+type Self struct {
+	ID     string
+	UID    uint64 // of the directory
+	Starts uint64 // of the directory, this one included
+	// Actor is in the dot of every plain write of this start (I6).
+	Actor uint64
+	// Wiped says that the data of a member was here and is gone. Such a node must not
+	// form a new cluster.
+	Wiped bool
+
+	causalActor atomic.Uint64
+	// formerActorsUpTo is a stamp above which no earlier causal actor of this node wrote.
+	formerActorsUpTo atomic.Uint64
+	seed             uint64
+	listen           string
+}
+
+// CausalActor is the actor of causal writes. It differs from Actor, because a version
+// vector claims all earlier dots of an actor, and it is replaced when data is lost.
+func (s *Self) CausalActor() uint64 { return s.causalActor.Load() }
+
+// Rand is a stream of this node's random choices, repeatable if Options.Seed is set.
+func (s *Self) Rand(stream uint64) *rand.Rand { return run.Rand(s.seed, s.ID+s.listen, stream) }
+
+// Jitter is a delay below a millisecond that keeps the timers of nodes which started
+// together from firing together.
+func (s *Self) Jitter() time.Duration {
+	return time.Duration(run.Mix(s.UID) % uint64(time.Millisecond))
+}
+
+// startEmpty is the advice for a directory that no longer knows who it was. Under another
+// name it would be a new node, which a cluster with data does not take.
+const startEmpty = "start the node with an empty directory, the NodeID that it had (Status of another member shows it) and the others as Seeds, and they bring its data back"
+
+// identify reads who this node is, or decides it, and counts the start.
+func (s *Store) identify() error {
+	self, dir := &s.Self, s.cfg.Dir
+	id, err1 := s.Keys.get(keyNode)
+	name, err2 := s.Keys.get(keyCluster)
+	starts, err3 := s.Keys.Number(keyStarts)
+	uid, err4 := s.Keys.Number(keyUID)
+	if err := cmp.Or(err1, err2, err3, err4); err != nil {
+		return errs.FromOpen(dir, err)
+	}
+	if s.Damage.KeysLost() {
+		if second, err := s.readIdentity(); err == nil {
+			id, name, uid = []byte(second.ID), []byte(second.Cluster), second.UID
+		} else if id == nil || name == nil || uid == 0 {
+			return fmt.Errorf("%s: the identity of the node was lost with a damaged file, and its second copy cannot be read; %s: %w", dir, startEmpty, err)
+		}
+	}
+	// The time is mixed into all that is drawn, since Options.Seed may repeat.
+	set, wall := s.Keys.setOrDefer, uint64(s.life.Clock().UnixNano())
+	switch {
+	case id == nil:
+		draw := self.Rand(0)
+		set, uid = s.Keys.Set, run.Mix(draw.Uint64()^wall)
+		id = []byte(cmp.Or(self.ID, fmt.Sprintf("%016x", draw.Uint64())))
+	case string(name) != s.cfg.Cluster:
+		return fmt.Errorf("%w: %s belongs to cluster %q, Options.Cluster is %q; set it to that name, or use another directory", errs.Incompatible, dir, name, s.cfg.Cluster)
+	case self.ID != "" && string(id) != self.ID:
+		return fmt.Errorf("%w: %s belongs to node %q, Options.NodeID is %q; a node keeps its id: set that one, or leave NodeID out, and for another node use another directory", errs.Incompatible, dir, id, self.ID)
+	}
+	self.ID, self.UID, self.Starts = string(id), uid, starts+1
+
+	draw := self.Rand(self.Starts) // rule: fresh-actors
+	self.Actor = max(run.Mix(draw.Uint64()^wall), 1)
+	causal := max(run.Mix(draw.Uint64()^wall), 1)
+	if !defences.FreshActors {
+		old, _ := s.Keys.Number(keyCausal)
+		causal = cmp.Or(old, causal)
+	}
+	if !defences.CausalActors {
+		causal = self.Actor
+	}
+	self.causalActor.Store(causal)
+	return errs.FromEngine(set(s.selfSettings()...))
+}
+
+func (s *Store) selfSettings() []Setting {
+	return []Setting{{keyNode, []byte(s.Self.ID)}, {keyCluster, []byte(s.cfg.Cluster)},
+		Number(keyUID, s.Self.UID), Number(keyStarts, s.Self.Starts), Number(keyCausal, s.Self.CausalActor())}
+}
+
+// checkWiped notices a directory that has an identity file but no engine. Either the
+// other owners can bring its data back, or the operator has to know.
+func (s *Store) checkWiped() error {
+	data, file := DataDir(s.cfg.Dir), s.identityPath()
+	if files, err := s.cfg.FS.List(data); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return errs.FromOpen(s.cfg.Dir, err)
+	} else if slices.Contains(files, "manifest") {
+		return nil
+	}
+	id, err := s.readIdentity()
+	switch {
+	case err != nil && err != errNoIdentity && !s.cfg.HasSeeds:
+		return fmt.Errorf("%w: %s is empty, and %s, which says whose data was there, cannot be read; put the data back (is the volume mounted?), or remove that file to start anew: %w", errs.Corrupt, data, file, err)
+	case err != nil, len(id.Chain) == 0, s.cfg.NodeID != "" && s.cfg.NodeID != id.ID:
+		return nil
+	case id.Cluster != s.cfg.Cluster:
+		return fmt.Errorf("%w: %s says that this directory belongs to cluster %q, Options.Cluster is %q; set it to that name, or use another directory", errs.Incompatible, file, id.Cluster, s.cfg.Cluster)
+	}
+	switch r := id.Chain[len(id.Chain)-1].Ring; {
+	case len(r.Nodes()) <= 1 || !r.Replicated():
+		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; put it back (is the volume mounted?), or remove that file to start anew", errs.Corrupt, data, file, id.ID)
+	case !s.cfg.HasSeeds:
+		return fmt.Errorf("%w: %s is empty, but %s says that node %q of %d had its data there; put it back (is the volume mounted?), or name the others in Options.Seeds to get it from them", errs.Corrupt, data, file, id.ID, len(r.Nodes()))
+	}
+	s.Self.ID, s.Self.Wiped = id.ID, true
+	s.life.Logger.Warn("kvstore: the data of this node is gone, the other members have to bring it back", "directory", data, "node", id.ID)
+	return nil
+}
+
+// replicated reports whether other nodes may have copies of this one's data. It is asked
+// before the engine is open.
+func (s *Store) replicated() bool {
+	if id, err := s.readIdentity(); err == nil && len(id.Chain) > 0 {
+		return s.cfg.Listen != "" && id.Chain[len(id.Chain)-1].Ring.Replicated()
+	}
+	return s.cfg.Listen != "" && s.cfg.N > 1
+}

@@ -1,0 +1,196 @@
+package store
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"path"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// What the formats can hold.
+const (
+	MaxKeyBytes    = 1<<16 - 1
+	MaxValueBytes  = 8 << 20
+	MaxRecordBytes = 2 * MaxValueBytes // all siblings of a key together
+)
+
+// scrubRate is how many bytes a second are read in the background to find damage that
+// no request has met: a terabyte takes 3 days.
+const scrubRate = 4 << 20
+
+// A Config has the options that concern the directory. Fields without a comment are
+// those of kvstore.Options.
+type Config struct {
+	Dir                     string
+	FS                      vfs.FS
+	Sync                    lsm.SyncPolicy
+	MemoryBytes             int64
+	ColdDir                 string
+	ColdAfter               time.Duration
+	NodeID, Cluster, Listen string
+	N                       int
+	Seed                    uint64
+	// HasSeeds says that there are nodes to get lost data back from.
+	HasSeeds bool
+	// GroupDone is called on the log's goroutine after the Done of all writes of a group.
+	GroupDone func()
+}
+
+// A Store is an open data directory.
+type Store struct {
+	Self     Self
+	Keys     Keys
+	Clock    Clock
+	Fence    Fence
+	Horizons Horizons
+	Damage   Damage
+	Throttle Throttle
+
+	life    *run.Life
+	cfg     Config
+	tree    *lsm.Tree
+	readers *run.Workers
+
+	place    atomic.Pointer[Place] // nil before the first epoch is known
+	entering atomic.Bool           // a new epoch is coming into force
+	// passage holds the writes that were checked and are not in the log yet.
+	passage run.Passage
+	// changing is held, across the sync, by whoever changes the place or the horizons.
+	changing run.Semaphore
+}
+
+// Open opens the directory, or creates it, and counts the start.
+func Open(life *run.Life, cfg Config) (*Store, error) {
+	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
+	s.Self = Self{ID: cfg.NodeID, seed: cfg.Seed, listen: cfg.Listen}
+	s.Horizons.store = s
+	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
+	s.Throttle.init()
+	if err := vfs.MakeDir(cfg.FS, cfg.Dir); errors.Is(err, lsm.ErrNoSpace) {
+		return nil, errs.FromOpen(cfg.Dir, err)
+	} else if err != nil {
+		return nil, errs.BadDirectory(cfg.Dir, err)
+	}
+	if err := s.checkWiped(); err != nil {
+		return nil, err
+	}
+	if err := s.openEngine(); err != nil {
+		return nil, errs.FromOpen(cfg.Dir, err)
+	}
+	if err := s.load(); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// DataDir is where the engine of the node in dir has its files.
+func DataDir(dir string) string { return path.Join(dir, "data") }
+
+func (s *Store) openEngine() (err error) {
+	s.Damage.replicated = s.replicated()
+	o := &lsm.Options{
+		FS: s.cfg.FS, Sync: s.cfg.Sync, ColdDir: s.cfg.ColdDir, ColdAfter: s.cfg.ColdAfter,
+		Now: s.life.Clock, Logger: s.life.Logger, GroupDone: s.cfg.GroupDone,
+		// The rest is for the queues to peers.
+		MemoryBytes: s.cfg.MemoryBytes - s.cfg.MemoryBytes/16,
+		// Room for a burst of large values, before calls are refused.
+		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
+		Horizon:             s.Horizons.purgeable,
+		Isolate:             s.Damage.replicated,
+		OnDamage:            s.Damage.Found,
+		ScrubBytesPerSecond: scrubRate,
+	}
+	if s.cfg.Seed != 0 { // else the engine draws its own
+		wall := uint64(s.life.Clock().UnixNano())
+		draw := s.Self.Rand(wall)
+		binary.LittleEndian.PutUint64(o.Identity[:8], draw.Uint64())
+		binary.LittleEndian.PutUint64(o.Identity[8:], draw.Uint64())
+		o.Random = s.Self.Rand(run.Mix(wall)).Uint64
+	}
+	s.tree, err = lsm.Open(DataDir(s.cfg.Dir), o)
+	return err
+}
+
+// load reads what earlier starts left.
+func (s *Store) load() error {
+	s.Keys.init(s.tree, s.life.Clock())
+	if err := errors.Join(s.Damage.salvageKeys(), s.Damage.doubtUnsynced()); err != nil {
+		return errs.FromOpen(s.cfg.Dir, err)
+	}
+	if err := s.identify(); err != nil {
+		return err
+	}
+	if err := s.Clock.load(s.life, &s.Keys); err != nil {
+		return errs.FromOpen(s.cfg.Dir, err)
+	}
+	s.Self.formerActorsUpTo.Store(s.Clock.floor)
+	for _, err := range s.tree.Scan(0, LastToken) {
+		if err != nil && !(s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)) {
+			return errs.FromOpen(s.cfg.Dir, err)
+		}
+		s.Fence.HasData()
+		break
+	}
+	return nil
+}
+
+// Start begins the store's background work, once the node is open.
+func (s *Store) Start() {
+	if s.Place().Alone() {
+		s.Horizons.alone.stamp = s.Clock.floor // no earlier start stamped above it
+		s.Horizons.AdvanceAlone()
+	}
+	s.life.Go(func() {
+		for s.Keys.deferred.Load() != nil && s.life.Pause(time.Second) {
+			_ = s.Keys.Set() // tried until there is room
+		}
+	})
+}
+
+// Dir is the node's directory.
+func (s *Store) Dir() string { return s.cfg.Dir }
+
+// Checkpoint copies the directory's data to dir, with hard links to tables if link is set.
+func (s *Store) Checkpoint(ctx context.Context, dir string, link bool) error {
+	if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
+		return fmt.Errorf("kvstore: checkpoint: %w", err)
+	}
+	copyTo := s.tree.Backup
+	if link {
+		copyTo = s.tree.CheckpointContext
+	}
+	switch err := copyTo(ctx, DataDir(dir)); {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return run.Ended(ctx)
+	case errors.Is(err, lsm.ErrInvalid):
+		return errs.FromEngine(err)
+	case errors.Is(err, lsm.ErrLocked):
+		return fmt.Errorf("%w: %w", errs.Locked, err)
+	default:
+		return fmt.Errorf("kvstore: checkpoint: %w", errs.FromEngine(err))
+	}
+}
+
+// Close records a clean end and closes the engine. Nobody may use the store any more.
+func (s *Store) Close() error {
+	s.readers.Wait()
+	var failed []error
+	if s.Clock.stamps != nil {
+		for _, err := range []error{s.Clock.close(), s.Damage.close()} {
+			if !errors.Is(err, errs.NoSpace) { // then the next start acts as after a crash
+				failed = append(failed, err)
+			}
+		}
+	}
+	return errors.Join(append(failed, s.tree.Close())...)
+}

@@ -1,0 +1,153 @@
+package store
+
+import (
+	"log/slog"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+	"example.com/kvstore/vclock"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// open opens the store of node "a" in memory.
+func open(t *testing.T) *Store {
+	life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+	s, err := Open(life, Config{Dir: "/a", FS: vfs.NewMem(1), MemoryBytes: 4 << 20, NodeID: "a", Cluster: "c", Listen: "a", N: 3})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.Close()) })
+	return s
+}
+
+// chainOf makes an epoch for each string of members, in which all own everything.
+func chainOf(t *testing.T, s *Store, members ...string) (chain []*topology.Epoch) {
+	for n, ids := range members {
+		e := &topology.Epoch{Number: uint64(n + 1)}
+		var nodes []ring.Node
+		for _, id := range ids {
+			nodes = append(nodes, ring.Node{ID: string(id), Weight: 1})
+			e.Members = append(e.Members, topology.Member{Node: nodes[len(nodes)-1], UID: s.Self.UID + uint64(id-'a')})
+		}
+		var err error
+		if n == 0 {
+			e.Ring, err = ring.New(64, 3, nodes)
+		} else {
+			e.Ring, _, err = ring.Rebalance(chain[n-1].Ring, nodes)
+		}
+		require.NoError(t, err)
+		chain = append(chain, e)
+	}
+	return chain
+}
+
+func enter(t *testing.T, s *Store, members ...string) {
+	require.NoError(t, s.Enter(chainOf(t, s, members...), nil, func() {}))
+}
+
+func writeOf(stamp uint64, keys ...string) *Write {
+	w := &Write{Epoch: 1}
+	for _, key := range keys {
+		w.Records = append(w.Records, replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: []byte("v")}})
+	}
+	return w
+}
+
+// TestTakeRules: each rule holds for every origin, and for one record as for several.
+func TestTakeRules(t *testing.T) {
+	for name, rule := range map[string]struct {
+		prepare func(*testing.T, *Store, *Write)
+		want    error
+	}{
+		"none":            {func(*testing.T, *Store, *Write) {}, nil},
+		"fence":           {func(_ *testing.T, s *Store, _ *Write) { s.Fence.Raise() }, errs.Stale},
+		"owners changed":  {func(t *testing.T, s *Store, _ *Write) { enter(t, s, "abc", "abd") }, errs.Stale},
+		"no owner":        {func(t *testing.T, s *Store, w *Write) { enter(t, s, "abc", "bcd"); w.Epoch = 2 }, errs.NotOwner},
+		"promised":        {func(_ *testing.T, s *Store, _ *Write) { s.Horizons.Promise(s.Place().Owned, 10) }, errs.Behind},
+		"no longer valid": {func(_ *testing.T, _ *Store, w *Write) { w.Valid = func(int) bool { return false } }, errs.Behind},
+		"replacing":       {func(_ *testing.T, s *Store, _ *Write) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
+		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *Write) {
+			s.Damage.lazy = true
+			s.Keys.deferred.Store(&[]Setting{flag(keyLazy)})
+		}, errs.NoSpace},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, origin := range []Origin{Background, Local, Remote} {
+				for _, w := range []*Write{writeOf(10, "k"), writeOf(10, "j", "k")} {
+					s := open(t)
+					enter(t, s, "abc")
+					w.Origin = origin
+					rule.prepare(t, s, w)
+					require.Equal(t, rule.want, s.TakeAndWait(w))
+					got, err := s.Read([]byte("k"))
+					require.NoError(t, err)
+					require.Equal(t, rule.want == nil, got.Found())
+					require.Equal(t, rule.want == nil && origin != Background, s.Throttle.Busy())
+				}
+			}
+		})
+	}
+}
+
+// TestChangesDrain: an epoch or a promise is in force only when all that was accepted before
+// can be read.
+func TestChangesDrain(t *testing.T) {
+	for name, change := range map[string]func(*Store){
+		"epoch":   func(s *Store) { enter(t, s, "abc", "abc") },
+		"promise": func(s *Store) { s.Horizons.Promise(s.Place().Owned, 5) },
+	} {
+		s := open(t)
+		enter(t, s, "abc")
+		w, visible := writeOf(10, "k"), make(chan bool, 1)
+		w.Valid = func(p int) bool { // the write is in the passage
+			go func() {
+				change(s)
+				got, _ := s.Read([]byte("k"))
+				visible <- got.Found()
+			}()
+			for i := 0; i < 100_000 && len(visible) == 0; i++ {
+				runtime.Gosched()
+			}
+			return true
+		}
+		require.NoError(t, s.TakeAndWait(w), name)
+		require.True(t, <-visible, name)
+	}
+}
+
+// TestEpochsSkipped: a node that learns several epochs at once finds out who became an owner
+// in any of them, also where the last one has the same owners as the node's own.
+func TestEpochsSkipped(t *testing.T) {
+	for between, want := range map[string]uint64{"abc": 5, "abd": 0} {
+		s := open(t)
+		enter(t, s, "abc")
+		promised := s.Moment(1)
+		require.NoError(t, s.Horizons.Record(s.Place().Owned, 5, promised, nil))
+		enter(t, s, "abc", between, "abc")
+		require.Equal(t, errs.Stale, s.Horizons.Record(s.Place().Owned, 6, promised, nil))
+		require.Equal(t, want, s.Horizons.At(7).Recorded)
+	}
+}
+
+// TestOutboxTokens: entries have different tokens, between the user's and that of Keys.
+func TestOutboxTokens(t *testing.T) {
+	seen := map[uint64]bool{}
+	for i := range uint64(1000) {
+		hint := replica.Hint{Target: 1, KeyRecord: replica.KeyRecord{Key: []byte{byte(i), byte(i >> 8)}}}
+		token := outboxToken(hint.StoreKey())
+		require.True(t, LastToken < token && token < lsm.SystemToken)
+		require.Less(t, lsm.Token(hint.StoreKey()), uint64(lsm.FirstSystemToken))
+		seen[token] = true
+	}
+	require.Len(t, seen, 1000)
+}

@@ -1,0 +1,47 @@
+package store
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/vclock"
+)
+
+// TestThrottlePauses: background work pauses while there are clients.
+func TestThrottlePauses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		th.init()
+		require.Zero(t, th.PauseAfter(time.Millisecond))
+		th.Ended(th.Began(nil), nil, nil)
+		require.Equal(t, (cpuShare-1)*time.Millisecond, th.PauseAfter(time.Millisecond))
+		require.NoError(t, run.Pause(t.Context(), time.Minute))
+		require.Zero(t, th.PauseAfter(time.Second), "the clients are gone")
+	})
+}
+
+// TestThrottleFollow: who brings a record that awaits its sync in a slow log is told how that
+// ends, once.
+func TestThrottleFollow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		th.init()
+		th.Began(nil)
+		batch := []lsm.Record{{Kind: lsm.Value, Max: vclock.Dot{Stamp: 1, Actor: 1}}}
+		var told []error
+		done := func(err error) { told = append(told, err) }
+		for _, err := range []error{nil, lsm.ErrNoSpace} {
+			require.NoError(t, run.Pause(t.Context(), time.Second))
+			began := th.Began(batch)
+			require.True(t, th.follow(&batch[0], done))
+			th.Ended(began, batch, err)
+			require.False(t, th.follow(&batch[0], done))
+		}
+		require.Equal(t, []error{nil, lsm.ErrNoSpace}, told)
+	})
+}

@@ -1,0 +1,245 @@
+package store
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// An Origin says on whose behalf records are written.
+type Origin uint8
+
+const (
+	// Background is for hints and repair, which yield to the other two.
+	Background Origin = iota
+	// Local is a client's write that this node coordinates. It has seen the stamps.
+	Local
+	// Remote is a client's write that another node coordinates.
+	Remote
+)
+
+// A Write is one or more records on their way into the log, as one group. It may be
+// used again after Done, and then allocates nothing.
+type Write struct {
+	// Records are not needed after Take has returned.
+	Records []replica.KeyRecord
+	// Epoch is the one in which they were sent.
+	Epoch  uint64
+	Origin Origin
+	Source replica.Source
+	// Valid, if not nil, reports whether what a record of partition p was made from still
+	// holds. If not, the answer is Behind. It must not block.
+	Valid func(p int) bool
+	// CanReread lets Take return Reread for a single record, instead of answering Behind.
+	CanReread bool
+	// Done is called once, when every record is synced or refused, with the log's error.
+	// It must not block.
+	Done func(error)
+
+	// Answers has the outcome of each record when Done is called.
+	Answers []replica.ManyAnswer
+	// Stored is how many records the log has synced. If it is not 0, and Origin is not
+	// Local, Done runs on the log's goroutine.
+	Stored int
+
+	store  *Store
+	batch  []lsm.Record // those that were accepted
+	index  []int        // of each of them in Records
+	began  time.Time
+	logged func(error) // w.finish, made once
+}
+
+// A Verdict says how Take ended.
+type Verdict uint8
+
+const (
+	// Handled: Done was or will be called.
+	Handled Verdict = iota
+	// Shut: an epoch is being agreed or entered. Nothing was done; see AwaitOpen.
+	Shut
+	// Reread: the record is so old that it may have been deleted and purged here. Nothing
+	// was done; the other owners must vouch for it (rule: refuse-promised).
+	Reread
+)
+
+// Take gives the log those records of w that no rule is against. It never blocks.
+func (s *Store) Take(w *Write) Verdict {
+	switch status := s.Accepts(); status {
+	case replica.OK:
+	case replica.NotReady:
+		return Shut
+	default:
+		w.End(status)
+		return Handled
+	}
+	w.reset()
+	turn := s.passage.Enter()
+	defer s.passage.Leave(turn)
+	if s.entering.Load() {
+		return Shut
+	}
+	place := s.Place()
+	for i := range w.Records {
+		rec, status := s.check(place, w, &w.Records[i])
+		if w.Answers[i].Status = status; status != replica.OK {
+			continue
+		}
+		if w.Source == replica.WrittenBack && len(w.Records) == 1 && s.needless(w, &rec) {
+			return Handled
+		}
+		switch j := s.Horizons.judge(place.Ring.Partition(rec.Token), &rec, w.Source); {
+		case j == replica.Take:
+			w.batch, w.index = append(w.batch, rec), append(w.index, i)
+		case j == replica.Reread && w.CanReread && len(w.Records) == 1:
+			return Reread
+		case j != replica.Ignore:
+			w.Answers[i].Status = replica.Behind
+		}
+	}
+	s.submit(w)
+	return Handled
+}
+
+// TakeAndWait is Take for background work that can give up. It returns when the records
+// are synced, and fails if one was refused.
+func (s *Store) TakeAndWait(w *Write) error {
+	synced := make(chan error, 1)
+	w.Done = func(err error) { synced <- err }
+	if s.Take(w) != Handled {
+		return errs.Stale
+	}
+	err := <-synced
+	for i := 0; err == nil && i < len(w.Answers); i++ {
+		err = errs.FromStatus(w.Answers[i].Status)
+	}
+	return err
+}
+
+// Accepts says whether this node takes data now: OK, NotReady while the fence is up, or
+// NoSpace. After OK the node counts as having data.
+func (s *Store) Accepts() replica.Status {
+	s.Clock.use()
+	switch {
+	case s.Damage.lazy && s.Keys.deferred.Load() != nil && !s.Place().Alone():
+		// Unsynced writes must not be acknowledged before the key that says so is on disk.
+		return replica.NoSpace
+	case !s.Fence.admit():
+		return replica.NotReady
+	}
+	return replica.OK
+}
+
+// AwaitOpen waits until the reason why Take returned Shut has passed.
+func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
+	if err := s.Fence.Await(ctx, deadline); err != nil || !s.entering.Load() {
+		return err
+	}
+	if err := s.changing.LockBefore(ctx, deadline); err != nil {
+		return err
+	}
+	s.changing.Unlock()
+	return nil
+}
+
+// check applies the rules that do not depend on the promise.
+func (s *Store) check(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record, replica.Status) {
+	rec, err := engineRecord(r)
+	p := place.Ring.Partition(rec.Token)
+	switch status := place.Admit(w.Epoch, p); {
+	case err != nil || len(r.Value) > MaxRecordBytes:
+		return rec, replica.Invalid
+	case status != replica.OK:
+		return rec, status
+	case w.Origin != Local && s.Clock.ObserveRecord(&r.Record) != nil:
+		return rec, replica.ClockSkew
+	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p):
+		return rec, replica.NotReady
+	case w.Valid != nil && !w.Valid(p):
+		return rec, replica.Behind
+	}
+	return rec, replica.OK
+}
+
+// needless reports whether a write-back is already stored, or on its way to the disk, and
+// then sees to its answer. A read asks too few owners to know, so this is common.
+func (s *Store) needless(w *Write, rec *lsm.Record) bool {
+	if s.Damage.Incomplete() != nil {
+		return false
+	}
+	if w.Origin == Remote && s.holds(rec) {
+		w.Done(nil)
+		return true
+	}
+	return s.Throttle.follow(rec, func(err error) {
+		w.Answers[0].Status = errs.Status(err)
+		w.Done(errs.FromEngine(err))
+	})
+}
+
+// submit hands the accepted records to the log. w may be in use again when it returns.
+func (s *Store) submit(w *Write) {
+	if len(w.batch) == 0 {
+		w.Done(nil)
+		return
+	}
+	if w.store = s; w.logged == nil {
+		w.logged = w.finish
+	}
+	if w.Origin != Background {
+		w.began = s.Throttle.Began(w.batch)
+	}
+	if w.Origin == Local {
+		s.tree.SubmitHere(w.batch, w.logged)
+	} else {
+		s.tree.Submit(w.batch, w.logged)
+	}
+}
+
+// finish takes the log's answer.
+func (w *Write) finish(err error) {
+	client := w.Origin != Background
+	if client {
+		w.store.Throttle.Ended(w.began, w.batch, err)
+	}
+	for n, i := range w.index {
+		rec, a := &w.batch[n], &w.Answers[i]
+		if a.Status = errs.Status(err); err != nil {
+			continue
+		}
+		w.Stored++
+		if client && w.Source == replica.Fresh && rec.Kind != lsm.Causal && !rec.Newer.IsZero() {
+			a.Status, a.Dot = replica.Superseded, rec.Newer // rule: superseded
+		}
+	}
+	clear(w.batch)
+	w.store = nil
+	w.Done(errs.FromEngine(err))
+}
+
+// End ends a write that Take has not handled, with one status for all its records.
+func (w *Write) End(status replica.Status) {
+	w.reset()
+	for i := range w.Answers {
+		w.Answers[i].Status = status
+	}
+	w.Done(nil)
+}
+
+// Detach copies keys and values, so that w outlives the memory of its caller.
+func (w *Write) Detach() {
+	for i := range w.Records {
+		r := &w.Records[i]
+		r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+	}
+}
+
+func (w *Write) reset() {
+	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
+	clear(w.Answers)
+	w.batch, w.index, w.Stored = w.batch[:0], w.index[:0], 0
+}

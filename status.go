@@ -1,0 +1,155 @@
+package kvstore
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/ring"
+)
+
+// A Status is the cluster as one node sees it.
+type Status struct {
+	// NodeID is the node that answers, a member of Cluster.
+	NodeID, Cluster string
+	// Ready reports whether the node coordinates requests.
+	Ready bool
+	// Epoch is the newest one the node knows; 0 before it joined.
+	Epoch uint64
+	// N is the wanted number of replicas of each key in each data centre; fewer nodes
+	// hold fewer.
+	N int
+	// AtRisk is the number of partitions whose keys lose their quorum if one more member
+	// goes, or have lost it: that of all owners, or of those in a data centre that has three
+	// or more. With one or two replicas that is every partition, always.
+	AtRisk int
+	// Members are sorted by ID.
+	Members []MemberStatus
+}
+
+// A MemberStatus is one member as another node sees it.
+type MemberStatus struct {
+	ID, Addr, Zone, DataCenter string
+	// State is "alive", "suspect", "dead", or "unknown" before any news. It is what gossip
+	// says: of a member that was closed or lost just now it still is "alive", some 10 s
+	// long, while calls go by the connection and do without it at once.
+	State string
+	// HeartbeatAge is how long ago news of its life came; 0 for the node itself, and
+	// before any news.
+	HeartbeatAge time.Duration
+	// Degraded says that its log has been slow for some seconds, so that other owners
+	// coordinate causal writes in its place.
+	Degraded bool
+	// Incarnation counts the member's starts and refutations.
+	Incarnation uint64
+	// Partitions is the number of partitions of which it is an owner, of which
+	// it is the first owner of Primary.
+	Partitions, Primary int
+	Weight              float64
+	Self                bool
+	// Lacking is the number of partitions whose data this member should have and has not
+	// yet: it lost its disk, or missed writes while it was away. Writes that wait for it count
+	// as a partition each, so it may be less. Of a member that does not answer it is all of
+	// them, since it may come back with nothing.
+	Lacking int
+	// SafeToStop says that without this member every key keeps its quorum, also in each data
+	// centre; or, where there are only one or two replicas, that the other one has everything.
+	// A member whose disk is full or hangs belongs to no quorum.
+	SafeToStop bool
+	// Kept is what the answering node keeps for this member until it is back.
+	Kept HintStatus
+}
+
+// A HintStatus is what a node keeps for another one.
+type HintStatus struct {
+	// Hints are writes that it missed, of so many Bytes on disk.
+	Hints int
+	Bytes int64
+	// Partitions are those for whose hints there was no room or no time: the other node exchanges
+	// them with their owners when it is back.
+	Partitions int
+}
+
+// unknown is the state of a member of which there is no news yet.
+const unknown = "unknown"
+
+// Status gives the cluster as this node sees it. It asks all members what they lack, and
+// waits half a second at most for one that does not answer, which then counts as away.
+func (db *DB) Status(ctx context.Context) (Status, error) {
+	if ctx == nil {
+		return Status{}, errNoContext
+	}
+	if err := ctx.Err(); err != nil {
+		return Status{}, err
+	}
+	if db.life.Closing.Load() {
+		return Status{}, ErrClosed
+	}
+	s := Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.Ready()}
+	v := db.cluster.View()
+	if v == nil {
+		return s, nil
+	}
+	s.Epoch, s.N = v.Number, v.Ring.N()
+	states, kept, now := db.cluster.Gossip(), db.hints.Pending(), run.Now()
+	conditions, atRisk := db.inspect.Conditions(ctx, v)
+	s.AtRisk = atRisk
+	for i, n := range v.Members {
+		c := &conditions[i]
+		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: unknown,
+			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop,
+			Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
+		if g, ok := states[n.ID]; ok {
+			m.State, m.Incarnation, m.Degraded = g.State.String(), g.Incarnation, v.Nodes[i].Degraded
+			m.HeartbeatAge = max(now.Sub(g.Seen), 0)
+		}
+		if m.Self {
+			m.State, m.HeartbeatAge = gossip.Alive.String(), 0
+		}
+		s.Members = append(s.Members, m)
+	}
+	return s, nil
+}
+
+// String is a table.
+func (s Status) String() string {
+	var b strings.Builder
+	each := ""
+	if slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.DataCenter != s.Members[0].DataCenter }) {
+		each = " in each data centre"
+	}
+	fmt.Fprintf(&b, "cluster %s, epoch %d, %d replicas%s, seen by %s\n", s.Cluster, s.Epoch, s.N, each, s.NodeID)
+	if s.AtRisk > 0 {
+		fmt.Fprintf(&b, "%d partitions lose their quorum if one more member goes\n", s.AtRisk)
+	}
+	fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10s %8s %8s %s\n", "node", "address", "state", "heartbeat", "partitions", "lacking", "hints", "safe to stop")
+	for _, m := range s.Members {
+		age := m.HeartbeatAge.Round(time.Millisecond).String()
+		if m.State == unknown {
+			age = "never"
+		}
+		state := m.State
+		if m.Degraded && state == gossip.Alive.String() {
+			state = "degraded"
+		}
+		safe := "no"
+		if m.SafeToStop {
+			safe = "yes"
+		}
+		fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10d %8d %8d %s\n", m.ID, m.Addr, state, age, m.Partitions, m.Lacking, m.Kept.Hints, safe)
+	}
+	return b.String()
+}
+
+// Ring returns the placement of the newest epoch known; nil before the node has
+// joined.
+func (db *DB) Ring() *ring.Ring {
+	if v := db.cluster.View(); v != nil {
+		return v.Ring
+	}
+	return nil
+}

@@ -1,0 +1,132 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/repair"
+)
+
+// A RepairOption is an option of Repair. The set is closed.
+type RepairOption interface{ repairOption() }
+
+type repairWith string
+
+func (repairWith) repairOption() {}
+
+// RepairWith limits a repair to exchanges with these nodes; it may be given more
+// than once.
+func RepairWith(nodeID string) RepairOption { return repairWith(nodeID) }
+
+// A Progress tells what one step of a Repair did: a part of what this node and
+// another one own together was compared whole.
+type Progress struct {
+	// Node is the other one.
+	Node string
+	// Partitions were compared, out of Total that both own.
+	Partitions, Total int
+	// Differed is the number of tokens, so of keys, at which the two were not alike.
+	Differed int
+	// Sent and Received are records that the other one, or this one, lacked.
+	Sent, Received int
+	// Bytes is what the messages of this step had, both ways.
+	Bytes int
+}
+
+// String is one line.
+func (p Progress) String() string {
+	return fmt.Sprintf("%s: %d of %d partitions, %d keys differed, %d records sent, %d received, %d bytes", p.Node, p.Partitions, p.Total, p.Differed, p.Sent, p.Received, p.Bytes)
+}
+
+// Repair compares all that this node owns with every other owner, by hash trees
+// down to single keys, and brings each side what it lacks. That happens by itself in
+// the background; Repair does it now and tells of each step. A node that is down or
+// fails is an error of its step, and the next node follows. It ends with ctx, when the
+// caller stops, or with ErrClosed when the node is closed, which does not wait for it.
+func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progress, error] {
+	return func(yield func(Progress, error) bool) {
+		v, err := db.cluster.Serving()
+		if closed := db.background(ctx, func(context.Context) error { return nil }); closed != nil || err != nil {
+			yield(Progress{}, cmp.Or(closed, err))
+			return
+		}
+		everyNode := !slices.ContainsFunc(opts, func(o RepairOption) bool { return o != nil })
+		for i := range v.Nodes {
+			n := &v.Nodes[i]
+			if !n.Local() && (everyNode || slices.Contains(opts, RepairWith(n.ID))) && !db.repairWith(ctx, v, n, yield) {
+				return
+			}
+		}
+	}
+}
+
+// repairWith compares all that is shared with one node, and reports whether the repair goes on.
+func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, yield func(Progress, error) bool) bool {
+	piece := repair.Piece{Partitions: v.Shared(n.UID)}
+	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
+		var r repair.Result
+		err := db.background(ctx, func(ctx context.Context) (err error) {
+			r, err = db.repair.Exchange(ctx, n.UID, piece)
+			return err
+		})
+		if p.Differed, p.Sent, p.Received, p.Bytes = r.Tokens, r.Sent, r.Received, r.Bytes; err != nil {
+			return yield(p, fmt.Errorf("kvstore: repair with %s: %w", n.ID, err)) && ctx.Err() == nil && !errors.Is(err, ErrClosed)
+		}
+		p.Partitions, piece.From = r.Covered(v, piece.Partitions).Len(), r.End+1
+		if !yield(p, nil) || ctx.Err() != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// Checkpoint makes a copy of this node's data in another directory, which must be empty
+// or not there: all that this node held before the call, of other writes some. It is
+// durable on return; after an error there is none. Tables are hard links where the
+// volume allows it, so that it takes little time and space: such a table is one file under
+// two names, and what damages it, truncates it or changes its owner there does so
+// here. Backup makes a copy that shares nothing.
+//
+// Open of that directory, or of a copy of it, restores the node, after it has read and
+// verified everything: a copy from which something is missing, or in which a bit is
+// wrong, is refused with ErrCorrupt. The copy is of one node, under its name: it must
+// not be opened while the node itself runs. What the copy is too old to have comes from
+// the other owners; if they have none of it either it is gone.
+//
+// It ends with ctx, or with ErrClosed when the node is closed, which does not wait for
+// it.
+func (db *DB) Checkpoint(ctx context.Context, dir string) error {
+	return db.checkpoint(ctx, dir, true)
+}
+
+// Backup is a Checkpoint that shares no file with the node, also on the same volume: it
+// copies and verifies all tables, which takes the time and the space that they take.
+func (db *DB) Backup(ctx context.Context, dir string) error {
+	return db.checkpoint(ctx, dir, false)
+}
+
+func (db *DB) checkpoint(ctx context.Context, dir string, link bool) error {
+	if dir == "" {
+		return errs.Invalidf("the directory of a checkpoint has no name")
+	}
+	return db.background(ctx, func(ctx context.Context) error {
+		if _, ok := db.opts.FS.(ownMemory); ok {
+			return errs.Invalidf("this node keeps all in memory, and so would its copy; give Open a directory, or Options.FS")
+		}
+		return db.store.Checkpoint(ctx, dir, link)
+	})
+}
+
+// background runs a caller's long work, which Close interrupts.
+func (db *DB) background(ctx context.Context, work func(context.Context) error) error {
+	if ctx == nil {
+		return errNoContext
+	}
+	return db.life.Background(ctx, work)
+}
