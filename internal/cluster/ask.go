@@ -28,7 +28,6 @@ func (f completion) Complete(_ uint64, body []byte, err error) { f(body, err) }
 // Send sends head and body to another node. Unless it fails, in which case nothing was
 // sent, done is called once, soon after the deadline at the latest. done must not block.
 func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
-	heed := op < replica.OpHint || op == replica.OpRound || op == replica.OpExchange && head[0] == replica.ExchangeOpen
 	err := to.Peer.Call(op, deadline, head, body, completion(func(body []byte, err error) {
 		if err != nil {
 			done(Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)})
@@ -39,9 +38,7 @@ func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time
 			done(Answer{Err: err, Unsure: true})
 			return
 		}
-		if heed {
-			c.Heard(&p, to)
-		}
+		c.Heard(&p, to)
 		done(Answer{bytes.Clone(body), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain})
 	}), 0)
 	if err != nil {

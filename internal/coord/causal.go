@@ -104,7 +104,6 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		if call == nil {
 			return result{}, f.Because(errTooManyWrites)
 		}
-		c.sweeper.wake()
 		step, err := c.applyCausal(ctx, v, &w, &f, deadline)
 		if err != nil {
 			c.writes.Put(call)
