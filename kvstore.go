@@ -68,9 +68,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	if db.hints, err = hints.Open(life, db.store, db.cluster, o.HintBytes); err != nil {
 		return errs.FromOpen(dir, err)
 	}
-	if db.repair, err = repair.Open(life, db.store, db.cluster, db.hints, o.repairEvents()); err != nil {
-		return errs.FromOpen(dir, err)
-	}
+	db.repair = repair.New(life, db.store, db.cluster, db.hints, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, db.owner, db.hints, o.coordConfig())
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair)
 	return db.cluster.Listen()

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -67,15 +66,6 @@ type inbound struct {
 	body  []byte
 	addr  string
 	epoch uint64
-	saved chan<- error
-}
-
-// SaveAgain makes durable again what this node knows of the cluster.
-func (c *Cluster) SaveAgain() error {
-	saved := make(chan error, 1)
-	c.members.queue(inbound{saved: saved})
-	failed, err := run.Wait(c.life.Context(), run.Now().Add(c.life.MaxRequest), saved)
-	return cmp.Or(err, failed)
 }
 
 // open sets both machines up from what the directory knows.
@@ -92,7 +82,7 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 		return err
 	}
 	if len(chain) > 0 {
-		if err := m.store.Resume(chain); err != nil {
+		if err := m.store.Resume(chain, m.agent.State()); err != nil {
 			return err
 		}
 	}
@@ -160,8 +150,6 @@ func (m *members) step(in inbound) error {
 		if m.gossips() {
 			m.sendGossip(m.gossip.Step(now, in.body))
 		}
-	case in.saved != nil:
-		in.saved <- m.store.SaveEpochs(m.agent.State(), m.agent.Chain(0))
 	case len(m.pending) > 0: // dropped: the protocol repeats itself
 	case in.op == replica.OpTopology:
 		return m.apply(m.agent.Step(now, in.body))

@@ -13,7 +13,7 @@ import (
 
 // RaiseFloor raises the floor to a stamp, or as far as the counted hints here allow,
 // durably, and gives it. If the deadline passes first it fails with Overloaded.
-func (h *Hints) RaiseFloor(to uint64, again bool, deadline time.Time) (uint64, error) {
+func (h *Hints) RaiseFloor(to uint64, deadline time.Time) (uint64, error) {
 	type result struct {
 		floor uint64
 		err   error
@@ -21,7 +21,7 @@ func (h *Hints) RaiseFloor(to uint64, again bool, deadline time.Time) (uint64, e
 	raised := make(chan result, 1)
 	h.post(true, func(in *inbox) {
 		in.raises = append(in.raises, func() {
-			floor, err := h.raiseFloor(to, again)
+			floor, err := h.raiseFloor(to)
 			raised <- result{floor, errs.FromEngine(err)}
 		})
 	})
@@ -32,7 +32,7 @@ func (h *Hints) RaiseFloor(to uint64, again bool, deadline time.Time) (uint64, e
 	return r.floor, cmp.Or(err, r.err)
 }
 
-func (h *Hints) raiseFloor(to uint64, again bool) (uint64, error) {
+func (h *Hints) raiseFloor(to uint64) (uint64, error) {
 	if h.recount {
 		lowest := uint64(math.MaxUint64)
 		for e, err := range h.store.ScanOutbox {
@@ -46,8 +46,8 @@ func (h *Hints) raiseFloor(to uint64, again bool) (uint64, error) {
 		h.lowest, h.recount = lowest, false
 	}
 	limit := h.lowest - 1
-	if to = min(to, limit); to > h.floor || again {
-		to = max(to, h.floor)
+	saved, _ := h.store.Keys.Number(store.KeyHintFloor) // below h.floor if keys were lost
+	if to = max(min(to, limit), h.floor); to > saved {
 		if err := h.store.Keys.Set(store.Number(store.KeyHintFloor, to)); err != nil {
 			return 0, err
 		}

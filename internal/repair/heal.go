@@ -93,11 +93,11 @@ func (r *Repair) prepareHeal(v *cluster.View, loss *store.Loss) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(Event{Partitions: loss.Partitions})
 	}
-	if err := damage.RestoreKeys(*loss, r.cluster.SaveAgain, func(promised uint64) error {
-		if _, err := r.hints.RaiseFloor(promised, true, r.deadline()); err != nil {
+	if err := damage.RestoreKeys(*loss, func(promised uint64) error {
+		if _, err := r.hints.RaiseFloor(promised, r.deadline()); err != nil {
 			return err
 		}
-		return r.addNeeds(v.Owned, true) // makes up for lost hints and needs
+		return r.addNeeds(v.Owned) // makes up for lost hints and needs
 	}); err != nil {
 		return err
 	}

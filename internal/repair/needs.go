@@ -84,27 +84,21 @@ func (r *Repair) needsWhere(keep func(need) bool) ring.Set {
 
 func needKey(p int) string { return fmt.Sprintf("%s%05d", store.KeyExchange, p) }
 
-func (r *Repair) loadNeeds() error {
+func (r *Repair) loadNeeds() {
 	r.needs.init()
-	found, err := r.store.Keys.Under(store.KeyExchange)
-	for _, digits := range found {
+	for _, digits := range r.store.Keys.Under(store.KeyExchange) {
 		if p, err := strconv.Atoi(digits); err == nil {
 			r.needs.note(p, r.store.Clock.In(r.life.MaxClockOffset))
 		}
 	}
-	return err
 }
 
 // addNeeds notes needs, durably.
-func (r *Repair) addNeeds(partitions ring.Set, again bool) error {
+func (r *Repair) addNeeds(partitions ring.Set) error {
 	r.needs.saving.Lock()
 	defer r.needs.saving.Unlock()
 	var settings []store.Setting
-	unsaved := partitions
-	if !again {
-		unsaved = partitions.Without(r.Needs())
-	}
-	for p := range unsaved.All() {
+	for p := range partitions.Without(r.Needs()).All() {
 		settings = append(settings, store.Number(needKey(p), r.store.Place().Number))
 	}
 	if settings != nil {
@@ -151,6 +145,6 @@ func (r *Repair) serveNeeds(q cluster.Request) {
 	case len(n.Partitions) > ring.MaxPartitions, slices.ContainsFunc(n.Partitions, func(p uint32) bool { return p >= uint32(v.Ring.Partitions()) }):
 		q.Answer(replica.Invalid)
 	default:
-		q.Answer(errs.Status(r.addNeeds(v.Ring.NewSet(n.Partitions...), false)))
+		q.Answer(errs.Status(r.addNeeds(v.Ring.NewSet(n.Partitions...))))
 	}
 }

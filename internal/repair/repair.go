@@ -44,8 +44,8 @@ type Repair struct {
 	lastHint atomic.Int64 // when hints last arrived, in Unix nanoseconds
 }
 
-// Open reads the needs that earlier starts left, and registers the handlers.
-func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, events Events) (*Repair, error) {
+// New reads the needs that earlier starts left, and registers the handlers.
+func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, events Events) *Repair {
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, events: events, asking: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
 	r.rounds.byID = map[uint64]*round{}
@@ -53,7 +53,8 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints,
 	cl.HandleLater(replica.OpNeeds, r.serveNeeds)
 	cl.HandleLater(replica.OpExchange, r.serveExchange)
 	cl.HandleLater(replica.OpRound, r.serveRound)
-	return r, r.loadNeeds()
+	r.loadNeeds()
+	return r
 }
 
 // Start begins the background work.

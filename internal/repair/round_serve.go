@@ -67,7 +67,7 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
 	case m.Step == replica.RoundFloor:
-		dot.Stamp, err = r.hints.RaiseFloor(m.Horizon, false, deadline)
+		dot.Stamp, err = r.hints.RaiseFloor(m.Horizon, deadline)
 	case !slices.ContainsFunc(v.Groups(), isGroup):
 		err = errs.NotOwner
 	case m.Step == replica.RoundPromise:

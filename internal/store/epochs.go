@@ -38,22 +38,18 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 		s.Fence.HasData() // it may have had some
 	}
 	if n := len(chain); n > 0 {
-		err = s.Horizons.load(chain[n-1].Ring.Partitions())
+		if err := s.Horizons.load(chain[n-1].Ring.Partitions()); err != nil {
+			return nil, nil, errs.FromOpen(s.cfg.Dir, err)
+		}
 	}
-	if err == nil {
-		state, err = s.Keys.get(keyTopology)
-	}
-	if err != nil {
-		return nil, nil, errs.FromOpen(s.cfg.Dir, err)
-	}
-	return chain, state, nil
+	return chain, s.Keys.get(keyTopology), nil
 }
 
 func (s *Store) storedChain() (chain []*topology.Epoch, err error) {
 	for n := uint64(1); ; n++ {
-		b, err := s.Keys.get(epochKey(n))
-		if err != nil || b == nil {
-			return chain, err
+		b := s.Keys.get(epochKey(n))
+		if b == nil {
+			return chain, nil
 		}
 		e, err := topology.DecodeEpoch(b)
 		if err != nil {
@@ -65,31 +61,35 @@ func (s *Store) storedChain() (chain []*topology.Epoch, err error) {
 
 func epochKey(n uint64) string { return fmt.Sprintf("%s%020d", keyEpoch, n) }
 
-// SaveEpochs makes epochs durable, and the state of their agreement unless it is nil,
-// in one group with more.
-func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch, more ...Setting) error {
-	var settings []Setting
+// SaveEpochs makes epochs durable, and the state of their agreement unless it is nil.
+func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
+	if state == nil && epochs == nil {
+		return nil
+	}
+	return errs.FromEngine(s.Keys.Set(epochSettings(state, epochs)...))
+}
+
+func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) {
 	if state != nil {
 		settings = append(settings, Setting{keyTopology, state})
 	}
 	for _, e := range epochs {
-		b, err := e.AppendBinary(nil)
-		if err != nil {
-			return err
-		}
+		b, _ := e.AppendBinary(nil) // it never fails
 		settings = append(settings, Setting{epochKey(e.Number), b})
 	}
-	if settings = append(settings, more...); len(settings) == 0 {
-		return nil
-	}
-	return errs.FromEngine(s.Keys.Set(settings...))
+	return settings
 }
 
-// Resume puts the last epoch of a saved chain in force, while the node is being opened.
-func (s *Store) Resume(chain []*topology.Epoch) error {
+// Resume puts the last epoch of a loaded chain in force, while the node is being opened. If
+// keys were lost it saves the chain and the state of its agreement again.
+func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(chain)
 	s.place.Store(newPlace(chain, s.Self.UID))
-	if err := s.Damage.CheckReplacing(); err != nil {
+	err := s.Damage.CheckReplacing()
+	if err == nil && s.Damage.KeysLost() {
+		err = s.Keys.setOrDefer(epochSettings(state, chain)...)
+	}
+	if err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	return nil
@@ -123,8 +123,8 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	s.entering.Store(true)
 	defer s.entering.Store(false)
 	s.passage.Drain()
-	if err := s.SaveEpochs(state, learned, more...); err != nil {
-		return err
+	if err := s.Keys.Set(append(epochSettings(state, learned), more...)...); err != nil {
+		return errs.FromEngine(err)
 	}
 	t.forget(gained)
 	s.place.Store(place)

@@ -1,13 +1,15 @@
 package store
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
-	"time"
 
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/lsm"
@@ -40,9 +42,12 @@ const (
 // goroutine at a time may write a given key.
 type Keys struct {
 	tree *lsm.Tree
-	// blindStamp numbers the writes of keys whose old value is hidden by damage. It starts
-	// at the time, which is above the number of writes that any key has had.
-	blindStamp atomic.Uint64
+	mu   struct {
+		sync.Mutex
+		// records has the newest record of each key, tombstones too, so that what the disk
+		// loses can be written again.
+		records map[string]lsm.Record
+	}
 	// deferred is what found no room when the node started, or nil. It goes with the next
 	// Set. No stamp is issued before a ceiling was set, so that precedes all local writes;
 	// for those of other nodes see Store.Accepts.
@@ -62,25 +67,35 @@ func Number(key string, n uint64) Setting {
 
 func flag(key string) Setting { return Setting{key, []byte{1}} }
 
-func (k *Keys) init(tree *lsm.Tree, now time.Time) {
-	k.tree = tree
-	k.blindStamp.Store(vclock.NewStamp(now))
+// load reads all keys. It fails if any of them, or of the outbox, is hidden by damage.
+func (k *Keys) load() error {
+	k.mu.records = map[string]lsm.Record{}
+	for rec, err := range k.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken) {
+		if err != nil {
+			return err
+		}
+		if rec.Token == lsm.SystemToken {
+			k.mu.records[string(rec.Key)] = keyRecord(Setting{string(rec.Key), bytes.Clone(rec.Value)}, rec.Kind, rec.Max.Stamp)
+		}
+	}
+	return nil
 }
 
-// get returns the value of key, or nil.
-func (k *Keys) get(key string) ([]byte, error) {
-	rec, ok, err := k.tree.ReadToken(lsm.SystemToken, []byte(key))
-	if err != nil || !ok || rec.Kind == lsm.Tombstone {
-		return nil, err
+// get returns the value of key, which must not be modified, or nil.
+func (k *Keys) get(key string) []byte {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if rec := k.mu.records[key]; rec.Kind == lsm.Value {
+		return rec.Value
 	}
-	return rec.Value, nil
+	return nil
 }
 
 // Number returns the number at key, or 0.
 func (k *Keys) Number(key string) (uint64, error) {
-	b, err := k.get(key)
-	if err != nil || b == nil {
-		return 0, err
+	b := k.get(key)
+	if b == nil {
+		return 0, nil
 	}
 	if len(b) != 8 {
 		return 0, fmt.Errorf("%w: system key %q has %d bytes, expected 8", errs.Corrupt, key, len(b))
@@ -89,16 +104,20 @@ func (k *Keys) Number(key string) (uint64, error) {
 }
 
 // Under lists the keys that begin with prefix, without it.
-func (k *Keys) Under(prefix string) (found []string, err error) {
-	for rec, err := range k.tree.Scan(lsm.SystemToken, lsm.SystemToken) {
-		if err != nil {
-			return nil, err
-		}
+func (k *Keys) Under(prefix string) (found []string) {
+	for _, rec := range k.all() {
 		if rest, ok := strings.CutPrefix(string(rec.Key), prefix); ok && rec.Kind == lsm.Value {
 			found = append(found, rest)
 		}
 	}
-	return found, nil
+	return found
+}
+
+// all gives the records in the order of their keys.
+func (k *Keys) all() []lsm.Record {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.SortedFunc(maps.Values(k.mu.records), func(a, b lsm.Record) int { return bytes.Compare(a.Key, b.Key) })
 }
 
 // Set stores the settings in one group of the log.
@@ -142,15 +161,33 @@ func (k *Keys) Remove(keys ...string) error {
 // write gives each key a dot above that of the value it replaces.
 func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 	batch := make([]lsm.Record, len(settings))
+	k.mu.Lock()
 	for i, x := range settings {
-		old, _, err := k.tree.ReadToken(lsm.SystemToken, []byte(x.key))
-		dot := vclock.Dot{Stamp: old.Max.Stamp + 1}
-		if errors.Is(err, lsm.ErrCorrupt) {
-			dot.Stamp = k.blindStamp.Add(1)
-		} else if err != nil {
+		batch[i] = keyRecord(x, kind, k.mu.records[x.key].Max.Stamp+1)
+	}
+	k.mu.Unlock()
+	if err := k.tree.ApplySync(batch); err != nil {
+		return err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for i, x := range settings {
+		k.mu.records[x.key] = batch[i]
+	}
+	return nil
+}
+
+// rewrite stores every key again under the dot that it has, so a concurrent Set wins.
+func (k *Keys) rewrite() error {
+	for batch := range slices.Chunk(k.all(), 256) {
+		if err := k.tree.ApplySync(batch); err != nil {
 			return err
 		}
-		batch[i] = lsm.Record{Token: lsm.SystemToken, Key: []byte(x.key), Min: dot, Max: dot, Kind: kind, Value: x.value}
 	}
-	return k.tree.ApplySync(batch)
+	return nil
+}
+
+func keyRecord(x Setting, kind lsm.Kind, stamp uint64) lsm.Record {
+	dot := vclock.Dot{Stamp: stamp}
+	return lsm.Record{Token: lsm.SystemToken, Key: []byte(x.key), Min: dot, Max: dot, Kind: kind, Value: x.value}
 }

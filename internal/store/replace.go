@@ -53,12 +53,15 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 // records that it is over. Where its key may have been lost it is presumed to be there.
 func (d *Damage) CheckReplacing() error {
 	s := d.store
-	begun, err := s.Keys.get(keyReplacing)
-	if err != nil || begun == nil && !(d.KeysLost() && s.Place().Predecessors(s.Self.UID) != nil) {
-		return err
-	}
-	if d.refuseWrites(s.Place()); d.Replacing() {
+	begun := s.Keys.get(keyReplacing) != nil
+	if !begun && !(d.KeysLost() && s.Place().Predecessors(s.Self.UID) != nil) {
 		return nil
 	}
-	return s.Keys.Remove(keyReplacing)
+	switch d.refuseWrites(s.Place()); {
+	case !d.Replacing():
+		return s.Keys.Remove(keyReplacing)
+	case !begun:
+		return s.Keys.setOrDefer(flag(keyReplacing))
+	}
+	return nil
 }

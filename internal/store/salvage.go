@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
+	"example.com/kvstore/vclock"
 )
 
 // This file is about losses that Open finds, and losses of the node's own state.
@@ -24,22 +25,16 @@ const (
 // memory. That lasts until RestoreKeys.
 func (d *Damage) KeysLost() bool { return d.keysLost.Load() }
 
-// salvageKeys makes the rest of the node's own state readable if a part was lost.
-func (d *Damage) salvageKeys() error {
+// loadKeys reads the node's own state, or what is left of it.
+func (d *Damage) loadKeys() error {
 	s := d.store
 	d.announce()
 	for range maxSalvaged {
-		var err error
-		for _, err = range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken) {
-			if err != nil {
-				break
-			}
-		}
+		err := s.Keys.load()
 		switch parts := d.damagedKeys(); {
 		case err == nil:
-			salvaged, err := s.Keys.get(keySalvaged)
-			d.keysLost.Store(salvaged != nil)
-			return err
+			d.keysLost.Store(s.Keys.get(keySalvaged) != nil)
+			return nil
 		case !d.replicated || !errors.Is(err, lsm.ErrCorrupt):
 			return err
 		case len(parts) == 0:
@@ -47,7 +42,9 @@ func (d *Damage) salvageKeys() error {
 				return err
 			}
 		default:
-			if err := s.Keys.Set(flag(keySalvaged)); err != nil {
+			// The key's old dot cannot be read. Dots count writes, so the time is above it.
+			mark := keyRecord(flag(keySalvaged), lsm.Value, vclock.NewStamp(s.life.Clock()))
+			if err := s.tree.ApplySync([]lsm.Record{mark}); err != nil {
 				return err
 			}
 			if err := s.tree.Healed(parts...); err != nil {
@@ -70,42 +67,23 @@ func (d *Damage) damagedKeys() (parts []lsm.Range) {
 
 // RestoreKeys writes the node's own state again if some of it was lost. What memory does
 // not have either may include a promise, so the node then promises all that it may have.
-// before and after write what other packages keep; after gets that promise, or 0.
-func (d *Damage) RestoreKeys(l Loss, before func() error, after func(promised uint64) error) error {
+// compensate makes up for what other packages lost; it gets that promise, or 0.
+func (d *Damage) RestoreKeys(l Loss, compensate func(promised uint64) error) error {
 	s, parts := d.store, d.damagedKeys()
 	if len(parts) == 0 && !d.KeysLost() {
 		return nil
 	}
-	if err := before(); err != nil {
-		return err
-	}
-	own := s.selfSettings()
-	if d.lazy {
-		own = append(own, flag(keyLazy))
-	}
-	if d.Replacing() {
-		own = append(own, flag(keyReplacing))
-	}
-	if err := s.Keys.Set(own...); err != nil {
-		return err
-	}
-	s.Clock.saving.Lock()
-	err := s.Clock.saveLocked(s.Clock.ceiling)
-	s.Clock.saving.Unlock()
-	if err != nil {
-		return err
-	}
 	var promised uint64
-	if d.KeysLost() {
-		promised = l.UpTo
+	err := s.Keys.rewrite()
+	if err == nil && d.KeysLost() {
+		all := s.Place().Ring.Select(func(int) bool { return true })
+		s.changing.Lock()
+		s.Horizons.current().promised.raise(all, l.UpTo)
+		promised, err = l.UpTo, s.Horizons.saveLocked(all)
+		s.changing.Unlock()
 	}
-	all := s.Place().Ring.Select(func(int) bool { return true })
-	s.changing.Lock()
-	s.Horizons.current().promised.raise(all, promised)
-	err = s.Horizons.saveLocked(all)
-	s.changing.Unlock()
 	if err == nil {
-		err = after(promised)
+		err = compensate(promised)
 	}
 	if err == nil {
 		err = s.tree.Healed(parts...)
@@ -120,14 +98,10 @@ func (d *Damage) RestoreKeys(l Loss, before func() error, after func(promised ui
 // doubtUnsynced makes all partitions incomplete if the last start acknowledged writes
 // before their sync and ended without Close (rule: unsynced-lost). It records whether this
 // start acknowledges early.
-func (d *Damage) doubtUnsynced() error {
+func (d *Damage) doubtUnsynced() (err error) {
 	s := d.store
-	lazy := s.cfg.Sync != lsm.SyncAlways
-	wasLazy, err := s.Keys.get(keyLazy)
-	if err != nil {
-		return err
-	}
-	if (wasLazy != nil || lazy && d.KeysLost()) && d.replicated && defences.Lapse {
+	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.get(keyLazy) != nil
+	if (wasLazy || lazy && d.KeysLost()) && d.replicated && defences.Lapse {
 		chain, err := s.storedChain()
 		if n := len(chain); err == nil && n > 0 && len(chain[n-1].Members) > 1 { // else nobody has more
 			err = s.tree.Doubt(0, LastToken, true)
@@ -138,9 +112,9 @@ func (d *Damage) doubtUnsynced() error {
 		}
 	}
 	switch {
-	case lazy && wasLazy == nil:
+	case lazy && !wasLazy:
 		err = s.Keys.setOrDefer(flag(keyLazy))
-	case !lazy && wasLazy != nil:
+	case !lazy && wasLazy:
 		if err = s.Keys.Remove(keyLazy); errors.Is(err, lsm.ErrNoSpace) {
 			err = nil // the next start does it
 		}

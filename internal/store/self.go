@@ -53,11 +53,10 @@ const startEmpty = "start the node with an empty directory, the NodeID that it h
 // identify reads who this node is, or decides it, and counts the start.
 func (s *Store) identify() error {
 	self, dir := &s.Self, s.cfg.Dir
-	id, err1 := s.Keys.get(keyNode)
-	name, err2 := s.Keys.get(keyCluster)
-	starts, err3 := s.Keys.Number(keyStarts)
-	uid, err4 := s.Keys.Number(keyUID)
-	if err := cmp.Or(err1, err2, err3, err4); err != nil {
+	id, name := s.Keys.get(keyNode), s.Keys.get(keyCluster)
+	starts, err1 := s.Keys.Number(keyStarts)
+	uid, err2 := s.Keys.Number(keyUID)
+	if err := cmp.Or(err1, err2); err != nil {
 		return errs.FromOpen(dir, err)
 	}
 	if s.Damage.KeysLost() {
@@ -92,12 +91,8 @@ func (s *Store) identify() error {
 		causal = self.Actor
 	}
 	self.causalActor.Store(causal)
-	return errs.FromEngine(set(s.selfSettings()...))
-}
-
-func (s *Store) selfSettings() []Setting {
-	return []Setting{{keyNode, []byte(s.Self.ID)}, {keyCluster, []byte(s.cfg.Cluster)},
-		Number(keyUID, s.Self.UID), Number(keyStarts, s.Self.Starts), Number(keyCausal, s.Self.CausalActor())}
+	return errs.FromEngine(set(Setting{keyNode, id}, Setting{keyCluster, []byte(s.cfg.Cluster)},
+		Number(keyUID, uid), Number(keyStarts, self.Starts), Number(keyCausal, causal)))
 }
 
 // checkWiped notices a directory that has an identity file but no engine. Either the

@@ -121,8 +121,11 @@ func (s *Store) openEngine() (err error) {
 
 // load reads what earlier starts left.
 func (s *Store) load() error {
-	s.Keys.init(s.tree, s.life.Clock())
-	if err := errors.Join(s.Damage.salvageKeys(), s.Damage.doubtUnsynced()); err != nil {
+	s.Keys.tree = s.tree
+	if err := s.Damage.loadKeys(); err != nil {
+		return errs.FromOpen(s.cfg.Dir, err)
+	}
+	if err := s.Damage.doubtUnsynced(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	if err := s.identify(); err != nil {

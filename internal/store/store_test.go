@@ -1,8 +1,10 @@
 package store
 
 import (
+	"errors"
 	"log/slog"
 	"runtime"
+	"slices"
 	"testing"
 	"time"
 
@@ -150,4 +152,23 @@ func TestOutboxTokens(t *testing.T) {
 		seen[token] = true
 	}
 	require.Len(t, seen, 1000)
+}
+
+// TestKeysRewrite: what the disk loses of the node's own state comes back from memory, whether
+// it was set or removed in this start or loaded from an earlier one.
+func TestKeysRewrite(t *testing.T) {
+	s := open(t)
+	require.NoError(t, s.Keys.Set(Number("loaded", 1), Number("changed", 1), Number("removed", 1)))
+	require.NoError(t, s.Keys.load())
+	older := s.Keys.all()
+	require.NoError(t, errors.Join(s.Keys.Set(Number("changed", 2)), s.Keys.Remove("removed")))
+
+	require.NoError(t, s.tree.DropRange(lsm.SystemToken, lsm.SystemToken))
+	require.NoError(t, s.tree.ApplySync(slices.DeleteFunc(older, func(r lsm.Record) bool { return string(r.Key) == "loaded" })))
+	require.NoError(t, errors.Join(s.Keys.rewrite(), s.Keys.load()))
+	for key, want := range map[string]uint64{"loaded": 1, "changed": 2, "removed": 0} {
+		got, err := s.Keys.Number(key)
+		require.NoError(t, err)
+		require.Equal(t, want, got, key)
+	}
 }
