@@ -17,19 +17,18 @@ const (
 	MaxRequestBytes = 64
 )
 
-// A counter is what each actor has counted, and the newest requests.
+// A counter holds one total per actor, and the newest request ids.
 //
-// An actor's count is one item, which its next one replaces: so a counter grows with
-// the actors that count, not with what they count.
+// An actor's next total replaces its previous one, so a counter grows with the number
+// of actors and not of increments.
 //
-// A request is in the count of its actor, and remembered so that it is not counted
-// again. Where two actors that did not hear of each other have both counted it, the one with
-// the smallest dot counts, and value leaves out the others, until the actor of each takes it
-// out of its count. To forget a request that was counted once changes nothing, so
-// anybody may do it, at any time.
+// A request is included in its actor's total, and its id is kept to detect retries. If
+// two actors counted the same id concurrently, the smallest dot wins: value subtracts
+// each duplicate until its actor corrects its own total. Forgetting an id that was
+// counted once does not change the value, so any replica may do it at any time.
 //
-// The counts of actors that have ended stay, until one actor takes them over: it adds them to
-// its own, and its context has seen them, so they go wherever that comes to. See
+// The totals of ended actors stay until one actor adds them to its own. Its context
+// covers them, so they disappear from every state that merges with it. See
 // State.TakeOver.
 type counter struct {
 	totals   []total

@@ -1,7 +1,6 @@
-// Package crdt has values that merge by themselves: counters, sets, and maps of
-// counters, sets and registers, whose replicas may be changed apart and come together
-// without a conflict. It is pure: states, how they change, how they merge, how they
-// are written down.
+// Package crdt implements state-based CRDTs: counters, sets, and maps of counters, sets
+// and registers. Replicas may be changed independently and merge without conflicts. The
+// package has states, mutations, merging and encoding, and does no I/O.
 //
 // A state is a store and a context (the causal form of state-based types: Almeida,
 // Shoker and Baquero, "Delta state replicated data types", 2018; without tombstones as in
@@ -15,14 +14,14 @@
 //	right  {b: 7@R}     seen R to 7             has not seen a
 //	merged {a: 3@L}     seen L to 3, R to 7
 //
-// So a removal leaves nothing behind but the context, which grows with the number of
-// actors, not of mutations. Where actors come and go, contexts are shortened as
-// vclock.History.Retire says, and counts go over to those who are left: see [State.TakeOver].
+// A removal thus leaves no tombstone, only the context, which grows with the number of
+// actors and not of mutations. Actors that have ended are removed from contexts by
+// vclock.History.Retire, and from counters by [State.TakeOver].
 //
 // Merge is commutative, associative and idempotent, and equal states have equal
 // encodings, so replicas that have seen the same are the same, byte for byte.
 //
-// Whoever mutates owes the package one thing: an actor applies its mutations of a
-// key one after the other, each to a state that reflects the one before. In a kvstore the
-// coordinator of a causal write does.
+// The caller must ensure that an actor applies its mutations of a key sequentially,
+// each to a state that includes the previous one. In kvstore the coordinator of a
+// causal write does so; see DESIGN.md.
 package crdt

@@ -69,12 +69,13 @@ func (m *Mutation) Check() error {
 // be lost.
 func (s State) Apply(m Mutation, d vclock.Dot) (State, error) { return s.TakeOver(m, d, nil) }
 
-// TakeOver is Apply by an actor that adds to its own, where it counts, what the actors of the
-// dots that ended reports have counted: so a counter does not grow with the actors that there
-// ever were. ended says of a dot, of a counter in s, whether its actor will never change
-// anything again. Two things must be so, or something is counted twice or not at all: s
-// reflects all that these actors ever did, and no two actors take over what others have
-// ended with, unless the second has seen what the first one did.
+// TakeOver is like Apply, but also folds the totals of ended actors into the applying
+// actor's total in the counter it changes, so that counters do not grow with every
+// actor that ever existed. ended reports, for a counter's dot in s, whether its actor
+// will never write again.
+//
+// Counts stay exact only if s includes all mutations of the ended actors, and takeovers
+// are sequential: each must have seen the previous one.
 func (s State) TakeOver(m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (State, error) {
 	if err := m.Check(); err != nil {
 		return State{}, err

@@ -10,9 +10,8 @@ import (
 // MaxNameBytes bounds an element of a set, and the name of a map's field.
 const MaxNameBytes = 4 << 10
 
-// A set is its elements, ascending, each with the dots of the mutations that added it
-// and that nobody who added or removed it since has seen: one, unless it was added
-// concurrently.
+// A set is a sorted list of elements. Each carries the dots of the additions that no
+// later addition or removal has observed: one dot, unless it was added concurrently.
 type set []element
 
 type element struct {

@@ -55,16 +55,15 @@
 // (Lifeguard; Dadgar, Phillips, Currey 2017), and time in which it did not run,
 // or by which the clock jumped, does not count against the others.
 //
-// Dead members are remembered until Forget, and greeted now and then.
+// Dead members are remembered until Forget, and contacted occasionally.
 //
 // # Bounds
 //
-// Messages are refused whole when malformed or above 64 KiB; counters that leap
-// are not believed from third parties, but asked for in person; an answer to
-// one's own probe is believed. There are at most MaxMembers members. A liar
-// that may speak can thus cause false suspicions, but not keep them up: when
-// it stops, all are well again in seconds. Keep the door shut all the same: peers are
-// authenticated by the transport, and gossip believes their names.
+// A message is rejected if it is malformed or above 64 KiB. A large jump in a member's
+// counters is not accepted from a third party; it is confirmed by probing that member.
+// There are at most MaxMembers members. A lying peer can thus cause false suspicions,
+// but they clear within seconds after it stops. Gossip trusts the names of senders, so
+// the transport must authenticate them.
 //
 // # Figures
 //

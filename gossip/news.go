@@ -60,8 +60,8 @@ func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 	return b
 }
 
-// appendMembers appends whole members for one who knows too few, from a random
-// place on: the next one asked tells others.
+// appendMembers appends full member entries for a peer that knows too few. It starts at
+// a random position, so that successive answers cover different members.
 func (g *Gossip) appendMembers(b []byte, limit int) []byte {
 	start := g.random.IntN(len(g.sorted))
 	for i := range g.sorted {

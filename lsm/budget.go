@@ -40,8 +40,7 @@ const (
 	defaultMemoryBytes = defaultMaxMemtables*defaultMemtableBytes + defaultMemtableBytes/2 + 2*defaultLogBuffer + maxWorkBytes + defaultCacheBytes
 )
 
-// divide fills in the fields of o that have to do with memory. Room is what they may come to
-// when nobody has set them.
+// divide fills in the memory fields of o. room bounds their total if none is set.
 func (o *Options) divide(room int64) error {
 	if o.MaxMemtables == 0 {
 		o.MaxMemtables = defaultMaxMemtables

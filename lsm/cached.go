@@ -10,12 +10,12 @@ import (
 
 // The record cache stands between the memtables and the tables.
 //
-// Invariant: a copy is the join of all that the tree shows of its key, except for
-// what is in a memtable whose writer has not called showCached yet. So a copy
-// joined with the memtables of any version acquired before is the full join, no
-// table is needed, and a reader sees what readers before it saw.
+// Invariant: a cached copy is the join of all visible records of its key, except those
+// whose writer has inserted them into a memtable and not yet called showCached. Joining
+// a copy with the memtables of any version acquired earlier thus gives the full record
+// without reading a table, and reads are monotonic.
 //
-// What keeps it, at each step that changes what the tree shows:
+// Each step that changes the visible records preserves this:
 //
 //   - A write is shown by its memtable first, and then written through, both
 //     before it is acknowledged and before the memtable can be flushed: the log's
@@ -29,7 +29,7 @@ import (
 //   - A fill is what a full lookup found. Its ticket is older than the version it
 //     read, and so it is dropped if any of the above happened to the key since.
 //
-// Deadlines are judged by who reads, on copies too. Absence is never cached.
+// Expiry is evaluated on read, for cached copies too. Absence is never cached.
 
 // showCached writes a record through that its memtable shows by now. It is called
 // before the writer leaves the memtable.

@@ -19,21 +19,21 @@ import (
 // copyBytes is what a copy reads at once.
 const copyBytes = 1 << 20
 
-// Checkpoint makes a copy of the tree in another directory, which is created and
-// must be empty but for what volumes and tools leave there (lost+found, hidden files):
-// all that was written before the call, and of what is written
-// meanwhile what came before some instant. Tables are hard links where the volume
-// allows it and copies elsewhere, so that it takes little time and space. The copy
-// is durable on return; after an error, or a crash, there is none.
+// Checkpoint copies the tree into dir, which is created if needed and must be empty
+// apart from lost+found and hidden files. The copy has all writes made before the call,
+// and concurrent ones up to some instant. Tables are hard-linked where possible and
+// copied otherwise. The copy is durable on return; after an error or a crash there is
+// none.
 //
-// A table that is a hard link is one file under two names: what damages it, truncates it
-// or changes its owner there does so here. So a checkpoint on the same volume
-// guards against mistakes, and is what to copy elsewhere; it is no backup. Backup makes one.
+// A hard-linked table is shared with the tree: damage, truncation or a change of owner
+// affects both. A checkpoint on the same volume thus protects against mistakes and can
+// be copied elsewhere, but is not a backup. See Backup.
 //
-// Open of that directory, or of a copy of it, makes a tree of it, with an identity
-// of its own, after it has read everything: a copy from which something is missing,
-// or in which a bit is wrong, is refused with ErrCorrupt. Reads and writes go on
-// meanwhile; Close waits for it, and ends it with ErrClosed.
+// Opening the directory, or a copy of it, verifies all data and gives a tree with a new
+// identity. A missing or corrupt file causes ErrCorrupt.
+//
+// Reads and writes continue during Checkpoint. Close aborts it with ErrClosed and waits
+// for it.
 func (t *Tree) Checkpoint(dir string) error {
 	return t.CheckpointContext(context.Background(), dir)
 }
@@ -276,8 +276,8 @@ func (r *recovery) restore(identity [16]byte) error {
 	return err
 }
 
-// verify reads a table of a checkpoint and makes it durable: who copied it need
-// not have. That table may belong to somebody else, and is only read.
+// verify checks a table of a checkpoint and syncs it, since the tool that copied it may
+// not have. The file may belong to another user, so it is only read.
 func (r *recovery) verify(m table.Meta) error {
 	name := path.Join(r.t.dir, base.TableName(m.ID))
 	f, err := r.t.o.FS.Open(name)

@@ -106,8 +106,8 @@ func (t *Tree) admit() error {
 	return err
 }
 
-// coverGroup has the reserve cover what a group adds. What makes room, or is a node's own
-// state, goes on without.
+// coverGroup grows the reserve to cover g. Deletes and the node's own state proceed
+// even if it cannot grow.
 func (t *Tree) coverGroup(g *wal.Group) error {
 	err := t.cover(t.held() + int64(len(g.Bytes)))
 	if err == nil || t.space.tight.Load() {
@@ -131,10 +131,10 @@ func (t *Tree) held() int64 {
 	return m.size()
 }
 
-// waitForSpace is for a lazy policy, under which what was accepted cannot be refused any
-// more: where that finds the volume full, g or what is still in the queue, it waits for
-// room. Whoever writes or flushes meanwhile is refused, and so is who waits for the group.
-// It reports whether to try again.
+// waitForSpace handles a full volume under a lazy policy. Records in g and in the queue
+// are already acknowledged and cannot be refused, so it waits for space. New writes,
+// flushes and callers waiting for the group get an error meanwhile. It reports whether
+// to retry.
 func (t *Tree) waitForSpace(g *wal.Group, err error) bool {
 	full := t.o.Sync.lazy && vfs.Lacking(err) && t.log.Err() == nil && t.failure() == nil && !t.closing.Load()
 	if full != t.refusing.Load() {

@@ -247,8 +247,8 @@ func (t *Tree) isolate() error {
 	return err
 }
 
-// isolateHeld is isolate for who has the turn to edit; lost gets what is
-// damaged from now on.
+// isolateHeld is isolate for a caller that holds t.edits. It stores the newly damaged
+// ranges in lost.
 func (t *Tree) isolateHeld(lost *[]Range) error {
 	t.mu.Lock()
 	suspects := t.mu.suspects

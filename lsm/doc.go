@@ -31,8 +31,8 @@
 //	                           a log segment of its own       manifest; recycle its segments
 //	                                                          too many tables: merge them
 //
-// A lone writer finds logLoop asleep and does its work itself, which saves the way
-// there and back.
+// A lone writer that finds logLoop asleep commits its own group, which saves two
+// context switches.
 //
 // A write is acknowledged and visible when its group is synced (SyncAlways), or
 // when it is in the buffer (SyncEvery, SyncNever). The first failed write or
@@ -40,9 +40,9 @@
 // full volume writes give ErrNoSpace until there is room; what SyncEvery and
 // SyncNever had accepted by then waits in the buffer.
 //
-// Nothing recovers from a panic, of a broken invariant or of a function in Options. One
-// in the background ends the process, as a kill would; who recovers from one that came
-// out of a call should end it too, since Close may wait for ever.
+// The package does not recover from panics, whether from a broken invariant or a
+// callback in Options. A background panic ends the process like a kill. A caller that
+// recovers from one should exit too, since Close may block forever.
 //
 // Everything is bounded: the buffer, the memtables, the tables of a slice. When
 // compaction falls behind flushes wait, then the log, then writers.
@@ -53,16 +53,16 @@
 //	      tables of the token's slice, highest max dot first; a plain record above
 //	      the rest's max dot ends it, whatever else is found is joined
 //
-// What was read from tables goes into the cache, S3-FIFO in byte rings outside the
-// Go heap; writes are written through to what it has. cached.go says why a copy is
-// right.
+// Records read from tables enter a write-through S3-FIFO cache outside the Go heap.
+// cached.go states its invariant.
 //
-// While half of the machine's memory would hold all tables, the first read in each
-// stretch of a table has the system read all of the stretch: after a start the page
-// cache fills at the rate of sequential reads.
+// If all tables fit into half of the machine's memory, the first read in each region of
+// a table triggers readahead of that region, so the page cache warms up at sequential
+// speed.
 //
-// Readers take no lock but a share of one of the cache's. They hold on to a version, the list of memtables and
-// tables at one instant, and the files of a version stay until it is let go.
+// Readers take no lock except a read lock on one cache shard. They hold a version, a
+// snapshot of the list of memtables and tables, whose files stay until it is released.
 //
-// The tables, the manifest and the log are specified in FORMAT.md.
+// FORMAT.md specifies the files. DESIGN.md has the reasons behind the design and a map
+// of the source files.
 package lsm

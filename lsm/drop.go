@@ -8,11 +8,11 @@ import (
 	"example.com/kvstore/lsm/internal/manifest"
 )
 
-// DropRange removes all records with tokens from lo to hi, both included, that
-// were written before it began; readers see all of that or nothing. It is durable
-// on return. The range is not damaged then either. What is written while it runs goes or
-// stays; what is written later stays, also if it was there before. Tables that lie within the range are
-// deleted, the others lose its records when they are next compacted.
+// DropRange atomically removes all records with tokens from lo to hi, inclusive, that
+// were written before the call, and clears any damage in the range. It is durable on
+// return. Concurrent writes may or may not survive; later writes do, even if they
+// repeat a dropped record. Tables within the range are deleted, and overlapping ones
+// shed the records at their next compaction.
 func (t *Tree) DropRange(lo, hi uint64) error {
 	if lo > hi {
 		return fmt.Errorf("%w: a range of tokens from %016x to %016x", ErrInvalid, lo, hi)
@@ -59,8 +59,8 @@ func (d *drop) change(v *version) {
 
 func (d *drop) empty() bool { return len(d.runs) == 0 && len(d.edit.Heal) == 0 }
 
-// planDrop is for who has the turn to edit. Runs of which a part is dropped are
-// made anew, so that a compaction that reads them with the part has no effect.
+// planDrop plans the removal of span. The caller holds t.edits. Partly dropped runs are
+// replaced by new ones, which invalidates any compaction that is reading them.
 func (t *Tree) planDrop(span base.Span) *drop {
 	d := &drop{}
 	state := t.manifest.State()

@@ -180,17 +180,17 @@ func (t *Tree) flush(m, next *mem) error {
 	return t.log.Release(next.first)
 }
 
-// edit makes an edit of the manifest durable, and then visible in a version that
-// change makes. Who edits takes turns, so that while one has the turn manifest and
-// version agree, but for the instant between its own edit and its version. After an
-// error the edit did not happen, unless the tree has failed.
+// edit makes a manifest edit durable, then publishes the version that change builds.
+// t.edits serializes edits, so its holder sees manifest and version agree except
+// between these two steps. After an error the edit did not happen, unless the tree has
+// failed.
 func (t *Tree) edit(e manifest.Edit, change func(*version)) error {
 	t.edits <- struct{}{}
 	defer func() { <-t.edits }()
 	return t.editHeld(e, change)
 }
 
-// editHeld is edit for who has the turn.
+// editHeld is edit for a caller that holds t.edits.
 func (t *Tree) editHeld(e manifest.Edit, change func(*version)) error {
 	e.NextFile = t.nextFile.Load()
 	err := t.manifest.Apply(e)

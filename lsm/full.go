@@ -11,12 +11,12 @@ import (
 	"example.com/kvstore/lsm/internal/wal"
 )
 
-// A volume may be so full that there is no room for anything, with the reserve and the room for
-// merges gone or never made. The tree opens all the same: what is in its log is read, and the log
-// goes on in a new segment as soon as there is room for one. Until then writes are refused.
+// A tree opens even on a completely full volume with no reserve or room file to give
+// up. It replays the log and serves reads, and refuses writes until there is space for
+// a new segment.
 
-// makeRoom opens a directory on a full volume: with the space of what was kept for that, and
-// then without any.
+// makeRoom retries opening on a full volume: first after releasing the reserved space,
+// then in a mode that needs no space.
 func makeRoom(open func(full bool) (*Tree, error), o *Options, dir string, err error) (*Tree, error) {
 	for _, name := range []string{base.ReserveName, base.RoomName} {
 		if o.FS.Remove(path.Join(dir, name)) == nil {
@@ -32,10 +32,10 @@ func makeRoom(open func(full bool) (*Tree, error), o *Options, dir string, err e
 	return open(true)
 }
 
-// wait has the log go on without a segment, since there is no room for one: cause says so.
+// wait starts the log without a segment, because creating one failed with cause.
 //
-// What may never have been synced must be before anybody sees it. It is written again where it
-// is, and once more in the first group of the next segment.
+// The possibly unsynced tail must be durable before it becomes visible. It is rewritten
+// in place, and again in the first group of the next segment.
 func (r *recovery) wait(from uint64, found wal.Recovered, cause error) error {
 	t := r.t
 	if !t.o.full || !errors.Is(cause, ErrNoSpace) || t.log.Err() != nil || from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
@@ -62,8 +62,8 @@ func (r *recovery) wait(from uint64, found wal.Recovered, cause error) error {
 	return nil
 }
 
-// applyTail shows the records of the first segment after such a start in the memtable that goes
-// with it, too: what supersedes them must not be purged while the log has them.
+// applyTail inserts that tail into the new segment's memtable as well, so that
+// tombstones that supersede its records are not purged while the log still has them.
 func (t *Tree) applyTail(m *mem) {
 	for b := t.tail; len(b) > 0; {
 		r, n, err := base.DecodeRecord(b)

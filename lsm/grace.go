@@ -2,10 +2,10 @@ package lsm
 
 import "sync/atomic"
 
-// A grace tells when memory that readers without locks may be in can be freed
-// (sleepable read-copy-update, McKenney 2006). Readers enter, load a pointer, use
-// what it points to, and leave. Who frees first takes the pointer away, then asks
-// now, and frees when passed says so of that.
+// A grace tracks RCU grace periods, after which memory used by lock-free readers can be
+// freed (sleepable read-copy-update, McKenney 2006). Readers call enter, load and use a
+// pointer, and call leave. To free memory, unpublish the pointer, call now, and wait
+// until passed reports true for that moment.
 //
 // Invariant: readers do no I/O and do not wait between enter and leave.
 type grace struct {
@@ -18,7 +18,7 @@ type graceSlot struct {
 	_  [112]byte
 }
 
-// enter begins a reader's stay; leave takes what it gives.
+// enter begins a read-side critical section. Pass its result to leave.
 func (g *grace) enter(slot int) *atomic.Int64 {
 	in := &g.slots[slot].in[g.flips.Load()%2]
 	in.Add(1)
@@ -30,8 +30,8 @@ func leave(in *atomic.Int64) { in.Add(-1) }
 // now gives the present moment, for passed.
 func (g *grace) now() uint64 { return g.flips.Load() }
 
-// passed reports whether all readers that were there at the moment have left. It
-// helps time on and does not wait. One goroutine at a time calls it.
+// passed reports whether all readers that were active at the moment have left. It
+// advances the phase if it can, and never blocks. It must not be called concurrently.
 func (g *grace) passed(moment uint64) bool {
 	// A flip needs the other phase empty. A reader that loaded the phase before
 	// a flip and counted itself after it is met by the second flip at the latest;

@@ -5,19 +5,19 @@ import (
 	"fmt"
 )
 
-// What is missing before anything was written, space, file descriptors or memory, is
-// waited for: see vfs.Lacking. Meanwhile reads go on, and writers are told what is
-// missing as soon as memory or log can take no more. A failed sync is no such thing, also
-// when it failed for want of space.
+// An operation that runs short of space, file descriptors or memory before it has
+// written anything is retried: see vfs.Lacking. Reads continue meanwhile, and writers
+// get the error once the memtables or the log are full. A failed sync is never retried,
+// even if it failed for lack of space.
 
-// lacks tells of what has to wait. It will be tried again.
+// lacks reports that op hit a shortage and will be retried.
 func (t *Tree) lacks(op string, err error) {
 	t.lack.Store(&err)
 	t.o.Logger.Warn("lsm: a "+op+" has to wait, and is tried again", "error", err)
 	tell(t.o.Events.NoSpace, SpaceInfo{op, err})
 }
 
-// lacking is what writers are told that is missing.
+// lacking returns the shortage to report to writers.
 func (t *Tree) lacking() error {
 	if err := t.lack.Load(); err != nil && errors.Is(*err, ErrExhausted) {
 		return *err
@@ -25,10 +25,10 @@ func (t *Tree) lacking() error {
 	return ErrNoSpace
 }
 
-// notFlushed is the error of who needs room in memory.
+// notFlushed is the error for callers that need a memtable to be flushed.
 func (t *Tree) notFlushed() error { return fmt.Errorf("lsm: flushing a memtable: %w", t.lacking()) }
 
-// logFull is the error of who writes while a lazy log waits: see waitForSpace.
+// logFull is the error for writers while a lazy log waits: see waitForSpace.
 func (t *Tree) logFull() error {
 	return fmt.Errorf("lsm: the log has no room for what was accepted before: %w", t.lacking())
 }
@@ -38,7 +38,8 @@ func (t *Tree) Refuses() bool {
 	return t.space.tight.Load() || t.refusing.Load() || t.failure() != nil
 }
 
-// A final error ended all writing. What was missing then is no reason to wait.
+// A final error has ended all writing. It is not retryable, even if its cause was a
+// shortage.
 type final struct{ error }
 
 func (f final) Is(target error) bool {
@@ -47,9 +48,9 @@ func (f final) Is(target error) bool {
 
 func (f final) As(target any) bool { return errors.As(f.error, target) }
 
-// openFiles is how many tables are kept open where MaxOpenFiles allows most and the
-// process may have limit descriptors; 0 is no limit. Most are for the program itself, its
-// connections, and what flushes, compactions and scans open beside.
+// openFiles returns how many tables to keep open, given MaxOpenFiles (most) and the
+// process's descriptor limit (0: none). It leaves most descriptors to the program, its
+// connections, and flushes, compactions and scans.
 func openFiles(most, limit int) int {
 	const others, share, least = 32, 4, 4
 	if limit == 0 {

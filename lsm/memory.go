@@ -14,9 +14,9 @@ const (
 	defaultShare       = 4 // of the process's memory
 )
 
-// DefaultMemory is the memory that a store may take in this process when nobody has said how
-// much: a quarter of what the process has, at most 1 GiB (256 MiB on 32-bit systems). The process
-// has what the machine or its container has, and what GOMEMLIMIT says if that is less.
+// DefaultMemory is the default memory budget of a store: a quarter of the smallest of
+// the machine's memory, the container limit and GOMEMLIMIT, at most 1 GiB (256 MiB on
+// 32-bit systems).
 func DefaultMemory() int64 { return shareOf(debug.SetMemoryLimit(-1), vfs.OS.Memory()) }
 
 // shareOf is DefaultMemory for a limit of the Go heap and for the memory of the process, 0 if

@@ -74,9 +74,9 @@ type metadata struct {
 // that are in it are not waiting for anything but a processor.
 const maxGoing = 4
 
-// add counts a table in, and takes others out to make room. It gives those that
-// nobody can be in any more, for the caller to release. The caller is not in the
-// grace.
+// add registers an open table and evicts others to make room. It returns evicted tables
+// whose grace period has passed, for the caller to release. The caller must not be
+// between grace.enter and leave.
 func (m *metadata) add(o *opened) (free []*opened) {
 	m.opens.Add(1)
 	m.mu.Lock()

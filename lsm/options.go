@@ -128,12 +128,11 @@ type Options struct {
 	// as soon as nothing older is left, and keeps those of other actors for
 	// ever. Set it when records come through Apply.
 	Horizon func(token uint64) vclock.Dot
-	// Isolate says that others have the data too. A table that is found damaged, or
-	// that cannot be read for 10 seconds, is then set aside, and so is a damaged log
-	// from the damage on: the tree goes on without, reads of what is lost give
-	// ErrCorrupt until Healed is called, and Open succeeds. Without it damage makes Open or the read that meets it fail
-	// with ErrCorrupt, a compaction that meets it ends all writing, and no file is
-	// touched.
+	// Isolate is for trees whose data is replicated elsewhere. A table that is damaged,
+	// or unreadable for 10 seconds, is set aside, as is a log from the point of damage
+	// on. The tree still opens and runs, and reads of the lost data return ErrCorrupt
+	// until Healed is called. Without Isolate no file is touched: damage makes Open or
+	// the read fail with ErrCorrupt, and a compaction that meets it ends all writing.
 	Isolate bool
 	// OnDamage is called when a table was set aside while the tree is open, on the
 	// goroutine that did it, and must not wait for the tree. Damaged has what was

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Writers are slowed down before they have to stop, and compactions before they
-// push writers aside. What lies before the flush and the compactions is the
-// pressure, from 0, none, to 1, nothing more can be taken:
+// Writers are throttled before they would stall, and compactions are paced so that they
+// do not starve writers. Pressure measures the backlog of flushes and compactions, from
+// 0 (none) to 1 (full):
 //
 //	memtables   from memorySoft to memoryHard of what all may hold
 //	tables      compaction.Pressure: runs of a slice, waste
@@ -29,11 +29,11 @@ const (
 
 	regulateBytes = 256 << 10 // of the log, between looks at the pressure
 
-	// While somebody writes and there is no pressure, each compaction may read the debt
-	// in three quarters of the time in which a memtable fills, from minPaceTime to
-	// maxPaceTime, and minPaced bytes in that time; and a flush takes an eighth of the
-	// time in which one fills, up to maxFlushTime. So what a slow writer makes to do
-	// is spread, and not a burst that its callers feel.
+	// With active writers and no pressure, background work is spread out to avoid
+	// latency spikes. A compaction may read the debt, and at least minPaced bytes, in
+	// three quarters of the time in which a memtable fills, clamped to
+	// minPaceTime..maxPaceTime. A flush takes an eighth of the fill time, up to
+	// maxFlushTime.
 	minPaceTime  = 500 * time.Millisecond
 	maxPaceTime  = 20 * time.Second
 	minPaced     = 64 << 20
@@ -41,7 +41,7 @@ const (
 	paceBytes    = 512 << 10 // between looks at the clock
 )
 
-// A throttle hands out time to bytes.
+// A throttle limits a rate in bytes by assigning each write a time slot.
 type throttle struct {
 	rate atomic.Uint64 // bytes a second; 0: no limit
 	free atomic.Int64  // when the next byte is due, nanoseconds
@@ -52,7 +52,7 @@ func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration 
 	cost := int64(float64(n) / float64(rate) * float64(time.Second))
 	for {
 		free := h.free.Load()
-		// What was not used is gone, and what came much too early is forgotten.
+		// Unused time is not saved up, and the backlog is capped at maxPause.
 		from := min(max(free, int64(now)), int64(now+maxPause))
 		if h.free.CompareAndSwap(free, min(from+cost, int64(now+maxPause))) {
 			return time.Duration(from) - now
@@ -60,7 +60,7 @@ func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration 
 	}
 }
 
-// load is the state behind all that.
+// load is the state of throttling and pacing.
 type load struct {
 	writers  throttle
 	unpaced  atomic.Int64  // bytes of Submit, which the log's goroutine waits for
@@ -74,7 +74,7 @@ type load struct {
 	reading  atomic.Int64  // and those that run
 }
 
-// elapsed is a time that only goes on, for differences.
+// elapsed is the monotonic time since Open.
 func (t *Tree) elapsed() time.Duration { return since(t.opened) }
 
 // slowDown makes the writer of n bytes wait, if it has to.
@@ -148,8 +148,9 @@ func (t *Tree) paceTime() time.Duration {
 	return min(max(time.Duration(t.load.filled.Load()*3/4), minPaceTime), maxPaceTime)
 }
 
-// spread holds back the flush of a memtable that began then and has done a part, unless
-// somebody or another memtable waits for it. It gives how long.
+// spread paces the flush of m, given its start time and the fraction done, and returns
+// the length of the pause. It does not pause if a caller or another memtable is
+// waiting.
 func (t *Tree) spread(m *mem, began time.Duration, part float64) time.Duration {
 	over := min(time.Duration(t.load.filled.Load()/8), maxFlushTime)
 	ahead := time.Duration(part*float64(over)) - (t.elapsed() - began)

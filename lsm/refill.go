@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// A refill applies what the log holds to memtables, on several goroutines and
-// while the next groups are read. A memtable joins, so the order is all the same;
-// each goroutine takes the tokens that are its own.
+// A refill replays the log into memtables on several goroutines, while the next groups
+// are read. Joins commute, so order does not matter; the goroutines divide the records
+// by token.
 type refill struct {
 	dir   string
 	batch []logged
@@ -39,7 +39,7 @@ const (
 	maxRefills  = 4 // goroutines
 )
 
-// add takes in a group, whose records are the refill's from then on.
+// add queues a group and takes ownership of its records.
 func (f *refill) add(g logged) error {
 	f.batch = append(f.batch, g)
 	f.bytes += len(g.records)
@@ -49,7 +49,7 @@ func (f *refill) add(g logged) error {
 	return f.hand()
 }
 
-// hand has the batch applied, after the one before.
+// hand starts applying the batch once the previous one is done.
 func (f *refill) hand() error {
 	err := f.wait()
 	batch := f.batch

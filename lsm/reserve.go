@@ -10,12 +10,11 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// The reserve is a file that keeps space for what must not fail on a full volume:
-// the flush of a memtable and an edit of the manifest, with which log and tables can
-// be given up. Who finds no space for one of them deletes the reserve and tries
-// again; flushLoop makes it again as soon as there is room. Until then the tree
-// takes writes only as far as memtables and log have room for them already. The file
-// need not survive a crash.
+// The reserve is a file that holds space for one flush and its manifest edit. These
+// must succeed on a full volume, because they release log segments and tables. An
+// operation that runs out of space deletes the reserve and retries; flushLoop recreates
+// it when possible. Until then the tree accepts only writes that fit into the existing
+// memtables and log. The file need not survive a crash.
 //
 // Invariant: while there is a reserve it has room for the tables of the largest memtable.
 // It grows before a memtable takes more, mostly well ahead, by prepareLoop.
@@ -44,8 +43,8 @@ func (t *Tree) largest() (n int64) {
 	return n
 }
 
-// needs is what the reserve has to cover when a memtable has n bytes. Under a lazy policy
-// it has taken more before the log's goroutine looks again.
+// needs returns the size that the reserve must cover for a memtable of n bytes. Under a
+// lazy policy the memtable can grow before the log goroutine checks again.
 func (t *Tree) needs(n int64) int64 {
 	if t.o.Sync.lazy {
 		return max(n, min(n+int64(t.o.LogBufferBytes), t.o.MemtableBytes))
@@ -53,7 +52,7 @@ func (t *Tree) needs(n int64) int64 {
 	return n
 }
 
-// grown is what it should cover then: twice as much, since a memtable grows.
+// grown returns the preferred size to cover: twice as much, to allow for growth.
 func (t *Tree) grown(n int64) int64 {
 	return max(t.needs(n), min(max(2*n, leastCovered), t.o.MemtableBytes))
 }
@@ -132,8 +131,8 @@ func (t *Tree) coversLittle(n int64) bool {
 	return c > 0 && t.needs(min(2*n, t.o.MemtableBytes)) > c
 }
 
-// prepareSegment makes the next log segment ahead, but not with the space of the reserve while
-// a flush has given that up and needs it. When there is a reserve again flushLoop says so.
+// prepareSegment preallocates the next log segment, unless a flush has released the
+// reserve and needs that space. flushLoop signals when the reserve is back.
 func (t *Tree) prepareSegment() error {
 	t.reserve.turn <- struct{}{}
 	defer func() { <-t.reserve.turn }()
@@ -155,7 +154,8 @@ func (t *Tree) useReserve() bool {
 	return t.dropReserve()
 }
 
-// dropReserve is for who has the turn. The reserve is made again when there is room.
+// dropReserve deletes the reserve, which is recreated when there is space. The caller
+// holds the reserve's turn.
 func (t *Tree) dropReserve() bool {
 	r := &t.reserve
 	r.covers.Store(0)
@@ -165,7 +165,8 @@ func (t *Tree) dropReserve() bool {
 	return t.o.FS.Remove(t.reserveName()) == nil
 }
 
-// closeReserve leaves of the reserve what the next Open needs. Nothing runs any more.
+// closeReserve shrinks the reserve to the size that the next Open needs. All background
+// work has stopped.
 func (t *Tree) closeReserve() {
 	r := &t.reserve
 	if r.file == nil {

@@ -12,15 +12,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A volume must not become so full that nothing can be deleted any more, or that what was
-// deleted stays since there is no room for a merge. So values are refused as long as less is
-// free than it takes to write what is in memory to tables, and to merge the largest slice.
-// Deletes go on, and so do the few notes that the owner of the tree keeps in its system keys.
+// Freeing space takes space: deletes must be logged, flushed and compacted. So puts are
+// refused while there is too little to flush the memtables and merge the largest slice.
+// Deletes and small system records ("notes") are still accepted.
 //
-// Others fill the volume, too. So when it becomes short the room for merges is kept in a file,
-// which goes when a merge finds no other. A part of it is for the log and for flushes, so that
-// there can be deletes; the rest is not, since without a merge they would end, too. The file
-// need not survive a crash.
+// Other programs may fill the volume too. When space gets short, the space for merges
+// is therefore claimed in the file "room", which is deleted when a merge needs it. The
+// log and flushes may borrow only a part, since deletes free nothing without a merge.
+// The file need not survive a crash.
 
 // space is what a tree knows of its volume.
 type space struct {
@@ -34,12 +33,12 @@ type space struct {
 }
 
 const (
-	// roomEvery is how often the room is looked at when nothing is written, with an odd rest
-	// as surveyEvery has.
+	// roomEvery is how often an idle tree checks free space. See surveyEvery for the
+	// odd nanoseconds.
 	roomEvery = 10*time.Second + 53*time.Nanosecond
-	// slackShare is the part of the room beyond what is set aside that may be written before
-	// it is looked at again, as a divisor; leastSlack is the least that may, and the same part of
-	// a memtable the most, since others fill the volume too.
+	// Free space is checked again after 1/slackShare of the spare space was written.
+	// That amount is at least leastSlack and, since other programs use the volume too,
+	// at most 1/slackShare of a memtable.
 	slackShare, leastSlack = 4, 64 << 10
 	// mostMergeRoom bounds the room for merges: volumes of which this would be a large part
 	// have small slices.
@@ -85,8 +84,8 @@ func (t *Tree) roomLoop() {
 	}
 }
 
-// free is how many bytes of the volume are free. Where nobody knows, the volume itself will
-// refuse.
+// free returns the volume's free bytes. If that is unknown it assumes plenty, and
+// leaves it to the file system to refuse.
 func (t *Tree) free() int64 {
 	const unknown = math.MaxInt64 / 2 // what is held can be added
 	free, err := t.o.FS.Free(t.dir)
@@ -96,8 +95,8 @@ func (t *Tree) free() int64 {
 	return min(free, unknown)
 }
 
-// gaugeNow decides whether values are taken. It gives how much room a merge needs, and how much
-// there is beside what is set aside.
+// gaugeNow decides whether puts are accepted. It returns the space that a merge needs,
+// and the spare space beyond what is set aside.
 func (t *Tree) gaugeNow() (merge, slack int64) {
 	free := t.free()
 	v := t.acquire(0)
@@ -154,7 +153,8 @@ func (t *Tree) useRoom() {
 	}
 }
 
-// lendRoom gives a part of it to the log or to a flush, once, and reports whether it did.
+// lendRoom releases part of the room file for the log or a flush, once, and reports
+// whether it did.
 func (t *Tree) lendRoom() bool {
 	held := t.space.held.Load()
 	left := held - held/lentShare
@@ -169,8 +169,8 @@ func (t *Tree) lendRoom() bool {
 	return errors.Join(f.Truncate(left), f.Close()) == nil
 }
 
-// setAside is how much must be free for values to be taken: for what is in memory, and for a
-// merge.
+// setAside returns the free space required to accept puts: for flushing the memtables,
+// and for a merge.
 func (t *Tree) setAside(v *version) (memory, merge int64) {
 	for _, m := range v.mems {
 		if m.Count() > 0 {
@@ -202,7 +202,7 @@ func (t *Tree) roomFor(batch []Record) error {
 	return nil
 }
 
-// frees reports whether a record is a delete, or a note of the owner's.
+// frees reports whether a record is a delete or a small system record.
 func frees(r *Record) bool {
 	switch {
 	case r.Kind == Tombstone || r.Token == SystemToken:

@@ -75,8 +75,8 @@ func (v *version) tables() iter.Seq[*tableFile] {
 	}
 }
 
-// current reports whether the tree has all of the runs. Who has the turn to edit
-// can rely on it.
+// current reports whether all of the runs are still in the tree. The answer stays valid
+// while the caller holds t.edits.
 func (t *Tree) current(runs ...*run) bool {
 	v := t.acquire(0)
 	if v == nil {

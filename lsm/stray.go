@@ -6,19 +6,18 @@ import (
 	"example.com/kvstore/lsm/internal/defences"
 )
 
-// Under a lazy policy a writer shows its records in a memtable by itself, and the
-// log's goroutine may take them when that memtable is sealed already: they are
-// then in a segment behind those of their memtable. Once the memtable is in tables
-// and its segments are released, such strays are in the log still, and Open brings
-// them back. They join with what the tables hold, so that it does not show, unless
-// what superseded them was purged meanwhile, or their range dropped.
+// Under a lazy policy a writer inserts its records into the memtable itself, and the
+// log goroutine may write them only after that memtable was sealed. Such records,
+// called strays, land in a later segment than their memtable's. They outlive its flush,
+// and Open replays them. That is harmless, since joins are idempotent, unless the
+// tombstone that superseded them was purged or their range was dropped meanwhile.
 //
 // Invariant I5: a table is not purged, nor a range dropped, while the log may hold
 // strays of it.
 
-// strays gives the number of the last memtable whose segments may hold strays of
-// memtables that all writers have left, which have submitted everything then: the
-// log's goroutine takes it after one more rotation at the latest.
+// strays returns the number of the last memtable whose segments may hold strays of the
+// memtables that have no writers left. Those writers have submitted all their records,
+// and the log goroutine writes them within one more rotation.
 func (t *Tree) strays() uint64 {
 	if !t.o.Sync.lazy || !defences.PurgeStrays {
 		return 0
@@ -31,7 +30,7 @@ func (f *tableFile) strayed() bool { return f.strays > f.t.flushed.Load() }
 
 func (r *run) strayed() bool { return slices.ContainsFunc(r.files, (*tableFile).strayed) }
 
-// strays gives the highest of the tables in runs.
+// strays returns the highest strays value of the tables in runs.
 func strays(runs []*run) (last uint64) {
 	for _, r := range runs {
 		for _, f := range r.files {
@@ -41,8 +40,7 @@ func strays(runs []*run) (last uint64) {
 	return last
 }
 
-// flushStrays is Flush, after which the log does not hold strays either of what
-// was written before the call.
+// flushStrays is like Flush, but also clears the log of strays written before the call.
 func (t *Tree) flushStrays() error {
 	err := t.Flush()
 	for last := t.strays(); err == nil && t.flushed.Load() < last; {

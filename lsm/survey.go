@@ -9,16 +9,15 @@ import (
 	"example.com/kvstore/lsm/internal/compaction"
 )
 
-// What the manifest says of tables does not tell how much of them is in vain: which values
-// were deleted or replaced above, how large they are, and how many have expired when not all
-// have. So while nobody writes, a tree surveys itself now and then. Tokens are hashes, and any
-// range of them is a fair sample: what a merge would leave of it tells what one of the whole
-// slice would. Where that is worth it the memtable is flushed, since nobody else will fill it,
-// and the slice is merged.
+// Table properties do not show how much of a table is garbage: which values were
+// deleted or overwritten in newer runs, their sizes, or how many have expired. An idle
+// tree therefore estimates it by sampling. Tokens are hashes, so a trial merge of any
+// token range predicts the result for the whole slice. If enough would be reclaimed,
+// the memtable is flushed and the slice is merged.
 
 const (
-	// surveyEvery is the time between two surveys. The odd rest keeps them from the
-	// instants of other timers: a simulation cannot tell which of two comes first.
+	// surveyEvery is the interval between surveys. The odd nanoseconds avoid ties with
+	// other timers, whose order a simulation could not reproduce.
 	surveyEvery = 10*time.Second + 37*time.Nanosecond
 	// A sample has so many bytes of tables, or so many records if that is more, within
 	// limits.
@@ -41,9 +40,9 @@ type waste struct {
 // surveys are those of a tree. All fields are owned by surveyLoop.
 type surveys struct {
 	n int // so far
-	// slices and batches are what the last ones saw, which were alike. They need not be
-	// repeated as long as these are the same, until enough of that has expired and a horizon
-	// has moved.
+	// slices and batches identify the state that the last surveys saw. While it is
+	// unchanged they need no repeating, until enough data has expired and a horizon has
+	// moved.
 	slices  [][]*run
 	batches uint64
 	moves   uint64

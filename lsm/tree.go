@@ -20,12 +20,17 @@ import (
 
 // A Tree is an open directory. All methods are for any goroutine.
 type Tree struct {
-	// Locks are leaves: none is held while another is taken, except that a
-	// memtable's View takes all of its shards in order, and that a shard takes
-	// memory from its memtable's arena, which takes it from the pool. None is held
-	// across I/O, channel operations or callbacks, apart from Options.Join and Dots,
-	// which a shard calls to merge two values and which may not wait for anything; and
-	// mu is held while a compaction is picked, which computes only.
+	// Locks are leaves, with these exceptions: a memtable's View takes all of its
+	// shards in order; a shard allocates from its memtable's arena, and that from the
+	// pool; and sweeping comes before mu and before balance, which comes before
+	// metadata and cache.
+	//
+	// No lock is held across I/O, channel operations or callbacks, with two exceptions:
+	// sweeping is held while tables are closed and removed, and a shard calls
+	// Options.Join and Dots, which must not block. Picking a compaction under mu only
+	// computes.
+	//
+	// A "turn" is a channel of capacity 1 used as a mutex that may be held across I/O.
 
 	o          Options
 	dir        string
@@ -188,7 +193,7 @@ func (t *Tree) Close() error {
 	return t.closeErr
 }
 
-// await is wait, with a word in the log when that takes long.
+// await calls wait, and logs a warning if that takes long.
 func (t *Tree) await(what string, wait func()) {
 	work.Await(wait, func() { t.o.Logger.Warn("lsm: Close waits", "directory", t.dir, "for", what) })
 }
@@ -211,9 +216,8 @@ func (t *Tree) shut() error {
 	return errors.Join(err, t.markEnd(), t.log.DropNext(), t.manifest.Close(), t.unlockCold(), t.lock.Close())
 }
 
-// markEnd has the manifest say where the log ended, so that the next Open misses
-// what is cut off, and then gives back what the log does not need. Without room it goes
-// without.
+// markEnd records the end of the log in the manifest, so that the next Open detects
+// truncation, and then trims the log's unused space. On a full volume it is skipped.
 func (t *Tree) markEnd() error {
 	at := t.log.At()
 	end := base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}
@@ -230,8 +234,8 @@ func (t *Tree) markEnd() error {
 	return err
 }
 
-// sweep discards the tables that no version holds any more; after it, those that
-// another call took are gone too.
+// sweep discards the tables that no version references. It also waits for a concurrent
+// sweep to finish.
 func (t *Tree) sweep() error {
 	t.sweeping.Lock()
 	defer t.sweeping.Unlock()

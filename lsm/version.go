@@ -183,8 +183,9 @@ func (f *tableFile) admits(token uint64) bool {
 // discarded is more than there can be handles.
 const discarded = 1 << 32
 
-// discard closes a table that no version has any more, and has it disposed of. If somebody who
-// has taken it out of memory is about to close it, that one does so: Windows removes no open file.
+// discard closes and disposes of a table that no version references. If an eviction
+// still has the file open, the last closer disposes of it, because Windows cannot
+// remove open files.
 func (f *tableFile) discard() error {
 	var err error
 	if o := f.reader.Swap(nil); o != nil {
@@ -280,11 +281,11 @@ func (t *Tree) replace(v *version) {
 	t.end(v)
 }
 
-// end lets go of what a replaced version holds, if nobody is left.
+// end releases the resources of a replaced version if it has no readers left.
 //
-// Invariant: a slot that is empty once the version is replaced stays without a reader:
-// one that counts itself later finds another version, and leaves this one alone.
-// Whoever leaves last finds all of them empty.
+// Invariant: once the version is replaced, an empty slot gains no reader. A reader that
+// registers late sees the newer version and does not use this one. The last reader to
+// leave therefore finds all slots empty.
 func (t *Tree) end(v *version) {
 	for i := range v.holders {
 		if v.holders[i].Load() != 0 {

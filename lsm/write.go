@@ -130,9 +130,9 @@ func (t *Tree) Submit(batch []Record, done func(error)) {
 	t.load.unpaced.Add(int64(size))
 }
 
-// SubmitHere is Submit for whom it does not matter on which goroutine done is called:
-// under a lazy policy there is nothing to wait for, and done is called before it returns.
-// When the log is behind it is Submit, so that who waits for done goes no faster.
+// SubmitHere is like Submit, but may call done on the caller's goroutine: under a lazy
+// policy it does so before returning. If the log is lagging it behaves like Submit,
+// which gives back-pressure to callers that wait for done.
 func (t *Tree) SubmitHere(batch []Record, done func(error)) {
 	if !t.o.Sync.lazy || !t.queue.Spare() {
 		t.Submit(batch, done)

@@ -26,10 +26,10 @@
 // gets lists of the records in the leaves that differ, and names each [Difference].
 // In messages digests are 8 bytes long, under a [Salt].
 //
-// A token that many keys share, perhaps chosen so, makes a leaf that tokens cannot
-// cut. If it holds more than [MaxEntries] records it is cut into [Slices] by the salted
-// digests of its records, which nobody could choose; their digests are compared, and
-// slices that differ are listed, or if need be cut again.
+// Many keys with the same token, perhaps chosen by an attacker, make a leaf that cannot
+// be split by token. Above [MaxEntries] records it is split into [Slices] by the
+// records' salted digests, which cannot be predicted. Slices whose digests differ are
+// listed, or split again.
 //
 // # Bytes
 //
@@ -60,12 +60,11 @@
 //
 // # Snapshots
 //
-// A tree is of one instant. The [Reader] that lists leaves must read the same snapshot
-// as the tree was built of, or differences are seen that are none, and others are not
-// seen. Digests that differ above equal ones are reported ([Diff.Contradicted]).
+// A tree describes one snapshot. The [Reader] that lists leaves must read the same
+// snapshot, or the comparison reports false differences and misses real ones. Parents
+// that differ although their children are equal are reported ([Diff.Contradicted]).
 //
-// What it is not: it moves no records, and trees are not updated in place. A peer is
-// trusted to answer truly, but nothing it sends does harm: messages are checked and
-// bounded ([MaxRequestBytes], [MaxReplyBytes]). Whoever runs a comparison bounds the
-// number of its requests.
+// The package transfers no records and does not update trees in place. It trusts a peer
+// to answer truthfully, but validates and bounds every message ([MaxRequestBytes],
+// [MaxReplyBytes]). The caller must limit the number of requests in a comparison.
 package merkle

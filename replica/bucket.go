@@ -13,9 +13,8 @@ type Bucket struct {
 // NewBucket returns a full bucket. rate and burst are above zero.
 func NewBucket(rate, burst int64) Bucket { return Bucket{rate: rate, burst: burst, tokens: burst} }
 
-// Take takes n bytes and gives how long to wait before they may be used. What
-// was taken is taken: callers that wait get their turns in the order in which
-// they asked.
+// Take reserves n bytes and returns how long to wait before using them. Reservations
+// cannot be cancelled, so callers are served in order.
 func (b *Bucket) Take(now time.Time, n int64) (wait time.Duration) {
 	b.fill(now)
 	b.tokens -= n

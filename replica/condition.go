@@ -2,8 +2,8 @@ package replica
 
 import "encoding/binary"
 
-// OpCondition is a read request, whose key says nothing, answered by a ConditionReply: what a
-// member lacks, and what it keeps for others.
+// OpCondition asks which data a member lacks and which hints it keeps. The request is a
+// read request whose key is ignored; the answer is a ConditionReply.
 const OpCondition Op = 46
 
 // A ConditionReply tells how complete the data of the members is, as far as one of them

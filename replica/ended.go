@@ -6,10 +6,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Ended is what a round finds out about the actors of causal writes. With its promise each
-// owner told its present one. So an actor that none of them told, and that has a dot at or
-// below the horizon, had ended by then; and who has recorded the horizon has merged all that
-// it ever did.
+// An Ended identifies the causal actors that a round has proven to be retired. Each
+// owner reports its current actor with its promise, so any other actor with a dot at or
+// below the horizon has ended. An owner that recorded the horizon has all of that
+// actor's writes.
 type Ended struct {
 	Horizon uint64
 	Current []uint64
@@ -21,6 +21,7 @@ func (e *Ended) Has(d vclock.Dot) bool {
 	return d.Stamp <= e.Horizon && !slices.Contains(e.Current, d.Actor)
 }
 
-// Open reports whether an owner may still act on it: until its next promise. After that
-// another owner may, which has merged what this one did by then.
+// Open reports whether an owner may still take over the counts of ended actors, which
+// it may until its next promise. The next owner to do so will have merged this one's
+// changes.
 func (e *Ended) Open(h Horizon) bool { return h.Recorded == e.Horizon && h.Promised == e.Horizon }

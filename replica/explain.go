@@ -6,8 +6,9 @@ import "encoding/binary"
 // key, for people.
 const OpExplain Op = 45
 
-// OpReach asks a node whether it reaches the sender at the address that the sender tells:
-// empty, answered by one of the words below and, after Unreached, why not.
+// OpReach asks whether the receiver can connect to the sender's advertised address. The
+// request is empty. The answer is one of the bytes below, followed by a reason if it is
+// Unreached.
 const OpReach Op = 47
 
 // Answers to OpReach.

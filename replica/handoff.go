@@ -14,8 +14,8 @@ const (
 	// retryHandoff is the wait after a first failure; it doubles up to retryHandoffMost.
 	retryHandoff     = 200 * time.Millisecond
 	retryHandoffMost = 5 * time.Second
-	// marksEvery is the time between two messages with marks to one target: they may be
-	// hit again and again.
+	// marksEvery is the minimum interval between mark messages to one target, since new
+	// writes may set the same marks continually.
 	marksEvery = time.Second
 )
 
@@ -100,8 +100,8 @@ func (t *handoffTarget) next() (at time.Time, ok bool) {
 	return t.due, true
 }
 
-// Due gives the target that waits longest for its next batch and the bytes that
-// the batch may have, zero for marks, and takes it for busy until Answered or Failed.
+// Due returns the target that has waited longest and the byte limit of its next batch;
+// zero means that marks are to be sent. The target is busy until Answered or Failed.
 func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uint64, bytes int, ok bool) {
 	var best *handoffTarget
 	var since time.Time
@@ -140,8 +140,8 @@ func (h *Handoff) Failed(now time.Time, target uint64) {
 	t.failures++
 }
 
-// Next is when Due has to be asked again at the latest; false when nothing is
-// kept that is not on its way. A target that comes back to life is due at once.
+// Next is the latest time at which to call Due again; ok is false if nothing is waiting
+// to be sent. A target that comes back to life is due at once.
 func (h *Handoff) Next() (at time.Time, ok bool) {
 	for _, t := range h.targets {
 		if due, some := t.next(); !t.busy && some && (!ok || due.Before(at)) {

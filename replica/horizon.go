@@ -10,17 +10,15 @@ import (
 // stamps and stand for every dot of that stamp and below. They are durable before
 // they are acted on, and never lowered.
 //
-// Promised: nothing at or below will be taken any more that comes for the first time.
-// Recorded: all owners hold everything at or below, so that a tombstone there may be
-// forgotten.
+// The owner accepts no new write at or below Promised. All owners hold every write at
+// or below Recorded, so tombstones there may be purged.
 //
 // Invariant: Recorded <= Promised.
 type Horizon struct{ Promised, Recorded uint64 }
 
-// Forgotten gives a record that makes own lose what a complete owner, which holds there,
-// has forgotten behind its horizon: what is in own at or below the horizon, and not in
-// there. Joined with own it leaves what is in both, and all above the horizon. It
-// reports false when there is nothing to lose.
+// Forgotten returns a record that, joined with own, removes the values that a complete
+// owner has purged. there is that owner's record; values of own at or below the horizon
+// survive only if there has them too. It reports false if nothing needs removing.
 func Forgotten(own, there Record, horizon vclock.Dot) (Record, bool, error) {
 	joined, err := Join(own, there)
 	if err != nil {
@@ -43,13 +41,13 @@ func Forgotten(own, there Record, horizon vclock.Dot) (Record, bool, error) {
 	if len(theirs.Siblings) == 0 {
 		return Record{Dot: horizon, Tombstone: true}, true, nil
 	}
-	// Behind the horizon everything is decided: to have seen all of it is the truth.
+	// All writes behind the horizon are settled, so the history may claim them all.
 	theirs.History = theirs.History.Join(vclock.History{Floor: horizon})
 	return FromSet(theirs), true, nil
 }
 
-// Heals reports whether so many owners of n that lost nothing have together all that a
-// majority acknowledged: N-W+1 of them, W being the majority.
+// Heals reports whether whole complete owners, out of n, together hold every write that
+// a majority W acknowledged. That takes N-W+1 of them.
 func Heals(n, whole int) bool { return whole >= n-n/2 }
 
 // A Source says how a record comes to an owner.
@@ -62,8 +60,8 @@ const (
 	WrittenBack
 	// Exchanged: from an owner that held it when it was asked.
 	Exchanged
-	// Counted: a hint that was counted. No round has a horizon that covers one which is
-	// on its way, whatever was promised besides.
+	// Counted: a hint that counted towards a sloppy write. No horizon passes such a
+	// hint before it is delivered, even if a promise does.
 	Counted
 )
 
@@ -75,11 +73,11 @@ const (
 	Take Judgement = iota
 	// Refuse it: it came too late.
 	Refuse
-	// Reread: it, or a sibling in it, may have been deleted and forgotten meanwhile.
-	// Ask owners that have everything what there is now.
+	// Reread: it, or a sibling in it, may have been deleted and purged meanwhile. Read
+	// the key's current state from complete owners.
 	Reread
-	// Ignore it: it says "nothing" behind the own horizon, and so does what is absent
-	// there. Nothing Fresh is ignored.
+	// Ignore it: it is dead and behind the local horizon, where absence means the same.
+	// A Fresh record is never ignored.
 	Ignore
 )
 

@@ -1,7 +1,7 @@
 package replica
 
-// A Need says which owners must answer: Count of all of them, and of each group as
-// many as that says. The zero Need needs none.
+// A Need is a quorum condition: Count owners must answer in total, and each Group must
+// reach its own Count. The zero Need requires no answer.
 type Need struct {
 	Count  int
 	Groups []Group

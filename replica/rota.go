@@ -12,21 +12,20 @@ const (
 	// exchangeEvery is the time between two exchanges of one node, whatever the
 	// number of its peers.
 	exchangeEvery = 5 * time.Second
-	// verifyEvery is how often everything is compared with each peer, also what
-	// lies behind the horizon. A start does not know when that was last done, so its
-	// first time is drawn from all of that: then it comes as often, on average, however
-	// short the starts are.
+	// verifyEvery is the interval between full comparisons with each peer, which
+	// include data behind the horizon. The time of the last one is not stored, so the
+	// first after a start is drawn from the whole interval. The average rate then holds
+	// even if the node restarts often.
 	verifyEvery = 24 * time.Hour
 	// recordsPerSecond bounds what exchanges read, on average.
 	recordsPerSecond = 50_000
 	// retryExchange is the wait after a failure with one peer.
 	retryExchange = 10 * time.Second
-	// retryNeed is the wait before partitions in need are tried again with one peer:
-	// in between is time for what is routine, which a need that cannot be met for now
-	// must not hold up.
+	// retryNeed is the wait before partitions in need are retried with one peer. It
+	// leaves time for routine exchanges, which a failing need must not starve.
 	retryNeed = 20 * time.Second
-	// needsInRow is the number of turns in a row that partitions in need may take: they may
-	// be noted again and again.
+	// needsInRow limits consecutive turns for partitions in need, since new needs may
+	// keep arriving.
 	needsInRow = 4
 	// maxPutOff is how often in a row a routine exchange with one peer is put off.
 	maxPutOff = 12
@@ -40,17 +39,18 @@ type ExchangeWork struct {
 	Routine    bool
 	From       uint64
 	Partitions []uint32 // ascending
-	// Whole compares what lies behind the horizon, too: to verify it. A write that an
-	// owner missed is above, since each merges with all others before it records one.
+	// Whole also compares data behind the horizon, to verify it. Missed writes do not
+	// need this: an owner merges with all others before it records a horizon.
 	Whole bool
 }
 
-// A Rota says with whom this node exchanges next, and what: partitions in need first,
-// though not in all turns, then whatever is above the horizon, each time with whoever it
-// was longest ago. It reads no clock and holds no data.
+// A Rota schedules anti-entropy: it picks the next peer and what to compare. Partitions
+// in need, which are known to have missed writes, get most turns. The other turns
+// compare data above the horizon with the least recently visited peer. It reads no
+// clock and holds no data.
 //
-// Partitions in need are compared in walks, one after the other: what is noted while one
-// is under way waits for the next, so that each comes to its end.
+// Partitions in need are compared in ascending passes, called walks. A need that
+// arrives during a walk waits for the next, so every walk finishes.
 type Rota struct {
 	draw  *rand.Rand
 	turn  time.Time // the next exchange is not before
@@ -75,7 +75,8 @@ type rotaPeer struct {
 	walked uint64
 }
 
-// NewRota returns the rota of a node that starts now. draw is another one at each start.
+// NewRota returns the rota of a node that starts now. draw must be seeded differently
+// at each start.
 func NewRota(now time.Time, draw *rand.Rand) *Rota {
 	return &Rota{draw: draw, turn: now.Add(exchangeEvery), peers: map[uint64]*rotaPeer{}}
 }
@@ -111,8 +112,9 @@ func (r *Rota) Keep(owners func(peer uint64) bool) (partitions []uint32) {
 	return slices.Compact(partitions)
 }
 
-// KeepShared forgets what the peers do not own with this node any more; shared gives what they
-// do, ascending. It gives the partitions that were to be compared with them.
+// KeepShared drops pending work on partitions that a peer no longer shares with this
+// node, and returns those partitions. shared lists a peer's shared partitions,
+// ascending.
 func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (partitions []uint32) {
 	for uid, p := range r.peers {
 		both := shared(uid)
@@ -192,7 +194,7 @@ func (p *rotaPeer) step() ExchangeWork {
 	return ExchangeWork{Peer: p.uid, From: p.walked, Partitions: slices.Clone(p.walk), Whole: p.whole}
 }
 
-// leave puts what was left out of the work off to the next walk.
+// leave defers the partitions that were omitted from w to the next walk.
 func (p *rotaPeer) leave(w ExchangeWork) {
 	for _, partition := range p.walk {
 		if !has(w.Partitions, partition) {
@@ -202,10 +204,11 @@ func (p *rotaPeer) leave(w ExchangeWork) {
 	p.walk = slices.Clone(w.Partitions)
 }
 
-// Done notes that the work was done up to token end, last for the last token there
-// is, and reading so many records. compared are those of w.Partitions that are wholly at
-// or below end, ascending; from these the caller may have taken some for the next walk. It
-// gives those that need no comparison with anybody any more.
+// Done records that w was completed up to token end, reading that many records; last
+// says that end is the highest token. compared lists the partitions of w that lie
+// wholly at or below end, ascending; the caller may have removed some to defer them to
+// the next walk. Done returns the partitions that need no further comparison with any
+// peer.
 func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool, end uint64, records int) (settled []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(records) * time.Second / recordsPerSecond
@@ -243,8 +246,8 @@ func (r *Rota) inNeed(partition uint32) bool {
 	return false
 }
 
-// PutOff leaves routine work to a later turn of that peer, the others' come first. It
-// reports false when that was so maxPutOff times in a row: the work is to be done now.
+// PutOff defers routine work with a peer until the other peers have had their turns.
+// After maxPutOff deferrals in a row it reports false: the work must be done now.
 func (r *Rota) PutOff(now time.Time, w ExchangeWork) bool {
 	p := r.peers[w.Peer]
 	if p.putOff == maxPutOff {
@@ -255,7 +258,8 @@ func (r *Rota) PutOff(now time.Time, w ExchangeWork) bool {
 	return true
 }
 
-// Failed notes that the work was not done. Of its partitions, too, some may be left out.
+// Failed records that w was not done. As with Done, partitions may have been removed
+// from it.
 func (r *Rota) Failed(now time.Time, w ExchangeWork) {
 	p := r.peers[w.Peer]
 	p.after = now.Add(retryExchange)

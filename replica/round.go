@@ -18,10 +18,10 @@ import (
 // to what it may have acknowledged, before it exchanges with them. Each does; the answer
 // is Damaged if it lacks data of these partitions itself.
 //
-// Where hints may count, every member, owner or not, is asked with RoundFloor before a
-// round: it takes no counted hint any more at or below the floor that it answers with in
-// Dot, which is the horizon that it was asked for or lies below all counted hints that it
-// still has. The round's horizon is the lowest floor.
+// With sloppy quorums, RoundFloor goes to every member before a round. The member
+// replies with a floor in Dot, and from then on accepts no counted hint at or below it.
+// The floor is the proposed horizon, lowered if needed to lie below all its undelivered
+// counted hints. The round's horizon is the lowest floor.
 const (
 	RoundPromise = 1
 	RoundMerge   = 2
@@ -34,8 +34,8 @@ const (
 //
 //	step 1 | to 8 | epoch 8 | stamp 8 | round 8 | horizon 8 | owners 1 | UID 8 … | partitions, a bit each | actors 8 …
 //
-// Actors are those of the causal writes of each owner, as it told them with its promise, in
-// Dot. They are in a RoundRecord only, and only if all owners told theirs.
+// The actors are the owners' causal actors, as reported in the Dot of their promises.
+// Only a RoundRecord carries them, and only if every owner reported one.
 type RoundStep struct {
 	Step             byte
 	To, Epoch, Stamp uint64 // as in a Request
@@ -103,10 +103,9 @@ func DecodeRoundStep(b []byte) (RoundStep, error) {
 //
 //	reply head | lost, a bit each
 //
-// Lost are those of the partitions, with Damaged to a RoundPromise, of which the owner
-// may lack data: a round of the others may begin. With Damaged to a RoundHeal they are
-// those of which it may lack more than what it had not synced when it ended. It is empty
-// otherwise.
+// Lost is set only with status Damaged. For a RoundPromise it lists the partitions in
+// which the owner may lack data, so that the round can restart without them. For a
+// RoundHeal it lists those in which it may have lost more than unsynced writes.
 type RoundReply struct {
 	Reply
 	Lost []byte

@@ -3,36 +3,35 @@ package replica
 import "time"
 
 const (
-	// throttleWindow is how often a throttle looks how requests fared, and
-	// throttleIdle the number of windows without any after which nobody is disturbed.
+	// throttleWindow is the interval at which request latency is evaluated. After
+	// throttleIdle windows without requests the full rate is restored.
 	throttleWindow = 100 * time.Millisecond
 	throttleIdle   = 20
-	// A window in which requests took throttleFactor times as long as in calm, and
-	// throttleSlack more, halves the rate; each other one doubles it, or gives a
-	// throttleStep-th of the full rate back. throttleLeast is the part of it that always
-	// stays.
+	// The rate halves after a window whose latency exceeds throttleFactor times the
+	// baseline plus throttleSlack. Otherwise it doubles, by at most 1/throttleStep of
+	// the full rate. It never falls below 1/throttleLeast of the full rate.
 	throttleFactor = 2
 	throttleSlack  = time.Millisecond
 	throttleStep   = 16
 	throttleLeast  = 256
-	// throttleDrift is the part by which what counts as calm grows in a window that
-	// is slower, so that a slower disk becomes the rule within a minute.
+	// The baseline latency grows by 1/throttleDrift in each slower window, so that a
+	// permanently slower disk becomes the baseline within a minute.
 	throttleDrift = 256
-	// throttleCalm is what a request takes in calm, before it is known.
+	// throttleCalm is the baseline latency until one has been measured.
 	throttleCalm = 2 * time.Millisecond
 )
 
-// A Throttle is a Bucket for background work whose rate follows how clients' requests
-// fare: it falls while they take longer than in calm, and recovers when they do not, or
-// there are none (multiplicative decrease; increase by doubling at first, then additive). While none of those that
-// were begun ends, it falls too. It reads no clock, and what happens in one instant may come in any order. It is not
-// safe for concurrent use.
+// A Throttle is a Bucket for background work whose rate adapts to the latency of client
+// requests. The rate falls multiplicatively while latency is above its baseline, or
+// while requests are pending and none completes. Otherwise it recovers, first by
+// doubling and then additively. It reads no clock, and events of the same instant may
+// arrive in any order. It is not safe for concurrent use.
 type Throttle struct {
 	bucket Bucket
 	most   int64
 	last   time.Duration // the mean time of a request in the last window that had any, or how long none ended
 	calm   time.Duration // the mean time of a request when nothing disturbs it
-	// under are the requests that are under way, of which none ended well since then.
+	// under counts the requests in flight; none has succeeded after the time in since.
 	under  int
 	since  time.Time
 	window struct {
@@ -58,7 +57,7 @@ func (t *Throttle) Began(now time.Time) {
 	t.under++
 }
 
-// Served notes that one ended, and took so long.
+// Served records that a request succeeded, and its latency.
 func (t *Throttle) Served(now time.Time, took time.Duration) {
 	t.Failed(now)
 	t.since = now
@@ -66,13 +65,13 @@ func (t *Throttle) Served(now time.Time, took time.Duration) {
 	t.window.n++
 }
 
-// Failed notes that one ended, with nothing to learn from it.
+// Failed records that a request ended without a usable latency.
 func (t *Throttle) Failed(now time.Time) {
 	t.advance(now)
 	t.under--
 }
 
-// Take is that of the bucket.
+// Take is Bucket.Take at the current rate.
 func (t *Throttle) Take(now time.Time, n int64) (wait time.Duration) {
 	t.advance(now)
 	return t.bucket.Take(now, n)
@@ -90,14 +89,14 @@ func (t *Throttle) Busy(now time.Time) bool {
 	return t.window.n > 0 || t.window.idle < throttleIdle && t.window.index != 0
 }
 
-// Delay is how long a request took lately, on average, or for how long none has ended by
-// now; zero when there was none in the last seconds.
+// Delay is the recent mean latency or, if requests are stalled, the time since one
+// completed. It is zero if there were no requests in the last seconds.
 func (t *Throttle) Delay(now time.Time) time.Duration {
 	t.advance(now)
 	return t.last
 }
 
-// advance judges the window that is over, if one is.
+// advance adjusts the rate if a window has ended.
 func (t *Throttle) advance(now time.Time) {
 	w := &t.window
 	index := now.UnixNano() / int64(throttleWindow)
@@ -128,8 +127,8 @@ func (t *Throttle) advance(now time.Time) {
 	w.index, w.sum, w.n = index, 0, 0
 }
 
-// slow reports whether requests took long in the window, and learns what they take in
-// calm. There was one.
+// slow reports whether the window's latency was high, and updates the baseline. The
+// window must contain a request.
 func (t *Throttle) slow() bool {
 	mean := t.window.sum / time.Duration(t.window.n)
 	t.last = mean
@@ -142,7 +141,7 @@ func (t *Throttle) slow() bool {
 	return slow
 }
 
-// tooLong reports whether a request is disturbed that takes so long.
+// tooLong reports whether a latency is far enough above the baseline to throttle.
 func (t *Throttle) tooLong(took time.Duration) bool {
 	return took > throttleFactor*t.calm+throttleSlack
 }

@@ -17,13 +17,14 @@
 //
 // # Joining
 //
-// A node asks its seeds, for ever. The member that is asked sends it something that it
-// answers: who is not reached at the address it tells does not become a member. It collects
-// joiners for a moment and tries to agree an epoch that has them all. Data does not move between
-// nodes yet, so this works until the first write only, and that is made certain by a
-// fence: a member that promises for a join accepts no write from then on until it
-// knows the epoch that comes of it. A member that has accepted one refuses the promise.
-// A join needs the promise of every member, so when it is agreed nobody has data.
+// A node asks its seeds until it is admitted or refused. The member that it reaches
+// first checks that the node answers at its advertised address. It collects joiners for
+// a moment and proposes one epoch with all of them.
+//
+// Data cannot move between nodes, so joins work only before the first write. A fence
+// enforces this: a member that promises for a join accepts no write until it learns the
+// resulting epoch, and a member that has accepted a write refuses to promise. A join
+// needs every member's promise, so no member has data when it is agreed.
 //
 //	           promise for a join (durable)
 //	open ---------------------------------------> fenced
@@ -34,14 +35,14 @@
 //
 // # A lost directory
 //
-// A node with the name of a member that is gone, and an empty directory, asks to join like
-// any other. If the member that is asked is sure that the old one is gone
-// (Config.Gone) it tries to agree an epoch that differs in the UID and address of
-// that member. That takes a majority and no fence. No owner changes its name, but all
-// that it owned counts as changed (ring.Renewed). What the new directory may answer
-// for is not decided here; but there is never a partition of which a majority of the
-// owners are such directories that are not known to have their data (Config.Whole): the
-// old ones may be alive, out of reach, and answer each other.
+// A node with an empty directory and the name of a member asks to join like any other.
+// If the old member is known to be gone (Config.Gone), an epoch is proposed that
+// changes its UID and address. That takes a majority and no fence. Ownership stays the
+// same, but the member's partitions count as changed (ring.Renewed).
+//
+// The caller decides when the replacement may serve. This package only ensures that
+// replacements not known to have their data (Config.Whole) never form a majority of a
+// partition's owners: the old directories may be alive, cut off, and still a quorum.
 //
 // Members that were not reached learn the epoch when any later message, or
 // [Agent.Heard], tells them that there is a newer one.

@@ -20,8 +20,8 @@ type join struct {
 	pending []*Epoch // a chain that does not reach this node's own membership yet
 }
 
-// A joiner waits at a member for the epoch that makes it one. It takes part in that only
-// when it is known that it can be reached at its address: see greet.
+// A joiner is a node that has asked this member to admit it. It is proposed for an
+// epoch only after it has proven reachable at its address: see greet.
 type joiner struct {
 	Member
 	asked   time.Time // last
@@ -105,7 +105,8 @@ func (a *Agent) stepOutside(m *message) {
 	}
 }
 
-// Denied is why this node was not let in so far; it asks on. Nil before any answer.
+// Denied is the reason why this node has not been admitted yet; it keeps retrying. It
+// is nil before any answer.
 func (a *Agent) Denied() error { return a.join.denied }
 
 // takenSince is for how long this node is told that its id is taken.
@@ -194,9 +195,9 @@ func (a *Agent) asked(m *message) {
 	a.joiners = append(a.joiners, a.greet(joiner{}, m.from))
 }
 
-// greet notes that m asks, known from before as j, if it is. Until it is known that m is
-// reached at its address it is sent the first epoch as if there were more than there are:
-// that makes it ask for the rest.
+// greet records a join request of m; j is its previous entry, if any. Until m has
+// proven reachable, it is sent the first epoch with an overstated chain length. That
+// makes it ask for the rest, which is the proof.
 func (a *Agent) greet(j joiner, m Member) joiner {
 	j = joiner{m, a.now, j.reached && j.Is(m) && j.Addr == m.Addr}
 	if !j.reached {
@@ -217,8 +218,8 @@ func (a *Agent) reached(m Member) {
 	}
 }
 
-// askedToFollow takes the request of a node to take the place of the member of its id.
-// While nobody knows whether that one is gone there is no answer: the node asks again.
+// askedToFollow handles a node's request to replace the member with the same id. While
+// it is unknown whether that member is gone there is no answer, and the node retries.
 func (a *Agent) askedToFollow(m Member) {
 	i := slices.IndexFunc(a.heirs, func(j joiner) bool { return j.ID == m.ID })
 	old, ok := a.predecessor(m)
@@ -241,8 +242,8 @@ func (a *Agent) askedToFollow(m Member) {
 	}
 }
 
-// predecessor is the member whose place m may take when it is gone: that is not this one,
-// nor the only one with its data.
+// predecessor returns the member that m may replace once it is gone. That is never the
+// local node, nor the only owner of some data.
 func (a *Agent) predecessor(m Member) (old Member, ok bool) {
 	cur := a.Current()
 	known := slices.ContainsFunc(cur.Members, func(o Member) bool { return o.UID == m.UID })
@@ -268,10 +269,11 @@ func (a *Agent) mayFollow(m Member) bool {
 	return gone && !a.tooMany(m)
 }
 
-// tooMany reports whether, after these nodes took the places of members, a majority of
-// the owners of a partition would have no data yet, of all or of those in one data centre.
-// The directories whose places they have may be only out of reach, and would still be a
-// majority among themselves. A data centre's only owner gets its data from the others.
+// tooMany reports whether admitting these replacements would leave a majority of a
+// partition's owners without data, overall or in one data centre. The replaced
+// directories may be merely unreachable, and would still form a quorum among
+// themselves. A data centre's only owner is exempt: it gets its data from the other
+// data centres.
 func (a *Agent) tooMany(heirs ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))
@@ -311,7 +313,7 @@ func (a *Agent) tooMany(heirs ...Member) bool {
 	return false
 }
 
-// Follows reports whether a member's place was another directory's before.
+// Follows reports whether a member is the replacement of a lost directory.
 func (a *Agent) Follows(m Member) bool {
 	return slices.ContainsFunc(a.chain, func(e *Epoch) bool {
 		old, ok := e.Member(m.ID)

@@ -12,12 +12,11 @@
 // deadlines, one-way messages, one connection per direction and pair of nodes,
 // redialed for as long as it is wanted.
 //
-// Who writes, and when, decides the speed. Requests are appended to a buffer
-// that a writer goroutine takes whole, so that requests that are sent together
-// leave in one system call. Requests are handled in the connection's reader, one
-// after the other, and the replies of a batch leave together when it ends.
-// Therefore nothing that a reader runs may block: not a handler, not a
-// completion, and never a write.
+// Throughput comes from batching. Requests are appended to a buffer that a writer
+// goroutine takes whole, so concurrent requests leave in one system call. The
+// connection's reader handles requests sequentially and sends the replies of a batch
+// together. Nothing that runs on a reader may therefore block: no handler, completion
+// or write.
 //
 // A connection is a chain of bounded parts. What does not fit is refused at once
 // with [ErrBusy]; nothing here waits for a slow peer.

@@ -9,9 +9,9 @@ import (
 
 // memConn is one end of a connection of a Network.
 //
-// What happens to it (open, message, end) is put into its inbox and run by
-// whoever finds nobody running it, so handlers are called one at a time and
-// never under a lock, on whatever goroutines the deliveries come.
+// Its events (open, message, end) are queued in an inbox, which the delivering
+// goroutine drains unless another one already does. Handlers thus run one at a time and
+// never under a lock.
 type memConn struct {
 	e      *memEndpoint
 	h      Handler

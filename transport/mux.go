@@ -126,11 +126,12 @@ func (m *Mux) departed(c Conn) {
 	}
 }
 
-// Leave comes before Close and spares others calls whose outcome is unknown: whoever
-// has a connection to this node is told to send nothing more, and hangs up when its
-// pending calls are answered, for which requests are handled as before. It returns when
-// all have, or the time is over. Whoever connects meanwhile is told the same; what it sends
-// just before Close may still be lost. One call at a time.
+// Leave drains inbound connections before Close, so that peers are not left with
+// unknown outcomes. Each peer is told to send no more requests, and disconnects once
+// its pending calls are answered; requests are handled as usual meanwhile. Leave
+// returns when all have disconnected or the time is up. Peers that connect meanwhile
+// are told the same, but a request sent just before Close may still be lost. Leave must
+// not be called concurrently.
 func (m *Mux) Leave(within time.Duration) {
 	gone := make(chan struct{})
 	m.mu.Lock()

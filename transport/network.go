@@ -225,8 +225,8 @@ func (e *memEndpoint) remove(c *memConn) {
 	e.live.Done()
 }
 
-// Dial is a handshake of two messages: the way there tells who dials, the way
-// back who answers, or why not.
+// Dial simulates a handshake of two messages: the dialer's identity, then the
+// acceptor's identity or its refusal.
 func (e *memEndpoint) Dial(addr string, h Handler) Conn {
 	n := e.n
 	c := n.newConn(e, h)

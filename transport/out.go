@@ -105,8 +105,8 @@ func (o *out) send(head, body []byte, lazy bool) error {
 	return nil
 }
 
-// flush writes what there is, once, as far as it goes without blocking. If
-// somebody else is writing, that one will not stop before the buffer is empty.
+// flush makes one non-blocking attempt to write the buffer. If another goroutine is
+// already writing, that goroutine will empty it.
 func (o *out) flush() {
 	o.mu.Lock()
 	if o.mu.writing || o.mu.closed || o.mu.nc == nil || o.mu.frames == 0 {

@@ -12,7 +12,7 @@ type Transport interface {
 	Open(Config) (Endpoint, error)
 }
 
-// Config says how an endpoint is reached, who it is and who is told.
+// Config holds an endpoint's address, identity and callbacks.
 type Config struct {
 	// Listen is the address to accept connections on, in the words of the
 	// transport. Empty: the endpoint only dials.

@@ -1,13 +1,12 @@
 package transport
 
-// windowIDs is how many ids behind the highest one a window remembers. It exceeds
-// the largest ring of calls but for hanging ones, whose repetition is refused as
-// too old.
+// windowIDs is how many ids below the highest one a window remembers. It exceeds the
+// largest ring of pending calls, so only a long-stalled call falls outside, and its
+// duplicate is dropped as too old.
 const windowIDs = 1 << 16
 
-// A window knows which ids of calls have arrived on a connection, so that a
-// message that a transport delivers twice is carried out once: a second run of a
-// call that was refused the first time would belie that answer.
+// A window deduplicates calls on a connection by id. Without it, the duplicate of a
+// refused call could run after the caller was told that nothing happened.
 type window struct {
 	seen [windowIDs / 64]uint64 // bit id mod windowIDs, for ids in (top-windowIDs, top]
 	top  uint64                 // the highest id so far

@@ -48,9 +48,9 @@
 // write must be applied where it is coordinated before it is sent anywhere, and
 // an actor that may have lost its own writes must be replaced.
 //
-// V grows with the actors that write a key. Where it is known that all replicas have seen
-// all up to some dot, entries at or below it say no more than a floor does, and one
-// takes their place: see [History.Retire].
+// V grows with the actors that write a key. Once all replicas are known to have every
+// write up to some dot, the entries at or below it can be replaced by a floor: see
+// [History.Retire].
 //
 // What one author has seen is a [Version]: the history of what it read, and
 // perhaps the dot of its own last write. [Set.Replace] takes one and returns the

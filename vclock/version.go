@@ -47,12 +47,12 @@ func (v Version) String() string {
 	return v.Past.String() + " + " + v.Own.String()
 }
 
-// Replace is Set.Write for an author who holds a version: w supersedes what v has
-// seen. It also returns the version that the author then holds, which has seen w
-// and never a sibling that v had not.
+// Replace is Set.Write for an author who holds a version: w supersedes the values that
+// v covers. It also returns the author's new version, which covers w but no sibling
+// that v did not cover.
 //
-// If this replica does not know v.Own, that value stays beside w until somebody
-// reads and replaces both: a sibling too many, but no write lost.
+// If this replica does not know v.Own, that value remains as a sibling of w until a
+// later write replaces both. No write is lost.
 func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 	past := v.Past
 	if s.Contains(v.Own) {

@@ -46,9 +46,9 @@ type File interface {
 	io.ReaderAt
 	io.WriterAt
 	io.Closer
-	// Sync makes data and metadata durable (fsync). On Linux the goroutine waits for it
-	// without keeping others from the processor, and is told a little later: SyncData
-	// is for what somebody waits for.
+	// Sync makes data and metadata durable (fsync). On Linux it parks the goroutine
+	// instead of blocking a thread, at the cost of some latency; use SyncData where
+	// latency matters.
 	Sync() error
 	// SyncData makes data, and the metadata needed to read it back, durable
 	// (fdatasync).

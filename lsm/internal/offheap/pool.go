@@ -9,12 +9,11 @@ import (
 // minPiece bounds how small a tree of little memory makes the pieces of its pool.
 const minPiece = pageBytes
 
-// A Pool gives memory that lives for a while, and keeps what it gets back for the
-// next one that asks: memory that is mapped anew costs a page fault for every
-// 4 KiB, or one in which the system clears, or even has to find, 2 MiB.
+// A Pool reuses off-heap memory. A fresh mapping costs a page fault for every 4 KiB, or
+// one in which the kernel must find and clear a 2 MiB page.
 //
-// What lies idle is within limit together with what is in use. What is in use is
-// bounded by those who use it. A nil Pool keeps nothing.
+// Idle memory is kept only while idle and used memory together are within limit.
+// Callers must bound their own use. A nil Pool keeps nothing.
 type Pool struct {
 	piece int // bytes, a power of two
 	limit int
