@@ -24,10 +24,12 @@ sim:
 bench:
 	go test -run '^$$' -bench . -benchmem ./...
 
-# The engine beside others, about four hours on a quiet machine. ENGINE=-quick has
-# a look in a minute; ENGINE="-workloads fill,ycsb" measures some of it.
+# The engine beside others: half an hour on two quiet cores, an hour at most; replaces
+# bench/engine/results. Other flags only print, unless they include -out: ENGINE=-quick
+# takes a minute, ENGINE=-long four hours, ENGINE="-workloads fill,ycsb" measures a part.
+bench-engine: ENGINE ?= -deadline 50m -timeout 3m -disk 8 -out results
 bench-engine:
-	cd bench/engine && go run . -out results $(ENGINE)
+	cd bench/engine && go run . $(ENGINE)
 
 # The long forms of the tests: all crash points, many seeds, large clusters, real
 # processes. Takes hours; prints what it did, and says what it could not run on this machine.

@@ -3,13 +3,14 @@
 // why, stands in the comment of its adapter.
 //
 //	go run . -quick                             # a look at everything, about a minute: tiny sizes, no claim
-//	go run . -out results                       # the full measurement, some hours on a quiet machine
+//	go run . -out results                       # the main rows, half an hour on two cores
+//	go run . -long                              # every workload with every engine, and longer: four hours
 //	go run . -from results/a.jsonl,results/b.jsonl -out results -label both
 //	go run . -engines kvstore,pebble -workloads 'fill,read-uniform/*'
 //	go run . -verify -quick                     # every read is compared with what was written
 //
 // Every measurement runs in a process of its own that opens one store. A round
-// runs every workload with every engine, one right after the other and in another
+// runs every workload with its engines, one right after the other and in another
 // order each time, so that a noisy minute hurts all alike. Tables show medians.
 //
 // Keys have 16 bytes, values are half compressible. A workload that reads starts
@@ -40,9 +41,13 @@ type profile struct {
 	keys, many, most          uint64        // of the small, the large and the largest data set with values of 100 B
 	fillBytes, bigBytes       int64         // of a fill; of the data set with values of 1 KiB
 	cacheBytes, memtableBytes int64         // of every engine
+	mainOnly                  bool          // only mainRows, unless workloads are named
 }
 
-var full = profile{rounds: 5, time: 5 * time.Second, warm: 6 * time.Second, overwrite: time.Minute, limit: 2 * time.Minute,
+var standard = profile{rounds: 5, time: 1500 * time.Millisecond, warm: 3 * time.Second, overwrite: 20 * time.Second, limit: time.Minute, mainOnly: true,
+	quiet: time.Second, keys: 1_000_000, many: 5_000_000, most: 10_000_000, fillBytes: 512 << 20, bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
+
+var long = profile{rounds: 5, time: 5 * time.Second, warm: 6 * time.Second, overwrite: time.Minute, limit: 2 * time.Minute,
 	quiet: time.Second, keys: 1_000_000, many: 5_000_000, most: 10_000_000, fillBytes: 512 << 20, bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
 
 var quick = profile{rounds: 1, time: 100 * time.Millisecond, warm: 50 * time.Millisecond, overwrite: time.Second, limit: time.Second,
@@ -54,19 +59,31 @@ type options struct {
 	workloads, engines string
 	dir, profiles, out string // out: the results' files without their endings, or ""
 	verify             bool
+
+	// Limits; 0 is none.
+	deadline time.Duration // of the whole run
+	timeout  time.Duration // of one process
+	diskGiB  float64       // of one store
 }
 
 func main() {
 	if runAsChild() {
 		return
 	}
-	o := options{profile: full}
+	o := options{profile: standard}
 	for _, arg := range os.Args[1:] { // flags change the profile, wherever they stand
-		if arg == "-quick" || arg == "--quick" {
+		switch arg {
+		case "-quick", "--quick":
 			o.profile = quick
+		case "-long", "--long":
+			o.profile = long
 		}
 	}
 	flag.Bool("quick", false, "tiny sizes and one round, to see that everything works")
+	flag.Bool("long", false, "every workload with every engine, and longer measurements")
+	flag.DurationVar(&o.deadline, "deadline", 0, "end the run after this time, with the results it has; default none")
+	flag.DurationVar(&o.timeout, "timeout", 30*time.Minute, "drop an engine from the run if one load or measurement takes longer")
+	flag.Float64Var(&o.diskGiB, "disk", 0, "drop an engine from the run if one of its stores takes more GiB; default no limit")
 	flag.IntVar(&o.rounds, "rounds", o.rounds, "interleaved rounds; the tables show medians")
 	flag.DurationVar(&o.time, "time", o.time, "time of one measurement")
 	flag.DurationVar(&o.warm, "warm", o.warm, "time before it that is not counted")
@@ -80,15 +97,15 @@ func main() {
 	flag.Int64Var(&o.bigBytes, "big", o.bigBytes, "bytes of the data set with values of 1 KiB; four times the cache")
 	flag.Int64Var(&o.cacheBytes, "cache", o.cacheBytes, "bytes of each engine's cache")
 	flag.Int64Var(&o.memtableBytes, "memtable", o.memtableBytes, "bytes of each engine's memtable")
-	flag.StringVar(&o.workloads, "workloads", "", "comma-separated names, patterns or families; default all")
-	flag.StringVar(&o.engines, "engines", "", "comma-separated engines; default all but pebble-blobs and nothing")
+	flag.StringVar(&o.workloads, "workloads", "", "comma-separated names, patterns or families; default the main ones, with -long or -quick all")
+	flag.StringVar(&o.engines, "engines", "", "comma-separated engines; default all but pebble-blobs and nothing, in the main workloads fewer")
 	flag.StringVar(&o.dir, "dir", "", "where the stores are, default a temporary directory; use a real disk")
 	flag.StringVar(&o.profiles, "profiles", "", "directory for a CPU profile of each measurement; default none")
 	flag.BoolVar(&o.verify, "verify", false, "check every value that is read, and all of them after closing and opening again; not for figures")
 	list := flag.Bool("list", false, "show engines and workloads, measure nothing")
 	from := flag.String("from", "", "comma-separated files of JSON lines: show what they hold, measure nothing")
 	out := flag.String("out", "", "directory for the results: JSON lines, tables, a plot for each family; default none")
-	label := flag.String("label", time.Now().UTC().Format("2006-01-02"), "name of the result files")
+	label := flag.String("label", "latest", "name of the result files; a run replaces those of its name")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		fmt.Fprintf(os.Stderr, "engine: %q is not a flag\n", flag.Arg(0))
@@ -123,8 +140,12 @@ func report(o options, from string) error {
 	} else {
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 		defer stop()
-		head += describe(o) + "\n"
+		began := time.Now()
 		results, err = measure(ctx, o)
+		head += describe(o) + fmt.Sprintf("Run on %s in %v.\n\n", began.UTC().Format(time.DateOnly), time.Since(began).Round(time.Second))
+		if err != nil {
+			head += "The run is incomplete: some rows have fewer rounds, or none.\n\n"
+		}
 	}
 	if len(results) == 0 {
 		return err

@@ -8,14 +8,21 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
+// hangVariable makes every child hang whose job contains its value.
+const hangVariable = "KVSTORE_BENCH_HANG"
+
 // TestMain makes the test's own binary a child where the benchmark would.
 func TestMain(m *testing.M) {
+	if text := os.Getenv(hangVariable); text != "" && strings.Contains(os.Getenv(jobVariable), text) {
+		time.Sleep(time.Minute)
+	}
 	if runAsChild() {
 		return
 	}
@@ -173,6 +180,47 @@ func TestRound(t *testing.T) {
 		require.NoError(t, wellFormed(file), "%s: %s", family, svg)
 	}
 	require.FileExists(t, out+"-overwrite-over-time.svg")
+}
+
+// The default is the main rows; flags reach all others.
+func TestPlan(t *testing.T) {
+	engines := func(o options) map[string]int {
+		steps, err := plan(o)
+		require.NoError(t, err)
+		n := map[string]int{}
+		for _, s := range steps {
+			n[s.Name] = len(s.engines)
+		}
+		return n
+	}
+	n := engines(options{profile: standard})
+	require.Len(t, n, len(mainRows(standard)), "every main row is a workload")
+	require.Equal(t, 6, n["ycsb/A"])
+	require.Equal(t, 2, n["ycsb/B"])
+	require.Equal(t, 1, engines(options{profile: standard, engines: "bbolt"})["ycsb/B"])
+	require.Equal(t, map[string]int{"ycsb/F": 6}, engines(options{profile: standard, workloads: "ycsb/F"}))
+	require.Len(t, engines(options{profile: long}), len(workloads(long)))
+}
+
+// An engine that hangs or fills the disk is waited for once, and the others go on.
+func TestLimits(t *testing.T) {
+	run := func(hang string, o options) ([]result, error) {
+		t.Setenv(hangVariable, hang)
+		o.profile, o.dir = tiny, t.TempDir()
+		o.rounds, o.overwrite = 2, time.Minute
+		return measure(t.Context(), o)
+	}
+	results, err := run(`"bbolt"`, options{engines: "bbolt,nothing", workloads: "ycsb/C", timeout: 2 * time.Second})
+	require.ErrorContains(t, err, "dropped in load")
+	for _, r := range results {
+		require.Equal(t, r.Engine == "bbolt", r.Error != "", "%+v", r)
+	}
+	_, err = run(`"Write":true`, options{engines: "nothing", workloads: "reopen/killed", timeout: 300 * time.Millisecond})
+	require.ErrorContains(t, err, "-timeout")
+	_, err = run("", options{engines: "bbolt", workloads: "overwrite", diskGiB: 1e-6})
+	require.ErrorContains(t, err, "-disk")
+	_, err = run(`"bbolt"`, options{engines: "bbolt", workloads: "fill", deadline: 100 * time.Millisecond})
+	require.ErrorContains(t, err, "-deadline")
 }
 
 func wellFormed(r io.Reader) error {

@@ -15,29 +15,28 @@ import (
 	"time"
 )
 
-// jobLimit ends a child that hangs.
-const jobLimit = 30 * time.Minute
-
 // A measurement is the parent of all children.
 type measurement struct {
 	options
 	ctx     context.Context
 	dir     string
 	results []result
-	lines   *json.Encoder // results as they come
+	lines   *json.Encoder    // results as they come
+	dropped map[string]error // engines that run no more, and why
 }
 
 // measure loads the data sets and runs all rounds. Results are written as they
-// come; those there are when it fails or is interrupted are returned as well. An engine that fails keeps its row; the
-// others go on.
+// come; those there are when it fails or is interrupted are returned as well. An
+// engine that fails keeps its row; the others go on.
 func measure(ctx context.Context, o options) ([]result, error) {
-	some, err := chosenWorkloads(workloads(o.profile), o.workloads)
+	steps, err := plan(o)
 	if err != nil {
 		return nil, err
 	}
-	engines, err := chosenPeers(o.engines)
-	if err != nil {
-		return nil, err
+	if o.deadline > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, o.deadline, fmt.Errorf("the run reached -deadline %v", o.deadline))
+		defer cancel()
 	}
 	if o.rounds < 1 || o.keys < 1 || o.many < 1 || o.most < 1 || o.fillBytes < 1<<20 || o.bigBytes < 1<<20 {
 		return nil, errors.New("at least one round, one key, and 1 MiB of data")
@@ -47,7 +46,7 @@ func measure(ctx context.Context, o options) ([]result, error) {
 			return nil, err
 		}
 	}
-	m := &measurement{options: o, ctx: ctx, lines: json.NewEncoder(io.Discard)}
+	m := &measurement{options: o, ctx: ctx, lines: json.NewEncoder(io.Discard), dropped: map[string]error{}}
 	if o.out != "" {
 		if err := os.MkdirAll(filepath.Dir(o.out), 0o755); err != nil {
 			return nil, err
@@ -63,7 +62,7 @@ func measure(ctx context.Context, o options) ([]result, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(m.dir)
-	if err := m.load(engines, some); err != nil {
+	if err := m.load(steps); err != nil {
 		return nil, err
 	}
 	for round := range o.rounds {
@@ -76,12 +75,12 @@ func measure(ctx context.Context, o options) ([]result, error) {
 				return m.results, err
 			}
 		}
-		for i, w := range some {
-			for k := range engines {
-				p := engines[(k+i+round)%len(engines)] // nobody is always first
+		for i, s := range steps {
+			for k := range s.engines {
+				w, p := s.workload, s.engines[(k+i+round)%len(s.engines)] // nobody is always first
 				r, err := m.one(round, p, w)
 				if ctx.Err() != nil {
-					return m.results, ctx.Err()
+					return m.results, context.Cause(ctx)
 				}
 				if err != nil {
 					r = result{Workload: w.Name, Engine: p.name, Error: err.Error()}
@@ -106,20 +105,26 @@ func (m *measurement) add(round int, r result) error {
 	return m.lines.Encode(r)
 }
 
-// load makes every data set that some workload starts from, for each engine.
-func (m *measurement) load(engines []peer, some []workload) error {
+// load makes every data set that some step starts from. An engine that cannot load
+// one is dropped.
+func (m *measurement) load(steps []step) error {
 	var made []string
-	for _, w := range some {
-		if w.Fill || slices.Contains(made, w.dataSet()) {
-			continue
-		}
-		made = append(made, w.dataSet())
-		for _, p := range engines {
+	for _, s := range steps {
+		w := workload{Name: "load", Keys: s.Keys, ValueBytes: s.ValueBytes, Callers: 16}
+		for _, p := range s.engines {
+			home := m.home(p, w)
+			if s.Fill || slices.Contains(made, home) || m.dropped[p.name] != nil {
+				continue
+			}
+			made = append(made, home)
 			began := time.Now()
-			w := workload{Name: "load", Keys: w.Keys, ValueBytes: w.ValueBytes, Callers: 16}
-			_, err := m.child(job{Engine: p.name, Dir: m.home(p, w), Load: true, Workload: w})
+			_, err := m.child(job{Engine: p.name, Dir: home, Load: true, Workload: w})
+			if m.ctx.Err() != nil {
+				return context.Cause(m.ctx)
+			}
 			if err != nil {
-				return fmt.Errorf("%s: load of %s: %w", p.name, w.dataSet(), err)
+				m.drop(p.name, "load of "+w.dataSet(), err)
+				continue
 			}
 			fmt.Fprintf(os.Stderr, "loaded   %-20s %-12s %12.1f s\n", w.dataSet(), p.name, time.Since(began).Seconds())
 		}
@@ -137,6 +142,10 @@ func (m *measurement) one(round int, p peer, w workload) (result, error) {
 	if w.Scans > 0 && !p.scans {
 		return result{}, errNoScan
 	}
+	if err := m.dropped[p.name]; err != nil {
+		return result{}, err
+	}
+	defer os.RemoveAll(filepath.Join(m.dir, "run"))
 	j := job{Engine: p.name, Dir: filepath.Join(m.dir, "run"), Workload: w, Verify: m.verify, Seed: uint64(round+1) << 8}
 	if m.profiles != "" {
 		name := fmt.Sprintf("%s_%s_%d.pprof", strings.ReplaceAll(w.Name, "/", "-"), p.name, round+1)
@@ -151,7 +160,6 @@ func (m *measurement) one(round int, p peer, w workload) (result, error) {
 	default:
 		j.Dir = m.home(p, w)
 	}
-	defer os.RemoveAll(filepath.Join(m.dir, "run"))
 	if w.Killed {
 		if err := m.kill(j); err != nil {
 			return result{}, err
@@ -187,9 +195,12 @@ func (m *measurement) child(j job) (r result, err error) {
 	if err := cmd.Start(); err != nil {
 		return r, err
 	}
-	limit := time.AfterFunc(jobLimit, func() { cmd.Process.Kill() })
-	defer limit.Stop()
-	if err := cmd.Wait(); err != nil {
+	ended := m.watch(cmd.Process, j)
+	err = cmd.Wait()
+	if err := ended(); err != nil {
+		return r, err
+	}
+	if err != nil {
 		first, _, _ := strings.Cut(strings.TrimSpace(complaints.String()), "\n")
 		return r, fmt.Errorf("%w: %s", err, first)
 	}

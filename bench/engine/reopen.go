@@ -95,9 +95,13 @@ func (m *measurement) kill(j job) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+	ended := m.watch(cmd.Process, j)
 	line, readErr := bufio.NewReader(out).ReadString('\n')
 	killErr := cmd.Process.Kill()
 	waitErr := cmd.Wait()
+	if err := ended(); err != nil {
+		return err
+	}
 	if _, killed := errors.AsType[*exec.ExitError](waitErr); line == readyLine+"\n" && killed {
 		return nil
 	}

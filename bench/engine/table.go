@@ -90,7 +90,7 @@ func tabulate(results []result) string {
 	names := enginesOf(results)
 	if slices.Contains(names, ours) && len(names) > 1 {
 		b.WriteString("Throughput of " + ours + " divided by that of the others; above 1 it is faster. Median of the rounds (lowest to highest).\n" +
-			"n/a: it failed, or it cannot scan a range of keys, as " + ours + " itself, whose tree is in the order of hashes.\n\n")
+			"Empty: not run. n/a: it failed, or it cannot scan a range of keys, as " + ours + " itself, whose tree is in the order of hashes.\n\n")
 		table(&b, func(line func(...string)) {
 			line(append([]string{"workload", ours + " /s"}, without(names, ours)...)...)
 			for _, r := range all {
@@ -103,6 +103,9 @@ func tabulate(results []result) string {
 				}
 				for _, name := range without(names, ours) {
 					cell := "n/a"
+					if r.engines[name] == nil {
+						cell = ""
+					}
 					if of := r.ratios(name); len(of) > 0 {
 						s := spreadOf(of)
 						cell = fmt.Sprintf("%.2f", s.median)
