@@ -42,8 +42,14 @@ func main() {
 	flag.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")
 	flag.BoolVar(&o.perf, "perf", false, "count all system calls with perf stat (Linux, needs permission)")
 	out := flag.String("out", "", "directory for the results, as JSON lines and as a table; default none")
-	label := flag.String("label", time.Now().UTC().Format("2006-01-02"), "name of the result files")
+	label := flag.String("label", "", "name of the result files, which a run replaces; default path, or outage with -outage")
 	flag.Parse()
+	if *label == "" {
+		*label = "path"
+		if o.outage > 0 {
+			*label = "outage"
+		}
+	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()

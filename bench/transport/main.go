@@ -2,7 +2,7 @@
 // echoed, by 64 callers, over kvstore's transport, over gRPC, and over nothing
 // but a net.Conn.
 //
-//	go run . [-round 2s] [-rounds 5] [-callers 64] [-bytes 64] [-only kvstore,grpc]
+//	go run . [-round 2s] [-rounds 5] [-callers 64] [-bytes 64] [-only kvstore,grpc] [-out results]
 //
 // Server and client are processes of their own. The rounds of all subjects are
 // interleaved, so that a disturbance hits all alike; the table shows medians.
@@ -12,12 +12,15 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -66,6 +69,7 @@ func main() {
 	flag.IntVar(&o.callers, "callers", 64, "concurrent callers")
 	flag.IntVar(&o.bytes, "bytes", 64, "bytes per request and reply")
 	only := flag.String("only", "", "subjects, separated by commas; all if empty")
+	out := flag.String("out", "", "directory for the results, latest.jsonl and latest.txt; default none")
 	serve := flag.String("serve", "", "internal: be the server of this subject")
 	client := flag.String("client", "", "internal: be the client of this subject")
 	addr := flag.String("addr", "", "internal: the server's address")
@@ -78,7 +82,7 @@ func main() {
 	case *client != "":
 		err = beClient(find(*client), *addr, o)
 	default:
-		err = measure(o, *only)
+		err = measure(o, *only, *out)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -188,8 +192,10 @@ func (c *child) usage() (us float64, err error) {
 	return us, err
 }
 
-// measure runs the rounds, interleaved, and prints what came out.
-func measure(o settings, only string) error {
+// measure runs the rounds, interleaved, and prints what came out. It saves the
+// same in the directory out, if there is one.
+func measure(o settings, only, out string) error {
+	var lines, text bytes.Buffer
 	results := make(map[string][]result)
 	var chosen []subject
 	for _, s := range subjects {
@@ -205,12 +211,19 @@ func measure(o settings, only string) error {
 			}
 			r.Round = round
 			results[s.name] = append(results[s.name], r)
-			if err := json.NewEncoder(os.Stdout).Encode(r); err != nil {
+			if err := json.NewEncoder(io.MultiWriter(os.Stdout, &lines)).Encode(r); err != nil {
 				return err
 			}
 		}
 	}
-	return table(os.Stdout, chosen, results)
+	if err := table(io.MultiWriter(os.Stdout, &text), chosen, results); err != nil || out == "" {
+		return err
+	}
+	if err := os.MkdirAll(out, 0o755); err != nil {
+		return err
+	}
+	name := filepath.Join(out, "latest")
+	return errors.Join(os.WriteFile(name+".jsonl", lines.Bytes(), 0o644), os.WriteFile(name+".txt", text.Bytes(), 0o644))
 }
 
 func measureRound(s subject, o settings) (r result, err error) {
