@@ -24,7 +24,7 @@ sim:
 bench:
 	go test -run '^$$' -bench . -benchmem ./...
 
-# The engine beside others: half an hour on two quiet cores, an hour at most; replaces
+# The engine beside others: 40 minutes on two quiet cores, an hour at most; replaces
 # bench/engine/results. Other flags only print, unless they include -out: ENGINE=-quick
 # takes a minute, ENGINE=-long four hours, ENGINE="-workloads fill,ycsb" measures a part.
 bench-engine: ENGINE ?= -deadline 50m -timeout 3m -disk 8 -out results

@@ -3,7 +3,7 @@
 // why, stands in the comment of its adapter.
 //
 //	go run . -quick                             # a look at everything, about a minute: tiny sizes, no claim
-//	go run . -out results                       # the main rows, half an hour on two cores
+//	go run . -out results                       # the main rows, 40 minutes on two cores
 //	go run . -long                              # every workload with every engine, and longer: four hours
 //	go run . -from results/a.jsonl,results/b.jsonl -out results -label both
 //	go run . -engines kvstore,pebble -workloads 'fill,read-uniform/*'
