@@ -2,6 +2,7 @@ package nodetest
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"runtime/debug"
@@ -22,6 +23,11 @@ func TestMain(m *testing.M) {
 		return
 	}
 	debug.SetGCPercent(400) // small heaps, and a large buffer for each file
+	// The parallel tests wait for real time and need no core each. The command line, which is
+	// parsed later, may say otherwise.
+	if err := flag.Set("test.parallel", "12"); err != nil {
+		panic(err)
+	}
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
 		tellSimulated()
 		os.Exit(code)

@@ -14,15 +14,27 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A nameServer answers the questions of this process while a test runs, on loopback.
+// A nameServer answers the questions of this process while tests need it, on loopback.
 type nameServer struct {
 	conn net.PacketConn
+	done chan struct{} // closed when it has stopped
 	mu   sync.Mutex
 	host map[string][]string // IPv4 addresses by name; none: there is no such name
-	srv  map[string]string   // target by name, ended by a dot, and its port
-	port uint16
+	srv  map[string]service
 	mute map[string]bool // names about which it is silent
 	seen map[string]int  // questions
+}
+
+// A service is what an SRV record says.
+type service struct {
+	target string // ended by a dot
+	port   uint16
+}
+
+// nameUsers counts the tests that share the name server.
+var nameUsers struct {
+	sync.Mutex
+	n int
 }
 
 // names is the name server that answers now, if there is one.
@@ -41,22 +53,44 @@ func init() {
 	}}
 }
 
+// serveNames gives the name server. Tests that run at the same time share it, so each has
+// names of its own.
 func serveNames(t *testing.T) *nameServer {
-	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
-	require.NoError(t, err)
-	s := &nameServer{conn: conn, host: map[string][]string{}, srv: map[string]string{}, mute: map[string]bool{}, seen: map[string]int{}}
-	require.True(t, names.CompareAndSwap(nil, s), "one test at a time")
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		s.serve()
-	}()
+	nameUsers.Lock()
+	defer nameUsers.Unlock()
+	s := names.Load()
+	if s == nil {
+		conn, err := net.ListenPacket("udp", "127.0.0.1:0")
+		require.NoError(t, err)
+		s = &nameServer{conn: conn, done: make(chan struct{}), host: map[string][]string{}, srv: map[string]service{}, mute: map[string]bool{}, seen: map[string]int{}}
+		names.Store(s)
+		go s.serve()
+	}
+	nameUsers.n++
 	t.Cleanup(func() {
-		names.Store(nil)
-		conn.Close()
-		<-done
+		nameUsers.Lock()
+		defer nameUsers.Unlock()
+		if nameUsers.n--; nameUsers.n == 0 {
+			names.Store(nil)
+			s.conn.Close()
+			<-s.done
+		}
 	})
 	return s
+}
+
+// setService gives a name an SRV record.
+func (s *nameServer) setService(name string, to service) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.srv[name] = to
+}
+
+// ignore leaves questions about a name without an answer.
+func (s *nameServer) ignore(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mute[name] = true
 }
 
 // set gives a name addresses.
@@ -74,6 +108,7 @@ func (s *nameServer) asked(name string) int {
 }
 
 func (s *nameServer) serve() {
+	defer close(s.done)
 	q := make([]byte, 1500)
 	for {
 		n, from, err := s.conn.ReadFrom(q)
@@ -107,10 +142,10 @@ func (s *nameServer) answer(q []byte) []byte {
 		r = append(r, 0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 1, 0, byte(len(data)))
 		r = append(r, data...)
 	}
-	switch target, ok := s.srv[name]; {
+	switch to, ok := s.srv[name]; {
 	case ok && kind == srv:
-		data := binary.BigEndian.AppendUint16([]byte{0, 0, 0, 0}, s.port)
-		for label := range strings.SplitSeq(strings.TrimSuffix(target, "."), ".") {
+		data := binary.BigEndian.AppendUint16([]byte{0, 0, 0, 0}, to.port)
+		for label := range strings.SplitSeq(strings.TrimSuffix(to.target, "."), ".") {
 			if label != "" {
 				data = append(append(data, byte(len(label))), label...)
 			}
@@ -122,7 +157,7 @@ func (s *nameServer) answer(q []byte) []byte {
 			record(a, ip[:]...)
 		}
 	}
-	if len(s.host[name]) == 0 && s.srv[name] == "" {
+	if len(s.host[name]) == 0 && s.srv[name].target == "" {
 		r[3] |= 3 // no such name
 	}
 	return r

@@ -24,6 +24,7 @@ func portOf(t *testing.T, db *kvstore.DB) string {
 
 // TestSeedByName: a seed may be a name that is looked up.
 func TestSeedByName(t *testing.T) {
+	t.Parallel() // it waits
 	first := open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
 	second := open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", Seeds: []string{"dns://localhost:" + portOf(t, first)}})
 	ready(t, first, second)
@@ -33,14 +34,14 @@ func TestSeedByName(t *testing.T) {
 // form the seed has, and while nobody ever answers about another name. Until then Ready says
 // what is missing.
 func TestSeedNameComesLate(t *testing.T) {
+	t.Parallel() // it waits
 	dns := serveNames(t)
-	dns.mute["silent.test"] = true
+	dns.ignore("silent.test")
 	first := open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
 	ready(t, first)
 	port := portOf(t, first)
 	n, err := strconv.ParseUint(port, 10, 16)
 	require.NoError(t, err)
-	dns.port = uint16(n)
 	all := t // the nodes run until the end: who joins needs all members
 	for i, seed := range []string{"dns://name0.test:" + port, "dns://name1.test.:" + port, "name2.test:" + port, "srv://service.test"} {
 		t.Run(seed, func(t *testing.T) {
@@ -59,9 +60,7 @@ func TestSeedNameComesLate(t *testing.T) {
 			require.ErrorContains(t, err, "no such host")
 			dns.set(name, "127.0.0.1")
 			if i == 3 {
-				dns.mu.Lock()
-				dns.srv["service.test"] = name + "."
-				dns.mu.Unlock()
+				dns.setService("service.test", service{name + ".", uint16(n)})
 			}
 			within, cancel := context.WithTimeout(ctx, 10*time.Second) // it takes one, on a machine with nothing else to do
 			defer cancel()
@@ -73,14 +72,14 @@ func TestSeedNameComesLate(t *testing.T) {
 // TestSeedNotAvailable: an SRV record without a target says that there is no such service. It
 // does not stand for this machine.
 func TestSeedNotAvailable(t *testing.T) {
+	t.Parallel() // it waits
 	dns := serveNames(t)
 	first := open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
 	n, err := strconv.ParseUint(portOf(t, first), 10, 16)
 	require.NoError(t, err)
-	dns.port = uint16(n)
-	dns.srv["service.test"] = "."
-	second := open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", Seeds: []string{"srv://service.test"}})
-	require.Eventually(t, func() bool { return dns.asked("service.test") > 2 }, 20*time.Second, 10*time.Millisecond)
+	dns.setService("none.test", service{".", uint16(n)})
+	second := open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", Seeds: []string{"srv://none.test"}})
+	require.Eventually(t, func() bool { return dns.asked("none.test") > 2 }, 20*time.Second, 10*time.Millisecond)
 	soon, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 	defer cancel()
 	require.ErrorContains(t, second.Ready(soon), "not available")
@@ -89,6 +88,7 @@ func TestSeedNotAvailable(t *testing.T) {
 // TestSeedOfMany: a name stands for many addresses: that of the node itself, such where
 // nobody is, and one of a member.
 func TestSeedOfMany(t *testing.T) {
+	t.Parallel() // it waits
 	const there = "127.0.53.2"
 	first, err := kvstore.Open("", &kvstore.Options{NodeID: "first", Listen: there + ":0"})
 	if err != nil {
@@ -113,6 +113,7 @@ func TestSeedOfMany(t *testing.T) {
 // TestSeedNameComesLateToFounder: a node with Bootstrap waits a moment for a name that is not
 // found yet, and joins the cluster that is there.
 func TestSeedNameComesLateToFounder(t *testing.T) {
+	t.Parallel() // it waits
 	dns := serveNames(t)
 	first := open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
 	ready(t, first)
