@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
 )
 
 // values gives an item's siblings as text, sorted newest first, or its one value.
@@ -126,9 +127,15 @@ func increment(it kvstore.Item) ([]byte, error) {
 	return strconv.AppendInt(nil, int64(n+1), 10), nil
 }
 
-// TestUpdate: updates by many callers through all nodes add up.
-func TestUpdate(t *testing.T) {
-	dbs := openThree(t, nil)
+// TestUpdate: updates by many callers through all nodes add up. That is promised while
+// nothing fails, and an owner that a busy machine holds up for 200 ms counts as hanging: so
+// time is simulated, also for the race detector.
+func TestUpdate(t *testing.T) { kvtest.Run(t, 1, nil, updatesAddUp) }
+
+func updatesAddUp(c *kvtest.Cluster) {
+	waitMembers(c, 3)
+	c.Settle()
+	t, dbs := c.T, []*kvstore.DB{c.Node(0).DB(), c.Node(1).DB(), c.Node(2).DB()}
 	const callers, each = 6, 30
 	var wg sync.WaitGroup
 	for caller := range callers {
