@@ -15,7 +15,10 @@ import (
 // TestLargeValues: values at the limit cross the log, the network and a restart,
 // many at a time.
 func TestLargeValues(t *testing.T) {
-	const size = 8 << 20
+	size := 8 << 20
+	if raceEnabled { // which watches every byte that is copied
+		size = 1 << 20
+	}
 	dbs := openThree(t, func(o *kvstore.Options) { o.MaxValueBytes = size })
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte(i), 1, 2, 3}, size/4) }
 	for i := range 3 {
@@ -27,8 +30,9 @@ func TestLargeValues(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, bytes.Equal(value(i), it.Value))
 	}
+	many := value(3)[:size/32]
 	each(t, dbs, 200, func(db *kvstore.DB, i int) error {
-		_, err := db.Put(ctx, fmt.Sprint("many", i), value(i)[:size/32])
+		_, err := db.Put(ctx, fmt.Sprint("many", i), many)
 		return err
 	})
 }

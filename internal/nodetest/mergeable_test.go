@@ -174,6 +174,9 @@ func TestMergeableTogether(t *testing.T) {
 // TestMergeableLaws: the merge of encoded values is fit for replicas, as a merge function
 // of an application has to be.
 func TestMergeableLaws(t *testing.T) {
+	if raceEnabled {
+		t.Skip("one goroutine merges")
+	}
 	db := open(t, "", nil)
 	ready(t, db)
 	var pool [][]byte

@@ -79,6 +79,10 @@ func TestPathCost(t *testing.T) {
 		_, err := db.Put(ctx, keys[i%len(keys)], value, kvstore.Quorum)
 		return err
 	}
+	if raceEnabled { // goroutines run in another rhythm, and pools drop what they hold
+		each(t, dbs, 3000, put)
+		return
+	}
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection empties the pools
 	each(t, dbs, 5000, put)                          // which fill here
 	const n = 20000
@@ -91,9 +95,6 @@ func TestPathCost(t *testing.T) {
 	perPut := func(d uint64) float64 { return float64(d) / n }
 	t.Logf("per put: %.2f socket writes, %.2f system calls, %.2f allocations",
 		perPut(writes2-writes), perPut(calls2-calls), perPut(after.Mallocs-before.Mallocs))
-	if raceEnabled {
-		return // goroutines run in another rhythm, and pools drop what they hold
-	}
 	require.Less(t, perPut(after.Mallocs-before.Mallocs), 1.0)
 	require.Less(t, perPut(writes2-writes), 0.7)
 	require.Less(t, perPut(calls2-calls), 3.0)

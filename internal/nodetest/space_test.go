@@ -88,6 +88,9 @@ func TestFullVolumeAlone(t *testing.T) {
 	for _, policy := range []kvstore.SyncPolicy{kvstore.SyncAlways, kvstore.SyncNever} {
 		for _, end := range []string{"goes on", "closed", "killed"} {
 			t.Run(fmt.Sprint(policy, " ", end), func(t *testing.T) {
+				if raceEnabled && (policy != kvstore.SyncNever || end != "killed") {
+					t.Skip("one case shows the race detector all goroutines")
+				}
 				synctest.Test(t, func(t *testing.T) {
 					disk := vfs.NewMem(1)
 					disk.SetCapacity(volume)
