@@ -354,7 +354,7 @@ func TestSimScanRestarts(t *testing.T) {
 // and what was read is judged like single reads.
 func TestSimBatches(t *testing.T) {
 	var total atomic.Int64
-	kvtest.Seeds(t, 8, func(t *testing.T, seed uint64) {
+	manySeeds(t, 8, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: []float64{0, 0.05}[seed%2], Duplicate: 0.02, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		simulate(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
@@ -464,9 +464,9 @@ func TestOptionsCostNothing(t *testing.T) {
 	require.LessOrEqual(t, with, bare)
 }
 
-// TestBatchOutcome: a write of a batch that an owner has stored under an earlier stamp is
+// TestSimBatchOutcome: a write of a batch that an owner has stored under an earlier stamp is
 // Unknown, not NotApplied, when the time is over before it can be sent again.
-func TestBatchOutcome(t *testing.T) {
+func TestSimBatchOutcome(t *testing.T) {
 	off(t, "Hints")
 	simulate(t, 1, nil, func(c *kvtest.Cluster) {
 		waitMembers(c, 3)

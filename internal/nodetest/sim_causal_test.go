@@ -104,7 +104,7 @@ func causalStorm(t *testing.T, seed uint64, d time.Duration, set func(*kvstore.O
 //
 //	go test -run TestSimCausalMixed -seeds 1000
 func TestSimCausalMixed(t *testing.T) {
-	kvtest.Seeds(t, 16, func(t *testing.T, seed uint64) {
+	manySeeds(t, 16, func(t *testing.T, seed uint64) {
 		for _, v := range causalStorm(t, seed, 8*time.Second, nil) {
 			t.Error(v)
 		}
@@ -635,6 +635,7 @@ func ownersOf(c *kvtest.Cluster, key string) (owners []int) {
 // TestSimCloseTells: a node that is closed in good order answers what others had handed to it,
 // and gets nothing more, so that no Update is left with an unknown outcome.
 func TestSimCloseTells(t *testing.T) {
+	long(t)
 	few(t, 3, func(t *testing.T, seed uint64) {
 		simulate(t, seed, nil, func(c *kvtest.Cluster) {
 			waitMembers(c, 3)

@@ -117,6 +117,7 @@ const noticeClock = 5 * time.Second
 // elsewhere, neither before the node has noticed nor after, nor when its clock is put right;
 // and no stamp follows it.
 func TestSimClockFarAhead(t *testing.T) {
+	long(t)
 	for _, wrong := range wrongClocks {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
 			simulate(t, 1, nil, func(c *kvtest.Cluster) {
@@ -154,6 +155,7 @@ func TestSimClockFarAhead(t *testing.T) {
 // again at once; and what a node has told of its stamps does not make it doubt its own
 // directory after a clean restart.
 func TestSimClockLeaps(t *testing.T) {
+	long(t)
 	simulate(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		put(c, 0, "k", 0)

@@ -155,6 +155,7 @@ func TestSimExchangeAfterMarks(t *testing.T) {
 // TestSimExchangeIdle: while clients write, exchanges move next to nothing that was
 // not missed; when all is quiet and equal they move nothing at all.
 func TestSimExchangeIdle(t *testing.T) {
+	long(t)
 	simulate(t, 1, nil, func(c *kvtest.Cluster) {
 		waitMembers(c, 3)
 		c.Settle()

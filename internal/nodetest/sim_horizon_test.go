@@ -346,6 +346,7 @@ func TestSimExpiredSiblings(t *testing.T) {
 // TestSimRoutineBytes: a routine exchange of what is equal and behind the horizon moves
 // next to nothing and reads no table.
 func TestSimRoutineBytes(t *testing.T) {
+	long(t)
 	keys := 50_000
 	if os.Getenv("KVSTORE_TORTURE") != "" {
 		keys = 1_000_000
@@ -382,6 +383,7 @@ func TestSimRoutineBytes(t *testing.T) {
 // TestSimStormHorizon: storms over few keys, with rounds, purges and a node that is
 // away now and then: what is deleted stays so, what was acknowledged is there.
 func TestSimStormHorizon(t *testing.T) {
+	long(t)
 	few(t, 10, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: 0.02, Configure: func(_ int, o *kvstore.Options) {
 			o.MaxRequest, o.MemoryBytes = time.Second, 1<<20

@@ -20,7 +20,7 @@ import (
 // first member crashing meanwhile, end as one cluster: all know the same epoch
 // with all of them in it, and serve.
 func TestSimJoin(t *testing.T) {
-	kvtest.Seeds(t, 10, func(t *testing.T, seed uint64) {
+	manySeeds(t, 10, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Stopped: true, Nodes: 3 + int(seed%3), Loss: 0.1 * float64(seed%2), Duplicate: 0.02}
 		simulate(t, seed, o, func(c *kvtest.Cluster) {
 			draw := rand.New(rand.NewPCG(seed, 7))

@@ -53,6 +53,7 @@ func TestSimLazyPowerCut(t *testing.T) {
 // TestSimLazyStorm: the same while clients read and write: one node after the other loses
 // power, and the next when the one before is whole again. Nothing acknowledged is lost.
 func TestSimLazyStorm(t *testing.T) {
+	long(t)
 	few(t, 6, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: []float64{0, 0.02}[seed%2], Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
 		simulate(t, seed, o, func(c *kvtest.Cluster) {

@@ -27,6 +27,7 @@ import (
 // one never goes back where R is a majority: a write that was not acknowledged counts,
 // too, once it was read. Elsewhere some are seen to.
 func TestSimClassicLevels(t *testing.T) {
+	long(t)
 	for _, tt := range []struct {
 		name        string
 		write, read kvstore.Consistency
@@ -145,6 +146,7 @@ func levelCrowd(c *kvtest.Cluster, write, read kvstore.Consistency) (leave func(
 // TestSimSessions: at level One, through any node and whatever fails, the calls of
 // a session never go back (K3). The same calls without a session do.
 func TestSimSessions(t *testing.T) {
+	long(t)
 	for _, session := range []bool{true, false} {
 		t.Run(fmt.Sprint("session ", session), func(t *testing.T) {
 			broken, reads, failed := 0, 0, 0

@@ -60,7 +60,7 @@ func counterStorm(t *testing.T, seed uint64, ids bool) (wrong int64) {
 //
 //	go test -run TestSimCounter -seeds 1000
 func TestSimCounter(t *testing.T) {
-	kvtest.Seeds(t, 12, func(t *testing.T, seed uint64) {
+	manySeeds(t, 12, func(t *testing.T, seed uint64) {
 		require.Zero(t, counterStorm(t, seed, true))
 	})
 }
@@ -156,7 +156,7 @@ func judge(calls []setCall, element string) (in, decided bool) {
 //	go test -run TestSimSet -seeds 1000
 func TestSimSet(t *testing.T) {
 	decided, runs := map[bool]int{}, 0
-	kvtest.Seeds(t, 12, func(t *testing.T, seed uint64) {
+	manySeeds(t, 12, func(t *testing.T, seed uint64) {
 		var mu sync.Mutex
 		var calls []setCall
 		sets := func(db *kvstore.DB) []kvstore.Set { return []kvstore.Set{db.Set("set"), db.Map("map").Set("set")} }
@@ -213,7 +213,7 @@ func TestSimSet(t *testing.T) {
 func TestSimRegister(t *testing.T) {
 	const registers = 4
 	last, gone, runs := 0, 0, 0
-	kvtest.Seeds(t, 6, func(t *testing.T, seed uint64) {
+	manySeeds(t, 6, func(t *testing.T, seed uint64) {
 		var mu sync.Mutex
 		calls := map[string][]setCall{} // of each register
 		register := func(db *kvstore.DB, name string) kvstore.Register { return db.Map("map").Register(name) }

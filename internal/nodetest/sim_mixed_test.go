@@ -22,7 +22,7 @@ import (
 func TestSimMixed(t *testing.T) {
 	const storms, storm, quiet = 2, 8 * time.Second, 75 * time.Second
 	var tally tally
-	kvtest.Seeds(t, 12, func(t *testing.T, seed uint64) {
+	manySeeds(t, 12, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{
 			Nodes:     3 + int(seed%5),
 			Loss:      []float64{0, 0, 0.01, 0.05}[seed%4],

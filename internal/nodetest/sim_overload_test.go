@@ -75,6 +75,7 @@ func flood(c *kvtest.Cluster, n int, call func(i int) error) (done int, refused 
 // TestSimFullQueues fills every bounded queue of a node. What is beyond the bound is
 // refused, at once and without a trace; the rest is done, and then there is room again.
 func TestSimFullQueues(t *testing.T) {
+	long(t)
 	const more = 50
 	key := func(i int) string { return fmt.Sprintf("key-%012d", i) }
 	// full requires that a queue had its bound, and that no refused write left anything.

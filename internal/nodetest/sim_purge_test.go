@@ -29,6 +29,7 @@ func tableBytes(c *kvtest.Cluster) (tables uint64, segments int) {
 // triggers, and the log keeps to the segments that it may have. KVSTORE_TORTURE=1 does
 // it with a million keys.
 func TestSimPutsAndDeletes(t *testing.T) {
+	long(t)
 	keys := 50_000
 	if os.Getenv("KVSTORE_TORTURE") != "" {
 		keys = 1_000_000

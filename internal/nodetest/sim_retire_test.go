@@ -47,6 +47,7 @@ func changes(c *kvtest.Cluster, node int) (s sizes) {
 // TestSimRestartsLeaveNothing: nodes that start again and again leave nothing behind in what
 // they change, but for a few rounds; counts are exact, and all hold the same.
 func TestSimRestartsLeaveNothing(t *testing.T) {
+	long(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			simulate(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
@@ -94,7 +95,8 @@ func TestSimRestartsLeaveNothing(t *testing.T) {
 //
 //	go test -run TestSimCountsTakenOver -seeds 1000
 func TestSimCountsTakenOver(t *testing.T) {
-	kvtest.Seeds(t, 6, func(t *testing.T, seed uint64) {
+	long(t)
+	manySeeds(t, 6, func(t *testing.T, seed uint64) {
 		lose := seed%3 == 0
 		o := &kvtest.Options{Nodes: 3, Loss: 0.02, Duplicate: 0.02, LoseDisks: lose, Configure: func(i int, o *kvstore.Options) {
 			o.MaxRequest, o.MemoryBytes = 2*time.Second, 1<<20
@@ -163,6 +165,7 @@ func TestSimCountsTakenOver(t *testing.T) {
 // gets well while the one is away that is to take over what its former life counted. That one
 // hears late of the lost count, from a hint, and does not count twice what came before it.
 func TestSimCountsTakenOverLate(t *testing.T) {
+	long(t)
 	o := &kvtest.Options{Nodes: 6, Configure: func(_ int, o *kvstore.Options) { o.N, o.MaxRequest, o.Read = 5, time.Minute, kvstore.One }}
 	simulate(t, 1, o, func(c *kvtest.Cluster) {
 		waitMembers(c, 6)

@@ -111,6 +111,7 @@ func TestSimLaggingRound(t *testing.T) {
 // TestSimManyRounds: with more owners than one node serves at a time every pair has
 // its turn: no round and no exchange is refused.
 func TestSimManyRounds(t *testing.T) {
+	long(t)
 	o := &kvtest.Options{Nodes: 7, MinDelay: 20 * time.Millisecond, MaxDelay: 60 * time.Millisecond}
 	simulate(t, 1, o, func(c *kvtest.Cluster) {
 		deleteAll(c, 200, -1)

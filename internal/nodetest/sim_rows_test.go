@@ -133,6 +133,7 @@ func TestSimReachability(t *testing.T) {
 // stand still for 30 s, each of these on every seed, while clients write and delete.
 // Nothing acknowledged is lost, nothing goes back, nothing deleted comes back.
 func TestSimClocks(t *testing.T) {
+	long(t)
 	few(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		simulate(t, seed, o, func(c *kvtest.Cluster) {
@@ -487,6 +488,7 @@ func stormOfRetries(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 // TestSimRetryStormApart (H5): clients that try again until they succeed meet a node that
 // is slow for 30 s, and for 5 s no quorum. When all is well again, it is so at once.
 func TestSimRetryStormApart(t *testing.T) {
+	long(t)
 	few(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		simulate(t, seed, o, func(c *kvtest.Cluster) {

@@ -33,6 +33,7 @@ func asStrict(history []check.Op) []check.Violation {
 // do not see sloppy writes for certain, as the same history shows when it is judged as
 // if they did.
 func TestSimSloppy(t *testing.T) {
+	long(t)
 	seeds, stale := 0, 0
 	few(t, 20, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: allowSloppy, Loss: []float64{0, 0.01}[seed%2]}

@@ -23,7 +23,7 @@ import (
 
 // The tests named TestSim run clusters of whole nodes under simulated time, network and
 // disks. A plain "go test" leaves out the long ones, and most seeds. With -seeds they all
-// run: it says how many seeds those have that call kvtest.Seeds.
+// run: it says how many seeds those have that call manySeeds.
 
 // simulate runs a scenario, but not with -short.
 func simulate(t *testing.T, seed uint64, o *kvtest.Options, scenario func(c *kvtest.Cluster)) {
@@ -45,7 +45,7 @@ func full() (full bool) {
 	return full || os.Getenv("KVSTORE_TORTURE") != ""
 }
 
-// long skips a simulation that takes many seconds if it is one among many tests.
+// long skips a simulation that takes a second or more if it is one among many tests.
 func long(t *testing.T) {
 	t.Helper()
 	if !full() {
@@ -53,17 +53,26 @@ func long(t *testing.T) {
 	}
 }
 
-// few runs a scenario for seeds 1 to n, or for a quarter of them if it is one among many tests.
+// few runs a scenario for seeds 1 to n, or for seed 1 alone if it is one among many tests.
 func few(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	switch {
 	case os.Getenv("KVSTORE_TORTURE") != "":
 		n *= 20
 	case !full():
-		n = (n + 3) / 4
+		n = 1
 	}
 	for seed := uint64(1); seed <= uint64(n); seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { test(t, seed) })
 	}
+}
+
+// manySeeds is kvtest.Seeds, with a quarter of the n seeds if it is one among many tests.
+func manySeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
+	t.Helper()
+	if !full() {
+		n = max(n/4, 1)
+	}
+	kvtest.Seeds(t, n, test)
 }
 
 // A ran is what the runs of one scenario add up to.
