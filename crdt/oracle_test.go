@@ -367,9 +367,9 @@ func (r *run) converge() error {
 // merges in any order, late messages, replicas that start anew and replicas that lost what
 // they knew.
 func TestOracle(t *testing.T) {
-	runs := 150
+	runs := 50
 	if torture {
-		runs *= 50
+		runs = 7500
 	}
 	require.NoError(t, oracle(runs, nil))
 }

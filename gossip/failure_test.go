@@ -22,10 +22,11 @@ func (w *world) tally() tally {
 	return t
 }
 
-// At 10 % loss nobody is declared dead for an hour.
+// At 10 % loss nobody is declared dead: of 100 nodes for five minutes, under
+// KVSTORE_THOROUGH for an hour, in torture of 1,000.
 func TestNoFalseDeaths(t *testing.T) {
 	count, span := 100, time.Hour
-	if testing.Short() {
+	if !thorough() {
 		span = 5 * time.Minute
 	}
 	if torture() {

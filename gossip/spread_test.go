@@ -11,6 +11,8 @@ import (
 
 func torture() bool { return os.Getenv("KVSTORE_TORTURE") != "" }
 
+func thorough() bool { return torture() || os.Getenv("KVSTORE_THOROUGH") != "" }
+
 // rounds until news (a changed meta) of one node has reached count-1 others.
 func spreadRounds(t *testing.T, count int, loss float64) (rounds float64, bytesPerNode float64) {
 	w := newWorld(uint64(count))
@@ -42,7 +44,7 @@ func spreadRounds(t *testing.T, count int, loss float64) (rounds float64, bytesP
 func TestSpread(t *testing.T) {
 	for _, loss := range []float64{0, 0.1} {
 		for _, count := range []int{10, 100, 1000} {
-			if loss > 0 && count == 1000 && !torture() {
+			if count == 1000 && (!thorough() || loss > 0 && !torture()) {
 				continue
 			}
 			rounds, bytes := spreadRounds(t, count, loss)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"sync"
 	"testing"
 	"time"
@@ -58,7 +59,11 @@ func runChaos(t *testing.T, seed uint64) (hash uint64, lines []string) {
 // middle of an instant, and the Go scheduler then goes on with another goroutine; of a
 // thousand runs one or two are met by that. So -seeds does not change how many there are.
 func TestTrace(t *testing.T) {
-	const seeds, runs, mayDiffer = 20, 3, 1
+	const runs, mayDiffer = 3, 1
+	seeds := 6
+	if os.Getenv("KVSTORE_THOROUGH") != "" || os.Getenv("KVSTORE_TORTURE") != "" {
+		seeds = 20
+	}
 	seen := map[uint64]uint64{}
 	differed := 0
 	test := func(t *testing.T, seed uint64) {

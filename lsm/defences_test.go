@@ -31,6 +31,8 @@ func TestDefences(t *testing.T) {
 	if defences.Switch("TableSync") == nil {
 		t.Skip("go test -tags=invariants runs it: rules are switched off")
 	}
+	defer func(before bool) { thorough = before }(thorough)
+	thorough = true // a sample of the crash points may miss a rule
 	require.NoError(t, flag.Set("rapid.nofailfile", "true"))
 	defer flag.Set("rapid.nofailfile", "false")
 	for _, tt := range []struct {

@@ -12,8 +12,8 @@ import (
 )
 
 // The storage faults that the engine must survive, by their rows, and the tests that
-// show it. All orders, or all places, are tried where (x) is said; some of them only in
-// torture.
+// show it. All orders, or all places, are tried where (x) is said; that takes
+// KVSTORE_THOROUGH=1, and for some of them torture.
 //
 //	S1   torn tail, damage in the log     wal: TestDamage (x), TestLazyTail; TestEveryBit (x), TestEveryCut (x), TestDamagedLog
 //	S2   a sync fails                     TestFailedSync (x), the ordeals (x)

@@ -127,7 +127,10 @@ func stress(tree *Tree, keys []*counterKey, stop <-chan struct{}) error {
 
 // TestStress closes a busy tree at random points and reopens it.
 func TestStress(t *testing.T) {
-	rounds := sized(340, 4, 3) // of each policy
+	rounds := sized(340, 4, 1) // of each policy
+	if raceEnabled {
+		rounds = max(rounds, 3) // the detector has most to see here
+	}
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever, SyncEvery(time.Millisecond)} {
 		t.Run(policy.String(), func(t *testing.T) {
 			var keys []*counterKey

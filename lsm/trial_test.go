@@ -29,8 +29,8 @@ var (
 	oracleOps  = flag.Int("oracle.ops", 0, "operations of each option set of TestOracle")
 )
 
-// TestOracle compares trees with a map under 50 sets of options: 500,000
-// random operations, twenty times as many in torture.
+// TestOracle compares trees with a map under 50 sets of options: 50,000 random
+// operations, 500,000 under KVSTORE_THOROUGH and ten million in torture.
 func TestOracle(t *testing.T) {
 	const sets = 50
 	ops := sized(200_000, 10_000, 1_000)

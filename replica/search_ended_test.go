@@ -311,6 +311,7 @@ func (n *endedState) end() {
 // that it has heard of, though owners take over what ended actors have counted; and each
 // rule is needed for that. Two owners, under KVSTORE_TORTURE=1 three.
 func TestSearchEnded(t *testing.T) {
+	longSearch(t)
 	for _, tt := range []struct {
 		name                            string
 		holds                           bool
@@ -337,9 +338,6 @@ func TestSearchEnded(t *testing.T) {
 			s := endedSearch{rules: rules, owners: tt.owners, adds: tt.adds, restarts: tt.restarts, rounds: tt.rounds, damages: tt.damages, away: tt.away}
 			if os.Getenv("KVSTORE_TORTURE") != "" && tt.holds && !tt.away {
 				s.owners, s.adds = 3, 3
-			}
-			if testing.Short() && tt.holds {
-				t.Skip("many states")
 			}
 			states := s.run(s.follow)
 			t.Logf("%d states; %s", states, s.broken)

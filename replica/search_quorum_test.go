@@ -344,8 +344,8 @@ func TestSearchQuorum(t *testing.T) {
 			if os.Getenv("KVSTORE_TORTURE") != "" && tt.writes == 2 {
 				s.last = lastStamp
 			}
-			if testing.Short() && tt.holds {
-				t.Skip("millions of states")
+			if tt.holds {
+				longSearch(t)
 			}
 			tt.change(&s.rules)
 			states := s.run(s.follow)

@@ -109,6 +109,14 @@ func (s *walk[S]) add(n S) {
 	}
 }
 
+// longSearch skips a search that takes seconds, unless it was asked for.
+func longSearch(t *testing.T) {
+	t.Helper()
+	if os.Getenv("KVSTORE_THOROUGH") == "" && os.Getenv("KVSTORE_TORTURE") == "" {
+		t.Skip("a long search; runs with KVSTORE_THOROUGH=1")
+	}
+}
+
 // A search is a walk over the rules of the horizon.
 type search struct {
 	walk[searchState]
@@ -562,8 +570,8 @@ func TestSearchDamage(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s := search{rules: allRules, writes: 2, rounds: 1, reads: tt.reads, damage: tt.damage, hints: tt.hints}
 			s.anyHurt = os.Getenv("KVSTORE_TORTURE") != "" || !tt.holds
-			if testing.Short() && tt.holds {
-				t.Skip("millions of states")
+			if tt.holds {
+				longSearch(t)
 			}
 			tt.change(&s.rules)
 			states := s.run(s.follow)
@@ -598,8 +606,8 @@ func TestSearchHorizon(t *testing.T) {
 			if os.Getenv("KVSTORE_TORTURE") != "" && tt.holds {
 				s.reads = 2
 			}
-			if testing.Short() && tt.holds {
-				t.Skip("a million states")
+			if tt.holds {
+				longSearch(t)
 			}
 			tt.change(&s.rules)
 			states := s.run(s.follow)

@@ -259,7 +259,10 @@ func (s *paxosSearch) run() {
 }
 
 func TestPaxosExhaustive(t *testing.T) {
-	spaces := [][paxosProposers]uint8{{1, 1}, {2, 1}, {1, 2}, {2, 2}}
+	spaces := [][paxosProposers]uint8{{1, 1}, {2, 1}, {1, 2}}
+	if thorough {
+		spaces = append(spaces, [paxosProposers]uint8{2, 2})
+	}
 	if torture {
 		spaces = append(spaces, [paxosProposers]uint8{3, 2})
 	}

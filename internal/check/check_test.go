@@ -2,6 +2,7 @@ package check_test
 
 import (
 	"math/rand/v2"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -13,12 +14,12 @@ import (
 )
 
 // histories is how many clean ones, and how many with each planted violation,
-// are judged. The race detector, for which -short is, has little to look at here.
+// are judged.
 func histories() int {
-	if testing.Short() {
-		return 100
+	if os.Getenv("KVSTORE_TORTURE") != "" {
+		return 1000
 	}
-	return 1000
+	return 100
 }
 
 // A register makes clean histories: each call takes effect at one point between

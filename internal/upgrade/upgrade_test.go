@@ -7,6 +7,7 @@ package upgrade
 
 import (
 	"fmt"
+	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,8 +17,8 @@ import (
 )
 
 func TestUpgrade(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it builds the released version")
+	if os.Getenv("KVSTORE_THOROUGH") == "" && os.Getenv("KVSTORE_TORTURE") == "" {
+		t.Skip("it builds the released version; runs with KVSTORE_THOROUGH=1")
 	}
 	before, after := buildReleased(t), buildWith(t, root)
 	t.Run("lone node", func(t *testing.T) { testLoneNode(t, before, after) })
