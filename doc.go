@@ -20,10 +20,10 @@
 // its copies are destroyed.
 //
 // Levels whose numbers intersect, Quorum with Quorum above all, give reads that
-// include every write that completed before they began, and that never go back
-// in time. A later plain write is never shadowed by an earlier one, whatever the
-// clocks do within MaxClockOffset of each other. Between concurrent plain writes
-// the one with the higher stamp wins.
+// include every write that completed before they began. Reads at Quorum and above
+// never go back in time. A later plain write is never shadowed by an earlier one,
+// whatever the clocks do within MaxClockOffset of each other. Between concurrent
+// plain writes the one with the higher stamp wins.
 //
 // A causal write, which is one with Replaces, an Update, or any under KeepSiblings
 // or a MergeFunc, supersedes what its author had seen and nothing else: no

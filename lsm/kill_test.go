@@ -126,7 +126,7 @@ func killVerify(t *testing.T, dir string, acked *[killWriters]int, at string) (l
 }
 
 // TestPanic: a panic on any goroutine of the background ends the process, like a kill.
-// See docs/design/0009-panics.md.
+// See "Panics" in docs/rules.md.
 func TestPanic(t *testing.T) {
 	dir := t.TempDir()
 	tree, err := Open(dir, killOptions(dir))

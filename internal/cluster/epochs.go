@@ -125,5 +125,5 @@ func (m *members) whole(member topology.Member) bool {
 		return !m.store.Damage.Replacing()
 	}
 	g, _ := m.gossipOf(member)
-	return len(g.Meta) >= metaLen && !meta(g.Meta).has(flagReplacing) || !defences.OneHeir
+	return len(g.Meta) >= metaLen && !meta(g.Meta).has(flagReplacing) || !defences.OneReplacement
 }

@@ -82,7 +82,7 @@ func (h *Health) RetryDue(now time.Time) bool {
 // seen to hang is not waited for again until it has answered.
 func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 	switch {
-	case !defences.Pulse:
+	case !defences.Probe:
 		return false
 	case n.Local():
 		return c.store.Throttle.Delay() > HangsAfter
@@ -107,7 +107,7 @@ func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 
 // Probe sends the probe of a later call of Hangs now, and does not wait.
 func (n *Node) Probe() {
-	if !n.Local() && defences.Pulse {
+	if !n.Local() && defences.Probe {
 		n.Health.startProbe(n.Peer)
 	}
 }

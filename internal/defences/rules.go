@@ -6,17 +6,17 @@ const (
 	// Reads: what a quorum read joined is written back, before it returns, unless the
 	// digests say that all have it, and beyond the quorum without being waited for
 	// (ReadRepair); one more owner is asked when the first are slow, and slow ones are
-	// asked last (Paces); a read that took long to write back looks again (I4).
+	// asked last (SlowLast); a read that took long to write back looks again (I4).
 	WriteBack, WaitBack, ReadRepair, Digests = true, true, true, true
-	SpareReads, Paces, LookAgain             = true, true, true
+	SpareReads, SlowLast, LookAgain          = true, true, true
 	// Writes: one that an owner calls superseded is stamped again; a failed one says
 	// that it may have been stored.
 	Restamp, Outcomes = true, true
 	// Causal writes: each start has actors of its own (I6), other ones for plain
 	// writes; those to a key take turns, are synced before they are sent, keep what
-	// their author has not seen, and go to the next owner when one refuses, or hangs (Pulse).
+	// their author has not seen, and go to the next owner when one refuses, or hangs (Probe).
 	FreshActors, CausalActors, KeyLocks, SyncFirst = true, true, true, true
-	KeepUnseen, SiblingLimit, NextOwner, Pulse     = true, true, true, true
+	KeepUnseen, SiblingLimit, NextOwner, Probe     = true, true, true, true
 	// Sessions: reads cover what was seen, plain writes are stamped above it.
 	Sessions, SessionFloor = true, true
 	// Stamps: those too far ahead are refused, and none runs back over a restart. HandOver:
@@ -57,12 +57,12 @@ const (
 	// I5, I8).
 	Incomplete, HealQuorum, HealPromise, HealDrop = true, true, true, true
 	OldCopy                                       = true
-	// Inherit: so is all of a directory that took the place of another one; Bar: and it
-	// takes no writes before; OneHeir: nor are such directories a majority of a
-	// partition's owners (I1, I4).
-	Inherit, Bar, OneHeir = true, true, true
-	// Lapse: so is what it had acknowledged and not synced when it ended (I4).
-	Lapse = true
+	// Replacement: a directory that replaces a lost one starts incomplete. RefuseWrites: it
+	// takes no writes until it has healed. OneReplacement: such directories are never a
+	// majority of a partition's owners (I1, I4).
+	Replacement, RefuseWrites, OneReplacement = true, true, true
+	// DoubtUnsynced: a node that crashed with acknowledged, unsynced writes is incomplete (I4).
+	DoubtUnsynced = true
 )
 
 // Switch gives nil: in this build no rule can be switched off.

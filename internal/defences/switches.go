@@ -5,10 +5,10 @@ package defences
 // The rules, as in rules.go.
 var (
 	WriteBack, WaitBack, ReadRepair, Digests           = true, true, true, true
-	SpareReads, Paces, LookAgain, Restamp              = true, true, true, true
+	SpareReads, SlowLast, LookAgain, Restamp           = true, true, true, true
 	Outcomes, FreshActors, CausalActors, KeyLocks      = true, true, true, true
 	SyncFirst, KeepUnseen, SiblingLimit, NextOwner     = true, true, true, true
-	Pulse, Sessions, SessionFloor, FutureStamps        = true, true, true, true
+	Probe, Sessions, SessionFloor, FutureStamps        = true, true, true, true
 	Ceiling, HandOver, SharedTime, TTL                 = true, true, true, true
 	BatchStatus, Fence, Hints, HintJoin                = true, true, true, true
 	HintLoad, HintStamps, HintAck, HintYield           = true, true, true, true
@@ -16,16 +16,16 @@ var (
 	Expiry, Yield, Rounds, AllOwners                   = true, true, true, true
 	Merge, Purge, Promise, Late                        = true, true, true, true
 	ForgottenBase, Incomplete, HealQuorum, HealPromise = true, true, true, true
-	HealDrop, OldCopy, Inherit, Bar                    = true, true, true, true
-	OneHeir, Lapse                                     = true, true
+	HealDrop, OldCopy, Replacement, RefuseWrites       = true, true, true, true
+	OneReplacement, DoubtUnsynced                      = true, true
 )
 
 var switches = map[string]*bool{
 	"WriteBack": &WriteBack, "WaitBack": &WaitBack, "ReadRepair": &ReadRepair, "Digests": &Digests,
-	"SpareReads": &SpareReads, "Paces": &Paces, "LookAgain": &LookAgain, "Restamp": &Restamp,
+	"SpareReads": &SpareReads, "SlowLast": &SlowLast, "LookAgain": &LookAgain, "Restamp": &Restamp,
 	"Outcomes": &Outcomes, "FreshActors": &FreshActors, "CausalActors": &CausalActors, "KeyLocks": &KeyLocks,
 	"SyncFirst": &SyncFirst, "KeepUnseen": &KeepUnseen, "SiblingLimit": &SiblingLimit, "NextOwner": &NextOwner,
-	"Pulse": &Pulse, "Sessions": &Sessions, "SessionFloor": &SessionFloor, "FutureStamps": &FutureStamps,
+	"Probe": &Probe, "Sessions": &Sessions, "SessionFloor": &SessionFloor, "FutureStamps": &FutureStamps,
 	"Ceiling": &Ceiling, "HandOver": &HandOver, "SharedTime": &SharedTime, "TTL": &TTL,
 	"BatchStatus": &BatchStatus, "Fence": &Fence, "Hints": &Hints, "HintJoin": &HintJoin,
 	"HintLoad": &HintLoad, "HintStamps": &HintStamps, "HintAck": &HintAck, "HintYield": &HintYield,
@@ -33,8 +33,8 @@ var switches = map[string]*bool{
 	"Expiry": &Expiry, "Yield": &Yield, "Rounds": &Rounds, "AllOwners": &AllOwners,
 	"Merge": &Merge, "Purge": &Purge, "Promise": &Promise, "Late": &Late,
 	"ForgottenBase": &ForgottenBase, "Incomplete": &Incomplete, "HealQuorum": &HealQuorum, "HealPromise": &HealPromise,
-	"HealDrop": &HealDrop, "OldCopy": &OldCopy, "Inherit": &Inherit, "Bar": &Bar,
-	"OneHeir": &OneHeir, "Lapse": &Lapse,
+	"HealDrop": &HealDrop, "OldCopy": &OldCopy, "Replacement": &Replacement, "RefuseWrites": &RefuseWrites,
+	"OneReplacement": &OneReplacement, "DoubtUnsynced": &DoubtUnsynced,
 }
 
 // Switch gives the rule of that name, for a test to switch it off before any node or tree is opened.

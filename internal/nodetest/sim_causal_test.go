@@ -276,7 +276,7 @@ func TestSimCounterReuse(t *testing.T) {
 		}{{"all defences", true, true}, {"fresh actors alone", true, false}, {"none", false, false}} {
 			t.Run(loss.name+", "+tt.name, func(t *testing.T) {
 				if !tt.backups {
-					off(t, "Lapse")
+					off(t, "DoubtUnsynced")
 					off(t, "OldCopy")
 					off(t, "Incomplete")
 				}

@@ -221,7 +221,7 @@ func TestSimHangsMidway(t *testing.T) {
 // TestSimHangingOwnerKeeps: without the question the owner that hangs is given the write, and
 // keeps it.
 func TestSimHangingOwnerKeeps(t *testing.T) {
-	off(t, "Pulse")
+	off(t, "Probe")
 	simulate(t, 1, nil, func(c *kvtest.Cluster) {
 		waitMembers(c, 3)
 		c.Settle()

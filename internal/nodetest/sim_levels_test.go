@@ -407,7 +407,7 @@ const (
 // somewhere or not (C12).
 func TestSimLossPatterns(t *testing.T) {
 	off(t, "SharedTime") // so that an owner whose clock is behind refuses stamps
-	off(t, "Pulse")      // so that the first owner is given the write, though nothing reaches it
+	off(t, "Probe")      // so that the first owner is given the write, though nothing reaches it
 	const maxRequest = 500 * time.Millisecond
 	for _, causal := range []bool{false, true} {
 		for place := range 4 { // of the coordinator among the owners; the last is none

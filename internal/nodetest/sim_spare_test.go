@@ -168,7 +168,7 @@ func TestSimSlowOwner(t *testing.T) {
 	before, slow := run(t)
 	require.LessOrEqual(t, slow, 2*before)
 	t.Run("without the rule", func(t *testing.T) {
-		off(t, "Paces")
+		off(t, "SlowLast")
 		before, slow := run(t)
 		require.Greater(t, slow, 2*before)
 	})

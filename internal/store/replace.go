@@ -22,7 +22,7 @@ func (d *Damage) refusesWrites(p int) bool {
 
 // refuseWrites makes the incomplete partitions unwritable, and no others.
 func (d *Damage) refuseWrites(place *Place) {
-	if lost := touched(place, d.store.tree.Damaged()); lost != nil && defences.Bar {
+	if lost := touched(place, d.store.tree.Damaged()); lost != nil && defences.RefuseWrites {
 		d.unwritable.Store(&lost)
 	} else {
 		d.unwritable.Store(nil)
@@ -33,7 +33,7 @@ func (d *Damage) refuseWrites(place *Place) {
 // directory. The settings must be saved with the epoch; until then it may be called again.
 func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 	s := d.store
-	if place.Predecessors(s.Self.UID) == nil || !defences.Inherit {
+	if place.Predecessors(s.Self.UID) == nil || !defences.Replacement {
 		return nil, nil
 	}
 	everything := func(r lsm.Range) bool { return r.Lo == 0 && r.Hi >= LastToken && r.File != 0 }

@@ -101,7 +101,7 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(promised uint64) error) err
 func (d *Damage) doubtUnsynced() (err error) {
 	s := d.store
 	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.get(keyLazy) != nil
-	if (wasLazy || lazy && d.KeysLost()) && d.replicated && defences.Lapse {
+	if (wasLazy || lazy && d.KeysLost()) && d.replicated && defences.DoubtUnsynced {
 		chain, err := s.storedChain()
 		if n := len(chain); err == nil && n > 0 && len(chain[n-1].Members) > 1 { // else nobody has more
 			err = s.tree.Doubt(0, LastToken, true)
