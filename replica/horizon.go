@@ -8,7 +8,7 @@ import (
 
 // A Horizon is what one owner has promised and recorded of one partition. Both are
 // stamps and stand for every dot of that stamp and below. They are durable before
-// they are acted on, and never lowered.
+// they are acted on, and only rise, except that lost data or a new owner resets Recorded.
 //
 // The owner accepts no new write at or below Promised. All owners hold every write at
 // or below Recorded, so tombstones there may be purged.

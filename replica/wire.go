@@ -69,11 +69,21 @@ func (s Status) String() string {
 	switch {
 	case int(s) < len(names):
 		return names[s]
+	case s == Duplicate:
+		return "another process runs under this node's name"
 	case s == Behind:
 		return "behind the promised horizon"
 	}
 	return "unknown status"
 }
+
+// Duplicate is the code with which a call fails whose sender has the name of a member that runs
+// at another address. The failure's text is that address.
+const Duplicate Status = 41
+
+// OpReadStranded and OpScanStranded are OpRead and OpScan at level One between members that have
+// found no majority since their start.
+const OpReadStranded, OpScanStranded Op = 25, 26
 
 var (
 	// ErrMalformed says that a message is not of the form its op requires.

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"slices"
 	"time"
 
@@ -10,13 +11,14 @@ import (
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
 )
 
 // This file is both ends of OpClock. Each field has 8 bytes; older versions know only the
 // forms without the brackets.
 //
 //	request: UID | actor | stamp reached [| 1]
-//	reply:   wall time | highest stamp reached by the asker's other starts [| stamp | shared]
+//	reply:   wall time | highest stamp reached by the asker's other starts [| stamp | shared | epoch]
 
 // A start is one run of a member, and the highest store.Clock.Reached that it has told.
 type start struct{ actor, reached uint64 }
@@ -32,11 +34,16 @@ func (c *clocks) ask(n *Node, long bool) {
 		request = append(request, words(1)...)
 	}
 	_ = n.Peer.Call(replica.OpClock, sent.Add(c.life.MaxRequest), request, nil, completion(func(body []byte, err error) {
-		switch {
+		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
+		case refusal != nil && replica.Status(refusal.Code) == replica.Duplicate:
+			c.members.noteRival(n, refusal.Text)
 		case err != nil:
 		case long && len(body) < 32:
 			c.ask(n, false)
 		case len(body) >= 16:
+			if epoch := word(body, 4); epoch > c.View().Number {
+				c.members.hear(n.Addr, epoch)
+			}
 			c.answered(n.ID, body, run.Since(sent))
 		}
 	}), 0)
@@ -44,7 +51,7 @@ func (c *clocks) ask(n *Node, long bool) {
 
 func (c *clocks) answered(id string, body []byte, took time.Duration) {
 	theirs := time.Unix(0, int64(word(body, 0)))
-	r := reading{at: run.Now(), wall: theirs.Add(took / 2), within: took / 2}
+	r := reading{at: run.Now(), wall: theirs.Add(took / 2), within: took / 2, epoch: word(body, 4)}
 	r.apart = max(r.wall.Sub(c.life.Clock()).Abs()-r.within, 0)
 	// Stamps must not follow a time that no member has reached. If either node was frozen the
 	// round trip was long, and nobody knows in which direction.
@@ -77,10 +84,11 @@ func (c *clocks) answer(request []byte) []byte {
 		return words(wall, reached)
 	}
 	stamp, shared := c.store.Clock.Position(c.Ready())
+	var flag uint64
 	if shared {
-		return words(wall, reached, stamp, 1)
+		flag = 1
 	}
-	return words(wall, reached, stamp, 0)
+	return words(wall, reached, stamp, flag, c.store.Head(replica.OK).Epoch)
 }
 
 // noteStart remembers what a member has reached in its present start, and gives the highest

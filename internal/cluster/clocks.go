@@ -44,6 +44,7 @@ type reading struct {
 	apart  time.Duration    // the least by which it differed from the local one
 	stamps store.SharedTime // what its stamps follow; zero if it does not know
 	shared bool             // it shares that time with others
+	epoch  uint64           // the newest that it knew; 0 from an older version
 }
 
 // ClockWrong reports whether this node's wall clock is far from most others.
@@ -182,4 +183,14 @@ func (c *clocks) known() int {
 		return 0
 	}
 	return len(c.mu.readings) + 1
+}
+
+// newestEpoch is the highest that a member has lately named along with its time.
+func (c *clocks) newestEpoch() (newest uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range c.mu.readings {
+		newest = max(newest, r.epoch)
+	}
+	return newest
 }

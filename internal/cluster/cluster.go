@@ -57,6 +57,7 @@ type Cluster struct {
 	started atomic.Bool // connections arrive as soon as the listener is open
 	trusted atomic.Bool
 	ready   atomic.Bool
+	opened  time.Time
 }
 
 // New returns a cluster that does nothing before Listen and Start.
@@ -129,6 +130,7 @@ func (c *Cluster) identity() transport.Identity {
 func (c *Cluster) Start() {
 	m := c.members
 	founds := m.first != nil
+	c.opened = run.Now()
 	c.started.Store(true)
 	c.life.Go(m.loop)
 	m.seeds.watch(c.life)

@@ -55,7 +55,8 @@ type members struct {
 	states   atomic.Pointer[[]gossip.Member]
 	fatal    atomic.Pointer[error] // why the node will never be ready
 	denied   atomic.Pointer[error] // why it has not been admitted so far
-	settled  chan struct{}         // closed when it is ready, or fatal is set
+	rival    atomic.Pointer[rival]
+	settled  chan struct{} // closed when it is ready, or fatal is set
 	settle   sync.Once
 }
 
@@ -169,6 +170,9 @@ func (m *members) tick() error {
 		m.tickGossip(now)
 		m.clocks.compare()
 		m.closeIdle(now)
+	}
+	if err := m.checkRival(); err != nil {
+		return err
 	}
 	if len(m.pending) > 0 {
 		return m.apply()

@@ -20,6 +20,20 @@ func (c *Cluster) Ready() bool { return c.ready.Load() }
 // itself. Until then nobody may read from it (rule: older-copy).
 func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 
+// Stranded reports whether this member has looked for a majority since its start, in vain, for as
+// long as it takes to give a node up. It then serves reads at level One, which may be stale
+// anyway, so that what is left of a cluster can be got out (rule: stranded).
+func (c *Cluster) Stranded() bool {
+	return !c.Ready() && run.Since(c.opened) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.undisputed()
+}
+
+// undisputed reports whether this node is a member, and nobody says that its epoch is over or
+// that another process has its place (rules: current-epoch, one-holder).
+func (m *members) undisputed() bool {
+	v := m.View()
+	return v != nil && v.Self >= 0 && m.clocks.newestEpoch() <= v.Number && m.currentRival() == nil
+}
+
 // Serving gives the view to coordinate a call in, or why there is none.
 func (c *Cluster) Serving() (*View, error) {
 	if c.Ready() {
@@ -48,14 +62,14 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 }
 
 // checkReady declares the node ready once it is a member, hears from a majority of the
-// members, has compared clocks with them, and the time has passed its earlier stamps.
+// members, has compared clocks and epochs with them, and the time has passed its earlier stamps.
 func (m *members) checkReady() {
 	v := m.View()
 	if m.Ready() || v == nil || v.Self < 0 {
 		return
 	}
 	majority := replica.Majority(len(v.Nodes))
-	if m.clocks.known() < majority {
+	if m.clocks.known() < majority || !m.undisputed() { // in this order: readings arrive meanwhile
 		return
 	}
 	m.trusted.Store(true)
@@ -94,6 +108,12 @@ func (c *Cluster) NotReady() error {
 	if v == nil {
 		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMember())
 	}
+	if r := m.currentRival(); r != nil {
+		return fmt.Errorf("%w: %w", errs.NotReady, r)
+	}
+	if newest := c.clocks.newestEpoch(); newest > v.Number {
+		return fmt.Errorf("%w: the cluster is in epoch %d, which this node has yet to fetch and store; if that lasts, see that its volume has room", errs.NotReady, newest)
+	}
 	if wait := c.store.Clock.StartsIn(); wait > 0 {
 		return fmt.Errorf("%w: the clock must first pass stamps that this node issued before it was last stopped, in %v", errs.NotReady, wait)
 	}
@@ -112,6 +132,9 @@ func (c *Cluster) NotReady() error {
 		why = append(why, err)
 	}
 	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, len(v.Nodes))
+	if c.Stranded() {
+		waiting = fmt.Errorf("%w (meanwhile reads at level One are served)", waiting)
+	}
 	if why = append(why, m.seeds.trouble()...); why != nil {
 		return fmt.Errorf("%w: %w", waiting, why)
 	}

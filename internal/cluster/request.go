@@ -34,9 +34,13 @@ func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
 }
 
 func (c *Cluster) dispatch(r *transport.Request) {
-	switch serve := c.handlers[r.Op]; {
-	case !c.started.Load():
-		r.Fail(uint8(replica.NotReady), "starting")
+	if !c.started.Load() {
+		r.Fail(uint8(replica.NotReady), "not in service")
+		return
+	}
+	switch serve, holder := c.handlers[r.Op], c.holderOf(r); {
+	case holder != "":
+		r.Fail(uint8(replica.Duplicate), holder)
 	case serve != nil:
 		q := Request{Responder: r.Responder, Body: r.Body, Deadline: r.Deadline, From: r.From.Addr, Op: r.Op, cluster: c}
 		if limit := run.Now().Add(c.life.MaxRequest); limit.Before(q.Deadline) {

@@ -77,7 +77,7 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 	for range maxAttempts {
 		var v *cluster.View
 		if err == nil {
-			v, err = c.readable(ctx, deadline)
+			v, err = c.readable(ctx, level, deadline)
 		}
 		if err != nil {
 			return Found{}, f.Because(err)
@@ -118,13 +118,21 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 }
 
 // readable gives the view to read in, once the fence is down.
-func (c *Coordinator) readable(ctx context.Context, deadline time.Time) (*cluster.View, error) {
+func (c *Coordinator) readable(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
+	if c.stranded(level) {
+		return c.cluster.View(), nil
+	}
 	if c.cluster.Ready() {
 		if err := c.store.Fence.Await(ctx, deadline); err != nil {
 			return nil, err
 		}
 	}
 	return c.cluster.Serving()
+}
+
+// stranded reports whether a read at the level is served although this node is not ready.
+func (c *Coordinator) stranded(level Level) bool {
+	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.Stranded()
 }
 
 // getLocal is the short way of a read for which the local copy is enough. It touches the disk,

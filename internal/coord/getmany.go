@@ -21,7 +21,7 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, f
 	}
 	c.Counts.FailedGets.Add(uint64(len(keys) - len(todo)))
 	got := make([]Found, len(keys))
-	if sessionOf(ctx) == nil && len(todo) > 1 && !c.mustReadElsewhere() {
+	if sessionOf(ctx) == nil && len(todo) > 1 && !c.mustReadElsewhere() && !c.stranded(level) {
 		todo = c.getTogether(ctx, keys, level, todo, got)
 	}
 	run.Each(oneByOne, todo, func(i int) {
@@ -56,7 +56,7 @@ func (k *keyRead) askNext(n int, all *shares) {
 // by one, to repair a difference or to learn the reason of a failure.
 func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Level, todo []int, got []Found) (left []int) {
 	deadline, ended := c.life.Deadline(ctx)
-	v, err := c.readable(ctx, deadline)
+	v, err := c.readable(ctx, level, deadline)
 	if ended != nil || err != nil {
 		return todo
 	}

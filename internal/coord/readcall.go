@@ -18,6 +18,7 @@ import (
 // and then one more for each that fails or keeps it waiting.
 type readCall struct {
 	call
+	op  replica.Op
 	key []byte // of a string, so it never changes
 
 	// Guarded by mu.
@@ -55,6 +56,9 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	start, first := run.Now(), len(targets)
 	if len(need.Groups) == 0 {
 		first = withSlowOwner(targets, need.Count, start)
+	}
+	if c.op = replica.OpRead; c.stranded(f.Level) {
+		c.op = replica.OpReadStranded
 	}
 	c.key, c.targets, c.head = bytesOf(f.Key), append(c.targets[:0], targets...), c.head[:0]
 	q := replica.Request{Epoch: v.Number, Stamp: c.store.Clock.Now(), Key: c.key}
@@ -126,7 +130,7 @@ func (c *readCall) ask(i int) {
 	}
 	c.refs.Add(1)
 	if t, size := &c.targets[i], len(c.head)/len(c.targets); !t.Local() {
-		if err := t.Peer.Call(replica.OpRead, c.deadline, c.head[i*size:(i+1)*size], nil, c, uint64(i)); err != nil {
+		if err := t.Peer.Call(c.op, c.deadline, c.head[i*size:(i+1)*size], nil, c, uint64(i)); err != nil {
 			c.note(i, store.Copy{}, 0, errs.FromSend(err))
 		}
 	} else if !c.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) }) && !c.store.Go(func() {

@@ -59,7 +59,7 @@ func (s *Scan) Page(ctx context.Context) (records []replica.KeyRecord, more bool
 	}
 	failed := map[uint64]error{} // by UID: these are not asked for this page again
 	for range maxAttempts + 2*replica.MaxOwners {
-		v, err := s.readable(ctx, deadline)
+		v, err := s.readable(ctx, s.level, deadline)
 		if err = cmp.Or(err, s.cluster.CheckTime()); err != nil { // a scan is never handed over
 			return nil, false, f.Because(err)
 		}

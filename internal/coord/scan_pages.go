@@ -21,6 +21,10 @@ func (s *Scan) askPages(ctx context.Context, v *cluster.View, chosen []cluster.T
 		page replica.ScanReply
 		err  error
 	}
+	op := replica.OpScan
+	if s.stranded(s.level) {
+		op = replica.OpScanStranded
+	}
 	start, replies := run.Now(), make(chan reply, len(chosen))
 	for i, t := range chosen {
 		q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: s.lo, Hi: hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
@@ -32,7 +36,7 @@ func (s *Scan) askPages(ctx context.Context, v *cluster.View, chosen []cluster.T
 		}
 		var err error
 		if !t.Local() {
-			err = s.cluster.Send(t.Node, replica.OpScan, q.Append(nil), nil, deadline, func(a cluster.Answer) { done(cluster.Decode(a, replica.DecodeScanReply)) })
+			err = s.cluster.Send(t.Node, op, q.Append(nil), nil, deadline, func(a cluster.Answer) { done(cluster.Decode(a, replica.DecodeScanReply)) })
 		} else if !s.store.Go(func() { done(s.owner.Page(&q, deadline)) }) {
 			err = errs.Overloaded
 		}

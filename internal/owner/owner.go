@@ -31,5 +31,7 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transpor
 	cl.Handle(replica.OpRead, o.serveRead)
 	cl.HandleLater(replica.OpReadMany, o.serveReadMany)
 	cl.HandleLater(replica.OpScan, o.serveScan)
+	cl.Handle(replica.OpReadStranded, o.serveRead)
+	cl.HandleLater(replica.OpScanStranded, o.serveScan)
 	return o
 }

@@ -15,8 +15,8 @@ const digestAbove = 512
 
 // readable reports whether an admitted read may be served now. If not it has dealt with it.
 func (o *Owner) readable(r cluster.Request) bool {
-	switch {
-	case !o.cluster.Trusted():
+	switch stranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded; {
+	case !o.cluster.Trusted() && !(stranded && o.cluster.Stranded()):
 		r.Answer(replica.NotReady)
 	case o.store.Fence.Raised():
 		r.RetryAfter(o.store.Fence.Await)

@@ -1,0 +1,81 @@
+package cluster
+
+import (
+	"fmt"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
+)
+
+// Two processes may run under one member's name, each on a copy of its directory. If both
+// counted, quorums would not intersect. So a member refuses the second one for as long as it is
+// connected to the first (rule: one-holder).
+
+// holderOf gives the address of another live process with the sender's name, or "".
+func (c *Cluster) holderOf(r *transport.Request) string {
+	v := c.View()
+	if v == nil || r.From.Cluster == [16]byte{} { // the agreement of epochs judges joiners
+		return ""
+	}
+	i := v.Ring.Index(r.From.Node)
+	if i < 0 || v.Nodes[i].Addr == r.From.Addr {
+		return ""
+	}
+	n, holder := &v.Nodes[i], transport.Identity{}
+	switch {
+	case r.Op == replica.OpTopology && v.Predecessors(n.UID) != nil:
+	// It may be a directory that was replaced, and has to learn that.
+	case n.Local() && c.Ready():
+		holder = c.identity()
+	case !n.Local() && n.Up():
+		holder = n.Peer.Remote()
+	}
+	if holder.Node != n.ID || holder.Boot == r.From.Boot {
+		return ""
+	}
+	return n.Addr
+}
+
+// A rival is another process that some member takes for this node.
+type rival struct {
+	addr        string
+	since, last time.Time // this node was refused because of it, without a pause
+}
+
+// noteRival takes in a member's refusal.
+func (m *members) noteRival(from *Node, addr string) {
+	r := &rival{addr, run.Now(), run.Now()}
+	if old := m.currentRival(); old != nil {
+		r.since = old.since
+	}
+	m.rival.Store(r)
+	m.hear(from.Addr, m.View().Number+1) // perhaps this directory was replaced
+}
+
+// currentRival is nil unless this node was refused within the last two rounds of gossip.
+func (m *members) currentRival() *rival {
+	if r := m.rival.Load(); r != nil && run.Since(r.last) < 5*m.cfg.GossipInterval/2 {
+		return r
+	}
+	return nil
+}
+
+// Error says what to do.
+func (r *rival) Error() string {
+	return fmt.Sprintf("the members know a running node of this name at %s, so this directory may be a copy of its; stop this node, or stop that one and start this one again", r.addr)
+}
+
+// checkRival takes a node out of service for good that is kept from a majority for longer than
+// a dead rival can seem alive. Otherwise it would take over whenever the other one restarts.
+func (m *members) checkRival() error {
+	r := m.currentRival()
+	if r == nil || r.last.Sub(r.since) < 2*m.cfg.deadAfter() || m.Ready() && m.clocks.known() >= replica.Majority(len(m.View().Nodes)) {
+		return nil
+	}
+	m.started.Store(false) // it answers nobody any more
+	m.ready.Store(false)
+	return fmt.Errorf("%w: %w", errs.JoinRefused, r)
+}
