@@ -35,7 +35,11 @@ func TestCluster(t *testing.T) {
 			require.Equal(t, fmt.Sprint("w", i), string(it.Value))
 		}
 		t.Log("done at", c.Now(), c.Trace())
-		time.Sleep(time.Hour)
-		t.Log("an hour later", c.Now(), c.Trace())
+		idle := time.Hour
+		if testing.Short() {
+			idle = 3 * time.Minute
+		}
+		time.Sleep(idle)
+		t.Log("idle until", c.Now(), c.Trace())
 	})
 }

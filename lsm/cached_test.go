@@ -210,6 +210,9 @@ func TestCachedTwin(t *testing.T) {
 
 // TestCacheDefences: each rule is needed. Without it some run gives a wrong answer.
 func TestCacheDefences(t *testing.T) {
+	if testing.Short() {
+		t.Skip("TestCachedTwin has the same runs with all rules")
+	}
 	for name, rule := range map[string]string{
 		"write-through":   "WriteThrough",
 		"fill-generation": "FillGeneration",
