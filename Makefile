@@ -1,10 +1,10 @@
 # The targets are short names; what CI runs is in .ci/run, step by step.
 
-.PHONY: check test race fuzz sim bench bench-engine torture cover ci
+.PHONY: check test race fuzz sim thorough bench bench-engine torture cover ci
 
 # Before every commit: all that is quick.
 check:
-	bash .ci/run format vet staticcheck imports race fuzz simulation
+	bash .ci/run format vet staticcheck imports race fuzz simulation thorough
 
 test:
 	go test ./...
@@ -19,6 +19,10 @@ fuzz:
 # SEEDS=10000 make sim runs more simulated clusters.
 sim:
 	bash .ci/run simulation
+
+# Every crash point of the engine, every state of the searches, the rolling upgrade.
+thorough:
+	bash .ci/run thorough
 
 # Micro-benchmarks beside the code. Comparisons with other stores are in bench/.
 bench:
