@@ -27,8 +27,6 @@ func (o *Options) validate() error {
 		return badOption("Partitions is %d; use a power of two up to %d", o.Partitions, MaxPartitions)
 	case !(o.Weight >= 0 && o.Weight <= 1000):
 		return badOption("Weight is %v; use 0 to 1000", o.Weight)
-	case o.Weight == 0 && !o.Proxy:
-		return badOption("Weight is 0; set Proxy for a member that owns nothing")
 	case o.Proxy && len(o.Seeds) == 0:
 		return badOption("Proxy needs Seeds: a cluster's first member must own data")
 	case o.MaxKeyBytes < 1 || o.MaxKeyBytes > store.MaxKeyBytes:
@@ -74,7 +72,7 @@ func (o *Options) validate() error {
 
 const (
 	maxNameBytes   = 128
-	maxMemoryBytes = min(1<<40, math.MaxInt/2) // of what an address can say
+	maxMemoryBytes = min(1<<40, math.MaxInt/2) // less on 32-bit systems
 )
 
 // isName reports whether s can stand in a table and a log: it is printable, with no

@@ -78,7 +78,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	}
 	owners, began := v.Ring.Owners(e.Partition), run.Now()
 	e.Replicas = make([]ReplicaState, len(owners))
-	testimonies := db.inspect.Explain(v, []byte(key), deadline)
+	reports := db.inspect.Explain(v, []byte(key), deadline)
 	var reads sync.WaitGroup
 	for n, i := range owners {
 		reads.Go(func() {
@@ -88,7 +88,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	}
 	reads.Wait()
 	var highest replica.Horizon
-	for from, t := range testimonies(ctx) {
+	for from, t := range reports(ctx) {
 		if t.Err != nil {
 			e.Silent = append(e.Silent, ReplicaError{Node: v.Nodes[from].ID, Err: t.Err, Took: run.Since(began)})
 			continue

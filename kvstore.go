@@ -50,10 +50,11 @@ func Open(dir string, o *Options) (*DB, error) {
 		return nil, errors.Join(err, db.release())
 	}
 	db.store.Start()
+	db.cluster.Start() // before anything dials: only now does the node tell who it is
 	db.coord.Start()
 	db.hints.Start()
 	db.repair.Start()
-	db.cluster.Start()
+	db.cluster.AwaitFounding()
 	return db, nil
 }
 
@@ -125,6 +126,7 @@ func (db *DB) release() error {
 	err := db.cluster.Close()
 	if db.coord != nil {
 		db.coord.Close()
+		defer db.repair.Close()
 	}
 	db.life.Workers.Wait()
 	return errors.Join(err, db.store.Close())

@@ -94,7 +94,7 @@ func (db *DB) Metrics() Metrics {
 		Damages: r.Damages.Load(), Healed: r.Healed.Load(), Missing: r.Missing.Load(),
 
 		Rounds: db.store.Horizons.Raised.Load(), Incomplete: db.store.Damage.Incomplete().Len(),
-		Engine: db.store.Engine().Metrics(), Expired: db.cluster.Dropped.Load(), Transport: db.cluster.Metrics(),
+		Engine: db.store.Engine().Metrics(), Expired: db.cluster.ExpiredRequests.Load(), Transport: db.cluster.Metrics(),
 	}
 	for _, kept := range db.hints.Pending() {
 		m.PendingHints += kept.Hints

@@ -14,8 +14,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// This file is both ends of OpClock. Each field has 8 bytes; older versions know only the
-// forms without the brackets.
+// This file is both ends of OpClock. Each field has 8 bytes; version 0.1.0 knows only the
+// forms without the brackets. A request of one byte is a probe: see health.go.
 //
 //	request: UID | actor | stamp reached [| 1]
 //	reply:   wall time | highest stamp reached by the asker's other starts [| stamp | shared | epoch]

@@ -86,14 +86,15 @@ func (c *Cluster) CheckStamps() error {
 	return nil
 }
 
-// compare judges the local clock anew and asks every live member for its time.
+// compare judges the local clock anew and asks every live member for its time. One that seems
+// dead but is connected is asked too: it may be refusing this node's gossip as a duplicate's.
 func (c *clocks) compare() {
 	c.mu.Lock()
 	c.judgeLocked()
 	c.mu.Unlock()
 	v := c.View()
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; !n.Local() && !n.Dead {
+		if n := &v.Nodes[i]; !n.Local() && (!n.Dead || n.Peer.Remote().Node != "") {
 			c.ask(n, true)
 		}
 	}
@@ -105,6 +106,12 @@ func (c *clocks) note(id string, r reading) {
 	defer c.mu.Unlock()
 	c.mu.readings[id] = r
 	c.judgeLocked()
+}
+
+func (c *clocks) forget(id string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.mu.readings, id)
 }
 
 func (c *clocks) expireLocked() {

@@ -42,8 +42,8 @@ func (c *Config) deadAfter() time.Duration { return 2*c.SuspectAfter + 5*c.Gossi
 
 // A Cluster is one node's membership.
 type Cluster struct {
-	// Dropped counts requests whose senders had given up when their turn came.
-	Dropped atomic.Uint64
+	// ExpiredRequests counts requests whose senders had given up when their turn came.
+	ExpiredRequests atomic.Uint64
 
 	life     *run.Life
 	store    *store.Store
@@ -57,7 +57,11 @@ type Cluster struct {
 	started atomic.Bool // connections arrive as soon as the listener is open
 	trusted atomic.Bool
 	ready   atomic.Bool
-	opened  time.Time
+	retired atomic.Bool // it is a duplicate, and answers nobody any more
+
+	// Set by Start.
+	opened   time.Time
+	mayFound bool
 }
 
 // New returns a cluster that does nothing before Listen and Start.
@@ -125,17 +129,19 @@ func (c *Cluster) identity() transport.Identity {
 	return id
 }
 
-// Start has the node take part. One that may form a cluster waits a moment for that, so
-// that its first calls succeed like those of a node without seeds.
+// Start has the node take part.
 func (c *Cluster) Start() {
-	m := c.members
-	founds := m.first != nil
-	c.opened = run.Now()
+	c.opened, c.mayFound = run.Now(), c.members.first != nil
 	c.started.Store(true)
-	c.life.Go(m.loop)
-	m.seeds.watch(c.life)
-	if founds {
-		_, _ = run.Wait(c.life.Context(), run.Now().Add(foundSoon), m.settled)
+	c.life.Go(c.members.loop)
+	c.members.seeds.watch(c.life)
+}
+
+// AwaitFounding waits a moment if this node may form a cluster, so that its first calls succeed
+// like those of a node without seeds.
+func (c *Cluster) AwaitFounding() {
+	if c.mayFound {
+		_, _ = run.Wait(c.life.Context(), run.Now().Add(foundSoon), c.members.settled)
 	}
 }
 

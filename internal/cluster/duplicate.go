@@ -45,17 +45,21 @@ type rival struct {
 	since, last time.Time // this node was refused because of it, without a pause
 }
 
-// noteRival takes in a member's refusal.
+// noteRival takes in a member's refusal. A node that it leaves without a majority stops serving.
 func (m *members) noteRival(from *Node, addr string) {
 	r := &rival{addr, run.Now(), run.Now()}
 	if old := m.currentRival(); old != nil {
 		r.since = old.since
 	}
 	m.rival.Store(r)
+	if m.clocks.forget(from.ID); m.clocks.known() < replica.Majority(len(m.View().Nodes)) {
+		m.ready.Store(false)
+		m.trusted.Store(false)
+	}
 	m.hear(from.Addr, m.View().Number+1) // perhaps this directory was replaced
 }
 
-// currentRival is nil unless this node was refused within the last two rounds of gossip.
+// currentRival is nil unless this node was refused in one of the last two or three rounds of gossip.
 func (m *members) currentRival() *rival {
 	if r := m.rival.Load(); r != nil && run.Since(r.last) < 5*m.cfg.GossipInterval/2 {
 		return r
@@ -68,14 +72,14 @@ func (r *rival) Error() string {
 	return fmt.Sprintf("the members know a running node of this name at %s, so this directory may be a copy of its; stop this node, or stop that one and start this one again", r.addr)
 }
 
-// checkRival takes a node out of service for good that is kept from a majority for longer than
-// a dead rival can seem alive. Otherwise it would take over whenever the other one restarts.
+// checkRival retires a node that refusals have kept from being ready for longer than a dead rival
+// can seem alive. Otherwise it would take over whenever the other one restarts.
 func (m *members) checkRival() error {
 	r := m.currentRival()
-	if r == nil || r.last.Sub(r.since) < 2*m.cfg.deadAfter() || m.Ready() && m.clocks.known() >= replica.Majority(len(m.View().Nodes)) {
+	if r == nil || r.last.Sub(r.since) < 2*m.cfg.deadAfter() || m.Ready() {
 		return nil
 	}
-	m.started.Store(false) // it answers nobody any more
-	m.ready.Store(false)
+	m.retired.Store(true)
+	m.trusted.Store(false)
 	return fmt.Errorf("%w: %w", errs.JoinRefused, r)
 }

@@ -16,8 +16,8 @@ import (
 // Ready reports whether this node coordinates calls.
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
-// Trusted reports whether a majority was asked if the directory is an older copy of
-// itself. Until then nobody may read from it (rule: older-copy).
+// Trusted reports whether a majority has told what it remembers of this node, which would expose
+// a directory restored from an old backup. Until then no quorum reads it (rule: older-copy).
 func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 
 // Stranded reports whether this member has looked for a majority since its start, in vain, for as
@@ -159,14 +159,13 @@ func (m *members) notMember() error {
 	if len(addrs) == 0 && why == nil && len(m.seeds.names) == 0 {
 		return fmt.Errorf("Options.Seeds has no other address than %s, which is what this node tells as its own; correct Advertise or Listen if another node is there, else add a seed, or leave Seeds out to form a new cluster", m.seeds.own)
 	}
-	outside, silent := 0, 0
+	outside := 0
 	for _, addr := range addrs {
 		p := m.mux.Peer(addr)
 		switch err := p.Err(); {
 		case err != nil:
 			why = append(why, fmt.Errorf("%s: %w", addr, err))
-		case p.Remote().Node == "" || p.Remote().Boot == m.store.Self.Actor:
-			silent++
+		case p.Remote().Node == "" || p.Remote().Boot == m.store.Self.Actor: // silent, or this node
 		case m.outside(addr):
 			outside++
 		default:

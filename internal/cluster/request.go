@@ -34,7 +34,7 @@ func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
 }
 
 func (c *Cluster) dispatch(r *transport.Request) {
-	if !c.started.Load() {
+	if !c.started.Load() || c.retired.Load() {
 		r.Fail(uint8(replica.NotReady), "not in service")
 		return
 	}
@@ -133,6 +133,6 @@ func (c *Cluster) Expired(deadline time.Time) bool {
 	if !defences.Expiry || !run.Now().After(deadline) {
 		return false
 	}
-	c.Dropped.Add(1)
+	c.ExpiredRequests.Add(1)
 	return true
 }

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -24,7 +23,8 @@ type View struct {
 	// an epoch and must not be modified.
 	Groups func() []Group
 
-	replaced chan struct{} // closed when there is a newer view
+	shared   func() map[uint64]ring.Set // by UID, once an epoch
+	replaced chan struct{}              // closed when there is a newer view
 }
 
 // A Node is one member of a view.
@@ -96,31 +96,32 @@ func (v *View) Fallbacks(p int) []int32 {
 	return v.Ring.AppendPreference(nil, p)[len(v.Ring.Owners(p)):]
 }
 
-// Shared are the partitions that both this node and the member uid own.
-func (v *View) Shared(uid uint64) ring.Set {
-	shared := v.Ring.NewSet()
-	for _, g := range v.Groups() {
-		if slices.Contains(g.Owners, uid) {
-			for p := range g.Partitions.All() {
-				shared.Add(p)
+// Shared are the partitions that both this node and the member uid own. They must not be
+// modified.
+func (v *View) Shared(uid uint64) ring.Set { return v.shared()[uid] }
+
+func (v *View) sharedByUID() map[uint64]ring.Set {
+	shared := map[uint64]ring.Set{}
+	for p := range v.Owned.All() {
+		for _, uid := range v.Owners(p) {
+			if shared[uid] == nil {
+				shared[uid] = v.Ring.NewSet()
 			}
+			shared[uid].Add(p)
 		}
 	}
 	return shared
 }
 
 func (v *View) groups() (groups []Group) {
-	byOwners := map[string]Group{}
+	index := map[string]int{} // in groups, by owners
 	for p := range v.Owned.All() {
 		owners := v.Owners(p)
 		name := fmt.Sprint(owners)
-		if _, ok := byOwners[name]; !ok {
-			byOwners[name] = Group{owners, v.Ring.NewSet()}
+		if _, ok := index[name]; !ok {
+			index[name], groups = len(groups), append(groups, Group{owners, v.Ring.NewSet()})
 		}
-		byOwners[name].Partitions.Add(p)
-	}
-	for _, name := range slices.Sorted(maps.Keys(byOwners)) {
-		groups = append(groups, byOwners[name])
+		groups[index[name]].Partitions.Add(p)
 	}
 	return groups
 }
@@ -133,8 +134,10 @@ func (m *members) publish() {
 	}
 	v := &View{Place: place, replaced: make(chan struct{})}
 	newEpoch := old == nil || old.Place != place
-	if v.Groups = sync.OnceValue(v.groups); !newEpoch {
-		v.Groups = old.Groups
+	if newEpoch {
+		v.Groups, v.shared = sync.OnceValue(v.groups), sync.OnceValue(v.sharedByUID)
+	} else {
+		v.Groups, v.shared = old.Groups, old.shared
 	}
 	if m.gossip != nil {
 		m.advertise()

@@ -27,7 +27,7 @@ type result struct {
 // reads first.
 func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, error) {
 	if w.Op == OpDelete && !w.Replaces {
-		got, err := c.getInSession(ctx, w.Key, c.cfg.Read)
+		got, err := c.readForWrite(ctx, w.Key)
 		set, bad := got.Set()
 		if err = cmp.Or(err, bad); err != nil || !got.Found() {
 			return vclock.Version{}, asPartOf(OpDelete, err)

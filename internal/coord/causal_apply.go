@@ -40,6 +40,8 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 		return step, err
 	}
 	synced := make(chan error, 1)
+	// Like an exchanged record it was made from a complete owner's copy, so its old siblings
+	// need nobody to vouch for them. stillValid holds the new dot against the promise.
 	local := &store.Write{Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}}, Epoch: v.Number, Origin: store.Local, Source: replica.Exchanged}
 	local.Valid = func(p int) bool { return c.stillValid(v, p, &step) }
 	local.Done = func(err error) {

@@ -122,10 +122,11 @@ func (c *Coordinator) readable(ctx context.Context, level Level, deadline time.T
 	if c.stranded(level) {
 		return c.cluster.View(), nil
 	}
-	if c.cluster.Ready() {
-		if err := c.store.Fence.Await(ctx, deadline); err != nil {
-			return nil, err
-		}
+	if !c.cluster.Ready() {
+		return nil, c.cluster.NotReady()
+	}
+	if err := c.store.Fence.Await(ctx, deadline); err != nil {
+		return nil, err
 	}
 	return c.cluster.Serving()
 }

@@ -35,8 +35,9 @@ type line struct {
 
 // A waiter is the place of a node, which is known by its address; this node is "".
 type waiter struct {
-	node  string
-	first chan struct{} // closed when it is the first
+	node     string
+	admitted chan struct{} // closed by admit, which may be called again
+	admit    func()
 }
 
 // await waits until node is the first in line at key, or there is none.
@@ -49,7 +50,7 @@ func (p *precedence) await(ctx context.Context, key, node string, deadline time.
 	}
 	mine := l.places[l.join(node)]
 	p.mu.Unlock()
-	_, err := run.Wait(ctx, deadline, mine.first)
+	_, err := run.Wait(ctx, deadline, mine.admitted)
 	if err != nil {
 		p.leave(key, node)
 	}
@@ -86,6 +87,7 @@ func (p *precedence) leave(key, node string) {
 }
 
 func (p *precedence) removeLocked(key string, l *line, i int) {
+	l.places[i].admit() // other Updates of that node may wait in the same place
 	l.places = slices.Delete(l.places, i, i+1)
 	switch {
 	case i > 0:
@@ -100,11 +102,7 @@ func (p *precedence) removeLocked(key string, l *line, i int) {
 // admitLocked gives the first in line its turn, which lasts precedenceTime.
 func (p *precedence) admitLocked(key string, l *line) {
 	first := l.places[0]
-	select {
-	case <-first.first: // it has lost again
-	default:
-		close(first.first)
-	}
+	first.admit()
 	if l.timeout != nil {
 		l.timeout.Stop()
 	}
@@ -122,7 +120,8 @@ func (l *line) join(node string) int {
 	if i := l.find(node); i >= 0 {
 		return i
 	}
-	l.places = append(l.places, &waiter{node: node, first: make(chan struct{})})
+	admitted := make(chan struct{})
+	l.places = append(l.places, &waiter{node, admitted, sync.OnceFunc(func() { close(admitted) })})
 	return len(l.places) - 1
 }
 

@@ -23,8 +23,9 @@ type Write struct {
 	Causal, Replaces bool
 	Seen             vclock.Version
 
+	above vclock.Dot // it must be stamped above this
+
 	// Of a plain write.
-	above vclock.Dot     // it must be stamped above this
 	sent  replica.Record // once it is stamped
 	tried bool           // owners may have it already
 

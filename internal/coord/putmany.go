@@ -2,6 +2,7 @@ package coord
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -165,6 +166,9 @@ func (b *batch) countNext(ctx context.Context, until time.Time) bool {
 // keepHints has hints kept for the owners that missed an acknowledged write. It leaves the
 // wait for late answers to a worker.
 func (b *batch) keepHints(deadline time.Time) {
+	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
+		return
+	}
 	keep := func() {
 		for n := range b.keys {
 			if k := &b.keys[n]; k.acked.Found() {

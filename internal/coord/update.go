@@ -89,6 +89,9 @@ func (u *update) run(ctx context.Context, change func(vclock.Set) (Write, error)
 		return nil, err
 	}
 	for range 1 + maxReruns {
+		if u.life.Closing.Load() {
+			return nil, errs.Closed
+		}
 		shown, err := u.siblings()
 		if err != nil {
 			return nil, err
@@ -116,6 +119,14 @@ func (c *Coordinator) readForUpdate(ctx context.Context, key string) (replica.Re
 				break
 			}
 		}
+	}
+	return c.readForWrite(ctx, key)
+}
+
+// readForWrite reads what a write is made from. A stranded node's copy will not do for that.
+func (c *Coordinator) readForWrite(ctx context.Context, key string) (replica.Record, error) {
+	if c.cluster.Stranded() {
+		return replica.Record{}, c.cluster.NotReady()
 	}
 	got, err := c.getInSession(ctx, key, c.cfg.Read)
 	return got.Record, err

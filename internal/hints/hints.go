@@ -134,7 +134,7 @@ func (h *Hints) Count(v *cluster.View, rec replica.KeyRecord, owners []uint64, d
 	switch s := h.store.Accepts(); {
 	case s != replica.OK:
 		done(s)
-	case h.store.Place().Number != v.Number, h.store.Damage.Replacing(): // whose floor was lost
+	case h.store.Place().Number != v.Number, h.store.Damage.Replacing(): // the old directory had the floor
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, counted: true, done: done})

@@ -9,24 +9,24 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A Testimony is what one member says about a key, or why it does not.
-type Testimony struct {
+// A KeyReport is what one member says about a key, or why it does not.
+type KeyReport struct {
 	replica.ExplainReply
 	Err error
 }
 
 // Explain asks each member, in the order of v.Nodes, for its horizon of a key and for the
 // hints and marks that it keeps for the key's owners. It gives a function that waits for them.
-func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []Testimony {
+func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []KeyReport {
 	own := make(chan cluster.Answer, 1)
 	if !in.store.Go(func() { own <- cluster.Answer{Body: in.ownExplanation(v, key)} }) {
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
 	asked := in.askAll(v, replica.OpExplain, key, own, deadline)
-	return func(ctx context.Context) (all []Testimony) {
+	return func(ctx context.Context) (all []KeyReport) {
 		for _, a := range collect(ctx, asked, deadline) {
 			p, err := cluster.Decode(a, replica.DecodeExplainReply)
-			all = append(all, Testimony{p, err})
+			all = append(all, KeyReport{p, err})
 		}
 		return all
 	}

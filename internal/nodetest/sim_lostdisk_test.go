@@ -187,14 +187,8 @@ func TestSimLostDiskFound(t *testing.T) {
 		c.Stop(2)
 		c.PutDisk(2, old)
 		c.Restart(2)
-		var err error
-		for start := c.Now(); err == nil; time.Sleep(100 * time.Millisecond) {
-			require.Less(c.T, c.Now()-start, time.Minute)
-			_, err = c.Node(2).DB().Put(ctx, "other", nil, kvstore.One)
-			if errors.Is(err, kvstore.ErrNotReady) && readyError(c, 2) == nil {
-				err = nil // not yet
-			}
-		}
+		require.Error(c.T, readyError(c, 2))
+		_, err := c.Node(2).DB().Put(ctx, "other", nil, kvstore.One)
 		require.ErrorIs(c.T, err, kvstore.ErrNotReady)
 		require.False(c.T, kvstore.Retryable(err))
 		err = readyError(c, 2)

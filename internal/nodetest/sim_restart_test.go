@@ -44,7 +44,9 @@ func TestSimRestartsBehind(t *testing.T) {
 // through any of them. They serve nothing else until the majority is back.
 func TestSimStranded(t *testing.T) {
 	for _, nodes := range []int{2, 3, 4} {
-		simulate(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
+		simulate(t, 1, &kvtest.Options{Nodes: nodes, Configure: func(_ int, o *kvstore.Options) {
+			o.Read, o.Conflicts = kvstore.One, kvstore.KeepSiblings
+		}}, func(c *kvtest.Cluster) {
 			waitMembers(c, nodes)
 			c.Settle()
 			var keys []string
@@ -84,12 +86,14 @@ func TestSimStranded(t *testing.T) {
 				require.ErrorIs(c.T, err, kvstore.ErrNotReady)
 			}
 
+			require.ErrorIs(c.T, db.Delete(ctx, "unknown here"), kvstore.ErrNotReady)
+
 			for i := nodes / 2; i < nodes; i++ {
 				c.Restart(i)
 			}
 			c.Settle()
 			put(c, 0, "k", 1)
-			get(c, 0, "k", 1)
+			get(c, 0, "k", 1, kvstore.Quorum)
 		})
 	}
 }
@@ -162,6 +166,9 @@ func TestSimMovedDirectory(t *testing.T) {
 			if how == "vanished" { // and turns up again: now it is the one too many
 				time.Sleep(5 * time.Second)
 				c.Heal()
+				for start := c.Now(); readyError(c, 2) == nil; time.Sleep(100 * time.Millisecond) {
+					require.Less(c.T, c.Now()-start, 10*time.Second, "it still serves")
+				}
 				time.Sleep(time.Minute)
 				require.ErrorIs(c.T, readyError(c, 2), kvstore.ErrJoinRefused)
 			}

@@ -53,6 +53,10 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	if r.AdmitKey(err, &q) == nil {
 		return
 	}
+	if o.store.Clock.ObserveRecord(&q.Record) != nil { // before an empty node counts as having data
+		r.Answer(replica.ClockSkew)
+		return
+	}
 	o.Counts.Writes.Add(1)
 	w, _ := remoteWrites.Get().(*remoteWrite)
 	if w == nil {

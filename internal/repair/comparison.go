@@ -47,13 +47,13 @@ type comparison struct {
 	// floors are, by partition, the lower of the two sides' horizons; ownFloors are this
 	// node's when the exchange began.
 	floors, ownFloors []vclock.Dot
-	// incomplete are the partitions of which this node lost data, or nil. With salvage what
-	// is left of them is compared; otherwise they are left out.
+	// incomplete are the partitions of which this node lost data, or nil. With salvage (Rest
+	// in the message) what is left of them is compared; otherwise they are left out.
 	incomplete ring.Set
 	salvage    bool
 	// routine says that nobody waits for the exchange and that others will follow. It then
 	// takes a small share of a core while clients write. Other exchanges keep their pace,
-	// or they might fall behind the clients.
+	// or they might fall behind the clients. It is Patient in the message.
 	routine bool
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
@@ -165,6 +166,8 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 			deletes = append(deletes, replica.KeyRecord{Key: key, Record: rec})
 		}
 	}
-	_, err := x.take(deletes)
-	return err
+	if n, err := x.take(deletes); n < len(deletes) {
+		return cmp.Or(err, errs.Behind)
+	}
+	return nil
 }

@@ -55,7 +55,11 @@ func (r *Repair) heal(loss *store.Loss) time.Duration {
 	if wait := vclock.StampTime(loss.UpTo).Add(damage.HealsAfter() - r.life.MaxClockOffset).Sub(r.store.Clock.Time()); wait > 0 {
 		return wait + time.Millisecond
 	}
-	for _, g := range groupsOf(v, damage.Incomplete()) {
+	incomplete := damage.Incomplete()
+	for _, g := range v.Groups() {
+		if g.Partitions = g.Partitions.Intersect(incomplete); g.Partitions.Len() == 0 {
+			continue
+		}
 		if err := r.healGroup(v, g, *loss); err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
 		}
@@ -70,17 +74,6 @@ func (r *Repair) heal(loss *store.Loss) time.Duration {
 		log.Warn("kvstore: after a restart new damage may keep this node from taking writes", "err", err)
 	}
 	return 0
-}
-
-// groupsOf groups the owned ones of some partitions by their owners, in the order of tokens.
-func groupsOf(v *cluster.View, partitions ring.Set) (groups []cluster.Group) {
-	for _, g := range v.Groups() {
-		if g.Partitions.Overlaps(partitions) {
-			groups = append(groups, cluster.Group{Owners: g.Owners, Partitions: g.Partitions.Intersect(partitions)})
-		}
-	}
-	slices.SortFunc(groups, func(a, b cluster.Group) int { return slices.Compare(a.Partitions.List(), b.Partitions.List()) })
-	return groups
 }
 
 // prepareHeal does the part of a heal that needs no other node.

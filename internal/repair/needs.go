@@ -50,17 +50,18 @@ func (n *needs) note(p int, upTo uint64) {
 	n.mu.byPartition[p] = next
 }
 
-// due adds to a set the waiting needs that a cut covers. One that was noted again meanwhile
+// due gives the waiting needs that a cut covers. One that was noted again meanwhile
 // will be due once more.
-func (n *needs) due(cut uint64, into ring.Set) {
+func (n *needs) due(cut uint64, partitions int) (due []uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for p, old := range n.mu.byPartition {
-		if old.waiting && old.first < cut { // strictly: a millisecond has many stamps
-			into.Add(p)
+		if p < partitions && old.waiting && old.first < cut { // strictly: a millisecond has many stamps
+			due = append(due, uint32(p))
 			n.mu.byPartition[p] = need{old.last >= cut, old.last, old.last}
 		}
 	}
+	return due
 }
 
 // Needs are the partitions that this node has to exchange.
@@ -73,13 +74,10 @@ func (r *Repair) needsWhere(keep func(need) bool) ring.Set {
 	}
 	r.needs.mu.Lock()
 	defer r.needs.mu.Unlock()
-	set := place.Ring.NewSet()
-	for p, n := range r.needs.mu.byPartition {
-		if keep(n) {
-			set.Add(p)
-		}
-	}
-	return set
+	return place.Ring.Select(func(p int) bool {
+		n, ok := r.needs.mu.byPartition[p]
+		return ok && keep(n)
+	})
 }
 
 func needKey(p int) string { return fmt.Sprintf("%s%05d", store.KeyExchange, p) }
@@ -87,8 +85,8 @@ func needKey(p int) string { return fmt.Sprintf("%s%05d", store.KeyExchange, p) 
 func (r *Repair) loadNeeds() {
 	r.needs.init()
 	for _, digits := range r.store.Keys.Under(store.KeyExchange) {
-		if p, err := strconv.Atoi(digits); err == nil {
-			r.needs.note(p, r.store.Clock.In(r.life.MaxClockOffset))
+		if p, err := strconv.ParseUint(digits, 10, 16); err == nil {
+			r.needs.note(int(p), r.store.Clock.In(r.life.MaxClockOffset))
 		}
 	}
 }

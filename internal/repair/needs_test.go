@@ -4,8 +4,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"example.com/kvstore/ring"
 )
 
 // TestNeedsDue: a need waits for a cut that covers it. One that is noted again and again waits
@@ -18,8 +16,7 @@ func TestNeedsDue(t *testing.T) {
 		if now <= 16 {
 			n.note(7, now+1)
 		}
-		set := make(ring.Set, 1)
-		if n.due(now-3, set); set.Has(7) {
+		if n.due(now-3, 8) != nil {
 			due = append(due, now)
 		}
 	}

@@ -55,7 +55,7 @@ func (r *Repair) serveRound(q cluster.Request) {
 // doStep does this node's part in one step. It waits for a merge until the deadline.
 func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
-	partitions := v.Ring.Select(ring.Set(m.Partitions).Has) // without the actors behind them
+	partitions := v.Ring.Select(ring.Set(m.Partitions).Has) // the message may append actors to the bitmap
 	isGroup := func(g cluster.Group) bool {
 		return slices.Equal(g.Owners, m.Owners) && partitions.Without(g.Partitions).Len() == 0
 	}

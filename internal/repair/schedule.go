@@ -40,8 +40,8 @@ func (r *Repair) nextExchange(v *cluster.View, rota *replica.Rota) (replica.Exch
 		}
 	}
 	shared := func(uid uint64) []uint32 { return byUID[uid] }
-	due := v.Ring.NewSet(rota.KeepShared(shared)...) // those whose owners have changed
-	r.needs.due(r.cutNow(), due)
+	ownersChanged := rota.KeepShared(shared)
+	due := v.Ring.NewSet(append(r.needs.due(r.cutNow(), v.Ring.Partitions()), ownersChanged...)...)
 	for p := range due.Intersect(v.Owned).All() {
 		rota.Need(uint32(p), r.others(v.Owners(p)))
 	}

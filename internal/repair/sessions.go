@@ -78,3 +78,14 @@ func (ss *sessions) end(id uint64) {
 		ss.places.Unlock()
 	}
 }
+
+// Close drops the open sessions, whose timers would keep the node in memory. No more requests
+// may arrive.
+func (r *Repair) Close() {
+	r.sessions.mu.Lock()
+	defer r.sessions.mu.Unlock()
+	for _, s := range r.sessions.mu.open {
+		s.expiry.Stop()
+	}
+	clear(r.sessions.mu.open)
+}

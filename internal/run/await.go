@@ -5,14 +5,13 @@ import (
 	"time"
 )
 
-// Await speaks after Quietly, and then every awaitEvery.
+// Await is silent for Quietly, and then reports every awaitEvery.
 const (
 	Quietly    = 5 * time.Second
 	awaitEvery = time.Minute
 )
 
-// Await is wait, for somebody who looks at a program that does not end: say is called while it
-// takes long.
+// Await calls wait, and calls say now and then while that takes long.
 func Await(wait, say func()) {
 	done := make(chan struct{})
 	var saying sync.WaitGroup

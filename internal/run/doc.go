@@ -5,7 +5,7 @@
 // on the old state.
 //
 // Rules:
-//   - Every goroutine is started through a Life or Workers, so Close can wait for it.
+//   - A goroutine that outlives its caller is started by a Life or Workers, so Close waits for it.
 //   - A wait for one channel goes through Wait, so it ends with the same errors everywhere.
 //   - A lock held across I/O is a Semaphore: under simulated time a goroutine that is
 //     blocked on a mutex stops the clock.

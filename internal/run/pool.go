@@ -3,8 +3,7 @@ package run
 import "sync"
 
 // A Pool hands out states, at most limit at a time, and keeps them for
-// ever, so that the sweeper can walk those in use without a registration for
-// each.
+// ever, so that those in use can be visited without registering each.
 type Pool[T any] struct {
 	limit int
 	make  func() *T

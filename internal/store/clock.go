@@ -28,10 +28,10 @@ type Clock struct {
 	stamps *vclock.Clock
 	shared atomic.Pointer[SharedTime] // nil until it is known
 
-	floor   uint64        // the ceiling that this start found
-	resumed uint64        // where stamps went on from: the floor, or a higher promise
-	reached atomic.Uint64 // see Reached
-	used    atomic.Bool   // stamps were issued, or writes taken, since the ceiling last rose
+	oldCeiling uint64        // the one that this start found
+	resumed    uint64        // where stamps went on from: that, or a higher promise
+	reached    atomic.Uint64 // see Reached
+	used       atomic.Bool   // stamps were issued, or writes taken, since the ceiling last rose
 
 	saving  run.Semaphore // held across the sync; guards ceiling
 	ceiling uint64
@@ -49,18 +49,18 @@ type raise struct {
 }
 
 func (c *Clock) load(life *run.Life, keys *Keys) error {
-	floor, err := keys.Number(keyCeiling)
+	old, err := keys.Number(keyCeiling)
 	if err != nil {
 		return err
 	}
 	if !defences.Ceiling {
-		floor = 0
+		old = 0
 	}
 	c.life, c.keys, c.saving = life, keys, run.NewSemaphore(1)
-	c.floor, c.resumed, c.ceiling = floor, floor, floor
-	c.stamps = vclock.NewClock(c.Time, life.MaxClockOffset, floor)
-	c.stamps.SetCeiling(floor)
-	c.reached.Store(floor)
+	c.oldCeiling, c.resumed, c.ceiling = old, old, old
+	c.stamps = vclock.NewClock(c.Time, life.MaxClockOffset, old)
+	c.stamps.SetCeiling(old)
+	c.reached.Store(old)
 	return nil
 }
 
@@ -76,12 +76,12 @@ func (c *Clock) Reached() uint64 { return c.reached.Load() }
 
 // RolledBack reports whether the directory is older than an earlier start that had
 // reached this stamp.
-func (c *Clock) RolledBack(reached uint64) bool { return reached > c.floor }
+func (c *Clock) RolledBack(reached uint64) bool { return reached > c.oldCeiling }
 
 // StartsIn is how long a node waits after a crash for the time to pass its earlier stamps.
 // If that is longer than a ceiling explains it is 0: others coordinate its writes meanwhile.
 func (c *Clock) StartsIn() time.Duration {
-	if d := vclock.StampTime(c.floor).Sub(c.publicTime(c.life.Clock())); d <= ceilingAhead {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(c.life.Clock())); d <= ceilingAhead {
 		return max(d, 0)
 	}
 	return 0
@@ -92,7 +92,7 @@ func (c *Clock) StartsIn() time.Duration {
 func (c *Clock) Now() uint64 {
 	wall := c.life.Clock()
 	t, last := c.publicTime(wall), c.Last()
-	if vclock.StampTime(c.floor).After(t) || c.excessAt(last, wall, t) > 0 {
+	if vclock.StampTime(c.oldCeiling).After(t) || c.excessAt(last, wall, t) > 0 {
 		return 0
 	}
 	return max(vclock.NewStamp(t), last)

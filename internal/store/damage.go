@@ -179,11 +179,13 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, floors []vclock.Dot, began 
 		t.promised[p].Store(max(t.promised[p].Load(), l.UpTo, floors[p].Stamp))
 		t.recorded[p].Store(floors[p].Stamp)
 	}
-	if err := s.Horizons.saveLocked(partitions); err != nil { // also syncs what was fetched
-		return err
+	err := s.Horizons.saveLocked(partitions) // also syncs what was fetched
+	if err == nil {
+		err = errs.FromEngine(s.tree.Healed(clip(s.Place(), l.ranges, partitions)...))
 	}
-	if err := s.tree.Healed(clip(s.Place(), l.ranges, partitions)...); err != nil {
-		return errs.FromEngine(err)
+	if err != nil {
+		t.forget(partitions) // or Take would ignore the deletes of the next attempt
+		return err
 	}
 	for p := range partitions.All() {
 		t.purgeable[p].Store(floors[p].Stamp)

@@ -15,6 +15,7 @@
 //     changes an epoch, a promise or a horizon drains the passage and then syncs. So all
 //     that was accepted under the old state is durable before the new one is told.
 //   - Memory may be ahead of the disk only where that refuses more.
+//   - Under a lazy SyncPolicy, "synced" means for user records "in the log's buffer".
 //
 // It knows no other node and sends nothing. All other packages of the node may call it.
 package store

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/vclock"
 )
@@ -52,6 +53,9 @@ type Keys struct {
 	// Set. No stamp is issued before a ceiling was set, so that precedes all local writes;
 	// for those of other nodes see Store.Accepts.
 	deferred atomic.Pointer[[]Setting]
+	// flushing is held by the Set that carries deferred, so that no second one writes those
+	// values over newer ones.
+	flushing run.Semaphore
 }
 
 // A Setting is a key and its new value.
@@ -122,6 +126,10 @@ func (k *Keys) all() []lsm.Record {
 
 // Set stores the settings in one group of the log.
 func (k *Keys) Set(settings ...Setting) error {
+	if k.deferred.Load() != nil {
+		k.flushing.Lock()
+		defer k.flushing.Unlock()
+	}
 	deferred := k.deferred.Load()
 	if deferred != nil {
 		for _, x := range *deferred {

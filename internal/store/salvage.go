@@ -42,8 +42,9 @@ func (d *Damage) loadKeys() error {
 				return err
 			}
 		default:
-			// The key's old dot cannot be read. Dots count writes, so the time is above it.
-			mark := keyRecord(flag(keySalvaged), lsm.Value, vclock.NewStamp(s.life.Clock()))
+			// If the key's old dot cannot be read, the time is the best guess for a higher one.
+			old, _, _ := s.tree.ReadToken(lsm.SystemToken, []byte(keySalvaged))
+			mark := keyRecord(flag(keySalvaged), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
 			if err := s.tree.ApplySync([]lsm.Record{mark}); err != nil {
 				return err
 			}

@@ -121,7 +121,7 @@ func (s *Store) openEngine() (err error) {
 
 // load reads what earlier starts left.
 func (s *Store) load() error {
-	s.Keys.tree = s.tree
+	s.Keys.tree, s.Keys.flushing = s.tree, run.NewSemaphore(1)
 	if err := s.Damage.loadKeys(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
@@ -134,7 +134,7 @@ func (s *Store) load() error {
 	if err := s.Clock.load(s.life, &s.Keys); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	s.Self.formerActorsUpTo.Store(s.Clock.floor)
+	s.Self.formerActorsUpTo.Store(s.Clock.oldCeiling)
 	for _, err := range s.tree.Scan(0, LastToken) {
 		if err != nil && !(s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)) {
 			return errs.FromOpen(s.cfg.Dir, err)
@@ -148,7 +148,7 @@ func (s *Store) load() error {
 // Start begins the store's background work, once the node is open.
 func (s *Store) Start() {
 	if s.Place().Alone() {
-		s.Horizons.alone.stamp = s.Clock.floor // no earlier start stamped above it
+		s.Horizons.alone.stamp = s.Clock.oldCeiling // no earlier start stamped above it
 		s.Horizons.AdvanceAlone()
 	}
 	s.life.Go(func() {

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -170,5 +171,34 @@ func TestKeysRewrite(t *testing.T) {
 		got, err := s.Keys.Number(key)
 		require.NoError(t, err)
 		require.Equal(t, want, got, key)
+	}
+}
+
+// TestFailedHeal: a heal whose end cannot be saved leaves no horizon behind. With one, the
+// next attempt could not delete what the other owners have purged.
+func TestFailedHeal(t *testing.T) {
+	s := open(t)
+	enter(t, s, "abc")
+	require.NoError(t, s.Damage.Doubt("a test"))
+	loss, err := s.Damage.Assess()
+	require.NoError(t, err)
+	s.Keys.deferred.Store(&[]Setting{flag(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
+	require.Error(t, s.Damage.Healed(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Moment(1)))
+	s.Keys.deferred.Store(nil)
+	w := writeOf(20, "k")
+	w.Source, w.Records[0].Tombstone, w.Records[0].Value = replica.Exchanged, true, nil
+	require.NoError(t, s.TakeAndWait(w))
+	require.Equal(t, 1, w.Stored)
+}
+
+// TestDeferredKeys: a deferred value never overwrites one that was set later.
+func TestDeferredKeys(t *testing.T) {
+	s := open(t)
+	for range 500 {
+		s.Keys.deferred.Store(&[]Setting{Number("k", 1)})
+		run.Each(2, [][]Setting{{Number("k", 2)}, nil}, func(x []Setting) { require.NoError(t, s.Keys.Set(x...)) })
+		require.NoError(t, s.Keys.load())
+		n, _ := s.Keys.Number("k")
+		require.EqualValues(t, 2, n)
 	}
 }

@@ -37,8 +37,8 @@ type Write struct {
 	Valid func(p int) bool
 	// CanReread lets Take return Reread for a single record, instead of answering Behind.
 	CanReread bool
-	// Done is called once, when every record is synced or refused, with the log's error.
-	// It must not block.
+	// Done is called once, when every record is synced or refused, with the error that
+	// befell all of them, if any. It must not block.
 	Done func(error)
 
 	// Answers has the outcome of each record when Done is called.
@@ -227,7 +227,7 @@ func (w *Write) End(status replica.Status) {
 	for i := range w.Answers {
 		w.Answers[i].Status = status
 	}
-	w.Done(nil)
+	w.Done(errs.FromStatus(status))
 }
 
 // Detach copies keys and values, so that w outlives the memory of its caller.

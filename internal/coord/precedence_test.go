@@ -1,0 +1,22 @@
+package coord
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/run"
+)
+
+// TestPrecedenceSharedPlace: of two Updates of one node that wait in line, the second does not
+// hang when the first gives up their place.
+func TestPrecedenceSharedPlace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p precedence
+		p.stay("k", "a")
+		go p.await(t.Context(), "k", "b", run.Now().Add(precedenceTime/2))
+		require.NoError(t, p.await(t.Context(), "k", "b", run.Now().Add(time.Minute)))
+	})
+}
