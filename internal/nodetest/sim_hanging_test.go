@@ -152,7 +152,7 @@ func TestSimHangingOwner(t *testing.T) {
 // nodes. Those calls wait that it had taken already, up to their deadlines, and no others;
 // what was acknowledged counts once, and what failed at most once.
 func TestSimHangsMidway(t *testing.T) {
-	few(t, 16, func(t *testing.T, seed uint64) {
+	fewer(t, 16, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = 1500 * time.Millisecond }}
 		simulate(t, seed, o, func(c *kvtest.Cluster) {
 			waitMembers(c, 3)

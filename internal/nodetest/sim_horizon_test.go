@@ -384,7 +384,7 @@ func TestSimRoutineBytes(t *testing.T) {
 // away now and then: what is deleted stays so, what was acknowledged is there.
 func TestSimStormHorizon(t *testing.T) {
 	long(t)
-	few(t, 10, func(t *testing.T, seed uint64) {
+	fewer(t, 10, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: 0.02, Configure: func(_ int, o *kvstore.Options) {
 			o.MaxRequest, o.MemoryBytes = time.Second, 1<<20
 		}}

@@ -54,7 +54,7 @@ func TestSimLazyPowerCut(t *testing.T) {
 // power, and the next when the one before is whole again. Nothing acknowledged is lost.
 func TestSimLazyStorm(t *testing.T) {
 	long(t)
-	few(t, 6, func(t *testing.T, seed uint64) {
+	fewer(t, 6, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: []float64{0, 0.02}[seed%2], Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
 		simulate(t, seed, o, func(c *kvtest.Cluster) {
 			waitMembers(c, 3)

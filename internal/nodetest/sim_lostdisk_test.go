@@ -70,7 +70,7 @@ func TestSimLostDisk(t *testing.T) {
 // new disk too, or power, before it is whole.
 func TestSimLostDiskAgain(t *testing.T) {
 	long(t)
-	few(t, 5, func(t *testing.T, seed uint64) {
+	fewer(t, 5, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(i int, o *kvstore.Options) {
 			o.MaxRequest, o.Seeds = 2*time.Second, nil
 			for j := range 5 {

@@ -20,7 +20,7 @@ import (
 // one node of three crashes and comes back. Only calls that the crashed node was
 // coordinating fail.
 func TestSimOneOfThreeDown(t *testing.T) {
-	few(t, 5, func(t *testing.T, seed uint64) {
+	fewer(t, 5, func(t *testing.T, seed uint64) {
 		simulate(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
 			var calls, crashed atomic.Int64

@@ -35,7 +35,7 @@ func asStrict(history []check.Op) []check.Violation {
 func TestSimSloppy(t *testing.T) {
 	long(t)
 	seeds, stale := 0, 0
-	few(t, 20, func(t *testing.T, seed uint64) {
+	fewer(t, 20, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: allowSloppy, Loss: []float64{0, 0.01}[seed%2]}
 		simulate(t, seed, o, func(c *kvtest.Cluster) {
 			waitMembers(c, 5)
@@ -73,7 +73,7 @@ func TestSimSloppy(t *testing.T) {
 		})
 	})
 	t.Logf("in %d of %d seeds a read was stale", stale, seeds)
-	if seeds >= 20 {
+	if seeds >= 7 {
 		require.GreaterOrEqual(t, 2*stale, seeds)
 	}
 }

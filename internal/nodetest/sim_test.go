@@ -66,6 +66,15 @@ func few(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	}
 }
 
+// fewer is few for a scenario of which each seed takes a second: but for torture it has a
+// third of the seeds.
+func fewer(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
+	if os.Getenv("KVSTORE_TORTURE") == "" {
+		n = (n + 2) / 3
+	}
+	few(t, n, test)
+}
+
 // manySeeds is kvtest.Seeds, with a quarter of the n seeds if it is one among many tests.
 func manySeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	t.Helper()
