@@ -55,6 +55,11 @@ type Config struct {
 	// TakenFor is how long a node that is to join asks on while it is told that its id is
 	// taken: the member that has it may be found to be gone.
 	TakenFor time.Duration
+
+	// Terms with Expect above 0 let a node that is to join found a cluster with its seeds
+	// if there is none. Survey is then called a few times a second until there is one.
+	Terms  Terms
+	Survey func() Survey
 }
 
 // Effects are what the owner of an Agent must do after each call, in this order:
@@ -103,6 +108,8 @@ type Agent struct {
 	addr    map[uint64]string
 	fetch   fetch
 	join    join
+
+	founding founding
 }
 
 // NewAgent returns an agent that goes on where the one that left State and Chain stopped.
@@ -113,7 +120,11 @@ func NewAgent(cfg Config) (*Agent, error) {
 	if len(cfg.Name) > MaxNameBytes {
 		return nil, fmt.Errorf("topology: the cluster name is longer than %d bytes, shorten it", MaxNameBytes)
 	}
+	if cfg.Terms.Expect > 0 && cfg.Survey == nil {
+		return nil, errors.New("topology: Terms.Expect needs a Survey")
+	}
 	a := &Agent{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, cfg.Self.UID)), me: -1, addr: make(map[uint64]string)}
+	a.founding.roll = roll{told: map[string]time.Time{}, answers: map[string]presence{}}
 	for _, e := range cfg.Chain {
 		if !e.follows(a.Current(), a.hash) {
 			return nil, fmt.Errorf("%w: epoch %d does not continue the chain", ErrCorrupt, e.Number)
@@ -162,6 +173,7 @@ func (a *Agent) Heard(now time.Time, addr string, epoch uint64) Effects {
 func (a *Agent) Tick(now time.Time) Effects {
 	a.now = now
 	a.tickJoin()
+	a.tickFounding()
 	a.tickFetch()
 	if a.me >= 0 {
 		a.tickAttempt()
@@ -174,10 +186,14 @@ func (a *Agent) Tick(now time.Time) Effects {
 func (a *Agent) Step(now time.Time, msg []byte) Effects {
 	a.now = now
 	m, err := decodeMessage(msg)
+	if err == nil && m.kind == kindCall {
+		a.answerCall(m)
+	}
 	if err != nil || m.from.Is(a.cfg.Self) {
-		return Effects{}
+		return a.effects()
 	}
 	if a.Current() == nil {
+		a.stepFounding(m)
 		a.stepOutside(m)
 	} else if m.cluster == a.Current().Cluster || m.cluster == [16]byte{} || m.kind == kindJoin {
 		a.stepInside(m)
@@ -188,6 +204,8 @@ func (a *Agent) Step(now time.Time, msg []byte) Effects {
 func (a *Agent) stepInside(m *message) {
 	cur := a.Current()
 	switch m.kind {
+	case kindCall, kindPresent:
+		return
 	case kindJoin:
 		a.asked(m)
 		return

@@ -15,6 +15,15 @@
 //	publish(fx.Learned)
 //	for _, m := range fx.Send { send(m.Addr, m.Body) }
 //
+// # Founding
+//
+// The first epoch is made by one node ([Bootstrap]), or agreed by nodes with the same
+// seeds and [Terms]. These call the roll of the seeds, and run the same Paxos among those
+// that answer, with a quorum of Terms.Expect. A node votes only while that is more than
+// half of the nodes that the seeds may name, and never after it has heard from a member.
+// The value is an epoch with all nodes that answer, seeds or not. A vote is lost with its
+// directory, so two quorums must share a node that has kept its own.
+//
 // # Joining
 //
 // A node asks its seeds until it is admitted or refused. The member that it reaches

@@ -67,7 +67,7 @@ func messages(t testing.TB) [][]byte {
 	require.NoError(t, err)
 	from := Member{Node: ring.Node{ID: "a", Zone: "z1", Weight: 1}, Addr: "a:1", UID: 7}
 	var all [][]byte
-	for kind := byte(kindJoin); kind <= kindAccepted+1; kind++ {
+	for kind := byte(kindJoin); kind <= kindPresent+1; kind++ {
 		m := &message{kind: kind, cluster: [16]byte{1, 2, 3}, epoch: 2, from: from, slot: 3, ballot: ballot{4, 7},
 			name: simName, code: 1, text: "no", epochs: [][]byte{e, e}, flag: true, other: ballot{2, 8}, value: e}
 		all = append(all, m.encode())

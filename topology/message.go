@@ -30,6 +30,8 @@ const (
 	kindReject              // of either phase: a higher ballot, or data
 	kindAccept              // phase 2
 	kindAccepted            //
+	kindCall                // before the first epoch: who is at this address?
+	kindPresent             // the answer
 )
 
 // A message is what agents send each other.
@@ -38,23 +40,26 @@ const (
 //	join: cluster name, zone, data centre: strings; weight 8    refused: code 1, text string
 //	chain: blobs         probed: data 1     prepare: join 1
 //	promise: accepted ballot 16, value blob      reject: promised ballot 16, data 1      accept: value blob
+//	call: cluster name, address called: strings
+//	present: as join; address called string, Expect 8, partitions 8, N 8, sloppy 1, knows of a cluster 1
 //
 // Bytes beyond these are left to later versions.
 type message struct {
 	kind    byte
 	cluster [16]byte // zero from a joiner
 	epoch   uint64   // newest epoch that the sender knows
-	from    Member   // Node beyond ID in a join only
+	from    Member   // Node beyond ID in join and present only
 	slot    uint64   // epoch to be decided; for a fetch the last one known
 	ballot  ballot
 
-	name   string   // join
+	name   string   // join, call, present
 	code   byte     // refused
-	text   string   // refused
+	text   string   // refused; call and present: the address called
 	epochs [][]byte // chain
-	flag   bool     // probed and reject: has data; prepare: for a join
+	flag   bool     // probed and reject: has data; prepare: for a join; present: knows of a cluster
 	other  ballot   // promise: accepted; reject: promised
 	value  []byte   // promise, accept
+	terms  Terms    // present
 }
 
 func (m *message) encode() []byte {
@@ -66,11 +71,20 @@ func (m *message) encode() []byte {
 	b = binary.LittleEndian.AppendUint64(b, m.slot)
 	b = appendBallot(b, m.ballot)
 	switch m.kind {
-	case kindJoin:
+	case kindCall:
+		b = appendString(appendString(b, m.name), m.text)
+	case kindJoin, kindPresent:
 		b = appendString(b, m.name)
 		b = appendString(b, m.from.Zone)
 		b = appendString(b, m.from.DataCenter)
 		b = binary.LittleEndian.AppendUint64(b, math.Float64bits(m.from.Weight))
+		if m.kind == kindPresent {
+			b = appendString(b, m.text)
+			for _, n := range []int{m.terms.Expect, m.terms.Partitions, m.terms.N} {
+				b = binary.LittleEndian.AppendUint64(b, uint64(n))
+			}
+			b = appendFlag(appendFlag(b, m.terms.Sloppy), m.flag)
+		}
 	case kindRefused:
 		b = appendString(append(b, m.code), m.text[:min(len(m.text), 255)])
 	case kindChain:
@@ -106,11 +120,18 @@ func decodeMessage(b []byte) (*message, error) {
 	m.slot = r.uint64()
 	m.ballot = r.ballot()
 	switch m.kind {
-	case kindJoin:
+	case kindCall:
+		m.name, m.text = r.string(), r.string()
+	case kindJoin, kindPresent:
 		m.name = r.string()
 		m.from.Zone = r.string()
 		m.from.DataCenter = r.string()
 		m.from.Weight = math.Float64frombits(r.uint64())
+		if m.kind == kindPresent {
+			m.text = r.string()
+			m.terms = Terms{Expect: int(r.uint64()), Partitions: int(r.uint64()), N: int(r.uint64()), Sloppy: r.byte() == 1}
+			m.flag = r.byte() == 1
+		}
 	case kindRefused:
 		m.code, m.text = r.byte(), r.string()
 	case kindChain:

@@ -32,6 +32,9 @@ type sim struct {
 	writes []uint64 // for each node that accepted a first write, its epoch then
 	split  bool     // an epoch was agreed twice
 	trace  hash.Hash64
+
+	terms  Terms // of nodes that start from now on
+	forget bool  // a planted bug: votes do not survive a restart
 }
 
 type simNode struct {
@@ -104,6 +107,9 @@ func (s *sim) push(after time.Duration, to *simNode, body []byte) {
 
 func (n *simNode) start() {
 	var err error
+	if n.forget {
+		n.state = nil
+	}
 	n.fenced = false
 	n.agent, err = NewAgent(Config{
 		Self: n.self, Name: n.name, State: n.state, Chain: n.chain, Seed: n.rng.Uint64(),
@@ -111,6 +117,7 @@ func (n *simNode) start() {
 		Fence:   func() bool { n.fenced = true; return n.data },
 		Unfence: func() { n.fenced = false },
 		Gone:    n.gone, Whole: func(Member) bool { return !n.empty }, TakenFor: 3 * time.Second,
+		Terms: n.terms, Survey: func() Survey { return Survey{Addrs: n.seeds} },
 	})
 	require.NoError(n.t, err)
 	n.down = false

@@ -1,0 +1,146 @@
+package topology
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	callEvery  = 250 * time.Millisecond // between two roll calls
+	presentFor = 3 * time.Second        // an answer counts for so long
+)
+
+// A roll says who answers at which address before there is a cluster. An answer repeats
+// the address that was called, so a node is recognised under any of its names.
+type roll struct {
+	survey  Survey
+	next    time.Time            // of the next call
+	told    map[string]time.Time // addresses that nodes gave as their own, and when; at most MaxJoiners
+	answers map[string]presence  // by the address that was called
+}
+
+// A presence is an answer to a roll call.
+type presence struct {
+	Member
+	terms  Terms
+	exists bool // it knows of a cluster
+	at     time.Time
+}
+
+// callRoll calls the seeds, and every node that was heard from at the address that it gave.
+func (a *Agent) callRoll() {
+	r := &a.founding.roll
+	if a.now.Before(r.next) {
+		return
+	}
+	r.next, r.survey = a.now.Add(callEvery), a.cfg.Survey()
+	maps.DeleteFunc(r.told, func(_ string, at time.Time) bool { return a.now.Sub(at) > presentFor })
+	maps.DeleteFunc(r.answers, func(_ string, p presence) bool { return a.now.Sub(p.at) > presentFor })
+	r.answers[a.cfg.Self.Addr] = presence{Member: a.cfg.Self, terms: a.cfg.Terms, at: a.now}
+	addrs := slices.AppendSeq(slices.Clone(r.survey.Addrs), maps.Keys(r.told))
+	slices.Sort(addrs)
+	for _, addr := range slices.Compact(addrs) {
+		a.call(addr)
+	}
+}
+
+func (a *Agent) call(addr string) {
+	if addr != a.cfg.Self.Addr && len(addr) <= 255 {
+		a.send(addr, &message{kind: kindCall, name: a.cfg.Name, text: addr})
+	}
+}
+
+// answerCall answers a roll call, at any node. It may be this node's own, to another of
+// its addresses.
+func (a *Agent) answerCall(m *message) {
+	answer := &message{kind: kindPresent, from: a.cfg.Self, name: a.cfg.Name, text: m.text, terms: a.cfg.Terms, flag: a.founding.exists}
+	switch cur := a.Current(); {
+	case m.name != a.cfg.Name:
+	case m.from.Is(a.cfg.Self):
+		a.noteCaller(answer)
+	case cur != nil && cur.index(m.from) >= 0: // a founder that missed the end
+		a.sendChain(m.from.Addr, 0)
+	default:
+		a.send(m.from.Addr, answer)
+	}
+}
+
+// noteCaller takes in a roll call, an answer to one, or a request to join.
+func (a *Agent) noteCaller(m *message) {
+	r := &a.founding.roll
+	if m.name != a.cfg.Name || checkMember(m.from) != nil {
+		return
+	}
+	if _, known := r.told[m.from.Addr]; known || len(r.told) < MaxJoiners {
+		r.told[m.from.Addr] = a.now
+		if !known {
+			a.call(m.from.Addr)
+		}
+	}
+	if _, told := r.told[m.text]; m.kind == kindPresent && (told || slices.Contains(r.survey.Addrs, m.text)) {
+		r.answers[m.text] = presence{m.from, m.terms, m.flag, a.now}
+	}
+}
+
+// electorate gives the seeds that answer, each node once, or why this node may not take
+// part in a vote. Any two sets of Expect of them have a node in common (rule: one-founding).
+func (a *Agent) electorate() (voters []Member, err error) {
+	r, terms := &a.founding.roll, a.cfg.Terms
+	if r.survey.Wait != nil {
+		return nil, r.survey.Wait
+	}
+	for _, addr := range r.survey.Addrs {
+		p := r.answers[addr]
+		switch same := slices.IndexFunc(voters, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }); {
+		case p.exists:
+			return nil, fmt.Errorf("topology: the seed %s has met a member of a cluster; start the members, or if they are gone for good, restart that seed", addr)
+		case !r.present(addr):
+		case p.terms.Expect == 0:
+			return nil, fmt.Errorf("topology: the seed %s has no Expect, or was a member and has lost its data; set Expect at all seeds, or start the other members", addr)
+		case p.terms != terms:
+			return nil, fmt.Errorf("topology: the seed %s has %+v and this node %+v; give all nodes the same", addr, p.terms, terms)
+		case same < 0:
+			voters = append(voters, p.Member)
+		case voters[same] != p.Member:
+			return nil, fmt.Errorf("topology: the nodes at %s and %s are both %q; give each its own node id and directory", voters[same].Addr, p.Addr, p.ID)
+		}
+	}
+	absent := r.absent()
+	switch most := len(voters) + len(absent); {
+	case terms.Expect <= most/2:
+		return nil, fmt.Errorf("topology: Expect is %d and the seeds name up to %d nodes, which could form two clusters; set it to at least %d, or name fewer seeds", terms.Expect, most, most/2+1)
+	case !slices.ContainsFunc(voters, a.cfg.Self.Is):
+		return nil, fmt.Errorf("topology: this node, at %s, is not among the seeds and does not count; it waits for %d of them to form the cluster", a.cfg.Self.Addr, terms.Expect)
+	case most < terms.Expect:
+		return nil, fmt.Errorf("topology: Expect is %d and the seeds name only %d so far; start more nodes, and see that the seeds name them before they are ready", terms.Expect, most)
+	case len(voters) < terms.Expect:
+		return nil, fmt.Errorf("topology: %d of the %d expected nodes answer; start those at %s, or check the addresses that they advertise", len(voters), terms.Expect, strings.Join(absent, ", "))
+	}
+	return voters, nil
+}
+
+// present reports whether a node answers at addr, and at the address that it gives too.
+func (r *roll) present(addr string) bool {
+	p, ok := r.answers[addr]
+	return ok && r.answers[p.Addr].Member == p.Member
+}
+
+// absent are the seeds that are not present.
+func (r *roll) absent() []string { return slices.DeleteFunc(slices.Clone(r.survey.Addrs), r.present) }
+
+// everyone gives the voters and all others who are present and whose ids are free, by id.
+func (r *roll) everyone(voters []Member) []Member {
+	all := slices.Clone(voters)
+	for _, addr := range slices.Sorted(maps.Keys(r.answers)) {
+		p := r.answers[addr]
+		if r.present(addr) && !p.exists && !slices.ContainsFunc(all, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }) {
+			all = append(all, p.Member)
+		}
+	}
+	slices.SortFunc(all, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
+	return all
+}
