@@ -118,7 +118,7 @@ func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 
 func (o *Options) clusterConfig(given *Options) cluster.Config {
 	return cluster.Config{
-		Cluster: o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap,
+		Cluster: o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
 		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum,
 		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,

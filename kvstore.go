@@ -75,13 +75,13 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	return db.cluster.Listen()
 }
 
-// Ready waits until the node is a member of its cluster and able to serve, or
-// ctx is over. It does not wait for nodes that have yet to join: the first node is
-// ready alone. But a member of several that starts again waits until a majority of them is
-// up: open all nodes before you wait for the first. It fails with ErrJoinRefused when
-// the cluster will not take the node, and with ErrNotReady, and what it was waiting for,
-// when ctx ends first; so it does when no node that it can reach belongs to its cluster
-// or has its key, or when its NodeID is that of a live member, since each of these may pass.
+// Ready waits until the node is a member of its cluster and able to serve, or ctx is over. It
+// does not wait for nodes that have yet to join: the first node is ready alone, unless
+// Options.Expect is set. But a member of several that starts again waits until a majority of
+// them is up: open all nodes before you wait for the first. It fails with ErrJoinRefused when
+// the cluster will not take the node, and with ErrNotReady, and what it was waiting for, when
+// ctx ends first; so it does when no node that it can reach belongs to its cluster or has its
+// key, or when its NodeID is that of a live member, since each of these may pass.
 //
 // A node that lost its data is ready before it has everything back: until then reads
 // that need its copy fail, and DamageInfo and Explain show it.

@@ -67,9 +67,19 @@ type Options struct {
 	// are fixed when the node joins.
 	Zone, DataCenter string
 	// Seeds are nodes to join through: "host:port", "dns://name:port" or
-	// "srv://name". They are retried for ever; the own address is ignored. Nodes
+	// "srv://name". They are retried for ever; the own address may be among them. Nodes
 	// can join until the first write is accepted: start all of them before.
 	Seeds []string
+	// Expect forms one cluster when so many of the nodes that Seeds name see each other and
+	// none is a member of one. Give all nodes the same Seeds, Expect, N, Partitions and
+	// SloppyQuorum. Nobody is ready before, and all nodes that answer then become members,
+	// though only seeds count. Seeds that do not answer are waited for 5 s more.
+	//
+	// The best value is the number of seeds. It must be more than half of them: Open refuses
+	// less, and where names stand for too many the node waits and Ready says so. It may stay
+	// set, but Expect nodes with empty directories that reach no member form a new cluster.
+	// It excludes Bootstrap. Default 0: a node with Seeds only joins.
+	Expect int
 	// Bootstrap forms a new cluster if the node has no data and none of its Seeds is a member
 	// of one: at once when all answer or refuse the connection, after 5 s when some are silent.
 	// A seed that runs and does not accept this node's key or certificate is waited for. It
@@ -79,7 +89,7 @@ type Options struct {
 	Bootstrap bool
 	// N is the number of replicas of a key in each data centre, at most 16; default 3,
 	// capped by the number of nodes there. A key has at most 64 in all of them together: a
-	// node that would make them more is refused. Only the node that bootstraps sets N; Open
+	// node that would make them more is refused. Those that form the cluster set N; Open
 	// refuses another one for a member.
 	N int
 	// SloppyQuorum allows Sloppy writes, which count hints. It is set as N is. Tombstones
@@ -223,7 +233,7 @@ func (o Options) String() string {
 		value any
 	}{
 		{"NodeID", e.NodeID}, {"Cluster", e.Cluster}, {"Listen", e.Listen}, {"Advertise", e.Advertise},
-		{"Zone", e.Zone}, {"DataCenter", e.DataCenter}, {"Seeds", e.Seeds}, {"Bootstrap", e.Bootstrap},
+		{"Zone", e.Zone}, {"DataCenter", e.DataCenter}, {"Seeds", e.Seeds}, {"Expect", e.Expect}, {"Bootstrap", e.Bootstrap},
 		{"N", e.N}, {"SloppyQuorum", e.SloppyQuorum}, {"Read", e.Read}, {"Write", e.Write}, {"Conflicts", e.Conflicts}, {"Partitions", e.Partitions}, {"Weight", e.Weight}, {"Proxy", e.Proxy},
 		{"Sync", e.Sync}, {"MemoryBytes", e.MemoryBytes}, {"HintBytes", e.HintBytes}, {"ColdDir", e.ColdDir}, {"ColdAfter", e.ColdAfter}, {"MaxKeyBytes", e.MaxKeyBytes}, {"MaxValueBytes", e.MaxValueBytes},
 		{"MaxClockOffset", e.MaxClockOffset}, {"MaxRequest", e.MaxRequest}, {"GossipInterval", e.GossipInterval},

@@ -23,7 +23,7 @@ type Config struct {
 	Weight                       float64
 	Seeds                        []string
 	Bootstrap, SloppyQuorum      bool
-	N, Partitions                int
+	N, Partitions, Expect        int
 	MemoryBytes                  int64
 	GossipInterval, SuspectAfter time.Duration
 	ClusterKey                   []byte

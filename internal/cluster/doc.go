@@ -5,7 +5,7 @@
 //	Ask, Send     a request to another node                 ask.go
 //	Handle        a request from another node               request.go
 //	members' loop gossip and the agreement of epochs        members.go, gossip.go, epochs.go
-//	joining       seeds, founding, why a node is not ready  seeds.go, founding.go, ready.go
+//	joining       seeds, founding, why a node is not ready  seeds.go, founding.go, expect.go, ready.go
 //	clocks        whose wall clock is wrong                 clocks.go
 //
 // Rules:

@@ -18,6 +18,7 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 		Seeds: m.answering, Outside: m.outside, TakenFor: 2 * m.cfg.deadAfter(),
 		Fence: m.store.Fence.Raise, Unfence: func() { m.unfence = true },
 		Address: m.address, Gone: m.gone, Whole: m.whole,
+		Terms: m.terms(), Survey: m.survey,
 	}
 	m.agent, err = topology.NewAgent(config)
 	if m.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) { // the state is of a lost epoch

@@ -55,6 +55,7 @@ type members struct {
 	states   atomic.Pointer[[]gossip.Member]
 	fatal    atomic.Pointer[error] // why the node will never be ready
 	denied   atomic.Pointer[error] // why it has not been admitted so far
+	waiting  atomic.Pointer[error] // why Options.Expect has formed no cluster so far
 	rival    atomic.Pointer[rival]
 	settled  chan struct{} // closed when it is ready, or fatal is set
 	settle   sync.Once
@@ -185,6 +186,9 @@ func (m *members) tick() error {
 	}
 	if err := m.agent.Denied(); err != nil {
 		m.denied.Store(&err)
+	}
+	if err := m.agent.Waiting(); err != nil {
+		m.waiting.Store(&err)
 	}
 	// A disk that hangs keeps the loop here, so that the others take the node for dead.
 	if err := m.store.Clock.Refresh(); !cannotWrite(err) {

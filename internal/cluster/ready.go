@@ -152,6 +152,9 @@ func (m *members) notMember() error {
 	if err := m.unreached(); err != nil {
 		return err
 	}
+	if p := m.waiting.Load(); p != nil {
+		return m.notFormed(*p)
+	}
 	why, addrs := m.seeds.trouble(), m.seeds.addrs()
 	if err := m.rejected.lately(); err != nil {
 		why = append(why, err)
@@ -174,7 +177,7 @@ func (m *members) notMember() error {
 	}
 	switch {
 	case outside > 0 && outside == len(addrs) && why == nil && !m.cfg.Bootstrap:
-		return errors.New("all seeds answer, and none is a member of a cluster; if there is none yet, start one of these nodes, and only one, with Options.Bootstrap")
+		return errors.New("all seeds answer, and none is a member of a cluster; if there is none yet, start one of these nodes, and only one, with Options.Bootstrap, or all of them with Options.Expect")
 	case why != nil && outside == 0:
 		return fmt.Errorf("no seed answers: %w", why)
 	case why != nil:

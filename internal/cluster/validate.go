@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -14,7 +15,25 @@ import (
 
 // Validate refuses addresses and protection that cannot work.
 func (c *Config) Validate() error {
-	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised())
+	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised(), c.validateExpect())
+}
+
+// validateExpect refuses an Expect that could form two clusters, or none. What names stand
+// for is judged when they are looked up.
+func (c *Config) validateExpect() error {
+	isName := func(seed string) bool { return strings.Contains(seed, "://") }
+	switch fixed := len(slices.DeleteFunc(distinct(c.Seeds), isName)); {
+	case c.Expect == 0:
+	case c.Expect < 0:
+		return errs.Invalidf("Options.Expect is %d; use the number of nodes that form the cluster, or leave it out", c.Expect)
+	case c.Bootstrap:
+		return errs.Invalidf("Options.Expect and Bootstrap are two ways to form a cluster; leave Bootstrap out")
+	case c.Expect <= fixed/2:
+		return errs.Invalidf("Options.Expect is %d and Seeds has %d addresses, which could form two clusters; use %d to %d, or leave Expect out if the cluster exists", c.Expect, fixed, fixed/2+1, fixed)
+	case c.Expect > max(fixed, 1) && !slices.ContainsFunc(c.Seeds, isName):
+		return errs.Invalidf("Options.Expect is %d, but only Seeds count and there are %d; list all nodes, this one too, or use dns://name:port for a name of several", c.Expect, fixed)
+	}
+	return nil
 }
 
 // validateAddresses refuses Listen, Advertise and Seeds that cannot work.
