@@ -97,7 +97,8 @@ func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, 
 // verified everything: a copy from which something is missing, or in which a bit is
 // wrong, is refused with ErrCorrupt. The copy is of one node, under its name: it must
 // not be opened while the node itself runs. What the copy is too old to have comes from
-// the other owners; if they have none of it either it is gone.
+// the other owners; if they have none of it either it is gone. Opened so, a copy finds its
+// cluster again whatever its Seeds are. Restore makes a cluster of its own out of copies.
 //
 // It ends with ctx, or with ErrClosed when the node is closed, which does not wait for
 // it.

@@ -8,9 +8,11 @@
 //	Clock       stamps that never run backwards        clock.go, sharedtime.go
 //	Throttle    how fast background work may go        throttle.go
 //	Self, Keys  who the node is, and its own state     self.go, identity.go, keys.go
+//	Restore     a new directory out of old ones        restore.go, source.go
 //
 // Rules:
 //   - Nothing else writes to the engine, and every user record enters it through Take.
+//     Only Restore, whose directory no node has open, writes tables directly.
 //   - Take checks a record and hands it to the log within one run.Passage. Whoever
 //     changes an epoch, a promise or a horizon drains the passage and then syncs. So all
 //     that was accepted under the old state is durable before the new one is told.

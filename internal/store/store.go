@@ -79,6 +79,9 @@ func Open(life *run.Life, cfg Config) (*Store, error) {
 	} else if err != nil {
 		return nil, errs.BadDirectory(cfg.Dir, err)
 	}
+	if _, err := cfg.FS.Stat(path.Join(cfg.Dir, unfinishedDir)); err == nil {
+		return nil, fmt.Errorf("%w: a Restore into %s has not finished; call it again", errs.Corrupt, cfg.Dir)
+	}
 	if err := s.checkWiped(); err != nil {
 		return nil, err
 	}
