@@ -91,32 +91,29 @@ func (db *DB) write(ctx context.Context, w *coord.Write) (Version, error) {
 	return Version{version}, db.outward(err)
 }
 
-// Update reads key at Options.Read, lets fn make a new value of it, and writes
-// that with Replaces of what was read, at the level in opts, else Options.Write.
-// It returns the item that it wrote, which has no TTL unless opts give one. fn gets an item that is not Found when the
-// key has no value. An error of fn ends Update: errors.Is finds it in Update's, and
-// OutcomeOf says whether what an earlier run of fn gave may still be seen.
+// Update reads key at Options.Read, lets fn make a new value of it, and writes that with
+// Replaces of what was read, at the level in opts, else Options.Write. It returns the item
+// that it wrote, which has no TTL unless opts give one. If the key has no value fn gets an
+// item that is not Found. An error of fn ends Update: errors.Is finds it, and OutcomeOf
+// says whether the result of an earlier run of fn may still be seen.
 //
-// Updates of a key through one node take turns, each with its read, fn and write, so
-// fn runs once for each unless others write the key. Those who wait give up with
-// ErrTimeout at their own deadline; the turn of one whose fn is slow ends at its
-// deadline, at most MaxRequest after its beginning, and that of one whose write is stuck at
-// an owner that hangs ends at once. fn may call the DB, but an Update
-// of the same key in it waits in vain.
+// Updates of a key through one node run one at a time, so fn runs once for each unless
+// other nodes write the key. One that waits fails with ErrTimeout at its deadline. One
+// whose fn is slow holds up the others until its own deadline, at most MaxRequest; one
+// whose write is stuck at a hanging owner does not. fn may call the DB, but an Update of
+// the same key inside it times out.
 //
-// While nothing fails, updates of a key through all nodes have an order, that of its
-// first owner, so that each sees the one before: increments add up. At LocalOne and
-// LocalQuorum that is the first owner in the data centre of the node that is asked.
-// In a partition both sides may succeed, and so may two data centres at those levels;
-// what they wrote are siblings then, which Options.Conflicts resolves.
+// While nothing fails, the key's first owner orders the updates of all nodes, so each sees
+// the one before and increments add up. At LocalOne and LocalQuorum that is the first
+// owner in the caller's data centre. Both sides of a network partition may succeed, and so
+// may two data centres at those levels. Their values are then siblings, which
+// Options.Conflicts resolves.
 //
-// A write that meets values that fn has not seen is refused, or taken back, and fn
-// runs again, up to 8 times, with those and what it saw before, among which may be
-// values that the new ones were made of; then Update gives ErrConflict, and a
-// ConflictError with the current Item. The owner lets a node that it refused be the
-// next, if that is back within 100 ms: so where nodes compete for a key fn runs
-// about twice for each Update, and a slower one than that may end in ErrConflict. fn
-// should have no other effects.
+// If the write meets values that fn has not seen, it is refused or taken back, and fn runs
+// again, up to 8 times; then Update returns a ConflictError with the current Item. On such
+// a run fn sees the new values and may see older ones that they were made from. A node
+// that lost has precedence for 100 ms, so under contention fn runs about twice for each
+// Update, and a slower fn may end in ErrConflict. fn should have no side effects.
 func (db *DB) Update(ctx context.Context, key string, fn func(Item) ([]byte, error), opts ...PutOption) (Item, error) {
 	switch err := db.checkKey(key); {
 	case err != nil:

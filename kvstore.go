@@ -75,20 +75,20 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	return db.cluster.Listen()
 }
 
-// Ready waits until the node is a member of its cluster and able to serve, or ctx is over. It
-// does not wait for nodes that have yet to join: the first node is ready alone, unless
-// Options.Expect is set. But a member of several that starts again waits until a majority of
-// them is up: open all nodes before you wait for the first. It fails with ErrJoinRefused when
-// the cluster will not take the node, and with ErrNotReady, and what it was waiting for, when
-// ctx ends first; so it does when no node that it can reach belongs to its cluster or has its
-// key, or when its NodeID is that of a live member, since each of these may pass.
+// Ready waits until the node is a member of its cluster and able to serve. It does not
+// wait for nodes that have yet to join: the first node is ready alone, unless
+// Options.Expect is set. A member that restarts waits for a majority, so open all nodes
+// before you wait for the first.
 //
-// A node that lost its data is ready before it has everything back: until then reads
-// that need its copy fail, and DamageInfo and Explain show it.
+// It fails with ErrJoinRefused if the cluster will not take the node. If ctx ends first
+// it fails with ErrNotReady and says what it was waiting for. Problems that may be
+// temporary, such as a seed with another key or a NodeID that is in use, end that way.
 //
-// The other nodes count a node among the live ones when they hear from it, which may
-// be some heartbeats later: until then Status shows it as unknown, or as it was before,
-// and calls through them that need its answer get ErrUnavailable, which is Retryable.
+// A node that lost its data is ready before it has everything back. Until then reads
+// that need its copy fail, and Status shows what it lacks.
+//
+// Other nodes may notice that this one is up only some heartbeats later. Until then their
+// calls that need its answer get ErrUnavailable, which is Retryable.
 func (db *DB) Ready(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
@@ -96,15 +96,13 @@ func (db *DB) Ready(ctx context.Context) error {
 	return db.cluster.AwaitReady(ctx)
 }
 
-// Close ends the node: it tells the members that have connections to it and waits, a second
-// at most, until they have their answers and hang up; it waits for the calls that
-// are running (each at most MaxRequest), syncs, and leaves no goroutine, lock or open
-// file behind. It does not wait for what callers do inside a call: the function of an
-// Update and the body of a loop over Scan may call it, and get ErrClosed from then on.
-// A merge function and an EventListener must not. The log says what it waits for.
-// The node keeps its place in the cluster and is expected back. Close may be
-// called twice; it returns the first error that lost nothing but should be
-// known.
+// Close stops the node, which keeps its place in the cluster and is expected back. It
+// gives connected members a second to collect their answers, waits for running calls
+// (each at most MaxRequest), syncs, and leaves no goroutine, lock or open file behind. If
+// that takes long the log says why. Calling it again returns the same error.
+//
+// The function of an Update and the body of a loop over Scan may call Close, which does
+// not wait for them. A merge function and an EventListener must not.
 func (db *DB) Close() error {
 	if db.life.Calls.Shut() {
 		db.cluster.Goodbye()

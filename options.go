@@ -33,12 +33,11 @@ var SyncNever = lsm.SyncNever
 // SyncEvery acknowledges a write when it is in the log's buffer and syncs the
 // log every d. With d of zero or less it is SyncAlways.
 //
-// A member that ends without Close may then lack what it has acknowledged last. It
-// answers no reads when it starts again, until the other owners have brought it that:
-// N−W+1 of them, W being the majority, that lost nothing. Writes are lost when all
-// that had them end so before they sync; when no owner is whole, as after a power cut
-// at all of them, they serve what they have left together once all of them are there,
-// and EventListener.Healed is told.
+// A member that crashes may then lack the writes that it acknowledged last. After its
+// restart it answers no reads until it has caught up from N−W+1 owners that lost nothing,
+// W being the majority. A write is lost if all owners that had it crash before they sync.
+// After a power cut at all owners they wait for each other, serve what they have left, and
+// tell EventListener.Healed.
 func SyncEvery(d time.Duration) SyncPolicy { return lsm.SyncEvery(d) }
 
 // Options are the settings of a node. The zero value of every field is its

@@ -52,8 +52,9 @@ type MemberStatus struct {
 	Weight              float64
 	Self                bool
 	// Lacking is the number of partitions whose data this member should have and has not
-	// yet: it lost its disk, or missed writes while it was away. Writes that wait for it count
-	// as a partition each, so it may be less. Of a member that does not answer it is all of
+	// yet: it lost its disk, or missed writes while it was away. Each pending hint
+	// counts as a partition, so the true number may be lower.
+	// Of a member that does not answer it is all of
 	// them, since it may come back with nothing.
 	Lacking int
 	// SafeToStop says that without this member every key keeps its quorum, also in each data

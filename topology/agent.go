@@ -102,12 +102,12 @@ type Agent struct {
 	failures int       // attempts given up since the newest epoch
 	after    time.Time // no attempt for joiners starts before
 
-	joiners []joiner // waiting to become members, through this one, if they are reached
-	heirs   []joiner // waiting to take the places of members that are gone
-	hasData bool     // some member has data: joins are refused at once
-	addr    map[uint64]string
-	fetch   fetch
-	join    join
+	joiners      []joiner // waiting to become members, through this one, if they are reached
+	replacements []joiner // waiting to take the places of members that are gone
+	hasData      bool     // some member has data: joins are refused at once
+	addr         map[uint64]string
+	fetch        fetch
+	join         join
 
 	founding founding
 }
@@ -340,7 +340,7 @@ func (a *Agent) learn(e *Epoch) {
 		}
 		return false
 	})
-	a.heirs = slices.DeleteFunc(a.heirs, func(j joiner) bool {
+	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool {
 		if e.index(j.Member) >= 0 {
 			a.sendChain(j.Addr, 0)
 			return true

@@ -67,13 +67,13 @@ func TestLostDirectories(t *testing.T) {
 		s.crash = []float64{0, 0.02}[seed%2]
 		most := (len(s.nodes) - 1) / 2
 		victims := s.rng.Perm(len(s.nodes))[:1+s.rng.IntN(most)]
-		heirs := map[string]*simNode{}
+		replacements := map[string]*simNode{}
 		for _, i := range victims {
 			if seed%3 > 0 {
 				s.nodes[i].write()
 			}
 			s.run(time.Duration(s.rng.Int64N(int64(time.Second))), func() bool { return false })
-			heirs[s.nodes[i].self.ID] = s.lose(s.nodes[i])
+			replacements[s.nodes[i].self.ID] = s.lose(s.nodes[i])
 			lost++
 		}
 		require.True(t, s.settle(), "seed %d does not settle", seed)
@@ -88,11 +88,11 @@ func TestLostDirectories(t *testing.T) {
 				changed := false
 				for k, i := range e.Ring.Owners(p) {
 					require.Equal(t, before.Ring.Owners(p)[k], i)
-					changed = changed || heirs[e.Members[i].ID] != nil
+					changed = changed || replacements[e.Members[i].ID] != nil
 				}
 				require.Equal(t, changed, e.Ring.Changed(p) > before.Number)
 			}
-			for id, heir := range heirs {
+			for id, heir := range replacements {
 				m, ok := e.Member(id)
 				require.True(t, ok)
 				require.Equal(t, heir.self.UID, m.UID)

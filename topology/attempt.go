@@ -30,12 +30,12 @@ type attempt struct {
 func (a *Agent) tickAttempt() {
 	silent := func(j joiner) bool { return a.now.After(j.asked.Add(askedTimeout)) }
 	a.joiners = slices.DeleteFunc(a.joiners, silent)
-	a.heirs = slices.DeleteFunc(a.heirs, func(j joiner) bool { return silent(j) || !a.mayFollow(j.Member) })
+	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool { return silent(j) || !a.mayFollow(j.Member) })
 	t := a.attempt
 	switch {
 	case a.fenced && !a.now.Before(a.patience) && (t == nil || t.value == nil && (t.join || t.probing)):
 		a.propose(false)
-	case (t == nil || t.probing) && len(members(a.heirs)) > 0 && !a.now.Before(a.after):
+	case (t == nil || t.probing) && len(members(a.replacements)) > 0 && !a.now.Before(a.after):
 		a.propose(false)
 	case t == nil && len(members(a.joiners)) > 0 && !a.now.Before(a.after):
 		a.startProbe()
@@ -139,7 +139,7 @@ func (a *Agent) advance() {
 	a.remind()
 }
 
-// wish is the own value: the joiners made members; or the heirs, if there are any, in
+// wish is the own value: the joiners made members; or the replacements, if there are any, in
 // the places of those that are gone, and all else as it is.
 func (a *Agent) wish(join bool) []byte {
 	cur := a.Current()
@@ -147,14 +147,14 @@ func (a *Agent) wish(join bool) []byte {
 	if err != nil {
 		panic("topology: an agreed epoch has no successor: " + err.Error())
 	}
-	var heirs []Member
-	for _, h := range members(a.heirs) {
-		if !a.tooMany(append(heirs, h)...) {
-			heirs = append(heirs, h)
+	var replacements []Member
+	for _, h := range members(a.replacements) {
+		if !a.tooMany(append(replacements, h)...) {
+			replacements = append(replacements, h)
 		}
 	}
-	if !join && len(heirs) > 0 {
-		if changed, err := cur.succeeded(heirs); err == nil {
+	if !join && len(replacements) > 0 {
+		if changed, err := cur.succeeded(replacements); err == nil {
 			e = changed
 		}
 	}

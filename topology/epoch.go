@@ -88,10 +88,10 @@ func (e *Epoch) next(more []Member) (*Epoch, error) {
 
 // succeeded returns the epoch after e in which other directories have taken the places of
 // the members with their ids. They differ from these in nothing but address and UID.
-func (e *Epoch) succeeded(heirs []Member) (*Epoch, error) {
+func (e *Epoch) succeeded(replacements []Member) (*Epoch, error) {
 	members := slices.Clone(e.Members)
 	var ids []string
-	for _, h := range heirs {
+	for _, h := range replacements {
 		if err := checkMember(h); err != nil {
 			return nil, err
 		}

@@ -209,7 +209,7 @@ func (a *Agent) greet(j joiner, m Member) joiner {
 
 // reached notes that m has answered, and so is where it says.
 func (a *Agent) reached(m Member) {
-	for _, all := range [][]joiner{a.joiners, a.heirs} {
+	for _, all := range [][]joiner{a.joiners, a.replacements} {
 		for i := range all {
 			if all[i].Is(m) && all[i].Addr == m.Addr {
 				all[i].reached = true
@@ -221,10 +221,10 @@ func (a *Agent) reached(m Member) {
 // askedToFollow handles a node's request to replace the member with the same id. While
 // it is unknown whether that member is gone there is no answer, and the node retries.
 func (a *Agent) askedToFollow(m Member) {
-	i := slices.IndexFunc(a.heirs, func(j joiner) bool { return j.ID == m.ID })
+	i := slices.IndexFunc(a.replacements, func(j joiner) bool { return j.ID == m.ID })
 	old, ok := a.predecessor(m)
 	gone, sure := false, true
-	if ok && (i < 0 || a.heirs[i].Is(m) || !a.heirs[i].reached) {
+	if ok && (i < 0 || a.replacements[i].Is(m) || !a.replacements[i].reached) {
 		gone, sure = a.gone(old)
 	}
 	switch {
@@ -236,9 +236,9 @@ func (a *Agent) askedToFollow(m Member) {
 	case old.Node != m.Node:
 		a.refuse(m.Addr, ErrIncompatible, fmt.Sprintf("it is to take the place of a node with another zone, data centre or weight: %q, %q, %v", old.Zone, old.DataCenter, old.Weight))
 	case i >= 0:
-		a.heirs[i] = a.greet(a.heirs[i], m)
+		a.replacements[i] = a.greet(a.replacements[i], m)
 	default:
-		a.heirs = append(a.heirs, a.greet(joiner{}, m))
+		a.replacements = append(a.replacements, a.greet(joiner{}, m))
 	}
 }
 
@@ -274,13 +274,13 @@ func (a *Agent) mayFollow(m Member) bool {
 // directories may be merely unreachable, and would still form a quorum among
 // themselves. A data centre's only owner is exempt: it gets its data from the other
 // data centres.
-func (a *Agent) tooMany(heirs ...Member) bool {
+func (a *Agent) tooMany(replacements ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))
 	for i, m := range cur.Members {
 		empty[i] = a.Follows(m) && a.cfg.Whole != nil && !a.cfg.Whole(m)
 	}
-	for _, h := range heirs {
+	for _, h := range replacements {
 		if i := cur.Ring.Index(h.ID); i >= 0 {
 			empty[i] = true
 		}

@@ -102,7 +102,7 @@ func causalStorm(t *testing.T, seed uint64, d time.Duration, set func(*kvstore.O
 // all nodes while a storm rages. No acknowledged value is lost unless somebody who
 // had seen it wrote, none that was replaced is back, and reads go forward.
 //
-//	go test -run TestSimCausalMixed -seeds 1000
+//	go test ./internal/nodetest -run TestSimCausalMixed -seeds 1000
 func TestSimCausalMixed(t *testing.T) {
 	manySeeds(t, 16, func(t *testing.T, seed uint64) {
 		for _, v := range causalStorm(t, seed, 8*time.Second, nil) {

@@ -58,7 +58,7 @@ func counterStorm(t *testing.T, seed uint64, ids bool) (wrong int64) {
 // TestSimCounter: what all nodes count adds up exactly, through partitions, crashes,
 // loss and duplicates, each request again until it succeeds.
 //
-//	go test -run TestSimCounter -seeds 1000
+//	go test ./internal/nodetest -run TestSimCounter -seeds 1000
 func TestSimCounter(t *testing.T) {
 	manySeeds(t, 12, func(t *testing.T, seed uint64) {
 		require.Zero(t, counterStorm(t, seed, true))
@@ -153,7 +153,7 @@ func judge(calls []setCall, element string) (in, decided bool) {
 // TestSimSet: in a storm, an element that was added after all that removed it is in the
 // set, and one that was removed after all that added it is not; in a map too.
 //
-//	go test -run TestSimSet -seeds 1000
+//	go test ./internal/nodetest -run TestSimSet -seeds 1000
 func TestSimSet(t *testing.T) {
 	decided, runs := map[bool]int{}, 0
 	manySeeds(t, 12, func(t *testing.T, seed uint64) {
@@ -209,7 +209,7 @@ func TestSimSet(t *testing.T) {
 // TestSimRegister: in a storm, a value that was put after all others were is the only
 // one, and one is gone that somebody put after it.
 //
-//	go test -run TestSimRegister -seeds 1000
+//	go test ./internal/nodetest -run TestSimRegister -seeds 1000
 func TestSimRegister(t *testing.T) {
 	const registers = 4
 	last, gone, runs := 0, 0, 0

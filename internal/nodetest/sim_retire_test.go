@@ -93,7 +93,7 @@ func TestSimRestartsLeaveNothing(t *testing.T) {
 // former lives have counted; all hold the same then, and hardly more than at first. Some
 // clients are content with the owners in their data centre, where another owner counts.
 //
-//	go test -run TestSimCountsTakenOver -seeds 1000
+//	go test ./internal/nodetest -run TestSimCountsTakenOver -seeds 1000
 func TestSimCountsTakenOver(t *testing.T) {
 	long(t)
 	manySeeds(t, 6, func(t *testing.T, seed uint64) {
