@@ -3,6 +3,7 @@ package lsm
 import (
 	"math"
 
+	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/cache"
 	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/vclock"
@@ -41,8 +42,9 @@ func (t *Tree) showCached(r *Record) {
 
 // stale says of which tokens a change of tables may outdate copies.
 type stale struct {
-	lo, hi uint64   // all from lo to hi, both included; none if lo > hi
-	tokens []uint64 // and these
+	lo, hi uint64     // all from lo to hi, both included; none if lo > hi
+	tokens []uint64   // and these
+	spans  base.Spans // and these
 }
 
 // nothingStale is for changes that leave every record as it is.
@@ -73,7 +75,7 @@ func (t *Tree) span(token uint64) (lo, hi uint64) {
 // tokens are gone before the edit, and no read that overlaps with it fills the
 // cache, so that no reader goes back behind another.
 func (t *Tree) changeBelow(s stale, edit func() error) error {
-	if s.lo > s.hi && len(s.tokens) == 0 {
+	if s.lo > s.hi && len(s.tokens)+len(s.spans) == 0 {
 		return edit()
 	}
 	if defences.FillHold {
@@ -82,6 +84,9 @@ func (t *Tree) changeBelow(s stale, edit func() error) error {
 	}
 	if s.lo <= s.hi {
 		t.cache.ForgetRange(s.lo, s.hi)
+	}
+	if len(s.spans) > 0 {
+		t.cache.ForgetSpans(s.spans)
 	}
 	for _, token := range s.tokens {
 		t.cache.Forget(token)

@@ -405,8 +405,8 @@ func TestChangeBelow(t *testing.T) {
 		stale func(i int) bool
 	}{
 		"nothing": {nothingStale(), func(int) bool { return false }},
-		"tokens":  {stale{1, 0, []uint64{Token(key(5)), Token(key(7))}}, func(i int) bool { return i == 5 || i == 7 }},
-		"a range": {stale{lo, hi, nil}, func(i int) bool { return lo <= Token(key(i)) && Token(key(i)) <= hi }},
+		"tokens":  {stale{lo: 1, hi: 0, tokens: []uint64{Token(key(5)), Token(key(7))}}, func(i int) bool { return i == 5 || i == 7 }},
+		"a range": {stale{lo: lo, hi: hi, tokens: nil}, func(i int) bool { return lo <= Token(key(i)) && Token(key(i)) <= hi }},
 	} {
 		for i := range 100 {
 			requireGet(t, tree, key(i), "value")

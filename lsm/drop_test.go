@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -328,4 +329,71 @@ func TestDropRangeBesideCache(t *testing.T) {
 	require.NoError(t, tree.DropRange(lo, hi))
 	dropped.Store(true)
 	require.Zero(t, <-mixed)
+}
+
+// scattered gives every k-th of 2^bits equal ranges.
+func scattered(bits, k uint64) iter.Seq2[uint64, uint64] {
+	return func(yield func(lo, hi uint64) bool) {
+		for p := uint64(0); p < 1<<bits && yield(p<<(64-bits), (p+1)<<(64-bits)-1); p += k {
+		}
+	}
+}
+
+// outside gives what is not in scattered(bits, k).
+func (c content) outside(bits, k uint64) content {
+	left := maps.Clone(c)
+	maps.DeleteFunc(left, func(key, _ string) bool { return Token([]byte(key))>>(64-bits)%k == 0 })
+	return left
+}
+
+// TestDropRanges tries every fault: all ranges go or none.
+func TestDropRanges(t *testing.T) {
+	disk, c := damagedDisk(t, 60)
+	x := ordeal{
+		disk: disk, options: small,
+		act: func(tree *Tree) error { return tree.DropRanges(scattered(8, 4)) },
+		check: func(t testing.TB, at string, tree *Tree, done bool) {
+			left := c.outside(8, 4)
+			if !done && left.diff(tree) != "" {
+				left = c
+			}
+			left.exactly(t, at, tree)
+		},
+	}
+	x.run(t)
+}
+
+// TestDropRangesAtLimit drops as many ranges as allowed, and writes the same records again.
+func TestDropRangesAtLimit(t *testing.T) {
+	o := small(vfs.NewMem(1))
+	o.pick = neverPick
+	tree := open(t, o)
+	c := content{}
+	for i := range 1000 {
+		c[string(key(i))] = "v"
+	}
+	records := c.ordered(1)
+	require.NoError(t, tree.Ingest(slices.Values(records)))
+	require.ErrorIs(t, tree.DropRanges(scattered(17, 3)), ErrInvalid)
+	require.ErrorIs(t, tree.DropRanges(func(yield func(lo, hi uint64) bool) { _ = yield(0, quarter) && yield(quarter, quarter) }), ErrInvalid)
+	require.NoError(t, tree.DropRanges(func(func(lo, hi uint64) bool) {}))
+	c.exactly(t, "refused", tree)
+
+	require.NoError(t, tree.DropRanges(scattered(16, 2)))
+	left := c.outside(16, 2)
+	require.Equal(t, len(left), tree.Metrics().CacheRecords)
+	left.exactly(t, "dropped", tree)
+
+	require.NoError(t, tree.Ingest(slices.Values(records[:500])))
+	require.NoError(t, tree.Apply(records[500:]))
+	for range 2 {
+		require.NoError(t, tree.Close())
+		tree = open(t, o)
+		c.exactly(t, "written again", tree)
+		require.NoError(t, tree.Compact(t.Context()))
+	}
+	require.NoError(t, tree.Doubt(0, math.MaxUint64, false))
+	require.NoError(t, tree.DropRanges(scattered(16, 2)))
+	require.Len(t, tree.Damaged(), maxDropRanges, "damage stays between the ranges")
+	require.NoError(t, tree.Close())
 }

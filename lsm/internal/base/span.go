@@ -1,8 +1,10 @@
 package base
 
 import (
+	"cmp"
 	"math"
 	"slices"
+	"sort"
 )
 
 // A Span is a range of tokens, both bounds included.
@@ -32,37 +34,43 @@ func (s Spans) Contains(token uint64) bool {
 	return found
 }
 
-// With gives the set and all of x.
-func (s Spans) With(x Span) Spans {
-	out := make(Spans, 0, len(s)+1)
-	for _, y := range s {
-		switch {
-		case y.Hi < x.Lo && y.Hi+1 < x.Lo:
-			out = append(out, y)
-		case x.Hi < y.Lo && x.Hi+1 < y.Lo:
-			out = append(out, x)
-			x = y
-		default:
-			x = Span{min(x.Lo, y.Lo), max(x.Hi, y.Hi)}
-		}
-	}
-	return append(out, x)
+// Meeting gives the spans that have a token in common with x, uncut.
+func (s Spans) Meeting(x Span) Spans {
+	s = s[sort.Search(len(s), func(i int) bool { return s[i].Hi >= x.Lo }):]
+	return s[:sort.Search(len(s), func(i int) bool { return s[i].Lo > x.Hi })]
 }
 
-// Without gives the set less x; nil when nothing is left.
-func (s Spans) Without(x Span) Spans {
+// With gives the set and all of more, which may overlap and be in any order.
+func (s Spans) With(more ...Span) Spans {
+	all := slices.Concat(s, more)
+	slices.SortFunc(all, func(a, b Span) int { return cmp.Compare(a.Lo, b.Lo) })
+	out := all[:0]
+	for _, x := range all {
+		if n := len(out) - 1; n >= 0 && (x.Lo <= out[n].Hi || x.Lo-1 == out[n].Hi) {
+			out[n].Hi = max(out[n].Hi, x.Hi)
+		} else {
+			out = append(out, x)
+		}
+	}
+	return out
+}
+
+// Without gives the set less those spans, in any order; nil when nothing is left.
+func (s Spans) Without(less ...Span) Spans {
+	holes := Spans(nil).With(less...)
 	var out Spans
+next:
 	for _, y := range s {
-		if !y.Meets(x) {
-			out = append(out, y)
-			continue
+		for _, x := range holes.Meeting(y) {
+			if y.Lo < x.Lo {
+				out = append(out, Span{y.Lo, x.Lo - 1})
+			}
+			if x.Hi >= y.Hi {
+				continue next
+			}
+			y.Lo = x.Hi + 1
 		}
-		if y.Lo < x.Lo {
-			out = append(out, Span{y.Lo, x.Lo - 1})
-		}
-		if x.Hi < y.Hi {
-			out = append(out, Span{x.Hi + 1, y.Hi})
-		}
+		out = append(out, y)
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package base
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -15,16 +16,19 @@ func TestSpans(t *testing.T) {
 		var spans Spans
 		var want [16]bool
 		for range rapid.IntRange(1, 12).Draw(t, "steps") {
-			lo := rapid.Uint64Range(0, 15).Draw(t, "lo")
-			x := Span{first + lo, first + rapid.Uint64Range(lo, 15).Draw(t, "hi")}
+			xs := make([]Span, rapid.IntRange(0, 3).Draw(t, "spans"))
+			for i := range xs {
+				lo := rapid.Uint64Range(0, 15).Draw(t, "lo")
+				xs[i] = Span{first + lo, first + rapid.Uint64Range(lo, 15).Draw(t, "hi")}
+			}
 			add := rapid.Bool().Draw(t, "add")
 			if add {
-				spans = spans.With(x)
+				spans = spans.With(xs...)
 			} else {
-				spans = spans.Without(x)
+				spans = spans.Without(xs...)
 			}
 			for i := range want {
-				if x.Contains(first + uint64(i)) {
+				if slices.ContainsFunc(xs, func(x Span) bool { return x.Contains(first + uint64(i)) }) {
 					want[i] = add
 				}
 			}

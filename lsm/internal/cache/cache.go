@@ -176,14 +176,17 @@ func (c *Cache) Forget(token uint64) {
 
 // ForgetRange removes the copies of all keys with tokens from lo to hi, both
 // included. It visits every copy. The caller holds.
-func (c *Cache) ForgetRange(lo, hi uint64) {
+func (c *Cache) ForgetRange(lo, hi uint64) { c.ForgetSpans(base.Spans{{Lo: lo, Hi: hi}}) }
+
+// ForgetSpans is ForgetRange for many ranges, in one pass.
+func (c *Cache) ForgetSpans(spans base.Spans) {
 	if c == nil {
 		return
 	}
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()
-		s.forgetRangeLocked(lo, hi)
+		s.forgetSpansLocked(spans)
 		s.mu.Unlock()
 	}
 }

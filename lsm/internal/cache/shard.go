@@ -234,7 +234,7 @@ func (s *shard) forgetLocked(hash, token uint64) {
 	}
 }
 
-func (s *shard) forgetRangeLocked(lo, hi uint64) {
+func (s *shard) forgetSpansLocked(spans base.Spans) {
 	x := &s.mu.index
 	for i := 0; i < len(x.words); {
 		w := x.words[i]
@@ -242,7 +242,7 @@ func (s *shard) forgetRangeLocked(lo, hi uint64) {
 			i++
 			continue
 		}
-		if token := tokenOf(s.mu.segments.at(ref(w))); lo <= token && token <= hi {
+		if spans.Contains(tokenOf(s.mu.segments.at(ref(w)))) {
 			x.remove(i) // what is at i now comes from behind it, or was seen
 		} else {
 			i++

@@ -156,25 +156,37 @@ func (d *draft) apply(e Edit) {
 		d.live[t.ID] = t
 		d.NextFile = max(d.NextFile, t.ID+1)
 	}
-	for _, p := range e.Heal {
-		l := d.lost[p.File]
-		if l.spans = l.spans.Without(p.Span); len(l.spans) == 0 {
-			delete(d.lost, p.File)
+	for id, spans := range byFile(e.Heal) {
+		l := d.lost[id]
+		if l.spans = l.spans.Without(spans...); len(l.spans) == 0 {
+			delete(d.lost, id)
 		} else {
-			d.lost[p.File] = l
+			d.lost[id] = l
 		}
 	}
+	var lost []Part
 	for _, x := range e.Damage {
-		l := d.lost[x.File]
-		l.spans = l.spans.With(x.Span)
-		if l.maxDot.Less(x.MaxDot) {
-			l.maxDot = x.MaxDot
+		lost = append(lost, x.Part)
+		if l := d.lost[x.File]; l.maxDot.Less(x.MaxDot) {
+			d.lost[x.File] = loss{l.spans, x.MaxDot}
 		}
-		d.lost[x.File] = l
 	}
-	for _, p := range e.Drop {
-		d.gone[p.File] = d.gone[p.File].With(p.Span)
+	for id, spans := range byFile(lost) {
+		l := d.lost[id]
+		d.lost[id] = loss{l.spans.With(spans...), l.maxDot}
 	}
+	for id, spans := range byFile(e.Drop) {
+		d.gone[id] = d.gone[id].With(spans...)
+	}
+}
+
+// byFile groups parts, so that an edit builds each file's set once.
+func byFile(parts []Part) map[uint64][]base.Span {
+	spans := map[uint64][]base.Span{}
+	for _, p := range parts {
+		spans[p.File] = append(spans[p.File], p.Span)
+	}
+	return spans
 }
 
 // publish gives the State, which shares nothing that changes with the draft.
