@@ -193,14 +193,7 @@ func (t *Tree) edit(e manifest.Edit, change func(*version)) error {
 // editHeld is edit for a caller that holds t.edits.
 func (t *Tree) editHeld(e manifest.Edit, change func(*version)) error {
 	e.NextFile = t.nextFile.Load()
-	err := t.manifest.Apply(e)
-	if errors.Is(err, ErrNoSpace) && t.useReserve() {
-		err = t.manifest.Apply(e)
-	}
-	if err != nil {
-		if t.manifest.Apply(manifest.Edit{}) != nil {
-			return t.fail(err) // not even an empty edit: the manifest is done
-		}
+	if err := t.writeManifest(func() error { return t.manifest.Apply(e) }); err != nil {
 		return err
 	}
 	state := t.manifest.State()
@@ -211,6 +204,22 @@ func (t *Tree) editHeld(e manifest.Edit, change func(*version)) error {
 		}
 	})
 	return nil
+}
+
+// writeManifest runs write, on a full volume again with the space that was kept for that.
+// The caller holds t.edits.
+func (t *Tree) writeManifest(write func() error) error {
+	err := write()
+	if errors.Is(err, ErrNoSpace) && t.useReserve() {
+		err = write()
+	}
+	if errors.Is(err, ErrNoSpace) && t.lendRoom() {
+		err = write()
+	}
+	if err != nil && t.manifest.Apply(manifest.Edit{}) != nil {
+		return t.fail(err) // not even an empty edit: the manifest is done
+	}
+	return err
 }
 
 // number gives the next file number.

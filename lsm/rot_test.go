@@ -284,7 +284,11 @@ func TestNewerVersion(t *testing.T) {
 				continue
 			}
 			disk := s.disk.CrashSynced()
-			header := base.AppendHeader(nil, base.Magic(b[:8]), base.Header{Version: 2, Number: binary.LittleEndian.Uint64(b[16:])})
+			newer := uint16(2)
+			if file == base.ManifestName || file == base.CheckpointName {
+				newer = 3
+			}
+			header := base.AppendHeader(nil, base.Magic(b[:8]), base.Header{Version: newer, Number: binary.LittleEndian.Uint64(b[16:])})
 			f, err := disk.OpenReadWrite(name)
 			require.NoError(t, err)
 			_, err = f.WriteAt(header, 0)

@@ -60,6 +60,7 @@ func CreateFrom(fs vfs.FS, dir string, s *State) (*Manifest, error) {
 		return nil, err
 	}
 	m.draft.apply(e)
+	m.draft.Raised = s.Raised
 	m.state.Store(m.draft.publish())
 	if err := m.rewrite(); err != nil {
 		return nil, errors.Join(err, m.Close())

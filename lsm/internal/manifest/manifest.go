@@ -22,7 +22,8 @@ import (
 var MinRewriteBytes int64 = 256 << 10
 
 const (
-	formatVersion = 1
+	// A manifest has firstVersion until Raise gives it formatVersion.
+	firstVersion, formatVersion = 1, 2
 
 	rewriteFactor = 4
 
@@ -228,6 +229,31 @@ func (m *Manifest) Apply(e Edit) error {
 	return nil
 }
 
+// Raise rewrites the manifest as version 2. State says so only once that is durable.
+// After an error the file has either version, and Raise may be called again like Apply.
+func (m *Manifest) Raise() error {
+	if m.err != nil {
+		return m.err
+	}
+	if !m.draft.Raised {
+		if err := m.reopen(); err != nil {
+			return err
+		}
+		m.draft.Raised = true
+		if err := m.rewrite(); err != nil {
+			m.draft.Raised = false // the old file stays, or the error is final
+			return err
+		}
+	}
+	if m.unnamed {
+		if err := m.syncName(); err != nil {
+			return err
+		}
+	}
+	m.state.Store(m.draft.publish())
+	return nil
+}
+
 // shorten rewrites a long manifest. Where that fails, the long one goes on
 // until it has doubled, unless a sync failed.
 func (m *Manifest) shorten() {
@@ -240,7 +266,7 @@ func (m *Manifest) shorten() {
 // the old one, if any, atomically. Both are closed meanwhile: Windows does not move a file
 // that is open, nor put another in its place.
 func (m *Manifest) rewrite() error {
-	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.State())
+	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.draft.publish())
 	tmp := path.Join(m.dir, base.ManifestTmpName)
 	if err := m.prepare(tmp, b); err != nil {
 		return err
@@ -316,7 +342,11 @@ func (m *Manifest) reopen() error {
 // appendSnapshot appends a whole file: header, a frame with the state, its seal.
 func appendSnapshot(dst []byte, magic base.Magic, generation uint64, s *State) ([]byte, position) {
 	start := len(dst)
-	b := base.AppendHeader(dst, magic, base.Header{Version: formatVersion, Number: generation})
+	h := base.Header{Version: firstVersion, Number: generation}
+	if s.Raised {
+		h.Version = formatVersion
+	}
+	b := base.AppendHeader(dst, magic, h)
 	at := position{generation, base.HeaderBytes, binary.LittleEndian.Uint32(b[len(b)-4:])}
 	snapshot := s.append(nil)
 	b = appendFrame(b, at, snapshot)
