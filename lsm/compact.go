@@ -121,12 +121,16 @@ type job struct {
 	slice int
 	runs  []*run
 	level uint8
-	whole bool   // nothing else is in the slice's tables
-	frees bool   // a survey found that it is worth it
-	merge *merge // that asked for it; nil for the picker's own
+	whole bool       // nothing else is in the slice's tables
+	frees bool       // it makes room, and may use what is held for that
+	merge *merge     // that asked for it; nil for the picker's own
+	table *tableFile // the only table of its one run to rewrite: see trim.go; nil: all
 }
 
 func (j *job) bytes() (n uint64) {
+	if j.table != nil {
+		return j.table.Bytes
+	}
 	for _, r := range j.runs {
 		n += r.bytes
 	}
@@ -145,7 +149,11 @@ func (t *Tree) compactNext() (again bool, err error) {
 	if j.frees && t.free() < int64(j.bytes()) {
 		t.useRoom()
 	}
-	err = t.judge(t.compact(j), j.runs...)
+	do := t.compact
+	if j.table != nil {
+		do = t.trim
+	}
+	err = t.judge(do(j), j.runs...)
 	if vfs.Lacking(err) && len(j.v.slices[j.slice]) >= maxRuns {
 		t.refuse(err) // the flushes that wait for it wait for room
 		kick(t.flushKick)
@@ -165,13 +173,14 @@ func (t *Tree) begin() (j *job, err error) {
 			return nil, nil
 		}
 		shapes, room := t.shapes(v), t.mergeRoom()
+		trim := t.pickTrim(v, room)
 		t.mu.Lock()
 		if t.version.Load() != v { // what is busy is so in the current version
 			t.mu.Unlock()
 			t.release(v, 0)
 			continue
 		}
-		j, err = t.beginLocked(v, shapes, room)
+		j, err = t.beginLocked(v, shapes, room, trim)
 		t.mu.Unlock()
 		t.load.pending.Store(int64(compaction.Debt(shapes)))
 		p := compaction.Pressure(shapes, maxRuns, uint64(2*t.o.MemtableBytes))
@@ -189,8 +198,9 @@ func (t *Tree) begin() (j *job, err error) {
 func (t *Tree) mergeRoom() int64 { return t.free() - t.load.reading.Load() }
 
 // beginLocked: what Compact asked for comes first. The picker leaves alone the
-// slices that still wait for that.
-func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, room int64) (*job, error) {
+// slices that still wait for that. A trim, if there is one, begins when nothing else
+// runs: on a nearly full volume before the picker's choice, else after it.
+func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, room int64, trim *job) (*job, error) {
 	for i, s := range v.slices {
 		for k, r := range s {
 			shapes[i][k].Busy = t.mu.busy[r]
@@ -199,12 +209,18 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, room int64) (*
 	j := t.mergeLocked(v)
 	if j == nil {
 		chosen, err := t.pickLocked(shapes, room)
-		if err != nil || len(chosen.Runs) == 0 {
+		switch {
+		case trim != nil && len(t.mu.busy) == 0 && (len(chosen.Runs) == 0 || t.space.tight.Load()):
+			j = trim
+		case trim != nil && t.space.tight.Load():
+			return nil, nil // the room is for the job that runs, and then for the trim
+		case err != nil || len(chosen.Runs) == 0:
 			return nil, err
-		}
-		j = &job{slice: chosen.Slice, level: chosen.Level, frees: shapes[chosen.Slice][0].Wasteful && chosen.Level == compaction.Bottom}
-		for _, i := range chosen.Runs {
-			j.runs = append(j.runs, v.slices[j.slice][i])
+		default:
+			j = &job{slice: chosen.Slice, level: chosen.Level, frees: shapes[chosen.Slice][0].Wasteful && chosen.Level == compaction.Bottom}
+			for _, i := range chosen.Runs {
+				j.runs = append(j.runs, v.slices[j.slice][i])
+			}
 		}
 	}
 	j.v, j.whole = v, len(j.runs) == len(v.slices[j.slice])
@@ -387,8 +403,8 @@ func (t *Tree) horizons(runs []*run) (all []vclock.Dot) {
 }
 
 // mergeInto writes what is left of the merged records, and notes what is not.
-// Nothing is purged while the log may hold strays of what is merged.
-func (t *Tree) mergeInto(out *output, m *merger, j *job, strayed bool, purged *stale, p *pacer) error {
+// With keep nothing is purged, as while the log may hold strays of what is merged.
+func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, purged *stale, p *pacer) error {
 	for n := 1; m.Next(); n++ {
 		if t.stopped.Load() {
 			return ErrClosed
@@ -397,7 +413,7 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, strayed bool, purged *s
 			runtime.Gosched()
 		}
 		p.read(len(m.r.Key) + len(m.r.Value))
-		if r := m.Record(); !strayed && t.purgeable(r, j.runs) {
+		if r := m.Record(); !keep && t.purgeable(r, j.runs) {
 			t.stats.purged.Add(1)
 			if defences.ForgetPurged {
 				lo, hi := t.span(r.Token)

@@ -77,6 +77,7 @@ func (t *Tree) roomLoop() {
 		}
 		t.keepRoom(t.gaugeNow())
 		if t.space.tight.Load() {
+			kick(t.compactKick) // a trim may fit by now
 			timer.Reset(retryAfter)
 		} else {
 			timer.Reset(roomEvery)
