@@ -100,10 +100,15 @@ func (v *View) Close() {
 }
 
 func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p ref)) {
+	if s.mu.count == 0 || lo > hi {
+		return
+	}
 	x := s.index.Load()
-	for i := range x.slots {
-		if p := ref(x.slots[i].ref.Load()); p != 0 {
-			if token := x.slots[i].token.Load(); lo <= token && token <= hi {
+	slots := x.slots
+	for i := range slots {
+		// One comparison, and first: for a narrow range the processor predicts it.
+		if token := slots[i].token.Load(); token-lo <= hi-lo {
+			if p := ref(slots[i].ref.Load()); p != 0 {
 				f(token, p)
 			}
 		}
