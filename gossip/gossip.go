@@ -74,6 +74,7 @@ type Gossip struct {
 	sorted    []*member     // the table: all members by id, this node included
 	count     [Dead + 1]int // members by state
 	forgotten map[string]bool
+	allowed   func(id string) bool // see Restrict; nil allows all
 
 	round time.Duration // when the next round is due
 	check time.Duration // when unanswered probes go to helpers; 0: nothing to check
@@ -269,6 +270,21 @@ func (g *Gossip) Forget(id string) {
 	if m := g.find([]byte(id)); m != nil {
 		g.remove(m)
 	}
+}
+
+// Restrict removes the members that allowed refuses, and ignores news of them until it is
+// called again. Unlike with Forget, their ids can be used again.
+func (g *Gossip) Restrict(allowed func(id string) bool) {
+	g.allowed = allowed
+	for _, m := range slices.Clone(g.sorted) {
+		if m != g.self && !allowed(m.id) {
+			g.remove(m)
+		}
+	}
+}
+
+func (g *Gossip) ignores(id []byte) bool {
+	return g.forgotten[string(id)] || g.allowed != nil && !g.allowed(string(id))
 }
 
 // Members returns all known members, this node included, by id.

@@ -36,7 +36,7 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	g.metrics.MessagesIn++
 	g.metrics.BytesIn += uint64(len(msg))
 	h, entries, err := decode(msg)
-	if err != nil || string(h.from.id) == g.self.id || g.forgotten[string(h.from.id)] {
+	if err != nil || string(h.from.id) == g.self.id || g.ignores(h.from.id) {
 		g.metrics.Rejected++
 		return nil
 	}
@@ -154,7 +154,7 @@ func (g *Gossip) learn(e *entry) relation {
 	switch {
 	case m == g.self:
 		return g.hearOfSelf(e)
-	case g.forgotten[string(e.id)]:
+	case g.ignores(e.id):
 		return equal
 	case m == nil && e.incarnation == 0:
 		return equal // wanted by one who heard of it elsewhere

@@ -33,7 +33,13 @@ type Move struct {
 // the same node.
 //
 // The result is a function of old and the set of nodes. Its epoch is one higher.
-func Rebalance(old *Ring, nodes []Node) (*Ring, Report, error) {
+func Rebalance(old *Ring, nodes []Node) (*Ring, Report, error) { return Resize(old, nodes, old.n) }
+
+// Resize is Rebalance to n replicas in each data centre.
+func Resize(old *Ring, nodes []Node, n int) (*Ring, Report, error) {
+	if err := checkShape(old.Partitions(), n); err != nil {
+		return nil, Report{}, err
+	}
 	nodes, err := sortNodes(nodes)
 	if err != nil {
 		return nil, Report{}, err
@@ -41,7 +47,7 @@ func Rebalance(old *Ring, nodes []Node) (*Ring, Report, error) {
 	if old.epoch == math.MaxUint64 {
 		return nil, Report{}, fmt.Errorf("ring: no epoch follows %d", old.epoch)
 	}
-	r, err := newRing(old.epoch+1, len(old.changed), old.n, nodes)
+	r, err := newRing(old.epoch+1, len(old.changed), n, nodes)
 	if err != nil {
 		return nil, Report{}, err
 	}
@@ -49,7 +55,7 @@ func Rebalance(old *Ring, nodes []Node) (*Ring, Report, error) {
 	l.balance()
 	r.owners = l.own
 	l.keepOrder()
-	report := Report{Unmet: l.unmet(old.n)}
+	report := Report{Unmet: l.unmet(n)}
 	for p := range r.changed {
 		moves := diff(old, r, p)
 		report.Moves = append(report.Moves, moves...)
@@ -78,6 +84,38 @@ func (r *Ring) Renewed(ids ...string) (*Ring, error) {
 		}
 	}
 	return &next, nil
+}
+
+// Carry returns the same placement as a ring of another epoch, not an earlier one. Of nodes,
+// those with a weight must be the ones that have a weight in r; the others may differ.
+// changed gives the new Changed of each partition.
+func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*Ring, error) {
+	nodes, err := sortNodes(nodes)
+	if err != nil {
+		return nil, err
+	}
+	weighted := func(all []Node) []Node {
+		return slices.DeleteFunc(slices.Clone(all), func(n Node) bool { return n.Weight == 0 })
+	}
+	if epoch < r.epoch || !slices.Equal(weighted(nodes), weighted(r.nodes)) {
+		return nil, fmt.Errorf("ring: the placement of epoch %d does not fit these nodes in epoch %d, use Rebalance", r.epoch, epoch)
+	}
+	next, err := newRing(epoch, r.Partitions(), r.n, nodes)
+	if err != nil {
+		return nil, err
+	}
+	index := make([]int32, len(r.nodes))
+	for i, n := range r.nodes {
+		index[i] = int32(next.Index(n.ID))
+	}
+	next.owners = make([]int32, len(r.owners))
+	for i, x := range r.owners {
+		next.owners[i] = index[x]
+	}
+	for p := range next.changed {
+		next.changed[p] = min(max(changed(p), 1), epoch)
+	}
+	return next, nil
 }
 
 // keepOrder puts the owners that stay where they were in their row, so that first

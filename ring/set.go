@@ -77,6 +77,18 @@ func (s Set) Without(t Set) Set {
 // Intersect returns a new set of the partitions of s that are also in t.
 func (s Set) Intersect(t Set) Set { return s.Without(s.Without(t)) }
 
+// Union returns a new set of the partitions that are in s or in t.
+func (s Set) Union(t Set) Set {
+	if len(s) < len(t) {
+		s, t = t, s
+	}
+	s = slices.Clone(s)
+	for i := range t {
+		s[i] |= t[i]
+	}
+	return s
+}
+
 // Overlaps reports whether s and t have a partition in common.
 func (s Set) Overlaps(t Set) bool {
 	for i := range min(len(s), len(t)) {

@@ -27,7 +27,7 @@ type Config struct {
 	Self  Member
 	Name  string          // of the cluster
 	State []byte          // the last Effects.State, nil at first
-	Chain []*Epoch        // all epochs, the first one first; empty for a node that is to join
+	Chain []*Epoch        // as Agent.Chain(0) gave it; empty for a node that is to join
 	Seeds func() []string // addresses to ask for joining; may be nil for a member
 	// Outside reports that the node at a seed was no member when it was last heard of. Such
 	// seeds are asked all at once: only one that has become a member takes notice. Nil: none.
@@ -52,6 +52,9 @@ type Config struct {
 	// Whole reports whether a member that took another directory's place has all of its
 	// data. It may be late to. Nil: at once.
 	Whole func(Member) bool
+	// Upgraded reports whether a member has said that it reads epochs of format 2. If it is
+	// nil this node cannot move data, and nodes join only while there is none.
+	Upgraded func(Member) bool
 	// TakenFor is how long a node that is to join asks on while it is told that its id is
 	// taken: the member that has it may be found to be gone.
 	TakenFor time.Duration
@@ -104,7 +107,9 @@ type Agent struct {
 
 	joiners      []joiner // waiting to become members, through this one, if they are reached
 	replacements []joiner // waiting to take the places of members that are gone
-	hasData      bool     // some member has data: joins are refused at once
+	hasData      bool     // some member has data
+	proposal     *Epoch   // see Propose; nil if there is none
+	proposed     time.Time
 	addr         map[uint64]string
 	fetch        fetch
 	join         join
@@ -126,7 +131,7 @@ func NewAgent(cfg Config) (*Agent, error) {
 	a := &Agent{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, cfg.Self.UID)), me: -1, addr: make(map[uint64]string)}
 	a.founding.roll = roll{told: map[string]time.Time{}, answers: map[string]presence{}}
 	for _, e := range cfg.Chain {
-		if !e.follows(a.Current(), a.hash) {
+		if !e.supersedes(a.Current(), a.hash) {
 			return nil, fmt.Errorf("%w: epoch %d does not continue the chain", ErrCorrupt, e.Number)
 		}
 		if e.Name != cfg.Name {
@@ -153,9 +158,18 @@ func (a *Agent) Current() *Epoch {
 	return a.chain[len(a.chain)-1]
 }
 
-// Chain returns the epochs after number since.
+// Chain returns the epochs after number since. Once there is one of format 2, only the newest
+// is kept.
 func (a *Agent) Chain(since uint64) []*Epoch {
-	return slices.Clone(a.chain[min(since, uint64(len(a.chain))):])
+	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= since })
+}
+
+// slot is the number of the epoch that is to be decided.
+func (a *Agent) slot() uint64 {
+	if cur := a.Current(); cur != nil {
+		return cur.Number + 1
+	}
+	return 1
 }
 
 // Fenced reports whether the agent keeps this node from accepting writes.
@@ -220,6 +234,9 @@ func (a *Agent) stepInside(m *message) {
 	a.hear(m.from.Addr, m.epoch)
 	from := cur.index(m.from)
 	if from < 0 || a.me < 0 {
+		if cur.Format() > 1 { // one of the two was dismissed, and the sender may not know
+			a.sendChain(m.from.Addr, m.epoch)
+		}
 		return
 	}
 	a.addr[m.from.UID] = m.from.Addr
@@ -241,7 +258,7 @@ func (a *Agent) stepInside(m *message) {
 	case kindAccept:
 		a.accept(m)
 	default:
-		if a.attempt != nil && a.attempt.ballot == m.ballot {
+		if a.attempt != nil && a.attempt.ballot == m.ballot && cur.Standing(from).Votes() {
 			a.answer(from, m)
 		}
 	}
@@ -249,6 +266,9 @@ func (a *Agent) stepInside(m *message) {
 
 // prepare answers phase 1.
 func (a *Agent) prepare(m *message) {
+	if isFormat2(a.acceptor.value) && !m.format2 {
+		return // the sender would have to finish an epoch that it cannot read
+	}
 	if m.ballot.less(a.acceptor.promised) {
 		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised})
 		return
@@ -321,7 +341,7 @@ func (a *Agent) learn(e *Epoch) {
 	a.extend(e)
 	a.fx.Learned = append(a.fx.Learned, e)
 	a.acceptor, a.attempt, a.dirty = acceptor{}, nil, false
-	a.round, a.failures = 0, 0
+	a.round, a.failures, a.proposal = 0, 0, nil
 	if a.fenced {
 		a.fenced = false
 		if a.cfg.Unfence != nil {
@@ -350,9 +370,14 @@ func (a *Agent) learn(e *Epoch) {
 }
 
 func (a *Agent) extend(e *Epoch) {
-	a.chain = append(a.chain, e)
-	a.hash = e.Hash()
-	a.me = e.index(a.cfg.Self)
+	if e.Format() > 1 {
+		a.chain, a.hasData = nil, true
+		clear(a.addr)
+	}
+	a.chain, a.hash = append(a.chain, e), e.Hash()
+	if a.me = e.index(a.cfg.Self); a.me >= 0 && e.Standing(a.me).Expelled {
+		a.me = -1
+	}
 }
 
 // send queues a message to addr.
@@ -361,6 +386,7 @@ func (a *Agent) send(addr string, m *message) {
 	if cur := a.Current(); cur != nil {
 		m.cluster, m.epoch = cur.Cluster, max(m.epoch, cur.Number)
 	}
+	m.format2 = (m.kind == kindJoin || m.kind == kindPrepare) && a.cfg.Upgraded != nil
 	a.fx.Send = append(a.fx.Send, Message{Addr: addr, Body: m.encode()})
 }
 
@@ -415,7 +441,7 @@ func (a *Agent) State() []byte { return a.state() }
 // An own attempt needs no record: it begins with a promise to itself, and a later one
 // has a higher ballot than that.
 func (a *Agent) state() []byte {
-	b := binary.LittleEndian.AppendUint64([]byte(stateMagic), uint64(len(a.chain))+1)
+	b := binary.LittleEndian.AppendUint64([]byte(stateMagic), a.slot())
 	b = appendFlag(b, a.fenced)
 	b = appendBallot(appendBallot(b, a.acceptor.promised), a.acceptor.accepted)
 	return seal(appendBlob(b, a.acceptor.value), 0)
@@ -432,7 +458,7 @@ func (a *Agent) restore(b []byte) error {
 	if r.bad || len(r.rest) > 0 || acc.promised.less(acc.accepted) {
 		return fmt.Errorf("%w: an agent's state with wrong fields", ErrCorrupt)
 	}
-	switch next := uint64(len(a.chain)) + 1; {
+	switch next := a.slot(); {
 	case slot > next:
 		return fmt.Errorf("%w: the state is of epoch %d, the chain ends at %d", ErrCorrupt, slot, next-1)
 	case slot == next:

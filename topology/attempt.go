@@ -5,16 +5,15 @@ import (
 	"time"
 )
 
-// An attempt is this member's way to the next epoch. For joiners:
+// An attempt is this member's way to the next epoch. For joiners while there is no data:
 //
 //	probing --all answered, no data--> preparing --all promised--> accepting --> learned
 //	   |                                  |  ^
-//	   +--> dropped, joiners refused      |  | a higher ballot: dropped, tried again later
+//	   +--> data: dropped                 |  | a higher ballot: dropped, tried again later
 //	                                      +--> data, or too slow: the attempt goes on with
 //	                                           a new ballot, for no joiner, so that fences end
 //
-// A node that takes the place of one that is gone needs a majority and no fence: it begins
-// at preparing, as an attempt for no joiner does.
+// Any other epoch needs a majority of the voters and no fence, and begins at preparing.
 //
 // Probing keeps a dead member, or one with data, from costing a fence and an epoch.
 type attempt struct {
@@ -31,11 +30,15 @@ func (a *Agent) tickAttempt() {
 	silent := func(j joiner) bool { return a.now.After(j.asked.Add(askedTimeout)) }
 	a.joiners = slices.DeleteFunc(a.joiners, silent)
 	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool { return silent(j) || !a.mayFollow(j.Member) })
+	if a.now.Sub(a.proposed) > proposalFor {
+		a.proposal = nil
+	}
+	wanted := a.proposal != nil || len(members(a.replacements)) > 0 || a.hasData && len(members(a.joiners)) > 0
 	t := a.attempt
 	switch {
 	case a.fenced && !a.now.Before(a.patience) && (t == nil || t.value == nil && (t.join || t.probing)):
 		a.propose(false)
-	case (t == nil || t.probing) && len(members(a.replacements)) > 0 && !a.now.Before(a.after):
+	case (t == nil || t.probing) && wanted && !a.now.Before(a.after):
 		a.propose(false)
 	case t == nil && len(members(a.joiners)) > 0 && !a.now.Before(a.after):
 		a.startProbe()
@@ -48,8 +51,8 @@ func (a *Agent) tickAttempt() {
 
 // startProbe asks all members whether they could promise for a join.
 func (a *Agent) startProbe() {
-	if a.hasData || a.probe() {
-		a.refuseAll(ErrHasData, "")
+	if a.probe() {
+		a.foundData()
 		return
 	}
 	a.attempt = &attempt{probing: true, join: true, probed: set{}.with(a.me), proposer: proposer{n: len(a.Current().Members)}}
@@ -61,20 +64,24 @@ func (a *Agent) startProbe() {
 func (a *Agent) propose(join bool) {
 	if join && a.fence() {
 		a.attempt = nil
-		a.refuseAll(ErrHasData, "")
+		a.foundData()
 		return
 	}
 	a.round = max(a.round, a.acceptor.promised.round) + 1
 	b := ballot{a.round, a.cfg.Self.UID}
 	a.acceptor.prepare(b)
 	a.dirty = true
-	t := &attempt{join: join, proposer: proposer{ballot: b, n: len(a.Current().Members), all: join}}
-	t.promise(a.me, a.acceptor.accepted, a.acceptor.value)
+	t := &attempt{join: join, proposer: proposer{ballot: b, n: a.Current().Voters(), all: join}}
+	if a.votes() {
+		t.promise(a.me, a.acceptor.accepted, a.acceptor.value)
+	}
 	a.attempt = t
 	a.patience = a.now.Add(a.jitter(fenceTimeout))
 	a.remind()
 	a.advance()
 }
+
+func (a *Agent) votes() bool { return a.Current().Standing(a.me).Votes() }
 
 // answer takes a member's answer to the attempt.
 func (a *Agent) answer(from int, m *message) {
@@ -85,8 +92,8 @@ func (a *Agent) answer(from int, m *message) {
 			return
 		}
 		if m.flag {
-			a.hasData, a.attempt = true, nil
-			a.refuseAll(ErrHasData, "")
+			a.attempt = nil
+			a.foundData()
 			return
 		}
 		t.probed = t.probed.with(from)
@@ -98,8 +105,7 @@ func (a *Agent) answer(from int, m *message) {
 			return
 		}
 	case m.kind == kindReject && m.flag:
-		a.hasData = true
-		a.refuseAll(ErrHasData, "")
+		a.foundData()
 		a.propose(false) // ends the fences of those that promised
 	case m.kind == kindReject:
 		a.giveUp()
@@ -126,44 +132,53 @@ func (a *Agent) advance() {
 	if value == nil {
 		value = a.wish(t.join)
 	}
-	if !a.acceptor.accept(t.ballot, value) {
+	if value == nil || !a.acceptor.accept(t.ballot, value) {
 		a.giveUp()
 		return
 	}
 	a.dirty = true
 	t.value, t.tries = value, 0
-	if t.accept(a.me) {
+	if a.votes() && t.accept(a.me) {
 		a.chosen()
 		return
 	}
 	a.remind()
 }
 
-// wish is the own value: the joiners made members; or the replacements, if there are any, in
-// the places of those that are gone, and all else as it is.
+// wish is the own value, or nil if there is nothing to agree on any more.
 func (a *Agent) wish(join bool) []byte {
-	cur := a.Current()
-	e, err := cur.next(nil)
-	if err != nil {
-		panic("topology: an agreed epoch has no successor: " + err.Error())
-	}
 	var replacements []Member
 	for _, h := range members(a.replacements) {
 		if !a.tooMany(append(replacements, h)...) {
 			replacements = append(replacements, h)
 		}
 	}
-	if !join && len(replacements) > 0 {
-		if changed, err := cur.succeeded(replacements); err == nil {
-			e = changed
-		}
+	if a.hasData {
+		a.foundData()
 	}
-	if more := members(a.joiners); join && len(more) > 0 {
-		if grown, err := cur.next(more); err != nil {
-			a.refuseAll(ErrIncompatible, err.Error())
-		} else {
-			e = grown
-		}
+	var e *Epoch
+	var err error
+	cur, joiners := a.Current(), members(a.joiners)
+	switch {
+	case join:
+		e, err = cur.next(joiners)
+	case len(replacements) > 0:
+		e, _ = cur.succeeded(replacements)
+	case a.hasData && len(joiners) > 0:
+		e, err = cur.Admit(joiners...)
+	default:
+		e = a.proposal
+	}
+	if err != nil {
+		a.refuseAll(ErrIncompatible, err.Error())
+	}
+	if e == nil && cur.Format() == 1 {
+		e, _ = cur.next(nil) // it ends the fences
+	}
+	if e == nil {
+		return nil
+	} else if e.Format() > 1 {
+		e = a.withAddresses(a.withFormer(e))
 	}
 	b, _ := e.AppendBinary(nil)
 	return b
@@ -181,12 +196,22 @@ func members(joiners []joiner) (all []Member) {
 
 // chosen ends an attempt that a majority accepted: the epoch is agreed.
 func (a *Agent) chosen() {
-	prev := a.Current()
 	e, err := a.child(a.attempt.value)
 	if err != nil {
 		panic("topology: the chosen epoch cannot be decoded: " + err.Error())
 	}
+	a.announce(e)
+}
+
+// announce learns e and sends it to its members, and to those that it dismisses.
+func (a *Agent) announce(e *Epoch) {
+	prev := a.Current()
 	a.learn(e)
+	for _, m := range prev.Members {
+		if e.Ring.Index(m.ID) < 0 && !m.Is(a.cfg.Self) {
+			a.sendChain(a.address(m), prev.Number)
+		}
+	}
 	for i, m := range e.Members {
 		switch {
 		case i == a.me:
@@ -220,6 +245,8 @@ func (a *Agent) remind() {
 	for i, m := range a.Current().Members {
 		q := &message{slot: a.Current().Number + 1, ballot: t.ballot}
 		switch {
+		case !a.Current().Standing(i).Votes():
+			continue
 		case t.probing && !t.probed.has(i):
 			q.kind = kindProbe
 		case !t.probing && t.value == nil && !t.answered(i):

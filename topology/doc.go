@@ -2,7 +2,7 @@
 //
 // That is an [Epoch]: numbered, immutable, naming the hash of the one before, so that
 // the epochs of a cluster form one chain. Epoch e+1 is decided by single-decree Paxos
-// (Lamport, "Paxos Made Simple", 2001) among the members of epoch e. Whatever is lost,
+// (Lamport, "Paxos Made Simple", 2001) among the voters of epoch e. Whatever is lost,
 // repeated or reordered on the network, and whoever restarts, no two nodes ever learn
 // different epochs of one number.
 //
@@ -30,8 +30,8 @@
 // first checks that the node answers at its advertised address. It collects joiners for
 // a moment and proposes one epoch with all of them.
 //
-// Data cannot move between nodes, so joins work only before the first write. A fence
-// enforces this: a member that promises for a join accepts no write until it learns the
+// Before the first write joiners become owners at once, in an epoch of format 1. A fence
+// makes that safe: a member that promises for a join accepts no write until it learns the
 // resulting epoch, and a member that has accepted a write refuses to promise. A join
 // needs every member's promise, so no member has data when it is agreed.
 //
@@ -41,6 +41,20 @@
 //	  |  next epoch learned                         |  waited too long: decides the epoch
 //	  +---------------------------------------------+  itself, as joined if some member has
 //	                                                   accepted that, else without a change
+//
+// # Changes while there is data
+//
+// These take epochs of format 2, which begin with the first such change. Each member then
+// has a [Standing] with a goal. Joiners and callers only set goals; [Epoch.Advance] is a
+// function from an epoch and the members' reports to the next step towards them:
+//
+//	Admit, WithChange      begin                 commit               dismiss
+//	-----------------> goals ----> old and new owners ----> new owners ----> without those
+//	                     ^                |                                  that left
+//	                     +---- cancel ----+
+//
+// A joiner has no vote until the commit, so one that vanishes blocks no agreement. An epoch
+// of format 2 has all that a member needs: only the newest is kept and sent.
 //
 // # A lost directory
 //

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 	"slices"
 
@@ -27,13 +26,21 @@ func (m Member) Is(o Member) bool { return m.ID == o.ID && m.UID == o.UID }
 // An Epoch is one agreed state of a cluster: its members and who owns what. It is
 // immutable. Epochs form a chain: each names the hash of the one before.
 type Epoch struct {
-	Cluster [16]byte // random id of the cluster
-	Name    string   // and its name
-	Number  uint64   // 1 for the first
-	Prev    [32]byte // Hash of the epoch before, zero for the first
-	Members []Member // sorted by ID; Members[i].Node is Ring.Nodes()[i]
-	Sloppy  bool     // hints may count towards a write's level
-	Ring    *ring.Ring
+	Cluster [16]byte   // random id of the cluster
+	Name    string     // and its name
+	Number  uint64     // 1 for the first
+	Prev    [32]byte   // Hash of the epoch before, zero for the first
+	Members []Member   // sorted by ID; Members[i].Node is Ring.Nodes()[i]
+	Sloppy  bool       // hints may count towards a write's level
+	Ring    *ring.Ring // who has the data; during a Move, the old owners
+
+	// The rest is zero in format 1, whose members cannot change once there is data.
+
+	Standings []Standing // of each member
+	GoalN     int        // the N that is wanted
+	Move      *Move      // nil unless data is moving
+	Holds     []Hold     // sorted by ID
+	Intent    []byte     // not interpreted here: see WithIntent
 }
 
 // Bootstrap returns the first epoch of a new cluster with one member. q and n are as
@@ -69,6 +76,7 @@ func checkMember(m Member) error {
 }
 
 // next returns the epoch after e, with more members: none leaves all as it is.
+// It presumes that there is no data, and is for format 1 only.
 func (e *Epoch) next(more []Member) (*Epoch, error) {
 	members := append(slices.Clone(e.Members), more...)
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
@@ -89,6 +97,9 @@ func (e *Epoch) next(more []Member) (*Epoch, error) {
 // succeeded returns the epoch after e in which other directories have taken the places of
 // the members with their ids. They differ from these in nothing but address and UID.
 func (e *Epoch) succeeded(replacements []Member) (*Epoch, error) {
+	if e.Format() > 1 {
+		return e.replace(replacements)
+	}
 	members := slices.Clone(e.Members)
 	var ids []string
 	for _, h := range replacements {
@@ -132,64 +143,21 @@ func (e *Epoch) Hash() [32]byte {
 	return sha256.Sum256(b)
 }
 
-const epochMagic = "kve1"
-
-// AppendBinary appends the encoding of e: equal epochs have equal encodings. The error
-// is always nil.
-//
-//	"kve1" | cluster 16 | number 8 | prev 32 | sloppy 1 | name string | ring blob
-//	| per node of the ring: address string, UID 8 | CRC32C of all before
-func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
-	start := len(b)
-	b = append(append(b, epochMagic...), e.Cluster[:]...)
-	b = binary.LittleEndian.AppendUint64(b, e.Number)
-	b = append(b, e.Prev[:]...)
-	b = appendFlag(b, e.Sloppy)
-	b = appendString(b, e.Name)
-	placement, _ := e.Ring.AppendBinary(nil)
-	b = appendBlob(b, placement)
-	for _, m := range e.Members {
-		b = appendString(b, m.Addr)
-		b = binary.LittleEndian.AppendUint64(b, m.UID)
-	}
-	return seal(b, start), nil
-}
-
-// DecodeEpoch decodes an epoch that fills all of b, which it does not keep.
-func DecodeEpoch(b []byte) (*Epoch, error) {
-	r, err := unseal(b, epochMagic)
-	if err != nil {
-		return nil, err
-	}
-	e := &Epoch{}
-	copy(e.Cluster[:], r.bytes(16))
-	e.Number = r.uint64()
-	copy(e.Prev[:], r.bytes(32))
-	sloppy := r.byte()
-	e.Sloppy = sloppy == 1
-	e.Name = r.string()
-	if e.Ring, err = ring.Decode(r.blob()); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
-	}
-	for _, n := range e.Ring.Nodes() {
-		m := Member{Node: n, Addr: r.string(), UID: r.uint64()}
-		if r.bad || m.UID == 0 {
-			return nil, fmt.Errorf("%w: member %q is cut short", ErrCorrupt, n.ID)
-		}
-		e.Members = append(e.Members, m)
-	}
-	first := e.Number == 1
-	if len(r.rest) > 0 || sloppy > 1 || e.Cluster == [16]byte{} || e.Ring.Epoch() != e.Number || first != (e.Prev == [32]byte{}) {
-		return nil, fmt.Errorf("%w: an epoch with wrong fields", ErrCorrupt)
-	}
-	return e, nil
-}
-
 // follows reports whether e is a link of the chain right after prev, whose hash is
 // given; prev is nil before the first.
 func (e *Epoch) follows(prev *Epoch, hash [32]byte) bool {
 	if prev == nil {
 		return e.Number == 1
 	}
-	return e.Number == prev.Number+1 && e.Cluster == prev.Cluster && e.Name == prev.Name && bytes.Equal(e.Prev[:], hash[:])
+	return e.Number == prev.Number+1 && e.Cluster == prev.Cluster && e.Name == prev.Name && bytes.Equal(e.Prev[:], hash[:]) &&
+		e.Format() >= prev.Format() && e.Ring.Partitions() == prev.Ring.Partitions()
+}
+
+// supersedes is follows, or that e is a later epoch of format 2. Such an epoch has all that
+// a node needs, so those in between may be skipped.
+func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
+	if e.Format() == 1 || prev != nil && e.Number <= prev.Number+1 {
+		return e.follows(prev, hash)
+	}
+	return prev == nil || e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions()
 }

@@ -7,8 +7,8 @@ import (
 
 // Why a join is refused. Effects.Refused wraps one of them.
 var (
-	// ErrHasData: the cluster has accepted a write. Join before the first write.
-	ErrHasData = errors.New("topology: the cluster already holds data, and a node cannot join it then; start all nodes before the first write, or form a new cluster of all of them, from empty directories, and copy the data into it")
+	// ErrHasData: the cluster has accepted a write, and the joiner or a member cannot move data.
+	ErrHasData = errors.New("topology: the cluster already holds data, and takes a new node only when that node and all members run a version later than 0.1.0; upgrade them, and start or remove members that are down")
 	// ErrNameTaken: a member that is alive, or that nobody can stand in for, has this node
 	// id and another data directory. Choose another id, or end that member first.
 	ErrNameTaken = errors.New("topology: the node id is that of another data directory")
@@ -20,6 +20,9 @@ var (
 	// ErrIncompatible: the cluster cannot take this node as it is; the text says why.
 	ErrIncompatible = errors.New("topology: the cluster cannot take this node")
 )
+
+// ErrOlderMembers refuses the first epoch of format 2. Its text is followed by their ids.
+var ErrOlderMembers = errors.New("topology: members can change only when all run a version later than 0.1.0; upgrade, start or remove these")
 
 // refusals by their code on the wire. Append only.
 var refusals = [...]error{1: ErrHasData, 2: ErrNameTaken, 3: ErrWrongCluster, 4: ErrIncompatible, 5: ErrTooManyLost}

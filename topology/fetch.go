@@ -53,8 +53,7 @@ func (a *Agent) sendChain(addr string, since uint64) {
 func (a *Agent) learnChain(m *message) {
 	before := a.Current().Number
 	for _, b := range m.epochs {
-		e, err := a.child(b)
-		if err == nil {
+		if e, err := DecodeEpoch(b); err == nil && e.supersedes(a.Current(), a.hash) {
 			a.learn(e)
 		}
 	}

@@ -26,6 +26,7 @@ type joiner struct {
 	Member
 	asked   time.Time // last
 	reached bool
+	format2 bool // it can move data
 }
 
 // Join starts to ask the seeds, one after the other, until this node is a member or is
@@ -94,7 +95,8 @@ func (a *Agent) stepOutside(m *message) {
 	switch m.kind {
 	case kindRefused:
 		why := refusal(m.code, m.text)
-		if errors.Is(why, ErrTooManyLost) || errors.Is(why, ErrNameTaken) && a.takenSince() < a.cfg.TakenFor {
+		upgrading := errors.Is(why, ErrHasData) && a.cfg.Upgraded != nil
+		if upgrading || errors.Is(why, ErrTooManyLost) || errors.Is(why, ErrNameTaken) && a.takenSince() < a.cfg.TakenFor {
 			a.join.denied = why
 			return // ask again
 		}
@@ -128,7 +130,7 @@ func (a *Agent) joinChain(m *message) {
 		if err != nil {
 			return
 		}
-		if e.Number == 1 && (len(j.pending) == 0 || j.pending[0].Hash() != e.Hash()) {
+		if (e.Number == 1 || e.Format() > 1) && (len(j.pending) == 0 || j.pending[0].Hash() != e.Hash()) {
 			if e.Name != a.cfg.Name {
 				return
 			}
@@ -147,8 +149,8 @@ func (a *Agent) joinChain(m *message) {
 		a.join = join{}
 		a.fx.Joined = true
 		a.hear(m.from.Addr, m.epoch)
-	case m.epoch > uint64(n):
-		a.send(m.from.Addr, &message{kind: kindFetch, slot: uint64(n)})
+	case m.epoch > j.pending[n-1].Number:
+		a.send(m.from.Addr, &message{kind: kindFetch, slot: j.pending[n-1].Number})
 	}
 }
 
@@ -157,6 +159,10 @@ func (a *Agent) asked(m *message) {
 	cur := a.Current()
 	if m.cluster != [16]byte{} && m.cluster != cur.Cluster || m.name != cur.Name {
 		a.refuse(m.from.Addr, ErrWrongCluster, "it is named "+cur.Name)
+		return
+	}
+	if cur.Format() > 1 && !m.format2 {
+		a.refuse(m.from.Addr, ErrIncompatible, "its members have changed, which version 0.1.0 cannot follow; upgrade this node")
 		return
 	}
 	if cur.index(m.from) >= 0 {
@@ -178,11 +184,10 @@ func (a *Agent) asked(m *message) {
 		a.joiners[i] = a.greet(a.joiners[i], m.from)
 		return
 	}
-	if a.hasData {
-		a.refuse(m.from.Addr, ErrHasData, "")
+	if a.hasData && a.refusesWithData(joiner{Member: m.from, format2: m.format2}) {
 		return
 	}
-	if _, err := cur.next([]Member{m.from}); err != nil {
+	if err := a.checkJoiner(m.from); err != nil {
 		a.refuse(m.from.Addr, ErrIncompatible, err.Error())
 		return
 	}
@@ -192,14 +197,41 @@ func (a *Agent) asked(m *message) {
 	if len(a.joiners) == 0 {
 		a.after = later(a.after, a.now.Add(a.jitter(batchDelay)))
 	}
-	a.joiners = append(a.joiners, a.greet(joiner{}, m.from))
+	a.joiners = append(a.joiners, a.greet(joiner{format2: m.format2}, m.from))
+}
+
+// checkJoiner fails if there is no placement with m.
+func (a *Agent) checkJoiner(m Member) error {
+	if !a.hasData {
+		_, err := a.Current().next([]Member{m})
+		return err
+	}
+	e, err := a.Current().Admit(m)
+	if err == nil && !e.OnHold(m.ID) {
+		_, _, err = e.Plan()
+	}
+	return err
+}
+
+// foundData notes that the cluster has data, and refuses the joiners that it cannot move to.
+func (a *Agent) foundData() {
+	a.hasData = true
+	a.joiners = slices.DeleteFunc(a.joiners, a.refusesWithData)
+}
+
+func (a *Agent) refusesWithData(j joiner) bool {
+	refused := !j.format2 || a.cfg.Upgraded == nil || a.checkUpgraded(a.Current()) != nil
+	if refused {
+		a.refuse(j.Addr, ErrHasData, "")
+	}
+	return refused
 }
 
 // greet records a join request of m; j is its previous entry, if any. Until m has
 // proven reachable, it is sent the first epoch with an overstated chain length. That
 // makes it ask for the rest, which is the proof.
 func (a *Agent) greet(j joiner, m Member) joiner {
-	j = joiner{m, a.now, j.reached && j.Is(m) && j.Addr == m.Addr}
+	j = joiner{m, a.now, j.reached && j.Is(m) && j.Addr == m.Addr, j.format2}
 	if !j.reached {
 		first, _ := a.chain[0].AppendBinary(nil)
 		a.send(m.Addr, &message{kind: kindChain, epoch: a.Current().Number + 1, epochs: [][]byte{first}})
@@ -227,13 +259,14 @@ func (a *Agent) askedToFollow(m Member) {
 	if ok && (i < 0 || a.replacements[i].Is(m) || !a.replacements[i].reached) {
 		gone, sure = a.gone(old)
 	}
-	switch {
+	switch cur := a.Current(); {
+	case old.UID != 0 && a.nameFreed(old): // then the node joins as a new one
 	case sure && !gone:
 		a.refuse(m.Addr, ErrNameTaken, "")
 	case !gone:
 	case a.tooMany(m):
 		a.refuse(m.Addr, ErrTooManyLost, "")
-	case old.Node != m.Node:
+	case old.Node != m.Node && (cur.Format() == 1 || old.DataCenter != m.DataCenter):
 		a.refuse(m.Addr, ErrIncompatible, fmt.Sprintf("it is to take the place of a node with another zone, data centre or weight: %q, %q, %v", old.Zone, old.DataCenter, old.Weight))
 	case i >= 0:
 		a.replacements[i] = a.greet(a.replacements[i], m)
@@ -248,8 +281,11 @@ func (a *Agent) predecessor(m Member) (old Member, ok bool) {
 	cur := a.Current()
 	known := slices.ContainsFunc(cur.Members, func(o Member) bool { return o.UID == m.UID })
 	old, ok = cur.Member(m.ID)
-	return old, ok && !known && cur.Ring.Replicated() && !old.Is(a.cfg.Self)
+	return old, ok && !known && (cur.Ring.Replicated() || old.Weight == 0) && !old.Is(a.cfg.Self) && !a.nameFreed(old)
 }
+
+// nameFreed reports whether a member is about to be dismissed without having to answer.
+func (a *Agent) nameFreed(m Member) bool { return a.Current().Standing(a.Current().index(m)).Lost }
 
 // gone is Config.Gone.
 func (a *Agent) gone(m Member) (gone, sure bool) {
@@ -278,7 +314,7 @@ func (a *Agent) tooMany(replacements ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))
 	for i, m := range cur.Members {
-		empty[i] = a.Follows(m) && a.cfg.Whole != nil && !a.cfg.Whole(m)
+		empty[i] = cur.Standing(i).Lost && !cur.Standing(i).Expelled || a.Follows(m) && a.cfg.Whole != nil && !a.cfg.Whole(m)
 	}
 	for _, h := range replacements {
 		if i := cur.Ring.Index(h.ID); i >= 0 {
@@ -314,12 +350,7 @@ func (a *Agent) tooMany(replacements ...Member) bool {
 }
 
 // Follows reports whether a member is the replacement of a lost directory.
-func (a *Agent) Follows(m Member) bool {
-	return slices.ContainsFunc(a.chain, func(e *Epoch) bool {
-		old, ok := e.Member(m.ID)
-		return ok && old.UID != m.UID
-	})
-}
+func (a *Agent) Follows(m Member) bool { return len(Former(a.chain, m)) > 0 }
 
 func later(a, b time.Time) time.Time {
 	if a.After(b) {

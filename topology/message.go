@@ -6,7 +6,7 @@ import (
 	"math"
 )
 
-// MaxMessageBytes bounds a message. The epoch of the largest ring fits.
+// MaxMessageBytes bounds a message, and so an epoch.
 const MaxMessageBytes = 8 << 20
 
 // chainBytes is how much of the chain one message carries, but at least one epoch.
@@ -43,6 +43,7 @@ const (
 //	call: cluster name, address called: strings
 //	present: as join; address called string, Expect 8, partitions 8, N 8, sloppy 1, knows of a cluster 1
 //
+// A join and a prepare may end with a byte 1: the sender reads epochs of format 2.
 // Bytes beyond these are left to later versions.
 type message struct {
 	kind    byte
@@ -52,14 +53,15 @@ type message struct {
 	slot    uint64   // epoch to be decided; for a fetch the last one known
 	ballot  ballot
 
-	name   string   // join, call, present
-	code   byte     // refused
-	text   string   // refused; call and present: the address called
-	epochs [][]byte // chain
-	flag   bool     // probed and reject: has data; prepare: for a join; present: knows of a cluster
-	other  ballot   // promise: accepted; reject: promised
-	value  []byte   // promise, accept
-	terms  Terms    // present
+	name    string   // join, call, present
+	code    byte     // refused
+	text    string   // refused; call and present: the address called
+	epochs  [][]byte // chain
+	flag    bool     // probed and reject: has data; prepare: for a join; present: knows of a cluster
+	other   ballot   // promise: accepted; reject: promised
+	value   []byte   // promise, accept
+	terms   Terms    // present
+	format2 bool     // join, prepare
 }
 
 func (m *message) encode() []byte {
@@ -99,6 +101,9 @@ func (m *message) encode() []byte {
 		b = appendFlag(appendBallot(b, m.other), m.flag)
 	case kindAccept:
 		b = appendBlob(b, m.value)
+	}
+	if m.format2 {
+		b = append(b, 1)
 	}
 	return b
 }
@@ -151,6 +156,7 @@ func decodeMessage(b []byte) (*message, error) {
 	case kindAccept:
 		m.value = r.blob()
 	}
+	m.format2 = (m.kind == kindJoin || m.kind == kindPrepare) && len(r.rest) > 0 && r.byte() == 1
 	if r.bad || m.from.ID == "" || m.from.UID == 0 {
 		return nil, errMessage
 	}

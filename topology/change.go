@@ -1,0 +1,197 @@
+package topology
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"example.com/kvstore/ring"
+)
+
+// This file has the epochs that somebody asks for. They set goals; Advance reaches them.
+
+// MaxIntentBytes bounds Epoch.Intent.
+const MaxIntentBytes = 4 << 10
+
+// ErrMajorityLost refuses to do without members that may be the only ones with some writes.
+var ErrMajorityLost = errors.New("topology: most owners of some partitions would be lost")
+
+// Admit returns the epoch after e with more members, which are Joining and own nothing yet.
+func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
+	d := e.draft()
+	for _, m := range joiners {
+		d.seats = append(d.seats, seat{m, Standing{Goal: m.Node, Joining: true}})
+	}
+	return d.finish()
+}
+
+// A Change sets new goals.
+type Change struct {
+	// Goals are new zones and weights of members. They end a Hold.
+	Goals []ring.Node
+	// Leave and Lose name members that become Leaving and Lost.
+	Leave, Lose []string
+	// N is the new number of replicas, or 0.
+	N int
+}
+
+// WithChange returns the epoch after e with new goals. It fails if they cannot be reached.
+func (e *Epoch) WithChange(c Change) (*Epoch, error) {
+	d := e.draft()
+	for _, id := range slices.Concat(c.Leave, c.Lose) {
+		s := d.seat(id)
+		if s == nil {
+			return nil, fmt.Errorf("topology: %q is no member", id)
+		}
+		s.Leaving, s.Lost = true, s.Lost || slices.Contains(c.Lose, id)
+	}
+	for _, goal := range c.Goals {
+		s := d.seat(goal.ID)
+		switch {
+		case s == nil || s.Leaving:
+			return nil, fmt.Errorf("topology: %q is no member that stays", goal.ID)
+		case goal.DataCenter != s.Goal.DataCenter && (s.Joining || e.Voters() > 1):
+			return nil, fmt.Errorf("topology: %q is in data centre %q, which cannot change; add a new node in the other one", goal.ID, s.DataCenter)
+		}
+		s.Goal = goal
+		d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.ID == goal.ID })
+	}
+	d.GoalN = cmp.Or(c.N, d.GoalN)
+	next, err := d.finish()
+	if err != nil {
+		return nil, err
+	}
+	if next.Unsure().Len() > e.Unsure().Len() {
+		return nil, ErrMajorityLost
+	}
+	if _, _, err := next.Plan(); err != nil {
+		return nil, err
+	}
+	return next, nil
+}
+
+// Pursues reports whether e has the goals of c already.
+func (e *Epoch) Pursues(c Change) bool {
+	standing := func(id string) (s Standing) {
+		if i := e.Ring.Index(id); i >= 0 {
+			s = e.Standing(i)
+		}
+		return s
+	}
+	return (c.N == 0 || c.N == cmp.Or(e.GoalN, e.Ring.N())) &&
+		!slices.ContainsFunc(c.Goals, func(g ring.Node) bool { return standing(g.ID).Goal != g || standing(g.ID).Leaving || e.OnHold(g.ID) }) &&
+		!slices.ContainsFunc(c.Leave, func(id string) bool { return !standing(id).Leaving }) &&
+		!slices.ContainsFunc(c.Lose, func(id string) bool { return !standing(id).Lost })
+}
+
+// Plan gives the placement in which all members are at their goals, and the way there.
+func (e *Epoch) Plan() (*ring.Ring, ring.Report, error) {
+	next, report, err := e.begin(e.goals(func(int) bool { return true }), 0)
+	if err != nil {
+		return nil, report, err
+	}
+	return next.Move.To, report, nil
+}
+
+// WithHolds returns the epoch after e in which the member by holds these nodes and no others.
+func (e *Epoch) WithHolds(by uint64, ids []string) (*Epoch, error) {
+	d := e.draft()
+	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == by || slices.Contains(ids, h.ID) })
+	for _, id := range ids {
+		if err := checkMember(Member{Node: ring.Node{ID: id}, UID: by}); err != nil {
+			return nil, err
+		}
+		d.Holds = append(d.Holds, Hold{id, by})
+	}
+	return d.finish()
+}
+
+// WithIntent returns the epoch after e with another Intent. Members can agree by it on
+// something that only one of them is to do.
+func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
+	d := e.draft()
+	d.Intent = bytes.Clone(intent)
+	return d.finish()
+}
+
+// Abort returns the epoch after e in which all goals are given up. The data stays with its
+// old owners, and joiners leave. So do members that have handed everything over already.
+func (e *Epoch) Abort() (*Epoch, error) {
+	d := e.draft()
+	d.endMove(e.Ring)
+	d.GoalN, d.Holds = e.Ring.N(), nil
+	for i := range d.seats {
+		s := &d.seats[i]
+		if s.Expelled {
+			return nil, errors.New("topology: a recovery cannot be aborted")
+		}
+		s.Goal, s.Leaving = s.Node, s.Joining || s.Leaving && s.Weight == 0
+		s.Lost = s.Lost && s.Leaving
+	}
+	return d.finish()
+}
+
+// forcedGap is more epochs than expelled members will agree on among themselves.
+const forcedGap = 1_000_000
+
+// Expel returns an epoch in which these members are Expelled, whatever is lost with them.
+//
+// If the others are no majority of the voters it cannot be agreed, and is for Agent.Force.
+// Its number is then far ahead, so that it supersedes whatever the expelled members have
+// agreed or will. It is a function of e and ids: two members that force it do not diverge.
+func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
+	d, votes, holders := e.draft(), 0, 0
+	for i := range d.seats {
+		switch s := &d.seats[i]; {
+		case slices.Contains(ids, s.ID):
+			s.Leaving, s.Lost, s.Expelled = true, true, true
+		case s.Votes():
+			votes++
+		}
+	}
+	forced = votes <= e.Voters()/2
+	for i := range d.seats {
+		if s := &d.seats[i]; s.Lost {
+			s.Expelled = true
+		} else if s.Joining, s.Leaving = s.Joining && !forced, false; s.Goal.Weight > 0 {
+			holders++
+		}
+	}
+	if holders == 0 {
+		return nil, false, errors.New("topology: no member that can hold data would be left; restore from backups")
+	}
+	if d.Holds, d.fenced = nil, e.Ring.Select(func(int) bool { return true }); forced {
+		d.Number = (e.Number/forcedGap + 2) * forcedGap
+	}
+	next, err = d.finish()
+	return next, forced, err
+}
+
+// replace is succeeded in format 2. The member keeps its zone, weight and goal.
+func (e *Epoch) replace(replacements []Member) (*Epoch, error) {
+	d := e.draft()
+	for _, m := range replacements {
+		s, i := d.seat(m.ID), int32(e.Ring.Index(m.ID))
+		if s == nil {
+			return nil, fmt.Errorf("topology: %q is no member", m.ID)
+		}
+		d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == s.UID })
+		s.Former, s.Addr, s.UID = lastFormer(append(slices.Clone(s.Former), s.UID)), m.Addr, m.UID
+		d.fenced = d.fenced.Union(e.Ring.Select(func(p int) bool { return slices.Contains(e.Holders(p), i) }))
+	}
+	return d.finish()
+}
+
+func lastFormer(uids []uint64) []uint64 { return uids[max(len(uids)-maxFormer, 0):] }
+
+// Former gives the UIDs of the lost directories whose place m has taken, oldest first.
+func Former(chain []*Epoch, m Member) (uids []uint64) {
+	for _, e := range chain {
+		if i := e.Ring.Index(m.ID); i >= 0 {
+			uids = append(append(uids, e.Standing(i).Former...), e.Members[i].UID)
+		}
+	}
+	return slices.DeleteFunc(slices.Compact(uids), func(uid uint64) bool { return uid == m.UID })
+}

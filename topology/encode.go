@@ -1,0 +1,161 @@
+package topology
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"example.com/kvstore/ring"
+)
+
+const epochMagic, epochMagic2 = "kve1", "kve2"
+
+// maxEpochBytes leaves room in a message for all but the epoch.
+const maxEpochBytes = MaxMessageBytes - 4<<10
+
+// AppendBinary appends the encoding of e: equal epochs have equal encodings. The error
+// is always nil.
+//
+//	"kve1" | cluster 16 | number 8 | prev 32 | sloppy 1 | name string | ring blob
+//	| per node of the ring: address string, UID 8 | CRC32C of all before
+//
+// Format 2 has "kve2", and before the checksum:
+//
+//	per node: goal's zone string, data centre string, weight 8; joining 1, leaving 1, lost 1,
+//	          expelled 1; former UIDs 1, 8 each
+//	| goal N 1 | intent blob | moving 1 [| since 8 | stamp 8 | ring blob] | (held id string, by 8)*
+func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
+	start, magic := len(b), epochMagic
+	if e.Format() > 1 {
+		magic = epochMagic2
+	}
+	b = append(append(b, magic...), e.Cluster[:]...)
+	b = binary.LittleEndian.AppendUint64(b, e.Number)
+	b = append(b, e.Prev[:]...)
+	b = appendFlag(b, e.Sloppy)
+	b = appendRing(appendString(b, e.Name), e.Ring)
+	for _, m := range e.Members {
+		b = appendString(b, m.Addr)
+		b = binary.LittleEndian.AppendUint64(b, m.UID)
+	}
+	if e.Format() > 1 {
+		b = e.appendFormat2(b)
+	}
+	return seal(b, start), nil
+}
+
+func appendRing(b []byte, r *ring.Ring) []byte {
+	placement, _ := r.AppendBinary(nil)
+	return appendBlob(b, placement)
+}
+
+func (e *Epoch) appendFormat2(b []byte) []byte {
+	for _, s := range e.Standings {
+		b = appendString(appendString(b, s.Goal.Zone), s.Goal.DataCenter)
+		b = binary.LittleEndian.AppendUint64(b, math.Float64bits(s.Goal.Weight))
+		for _, f := range []bool{s.Joining, s.Leaving, s.Lost, s.Expelled} {
+			b = appendFlag(b, f)
+		}
+		b = append(b, byte(len(s.Former)))
+		for _, uid := range s.Former {
+			b = binary.LittleEndian.AppendUint64(b, uid)
+		}
+	}
+	b = appendBlob(append(b, byte(e.GoalN)), e.Intent)
+	if b = appendFlag(b, e.Move != nil); e.Move != nil {
+		b = binary.LittleEndian.AppendUint64(b, e.Move.Since)
+		b = binary.LittleEndian.AppendUint64(b, e.Move.Stamp)
+		b = appendRing(b, e.Move.To)
+	}
+	for _, h := range e.Holds {
+		b = binary.LittleEndian.AppendUint64(appendString(b, h.ID), h.By)
+	}
+	return b
+}
+
+func isFormat2(encoded []byte) bool { return bytes.HasPrefix(encoded, []byte(epochMagic2)) }
+
+// DecodeEpoch decodes an epoch that fills all of b, which it does not keep.
+func DecodeEpoch(b []byte) (*Epoch, error) {
+	magic := epochMagic
+	if isFormat2(b) {
+		magic = epochMagic2
+	}
+	r, err := unseal(b, magic)
+	if err != nil {
+		return nil, err
+	}
+	e := &Epoch{}
+	copy(e.Cluster[:], r.bytes(16))
+	e.Number = r.uint64()
+	copy(e.Prev[:], r.bytes(32))
+	e.Sloppy, e.Name = r.flag(), r.string()
+	if e.Ring, err = ring.Decode(r.blob()); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	for _, n := range e.Ring.Nodes() {
+		m := Member{Node: n, Addr: r.string(), UID: r.uint64()}
+		if r.bad || m.UID == 0 {
+			return nil, fmt.Errorf("%w: member %q is cut short", ErrCorrupt, n.ID)
+		}
+		e.Members = append(e.Members, m)
+	}
+	if isFormat2(b) {
+		if err := e.decodeFormat2(r); err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
+		}
+	}
+	first := e.Number == 1
+	if r.bad || len(r.rest) > 0 || e.Cluster == [16]byte{} || e.Ring.Epoch() != e.Number || first != (e.Prev == [32]byte{}) {
+		return nil, fmt.Errorf("%w: an epoch with wrong fields", ErrCorrupt)
+	}
+	return e, nil
+}
+
+func (e *Epoch) decodeFormat2(r *reader) (err error) {
+	for _, m := range e.Members {
+		s := Standing{Goal: ring.Node{ID: m.ID, Zone: r.string(), DataCenter: r.string(), Weight: math.Float64frombits(r.uint64())},
+			Joining: r.flag(), Leaving: r.flag(), Lost: r.flag(), Expelled: r.flag()}
+		for n := r.byte(); n > 0 && !r.bad; n-- {
+			s.Former = append(s.Former, r.uint64())
+		}
+		e.Standings = append(e.Standings, s)
+	}
+	e.GoalN, e.Intent = int(r.byte()), append([]byte(nil), r.blob()...)
+	if r.flag() {
+		e.Move = &Move{Since: r.uint64(), Stamp: r.uint64()}
+		if e.Move.To, err = ring.Decode(r.blob()); err != nil {
+			return err
+		}
+	}
+	for len(r.rest) > 0 && len(e.Holds) <= MaxJoiners {
+		e.Holds = append(e.Holds, Hold{r.string(), r.uint64()})
+	}
+	return e.check()
+}
+
+// check fails if an epoch of format 2 is beyond a limit or contradicts itself.
+func (e *Epoch) check() error {
+	switch sameID := func(a, b ring.Node) bool { return a.ID == b.ID }; {
+	case e.Voters() == 0:
+		return errors.New("topology: no member with a vote would be left")
+	case len(e.Holds) > MaxJoiners:
+		return fmt.Errorf("topology: more than %d nodes are waited for; add fewer at a time", MaxJoiners)
+	case len(e.Intent) > MaxIntentBytes:
+		return fmt.Errorf("topology: an intent has at most %d bytes", MaxIntentBytes)
+	case e.Move == nil:
+		return nil
+	case e.Move.Since == 0, e.Move.Since > e.Number, e.Move.To.Epoch() != e.Number, e.Move.To.Partitions() != e.Ring.Partitions(),
+		!slices.EqualFunc(e.Ring.Nodes(), e.Move.To.Nodes(), sameID):
+		return errors.New("topology: a move that does not fit its epoch")
+	}
+	for p := range e.Ring.Partitions() {
+		if n := len(e.Holders(p)); n > ring.MaxOwners {
+			return fmt.Errorf("topology: a partition would have %d old and new owners, at most %d are supported; change fewer members at a time, or lower N first", n, ring.MaxOwners)
+		}
+	}
+	return nil
+}
