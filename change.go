@@ -3,150 +3,136 @@ package kvstore
 import (
 	"context"
 	"fmt"
+	"iter"
+	"maps"
+	"math/bits"
 	"slices"
-	"strings"
 
-	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/inspect"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/move"
 	"example.com/kvstore/ring"
 )
 
-// A Change is what becomes of a cluster's members. So far it can be planned only:
-// members do not change after the first write.
+// A Change is what becomes of a cluster's members. DB.Plan tells what it would do, and
+// DB.Change does it. To replace a machine, Add the new one and Remove the old one.
 type Change struct {
-	// Add are new members.
+	// Add are nodes that join together. Start them, with these ids and with Seeds, after the
+	// change has begun: a node that comes earlier joins by itself. A Zone or Weight that is set
+	// here overrides the node's options. Plan does not know those, so give it the Weight.
 	Add []ring.Node
-	// Remove names members that go.
+	// Remove names members that go for good. One that is up hands its data over. One that is
+	// down when the change begins is not waited for: what only it has, such as writes at One,
+	// is lost.
 	Remove []string
-	// Weights are new ones, by member.
+	// Weights are new ones, by member. 0 makes a proxy.
 	Weights map[string]float64
+	// Zones are new ones, by member.
+	Zones map[string]string
+	// N is the new number of replicas in each data centre; 0 leaves it as it is.
+	N int
 }
 
-// A Plan tells what a Change would do.
-type Plan struct {
-	// Epoch is the one that the plan starts from.
-	Epoch uint64
-	// Moves are replicas that change place: an empty From is an additional one, an empty
-	// To one that is given up.
-	Moves []ring.Move
-	// Bytes is what would be moved, as far as this node can tell: by the size of its own
-	// partitions. It is 0 at a node that owns none.
-	Bytes int64
-	// Members are those before and after, by ID.
-	Members []PlannedMember
-	// AtRisk says in sentences what the change endangers, and which wishes the members
-	// then cannot meet.
-	AtRisk []string
-}
-
-// A PlannedMember is what one member owns before and after a change.
-type PlannedMember struct {
-	ID            string
-	Before, After int // partitions
-	Dead          bool
-}
-
-// Plan tells what a change of the members would move, and changes nothing. A change
-// that makes no sense is ErrInvalid.
-func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
-	if err := db.enter(ctx); err != nil {
-		return Plan{}, err
-	}
-	defer db.life.Calls.Leave()
-	if ctx.Err() != nil {
-		return Plan{}, run.Ended(ctx)
-	}
-	v := db.cluster.View()
-	if v == nil {
-		return Plan{}, db.cluster.NotReady()
-	}
-	nodes, err := change.apply(v.Ring.Nodes())
-	if err != nil {
-		return Plan{}, err
-	}
-	after, report, err := ring.Rebalance(v.Ring, nodes)
-	if err != nil {
-		return Plan{}, fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
-	p := Plan{Epoch: v.Number, Moves: report.Moves, Members: planned(v, after), AtRisk: report.Unmet}
-	size := db.inspect.PartitionBytes(v)
-	for _, m := range p.Moves {
-		if m.To != "" {
-			p.Bytes += size
-		}
-	}
-	p.AtRisk = append(p.AtRisk, inspect.Risks(v, after, change.Remove)...)
-	return p, nil
-}
-
-// apply gives the nodes after the change.
-func (c *Change) apply(before []ring.Node) ([]ring.Node, error) {
-	nodes := slices.Clone(before)
-	find := func(id string) int { return slices.IndexFunc(nodes, func(n ring.Node) bool { return n.ID == id }) }
-	for _, id := range c.Remove {
-		i := find(id)
-		if i < 0 {
-			return nil, errs.Invalidf("Change.Remove names %q, which is no member, or twice", id)
-		}
-		nodes = slices.Delete(nodes, i, i+1)
-	}
-	for id, weight := range c.Weights {
-		i := find(id)
-		if i < 0 {
-			return nil, errs.Invalidf("Change.Weights names %q, which is no member that stays", id)
-		}
-		nodes[i].Weight = weight
-	}
+func (c *Change) checkNames() error {
+	names := slices.Collect(maps.Values(c.Zones))
 	for _, n := range c.Add {
-		if slices.ContainsFunc(before, func(b ring.Node) bool { return b.ID == n.ID }) || find(n.ID) >= 0 {
-			return nil, errs.Invalidf("Change.Add names %q, which is a member, or twice", n.ID)
-		}
-		nodes = append(nodes, n)
+		names = append(names, n.ID, n.Zone, n.DataCenter)
 	}
-	return nodes, nil
+	if i := slices.IndexFunc(names, func(s string) bool { return !isName(s) }); i >= 0 {
+		return errs.Invalidf("the change has the name %.64q; use printable characters, without blanks at either end", names[i])
+	}
+	return nil
 }
 
-// planned counts what each member owns before and after.
-func planned(v *cluster.View, after *ring.Ring) []PlannedMember {
-	all := map[string]*PlannedMember{}
-	count := func(r *ring.Ring, note func(*PlannedMember)) {
-		for _, n := range r.Nodes() {
-			if all[n.ID] == nil {
-				all[n.ID] = &PlannedMember{ID: n.ID}
-			}
-		}
-		for p := range r.Partitions() {
-			for _, i := range r.Owners(p) {
-				note(all[r.Nodes()[i].ID])
+// Change carries out a change while the cluster serves, and tells every second or so how far it
+// has come. It begins when the loop over it does, and ends when the data has moved or with an
+// error. The empty Change follows those that are under way.
+//
+// Once all nodes in Add are there and the members have agreed on it, a change goes on by itself,
+// also if ctx or the loop ends or any member restarts; only AbortChange stops it. It waits for
+// members that are down and have a part in it; Progress.Waiting names them.
+//
+// Errors: ErrInvalid as of Plan; ErrUnavailable if most members, or most owners of some keys,
+// are down; ErrNotReady while some members run version 0.1.0; ErrAborted.
+func (db *DB) Change(ctx context.Context, c Change) iter.Seq2[Progress, error] {
+	return func(yield func(Progress, error) bool) {
+		change := db.move.NewChange(move.Request(c))
+		defer change.Close()
+		for done := false; !done; {
+			var p move.Progress
+			err := db.background(ctx, func(ctx context.Context) (err error) {
+				if err = c.checkNames(); err == nil {
+					p, done, err = change.Step(ctx)
+				}
+				return err
+			})
+			if !yield(progressOf(p), err) || err != nil {
+				return
 			}
 		}
 	}
-	count(v.Ring, func(m *PlannedMember) { m.Before++ })
-	count(after, func(m *PlannedMember) { m.After++ })
-	var members []PlannedMember
-	for _, m := range all {
-		m.Dead = slices.ContainsFunc(v.Nodes, func(n cluster.Node) bool { return n.ID == m.ID && n.Dead })
-		members = append(members, *m)
-	}
-	slices.SortFunc(members, func(a, b PlannedMember) int { return strings.Compare(a.ID, b.ID) })
-	return members
 }
 
-// String is a table.
-func (p Plan) String() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "from epoch %d: %d replicas move, about %d bytes\n", p.Epoch, len(p.Moves), p.Bytes)
-	for _, m := range p.Members {
-		fmt.Fprintf(&b, "  %-20s %6d partitions, then %6d", m.ID, m.Before, m.After)
-		if m.Dead {
-			b.WriteString(", dead")
+func progressOf(p move.Progress) Progress {
+	return Progress{Partitions: p.Partitions, Total: p.Total, Received: p.Received, Bytes: p.Bytes, Rate: p.Rate, Left: p.Left, Waiting: p.Waiting}
+}
+
+// AbortChange gives up all changes whose data has not moved yet, whoever asked for them. The
+// data stays where it was, with all writes. Nodes that were joining are dismissed, and need an
+// empty directory to join again.
+func (db *DB) AbortChange(ctx context.Context) error { return db.background(ctx, db.move.Abort) }
+
+// Leave hands this node's data over to the other members and takes it out of the cluster for good.
+// The node serves until the data has moved; then its calls fail with ErrNotReady. After Leave, Close
+// it and delete its directory. It is a Change, so it goes on if ctx ends, and may be called again.
+func (db *DB) Leave(ctx context.Context) error { return db.background(ctx, db.move.Leave) }
+
+// Remove takes a dead member out of the cluster for good, and returns when the others have made
+// up for its replicas. What only it had, such as writes at One, is lost. Its directory is refused
+// from then on; its name is free. A member that is up after all hands its data over, as by Leave.
+// Errors are those of Change.
+func (db *DB) Remove(ctx context.Context, nodeID string) error {
+	change := db.move.NewChange(move.Request{Remove: []string{nodeID}})
+	change.Insist = true
+	return db.background(ctx, change.Finish)
+}
+
+// A Recovery tells what was lost with the members that ForceRecoverWithDataLoss did without.
+type Recovery struct {
+	// Unsure are the partitions of which most owners were lost. Their keys may lack writes and
+	// deletes that a quorum acknowledged. Of the Gone ones among them no owner was left.
+	Unsure, Gone []uint32
+	// Partitions is the number of all.
+	Partitions int
+}
+
+// MayHaveLost reports whether a key lies in an Unsure partition.
+func (r Recovery) MayHaveLost(key string) bool {
+	p, _ := bits.Mul64(ring.Token(key), uint64(r.Partitions))
+	_, found := slices.BinarySearch(r.Unsure, uint32(p))
+	return found
+}
+
+// String is one line.
+func (r Recovery) String() string {
+	return fmt.Sprintf("%d of %d partitions may have lost writes; of %d no owner was left", len(r.Unsure), r.Partitions, len(r.Gone))
+}
+
+// ForceRecoverWithDataLoss makes the members that are left the cluster, when most members, or most
+// owners of some keys, are gone for good. ACKNOWLEDGED WRITES MAY BE LOST, and deleted keys may be
+// back. Call it at one survivor, which need not be ready, and name all that are gone. It returns
+// when the survivors have copied to each other what they have. The named members are refused for
+// ever; new nodes may join under their names.
+//
+// It first waits until they count as dead, some 15 s. It is refused with ErrInvalid if one of them
+// answers, if another member is dead too, or if Remove would do. It cannot tell a dead machine from
+// one behind a broken network, where the others may go on acknowledging writes: make sure.
+func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r Recovery, err error) {
+	err = db.background(ctx, func(ctx context.Context) error {
+		loss, err := db.move.Recover(ctx, gone)
+		if loss.Ring != nil {
+			r = Recovery{loss.Unsure.List(), loss.Gone.List(), loss.Ring.Partitions()}
 		}
-		b.WriteByte('\n')
-	}
-	for _, s := range p.AtRisk {
-		fmt.Fprintf(&b, "  at risk: %s\n", s)
-	}
-	return b.String()
+		return err
+	})
+	return r, err
 }

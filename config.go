@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/move"
 	"example.com/kvstore/internal/repair"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -37,6 +38,8 @@ func (o *Options) validate() error {
 		return badOption("MemoryBytes is %d; use 1 MiB to 1 TiB", o.MemoryBytes)
 	case o.HintBytes < 0:
 		return badOption("HintBytes is %d; use at least 1, or 0 for the default", o.HintBytes)
+	case o.MoveBytesPerSecond < 0:
+		return badOption("MoveBytesPerSecond is negative; use 0 for no cap")
 	case o.ColdAfter < 0:
 		return badOption("ColdAfter is negative; use 0 for the default")
 	case o.ColdAfter > 0 && o.ColdDir == "":
@@ -89,23 +92,19 @@ func badOption(format string, a ...any) error {
 	return fmt.Errorf("%w: Options.%s", ErrInvalid, fmt.Sprintf(format, a...))
 }
 
-// checkFormed refuses options that contradict how a member's cluster was formed, or how it
-// joined. given are the options without defaults.
-func (o *Options) checkFormed(v *cluster.View, given *Options) error {
+// checkFormed refuses options that contradict how a member's cluster was formed. given are the
+// options without defaults.
+func (db *DB) checkFormed(v *cluster.View, given *Options) error {
 	if v == nil || v.Self < 0 {
 		return nil
 	}
-	switch self := v.Members[v.Self]; {
-	case o.DataCenter != self.DataCenter || o.Zone != self.Zone || o.Weight != self.Weight:
-		return badOption("DataCenter is %q, Zone %q and Weight %v, but the node joined with %q, %q and %v, which cannot change yet", o.DataCenter, o.Zone, o.Weight, self.DataCenter, self.Zone, self.Weight)
-	case given.N != 0 && o.N != v.Ring.N():
-		return badOption("N is %d, but the cluster was formed with %d, which cannot change; leave N out", o.N, v.Ring.N())
+	switch o := &db.opts; {
 	case o.SloppyQuorum && !v.Sloppy:
 		return badOption("SloppyQuorum is set, but the cluster was formed without it, which cannot change; leave SloppyQuorum out")
 	case given.Partitions != 0 && o.Partitions != v.Ring.Partitions():
 		return badOption("Partitions is %d, but the cluster was formed with %d, which cannot change; leave Partitions out", o.Partitions, v.Ring.Partitions())
 	}
-	return nil
+	return db.move.CheckOptions(v)
 }
 
 func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
@@ -116,7 +115,7 @@ func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 	}
 }
 
-func (o *Options) clusterConfig(given *Options) cluster.Config {
+func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config {
 	return cluster.Config{
 		Cluster: o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
@@ -124,7 +123,7 @@ func (o *Options) clusterConfig(given *Options) cluster.Config {
 		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,
 		ClusterKey: o.ClusterKey, TLS: o.TLS, Transport: o.Transport,
 
-		CheckOptions: func(v *cluster.View) error { return o.checkFormed(v, given) },
+		CheckOptions: check,
 		MemberChanged: func(id, addr, before, state string) {
 			emit(o.Events.MemberChanged, MemberInfo{id, addr, before, state})
 		},
@@ -141,4 +140,12 @@ func (o *Options) repairEvents() repair.Events {
 
 func (o *Options) coordConfig() coord.Config {
 	return coord.Config{Read: coord.Level(o.Read), Write: coord.Level(o.Write), MaxValueBytes: o.MaxValueBytes}
+}
+
+func (o *Options) moveConfig(given *Options, reads func() uint64) move.Config {
+	return move.Config{
+		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: given.N},
+		BytesPerSecond: o.MoveBytesPerSecond, Reads: reads,
+		Moved: func(p move.Progress) { emit(o.Events.Moved, progressOf(p)) },
+	}
 }

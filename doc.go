@@ -35,12 +35,16 @@
 //
 // Every error says what it left behind: see OutcomeOf.
 //
+// # Members
+//
+// Nodes join at any time, by Options.Seeds, and go by DB.Leave or DB.Remove; DB.Change does
+// several such things at once. The data moves while the cluster serves, with all guarantees.
+//
 // # Limits
 //
 // It is not a transaction system, has no ranges over keys, and offers no
 // conditional writes: clients that read, change and write a key use Update, or
-// Replaces and resolve the siblings. Nodes can join until the first write is
-// accepted: start all of them, and write when Status shows them.
+// Replaces and resolve the siblings.
 // A node that was away gets what it missed from hints that others kept for it, up
 // to HintBytes; owners compare what they hold in the background and find the rest.
 //

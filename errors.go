@@ -70,11 +70,13 @@ var (
 	// ErrCorrupt: a file is damaged; the text says which, where, and what was
 	// expected.
 	ErrCorrupt = errs.Corrupt
-	// ErrJoinRefused: the cluster will not take this node; the text says why.
-	// Ready returns it.
+	// ErrJoinRefused: the cluster will not take this node, or has dismissed it; the text
+	// says why. Ready returns it.
 	ErrJoinRefused = errs.JoinRefused
 	// ErrListen: the address in Options.Listen cannot be used.
 	ErrListen = errs.Listen
+	// ErrAborted: a Change was given up by AbortChange, or overridden by a later one.
+	ErrAborted = errs.Aborted
 )
 
 var errNoContext = errs.Invalidf("nil context")

@@ -13,6 +13,8 @@ type EventListener struct {
 	// Damaged: data of this node was lost. It answers no reads of these partitions
 	// until it is Healed by the other owners. What was Missing comes back at once.
 	Damaged, Healed func(DamageInfo)
+	// Moved: this node has stored more of the data that a change gives it. The figures are its own.
+	Moved func(Progress)
 }
 
 // A MemberInfo tells that a member went from one state to another.

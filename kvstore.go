@@ -10,6 +10,7 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/hints"
 	"example.com/kvstore/internal/inspect"
+	"example.com/kvstore/internal/move"
 	"example.com/kvstore/internal/owner"
 	"example.com/kvstore/internal/repair"
 	"example.com/kvstore/internal/run"
@@ -25,7 +26,7 @@ type DB struct {
 	store   *store.Store
 	cluster *cluster.Cluster
 	hints   *hints.Hints
-	owner   *owner.Owner
+	move    *move.Mover
 	repair  *repair.Repair
 	coord   *coord.Coordinator
 	inspect *inspect.Inspector
@@ -54,6 +55,7 @@ func Open(dir string, o *Options) (*DB, error) {
 	db.coord.Start()
 	db.hints.Start()
 	db.repair.Start()
+	db.move.Start()
 	db.cluster.AwaitFounding()
 	return db, nil
 }
@@ -64,14 +66,15 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	if db.store, err = store.Open(life, o.storeConfig(dir, replies.Flush)); err != nil {
 		return err
 	}
-	db.cluster = cluster.New(life, db.store, o.clusterConfig(given))
-	db.owner = owner.New(life, db.store, db.cluster, replies)
+	db.cluster = cluster.New(life, db.store, o.clusterConfig(func(v *cluster.View) error { return db.checkFormed(v, given) }))
+	ow := owner.New(life, db.store, db.cluster, replies)
 	if db.hints, err = hints.Open(life, db.store, db.cluster, o.HintBytes); err != nil {
 		return errs.FromOpen(dir, err)
 	}
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, o.repairEvents())
-	db.coord = coord.New(life, db.store, db.cluster, db.owner, db.hints, o.coordConfig())
+	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair)
+	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(given, db.coord.Reads))
 	return db.cluster.Listen()
 }
 
@@ -83,6 +86,9 @@ func (db *DB) open(dir string, given *Options) (err error) {
 // It fails with ErrJoinRefused if the cluster will not take the node. If ctx ends first
 // it fails with ErrNotReady and says what it was waiting for. Problems that may be
 // temporary, such as a seed with another key or a NodeID that is in use, end that way.
+//
+// A node that joins a cluster with data serves from the start, through the others. Ready gives
+// its share 5 s to arrive; Status, or the empty Change, tells when a larger one has.
 //
 // A node that lost its data is ready before it has everything back. Until then reads
 // that need its copy fail, and Status shows what it lacks.

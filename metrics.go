@@ -68,6 +68,8 @@ type Metrics struct {
 	// PendingHints are stored now, for other nodes, in PendingHintBytes.
 	PendingHints     int
 	PendingHintBytes int64
+	// MovedInBytes came to this node, and MovedOutBytes went from it, in changes of the members.
+	MovedInBytes, MovedOutBytes uint64
 
 	Engine    lsm.Metrics
 	Transport transport.Metrics
@@ -75,7 +77,7 @@ type Metrics struct {
 
 // Metrics gives a snapshot. After Close it is the last one.
 func (db *DB) Metrics() Metrics {
-	c, o, h, r := &db.coord.Counts, &db.owner.Counts, &db.hints.Counts, &db.repair.Counts
+	c, o, h, r := &db.coord.Counts, &db.coord.Owner().Counts, &db.hints.Counts, &db.repair.Counts
 	m := Metrics{
 		Gets: c.Gets.Load(), Puts: c.Puts.Load(), Deletes: c.Deletes.Load(), Updates: c.Updates.Load(),
 		FailedGets: c.FailedGets.Load(), FailedWrites: c.FailedWrites.Load(), Restamps: c.Restamps.Load(),
@@ -93,6 +95,7 @@ func (db *DB) Metrics() Metrics {
 		ServedRecords: r.ServedRecords.Load(), FailedRounds: r.FailedRounds.Load(), NeedExchange: db.repair.Needs().Len(),
 		Damages: r.Damages.Load(), Healed: r.Healed.Load(), Missing: r.Missing.Load(),
 
+		MovedInBytes: db.move.Counts.BytesIn.Load(), MovedOutBytes: db.move.Counts.BytesOut.Load(),
 		Rounds: db.store.Horizons.Raised.Load(), Incomplete: db.store.Damage.Incomplete().Len(),
 		Engine: db.store.Engine().Metrics(), Expired: db.cluster.ExpiredRequests.Load(), Transport: db.cluster.Metrics(),
 	}
@@ -118,6 +121,7 @@ func (m Metrics) String() string {
 		m.Exchanges, m.FailedExchanges, m.ExchangeBytes, m.ExchangeTokens, m.ExchangedSent, m.ExchangedReceived, m.NeedExchange)
 	fmt.Fprintf(&b, "  rounds   %d (%d failed), %d re-reads\n", m.Rounds, m.FailedRounds, m.Rereads)
 	fmt.Fprintf(&b, "  damages  %d, %d partitions healed, %d incomplete, %d records missing\n", m.Damages, m.Healed, m.Incomplete, m.Missing)
+	fmt.Fprintf(&b, "  moved    %d bytes in, %d out\n", m.MovedInBytes, m.MovedOutBytes)
 	b.WriteString(m.Engine.String())
 	b.WriteString(m.Transport.String())
 	return b.String()

@@ -62,12 +62,12 @@ type Options struct {
 	Advertise string
 	// Zone and DataCenter place the node. Each data centre has N replicas of every key,
 	// in distinct zones first. Zones of unequal size load their nodes unequally. The
-	// levels LocalOne, LocalQuorum and EachQuorum are about data centres. Both, and Weight,
-	// are fixed when the node joins.
+	// levels LocalOne, LocalQuorum and EachQuorum are about data centres. A member's
+	// DataCenter cannot change unless it is the only one; for Zone see Weight.
 	Zone, DataCenter string
 	// Seeds are nodes to join through: "host:port", "dns://name:port" or
-	// "srv://name". They are retried for ever; the own address may be among them. Nodes
-	// can join until the first write is accepted: start all of them before.
+	// "srv://name". They are retried for ever; the own address may be among them. A node
+	// may join at any time, and gets its share of the data.
 	Seeds []string
 	// Expect forms one cluster when so many of the nodes that Seeds name see each other and
 	// none is a member of one. Give all nodes the same Seeds, Expect, N, Partitions and
@@ -88,23 +88,25 @@ type Options struct {
 	Bootstrap bool
 	// N is the number of replicas of a key in each data centre, at most 16; default 3,
 	// capped by the number of nodes there. A key has at most 64 in all of them together: a
-	// node that would make them more is refused. Those that form the cluster set N; Open
-	// refuses another one for a member.
+	// node that would make them more is refused. Those that form the cluster set N; later
+	// only DB.Change changes it, and Open refuses a new value that is not the cluster's.
 	N int
-	// SloppyQuorum allows Sloppy writes, which count hints. It is set as N is. Tombstones
-	// are then forgotten only while all members are up, not only a key's owners.
+	// SloppyQuorum allows Sloppy writes, which count hints. It is fixed when the cluster is
+	// formed. Tombstones are then forgotten only while all members are up, not only a key's owners.
 	SloppyQuorum bool
 	// Read and Write are the levels of calls that name none; default Quorum.
 	Read, Write Consistency
 	// Conflicts says what becomes of values written concurrently: LastWriterWins
 	// (the default), KeepSiblings or MergeFunc(fn). All nodes should have the same.
 	Conflicts Resolver
-	// Partitions is Q, a power of two up to 65536; default 4096. It is set as N is.
-	// More give a finer balance, and cost about 5
-	// bytes each in every epoch.
+	// Partitions is Q, a power of two up to 65536; default 4096. It is fixed when the cluster
+	// is formed. More give a finer balance, and cost about 5 bytes each in every epoch.
 	Partitions int
 	// Weight is this node's share of the data relative to the others'; default
 	// 1. Proxy makes a member that owns nothing and only coordinates.
+	//
+	// A member that starts with another Weight, Proxy or Zone than last time asks for that change,
+	// and the data moves. Values that are the same as last time do not undo a DB.Change.
 	Weight float64
 	Proxy  bool
 	// Sync says when a write is durable on one node; default SyncAlways.
@@ -125,6 +127,9 @@ type Options struct {
 	// behind with clients' writes, is found by comparing replicas when the node is back,
 	// which takes longer.
 	HintBytes int64
+	// MoveBytesPerSecond caps the rate at which data comes to this node in a change of the
+	// members; default none. With or without it, a move yields to clients.
+	MoveBytesPerSecond int64
 	// ColdDir is a second directory, on a volume that may be larger and slower, for tables
 	// whose newest record is older than ColdAfter (default 7 days), and which are seldom
 	// merged. Reads of them take as long as that volume does. A node that has used it
@@ -234,7 +239,7 @@ func (o Options) String() string {
 		{"NodeID", e.NodeID}, {"Cluster", e.Cluster}, {"Listen", e.Listen}, {"Advertise", e.Advertise},
 		{"Zone", e.Zone}, {"DataCenter", e.DataCenter}, {"Seeds", e.Seeds}, {"Expect", e.Expect}, {"Bootstrap", e.Bootstrap},
 		{"N", e.N}, {"SloppyQuorum", e.SloppyQuorum}, {"Read", e.Read}, {"Write", e.Write}, {"Conflicts", e.Conflicts}, {"Partitions", e.Partitions}, {"Weight", e.Weight}, {"Proxy", e.Proxy},
-		{"Sync", e.Sync}, {"MemoryBytes", e.MemoryBytes}, {"HintBytes", e.HintBytes}, {"ColdDir", e.ColdDir}, {"ColdAfter", e.ColdAfter}, {"MaxKeyBytes", e.MaxKeyBytes}, {"MaxValueBytes", e.MaxValueBytes},
+		{"Sync", e.Sync}, {"MemoryBytes", e.MemoryBytes}, {"HintBytes", e.HintBytes}, {"MoveBytesPerSecond", e.MoveBytesPerSecond}, {"ColdDir", e.ColdDir}, {"ColdAfter", e.ColdAfter}, {"MaxKeyBytes", e.MaxKeyBytes}, {"MaxValueBytes", e.MaxValueBytes},
 		{"MaxClockOffset", e.MaxClockOffset}, {"MaxRequest", e.MaxRequest}, {"GossipInterval", e.GossipInterval},
 		{"SuspectAfter", e.SuspectAfter}, {"ClusterKey", len(e.ClusterKey) > 0}, {"TLS", e.TLS != nil}, {"Seed", e.Seed},
 	} {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"example.com/kvstore/gossip"
@@ -27,6 +28,8 @@ type Status struct {
 	// goes, or have lost it: that of all owners, or of those in a data centre that has three
 	// or more. With one or two replicas that is every partition, always.
 	AtRisk int
+	// Change tells how far the changes of members have come; it is nil if none is under way.
+	Change *Progress
 	// Members are sorted by ID.
 	Members []MemberStatus
 }
@@ -46,16 +49,18 @@ type MemberStatus struct {
 	Degraded bool
 	// Incarnation counts the member's starts and refutations.
 	Incarnation uint64
-	// Partitions is the number of partitions of which it is an owner, of which
-	// it is the first owner of Primary.
+	// Partitions is the number of partitions of which it is an owner, or becomes one in the
+	// present move, of which it is the first owner of Primary.
 	Partitions, Primary int
 	Weight              float64
 	Self                bool
+	// Joining says that it has not got its data yet, Leaving that it is on its way out.
+	Joining, Leaving bool
 	// Lacking is the number of partitions whose data this member should have and has not
-	// yet: it lost its disk, or missed writes while it was away. Each pending hint
-	// counts as a partition, so the true number may be lower.
-	// Of a member that does not answer it is all of
-	// them, since it may come back with nothing.
+	// yet: it lost its disk, missed writes while it was away, or gains them in a change. Each
+	// pending hint counts as a partition, so the true number may be lower. Of a member that does
+	// not answer it is all of them, since it may come back with nothing. Of one that is Joining,
+	// and no proxy, it is at least 1.
 	Lacking int
 	// SafeToStop says that without this member every key keeps its quorum, also in each data
 	// centre; or, where there are only one or two replicas, that the other one has everything.
@@ -97,13 +102,18 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	s.Epoch, s.N = v.Number, v.Ring.N()
 	states, kept, now := db.cluster.Gossip(), db.hints.Pending(), run.Now()
+	var asking sync.WaitGroup
+	if !v.Settled() && v.Self >= 0 {
+		asking.Go(func() { s.Change = new(progressOf(db.move.Progress(ctx, v))) })
+	}
 	conditions, atRisk := db.inspect.Conditions(ctx, v)
+	asking.Wait()
 	s.AtRisk = atRisk
 	for i, n := range v.Members {
 		c := &conditions[i]
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: unknown,
 			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop,
-			Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
+			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
 			m.State, m.Incarnation, m.Degraded = g.State.String(), g.Incarnation, v.Nodes[i].Degraded
 			m.HeartbeatAge = max(now.Sub(g.Seen), 0)
@@ -127,6 +137,9 @@ func (s Status) String() string {
 	if s.AtRisk > 0 {
 		fmt.Fprintf(&b, "%d partitions lose their quorum if one more member goes\n", s.AtRisk)
 	}
+	if s.Change != nil {
+		fmt.Fprintf(&b, "changing: %v\n", s.Change)
+	}
 	fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10s %8s %8s %s\n", "node", "address", "state", "heartbeat", "partitions", "lacking", "hints", "safe to stop")
 	for _, m := range s.Members {
 		age := m.HeartbeatAge.Round(time.Millisecond).String()
@@ -134,7 +147,13 @@ func (s Status) String() string {
 			age = "never"
 		}
 		state := m.State
-		if m.Degraded && state == gossip.Alive.String() {
+		switch {
+		case state != gossip.Alive.String():
+		case m.Leaving:
+			state = "leaving"
+		case m.Joining:
+			state = "joining"
+		case m.Degraded:
 			state = "degraded"
 		}
 		safe := "no"
@@ -147,7 +166,7 @@ func (s Status) String() string {
 }
 
 // Ring returns the placement of the newest epoch known; nil before the node has
-// joined.
+// joined. While data moves it has the old owners.
 func (db *DB) Ring() *ring.Ring {
 	if v := db.cluster.View(); v != nil {
 		return v.Ring

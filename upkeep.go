@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"time"
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
@@ -26,8 +27,11 @@ func RepairWith(nodeID string) RepairOption { return repairWith(nodeID) }
 
 // A Progress tells what one step of a Repair did: a part of what this node and
 // another one own together was compared whole.
+//
+// Of a Change it tells the sums so far: Partitions out of Total replicas have been copied, with
+// Received records in so many Bytes. A member that restarts counts those two anew.
 type Progress struct {
-	// Node is the other one.
+	// Node is the other one; it is empty for a Change.
 	Node string
 	// Partitions were compared, out of Total that both own.
 	Partitions, Total int
@@ -37,10 +41,26 @@ type Progress struct {
 	Sent, Received int
 	// Bytes is what the messages of this step had, both ways.
 	Bytes int
+
+	// Rate is the bytes a second at which a Change moves data, and Left how long the rest is
+	// expected to take. They are 0 where that is not known.
+	Rate int64
+	Left time.Duration
+	// Waiting says what keeps a Change from going on, and what helps; it is empty if nothing does.
+	Waiting string
 }
 
 // String is one line.
 func (p Progress) String() string {
+	if p.Node == "" {
+		s := fmt.Sprintf("%d of %d replicas copied, %.1f MB", p.Partitions, p.Total, float64(p.Bytes)/1e6)
+		if p.Waiting != "" {
+			return s + "; waiting: " + p.Waiting
+		} else if p.Rate > 0 {
+			s += fmt.Sprintf(" at %.1f MB/s, %v left", float64(p.Rate)/1e6, p.Left.Round(time.Second))
+		}
+		return s
+	}
 	return fmt.Sprintf("%s: %d of %d partitions, %d keys differed, %d records sent, %d received, %d bytes", p.Node, p.Partitions, p.Total, p.Differed, p.Sent, p.Received, p.Bytes)
 }
 

@@ -62,7 +62,7 @@ func (c *Cluster) Violations() []Violation {
 		keys = append(keys, o.Key)
 	}
 	slices.Sort(keys)
-	runs := slices.DeleteFunc(slices.Clone(c.nodes), func(n *Node) bool { return !n.Runs() })
+	runs := c.Running()
 	for i, key := range slices.Compact(keys) {
 		c.readAtAll(runs[i%len(runs)], key)
 	}

@@ -3,6 +3,7 @@ package kvtest
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -54,8 +55,9 @@ func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c.T, c.start = t, time.Now()
 		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.fate, Schedule: c.schedule})
-		for i := range c.o.Nodes {
+		for i := range c.o.Nodes + c.o.Spares {
 			c.nodes = append(c.nodes, newNode(c, i))
+			c.nodes[i].spare = i >= c.o.Nodes
 		}
 		defer c.stop()
 		for i := range c.o.Nodes {
@@ -86,6 +88,11 @@ func (c *Cluster) Node(i int) *Node { return c.nodes[i] }
 
 // Nodes gives all nodes, also those that are down.
 func (c *Cluster) Nodes() []*Node { return c.nodes }
+
+// Running gives the nodes that run.
+func (c *Cluster) Running() []*Node {
+	return slices.DeleteFunc(slices.Clone(c.nodes), func(n *Node) bool { return !n.Runs() })
+}
 
 // Ready waits until all nodes that run are ready, and fails the test when that
 // takes minutes.

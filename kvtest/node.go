@@ -34,6 +34,7 @@ type Node struct {
 	disk  *vfs.Mem
 	boots int
 	lost  bool // the disk that it began with
+	spare bool // see Options.Spares
 	clock clock
 
 	slow   atomic.Int64 // nanoseconds that a sync takes longer
@@ -110,6 +111,7 @@ func (c *Cluster) Restart(i int) {
 	}
 	<-n.last.Load().ended
 	n.boots++
+	n.spare = false
 	b := &boot{ended: make(chan struct{}), net: endpoint{Transport: c.net.Transport(n.name)}}
 	b.crashed, b.crash = context.WithCancel(context.Background())
 	n.last.Store(b)
@@ -119,6 +121,10 @@ func (c *Cluster) Restart(i int) {
 		MemoryBytes: 8 << 20, Partitions: 64, Seed: hashString(c.Seed, n.name),
 	}
 	switch {
+	case c.o.Spares > 0 && (n.boots > 1 || i >= c.o.Nodes):
+		for _, other := range c.nodes {
+			o.Seeds = append(o.Seeds, other.addr)
+		}
 	case i > 0:
 		o.Seeds = []string{c.nodes[0].addr}
 	case n.lost: // it must not form another cluster
@@ -168,6 +174,17 @@ func (c *Cluster) Crash(i int) {
 		}
 		_ = b.db.Close()
 	}()
+}
+
+// Retire cuts the power of node i, if it runs, destroys its disk and makes it a spare. That is
+// the end of a node that has left the cluster, or is to be removed as dead.
+func (c *Cluster) Retire(i int) {
+	c.T.Helper()
+	if c.nodes[i].Runs() {
+		c.Crash(i)
+	}
+	c.LoseDisk(i)
+	c.nodes[i].spare = true
 }
 
 // CrashAt cuts the power of node i in the place of its n-th step from now on, the first

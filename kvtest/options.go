@@ -15,6 +15,9 @@ type Options struct {
 	// Stopped leaves the nodes to be started by Restart. By default Run starts
 	// them, one after the other.
 	Stopped bool
+	// Spares is the number of further nodes, behind those, which Run and Storm leave alone until
+	// Restart starts them: they then join. With spares, nodes have all others as their seeds.
+	Spares int
 	// Configure changes a node's options before each of its starts.
 	Configure func(i int, o *kvstore.Options)
 	// Loss and Duplicate are the shares of messages lost and doubled.

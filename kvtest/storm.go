@@ -50,7 +50,7 @@ func (c *Cluster) Storm(d time.Duration) {
 	for i := range c.nodes {
 		c.Skew(i, 0)
 		c.SlowDisk(i, 0)
-		if !c.nodes[i].Runs() {
+		if c.nodes[i].down() {
 			c.Restart(i)
 		}
 	}
@@ -62,7 +62,7 @@ func (c *Cluster) Faults() map[string]uint64 { return maps.Clone(c.faults) }
 // strike makes one fault and gives its name, or heals.
 func (s *storm) strike() (fault string) {
 	c, i := s.c, s.IntN(len(s.c.nodes))
-	if c.o.LoseDisks && s.IntN(20) == 0 && s.whole() {
+	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.whole() {
 		c.Crash(i)
 		c.LoseDisk(i)
 		return "lost disk"
@@ -85,7 +85,7 @@ func (s *storm) strike() (fault string) {
 		}
 	case p < 45:
 		for j := range c.nodes {
-			if k := (i + j) % len(c.nodes); !c.nodes[k].Runs() {
+			if k := (i + j) % len(c.nodes); c.nodes[k].down() {
 				c.Restart(k)
 				break
 			}
@@ -143,11 +143,14 @@ func (s *storm) flap() {
 // whole reports whether all nodes run and have all of their data.
 func (s *storm) whole() bool {
 	for _, n := range s.c.nodes {
+		if n.spare {
+			continue
+		}
 		db := n.DB()
 		if db == nil || db.Metrics().Incomplete > 0 {
 			return false
 		}
-		if status, err := db.Status(context.Background()); err != nil || !status.Ready {
+		if status, err := db.Status(context.Background()); err != nil || !status.Ready || len(status.Members) > len(s.c.Running()) {
 			return false
 		}
 	}
@@ -162,8 +165,10 @@ func (s *storm) blackout() {
 		}
 	}
 	time.Sleep(time.Duration(s.Int64N(int64(time.Second))))
-	for i := range s.c.nodes {
-		s.c.Restart(i)
+	for i, n := range s.c.nodes {
+		if n.down() {
+			s.c.Restart(i)
+		}
 	}
 }
 
@@ -187,11 +192,17 @@ func (s *storm) partition() bool {
 // spares reports whether a majority stays unharmed when node i is not. Now and
 // then it does not matter.
 func (s *storm) spares(i int) bool {
-	harmed := 1
+	harmed, all := 1, 0
 	for j, n := range s.c.nodes {
-		if j != i && (!n.Runs() || s.apart[j]) {
+		if n.spare {
+			continue
+		}
+		if all++; j != i && (!n.Runs() || s.apart[j]) {
 			harmed++
 		}
 	}
-	return harmed <= (len(s.c.nodes)-1)/2 || s.IntN(20) == 0
+	return harmed <= (all-1)/2 || s.IntN(20) == 0
 }
+
+// down reports whether the node should run and does not.
+func (n *Node) down() bool { return !n.Runs() && !n.spare }

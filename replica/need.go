@@ -16,7 +16,7 @@ type Group struct {
 // None reports whether no answer is needed.
 func (n Need) None() bool { return n.Count == 0 && len(n.Groups) == 0 }
 
-// Total is the least number of answers that can be enough.
+// Total is the least number of answers that can be enough, if no groups overlap.
 func (n Need) Total() int {
 	sum := 0
 	for _, g := range n.Groups {
@@ -25,13 +25,40 @@ func (n Need) Total() int {
 	return max(sum, n.Count)
 }
 
-// Possible reports whether owners without those in failed can meet the need.
-func (n Need) Possible(failed uint64, owners int) bool {
-	return n.met((1<<owners - 1) &^ failed)
+// Prefix is how many owners are enough if they are asked in order, at most all of them.
+func (n Need) Prefix(owners int) int {
+	first := n.Count
+	for first < owners && !n.Met(1<<first-1) {
+		first++
+	}
+	return first
 }
 
-// met reports whether the answers of set are enough.
-func (n Need) met(set uint64) bool {
+// Rest is what is still needed after the answers of have, of the owners in others. These are
+// numbered anew, from 0.
+func (n Need) Rest(have, others uint64) Need {
+	rest := Need{Count: max(n.Count-count(have), 0)}
+	for _, g := range n.Groups {
+		left := Group{Count: g.Count - count(have&g.Of)}
+		for i, o := 0, others; o != 0; i, o = i+1, o&(o-1) {
+			if g.Of&o&-o != 0 {
+				left.Of |= 1 << i
+			}
+		}
+		if left.Count > 0 {
+			rest.Groups = append(rest.Groups, left)
+		}
+	}
+	return rest
+}
+
+// Possible reports whether owners without those in failed can meet the need.
+func (n Need) Possible(failed uint64, owners int) bool {
+	return n.Met((1<<owners - 1) &^ failed)
+}
+
+// Met reports whether the answers of set are enough.
+func (n Need) Met(set uint64) bool {
 	if count(set) < n.Count {
 		return false
 	}

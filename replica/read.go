@@ -121,7 +121,7 @@ func (r *Read) Damaged(i int) {
 // any has a good one is part of the answer.
 func (r *Read) Verdict() Verdict {
 	switch {
-	case r.need.met(r.answered):
+	case r.need.Met(r.answered):
 		return Done
 	case r.damaged != 0 && r.damaged == r.answered|r.failed && !r.AllDamaged():
 		return Pending
@@ -163,6 +163,9 @@ func (r *Read) Answered() int { return count(r.answered) }
 
 // Holders is the number of owners known to hold the joined record.
 func (r *Read) Holders() int { return count(r.holding()) }
+
+// HolderSet has a bit for each owner that Holds the joined record.
+func (r *Read) HolderSet() uint64 { return r.holding() }
 
 // Holds reports whether owner i is known to hold the joined record.
 func (r *Read) Holds(i int) bool { return r.holding()>>i&1 == 1 }

@@ -70,7 +70,7 @@ func (w *Write) Superseded(i int, by vclock.Dot) {
 // those of every write acknowledged before it.
 func (w *Write) Verdict() Verdict {
 	switch {
-	case w.need.met(w.acked):
+	case w.need.Met(w.acked):
 		return Done
 	case w.superseded:
 		return Restamp

@@ -85,10 +85,11 @@ var graph = map[string]edges{
 	"internal/hints":   {imports: part("internal/cluster", "internal/store", "lsm")},
 	"internal/repair":  {imports: part("internal/cluster", "internal/hints", "internal/store", "lsm", "merkle")},
 	"internal/coord":   {imports: part("crdt", "internal/cluster", "internal/hints", "internal/owner", "internal/store", "lsm")},
+	"internal/move":    {imports: part("internal/cluster", "internal/hints", "internal/store", "lsm", "topology")},
 	"internal/inspect": {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store")},
 
 	// The root wires the above.
-	".": {imports: part("crdt", "gossip", "internal/cluster", "internal/coord", "internal/hints", "internal/inspect", "internal/owner",
+	".": {imports: part("crdt", "gossip", "internal/cluster", "internal/coord", "internal/hints", "internal/inspect", "internal/move", "internal/owner",
 		"internal/repair", "internal/store", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.

@@ -2,9 +2,12 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"time"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 )
 
@@ -78,6 +81,44 @@ func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadl
 			return Answer{Err: errs.Closed}
 		}
 	}
+}
+
+// AskAll asks all other members at once, with a request in the form of a read; own has this node's
+// answer. It gives a function that waits for the answers, which are in the order of v.Nodes.
+func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, deadline time.Time) func(context.Context) []Answer {
+	asked := make([]<-chan Answer, len(v.Nodes))
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; n.Local() {
+			asked[i] = own
+		} else if n.Up() {
+			q := replica.Request{To: n.UID, Epoch: v.Number, Stamp: c.store.Clock.Now(), Key: key}
+			asked[i] = c.Ask(n, op, q.AppendRead(nil), nil, deadline)
+		}
+	}
+	return func(ctx context.Context) []Answer {
+		answers := make([]Answer, len(asked))
+		for i, answer := range asked {
+			a, err := Answer{}, errs.Down
+			if answer != nil {
+				a, err = run.Wait(ctx, deadline, answer)
+			}
+			if a.Err = cmp.Or(err, a.Err); a.Err == errs.Invalid && a.Body == nil { // it has no handler
+				a.Err = errs.Older
+			}
+			answers[i] = a
+		}
+		return answers
+	}
+}
+
+// HandleAll has a worker give this node's answer to another one's AskAll.
+func (c *Cluster) HandleAll(op replica.Op, answer func(v *View, key []byte) []byte) {
+	c.HandleLater(op, func(r Request) {
+		q, err := replica.DecodeRead(r.Body)
+		if v := r.Admit(err, q.To, q.Epoch, q.Stamp); v != nil {
+			r.Reply(answer(v, q.Key), nil)
+		}
+	})
 }
 
 // Decode decodes the reply in a, or gives its error.

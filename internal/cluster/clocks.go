@@ -19,7 +19,7 @@ import (
 const readingsKept = 5
 
 // clocks compares this node's wall clock, and the time that its stamps follow, with those of
-// the live members (rule: clock-bound).
+// the live voters (rule: clock-bound).
 type clocks struct {
 	*Cluster
 	// wrong says that the wall clock is not within MaxClockOffset of more than half of all
@@ -94,7 +94,7 @@ func (c *clocks) compare() {
 	c.mu.Unlock()
 	v := c.View()
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; !n.Local() && (!n.Dead || n.Peer.Remote().Node != "") {
+		if n := &v.Nodes[i]; !n.Local() && v.Standing(i).Votes() && (!n.Dead || n.Peer.Remote().Node != "") {
 			c.ask(n, true)
 		}
 	}
@@ -115,7 +115,10 @@ func (c *clocks) forget(id string) {
 }
 
 func (c *clocks) expireLocked() {
-	maps.DeleteFunc(c.mu.readings, func(_ string, r reading) bool { return run.Since(r.at) > readingsKept*c.cfg.GossipInterval })
+	v := c.View()
+	maps.DeleteFunc(c.mu.readings, func(id string, r reading) bool {
+		return run.Since(r.at) > readingsKept*c.cfg.GossipInterval || !v.votes(id)
+	})
 }
 
 func (c *clocks) judgeLocked() {
@@ -144,7 +147,7 @@ func (c *clocks) judgeLocked() {
 // shareLocked works out the time that the members share: the median of where their stamps
 // stand, or the wall clock if that is later and most clocks confirm it.
 func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
-	if n := len(c.View().Nodes); n == 1 || len(c.mu.readings)+1 < replica.Majority(n) {
+	if len(c.mu.readings) == 0 || c.countLocked() < replica.Majority(c.View().Voters()) {
 		return // what is known runs on
 	}
 	stamp, shared := c.store.Clock.Position(c.Ready())
@@ -185,11 +188,26 @@ func (c *clocks) known() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireLocked()
-	unheard := func(n Node) bool { return !n.Local() && !n.Dead && c.mu.readings[n.ID].at.IsZero() }
+	unheard := func(n Node) bool {
+		return !n.Local() && !n.Dead && c.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero()
+	}
 	if stamp, _ := c.store.Clock.Position(c.Ready()); stamp == 0 && slices.ContainsFunc(c.View().Nodes, unheard) {
 		return 0
 	}
-	return len(c.mu.readings) + 1
+	return c.countLocked()
+}
+
+func (c *clocks) countLocked() int {
+	if c.View().votes(c.store.Self.ID) {
+		return len(c.mu.readings) + 1
+	}
+	return len(c.mu.readings)
+}
+
+// votes reports whether id names a voter.
+func (v *View) votes(id string) bool {
+	i := v.Ring.Index(id)
+	return i >= 0 && v.Standing(i).Votes()
 }
 
 // newestEpoch is the highest that a member has lately named along with its time.

@@ -88,7 +88,7 @@ func (c *Cluster) Listen() error {
 			return fmt.Errorf("%w on %q: %w; choose an address of this machine on which no other process listens", errs.Listen, c.cfg.Listen, err)
 		}
 		addr = c.mux.Addr()
-	} else if n := len(chain); n > 0 && len(chain[n-1].Members) > 1 {
+	} else if n := len(chain); n > 0 && (len(chain[n-1].Members) > 1 || chain[n-1].Members[0].UID != c.store.Self.UID) {
 		return errs.Invalidf("Options.Listen is empty, but the node is a member of a cluster of %d nodes; set the address that they reach it at", len(chain[n-1].Members))
 	}
 	if err := c.members.open(addr, chain, state); err != nil {
@@ -160,6 +160,9 @@ func (c *Cluster) Close() error {
 	}
 	return c.mux.Close()
 }
+
+// Listens reports whether other nodes can reach this one.
+func (c *Cluster) Listens() bool { return c.mux != nil }
 
 // Metrics are those of the connections.
 func (c *Cluster) Metrics() transport.Metrics {

@@ -26,8 +26,8 @@ func (c *Cluster) holderOf(r *transport.Request) string {
 	}
 	n, holder := &v.Nodes[i], transport.Identity{}
 	switch {
-	case r.Op == replica.OpTopology && v.Predecessors(n.UID) != nil:
-	// It may be a directory that was replaced, and has to learn that.
+	case r.Op == replica.OpTopology && (v.Predecessors(n.UID) != nil || v.Format() > 1):
+	// It may be a directory that was replaced or dismissed, and has to learn that.
 	case n.Local() && c.Ready():
 		holder = c.identity()
 	case !n.Local() && n.Up():
@@ -52,7 +52,7 @@ func (m *members) noteRival(from *Node, addr string) {
 		r.since = old.since
 	}
 	m.rival.Store(r)
-	if m.clocks.forget(from.ID); m.clocks.known() < replica.Majority(len(m.View().Nodes)) {
+	if m.clocks.forget(from.ID); m.clocks.known() < replica.Majority(m.View().Voters()) {
 		m.ready.Store(false)
 		m.trusted.Store(false)
 	}

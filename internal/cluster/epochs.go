@@ -1,8 +1,11 @@
 package cluster
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"example.com/kvstore/gossip"
 	"example.com/kvstore/internal/defences"
@@ -17,7 +20,7 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 		Self: self, Name: m.cfg.Cluster, State: state, Chain: chain, Seed: m.seed(),
 		Seeds: m.answering, Outside: m.outside, TakenFor: 2 * m.cfg.deadAfter(),
 		Fence: m.store.Fence.Raise, Unfence: func() { m.unfence = true },
-		Address: m.address, Gone: m.gone, Whole: m.whole,
+		Address: m.address, Gone: m.gone, Whole: m.whole, Upgraded: m.upgraded,
 		Terms: m.terms(), Survey: m.survey,
 	}
 	m.agent, err = topology.NewAgent(config)
@@ -55,6 +58,11 @@ func cannotWrite(err error) bool { return errs.Is(err, errs.NoSpace, errs.ReadOn
 // carryOut makes the agent's state durable, publishes what it learned, and only then sends
 // its messages (rule: epoch-durable).
 func (m *members) carryOut(e topology.Effects) (err error) {
+	if (len(e.Learned) > 0 || e.State != nil) && m.agent.Format() > 1 {
+		if err := m.store.RaiseFormat(); err != nil {
+			return err
+		}
+	}
 	if len(e.Learned) > 0 {
 		err = m.learn(e.Learned, e.State)
 	} else {
@@ -80,14 +88,14 @@ func (m *members) carryOut(e topology.Effects) (err error) {
 
 // learn puts new epochs in force.
 func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
-	joined, chain := m.View() == nil, m.agent.Chain(0)[:epochs[len(epochs)-1].Number]
+	joined, chain := m.View() == nil, m.agent.Chain(0)
 	if err := m.store.Enter(chain, state, m.publish); err != nil {
 		return err
 	}
 	m.learned = run.Now()
-	m.checkReplaced()
+	m.checkMembership()
 	if err := m.cfg.CheckOptions(m.View()); joined && err != nil {
-		m.life.Logger.Error("kvstore: this node has joined, but will not start again with its options", "err", err)
+		m.life.Logger.Error("kvstore: this node has joined, but its options do not fit the cluster", "err", err)
 	}
 	m.store.SaveIdentity(chain)
 	for _, e := range epochs {
@@ -97,12 +105,53 @@ func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
 	return nil
 }
 
-// checkReplaced takes this node out of service if another directory has its place.
-func (m *members) checkReplaced() {
-	if m.View().Self < 0 {
+// checkMembership takes this node out of service if it is no member, or about to be none.
+func (m *members) checkMembership() {
+	v := m.View()
+	switch member, named := v.Member(m.store.Self.ID); {
+	case v.Self >= 0 && !v.Departing(int(v.Self)):
+		return
+	case v.Self >= 0:
+	case named && member.UID != m.store.Self.UID:
 		m.fail(fmt.Errorf("%w: %w; it has taken this one's place while this node was away, and has its data: this directory is not needed any more", errs.JoinRefused, topology.ErrNameTaken))
-		m.ready.Store(false)
+	default:
+		m.fail(errDismissed)
 	}
+	m.ready.Store(false)
+}
+
+var errDismissed = fmt.Errorf("%w: this node has left the cluster or was removed, which is for good; to join again, start it with an empty directory", errs.JoinRefused)
+
+// proposeEvery is how long Propose waits. The agent tries for longer than that.
+const proposeEvery = 2 * time.Second
+
+// Propose has the members agree on next, which was made of the epoch of v; or with force, puts it
+// in force without them. It returns nil as soon as there is any epoch after v's, and Timeout if
+// there is none after some seconds. next may still be agreed then.
+func (c *Cluster) Propose(ctx context.Context, v *View, next *topology.Epoch, force bool) error {
+	m, refused, deadline := c.members, make(chan error, 1), run.Now().Add(proposeEvery)
+	m.queue(inbound{call: func(now time.Time) topology.Effects {
+		propose := m.agent.Propose
+		if force {
+			propose = m.agent.Force
+		}
+		effects, err := propose(now, next)
+		refused <- err
+		return effects
+	}})
+	if why, err := run.Wait(ctx, deadline, refused); why != nil || err != nil {
+		return cmp.Or(why, err)
+	}
+	return c.AwaitEpoch(ctx, v.Number+1, deadline)
+}
+
+// DeadAfter is how long it takes, with a margin, until a silent member counts as dead.
+func (c *Cluster) DeadAfter() time.Duration { return c.cfg.deadAfter() }
+
+// upgraded reports whether a member's last word was that it reads epochs of format 2.
+func (m *members) upgraded(member topology.Member) bool {
+	g, _ := m.gossipOf(member)
+	return meta(g.Meta).has(flagFormat2)
 }
 
 // address is where gossip last heard of a member, or "".

@@ -21,6 +21,7 @@ const metaLen = 17
 const (
 	flagReplacing = 1 << iota // see store.Damage.Replacing
 	flagDegraded              // see logSpeed
+	flagFormat2               // it reads epochs of that format, and can move data
 )
 
 func (b meta) has(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
@@ -33,7 +34,7 @@ func (m *members) ownMeta() meta {
 	if place := m.store.Place(); place != nil {
 		epoch = place.Number
 	}
-	var flags byte
+	flags := byte(flagFormat2)
 	if m.store.Damage.Replacing() {
 		flags |= flagReplacing
 	}

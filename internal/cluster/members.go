@@ -50,22 +50,24 @@ type members struct {
 	reported  reported
 
 	// Read by any goroutine.
-	reach    reach
-	rejected rejected
-	states   atomic.Pointer[[]gossip.Member]
-	fatal    atomic.Pointer[error] // why the node will never be ready
-	denied   atomic.Pointer[error] // why it has not been admitted so far
-	waiting  atomic.Pointer[error] // why Options.Expect has formed no cluster so far
-	rival    atomic.Pointer[rival]
-	settled  chan struct{} // closed when it is ready, or fatal is set
-	settle   sync.Once
+	reach     reach
+	rejected  rejected
+	states    atomic.Pointer[[]gossip.Member]
+	fatal     atomic.Pointer[error] // why the node will never be ready
+	denied    atomic.Pointer[error] // why it has not been admitted so far
+	waiting   atomic.Pointer[error] // why Options.Expect has formed no cluster so far
+	rival     atomic.Pointer[rival]
+	settled   chan struct{} // closed when it is ready, or fatal is set
+	settle    sync.Once
+	settledAt time.Time // set before that, if it is ready
 }
 
-// An inbound is a message of OpGossip or OpTopology. Without an op it is the news that the
-// node at addr knows a newer epoch.
+// An inbound is a message of OpGossip or OpTopology. Without an op it is a call of the agent,
+// or the news that the node at addr knows a newer epoch.
 type inbound struct {
 	op    replica.Op
 	body  []byte
+	call  func(now time.Time) topology.Effects
 	addr  string
 	epoch uint64
 }
@@ -97,7 +99,7 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 		return nil
 	}
 	m.publish()
-	m.checkReplaced()
+	m.checkMembership()
 	m.checkReady()
 	return nil
 }
@@ -129,7 +131,7 @@ func (m *members) loop() {
 			due = m.nextTick()
 		} else if in, none := run.Wait(m.life.Context(), due, m.inbox); none != nil {
 			continue
-		} else if err = m.step(in); in.op == replica.OpTopology {
+		} else if err = m.step(in); in.op == replica.OpTopology || in.call != nil {
 			due = m.nextTick()
 		}
 		if err != nil {
@@ -144,7 +146,7 @@ func (m *members) loop() {
 // step hands one message to its machine.
 func (m *members) step(in inbound) error {
 	now := run.Now()
-	if in.op == replica.OpTopology {
+	if in.op == replica.OpTopology || in.call != nil {
 		m.busyUntil = now.Add(busyFor)
 	}
 	switch {
@@ -153,6 +155,8 @@ func (m *members) step(in inbound) error {
 			m.sendGossip(m.gossip.Step(now, in.body))
 		}
 	case len(m.pending) > 0: // dropped: the protocol repeats itself
+	case in.call != nil:
+		return m.apply(in.call(now))
 	case in.op == replica.OpTopology:
 		return m.apply(m.agent.Step(now, in.body))
 	default:
@@ -211,6 +215,9 @@ func (m *members) nextTick() time.Time {
 
 // send is best effort: both protocols repeat themselves.
 func (m *members) send(addr string, op replica.Op, body []byte) {
+	if m.mux == nil {
+		return
+	}
 	m.lastUse[addr] = run.Now()
 	_ = m.mux.Peer(addr).Send(op, nil, body)
 }

@@ -49,6 +49,9 @@ func (m *members) seek(t time.Time) {
 			if asked++; asked <= mostAsked {
 				answered := func(body []byte, err error) { m.reach.note(addr, body, err) }
 				_ = p.Call(replica.OpReach, t.Add(m.life.MaxRequest), nil, nil, completion(answered), 0)
+				if v != nil && v.Self >= 0 && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0 {
+					m.hear(addr, v.Number+1) // the members that this node knows may all be gone
+				}
 			}
 		case v == nil || !slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }):
 			p.Close() // a name of this node too: the next connection may lead to another one

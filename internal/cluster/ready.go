@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
+	"time"
 
 	"example.com/kvstore/gossip"
 	"example.com/kvstore/internal/errs"
@@ -24,7 +26,13 @@ func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 // long as it takes to give a node up. It then serves reads at level One, which may be stale
 // anyway, so that what is left of a cluster can be got out (rule: stranded).
 func (c *Cluster) Stranded() bool {
-	return !c.Ready() && run.Since(c.opened) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.undisputed()
+	return !c.Ready() && run.Since(c.opened) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.undisputed() && !c.departing()
+}
+
+// departing reports whether this node has handed its data over and waits to be dismissed.
+func (c *Cluster) departing() bool {
+	v := c.View()
+	return v != nil && v.Self >= 0 && v.Departing(int(v.Self))
 }
 
 // undisputed reports whether this node is a member, and nobody says that its epoch is over or
@@ -42,10 +50,26 @@ func (c *Cluster) Serving() (*View, error) {
 	return nil, c.NotReady()
 }
 
+// joinWithin is how long AwaitReady waits for a joiner, which serves already, to get its data.
+const joinWithin = 5 * time.Second
+
+// awaitJoined waits a little for the end of this node's join, so that a cluster with little
+// data is complete when all its nodes are ready.
+func (c *Cluster) awaitJoined(ctx context.Context) {
+	for v := c.View(); c.Ready() && v.Self >= 0 && v.Standing(int(v.Self)).Joining && !v.OnHold(c.store.Self.ID); v = c.View() {
+		if c.AwaitEpoch(ctx, v.Number+1, c.members.settledAt.Add(joinWithin)) != nil {
+			return
+		}
+	}
+}
+
 // AwaitReady waits until the node is ready, or never will be, or ctx ends.
 func (c *Cluster) AwaitReady(ctx context.Context) error {
 	err := c.life.Background(ctx, func(ctx context.Context) error {
 		_, err := run.Wait(ctx, run.Forever, c.members.settled)
+		if err == nil {
+			c.awaitJoined(ctx)
+		}
 		return err
 	})
 	switch fatal := c.members.fatal.Load(); {
@@ -62,35 +86,45 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 }
 
 // checkReady declares the node ready once it is a member, hears from a majority of the
-// members, has compared clocks and epochs with them, and the time has passed its earlier stamps.
+// voters, has compared clocks and epochs with them, and the time has passed its earlier stamps.
 func (m *members) checkReady() {
 	v := m.View()
 	if m.Ready() || v == nil || v.Self < 0 {
 		return
 	}
-	majority := replica.Majority(len(v.Nodes))
+	majority := replica.Majority(v.Voters())
 	if m.clocks.known() < majority || !m.undisputed() { // in this order: readings arrive meanwhile
 		return
 	}
 	m.trusted.Store(true)
-	alive := 1
+	alive := 0
+	if v.votes(m.store.Self.ID) {
+		alive++
+	}
 	if len(v.Nodes) > 1 && m.store.Clock.StartsIn() == 0 {
 		for _, g := range m.gossip.Members() {
-			if g.ID != m.store.Self.ID && v.Ring.Index(g.ID) >= 0 && g.State == gossip.Alive && m.mux.Peer(g.Addr).Up() {
+			if g.ID != m.store.Self.ID && v.votes(g.ID) && g.State == gossip.Alive && m.mux.Peer(g.Addr).Up() {
 				alive++
 			}
 		}
 	}
-	if alive >= majority {
+	if alive >= majority && !m.departing() {
 		m.ready.Store(true)
-		m.settle.Do(func() { close(m.settled) })
+		m.settle.Do(func() {
+			m.settledAt = run.Now()
+			close(m.settled)
+		})
 	}
 }
 
 // fail notes the first reason why this node can't take its place.
 func (m *members) fail(err error) {
 	if m.fatal.CompareAndSwap(nil, &err) {
-		m.life.Logger.Error("kvstore: this node does not take part in the cluster", "err", err)
+		level := slog.LevelError
+		if err == errDismissed {
+			level = slog.LevelWarn
+		}
+		m.life.Logger.Log(m.life.Context(), level, "kvstore: this node does not take part in the cluster", "err", err)
 		m.settle.Do(func() { close(m.settled) })
 	}
 }
@@ -107,6 +141,9 @@ func (c *Cluster) NotReady() error {
 	v := c.View()
 	if v == nil {
 		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMember())
+	}
+	if c.departing() {
+		return fmt.Errorf("%w: this node is leaving the cluster; call another one", errs.NotReady)
 	}
 	if r := m.currentRival(); r != nil {
 		return fmt.Errorf("%w: %w", errs.NotReady, r)
@@ -131,9 +168,9 @@ func (c *Cluster) NotReady() error {
 	if err := m.rejected.lately(); err != nil {
 		why = append(why, err)
 	}
-	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, len(v.Nodes))
+	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, v.Voters())
 	if c.Stranded() {
-		waiting = fmt.Errorf("%w (meanwhile reads at level One are served)", waiting)
+		waiting = fmt.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, see DB.ForceRecoverWithDataLoss)", waiting)
 	}
 	if why = append(why, m.seeds.trouble()...); why != nil {
 		return fmt.Errorf("%w: %w", waiting, why)
@@ -172,7 +209,7 @@ func (m *members) notMember() error {
 		case m.outside(addr):
 			outside++
 		default:
-			return fmt.Errorf("%s is asked; it lets a new node in when all members are up, and one that lost its directory when they take the old one for dead", addr)
+			return fmt.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), and one that lost its directory when they take the old one for dead", addr)
 		}
 	}
 	switch {

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/defences"
@@ -22,6 +23,9 @@ type Target struct {
 	Down bool
 	// Slow says that it answers reads much later than the other owners.
 	Slow bool
+	// While the partition moves, Incoming says that it is only a new owner, and Outgoing that it
+	// is only an old one.
+	Incoming, Outgoing bool
 	// StandIn, if not nil, keeps a counted hint for it.
 	StandIn *Node
 }
@@ -29,13 +33,16 @@ type Target struct {
 // Target is n for a call that begins now.
 func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up()} }
 
-// Targets gives the owners of partition p, in dst's memory, in the order in which a read
-// should ask them: by Rank, and then in the order of preference.
+// Targets gives the old and new owners of partition p, in dst's memory, in the order in which a
+// read should ask them: by Rank, and then in the order of preference.
 func (v *View) Targets(dst []Target, p int) []Target {
 	dst = dst[:0]
 	quickest := int64(math.MaxInt64 / (2 * slowFactor))
-	for _, i := range v.Ring.Owners(p) {
+	for _, i := range v.Holders(p) {
 		t := v.Nodes[i].Target()
+		if v.Move != nil {
+			t.Incoming, t.Outgoing = !slices.Contains(v.Ring.Owners(p), i), !slices.Contains(v.Move.To.Owners(p), i)
+		}
 		if mean := t.Health.latency.Load(); mean > 0 && !t.Down {
 			quickest = min(quickest, mean)
 		}

@@ -91,9 +91,12 @@ func (v *View) Owners(p int) (uids []uint64) {
 	return uids
 }
 
-// Fallbacks are the members that follow the owners in the preference list of partition p.
+// Fallbacks are the members that follow the owners in the preference list of partition p, but
+// for those that gain it or are leaving.
 func (v *View) Fallbacks(p int) []int32 {
-	return v.Ring.AppendPreference(nil, p)[len(v.Ring.Owners(p)):]
+	return slices.DeleteFunc(v.Ring.AppendPreference(nil, p), func(i int32) bool {
+		return !v.Staying(i) || slices.Contains(v.Ring.Owners(p), i) || slices.Contains(v.Target().Owners(p), i)
+	})
 }
 
 // Shared are the partitions that both this node and the member uid own. They must not be
@@ -144,18 +147,21 @@ func (m *members) publish() {
 		if newEpoch {
 			m.gossip.SetSeeds(m.contacts())
 		}
+		if newEpoch && place.Format() > 1 {
+			m.gossip.Restrict(func(id string) bool { return place.Ring.Index(id) >= 0 })
+		}
 		m.snapshotGossip()
 	}
 	states := m.Gossip()
 	for i, member := range place.Members {
-		n := Node{ID: member.ID, UID: member.UID, Addr: member.Addr, Centre: member.DataCenter, Near: member.DataCenter == m.cfg.DataCenter, Health: &Health{}}
+		n := Node{ID: member.ID, UID: member.UID, Addr: member.Addr, Centre: member.DataCenter, Near: member.DataCenter == m.cfg.DataCenter || int32(i) == place.Self, Health: &Health{}}
 		if before := old.Node(n.UID); before != nil {
 			n.Health = before.Health
 		}
 		if g, ok := states[n.ID]; ok && meta(g.Meta).isOf(n.UID) {
 			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, meta(g.Meta).has(flagDegraded)
 		}
-		if int32(i) != place.Self {
+		if n.Dead = n.Dead || place.Standing(i).Expelled; int32(i) != place.Self {
 			n.Peer = m.mux.Peer(n.Addr)
 		}
 		v.Nodes = append(v.Nodes, n)

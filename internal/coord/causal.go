@@ -56,6 +56,9 @@ func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (result, error)
 		if w.Level.local() {
 			targets = slices.DeleteFunc(targets, far)
 		}
+		if defences.CausalOwners {
+			targets = slices.DeleteFunc(targets, incoming)
+		}
 		if w.sole || w.mutation != nil {
 			inRingOrder(v, p, targets)
 		}
@@ -76,6 +79,9 @@ func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (result, error)
 func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (result, error) {
 	if c.cluster.CheckStamps() != nil {
 		return result{}, refusal{errs.ClockSkew}
+	}
+	if !v.Owned.Has(v.Partition(bytesOf(w.Key))) && defences.CausalOwners {
+		return result{}, refusal{errs.NotOwner}
 	}
 	if !w.sole {
 		return c.storeCausal(ctx, v, *w, deadline)

@@ -81,6 +81,12 @@ func (c *Coordinator) Start() { c.life.Go(c.sweep) }
 // Close waits for the forwarded calls. No more requests may arrive.
 func (c *Coordinator) Close() { c.forwarded.Wait() }
 
+// Owner is the one that serves this node's own share of the calls.
+func (c *Coordinator) Owner() *owner.Owner { return c.owner }
+
+// Reads counts those that this node has coordinated or answered.
+func (c *Coordinator) Reads() uint64 { return c.Counts.Gets.Load() + c.owner.Counts.Reads.Load() }
+
 // begin gives the view and the deadline of a call.
 func (c *Coordinator) begin(ctx context.Context) (*cluster.View, time.Time, error) {
 	deadline, err := c.life.Deadline(ctx)

@@ -6,7 +6,7 @@
 //	causal writes   causal*.go, update.go, mutate.go
 //	many keys       getmany.go, putmany.go, scan.go
 //	by another node forward*.go
-//	who is enough   level.go, targets.go
+//	who is enough   level.go, targets.go, joint.go
 //
 // Rules:
 //   - Answers count only within one epoch; a call that meets a newer one goes on in it.

@@ -36,7 +36,8 @@ type Failure struct {
 	// Unknown says that something may have been stored.
 	Unknown bool
 
-	sloppy bool
+	sloppy   bool
+	stranded bool // see cluster.Stranded
 }
 
 // A ReplicaError is one replica's part in a Failure.

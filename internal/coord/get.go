@@ -82,6 +82,7 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 		if err != nil {
 			return Found{}, f.Because(err)
 		}
+		f.stranded = c.stranded(level)
 		targets, need, failed := choose(v, v.Partition(bytesOf(key)), &f, room[:0])
 		if failed != nil {
 			return Found{}, failed
@@ -106,11 +107,12 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 			digests = false
 		default:
 			var again bool
-			if again, err = c.writeBack(ctx, v, targets, holdersNeeded(targets, need), &out, &f, deadline); err == nil && !again {
+			holders := holdersNeeded(targets, level, need, out.settled || f.stranded)
+			if again, err = c.writeBack(ctx, v, targets, holders, &out, &f, deadline); err == nil && !again {
 				return out.Found, nil
 			}
 		}
-		if err != nil && out.epoch > v.Number {
+		if out.epoch = max(out.epoch, c.store.Place().Number); err != nil && out.epoch > v.Number && run.Now().Before(deadline) && ctx.Err() == nil {
 			err = c.cluster.AwaitEpoch(ctx, out.epoch, deadline)
 		}
 	}
@@ -146,44 +148,46 @@ func (c *Coordinator) getLocal(key string, disk bool) (got Found, ok bool) {
 	return found(own.Record, own.Horizon.Stamp), err == nil
 }
 
-// writeBack waits until so many of the targets hold what a read has joined, and repairs the
+// writeBack waits until enough of the targets hold what a read has joined, and repairs the
 // others without waiting. Otherwise a write that reached few owners could be seen by one read
 // and not by the next (I4). If that took long the caller must read again: an owner that held
 // the record may have lost it since, and healed without it.
-func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []cluster.Target, holders int, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
-	have := bits.OnesCount64(read.holders)
-	need := max(holders-have, 0)
-	if !read.Record.Found() || read.agreed && need == 0 || !defences.WriteBack {
+func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
+	if !read.Record.Found() || read.agreed && holders.Met(read.holders) || !defences.WriteBack {
 		return false, nil
 	}
 	if !defences.WaitBack {
-		need = 0
+		holders = replica.Need{}
 	}
 	var room targetRoom
-	behind := room[:0]
+	behind, asked := room[:0], uint64(0)
 	for i, t := range targets {
-		if read.holders>>i&1 == 0 && !t.Down {
-			behind = append(behind, t)
+		if read.holders>>i&1 == 0 && !t.Down && !(t.Incoming && read.settled) {
+			behind, asked = append(behind, t), asked|1<<i
 		}
 	}
-	if need > len(behind) {
+	need := holders.Rest(read.holders, asked)
+	if !need.Possible(0, len(behind)) {
 		f.Replicas = downReplicas(targets)
 		return false, errs.Unavailable
 	}
-	if !defences.ReadRepair {
-		behind = behind[len(behind)-need:]
+	if !defences.ReadRepair && need.Groups == nil {
+		behind = behind[len(behind)-need.Count:]
+	}
+	if len(behind) == 0 {
+		return false, nil
 	}
 	call := c.writes.Get()
-	if call == nil && need == 0 {
+	if call == nil && need.None() {
 		return false, nil // the next read repairs
 	} else if call == nil {
 		return false, errTooManyWrites
 	}
 	c.Counts.WriteBacks.Add(1)
-	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, replica.Need{Count: need}, f, deadline)
+	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
 	if out.Verdict == replica.Done {
-		return need > 0 && run.Since(read.start) >= c.store.Damage.HealsAfter() && defences.LookAgain, nil
+		return !need.None() && run.Since(read.start) >= c.store.Damage.HealsAfter() && defences.LookAgain, nil
 	}
-	f.Received, f.Unknown, read.epoch = f.Received+have, false, max(read.epoch, out.epoch) // a read stores nothing new
+	f.Received, f.Unknown, read.epoch = f.Received+bits.OnesCount64(read.holders), false, max(read.epoch, out.epoch) // a read stores nothing new
 	return false, waitError(ctx, out.Verdict)
 }

@@ -38,8 +38,8 @@ type keyRead struct {
 	index   int // in the call
 	key     string
 	targets []cluster.Target
-	asked   int // targets[:asked] were
-	holders int // see holdersNeeded
+	asked   int          // targets[:asked] were
+	holders replica.Need // see holdersNeeded
 }
 
 func (k *keyRead) pending() bool { return k.Verdict() == replica.Pending }
@@ -63,20 +63,21 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 	var reads []*keyRead
 	var first shares
 	for _, i := range todo {
-		targets, need, err := choose(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: level}, nil)
-		if err != nil || len(need.Groups) > 0 {
+		p := v.Partition(bytesOf(keys[i]))
+		targets, need, err := choose(v, p, &Failure{Op: OpGet, Level: level}, nil)
+		if err != nil || len(need.Groups) > 0 && !v.Moving(p) {
 			left = append(left, i)
 			continue
 		}
-		k := &keyRead{Read: replica.NewRead(need, len(targets)), index: i, key: keys[i], targets: targets, holders: holdersNeeded(targets, need)}
-		for range need.Count {
+		k := &keyRead{Read: replica.NewRead(need, len(targets)), index: i, key: keys[i], targets: targets, holders: holdersNeeded(targets, level, need, false)}
+		for range need.Prefix(len(targets)) {
 			k.askNext(len(reads), &first)
 		}
 		reads = append(reads, k)
 	}
 	c.collectReads(ctx, v, first, reads, deadline)
 	for _, k := range reads {
-		if k.Verdict() == replica.Done && k.Agreed() && (!k.Joined().Found() || k.Holders() >= k.holders) {
+		if k.Verdict() == replica.Done && k.Agreed() && (!k.Joined().Found() || k.holders.Met(k.HolderSet())) {
 			got[k.index] = found(k.Joined(), 0)
 		} else {
 			left = append(left, k.index)

@@ -72,24 +72,34 @@ func (c Level) need(targets []cluster.Target) (need replica.Need, err error) {
 		need.Count, err = c.Required(len(targets))
 		return need, err
 	}
+	need.Groups, err = c.groups(targets, 1<<len(targets)-1)
+	return need, err
+}
+
+// groups is need for those of the targets that are in owners, a bit each.
+func (c Level) groups(targets []cluster.Target, owners uint64) (groups []replica.Group, err error) {
+	if !c.byCentre() {
+		n, err := c.Required(bits.OnesCount64(owners))
+		return []replica.Group{{Of: owners, Count: n}}, err
+	}
 	var centres []string
 	for i, t := range targets {
-		if c.local() && !t.Near {
+		if owners>>i&1 == 0 || c.local() && !t.Near {
 			continue
 		}
 		if !slices.Contains(centres, t.Centre) {
-			centres, need.Groups = append(centres, t.Centre), append(need.Groups, replica.Group{})
+			centres, groups = append(centres, t.Centre), append(groups, replica.Group{})
 		}
-		g := &need.Groups[slices.Index(centres, t.Centre)]
+		g := &groups[slices.Index(centres, t.Centre)]
 		g.Of |= 1 << i
 		if g.Count = 1; c != LocalOne {
 			g.Count = replica.Majority(bits.OnesCount64(g.Of))
 		}
 	}
 	if centres == nil {
-		return need, errs.Unavailable
+		return nil, errs.Unavailable
 	}
-	return need, nil
+	return groups, nil
 }
 
 // local reports whether only owners in the own data centre count.

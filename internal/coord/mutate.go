@@ -100,6 +100,9 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 // Only one owner may do so under each horizon. It is the first owner of one of the data
 // centres, since changes go through these.
 func (c *Coordinator) endedActors(v *cluster.View, p int, step *causalStep) func(vclock.Dot) bool {
+	if v.Moving(p) {
+		return nil
+	}
 	if len(v.Ring.Owners(p)) == 1 {
 		return (&replica.Ended{Horizon: step.horizon, Current: []uint64{step.dot.Actor}}).Has
 	}

@@ -115,7 +115,8 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		case k.Verdict() == replica.Restamp:
 			c.restamp(w, k.Newer())
 			left = append(left, k.index)
-		case k.Verdict() == replica.Impossible && max(k.epoch, c.store.Place().Number) > v.Number:
+		case k.decided() && max(k.epoch, c.store.Place().Number) > v.Number:
+			_ = c.cluster.AwaitEpoch(ctx, k.epoch, deadline) // else the next attempt says why
 			left = append(left, k.index)
 		default:
 			fail(k.index, k.failure.Because(waitError(ctx, k.Verdict())))
@@ -130,7 +131,7 @@ func (b *batch) awaitVerdicts(ctx context.Context, deadline time.Time) {
 	for {
 		var until time.Time
 		for n := range b.keys {
-			if k := &b.keys[n]; k.Verdict() == replica.Pending {
+			if k := &b.keys[n]; !k.decided() {
 				until = deadline
 				break
 			} else if k.refusedSoFar() {

@@ -18,8 +18,9 @@ import (
 // and then one more for each that fails or keeps it waiting.
 type readCall struct {
 	call
-	op  replica.Op
-	key []byte // of a string, so it never changes
+	op    replica.Op
+	key   []byte // of a string, so it never changes
+	joint bool   // the partition is moving
 
 	// Guarded by mu.
 	state          replica.Read
@@ -27,6 +28,7 @@ type readCall struct {
 	first          int    // targets[:first] are asked at the start
 	asked          int    // targets[:asked] were asked
 	epoch          uint64 // the newest that a refusal named
+	horizon        uint64 // the highest that an old owner told
 	answers        []answer
 	values         [][]byte // memory for the answers' values, by target
 }
@@ -40,6 +42,7 @@ type readResult struct {
 	agreed  bool   // all answers were the same
 	unclear bool   // digests differed, so the record is not known
 	damaged bool   // every copy is
+	settled bool   // the record lies behind an old owner's horizon
 	epoch   uint64
 }
 
@@ -54,10 +57,12 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.sweeper.wake()
 	c.refs.Store(1)
 	start, first := run.Now(), len(targets)
-	if len(need.Groups) == 0 {
+	if c.joint = v.Move != nil && v.Moving(v.Partition(bytesOf(f.Key))); c.joint {
+		first = need.Prefix(len(targets))
+	} else if len(need.Groups) == 0 {
 		first = withSlowOwner(targets, need.Count, start)
 	}
-	if c.op = replica.OpRead; c.stranded(f.Level) {
+	if c.op = replica.OpRead; f.stranded {
 		c.op = replica.OpReadStranded
 	}
 	c.key, c.targets, c.head = bytesOf(f.Key), append(c.targets[:0], targets...), c.head[:0]
@@ -68,7 +73,7 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	}
 	c.mu.Lock()
 	c.state, c.start, c.spareAt = replica.NewRead(need, len(targets)), start, start.Add(cluster.SpareAfter)
-	c.waiting, c.deadline, c.first, c.asked, c.epoch = true, deadline, first, 0, 0
+	c.waiting, c.deadline, c.first, c.asked, c.epoch, c.horizon = true, deadline, first, 0, 0, 0
 	c.answers, c.values = slices.Grow(c.answers[:0], len(targets))[:len(targets)], slices.Grow(c.values[:0], len(targets))[:len(targets)]
 	clear(c.answers)
 	c.mu.Unlock()
@@ -86,11 +91,7 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.awaitAndLock(ctx.Done())
 	s := &c.state
 	out := readResult{unclear: !s.Settle(), Verdict: s.Verdict(), start: start, agreed: s.Agreed(), damaged: s.AllDamaged(), epoch: c.epoch}
-	for i := range targets {
-		if s.Holds(i) {
-			out.holders |= 1 << i
-		}
-	}
+	out.holders, out.settled = s.HolderSet(), s.Joined().Dot.Stamp <= c.horizon
 	if out.Verdict != replica.Done {
 		f.Received, f.Replicas = s.Answered(), replicaErrors(targets[:c.asked], c.answers, start)
 	}
@@ -123,6 +124,15 @@ func (c *readCall) next() int {
 	return c.asked - 1
 }
 
+// askMore asks the next target. During a move it asks all, since that one may be of the wrong side.
+func (c *readCall) askMore() {
+	for i := c.next(); i >= 0; i = c.next() {
+		if c.ask(i); !c.joint {
+			return
+		}
+	}
+}
+
 // ask asks target i, unless that is -1, and does not block. It leads to one call of note.
 func (c *readCall) ask(i int) {
 	if i < 0 {
@@ -135,7 +145,7 @@ func (c *readCall) ask(i int) {
 		}
 	} else if !c.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) }) && !c.store.Go(func() {
 		own, err := c.store.Read(c.key)
-		c.note(i, own, 0, err)
+		c.note(i, own, c.store.Head(replica.OK).Epoch, err)
 	}) {
 		c.note(i, store.Copy{}, 0, errs.Overloaded)
 	}
@@ -168,7 +178,9 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	case err == nil && held.Found():
 		c.values[i] = append(c.values[i][:0], held.Value...)
 		held.Value = c.values[i]
-		c.state.Answer(i, held.Record)
+		if c.state.Answer(i, held.Record); !c.targets[i].Incoming {
+			c.horizon = max(c.horizon, held.Horizon.Stamp)
+		}
 	case err == nil:
 		c.state.Absent(i, held.Horizon.Stamp)
 	case errors.Is(err, errs.Damaged):
@@ -177,12 +189,12 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 		c.epoch = max(c.epoch, epoch)
 		c.state.Fail(i)
 	}
-	if c.state.Verdict() != replica.Pending {
+	if c.state.Verdict() != replica.Pending || err == errs.Stale {
 		c.wakeLocked()
 	}
 	c.mu.Unlock()
 	if err != nil {
-		c.ask(c.next())
+		c.askMore()
 	}
 	c.release()
 }
@@ -206,7 +218,7 @@ func (c *readCall) sweep(now time.Time) {
 	c.mu.Unlock()
 	if spare {
 		c.Counts.SpareReads.Add(1)
-		c.ask(c.next())
+		c.askMore()
 		c.release()
 	}
 }

@@ -86,7 +86,11 @@ func (s *Scan) Page(ctx context.Context) (records []replica.KeyRecord, more bool
 			if ctx.Err() != nil || !run.Now().Before(deadline) {
 				return nil, false, f.Because(waitError(ctx, replica.Pending))
 			}
-			s.blame(chosen, answers, failed)
+			if slices.ContainsFunc(answers, func(a answer) bool { return a.err == errs.Stale }) && s.cluster.AwaitEpoch(ctx, v.Number+1, deadline) == nil {
+				clear(failed)
+			} else {
+				s.blame(chosen, answers, failed)
+			}
 			continue
 		}
 		if tooFew != nil {
@@ -137,6 +141,7 @@ func (s *Scan) blame(chosen []cluster.Target, answers []answer, failed map[uint6
 // that there are others. If too few are left and all the rest are damaged it gives those that
 // are left along with the error, since it matters whether any of them has a good copy.
 func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
+	f.stranded = s.stranded(s.level)
 	targets, need, err := choose(v, p, f, nil)
 	if err != nil {
 		return nil, false, err
@@ -162,7 +167,8 @@ func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failur
 	}
 	slices.SortFunc(order, func(i, j int) int {
 		a, b := &targets[i], &targets[j]
-		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(a.Rank(), b.Rank()), strings.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(jointRank(a), jointRank(b)),
+			cmp.Compare(a.Rank(), b.Rank()), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {
 		if out>>i&1 == 0 && need.Possible(out|1<<i, len(targets)) {
@@ -186,7 +192,7 @@ func (s *Scan) pageEnd(v *cluster.View, chosen []cluster.Target, failed map[uint
 	for p++; p < end; p++ {
 		f := Failure{Op: OpScan, Level: s.level}
 		other, _, err := s.choose(v, p, failed, &f)
-		if err != nil || !slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool { return a.UID == b.UID }) {
+		if err != nil || !slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool { return a.UID == b.UID && a.Incoming == b.Incoming }) {
 			break
 		}
 		_, hi = v.Ring.Range(p)

@@ -7,15 +7,21 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/owner"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 )
 
+// A page is one owner's answer to a scan.
+type page struct {
+	replica.ScanReply
+	incoming bool // see cluster.Target
+}
+
 // askPages asks each of the owners for the page that ends at hi, and waits for them until the
 // given time. It gives the pages that came, and what each owner did.
-func (s *Scan) askPages(ctx context.Context, v *cluster.View, chosen []cluster.Target, hi uint64, until, deadline time.Time) (pages []replica.ScanReply, answers []answer) {
+func (s *Scan) askPages(ctx context.Context, v *cluster.View, chosen []cluster.Target, hi uint64, until, deadline time.Time) (pages []page, answers []answer) {
 	type reply struct {
 		from int
 		page replica.ScanReply
@@ -51,7 +57,7 @@ func (s *Scan) askPages(ctx context.Context, v *cluster.View, chosen []cluster.T
 			break
 		}
 		if answers[r.from] = (answer{true, r.err, run.Since(start)}); r.err == nil {
-			pages = append(pages, r.page)
+			pages = append(pages, page{r.page, chosen[r.from].Incoming})
 		}
 	}
 	return pages, answers
@@ -61,25 +67,29 @@ func (s *Scan) askPages(ctx context.Context, v *cluster.View, chosen []cluster.T
 // begins, and not beyond its end.
 func advances(q *replica.ScanRequest, last []byte) bool {
 	token := lsm.Token(last)
-	return token >= q.Lo && token <= q.Hi && (len(q.After) == 0 || owner.CompareKeys(last, q.After) > 0)
+	return token >= q.Lo && token <= q.Hi && (len(q.After) == 0 || store.CompareKeys(last, q.After) > 0)
 }
 
 // merge joins the owners' pages up to the key last, where the shortest one ends; nil if all are
 // whole. A key on which the owners differ is read again, which repairs it.
-func (s *Scan) merge(ctx context.Context, pages []replica.ScanReply) (records []replica.KeyRecord, last []byte, err error) {
+func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRecord, last []byte, err error) {
+	var horizon uint64 // new owners may lack what lies behind it: see holdersNeeded
 	for _, p := range pages {
-		if p.More && (last == nil || owner.CompareKeys(p.Last, last) < 0) {
+		if !p.incoming {
+			horizon = max(horizon, p.Dot.Stamp)
+		}
+		if p.More && (last == nil || store.CompareKeys(p.Last, last) < 0) {
 			last = p.Last
 		}
 	}
 	for {
 		var key []byte // the next one in the order
 		for _, p := range pages {
-			if len(p.Records) > 0 && (key == nil || owner.CompareKeys(p.Records[0].Key, key) < 0) {
+			if len(p.Records) > 0 && (key == nil || store.CompareKeys(p.Records[0].Key, key) < 0) {
 				key = p.Records[0].Key
 			}
 		}
-		if key == nil || last != nil && owner.CompareKeys(key, last) > 0 {
+		if key == nil || last != nil && store.CompareKeys(key, last) > 0 {
 			return records, last, nil
 		}
 		r := replica.NewRead(replica.Need{Count: len(pages)}, len(pages))
@@ -91,7 +101,11 @@ func (s *Scan) merge(ctx context.Context, pages []replica.ScanReply) (records []
 			r.Answer(i, rec)
 		}
 		got := found(r.Joined(), 0)
-		if r.Verdict() != replica.Done || !r.Agreed() || s.store.Clock.ObserveRecord(&got.Record) != nil {
+		agreed := true
+		for i := range pages {
+			agreed = agreed && (r.Holds(i) || pages[i].incoming && got.Dot.Stamp <= horizon)
+		}
+		if r.Verdict() != replica.Done || !agreed || s.store.Clock.ObserveRecord(&got.Record) != nil {
 			if got, err = s.get(ctx, string(key), s.level); err != nil {
 				return nil, nil, err
 			}

@@ -57,6 +57,7 @@ type tally struct {
 	answers []answer // by target
 	pending int
 	unsure  bool   // an owner that failed may have the write
+	stale   bool   // one refused it for its epoch
 	epoch   uint64 // the newest that a refusal named
 }
 
@@ -73,11 +74,15 @@ func (t *tally) note(i int, a ack) {
 		t.Superseded(i, a.newer)
 	default:
 		t.Fail(i)
-		t.unsure, t.epoch = t.unsure || a.unsure, max(t.epoch, a.epoch)
+		t.unsure, t.stale, t.epoch = t.unsure || a.unsure, t.stale || a.err == errs.Stale, max(t.epoch, a.epoch)
 	}
 	t.answers[i] = answer{true, a.err, run.Since(t.start)}
 	t.pending--
 }
+
+// decided reports whether more answers are of no use. An owner that knows a newer epoch decides
+// that the write goes on in it.
+func (t *tally) decided() bool { return t.Verdict() != replica.Pending || t.stale }
 
 // refusedSoFar reports whether the write has failed and all that answered refused it. The rest
 // is worth a short wait: if they refuse too, the caller learns that nothing was stored.

@@ -17,14 +17,17 @@ type targetRoom [8]cluster.Target
 // of them must answer. It fills in the numbers of f, and fails if too few are up. A read at a
 // local level stays in this data centre; a write goes to all owners.
 func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
-	targets := v.Targets(dst, p)
+	targets, moving := v.Targets(dst, p), v.Moving(p)
 	need, err := f.Level.need(targets)
+	if moving {
+		targets, need, err = chooseJoint(f, targets)
+	}
 	switch {
 	case f.sloppy && !v.Sloppy:
 		return nil, need, errs.Invalidf("Sloppy, but the cluster was formed without Options.SloppyQuorum")
 	case f.sloppy:
 		findStandIns(v, p, f.Level, targets)
-	case err == nil && f.Level.local() && f.reads():
+	case err == nil && !moving && f.Level.local() && f.reads():
 		targets, need = slices.DeleteFunc(targets, far), replica.Need{Count: need.Total()}
 	}
 	var down uint64
@@ -34,6 +37,9 @@ func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster
 		}
 	}
 	f.Required, f.Alive = need.Total(), len(targets)-bits.OnesCount64(down)
+	if moving {
+		f.Required = need.Prefix(len(targets))
+	}
 	if err == nil && !need.Possible(down, len(targets)) {
 		f.Replicas, err = downReplicas(targets), errs.Unavailable
 	}
@@ -45,15 +51,6 @@ func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster
 
 func far(t cluster.Target) bool { return !t.Near }
 
-// holdersNeeded is how many of the targets must hold what a read returns: a majority if the
-// read needs as many answers, else none (rule: write-back).
-func holdersNeeded(targets []cluster.Target, need replica.Need) int {
-	if majority := replica.Majority(len(targets)); need.Total() >= majority {
-		return majority
-	}
-	return 0
-}
-
 // findStandIns finds, for each owner that is down, a live member to keep a counted hint: the
 // next fallback, or else this node, in the owner's data centre if the level counts by centre.
 // Each stands in for one owner, so that there are as many copies as the level counts.
@@ -62,7 +59,7 @@ func findStandIns(v *cluster.View, p int, level Level, targets []cluster.Target)
 		return
 	}
 	free := v.Fallbacks(p)
-	if v.Self >= 0 && !v.Owned.Has(p) && !slices.Contains(free, v.Self) {
+	if v.Staying(v.Self) && !v.Held.Has(p) && !slices.Contains(free, v.Self) {
 		free = append(free, v.Self)
 	}
 	for i, t := range targets {

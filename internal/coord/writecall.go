@@ -113,7 +113,7 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, deadline time.Ti
 func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadline time.Time) {
 	n, owners := c.targets[i].StandIn, []uint64{c.targets[i].UID}
 	if n.Local() {
-		c.hints.Count(v, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.ackOf(s, vclock.Dot{}, 0)) })
+		c.hints.Count(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.ackOf(s, vclock.Dot{}, 0)) })
 		return
 	}
 	q.To = n.UID
@@ -173,7 +173,7 @@ func (c *writeCall) localDone(logErr error) {
 func (c *writeCall) note(i int, a ack) {
 	c.mu.Lock()
 	switch c.tally.note(i, a); {
-	case !c.waiting || c.tally.Verdict() == replica.Pending:
+	case !c.waiting || !c.tally.decided():
 	case c.writeBack || !c.tally.refusedSoFar():
 		c.wakeLocked()
 	default:

@@ -63,6 +63,21 @@ const (
 	Replacement, RefuseWrites, OneReplacement = true, true, true
 	// DoubtUnsynced: a node that crashed with acknowledged, unsynced writes is incomplete (I4).
 	DoubtUnsynced = true
+
+	// Moves (I1, I4, I7): while a partition moves, writes, reads and write-backs need their level
+	// among the new owners too, and reads among the old ones (OldOwners). MoveFence: requests of
+	// before the move, or of before its end, are refused.
+	JointWrites, JointReads, JointWriteBack, OldOwners = true, true, true, true
+	MoveFence                                          = true
+	// A new owner pulls from all old ones (PullAll), deletes too, and again what it lost meanwhile
+	// (PullAgain); where there will be fewer owners, all of them pull (PullStayers). The move ends
+	// when they have said that they are done (AwaitPulls).
+	PullAll, PullDeletes, PullAgain, PullStayers = true, true, true, true
+	AwaitPulls                                   = true
+	// DropFirst: what is left of an earlier ownership is dropped before a partition is gained
+	// again. MovePause: no round runs for a moving partition (I5). CausalOwners: only old owners
+	// coordinate causal writes. Readdress: counted hints follow their keys.
+	DropFirst, MovePause, CausalOwners, Readdress = true, true, true, true
 )
 
 // Switch gives nil: in this build no rule can be switched off.

@@ -4,20 +4,23 @@ package defences
 
 // The rules, as in rules.go.
 var (
-	WriteBack, WaitBack, ReadRepair, Digests           = true, true, true, true
-	SpareReads, SlowLast, LookAgain, Restamp           = true, true, true, true
-	Outcomes, FreshActors, CausalActors, KeyLocks      = true, true, true, true
-	SyncFirst, KeepUnseen, SiblingLimit, NextOwner     = true, true, true, true
-	Probe, Sessions, SessionFloor, FutureStamps        = true, true, true, true
-	Ceiling, HandOver, SharedTime, TTL                 = true, true, true, true
-	BatchStatus, Fence, Hints, HintJoin                = true, true, true, true
-	HintLoad, HintStamps, HintAck, HintYield           = true, true, true, true
-	CountedRoom, HintFloor, Exchange, NeedCut          = true, true, true, true
-	Expiry, Yield, Rounds, AllOwners                   = true, true, true, true
-	Merge, Purge, Promise, Late                        = true, true, true, true
-	ForgottenBase, Incomplete, HealQuorum, HealPromise = true, true, true, true
-	HealDrop, OldCopy, Replacement, RefuseWrites       = true, true, true, true
-	OneReplacement, DoubtUnsynced                      = true, true
+	WriteBack, WaitBack, ReadRepair, Digests               = true, true, true, true
+	SpareReads, SlowLast, LookAgain, Restamp               = true, true, true, true
+	Outcomes, FreshActors, CausalActors, KeyLocks          = true, true, true, true
+	SyncFirst, KeepUnseen, SiblingLimit, NextOwner         = true, true, true, true
+	Probe, Sessions, SessionFloor, FutureStamps            = true, true, true, true
+	Ceiling, HandOver, SharedTime, TTL                     = true, true, true, true
+	BatchStatus, Fence, Hints, HintJoin                    = true, true, true, true
+	HintLoad, HintStamps, HintAck, HintYield               = true, true, true, true
+	CountedRoom, HintFloor, Exchange, NeedCut              = true, true, true, true
+	Expiry, Yield, Rounds, AllOwners                       = true, true, true, true
+	Merge, Purge, Promise, Late                            = true, true, true, true
+	ForgottenBase, Incomplete, HealQuorum, HealPromise     = true, true, true, true
+	HealDrop, OldCopy, Replacement, RefuseWrites           = true, true, true, true
+	OneReplacement, DoubtUnsynced, JointWrites, JointReads = true, true, true, true
+	JointWriteBack, OldOwners, MoveFence, PullAll          = true, true, true, true
+	PullDeletes, PullAgain, PullStayers, AwaitPulls        = true, true, true, true
+	DropFirst, MovePause, CausalOwners, Readdress          = true, true, true, true
 )
 
 var switches = map[string]*bool{
@@ -34,7 +37,10 @@ var switches = map[string]*bool{
 	"Merge": &Merge, "Purge": &Purge, "Promise": &Promise, "Late": &Late,
 	"ForgottenBase": &ForgottenBase, "Incomplete": &Incomplete, "HealQuorum": &HealQuorum, "HealPromise": &HealPromise,
 	"HealDrop": &HealDrop, "OldCopy": &OldCopy, "Replacement": &Replacement, "RefuseWrites": &RefuseWrites,
-	"OneReplacement": &OneReplacement, "DoubtUnsynced": &DoubtUnsynced,
+	"OneReplacement": &OneReplacement, "DoubtUnsynced": &DoubtUnsynced, "JointWrites": &JointWrites, "JointReads": &JointReads,
+	"JointWriteBack": &JointWriteBack, "OldOwners": &OldOwners, "MoveFence": &MoveFence, "PullAll": &PullAll,
+	"PullDeletes": &PullDeletes, "PullAgain": &PullAgain, "PullStayers": &PullStayers, "AwaitPulls": &AwaitPulls,
+	"DropFirst": &DropFirst, "MovePause": &MovePause, "CausalOwners": &CausalOwners, "Readdress": &Readdress,
 }
 
 // Switch gives the rule of that name, for a test to switch it off before any node or tree is opened.

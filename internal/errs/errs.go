@@ -33,6 +33,7 @@ var (
 	Corrupt         = kind("corrupt file")
 	JoinRefused     = kind("join refused")
 	Listen          = kind("cannot listen")
+	Aborted         = kind("the change was aborted, or another one has taken its place")
 )
 
 // Why one node did not do its part. In an error's text they follow the node's name.

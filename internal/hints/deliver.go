@@ -208,6 +208,10 @@ func (h *Hints) confirmed(d *delivery, statuses []replica.Status) (deletes []sto
 			continue
 		}
 		if e, _ := h.store.ReadOutbox(sent.Key); e.Present && (e.Version == sent.Version || !defences.HintStamps) {
+			if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && outdated(h.store.Place(), &hint) {
+				retry = true // the other owners need it too
+				continue
+			}
 			deletes, size = append(deletes, store.Entry{Key: e.Key, Version: e.Version}), size+e.Size()
 			h.recount = h.recount || d.counted
 		}

@@ -11,7 +11,8 @@
 //   - A counted hint is never replaced by a mark. It is taken only above this node's floor,
 //     and the floor stays below it. No horizon passes any member's floor, so no owner
 //     refuses the hint, or purges a newer tombstone, while it is on its way.
+//   - When a key's owners change, its counted hints follow (rule: hints-follow).
 //   - One loop owns the state and writes the outbox; others leave work in its inbox.
 //
-// It calls cluster and store. Packages coord, repair and inspect call it.
+// It calls cluster and store. Packages coord, repair, move and inspect call it.
 package hints

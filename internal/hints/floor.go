@@ -1,12 +1,9 @@
 package hints
 
 import (
-	"cmp"
 	"math"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )
@@ -14,25 +11,17 @@ import (
 // RaiseFloor raises the floor to a stamp, or as far as the counted hints here allow,
 // durably, and gives it. If the deadline passes first it fails with Overloaded.
 func (h *Hints) RaiseFloor(to uint64, deadline time.Time) (uint64, error) {
-	type result struct {
-		floor uint64
-		err   error
-	}
-	raised := make(chan result, 1)
-	h.post(true, func(in *inbox) {
-		in.raises = append(in.raises, func() {
-			floor, err := h.raiseFloor(to)
-			raised <- result{floor, errs.FromEngine(err)}
-		})
-	})
-	r, err := run.Wait(h.life.Context(), deadline, raised)
-	if err == errs.Timeout {
-		err = errs.Overloaded
-	}
-	return r.floor, cmp.Or(err, r.err)
+	return h.inLoop(deadline, func() (uint64, error) { return h.raiseFloor(to) })
 }
 
-func (h *Hints) raiseFloor(to uint64) (uint64, error) {
+// KeepsCounted reports whether there may be counted hints here.
+func (h *Hints) KeepsCounted(deadline time.Time) bool {
+	lowest, err := h.inLoop(deadline, h.lowestCounted)
+	return err != nil || lowest != math.MaxUint64
+}
+
+// lowestCounted is the least countedStamp of all hints.
+func (h *Hints) lowestCounted() (uint64, error) {
 	if h.recount {
 		lowest := uint64(math.MaxUint64)
 		for e, err := range h.store.ScanOutbox {
@@ -45,7 +34,15 @@ func (h *Hints) raiseFloor(to uint64) (uint64, error) {
 		}
 		h.lowest, h.recount = lowest, false
 	}
-	limit := h.lowest - 1
+	return h.lowest, nil
+}
+
+func (h *Hints) raiseFloor(to uint64) (uint64, error) {
+	lowest, err := h.lowestCounted()
+	if err != nil {
+		return 0, err
+	}
+	limit := lowest - 1
 	saved, _ := h.store.Keys.Number(store.KeyHintFloor) // below h.floor if keys were lost
 	if to = max(min(to, limit), h.floor); to > saved {
 		if err := h.store.Keys.Set(store.Number(store.KeyHintFloor, to)); err != nil {

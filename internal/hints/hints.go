@@ -2,6 +2,7 @@ package hints
 
 import (
 	"bytes"
+	"cmp"
 	"math"
 	"slices"
 	"sync"
@@ -45,12 +46,14 @@ type Hints struct {
 	pending atomic.Pointer[map[uint64]Backlog]
 
 	// Owned by loop.
-	handoff *replica.Handoff
-	marks   map[replica.Mark]uint64 // those on disk, and how often each was set
-	cursors map[uint64]*cursor      // by owner
-	floor   uint64                  // a stamp; durable
-	lowest  uint64                  // no counted hint here is stamped below it
-	recount bool                    // lowest may be too low by now
+	handoff   *replica.Handoff
+	marks     map[replica.Mark]uint64 // those on disk, and how often each was set
+	cursors   map[uint64]*cursor      // by owner
+	floor     uint64                  // a stamp; durable
+	lowest    uint64                  // no counted hint here is stamped below it
+	recount   bool                    // lowest may be too low by now
+	sorted    uint64                  // the epoch that all hints and marks are addressed for: see readdress
+	sortAfter time.Time               // it is not tried again before
 }
 
 // An inbox is the work that waits for the loop.
@@ -59,15 +62,15 @@ type inbox struct {
 	bytes   int // of writes
 	marks   map[replica.Mark]bool
 	answers []*delivery
-	raises  []func()
+	calls   []func() // see inLoop
 }
 
 // A missedWrite is to be kept for some owners.
 type missedWrite struct {
 	replica.KeyRecord
 	owners  []uint64
-	epoch   uint64
-	forward bool // to a fallback, if there is one
+	epoch   uint64 // in which the owners were chosen
+	forward bool   // to a fallback, if there is one
 	counted bool
 	refused replica.Status       // why a counted one was not kept
 	done    func(replica.Status) // nil if nobody waits
@@ -128,16 +131,16 @@ func (h *Hints) KeepHere(rec replica.KeyRecord, owners []uint64) {
 	h.enqueue(missedWrite{KeyRecord: rec, owners: owners})
 }
 
-// Count keeps a counted hint here, for a write that is made in the view v. done, which must
+// Count keeps a counted hint here, for a write that is made in an epoch. done, which must
 // not block, gets OK when the hint is durable.
-func (h *Hints) Count(v *cluster.View, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
+func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
 	switch s := h.store.Accepts(); {
 	case s != replica.OK:
 		done(s)
-	case h.store.Place().Number != v.Number, h.store.Damage.Replacing(): // the old directory had the floor
+	case h.store.Place().Number != epoch && h.store.Place().Format() == 1, h.store.Damage.Replacing(): // the old directory had the floor
 		done(replica.NotReady)
 	default:
-		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, counted: true, done: done})
+		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, counted: true, done: done})
 	}
 }
 
@@ -169,7 +172,7 @@ func (h *Hints) serve(r cluster.Request) {
 	case h.store.Clock.ObserveRecord(&q.Record) != nil:
 		r.Answer(replica.ClockSkew)
 	case q.Counted:
-		h.Count(v, rec, q.Targets, r.Answer)
+		h.Count(q.Epoch, rec, q.Targets, r.Answer)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: q.Targets, done: r.Answer})
 	}
@@ -177,7 +180,7 @@ func (h *Hints) serve(r cluster.Request) {
 
 // enqueue hands a write to the loop, or marks its partition if the inbox is full.
 func (h *Hints) enqueue(w missedWrite) {
-	w.epoch, w.Key, w.Value = h.store.Place().Number, bytes.Clone(w.Key), bytes.Clone(w.Value)
+	w.epoch, w.Key, w.Value = cmp.Or(w.epoch, h.store.Place().Number), bytes.Clone(w.Key), bytes.Clone(w.Value)
 	size, full := w.Size()+int(unsafe.Sizeof(w)), false
 	h.post(w.done != nil, func(in *inbox) {
 		if full = in.bytes+size > inboxBytes; !full {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 )
@@ -21,6 +22,27 @@ func (h *Hints) post(urgent bool, add func(*inbox)) {
 	} else {
 		h.wake.Set()
 	}
+}
+
+// inLoop has the loop call f, and waits for the result. If the deadline passes first it fails
+// with Overloaded.
+func (h *Hints) inLoop(deadline time.Time, f func() (uint64, error)) (uint64, error) {
+	type result struct {
+		n   uint64
+		err error
+	}
+	done := make(chan result, 1)
+	h.post(true, func(in *inbox) {
+		in.calls = append(in.calls, func() {
+			n, err := f()
+			done <- result{n, errs.FromEngine(err)}
+		})
+	})
+	r, err := run.Wait(h.life.Context(), deadline, done)
+	if err == errs.Timeout {
+		err = errs.Overloaded
+	}
+	return r.n, cmp.Or(err, r.err)
 }
 
 // loop runs until the node stops. What is in the inbox then is still stored.
@@ -68,8 +90,9 @@ func (h *Hints) step() {
 	// Sorted, so that a simulation does not depend on the order within one instant.
 	slices.SortStableFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
 	h.save(slices.DeleteFunc(in.writes, h.forward), in.marks)
-	for _, raise := range in.raises { // after the hints that came in above the old floor
-		raise()
+	h.readdress()
+	for _, call := range in.calls { // after the hints that came in before them
+		call()
 	}
 	h.deliver()
 	h.publish()

@@ -22,12 +22,14 @@ type group struct {
 	entries []store.Entry
 	index   map[string]int // in entries, by key
 	undo    []func()       // for each hint: takes it out of the counts again
+	// copies says that the hints are here already, for other owners, and so cannot be refused.
+	copies bool
 }
 
 // save stores hints, joined with those of the same key and owner, and marks.
 func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	g := group{index: map[string]int{}}
-	busy := h.logIsBusy()
+	busy, place := h.logIsBusy(), h.store.Place()
 	for i, w := range writes {
 		if i%yieldEvery == 0 {
 			runtime.Gosched()
@@ -37,8 +39,13 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 				continue // a disk that did not take the write does not take a hint of it
 			}
 			status := replica.Overloaded
+			if w.counted && w.epoch < h.sorted {
+				h.sorted = 0
+			}
 			if busy && !w.counted {
 				h.Counts.Yielded.Add(1)
+			} else if w.counted && !place.Staying(place.Self) {
+				status = replica.NotReady
 			} else {
 				status = h.add(&g, &replica.Hint{Target: uid, Epoch: w.epoch, Counted: w.counted, KeyRecord: w.KeyRecord})
 			}
@@ -89,7 +96,10 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 			if hint.Record, err = replica.Join(kept.Record, hint.Record); err != nil {
 				return replica.Invalid
 			}
-			if hint.Counted = hint.Counted || kept.Counted; hint.Same(kept.Record) && hint.Counted == kept.Counted {
+			if kept.Counted { // the older epoch decides whether it has to be readdressed
+				hint.Counted, hint.Epoch = true, min(hint.Epoch, kept.Epoch)
+			}
+			if hint.Same(kept.Record) && hint.Counted == kept.Counted && hint.Epoch >= kept.Epoch {
 				return replica.OK
 			}
 		}
@@ -97,9 +107,9 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 	e := store.Entry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
 	stamp := countedStamp(hint)
 	switch grown += e.Size(); {
-	case hint.Counted && stamp <= h.floor && defences.HintFloor:
+	case !g.copies && hint.Counted && stamp <= h.floor && defences.HintFloor:
 		return replica.Behind
-	case !h.handoff.Admit(hint.Target, grown):
+	case !g.copies && !h.handoff.Admit(hint.Target, grown):
 		return replica.Overloaded
 	case inGroup:
 		g.entries[i] = e

@@ -32,9 +32,9 @@ func (c *Condition) serves(p int) bool {
 
 func (in *Inspector) ownCondition(v *cluster.View, _ []byte) []byte {
 	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: in.store.Engine().Refuses() || in.store.Throttle.Delay() > conditionWait}
-	incomplete, needed := v.Owned, v.Owned.Intersect(in.repair.Needs())
+	incomplete, needed := v.Held, v.Held.Intersect(in.repair.Needs().Union(in.store.Moves.Pending(v.Place)))
 	if in.cluster.Trusted() {
-		incomplete = v.Owned.Intersect(in.store.Damage.Incomplete())
+		incomplete = v.Held.Intersect(in.store.Damage.Incomplete())
 	}
 	if incomplete.Len()+needed.Len() > 0 {
 		p.Incomplete, p.Needed = incomplete, needed
@@ -55,7 +55,7 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 	own <- cluster.Answer{Body: in.ownCondition(v, nil)}
 	anyKey := []byte{'*'} // the request has the form of a read
 	deadline := run.Now().Add(conditionWait)
-	for i, a := range collect(ctx, in.askAll(v, replica.OpCondition, anyKey, own, deadline), deadline) {
+	for i, a := range in.cluster.AskAll(v, replica.OpCondition, anyKey, own, deadline)(ctx) {
 		// An older version is there, but does not say what it lacks.
 		if p, err := cluster.Decode(a, replica.DecodeConditionReply); err == nil || err == errs.Older {
 			all[i].told = &p
@@ -69,26 +69,45 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 	}
 	for p := range v.Ring.Partitions() {
 		all[v.Ring.Owners(p)[0]].Primary++
-		for _, i := range v.Ring.Owners(p) {
+		for _, i := range v.Holders(p) {
 			c := &all[i]
 			if c.Partitions++; c.told == nil || ring.Set(c.told.Incomplete).Has(p) || ring.Set(c.told.Needed).Has(p) {
 				c.Lacking++ // one that is silent may come back with nothing
 			}
 		}
-		if judge(v, p, all) {
+		risk := judge(v, v.Ring.Owners(p), p, all)
+		if v.Moving(p) && judge(v, v.Move.To.Owners(p), p, all) || risk {
 			atRisk++
 		}
 	}
 	for i := range all {
 		all[i].Lacking = min(all[i].Lacking+all[i].waiting, all[i].Partitions)
+		if s := v.Standing(i); s.Joining && !s.Leaving && s.Goal.Weight > 0 {
+			all[i].Lacking = max(all[i].Lacking, 1)
+		}
 	}
+	judgeVoters(v, all)
 	return all, atRisk
 }
 
-// judge clears SafeToStop of the owners that partition p cannot do without, and reports
+// judgeVoters clears SafeToStop of members without which most voters would be away: no node that
+// starts would be ready then, and no member could be removed.
+func judgeVoters(v *cluster.View, all []Condition) {
+	var there []int
+	for i := range all {
+		if v.Standing(i).Votes() && all[i].told != nil {
+			there = append(there, i)
+		}
+	}
+	for _, i := range there {
+		all[i].SafeToStop = all[i].SafeToStop && len(there) > min(replica.Majority(v.Voters()), v.Voters()-1)
+	}
+}
+
+// judge clears SafeToStop of those old, or new, owners that partition p cannot do without, and reports
 // whether p is at risk.
-func judge(v *cluster.View, p int, all []Condition) (atRisk bool) {
-	for n, owners := range quorums(v, p) {
+func judge(v *cluster.View, side []int32, p int, all []Condition) (atRisk bool) {
+	for n, owners := range quorums(v, side) {
 		serving, majority := 0, replica.Majority(len(owners))
 		for _, i := range owners {
 			if all[i].serves(p) {
@@ -114,10 +133,9 @@ func judge(v *cluster.View, p int, all []Condition) (atRisk bool) {
 	return atRisk
 }
 
-// quorums are the groups of owners of partition p of which calls need a majority: all of them,
+// quorums are the groups of owners of which calls need a majority: all of them,
 // and where there are several data centres those in each.
-func quorums(v *cluster.View, p int) [][]int32 {
-	owners := v.Ring.Owners(p)
+func quorums(v *cluster.View, owners []int32) [][]int32 {
 	all := [][]int32{owners}
 	for _, i := range owners {
 		near := slices.DeleteFunc(slices.Clone(owners), func(j int32) bool { return v.Nodes[j].Centre != v.Nodes[i].Centre })

@@ -22,9 +22,9 @@ func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) fu
 	if !in.store.Go(func() { own <- cluster.Answer{Body: in.ownExplanation(v, key)} }) {
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
-	asked := in.askAll(v, replica.OpExplain, key, own, deadline)
+	answers := in.cluster.AskAll(v, replica.OpExplain, key, own, deadline)
 	return func(ctx context.Context) (all []KeyReport) {
-		for _, a := range collect(ctx, asked, deadline) {
+		for _, a := range answers(ctx) {
 			p, err := cluster.Decode(a, replica.DecodeExplainReply)
 			all = append(all, KeyReport{p, err})
 		}

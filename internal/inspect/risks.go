@@ -12,7 +12,7 @@ import (
 // Risks says, in sentences, how many partitions a change endangers that removes some members
 // and leads to the ring after.
 func Risks(v *cluster.View, after *ring.Ring, removed []string) (sentences []string) {
-	lost, minority, fewer := 0, 0, 0
+	lost, minority, fewer, thin := 0, 0, 0, 0
 	for p := range v.Ring.Partitions() {
 		owners := v.Ring.Owners(p)
 		alive, stays := 0, 0
@@ -31,6 +31,9 @@ func Risks(v *cluster.View, after *ring.Ring, removed []string) (sentences []str
 		case stays < replica.Majority(len(owners)):
 			minority++
 		}
+		if alive < len(owners) && alive == replica.Majority(len(owners)) {
+			thin++
+		}
 		if len(after.Owners(p)) < len(owners) {
 			fewer++
 		}
@@ -39,12 +42,18 @@ func Risks(v *cluster.View, after *ring.Ring, removed []string) (sentences []str
 		partitions int
 		text       string
 	}{
-		{lost, "have no live owner: the change would lose them"},
-		{minority, "keep less than a majority of their owners: remove one at a time, and let the others copy before the next"},
-		{fewer, "would have fewer replicas than now"},
+		{lost, "have no live owner: the change cannot be carried out"},
+		{minority, "keep less than a majority of their owners: those that go must stay up until the change has ended"},
+		{thin, "have a dead owner, and lose their quorum if another one goes meanwhile"},
+		{fewer, fmt.Sprintf("would have fewer replicas than now: calls at AtLeast(%d) or more fail from the start of the change", len(after.Owners(0))+1)},
 	} {
 		if r.partitions > 0 {
 			sentences = append(sentences, fmt.Sprintf("%d partitions %s", r.partitions, r.text))
+		}
+	}
+	for _, n := range v.Nodes {
+		if n.Dead && !slices.Contains(removed, n.ID) {
+			sentences = append(sentences, fmt.Sprintf("%s is dead: if partitions of it move, the change waits until it is back or removed", n.ID))
 		}
 	}
 	return sentences

@@ -45,7 +45,7 @@ func TestReadyTooEarly(t *testing.T) {
 
 // TestRefusedJoinIsFinal: to call again does not help a node that was refused.
 func TestRefusedJoinIsFinal(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 2, Stopped: true}, func(c *kvtest.Cluster) {
+	simulate(t, 1, &kvtest.Options{Nodes: 2, Stopped: true, Configure: func(_ int, o *kvstore.Options) { o.NodeID = "twin" }}, func(c *kvtest.Cluster) {
 		c.Restart(0)
 		c.Ready()
 		put(c, 0, "k", 1)

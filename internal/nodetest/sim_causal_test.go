@@ -27,6 +27,11 @@ import (
 // plainly, until the returned function is called. Each remembers the last version
 // it saw of each key.
 func causalCrowd(c *kvtest.Cluster, n int, plain bool) (leave func()) {
+	return causalCrowdEvery(c, n, plain, 10*time.Millisecond)
+}
+
+// causalCrowdEvery is causalCrowd with a mean pause between a client's calls.
+func causalCrowdEvery(c *kvtest.Cluster, n int, plain bool, think time.Duration) (leave func()) {
 	var clients sync.WaitGroup
 	over := make(chan struct{})
 	for client := range n {
@@ -38,7 +43,7 @@ func causalCrowd(c *kvtest.Cluster, n int, plain bool) (leave func()) {
 				select {
 				case <-over:
 					return
-				case <-time.After(time.Duration(draw.ExpFloat64() * float64(10*time.Millisecond))):
+				case <-time.After(time.Duration(draw.ExpFloat64() * float64(think))):
 				}
 				node := c.Node(draw.IntN(len(c.Nodes())))
 				key := fmt.Sprint("key", draw.IntN(4))

@@ -20,12 +20,12 @@ func holds(c *kvtest.Cluster, node int) map[string]check.Holding {
 	return all
 }
 
-// remains are what the nodes, which all run, have on their disks, and keep for each
+// remains are what the nodes that run have on their disks, and keep for each
 // other.
 func remains(c *kvtest.Cluster) (all []check.Remains) {
 	c.T.Helper()
-	for i, n := range c.Nodes() {
-		r := check.Remains{Node: n.ID(), Held: holds(c, i)}
+	for _, n := range c.Running() {
+		r := check.Remains{Node: n.ID(), Held: holds(c, n.Index)}
 		s, err := n.DB().Status(ctx)
 		require.NoError(c.T, err)
 		for _, m := range s.Members {
@@ -39,7 +39,7 @@ func remains(c *kvtest.Cluster) (all []check.Remains) {
 
 // ownerIDs are the owners of a key.
 func ownerIDs(c *kvtest.Cluster) func(key string) []string {
-	r := c.Node(0).DB().Ring()
+	r := c.Running()[0].DB().Ring()
 	return func(key string) (ids []string) {
 		for _, x := range r.Owners(r.Partition(ring.Token(key))) {
 			ids = append(ids, r.Nodes()[x].ID)

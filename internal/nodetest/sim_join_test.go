@@ -10,10 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/kvtest"
-	"example.com/kvstore/topology"
 )
 
 // TestSimJoin: nodes started together, in any order, with messages lost and the
@@ -97,27 +95,6 @@ func TestSimJoinAfterRounds(t *testing.T) {
 		for _, n := range c.Nodes() {
 			require.Zero(c.T, n.DB().Metrics().Damages, "%s", n.ID())
 		}
-	})
-}
-
-// TestSimJoinAfterWrite: once a write was accepted a join is refused, with the
-// reason, and the cluster goes on.
-func TestSimJoinAfterWrite(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Stopped: true, Nodes: 4}, func(c *kvtest.Cluster) {
-		for i := range 3 {
-			c.Restart(i)
-		}
-		c.Ready()
-		waitRunning(c, 3)
-		put(c, 0, "k", 1)
-		c.Restart(3)
-		err := readyError(c, 3)
-		require.ErrorIs(c.T, err, kvstore.ErrJoinRefused)
-		require.ErrorIs(c.T, err, topology.ErrHasData)
-		_, err = c.Node(3).Get(ctx, "k")
-		require.ErrorIs(c.T, err, kvstore.ErrJoinRefused)
-		put(c, 1, "k", 2)
-		get(c, 2, "k", 2, kvstore.All)
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/transport"
 )
 
 // A journal is a log to look at while it is written.
@@ -81,18 +82,21 @@ func TestSimClockReported(t *testing.T) {
 	})
 }
 
-// TestMovedMember: a member does not start as one of another data centre, where its ring does
-// not have it.
+// TestMovedMember: a member does not start as one of another data centre, unless it is alone.
 func TestMovedMember(t *testing.T) {
-	dir := t.TempDir()
-	db, err := kvstore.Open(dir, &kvstore.Options{DataCenter: "a", Zone: "z"})
-	require.NoError(t, err)
-	ready(t, db)
-	require.NoError(t, db.Close())
-	for _, o := range []*kvstore.Options{nil, {DataCenter: "b", Zone: "z"}, {DataCenter: "a"}, {DataCenter: "a", Zone: "z", Weight: 2}} {
-		_, err := kvstore.Open(dir, o)
-		require.ErrorIs(t, err, kvstore.ErrInvalid)
-		require.ErrorContains(t, err, `joined with "a", "z" and 1`)
-	}
-	ready(t, open(t, dir, &kvstore.Options{DataCenter: "a", Zone: "z"}))
+	centre := "a"
+	simulate(t, 1, &kvtest.Options{Nodes: 1, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.DataCenter = centre }}, func(c *kvtest.Cluster) {
+		put(c, 0, "k", 1)
+		c.Stop(0)
+		centre = "b"
+		c.Restart(0)
+		until(c, time.Minute, "the new data centre", func() bool { return c.Node(0).DB().Ring().Nodes()[0].DataCenter == "b" })
+		c.Restart(1)
+		awaitChanges(c)
+		get(c, 1, "k", 1, kvstore.LocalQuorum)
+		c.Stop(1)
+		_, err := kvstore.Open("/node", &kvstore.Options{FS: c.Node(1).Disk(), DataCenter: "c", Listen: "x:1", Transport: transport.NewNetwork(nil).Transport("x")})
+		require.ErrorIs(c.T, err, kvstore.ErrInvalid)
+		require.ErrorContains(c.T, err, `is in data centre "b"`)
+	})
 }

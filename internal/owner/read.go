@@ -50,10 +50,11 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 }
 
 // answerRead answers with the record or, if there is none, with the horizon behind which
-// that is as good as a delete (rule: covered).
+// that is as good as a delete (rule: covered). During a move the horizon is always told: new
+// owners need no write-back of what lies behind it.
 func (o *Owner) answerRead(r cluster.Request, c store.Copy, digest bool) {
 	p := o.store.Head(replica.OK)
-	if p.Record = c.Record; !c.Found() {
+	if p.Record = c.Record; !c.Found() || o.store.Place().Move != nil {
 		p.Dot = c.Horizon
 	}
 	if digest && len(c.Value) > digestAbove {

@@ -49,7 +49,7 @@ func (o *Owner) reread(epoch uint64, late replica.KeyRecord, deadline time.Time)
 // readElsewhere gives the first good answer of the key's other live owners, or no record if
 // there are none. It asks the next one when one fails or takes longer than SpareAfter.
 func (o *Owner) readElsewhere(v *cluster.View, key []byte, deadline time.Time) (rec replica.Record, ok bool) {
-	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down })
+	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
 	for asked, failed := 0, 0; failed < len(others) && !o.life.Stopped(); {
 		until := run.Forever // the transport ends each call at the deadline

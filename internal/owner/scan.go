@@ -2,14 +2,12 @@ package owner
 
 import (
 	"bytes"
-	"cmp"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
-	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 )
 
@@ -19,11 +17,6 @@ const (
 	pageBytes   = 1 << 20
 	pageLooks   = 1 << 14
 )
-
-// CompareKeys compares two keys in the order of a Scan.
-func CompareKeys(a, b []byte) int {
-	return cmp.Or(cmp.Compare(lsm.Token(a), lsm.Token(b)), bytes.Compare(a, b))
-}
 
 func (o *Owner) serveScan(r cluster.Request) {
 	q, err := replica.DecodeScan(r.Body)
@@ -40,11 +33,14 @@ func (o *Owner) serveScan(r cluster.Request) {
 // Page reads one page of a scan. The page ends before damaged data; if nothing precedes
 // that, it fails. It waits for the disk.
 func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanReply, error) {
-	place := o.store.Place()
+	end, place := o.store.BeginScan(q.Lo, q.Hi), o.store.Place()
 	p := replica.ScanReply{Reply: o.store.Head(replica.OK)}
 	for i := place.Ring.Partition(q.Lo); i <= place.Ring.Partition(q.Hi); i++ {
 		if s := place.Admit(q.Epoch, i); s != replica.OK {
 			return p, errs.FromStatus(s)
+		}
+		if floor := o.store.Horizons.Floor(i); place.Move != nil && (i == place.Ring.Partition(q.Lo) || floor.Less(p.Dot)) {
+			p.Dot = floor // see answerRead
 		}
 	}
 	looks, size, began := 0, 0, run.Now()
@@ -53,7 +49,7 @@ func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanRe
 		if err != nil && (looks == 0 || errs.Status(err) != replica.Damaged) {
 			return p, errs.FromEngine(err)
 		}
-		if err == nil && len(q.After) > 0 && CompareKeys(rec.Key, q.After) <= 0 {
+		if err == nil && len(q.After) > 0 && store.CompareKeys(rec.Key, q.After) <= 0 {
 			continue
 		}
 		if err != nil || looks == pageLooks || len(p.Records) == pageRecords || size >= pageBytes || looks > 0 && run.Now().After(until) {
@@ -68,5 +64,5 @@ func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanRe
 		}
 	}
 	o.Counts.Reads.Add(1)
-	return p, nil
+	return p, end()
 }

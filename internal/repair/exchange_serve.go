@@ -64,6 +64,8 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	}
 	if s.leaves, _, err = s.snapshot(r.life.Context()); err != nil {
 		return nil, err
+	} else if s.outdated() {
+		return nil, errs.Stale
 	}
 	records := max(min(o.Count, maxCompared), uint64(len(s.leaves)))
 	if s.tree, err = s.leaves.tree(merkle.NewShape(s.Lo, s.Hi, records)); err != nil {
@@ -84,7 +86,7 @@ func (r *Repair) continueSession(msg []byte) ([]byte, error) {
 	case kind == replica.ExchangeEnd:
 		r.sessions.end(id)
 		return head.AppendHead(nil), nil
-	case s == nil:
+	case s == nil, s.outdated():
 		return nil, errs.Stale
 	case kind == replica.ExchangeAsk:
 		if reply, err := s.tree.Answer(head.AppendHead(nil), body, s.leaves.read); err == nil {
@@ -97,6 +99,9 @@ func (r *Repair) continueSession(msg []byte) ([]byte, error) {
 	}
 	return nil, errs.Invalid
 }
+
+// outdated reports whether this node has given up, and may be dropping, some of what is compared.
+func (c *comparison) outdated() bool { return c.partitions.Without(c.store.Place().Owned).Len() > 0 }
 
 // answerVersions compares what the asker holds at some tokens with what is here now.
 func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
@@ -133,6 +138,9 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 				missing++
 			}
 		}
+	}
+	if s.outdated() {
+		return nil, errs.Stale
 	}
 	s.reportMissing(missing)
 	return m.Append(nil), nil

@@ -25,34 +25,36 @@ const (
 
 // healLoop makes this node a complete owner again whenever it has lost data.
 func (r *Repair) healLoop() {
-	var loss store.Loss
+
 	for next := run.Forever; ; {
 		if _, _ = run.Wait(r.life.Context(), next, r.store.Damage.News()); r.life.Stopped() {
 			return
 		}
 		next = run.Forever
-		if wait := r.heal(&loss); wait > 0 {
+		if wait := r.heal(); wait > 0 {
 			next = run.Now().Add(wait + r.store.Self.Jitter())
 		}
 	}
 }
 
-// heal does what can be done now, and says when to try again; 0 if all is well. loss is the
-// damage that was assessed last.
-func (r *Repair) heal(loss *store.Loss) time.Duration {
+// heal does what can be done now, and says when to try again; 0 if all is well.
+func (r *Repair) heal() time.Duration {
 	v, damage, log := r.cluster.View(), &r.store.Damage, r.life.Logger
 	switch {
 	case !damage.Any():
+		if v != nil {
+			_ = damage.CheckReplacing() // a move may have brought the last of it
+		}
 		return 0
 	case v == nil || v.Self < 0, r.cluster.ClockWrong(): // others would promise up to a wrong time
 		return healRetry
 	}
-	if err := r.prepareHeal(v, loss); err != nil {
+	if err := r.prepareHeal(v); err != nil {
 		log.Warn("kvstore: the healing of lost data cannot begin yet", "err", err)
 		return healRetry
 	}
-	// The others must not promise what lies ahead of their clocks.
-	if wait := vclock.StampTime(loss.UpTo).Add(damage.HealsAfter() - r.life.MaxClockOffset).Sub(r.store.Clock.Time()); wait > 0 {
+	loss := damage.Assessed()
+	if wait := damage.HealsIn(loss); wait > 0 {
 		return wait + time.Millisecond
 	}
 	incomplete := damage.Incomplete()
@@ -60,10 +62,10 @@ func (r *Repair) heal(loss *store.Loss) time.Duration {
 		if g.Partitions = g.Partitions.Intersect(incomplete); g.Partitions.Len() == 0 {
 			continue
 		}
-		if err := r.healGroup(v, g, *loss); err != nil {
+		if err := r.healGroup(v, g, loss); err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
 		}
-		if r.life.Stopped() || damage.Since(*loss) {
+		if r.life.Stopped() || damage.Since(loss) {
 			break
 		}
 	}
@@ -77,16 +79,17 @@ func (r *Repair) heal(loss *store.Loss) time.Duration {
 }
 
 // prepareHeal does the part of a heal that needs no other node.
-func (r *Repair) prepareHeal(v *cluster.View, loss *store.Loss) (err error) {
+func (r *Repair) prepareHeal(v *cluster.View) (err error) {
 	damage := &r.store.Damage
-	if damage.Since(*loss) {
-		if *loss, err = damage.Assess(); err != nil {
+	loss := damage.Assessed()
+	if damage.Since(loss) {
+		if loss, err = damage.Assess(); err != nil {
 			return err
 		}
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(Event{Partitions: loss.Partitions})
 	}
-	if err := damage.RestoreKeys(*loss, func(promised uint64) error {
+	if err := damage.RestoreKeys(loss, func(promised uint64) error {
 		if _, err := r.hints.RaiseFloor(promised, r.deadline()); err != nil {
 			return err
 		}
@@ -102,14 +105,19 @@ func (r *Repair) prepareHeal(v *cluster.View, loss *store.Loss) (err error) {
 // N−W+1 complete owners, W being the majority, together have all that a majority
 // acknowledged. If fewer are complete, all other owners must answer. If none is, as after a
 // power cut at all of them, what they have left is all there is; that counts as complete where
-// nobody lost more than unsynced writes (rule: unsynced-lost).
+// nobody lost more than unsynced writes (rule: unsynced-lost), or where an owner was expelled.
 func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) error {
 	began := r.store.Moment(v.Number)
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	var complete, damaged []uint64
 	var absent error
 	onlyUnsynced := g.Partitions.Without(r.store.Damage.LostSynced())
+	expelled := false
 	for _, uid := range r.others(g.Owners) {
+		if v.Standing(v.Ring.Index(v.Node(uid).ID)).Expelled {
+			expelled = true
+			continue
+		}
 		switch reply, err := r.AskStep(uid, m); {
 		case err == nil:
 			complete = append(complete, uid)
@@ -124,7 +132,7 @@ func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) er
 		damaged = nil
 	case absent != nil:
 		return absent
-	case complete == nil:
+	case complete == nil && !expelled:
 		if g.Partitions = onlyUnsynced; g.Partitions.Len() == 0 {
 			return errors.New("no owner has all of them")
 		}

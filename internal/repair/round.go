@@ -57,7 +57,13 @@ func (r *Repair) Driven(v *cluster.View) []cluster.Group {
 
 // Round raises the horizon of a group at all its owners. Partitions of which an owner lost
 // data are left out, so that they do not hold up the others.
+// So are those that move: what their new owners have pulled must not be purged elsewhere.
 func (r *Repair) Round(v *cluster.View, g cluster.Group) error {
+	if defences.MovePause {
+		if g.Partitions = g.Partitions.Without(v.InMove); g.Partitions.Len() == 0 {
+			return nil
+		}
+	}
 	for !r.life.Stopped() {
 		lost, err := r.tryRound(v, g)
 		if !g.Partitions.Overlaps(lost) {
@@ -113,6 +119,9 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 		m.Horizon = min(m.Horizon, r.store.Clock.Last())
 	}
 	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.HintFloor; i++ {
+		if v.Standing(i).Joining {
+			continue // it takes no counted hints
+		}
 		reply, err := r.AskStep(v.Nodes[i].UID, m)
 		if err != nil {
 			return 0, fmt.Errorf("the floor of %s: %w", v.Nodes[i].ID, err)

@@ -45,7 +45,10 @@ func (r *Repair) nextExchange(v *cluster.View, rota *replica.Rota) (replica.Exch
 	for p := range due.Intersect(v.Owned).All() {
 		rota.Need(uint32(p), r.others(v.Owners(p)))
 	}
-	r.settleNeeds(due.Without(v.Owned))
+	for p := range due.Intersect(v.Gains()).All() {
+		r.needs.note(p, 0) // until the move has ended
+	}
+	r.settleNeeds(due.Without(v.Held))
 	return rota.Next(run.Now(), up, shared)
 }
 

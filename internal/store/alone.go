@@ -34,6 +34,9 @@ func (h *Horizons) AdvanceAlone() {
 	t, partitions := h.current(), s.Place().Owned.Without(s.Damage.Incomplete())
 	s.changing.Lock()
 	defer s.changing.Unlock()
+	if !s.Place().Alone() {
+		return
+	}
 	if run.Since(h.alone.at) >= s.life.MaxRequest {
 		t.promised.raise(partitions, h.alone.stamp)
 		s.passage.Drain()

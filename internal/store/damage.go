@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -29,6 +30,7 @@ type Damage struct {
 	replicated bool // others have copies, so the node goes on without a damaged file
 	lazy       bool // keyLazy is set
 
+	assessed atomic.Pointer[Loss]
 	losses   atomic.Uint64 // counts the times that data was found to be lost
 	news     run.Signal    // set at each of them
 	setAside run.Signal    // set when the engine has set a file aside
@@ -136,33 +138,45 @@ func (d *Damage) Doubt(why string) error {
 func (d *Damage) Assess() (Loss, error) {
 	s := d.store
 	l := Loss{losses: d.losses.Load(), ranges: s.tree.Damaged()}
-	partitions := s.Place().Owned.Intersect(d.Incomplete())
-	l.Partitions, l.UpTo = partitions.Len(), max(s.Clock.stamps.Now(), s.Clock.In(s.life.MaxClockOffset))
+	partitions := s.Place().Held.Intersect(d.Incomplete())
+	l.Partitions = partitions.Len()
+
 	s.changing.Lock()
+	defer s.changing.Unlock()
 	s.Horizons.current().forget(partitions)
 	err := s.Horizons.saveLocked(partitions)
-	s.changing.Unlock()
+	if err == nil {
+		l.UpTo, err = s.replaceCausalActor()
+	}
 	if err != nil {
 		return Loss{}, err
 	}
-	if defences.FreshActors {
-		actor := max(run.Mix(s.Self.CausalActor()^uint64(s.life.Clock().UnixNano())), 1)
-		if err := s.Keys.Set(Number(keyCausal, actor)); err != nil {
-			return Loss{}, errs.FromEngine(err)
-		}
-		s.Self.formerActorsUpTo.Store(l.UpTo)
-		s.Self.causalActor.Store(actor)
-	}
+	d.assessed.Store(&l)
 	return l, nil
+}
+
+// Assessed is the last result of Assess, or the zero Loss.
+func (d *Damage) Assessed() Loss { return *cmp.Or(d.assessed.Load(), &Loss{}) }
+
+// HealsIn is how long the healing of l has to wait: others must not promise what lies ahead of
+// their clocks.
+func (d *Damage) HealsIn(l Loss) time.Duration {
+	return vclock.StampTime(l.UpTo).Add(d.HealsAfter() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
 }
 
 // DismissUnowned declares healed what was lost of partitions that this node does not own.
 func (d *Damage) DismissUnowned() error {
-	place, ranges := d.store.Place(), d.store.tree.Damaged()
+	d.store.changing.Lock() // or it might gain one of them meanwhile
+	defer d.store.changing.Unlock()
+	ranges, place := d.store.tree.Damaged(), d.store.Place()
 	if defences.Incomplete {
-		ranges = clip(place, ranges, touched(place, ranges).Without(place.Owned))
+		ranges = clip(place, ranges, touched(place, ranges).Without(place.Held))
 	}
-	return d.store.tree.Healed(ranges...)
+	err := d.store.tree.Healed(ranges...)
+	if d.Replacing() {
+		d.refuseWrites(place)
+	}
+	return err
 }
 
 // Healed makes this node a complete owner of the partitions again, with the horizons that

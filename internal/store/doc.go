@@ -5,6 +5,7 @@
 //	Place       the epoch in force, and what is owned  place.go, fence.go
 //	Horizons    promises and horizons by partition     horizons.go, alone.go
 //	Damage      what may be missing here               damage.go, salvage.go
+//	Moves       partitions that come and go            moves.go
 //	Clock       stamps that never run backwards        clock.go, sharedtime.go
 //	Throttle    how fast background work may go        throttle.go
 //	Self, Keys  who the node is, and its own state     self.go, identity.go, keys.go
@@ -12,7 +13,7 @@
 //
 // Rules:
 //   - Nothing else writes to the engine, and every user record enters it through Take.
-//     Only Restore, whose directory no node has open, writes tables directly.
+//     Only Restore and Moves.Ingest, which fill what has no horizon, write tables directly.
 //   - Take checks a record and hands it to the log within one run.Passage. Whoever
 //     changes an epoch, a promise or a horizon drains the passage and then syncs. So all
 //     that was accepted under the old state is durable before the new one is told.

@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/replica"
@@ -29,7 +30,7 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 	}
 	if s.Damage.KeysLost() {
 		id, err := s.readIdentity()
-		if len(id.Chain) > len(chain) {
+		if n := len(id.Chain); n > 0 && (len(chain) == 0 || id.Chain[n-1].Number > chain[len(chain)-1].Number) {
 			chain = id.Chain
 		}
 		if len(chain) == 0 {
@@ -42,12 +43,19 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 			return nil, nil, errs.FromOpen(s.cfg.Dir, err)
 		}
 	}
-	return chain, s.Keys.get(keyTopology), nil
+	return chain, s.Keys.Get(keyTopology), nil
 }
 
 func (s *Store) storedChain() (chain []*topology.Epoch, err error) {
+	if b := s.Keys.Get(keyNewest); b != nil {
+		e, err := topology.DecodeEpoch(b)
+		if err != nil {
+			return nil, fmt.Errorf("%w: the newest epoch: %w", errs.Corrupt, err)
+		}
+		return []*topology.Epoch{e}, nil
+	}
 	for n := uint64(1); ; n++ {
-		b := s.Keys.get(epochKey(n))
+		b := s.Keys.Get(epochKey(n))
 		if b == nil {
 			return chain, nil
 		}
@@ -60,6 +68,9 @@ func (s *Store) storedChain() (chain []*topology.Epoch, err error) {
 }
 
 func epochKey(n uint64) string { return fmt.Sprintf("%s%020d", keyEpoch, n) }
+
+// RaiseFormat has version 0.1.0 refuse the directory. It must precede the first epoch of format 2.
+func (s *Store) RaiseFormat() error { return errs.FromEngine(s.tree.RaiseFormat()) }
 
 // SaveEpochs makes epochs durable, and the state of their agreement unless it is nil.
 func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
@@ -75,7 +86,11 @@ func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) 
 	}
 	for _, e := range epochs {
 		b, _ := e.AppendBinary(nil) // it never fails
-		settings = append(settings, Setting{epochKey(e.Number), b})
+		key := keyNewest
+		if e.Format() == 1 {
+			key = epochKey(e.Number)
+		}
+		settings = append(settings, Setting{key, b})
 	}
 	return settings
 }
@@ -85,9 +100,10 @@ func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) 
 func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(chain)
 	s.place.Store(newPlace(chain, s.Self.UID))
+	s.Moves.load(s.Place())
 	err := s.Damage.CheckReplacing()
 	if err == nil && s.Damage.KeysLost() {
-		err = s.Keys.setOrDefer(epochSettings(state, chain)...)
+		err = s.Keys.setOrDefer(append(epochSettings(state, chain), s.Moves.state.Load().settings()...)...)
 	}
 	if err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
@@ -99,34 +115,48 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 // their agreement, and puts the last one in force. It calls publish before any write is
 // taken or any horizon is recorded in that epoch.
 //
-// Where a partition gains an owner its horizon starts again at zero: the new owner has
-// promised nothing, and it joined without data, so it can bring nothing back.
+// Where a partition gains an owner before the first write, its horizon starts again at zero:
+// the new owner has promised nothing. For moves see Moves.enter.
 //
 // Invariant: what the log took in an earlier epoch is in every snapshot before this node
 // answers anything in the new one.
 func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (err error) {
 	old, place, learned := s.Place(), newPlace(chain, s.Self.UID), chain
 	var more []Setting
-	if old != nil {
+	if old == nil {
+		if more, err = s.Damage.beginReplacing(place); err != nil {
+			return err
+		}
+	} else if place.Format() == 1 {
 		learned = chain[old.Number:]
-	} else if more, err = s.Damage.beginReplacing(place); err != nil {
-		return err
 	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	var gained ring.Set
+	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))
 	t := s.Horizons.table.Load()
-	if old != nil && t != nil {
-		gained = place.gained(old.Epoch, learned)
-		more = t.settings(gained, gained)
+	var moves *moveState
+	var save, reset ring.Set // horizons
+	if place.Format() > 1 {
+		if moves, reset, err = s.Moves.enter(old, place); err != nil {
+			return err
+		}
+		if save = reset; old.Alone() { // it had them in memory only
+			save = old.Owned
+			s.Horizons.alone.idle.Store(0)
+		}
+	} else if old != nil {
+		reset = place.joinedEmpty(old.Epoch, chain)
+		save = reset
 	}
+	more = slices.Concat(more, t.settings(save, reset), moves.settings())
 	s.entering.Store(true)
 	defer s.entering.Store(false)
 	s.passage.Drain()
 	if err := s.Keys.Set(append(epochSettings(state, learned), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}
-	t.forget(gained)
+	t.forget(reset)
+	s.Moves.state.Store(moves)
 	s.place.Store(place)
 	publish()
 	return nil

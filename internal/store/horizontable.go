@@ -49,7 +49,7 @@ func horizonKey(p int) string { return fmt.Sprintf("%s%05d", keyHorizon, p/horiz
 func (h *Horizons) load(partitions int) error {
 	t, clock := newHorizonTable(partitions), &h.store.Clock
 	for first := 0; first < partitions; first += horizonChunk {
-		b := h.store.Keys.get(horizonKey(first))
+		b := h.store.Keys.Get(horizonKey(first))
 		if size := 16 * min(horizonChunk, partitions-first); b != nil && len(b) != size {
 			return fmt.Errorf("%w: system key %q has %d bytes, expected %d", errs.Corrupt, horizonKey(first), len(b), size)
 		}

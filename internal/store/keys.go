@@ -34,6 +34,9 @@ const (
 	keyCeiling   = "clock/ceiling"   // 8 bytes: no stamp above it was issued
 	keyTopology  = "topology/state"  // the agent's, opaque
 	keyEpoch     = "epoch/"          // + number, 20 digits: topology.Epoch
+	keyNewest    = "topology/epoch"  // the newest topology.Epoch, once that is of format 2
+	keyMoves     = "move/state"      // see moveState
+	KeyOptions   = "node/options"    // see package move
 	keyHorizon   = "horizon/"        // + partition / 64, 5 digits: (promised 8, recorded 8)*
 	KeyHintFloor = "node/hint-floor" // 8 bytes: see package hints
 	KeyExchange  = "exchange/"       // + partition, 5 digits; 8 bytes: the epoch of the need
@@ -69,6 +72,9 @@ func Number(key string, n uint64) Setting {
 	return Setting{key, binary.LittleEndian.AppendUint64(nil, n)}
 }
 
+// Bytes sets key to b.
+func Bytes(key string, b []byte) Setting { return Setting{key, b} }
+
 func flag(key string) Setting { return Setting{key, []byte{1}} }
 
 // load reads all keys. It fails if any of them, or of the outbox, is hidden by damage.
@@ -85,8 +91,8 @@ func (k *Keys) load() error {
 	return nil
 }
 
-// get returns the value of key, which must not be modified, or nil.
-func (k *Keys) get(key string) []byte {
+// Get returns the value of key, which must not be modified, or nil.
+func (k *Keys) Get(key string) []byte {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if rec := k.mu.records[key]; rec.Kind == lsm.Value {
@@ -97,7 +103,7 @@ func (k *Keys) get(key string) []byte {
 
 // Number returns the number at key, or 0.
 func (k *Keys) Number(key string) (uint64, error) {
-	b := k.get(key)
+	b := k.Get(key)
 	if b == nil {
 		return 0, nil
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -13,10 +14,16 @@ import (
 // A Place is an epoch and this node's part in it. It is immutable.
 type Place struct {
 	*topology.Epoch
-	// Self is this node's index among the members, or -1.
+	// Self is this node's index among the members, or -1 if it was replaced, dismissed or expelled.
 	Self int32
-	// Owned are the partitions of which it is an owner.
+	// Owned are the partitions of which it is an owner; during a move, an old one.
 	Owned ring.Set
+	// Held are those that it stores writes of: Owned, and what it gains in the move.
+	Held ring.Set
+	// Pulls are those that it has to copy from the old owners before the move can end.
+	Pulls ring.Set
+	// InMove are all partitions whose owners are changing.
+	InMove ring.Set
 	// successors maps the UID of a lost directory to that of the member in its place.
 	successors map[uint64]uint64
 }
@@ -25,15 +32,38 @@ type Place struct {
 func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 	pl := &Place{Epoch: chain[len(chain)-1], successors: map[uint64]uint64{}}
 	pl.Self = int32(slices.IndexFunc(pl.Members, func(m topology.Member) bool { return m.UID == uid }))
-	pl.Owned = pl.Ring.Select(func(p int) bool { return slices.Contains(pl.Ring.Owners(p), pl.Self) })
-	for _, e := range chain {
-		for _, old := range e.Members {
-			if m, ok := pl.Member(old.ID); ok && m.UID != old.UID {
-				pl.successors[old.UID] = m.UID
-			}
+	if pl.Self >= 0 && pl.Standing(int(pl.Self)).Expelled {
+		pl.Self = -1
+	}
+	among := func(role func(p int) []int32) ring.Set {
+		return pl.Ring.Select(func(p int) bool { return slices.Contains(role(p), pl.Self) })
+	}
+	pl.Owned, pl.Held, pl.Pulls, pl.InMove = among(pl.Ring.Owners), among(pl.Holders), among(pl.Pullers), pl.Ring.Select(pl.Moving)
+	if !defences.PullStayers {
+		pl.Pulls = pl.Gains()
+	}
+	for _, m := range pl.Members {
+		for _, old := range topology.Former(chain, m) {
+			pl.successors[old] = m.UID
 		}
 	}
 	return pl
+}
+
+// Gains are the partitions of which this node is a new owner and no old one.
+func (pl *Place) Gains() ring.Set { return pl.Held.Without(pl.Owned) }
+
+// MoveID names the move that is under way, or is 0.
+func (pl *Place) MoveID() uint64 {
+	if pl.Move == nil {
+		return 0
+	}
+	return pl.Move.Since
+}
+
+// Staying reports whether member i is neither joining nor leaving. i may be -1.
+func (pl *Place) Staying(i int32) bool {
+	return i >= 0 && !pl.Standing(int(i)).Joining && !pl.Standing(int(i)).Leaving
 }
 
 // Alone reports whether this node is the only member. pl may be nil.
@@ -43,9 +73,9 @@ func (pl *Place) Alone() bool { return pl != nil && len(pl.Members) == 1 && pl.S
 // epoch (rules: fence, own-only).
 func (pl *Place) Admit(epoch uint64, p int) replica.Status {
 	switch {
-	case epoch < pl.Ring.Changed(p):
+	case epoch < pl.Ring.Changed(p) && defences.MoveFence:
 		return replica.Stale
-	case !pl.Owned.Has(p):
+	case !pl.Held.Has(p):
 		return replica.NotOwner
 	}
 	return replica.OK
@@ -73,9 +103,12 @@ func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
 	return lost
 }
 
-// gained are the partitions that got a new owner in any of the epochs learned since old.
-// A directory that replaced another one counts as the same owner.
-func (pl *Place) gained(old *topology.Epoch, learned []*topology.Epoch) ring.Set {
+// joinedEmpty are the partitions that got a new owner without a move, in the epochs of chain
+// after old. A directory that replaced another one counts as the same owner.
+func (pl *Place) joinedEmpty(old *topology.Epoch, chain []*topology.Epoch) ring.Set {
+	if pl.Format() > 1 {
+		return nil
+	}
 	owners := func(e *topology.Epoch, p int) (uids []uint64) {
 		for _, i := range e.Ring.Owners(p) {
 			uids = append(uids, pl.Successor(e.Members[i].UID))
@@ -84,7 +117,7 @@ func (pl *Place) gained(old *topology.Epoch, learned []*topology.Epoch) ring.Set
 	}
 	return pl.Ring.Select(func(p int) bool {
 		before := owners(old, p)
-		for _, e := range learned {
+		for _, e := range chain[old.Number:] {
 			after := owners(e, p)
 			if slices.ContainsFunc(after, func(uid uint64) bool { return !slices.Contains(before, uid) }) {
 				return true

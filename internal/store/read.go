@@ -30,13 +30,13 @@ var scratch = sync.Pool{New: func() any { return new([8 << 10]byte) }}
 func (s *Store) Peek(key []byte, use func(Copy)) bool {
 	buf := scratch.Get().(*[8 << 10]byte)
 	defer scratch.Put(buf)
-	token := lsm.Token(key)
+	token, moves := lsm.Token(key), s.Moves.state.Load()
 	c := Copy{Horizon: s.Horizons.covering(token)}
 	rec, found, certain := s.tree.ReadMemory(token, key, buf[:0])
 	if found {
 		c.Record = Record(rec)
 	}
-	if certain {
+	if certain = certain && s.Moves.checkRead(moves, token, token) == nil; certain {
 		use(c)
 	}
 	return certain
@@ -44,13 +44,23 @@ func (s *Store) Peek(key []byte, use func(Copy)) bool {
 
 // Read reads the copy of a key, from the disk if need be. The value is the caller's.
 func (s *Store) Read(key []byte) (Copy, error) {
-	token := lsm.Token(key)
+	token, moves := lsm.Token(key), s.Moves.state.Load()
 	c := Copy{Horizon: s.Horizons.covering(token)}
 	rec, found, err := s.tree.ReadToken(token, key)
+	if err := s.Moves.checkRead(moves, token, token); err != nil {
+		return Copy{}, err
+	}
 	if found && err == nil {
 		c.Record = Record(rec)
 	}
 	return c, errs.FromEngine(err)
+}
+
+// BeginScan must precede a scan whose result counts as an owner's answer. The function that it
+// returns must follow, and fails if the node did not hold all of the tokens all the time.
+func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
+	moves := s.Moves.state.Load()
+	return func() error { return s.Moves.checkRead(moves, lo, hi) }
 }
 
 // Go runs reads on a goroutine of their own, so that the caller can give up on a disk

@@ -1,6 +1,9 @@
 package store
 
 import (
+	"bytes"
+	"cmp"
+
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
@@ -30,4 +33,9 @@ func Record(rec lsm.Record) replica.Record {
 func LowestStamp(r *replica.KeyRecord) (uint64, error) {
 	rec, err := engineRecord(r)
 	return rec.Min.Stamp, err
+}
+
+// CompareKeys compares two keys in the order of a scan.
+func CompareKeys(a, b []byte) int {
+	return cmp.Or(cmp.Compare(lsm.Token(a), lsm.Token(b)), bytes.Compare(a, b))
 }

@@ -53,7 +53,7 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 // records that it is over. Where its key may have been lost it is presumed to be there.
 func (d *Damage) CheckReplacing() error {
 	s := d.store
-	begun := s.Keys.get(keyReplacing) != nil
+	begun := s.Keys.Get(keyReplacing) != nil
 	if !begun && !(d.KeysLost() && s.Place().Predecessors(s.Self.UID) != nil) {
 		return nil
 	}

@@ -118,16 +118,17 @@ func (s *Store) restore(from []string, copies string, allowPartial bool) error {
 // compareSources checks that the sources are of one cluster and decides whose horizons
 // count. It gives the newest epoch, and how many partitions no source holds.
 func compareSources(sources []*source) (*topology.Epoch, int, error) {
-	newest := slices.MaxFunc(sources, func(a, b *source) int { return len(a.chain) - len(b.chain) })
+	newest := slices.MaxFunc(sources, func(a, b *source) int { return cmp.Compare(a.store.Place().Number, b.store.Place().Number) })
 	last := newest.store.Place()
 	missing := last.Ring.Select(func(int) bool { return true })
 	for _, src := range sources {
-		place, n := src.store.Place(), len(src.chain)
-		if place.Hash() != newest.chain[n-1].Hash() {
+		place := src.store.Place()
+		differs := func(e *topology.Epoch) bool { return e.Number == place.Number && e.Hash() != place.Hash() }
+		if place.Cluster != last.Cluster || slices.ContainsFunc(newest.chain, differs) {
 			return nil, 0, fmt.Errorf("%w: %s and %s are of different clusters; restore each cluster by itself", errs.Incompatible, src.dir, newest.dir)
 		}
 		// A copy from before a join says nothing about partitions that got new owners.
-		owned := place.Owned.Without(last.gained(place.Epoch, newest.chain[n:]))
+		owned := place.Owned.Without(last.joinedEmpty(place.Epoch, newest.chain))
 		src.proven = owned.Without(src.store.Damage.Incomplete())
 		// One that lacks only unsynced writes is as good as a slightly older backup.
 		missing = missing.Without(owned.Without(src.store.Damage.LostSynced()))
@@ -149,8 +150,7 @@ func joinSources(sources []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.
 		var first *lsm.Record
 		for _, src := range sources {
 			if src.used {
-				var err error
-				if src.head, err, src.more = src.next(); err != nil {
+				if err := src.advance(); err != nil {
 					return src.explain(err)
 				}
 			}

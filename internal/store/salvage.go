@@ -33,7 +33,7 @@ func (d *Damage) loadKeys() error {
 		err := s.Keys.load()
 		switch parts := d.damagedKeys(); {
 		case err == nil:
-			d.keysLost.Store(s.Keys.get(keySalvaged) != nil)
+			d.keysLost.Store(s.Keys.Get(keySalvaged) != nil)
 			return nil
 		case !d.replicated || !errors.Is(err, lsm.ErrCorrupt):
 			return err
@@ -101,7 +101,7 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(promised uint64) error) err
 // start acknowledges early.
 func (d *Damage) doubtUnsynced() (err error) {
 	s := d.store
-	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.get(keyLazy) != nil
+	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.Get(keyLazy) != nil
 	if (wasLazy || lazy && d.KeysLost()) && d.replicated && defences.DoubtUnsynced {
 		chain, err := s.storedChain()
 		if n := len(chain); err == nil && n > 0 && len(chain[n-1].Members) > 1 { // else nobody has more

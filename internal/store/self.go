@@ -37,6 +37,22 @@ type Self struct {
 // vector claims all earlier dots of an actor, and it is replaced when data is lost.
 func (s *Self) CausalActor() uint64 { return s.causalActor.Load() }
 
+// replaceCausalActor must precede any causal write to a copy that may lack this node's earlier
+// ones. It gives a stamp that none of those is above. Store.changing is held.
+func (s *Store) replaceCausalActor() (upTo uint64, err error) {
+	upTo = max(s.Clock.stamps.Now(), s.Clock.In(s.life.MaxClockOffset))
+	if !defences.FreshActors {
+		return upTo, nil
+	}
+	actor := max(run.Mix(s.Self.CausalActor()^uint64(s.life.Clock().UnixNano())), 1)
+	if err := s.Keys.Set(Number(keyCausal, actor)); err != nil {
+		return 0, errs.FromEngine(err)
+	}
+	s.Self.formerActorsUpTo.Store(max(upTo, s.Clock.stamps.Now()))
+	s.Self.causalActor.Store(actor)
+	return upTo, nil
+}
+
 // Rand is a stream of this node's random choices, repeatable if Options.Seed is set.
 func (s *Self) Rand(stream uint64) *rand.Rand { return run.Rand(s.seed, s.ID+s.listen, stream) }
 
@@ -47,13 +63,13 @@ func (s *Self) Jitter() time.Duration {
 }
 
 // startEmpty is the advice for a directory that no longer knows who it was. Under another
-// name it would be a new node, which a cluster with data does not take.
+// name it would be a new node, and the old one would have to be removed.
 const startEmpty = "start the node with an empty directory, the NodeID that it had (Status of another member shows it) and the others as Seeds, and they bring its data back"
 
 // identify reads who this node is, or decides it, and counts the start.
 func (s *Store) identify() error {
 	self, dir := &s.Self, s.cfg.Dir
-	id, name := s.Keys.get(keyNode), s.Keys.get(keyCluster)
+	id, name := s.Keys.Get(keyNode), s.Keys.Get(keyCluster)
 	starts, err1 := s.Keys.Number(keyStarts)
 	uid, err2 := s.Keys.Number(keyUID)
 	if err := cmp.Or(err1, err2); err != nil {
@@ -128,7 +144,8 @@ func (s *Store) checkWiped() error {
 // before the engine is open.
 func (s *Store) replicated() bool {
 	if id, err := s.readIdentity(); err == nil && len(id.Chain) > 0 {
-		return s.cfg.Listen != "" && id.Chain[len(id.Chain)-1].Ring.Replicated()
+		e := id.Chain[len(id.Chain)-1]
+		return s.cfg.Listen != "" && (e.Ring.Replicated() || e.Move != nil)
 	}
 	return s.cfg.Listen != "" && s.cfg.N > 1
 }

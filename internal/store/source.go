@@ -31,11 +31,12 @@ var errNoMember = errors.New("it holds no data of a cluster's member")
 // A source is a directory that Restore reads. An engine writes when it opens, so it runs
 // in a working directory: manifest and log are copied there, tables are read in place.
 type source struct {
-	dir    string
-	lock   io.Closer
-	store  *Store
-	chain  []*topology.Epoch
-	proven ring.Set // the partitions in which its horizon counts
+	dir      string
+	lock     io.Closer
+	store    *Store
+	chain    []*topology.Epoch
+	proven   ring.Set // the partitions in which its horizon counts
+	outdated ring.Set // those that it has handed over and not yet dropped
 
 	next func() (lsm.Record, error, bool)
 	head lsm.Record
@@ -74,6 +75,10 @@ func (src *source) open(life *run.Life, fsys vfs.FS, work string) error {
 	}
 	uid, err := s.Keys.Number(keyUID)
 	s.place.Store(newPlace(src.chain, uid))
+	s.Moves.load(s.Place())
+	if s.Place().Self >= 0 {
+		src.outdated = s.Moves.Leftover()
+	}
 	return cmp.Or(err, s.tree.Flush()) // so that only one source's log is in memory
 }
 
@@ -99,6 +104,16 @@ func (src *source) explain(err error) error {
 		return errs.FromOpen(src.dir, err)
 	}
 	return fmt.Errorf("kvstore: restore from %s: %w", src.dir, errs.FromEngine(err))
+}
+
+// advance reads the next record into head.
+func (src *source) advance() (err error) {
+	for {
+		src.head, err, src.more = src.next()
+		if err != nil || !src.more || src.outdated == nil || !src.outdated.Has(src.store.Place().Ring.Partition(src.head.Token)) {
+			return err
+		}
+	}
 }
 
 // record is what the source holds of the key that is being joined.
@@ -143,7 +158,8 @@ func openIdle(life *run.Life, cfg Config, dir string) (s *Store, err error) {
 	if s.tree, err = lsm.Open(dir, o); err != nil {
 		return nil, err
 	}
-	s.Keys.tree, s.Horizons.store, s.Damage.store = s.tree, s, s
+	s.Keys.tree, s.Horizons.store, s.Damage.store, s.Moves.store = s.tree, s, s, s
+	s.Keys.flushing = run.NewSemaphore(1)
 	if err := cmp.Or(s.Keys.load(), s.Clock.load(life, &s.Keys)); err != nil {
 		return nil, errors.Join(err, s.tree.Close())
 	}

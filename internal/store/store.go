@@ -52,6 +52,7 @@ type Store struct {
 	Fence    Fence
 	Horizons Horizons
 	Damage   Damage
+	Moves    Moves
 	Throttle Throttle
 
 	life    *run.Life
@@ -71,7 +72,7 @@ type Store struct {
 func Open(life *run.Life, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
 	s.Self = Self{ID: cfg.NodeID, seed: cfg.Seed, listen: cfg.Listen}
-	s.Horizons.store = s
+	s.Horizons.store, s.Moves.store = s, s
 	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
 	s.Throttle.init()
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); errors.Is(err, lsm.ErrNoSpace) {

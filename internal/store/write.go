@@ -157,7 +157,7 @@ func (s *Store) check(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record,
 		return rec, status
 	case w.Origin != Local && s.Clock.ObserveRecord(&r.Record) != nil:
 		return rec, replica.ClockSkew
-	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p):
+	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p), s.Moves.Leftover().Has(p):
 		return rec, replica.NotReady
 	case w.Valid != nil && !w.Valid(p):
 		return rec, replica.Behind

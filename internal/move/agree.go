@@ -1,0 +1,124 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/topology"
+)
+
+const (
+	// looks is how often members are asked before they count as away.
+	looks = 3
+	// agreeWithin is how long a caller's proposal is repeated.
+	agreeWithin = 30 * time.Second
+	// upgradeWithin is how long it may take to hear of the members' versions.
+	upgradeWithin = 3 * time.Second
+)
+
+// view gives the view of a node that may ask for changes.
+func (m *Mover) view() (*cluster.View, error) {
+	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.Trusted() {
+		return v, nil
+	}
+	return nil, m.cluster.NotReady()
+}
+
+// look surveys the members, a few times if most voters or any of the named ones are not there. It
+// fails if no epoch could be agreed.
+func (m *Mover) look(ctx context.Context, ids []string) (s *survey, away []string, err error) {
+	away = ids
+	for n := 1; ; n++ {
+		v, err := m.view()
+		if err = cmp.Or(run.Ended(ctx), err); err != nil {
+			return nil, nil, err
+		}
+		s = m.survey(ctx, v)
+		switch away = s.absent(away); {
+		case s.hasMajority(1) && (n == looks || len(away) == 0):
+			return s, away, run.Ended(ctx)
+		case n == looks:
+			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; start them, or if they are gone for good see DB.ForceRecoverWithDataLoss", errs.Unavailable, v.Voters())
+		}
+		_ = run.Pause(ctx, surveyWait/2)
+	}
+}
+
+// Agree proposes what step makes of the newest epoch, again and again, until step gives nil: that
+// is when it finds its wish fulfilled. An error of step ends it.
+func (m *Mover) Agree(ctx context.Context, step func(*cluster.View) (*topology.Epoch, error)) error {
+	for began := run.Now(); ; {
+		v, err := m.view()
+		if err != nil {
+			return err
+		}
+		next, err := step(v)
+		if next == nil || err != nil {
+			return err
+		}
+		switch err = m.cluster.Propose(ctx, v, next, false); {
+		case errors.Is(err, topology.ErrOlderMembers):
+			if run.Since(began) > upgradeWithin || run.Pause(ctx, pollSoon) != nil {
+				return fmt.Errorf("%w: %w", errs.NotReady, err)
+			}
+		case err != nil && (ctx.Err() != nil || run.Since(began) > agreeWithin):
+			return fmt.Errorf("%w: the members have not agreed on the change so far, but still may; Status tells", err)
+		}
+	}
+}
+
+// refusal gives a reason of package topology its kind.
+func refusal(next *topology.Epoch, err error) (*topology.Epoch, error) {
+	switch {
+	case errors.Is(err, topology.ErrMajorityLost):
+		err = fmt.Errorf("%w: %w, and acknowledged writes with them; start one of the members that are down, or see DB.ForceRecoverWithDataLoss", errs.Unavailable, err)
+	case err != nil:
+		err = errs.Invalidf("%w", err)
+	}
+	return next, err
+}
+
+// spread waits briefly until the members know this node's epoch. A node that was dismissed waits
+// for a majority however long it takes: without it the others might never learn of that epoch.
+func (m *Mover) spread(ctx context.Context) error {
+	epoch := m.cluster.View().Number
+	for {
+		v := m.cluster.View()
+		if s := m.survey(ctx, v); v.Self >= 0 || s.hasMajority(epoch) {
+			return nil
+		}
+		if err := run.Pause(ctx, surveyWait); err != nil {
+			return err
+		}
+	}
+}
+
+// Abort gives up all changes that have not ended, and waits until their joiners are dismissed.
+func (m *Mover) Abort(ctx context.Context) error {
+	if _, _, err := m.look(ctx, nil); err != nil {
+		return err
+	}
+	err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+		open := v.Format() > 1 && (v.Move != nil || v.Holds != nil || v.GoalN != v.Ring.N())
+		for i := range v.Standings {
+			open = open || !v.AtGoal(i) && !v.Departing(i)
+		}
+		if !open {
+			return nil, nil
+		}
+		return refusal(v.Abort())
+	})
+	if err != nil {
+		return err
+	}
+	if v := m.cluster.View(); !v.Settled() {
+		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(pollLate)) // dead ones take longer
+	}
+	return m.spread(ctx)
+}

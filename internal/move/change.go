@@ -1,0 +1,251 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/topology"
+)
+
+// A Change follows one request from its checks to its end:
+//
+//	check ──> hold the nodes to be added, until all are there ──> agree on the goals ──> watch
+//
+// Once the goals are agreed the members reach them without it.
+type Change struct {
+	*Mover
+	request Request
+	// Insist has members that are to be removed declared lost whenever they are down, and not only
+	// if they are at the beginning.
+	Insist bool
+
+	began    time.Time
+	since    uint64   // moves of later epochs belong to it
+	removed  []uint64 // the UIDs of request.Remove
+	holding  []string
+	agreed   bool
+	progress Progress
+}
+
+// NewChange does nothing before Step. Close must follow.
+func (m *Mover) NewChange(r Request) *Change { return &Change{Mover: m, request: r} }
+
+// Step waits a moment, carries the change on, and tells how far it has come.
+func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
+	if c.began.IsZero() {
+		err = c.begin(ctx)
+	} else {
+		_ = c.cluster.AwaitEpoch(ctx, c.cluster.View().Number+1, run.Now().Add(2*pollAfter(run.Since(c.began))))
+	}
+	if err = cmp.Or(err, run.Ended(ctx)); err == nil && !c.agreed {
+		err = c.agreeIfGathered(ctx)
+	}
+	v := c.cluster.View()
+	if err == nil && c.agreed {
+		done, err = c.ended(v)
+	}
+	switch {
+	case err != nil && ctx.Err() != nil && c.agreed:
+		return c.progress, false, fmt.Errorf("%w; the change goes on until it ends or DB.AbortChange is called%s", err, c.waits())
+	case err != nil && ctx.Err() != nil:
+		return c.progress, false, fmt.Errorf("%w%s", err, c.waits())
+	case err != nil:
+		return c.progress, false, err
+	case done:
+		c.note(c.survey(ctx, v))
+		p = Progress{Partitions: c.progress.Total, Total: c.progress.Total, Received: c.progress.Received, Bytes: c.progress.Bytes}
+		return p, true, c.spread(ctx)
+	}
+	s := c.survey(ctx, v)
+	if ctx.Err() == nil {
+		c.note(s)
+	}
+	if c.Insist && slices.ContainsFunc(c.remaining(v), func(id string) bool {
+		return s.reports[v.Ring.Index(id)].Dead && !v.Standing(v.Ring.Index(id)).Lost
+	}) {
+		err = c.agree(ctx)
+	}
+	return c.progress, false, err
+}
+
+func (c *Change) waits() string {
+	if c.progress.Waiting == "" {
+		return ""
+	}
+	return "; " + c.progress.Waiting
+}
+
+// note takes in a survey. Between moves the figures are those of the last one.
+func (c *Change) note(s *survey) {
+	p := s.progress()
+	if s.Move == nil {
+		p.Total = c.progress.Total
+		for i := range s.told {
+			if r := &s.told[i]; r.Move > c.since {
+				p.add(r)
+			}
+		}
+		p.Total = max(p.Total, p.Partitions)
+	}
+	c.progress = p
+}
+
+// Close lets go of the nodes that were held. Those that have come then join by themselves.
+func (c *Change) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, id := range c.holding {
+		i := slices.Index(c.mu.holds, id)
+		c.mu.holds = slices.Delete(c.mu.holds, i, i+1)
+	}
+	c.holding = nil
+}
+
+func (c *Change) begin(ctx context.Context) error {
+	c.began = run.Now()
+	v, err := c.view()
+	if err == nil {
+		_, _, err = c.request.Plan(v.Epoch)
+	}
+	if err = cmp.Or(run.Ended(ctx), err); err != nil {
+		return err
+	}
+	c.since = cmp.Or(v.MoveID(), v.Number+1) - 1
+	for _, id := range c.request.Remove {
+		c.removed = append(c.removed, v.Members[v.Ring.Index(id)].UID)
+	}
+	if c.request.Add == nil {
+		return nil
+	}
+	if !c.cluster.Listens() {
+		return errs.Invalidf("no node can join this one, which has no Options.Listen; open it with an address")
+	}
+	_, away, err := c.look(ctx, c.request.Remove)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	c.holding = c.request.added()
+	c.mu.holds = append(c.mu.holds, c.holding...)
+	c.mu.Unlock()
+	err = c.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
+			return nil, nil
+		}
+		return refusal(v.WithHolds(c.store.Self.UID, distinct(append(ownHolds(v), c.holding...))))
+	})
+	if errors.Is(err, topology.ErrOlderMembers) && len(away) > 0 {
+		err = fmt.Errorf("%w; remove the dead ones first, by a change without Add", err)
+	}
+	return err
+}
+
+// agreeIfGathered sets the goals, once all nodes that are to be added can take data.
+func (c *Change) agreeIfGathered(ctx context.Context) error {
+	v, gathered := c.cluster.View(), true
+	var s *survey
+	for _, id := range c.holding {
+		i := v.Ring.Index(id)
+		switch {
+		case v.Self < 0, i < 0 && !v.OnHold(id), i >= 0 && v.Standing(i).Leaving:
+			return errs.Aborted
+		case i >= 0 && s == nil:
+			s = c.survey(ctx, v)
+		}
+		gathered = gathered && i >= 0 && s.reports[i].Fit()
+	}
+	if !gathered {
+		return nil
+	}
+	return c.agree(ctx)
+}
+
+func (c *Change) agree(ctx context.Context) error {
+	s, away, err := c.look(ctx, c.remaining(c.cluster.View()))
+	if err == nil && s.unsure(s.Ring, away).Len() > s.unsure(s.Ring, nil).Len() {
+		_, err = refusal(nil, topology.ErrMajorityLost)
+	}
+	if err != nil {
+		return err
+	}
+	err = c.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+		goals := c.goals(v)
+		goals.Lose = slices.DeleteFunc(slices.Clone(away), func(id string) bool { return !slices.Contains(goals.Leave, id) })
+		if v.Pursues(goals) {
+			return nil, nil
+		}
+		return refusal(v.WithChange(goals))
+	})
+	if c.cluster.View().Self < 0 { // it has all gone very fast
+		err = nil
+	}
+	c.agreed = c.agreed || err == nil
+	return err
+}
+
+// remaining are the members that are to be removed and are still there. A node that has joined
+// under such a name since is another one.
+func (c *Change) remaining(v *cluster.View) (ids []string) {
+	for _, uid := range c.removed {
+		if n := v.Node(v.Successor(uid)); n != nil {
+			ids = append(ids, n.ID)
+		}
+	}
+	return ids
+}
+
+func (c *Change) goals(v *cluster.View) topology.Change {
+	goals := c.request.goals(v.Epoch)
+	goals.Leave = c.remaining(v)
+	return goals
+}
+
+// ended reports whether the goals are reached. An empty request ends when all others have.
+func (c *Change) ended(v *cluster.View) (done bool, err error) {
+	goals := c.goals(v)
+	if !v.Pursues(goals) {
+		return false, errs.Aborted
+	}
+	done = goals.N == 0 || v.Ring.N() == goals.N && v.Target().N() == goals.N
+	for _, g := range goals.Goals {
+		done = done && v.AtGoal(v.Ring.Index(g.ID))
+	}
+	for _, id := range goals.Leave { // a node that is out cannot watch the others go
+		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
+	}
+	if goals.N == 0 && goals.Goals == nil && c.removed == nil {
+		done = v.Settled()
+	}
+	if !done && v.Self < 0 {
+		return false, c.cluster.NotReady()
+	}
+	return done, nil
+}
+
+// Finish takes all steps of the change, and closes it.
+func (c *Change) Finish(ctx context.Context) error {
+	defer c.Close()
+	for {
+		if _, done, err := c.Step(ctx); done || err != nil {
+			return err
+		}
+	}
+}
+
+// Leave removes this node, unless it is no member any more.
+func (m *Mover) Leave(ctx context.Context) error {
+	switch v := m.cluster.View(); {
+	case v != nil && v.Alone():
+		return errs.Invalidf("the only member cannot leave, since nobody would have the data; Close it, or let another node join first")
+	case v != nil && v.Self < 0:
+		return m.spread(ctx)
+	}
+	return m.NewChange(Request{Remove: []string{m.store.Self.ID}}).Finish(ctx)
+}

@@ -1,0 +1,76 @@
+package move
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// A Config has what concerns changes of members.
+type Config struct {
+	// Options are this node's, of this start.
+	Options Options
+	// BytesPerSecond caps what this node pulls; 0 is no cap.
+	BytesPerSecond int64
+	// Reads counts the reads of clients so far. The store knows of their writes.
+	Reads func() uint64
+	// Moved is an event. It must not block.
+	Moved func(Progress)
+}
+
+// A Mover does one node's part in changes.
+type Mover struct {
+	// Counts are for kvstore.Metrics.
+	Counts struct{ BytesIn, BytesOut atomic.Uint64 }
+
+	life    *run.Life
+	store   *store.Store
+	cluster *cluster.Cluster
+	hints   *hints.Hints
+	cfg     Config
+
+	promised atomic.Uint64 // a stamp that this node has durably promised for a Pull
+
+	mu struct {
+		sync.Mutex
+		meter     meter
+		holds     []string             // nodes that running calls wait for, once for each call
+		silent    map[uint64]time.Time // since when members have not answered, by UID
+		departing time.Time            // since when this node takes no calls
+		full      time.Time            // when it last had no room for what it pulled
+		reads     uint64               // Config.Reads at the time sampled
+		sampled   time.Time
+		readAt    time.Time // when it was last seen to rise
+	}
+}
+
+// New registers the handlers.
+func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
+	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg}
+	cl.HandleLater(replica.OpPull, m.servePull)
+	cl.HandleAll(replica.OpReport, m.ownReport)
+	return m
+}
+
+// Start begins the background work.
+func (m *Mover) Start() {
+	m.life.Go(m.driveLoop)
+	m.life.Go(m.pullLoop)
+	m.life.Go(m.applyOptions)
+}
+
+// awaitNext waits for an epoch after that of v, which may be nil, or until the given time. It
+// reports false when the node stops.
+func (m *Mover) awaitNext(v *cluster.View, until time.Time) bool {
+	if v == nil {
+		return m.life.Pause(pollSoon + m.store.Self.Jitter())
+	}
+	_ = m.cluster.AwaitEpoch(m.life.Context(), v.Number+1, until)
+	return !m.life.Stopped()
+}

@@ -1,0 +1,105 @@
+package move
+
+import (
+	"bytes"
+	"encoding/json"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+// Options are those of a node that a change can override. Each acts only where it differs from
+// the node's last start, so a restart with the same configuration undoes no change. They are
+// stored as JSON.
+type Options struct {
+	Zone, DataCenter string
+	Weight           float64
+	N                int // 0 if it was not given
+}
+
+// optionsRetry is the pause before new options are proposed again.
+const optionsRetry = 5 * time.Second
+
+// last gives the options that were last put into effect. Version 0.1.0 stored none, but did not
+// start with others than the epoch had.
+func (m *Mover) last(v *cluster.View) (o Options) {
+	switch self := v.Members[v.Self]; {
+	case json.Unmarshal(m.store.Keys.Get(store.KeyOptions), &o) == nil:
+		return o
+	case v.Format() == 1:
+		return Options{self.Zone, self.DataCenter, self.Weight, v.Ring.N()}
+	}
+	return m.cfg.Options
+}
+
+// wanted is the goal that this node's options ask for.
+func (m *Mover) wanted(v *cluster.View, last Options) topology.Change {
+	o, goal := m.cfg.Options, v.Standing(int(v.Self)).Goal
+	if o.Zone != last.Zone {
+		goal.Zone = o.Zone
+	}
+	if o.Weight != last.Weight {
+		goal.Weight = o.Weight
+	}
+	if goal.DataCenter = o.DataCenter; v.Standing(int(v.Self)).Leaving || goal == v.Standing(int(v.Self)).Goal {
+		return topology.Change{}
+	}
+	return topology.Change{Goals: []ring.Node{goal}}
+}
+
+// CheckOptions refuses new options that cannot be put into effect at a member.
+func (m *Mover) CheckOptions(v *cluster.View) error {
+	last, n := m.last(v), m.cfg.Options.N
+	if n != 0 && n != last.N && n != v.Ring.N() && n != v.GoalN {
+		return errs.Invalidf("Options.N is %d, but the cluster was formed with, or changed to, %d, which only DB.Change changes; leave N out", n, v.Ring.N())
+	}
+	if wanted := m.wanted(v, last); wanted.Goals != nil {
+		if _, err := v.WithChange(wanted); err != nil {
+			return errs.Invalidf("Options.DataCenter, Zone, Weight or Proxy are not those of the last start: %w", err)
+		}
+	}
+	return nil
+}
+
+// applyOptions has the members agree on what is new in this node's options, and then stores them.
+func (m *Mover) applyOptions() {
+	v := m.cluster.View()
+	for ; v == nil; v = m.cluster.View() {
+		if !m.awaitNext(nil, run.Forever) {
+			return
+		}
+	}
+	if v.Self < 0 {
+		return
+	}
+	ctx, last := m.life.Context(), m.last(v)
+	for told := false; ; {
+		var err error
+		if m.wanted(v, last).Goals != nil || m.cfg.Options.Zone != last.Zone || m.cfg.Options.Weight != last.Weight {
+			if m.cluster.AwaitReady(ctx) != nil {
+				return
+			}
+			err = m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+				if wanted := m.wanted(v, last); wanted.Goals != nil {
+					return v.WithChange(wanted)
+				}
+				return nil, nil
+			})
+			if err != nil && !told && !m.life.Stopped() {
+				told = true
+				m.life.Logger.Warn("kvstore: the new Zone, Weight or Proxy is not in effect yet", "err", err)
+			}
+		}
+		if b, _ := json.Marshal(m.cfg.Options); err == nil && !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
+			err = m.store.Keys.Set(store.Bytes(store.KeyOptions, b))
+		}
+		if err == nil || !m.life.Pause(optionsRetry) {
+			return
+		}
+	}
+}

@@ -1,0 +1,66 @@
+package move
+
+import (
+	"cmp"
+	"time"
+
+	"example.com/kvstore/internal/run"
+)
+
+const (
+	// pageBytes is the size of a page, and busyPageBytes that while clients are at work: a call
+	// may have to wait for one page, on a core or on a connection.
+	pageBytes, busyPageBytes = 1 << 20, 64 << 10
+	// While clients are at work, a move gets one part in busyShare of the time.
+	busyShare = 10
+	// readsFor is how long after a read clients count as being at work.
+	readsFor = time.Second
+	// pageLooks bounds the records that are looked at for one page.
+	pageLooks = 1 << 16
+	// assumedRate is the bytes a second that Takes reckons with for one node under load.
+	assumedRate = 8 << 20
+)
+
+// busy reports whether clients are at work on this node.
+func (m *Mover) busy() bool {
+	reads := m.cfg.Reads()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if now := run.Now(); reads != m.mu.reads {
+		if now.Sub(m.mu.sampled) < readsFor { // else nobody knows when they were
+			m.mu.readAt = now
+		}
+		m.mu.reads = reads
+	}
+	m.mu.sampled = run.Now()
+	return run.Since(m.mu.readAt) < readsFor || m.store.Throttle.Busy()
+}
+
+// pageSize is the most that this node wants to send or get at once.
+func (m *Mover) pageSize() uint64 {
+	if m.busy() {
+		return busyPageBytes
+	}
+	return pageBytes
+}
+
+// pauseAfter is how long a move should rest after it took a core of this node for worked.
+func (m *Mover) pauseAfter(worked time.Duration) time.Duration {
+	if !m.busy() {
+		return 0
+	}
+	return min(worked*(busyShare-1), time.Second)
+}
+
+// Takes estimates how long a node takes to pull so many bytes while clients are at work.
+func (m *Mover) Takes(bytes int64) time.Duration {
+	return atRate(bytes, min(cmp.Or(m.cfg.BytesPerSecond, assumedRate), assumedRate)).Round(time.Second) + time.Second
+}
+
+// atRate is how long bytes take at a rate; 0 is any rate.
+func atRate(bytes, perSecond int64) time.Duration {
+	if perSecond == 0 {
+		return 0
+	}
+	return time.Duration(min(float64(bytes)/float64(perSecond), 1e9) * float64(time.Second))
+}

@@ -1,0 +1,147 @@
+package move
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// A cursor is how far the pull of one partition has come.
+type cursor struct {
+	next uint64 // the first token that is missing
+	done bool
+	// horizon has the highest promise of the old owners, and the lowest horizon of those that have
+	// sent whole pages.
+	horizon replica.Horizon
+}
+
+// A page is what the old owners together have in a range of tokens.
+type page struct {
+	partition int
+	after     cursor              // behind this page
+	records   []replica.KeyRecord // in the order of a scan, each key once
+	bytes     int                 // of the messages
+	pause     time.Duration       // that the owners ask for
+}
+
+// sources are the old owners of partition p in the order in which they are asked. The first one
+// sends the bulk: this node if it is one, else a near one, and of those one that gives p up.
+func sources(v *cluster.View, p int) []cluster.Target {
+	lost := func(t cluster.Target) bool { return v.Standing(v.Ring.Index(t.ID)).Lost }
+	rank := func(t cluster.Target) int {
+		switch {
+		case t.Local():
+			return 0
+		case t.Near && t.Outgoing:
+			return 1
+		}
+		return 1 + t.Rank()
+	}
+	all := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return t.Incoming || lost(t) })
+	slices.SortStableFunc(all, func(a, b cluster.Target) int { return cmp.Compare(rank(a), rank(b)) })
+	if !defences.PullAll {
+		return all[:min(len(all), 1)]
+	}
+	return all
+}
+
+// fetch gets the page of partition p at a cursor. The first source sends all its records. Behind
+// its horizon all owners are proven to be equal, so the others send only what they have above it
+// and the first has not.
+func (x *pass) fetch(p int, at cursor) (*page, error) {
+	_, hi := x.view.Tokens(p)
+	q := replica.Pull{Epoch: x.view.Number, Lo: at.next, Hi: hi, Bytes: x.pageSize()}
+	if x.cfg.BytesPerSecond > 0 {
+		q.Bytes = min(q.Bytes, uint64(x.cfg.BytesPerSecond))
+	}
+	if x.damaged.Has(p) {
+		q.Promise = x.loss.UpTo
+	}
+	pg, from := &page{partition: p, after: at}, sources(x.view, p)
+	if len(from) == 0 {
+		pg.after.horizon.Recorded = 0
+	}
+	for _, source := range from {
+		if !source.Local() && x.cluster.View().Reach(source.UID) == nil { // before the bulk is sent in vain
+			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
+		}
+	}
+	var more []replica.KeyRecord
+	for i, source := range from {
+		got, err := x.ask(source.Node, q, pg)
+		if err != nil {
+			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, err)
+		}
+		h := &pg.after.horizon
+		if q.Hi, h.Promised = got.End, max(h.Promised, got.Horizon.Promised); i > 0 {
+			more = append(more, got.Records...)
+			continue
+		}
+		q.Above, h.Recorded = got.Horizon.Recorded, min(h.Recorded, got.Horizon.Recorded)
+		for j := 0; j < len(got.Records) && len(from) > 1; j++ {
+			if r := &got.Records[j]; r.Dot.Stamp > q.Above {
+				q.Have = replica.AppendHave(q.Have, lsm.Token(r.Key), r)
+			}
+		}
+		if !source.Local() {
+			pg.records = got.Records
+		}
+	}
+	pg.after.next, pg.after.done = q.Hi+1, q.Hi == hi
+	return pg, pg.merge(more, q.Hi)
+}
+
+// ask gets one source's answer, and charges it to the page.
+func (x *pass) ask(source *cluster.Node, q replica.Pull, pg *page) (replica.Pulled, error) {
+	var a cluster.Answer
+	if q.To, q.Stamp = source.UID, x.store.Clock.Now(); source.Local() {
+		q.Above = x.store.Horizons.At(pg.partition).Recorded
+		head, records, err := x.readPage(x.view, &q, nil)
+		a = cluster.Answer{Body: append(head, records...), Err: err}
+	} else {
+		a = x.cluster.AskWhileUp(source.UID, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
+		pg.bytes += len(a.Body)
+	}
+	got, err := cluster.Decode(a, replica.DecodePulled)
+	if err == nil && (got.End < q.Lo || got.End > q.Hi) {
+		err = replica.ErrMalformed
+	}
+	pg.pause += min(max(got.Pause, 0), time.Second)
+	return got, err
+}
+
+// merge joins more records into the page, and leaves out all behind the token end.
+func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
+	if len(more) > 0 {
+		order := func(a, b replica.KeyRecord) int { return store.CompareKeys(a.Key, b.Key) }
+		slices.SortStableFunc(more, order)
+		rest, all := pg.records, make([]replica.KeyRecord, 0, len(pg.records)+len(more))
+		for _, r := range more {
+			n, found := slices.BinarySearchFunc(rest, r, order)
+			if found {
+				n++
+			}
+			all, rest = append(all, rest[:n]...), rest[n:]
+			if last := len(all) - 1; last < 0 || !bytes.Equal(all[last].Key, r.Key) {
+				all = append(all, r)
+			} else if all[last].Record, err = replica.Join(all[last].Record, r.Record); err != nil {
+				return err
+			}
+		}
+		pg.records = append(all, rest...)
+	}
+	for n := len(pg.records); n > 0 && lsm.Token(pg.records[n-1].Key) > end; n-- {
+		pg.records = pg.records[:n-1]
+	}
+	return nil
+}

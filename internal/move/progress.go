@@ -1,0 +1,87 @@
+package move
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+// A Progress is how far the changes have come. Its fields are those of kvstore.Progress.
+type Progress struct {
+	Partitions, Total int
+	Received, Bytes   int
+	Rate              int64
+	Left              time.Duration
+	Waiting           string
+}
+
+// A meter measures what this node has pulled in one move, since its start.
+type meter struct {
+	move                       uint64
+	began                      time.Time
+	partitions, records, bytes int64
+	unsaved                    int // of the partitions: not durable yet
+	stuck                      string
+}
+
+// tell puts the measures into a report.
+func (t *meter) tell(r *replica.Report, v *cluster.View, pending ring.Set) {
+	r.Move, r.Pulls, r.Pending = v.MoveID(), uint64(v.Pulls.Len()), uint64(pending.Len())
+	if v.Move == nil {
+		r.Move, r.Pulls = t.move, uint64(t.partitions)
+	}
+	if t.move != r.Move {
+		return
+	}
+	r.Records, r.Bytes = uint64(t.records), uint64(t.bytes)
+	if took := run.Since(t.began); r.Pending > 0 && took > 0 {
+		r.Pending -= min(r.Pending, uint64(t.unsaved))
+		r.Rate, r.Stuck = uint64(float64(t.bytes)/took.Seconds()), t.stuck
+		if t.partitions > 0 {
+			r.Left = took / time.Duration(t.partitions) * time.Duration(r.Pending)
+		}
+	}
+}
+
+func (m *Mover) measure(f func(*meter)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	f(&m.mu.meter)
+}
+
+func (p *Progress) add(r *replica.Report) {
+	p.Partitions += int(r.Pulls - r.Pending)
+	p.Received += int(r.Records)
+	p.Bytes += int(r.Bytes)
+	p.Rate += int64(r.Rate)
+	p.Left = max(p.Left, r.Left)
+}
+
+// Progress asks all members how far they are.
+func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
+	return m.survey(ctx, v).progress()
+}
+
+func (s *survey) progress() (p Progress) {
+	_, p.Waiting = s.Advance(s.reports, 0)
+	expelled := slices.ContainsFunc(s.Standings, func(s topology.Standing) bool { return s.Expelled })
+	if !expelled && s.unsure(s.Ring, nil).Len() > 0 {
+		p.Waiting = "an owner has lost data that only a removed member has: start that one, or see DB.ForceRecoverWithDataLoss"
+	}
+	for i := 0; i < len(s.told) && s.Move != nil; i++ {
+		if p.add(&s.told[i]); p.Waiting == "" && s.told[i].Stuck != "" {
+			p.Waiting = fmt.Sprintf("%s: %s", s.Nodes[i].ID, s.told[i].Stuck)
+		}
+	}
+	for partition := range s.InMove.All() {
+		p.Total += len(s.Pullers(partition))
+	}
+	return p
+}

@@ -1,0 +1,237 @@
+package store
+
+import (
+	"cmp"
+	"encoding/binary"
+	"iter"
+	"slices"
+	"sync/atomic"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+// Moves is this directory's part in moving data. A partition goes through these states:
+//
+//	        move begins           Ingest, Received           commit
+//	empty ──────────────> gained ─────────────────> received ──────> owned
+//	  ▲                     │ cancel                    │ cancel       │ moves away
+//	  └── DropLeftover ── leftover <────────────────────┴──────────────┘
+//
+// One that is gained while it is leftover is neither read nor written before the drop: its
+// records may have been deleted and purged at the owners since (rule: drop-first).
+//
+// Only one goroutine may call Ingest, Received and DropLeftover.
+type Moves struct {
+	store *Store
+	state atomic.Pointer[moveState] // nil in format 1; Store.changing guards writes
+}
+
+// A moveState is immutable, and durable together with its epoch.
+//
+//	Place.MoveID 8 | leftover, a bit each | received, a bit each
+type moveState struct {
+	place              *Place
+	leftover, received ring.Set
+}
+
+func (st *moveState) settings() []Setting {
+	if st == nil {
+		return nil
+	}
+	none := st.place.Ring.NewSet()
+	b := binary.LittleEndian.AppendUint64(nil, st.place.MoveID())
+	return []Setting{{keyMoves, slices.Concat(b, none.Union(st.leftover), none.Union(st.received))}}
+}
+
+// load reads the state. If that was lost, anything but what is owned may be left over.
+func (m *Moves) load(place *Place) {
+	if place.Format() == 1 {
+		return
+	}
+	st := &moveState{place: place, leftover: place.Ring.Select(func(p int) bool { return !place.Owned.Has(p) })}
+	b, size := m.store.Keys.Get(keyMoves), len(place.Owned)
+	if len(b) == 8+2*size && binary.LittleEndian.Uint64(b) == place.MoveID() {
+		saved := ring.Set(b[8 : 8+size])
+		if m.store.Damage.KeysLost() { // it may be an older one
+			saved = saved.Union(st.leftover.Without(place.Held))
+		}
+		st.leftover, st.received = st.leftover.Intersect(saved), b[8+size:]
+	}
+	m.state.Store(st)
+	m.store.Fence.HasData()
+}
+
+// enter gives the state for a new epoch, and the partitions that the node begins to gain in it.
+// These get the move's promise, and must start without a horizon. old may be nil, and any number
+// of epochs may lie between the two. Store.changing is held.
+func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err error) {
+	s, before := m.store, cmp.Or(m.state.Load(), &moveState{})
+	st, gains = &moveState{place: place}, place.Gains()
+	switch {
+	case old == nil:
+	case old.Move != nil && old.MoveID() == place.MoveID():
+		st.leftover, st.received, gains = before.leftover, before.received, nil
+	default:
+		if st.leftover = before.leftover.Union(old.Held).Without(place.Owned); !defences.DropFirst {
+			st.leftover = nil
+		}
+		if place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls {
+			s.life.Logger.Error("kvstore: this directory does not remember getting data that moved to it; the other owners bring it back")
+			if err := s.tree.Doubt(0, LastToken, false); err != nil {
+				return nil, nil, errs.FromEngine(err)
+			}
+			s.Damage.announce()
+		}
+	}
+	if gains.Len() > 0 {
+		s.Horizons.table.Load().promised.raise(gains, place.Move.Stamp)
+	}
+	s.Fence.HasData()
+	return st, gains, nil
+}
+
+// checkRead fails unless the node has held the tokens without a break since the state before.
+// A read that overlapped a drop would answer "not found".
+func (m *Moves) checkRead(before *moveState, lo, hi uint64) error {
+	now := m.state.Load()
+	if now == nil {
+		return nil
+	}
+	before = cmp.Or(before, now)
+	for r, p := now.place.Ring, now.place.Ring.Partition(lo); p <= r.Partition(hi); p++ {
+		switch stays := before.place.Owned.Has(p) && now.place.Owned.Has(p); {
+		case !now.place.Held.Has(p), r.Changed(p) > before.place.Number && !stays:
+			return errs.Stale
+		case before.leftover.Has(p):
+			return errs.NotReady
+		}
+	}
+	return nil
+}
+
+// Leftover are the partitions that wait for DropLeftover.
+func (m *Moves) Leftover() ring.Set {
+	if st := m.state.Load(); st != nil {
+		return st.leftover
+	}
+	return nil
+}
+
+// Pending are the partitions that the node has yet to pull in the given epoch, or to pull again
+// because it lost some of them.
+func (m *Moves) Pending(place *Place) ring.Set {
+	st := m.state.Load()
+	if st == nil || st.place.MoveID() != place.MoveID() {
+		return place.Pulls
+	}
+	return place.Pulls.Without(st.received).Union(place.Gains().Intersect(m.store.Damage.Incomplete()))
+}
+
+// DropLeftover removes the records of partitions that have moved away, or never finished coming.
+func (m *Moves) DropLeftover() error {
+	s, st := m.store, m.state.Load()
+	if st == nil || st.leftover.Len() == 0 || st.place.Self < 0 { // it may be the last copy of something
+		return nil
+	}
+
+	if err := s.tree.DropRanges(st.place.spans(st.leftover)); err != nil {
+		return errs.FromEngine(err)
+	}
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	if st.leftover.Overlaps(s.Place().Owned) { // enter has doubted them meanwhile, and a drop clears doubts
+		if err := s.tree.Doubt(0, LastToken, false); err != nil {
+			return errs.FromEngine(err)
+		}
+		s.Damage.announce()
+	}
+	if _, err := s.replaceCausalActor(); err != nil {
+		return err
+	}
+	next := *m.state.Load()
+	next.leftover = next.leftover.Without(st.leftover)
+	return m.saveLocked(&next, nil)
+}
+
+// spans gives the ranges of tokens that the partitions make up.
+func (pl *Place) spans(partitions ring.Set) iter.Seq2[uint64, uint64] {
+	return func(yield func(lo, hi uint64) bool) {
+		var first uint64
+		for p := range partitions.All() {
+			lo, hi := pl.Tokens(p)
+			if !partitions.Has(p - 1) {
+				first = lo
+			}
+			if !partitions.Has(p+1) && !yield(first, hi) {
+				return
+			}
+		}
+	}
+}
+
+// Ingest writes pulled records, in the order of a scan, directly into tables. They must be of
+// partitions that place gains. These have no horizon, so no record has to be judged; and if the
+// move is cancelled meanwhile, they are dropped next. If it fails, some may be stored.
+func (m *Moves) Ingest(place *Place, records iter.Seq[*replica.KeyRecord]) error {
+	gains, bad := place.Gains().Without(m.Leftover()), error(nil)
+	err := m.store.tree.Ingest(func(yield func(lsm.Record) bool) {
+		for r := range records {
+			rec, err := engineRecord(r)
+			if bad = cmp.Or(err, m.store.Clock.ObserveRecord(&r.Record)); !gains.Has(place.Ring.Partition(rec.Token)) {
+				bad = errs.NotOwner
+			}
+			if bad != nil || !yield(rec) {
+				return
+			}
+		}
+	})
+	return cmp.Or(bad, errs.FromEngine(err))
+}
+
+// Received records that the node has all that the old owners had of some partitions. It takes
+// over their promises, and their horizons as far as it has refused what lies behind them. What it
+// had lost of them, in loss, is healed. It fails if more was lost since the pull began.
+func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Loss, began Moment) error {
+	s, t := m.store, m.store.Horizons.current()
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	next := *m.state.Load()
+	if next.place.MoveID() == place.MoveID() {
+		began.Epoch = next.place.Number // other epochs do not concern the move
+	}
+	if err := s.Unchanged(began); err != nil {
+		return err
+	}
+	done := place.Ring.NewSet()
+	for p, h := range horizons {
+		if done.Add(p); !place.Owned.Has(p) {
+			t.promised[p].Store(max(t.promised[p].Load(), h.Promised))
+			t.recorded[p].Store(min(h.Recorded, place.Move.Stamp))
+		}
+	}
+	gains := done.Without(place.Owned)
+	next.received = next.received.Union(done)
+	s.passage.Drain()
+	err := m.saveLocked(&next, t.settings(gains, nil))
+	if healed := clip(place, loss.ranges, gains); err == nil && healed != nil {
+		err = errs.FromEngine(s.tree.Healed(healed...))
+	}
+	if err != nil {
+		t.forget(gains)
+	} else if s.Damage.Replacing() {
+		s.Damage.refuseWrites(place)
+	}
+	return err
+}
+
+func (m *Moves) saveLocked(next *moveState, more []Setting) error {
+	if err := m.store.Keys.Set(append(next.settings(), more...)...); err != nil {
+		return errs.FromEngine(err)
+	}
+	m.state.Store(next)
+	return nil
+}

@@ -1,0 +1,106 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/inspect"
+	"example.com/kvstore/internal/move"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/ring"
+)
+
+// A Plan tells what a Change would do.
+type Plan struct {
+	// Epoch is the one that the plan starts from.
+	Epoch uint64
+	// Moves are replicas that change place: an empty From is an additional one, an empty
+	// To one that is given up.
+	Moves []ring.Move
+	// Bytes is what would be moved, as far as this node can tell: by the size of its own
+	// partitions. It is 0 at a node that owns none.
+	Bytes int64
+	// Duration is a rough estimate for a cluster under load. An idle one is many times faster.
+	Duration time.Duration
+	// Members are those before and after, by ID.
+	Members []PlannedMember
+	// AtRisk says in sentences what the change endangers, and which wishes the members
+	// then cannot meet.
+	AtRisk []string
+}
+
+// A PlannedMember is what one member owns before and after a change.
+type PlannedMember struct {
+	ID            string
+	Before, After int // partitions
+	Dead          bool
+}
+
+// Plan tells what a change of the members would move, together with those that have not
+// ended yet, and changes nothing. A change that makes no sense is ErrInvalid.
+func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
+	if err := db.enter(ctx); err != nil {
+		return Plan{}, err
+	}
+	defer db.life.Calls.Leave()
+	if err := cmp.Or(run.Ended(ctx), change.checkNames()); err != nil {
+		return Plan{}, err
+	}
+	v := db.cluster.View()
+	if v == nil {
+		return Plan{}, db.cluster.NotReady()
+	}
+	after, report, err := (*move.Request)(&change).Plan(v.Epoch)
+	if err != nil {
+		return Plan{}, err
+	}
+	p := Plan{Epoch: v.Number, Moves: report.Moves, Members: planned(v, after), AtRisk: append(report.Unmet, inspect.Risks(v, after, change.Remove)...)}
+	size, gets := db.inspect.PartitionBytes(v), map[string]int64{}
+	for _, m := range p.Moves {
+		if m.To != "" {
+			p.Bytes += size
+			gets[m.To] += size
+		}
+		p.Duration = max(p.Duration, db.move.Takes(gets[m.To]))
+	}
+	return p, nil
+}
+
+// planned counts what each member owns before and after. after has all of them.
+func planned(v *cluster.View, after *ring.Ring) []PlannedMember {
+	members := make([]PlannedMember, len(after.Nodes()))
+	for i, n := range after.Nodes() {
+		j := v.Ring.Index(n.ID)
+		members[i] = PlannedMember{ID: n.ID, Dead: j >= 0 && v.Nodes[j].Dead}
+	}
+	for p := range after.Partitions() {
+		for _, i := range v.Ring.Owners(p) {
+			members[after.Index(v.Nodes[i].ID)].Before++
+		}
+		for _, i := range after.Owners(p) {
+			members[i].After++
+		}
+	}
+	return members
+}
+
+// String is a table.
+func (p Plan) String() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "from epoch %d: %d replicas move, about %d bytes in %v\n", p.Epoch, len(p.Moves), p.Bytes, p.Duration)
+	for _, m := range p.Members {
+		fmt.Fprintf(&b, "  %-20s %6d partitions, then %6d", m.ID, m.Before, m.After)
+		if m.Dead {
+			b.WriteString(", dead")
+		}
+		b.WriteByte('\n')
+	}
+	for _, s := range p.AtRisk {
+		fmt.Fprintf(&b, "  at risk: %s\n", s)
+	}
+	return b.String()
+}

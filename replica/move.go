@@ -1,0 +1,180 @@
+package replica
+
+import (
+	"encoding/binary"
+	"time"
+)
+
+const (
+	// OpPull asks an old owner for a page of a moving partition: a Pull, answered by a Pulled.
+	OpPull Op = 48
+	// OpReport asks a member how far it is with a change. The request is a read request whose
+	// key is ignored; the answer is a Report.
+	OpReport Op = 49
+)
+
+// A Pull asks for the records with tokens from Lo to Hi, which lie in one partition.
+//
+//	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | above 8 | promise 8 | bytes 8 | (token 8 | sum 8)*
+type Pull struct {
+	To, Epoch, Stamp uint64 // as in a Request
+	Lo, Hi           uint64
+	// Above is a horizon; records at or below it are left out.
+	Above uint64
+	// Promise is what the owner must promise first, since the asker lost data; or 0.
+	Promise uint64
+	// Bytes is the size of the page that is wanted.
+	Bytes uint64
+	// Have lists, by ascending tokens, records to leave out. See AppendHave.
+	Have []byte
+}
+
+const pullHead, haveSize = 8 * 8, 16
+
+// Append encodes the message.
+func (q *Pull) Append(dst []byte) []byte {
+	return append(appendWords(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes), q.Have...)
+}
+
+// DecodePull decodes what Append made. Have aliases b.
+func DecodePull(b []byte) (Pull, error) {
+	if len(b) < pullHead || len(b)%haveSize != 0 || word(b, 3) > word(b, 4) {
+		return Pull{}, ErrMalformed
+	}
+	return Pull{word(b, 0), word(b, 1), word(b, 2), word(b, 3), word(b, 4), word(b, 5), word(b, 6), word(b, 7), b[pullHead:]}, nil
+}
+
+// AppendHave adds a record to Pull.Have.
+func AppendHave(dst []byte, token uint64, r *KeyRecord) []byte {
+	return appendWords(dst, token, r.sum())
+}
+
+// Has reports whether the asker has a record. Tokens must ascend from call to call, since what
+// lies before them is taken off Have.
+func (q *Pull) Has(token uint64, r *KeyRecord) bool {
+	for len(q.Have) > 0 && word(q.Have, 0) < token {
+		q.Have = q.Have[haveSize:]
+	}
+	for b := q.Have; len(b) > 0 && word(b, 0) == token; b = b[haveSize:] {
+		if word(b, 1) == r.sum() {
+			return true
+		}
+	}
+	return false
+}
+
+// sum tells the records of one token apart. A plain one is named by its dot, and actors are random.
+func (r *KeyRecord) sum() uint64 {
+	if r.Causal {
+		d := r.Digest()
+		return word(d[:], 0)
+	}
+	return r.Dot.Stamp + r.Dot.Actor
+}
+
+// A Pulled is one page.
+//
+//	reply head | end 8 | promised 8 | recorded 8 | pause 8, nanoseconds | count 8 | record*, as in a Batch
+type Pulled struct {
+	Reply
+	// End is the last token that the page covers.
+	End uint64
+	// Horizon is the owner's.
+	Horizon Horizon
+	// Pause is how long the asker should wait, for the sake of the owner's clients.
+	Pause   time.Duration
+	Records []KeyRecord
+}
+
+// AppendHead encodes all but the records, of which count follow.
+func (p *Pulled) AppendHead(dst []byte, count int) []byte {
+	return appendWords(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(count))
+}
+
+// AppendPulled encodes one record of a Pulled.
+func AppendPulled(dst []byte, r *KeyRecord) []byte { return appendKeyRecord(dst, r) }
+
+// DecodePulled decodes a page. Keys and values alias b.
+func DecodePulled(b []byte) (Pulled, error) {
+	head, b, err := CutReply(b)
+	if err != nil || len(b) < 5*8 || word(b, 4) > uint64(len(b)) {
+		return Pulled{}, ErrMalformed
+	}
+	p := Pulled{Reply: head, End: word(b, 0), Horizon: Horizon{word(b, 1), word(b, 2)}, Pause: time.Duration(word(b, 3))}
+	if p.Records, b, err = decodeKeyRecords(b[5*8:], int(word(b, 4))); err != nil || len(b) > 0 {
+		return Pulled{}, ErrMalformed
+	}
+	return p, nil
+}
+
+// A Report is a member's word on its part in a change, in the epoch that its head names.
+//
+//	reply head | flags 8 | pulls 8 | pending 8 | lacking 8 | records 8 | bytes 8 | rate 8 | left 8 | move 8
+//	| (length 4 | bytes) of unfit, stuck and incomplete
+//
+// Later versions may append to it.
+type Report struct {
+	Reply
+	// Keeps, Serving, Lacking and Unfit are as in a topology.Report.
+	Keeps, Serving bool
+	Lacking        uint64
+	Unfit          string
+	// Move names the move that the following is about: the present one, or else its last.
+	Move uint64
+	// Of the Pulls, the partitions that it must copy, Pending are not done.
+	Pulls, Pending uint64
+	// It has got Records in so many Bytes since its start, at Rate bytes a second.
+	Records, Bytes, Rate uint64
+	// Left is how long it expects the rest to take, or 0.
+	Left time.Duration
+	// Stuck is why its last pull failed, or "".
+	Stuck string
+	// Incomplete has a bit for each partition of which it lost data.
+	Incomplete []byte
+}
+
+// Append encodes the message.
+func (r *Report) Append(dst []byte) []byte {
+	var flags uint64
+	for i, set := range []bool{r.Keeps, r.Serving} {
+		if set {
+			flags |= 1 << i
+		}
+	}
+	dst = appendWords(r.AppendHead(dst), flags, r.Pulls, r.Pending, r.Lacking, r.Records, r.Bytes, r.Rate, uint64(r.Left), r.Move)
+	for _, s := range []string{r.Unfit, r.Stuck, string(r.Incomplete)} {
+		dst = append(binary.LittleEndian.AppendUint32(dst, uint32(len(s))), s...)
+	}
+	return dst
+}
+
+// DecodeReport decodes what Append made. Incomplete aliases b.
+func DecodeReport(b []byte) (Report, error) {
+	head, b, err := CutReply(b)
+	if err != nil || len(b) < 9*8 {
+		return Report{}, ErrMalformed
+	}
+	r := Report{Reply: head, Keeps: b[0]&1 != 0, Serving: b[0]&2 != 0, Pulls: word(b, 1), Pending: word(b, 2), Lacking: word(b, 3),
+		Records: word(b, 4), Bytes: word(b, 5), Rate: word(b, 6), Left: time.Duration(word(b, 7)), Move: word(b, 8)}
+	b = b[9*8:]
+	var parts [3][]byte
+	for i := range parts {
+		if len(b) < 4 || uint64(binary.LittleEndian.Uint32(b)) > uint64(len(b)-4) {
+			return Report{}, ErrMalformed
+		}
+		end := 4 + int(binary.LittleEndian.Uint32(b))
+		parts[i], b = b[4:end], b[end:]
+	}
+	r.Unfit, r.Stuck, r.Incomplete = string(parts[0]), string(parts[1]), parts[2]
+	return r, nil
+}
+
+func appendWords(dst []byte, words ...uint64) []byte {
+	for _, w := range words {
+		dst = binary.LittleEndian.AppendUint64(dst, w)
+	}
+	return dst
+}
+
+// word is the i-th number of 8 bytes in b.
+func word(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }
