@@ -13,13 +13,14 @@ const proposalFor = 5 * time.Second
 // Propose tries for some seconds to get next agreed, which a method of the newest epoch has
 // made. Another epoch may be agreed instead; then the caller looks at that and decides anew.
 //
-// It fails with ErrOlderMembers if next is the first epoch of format 2 and it is too early.
-func (a *Agent) Propose(now time.Time, next *Epoch) (Effects, error) {
+// It fails with ErrOlderMembers if next is the first epoch of format 2 and a member may not
+// read that, unless that one is Lost or named in despite.
+func (a *Agent) Propose(now time.Time, next *Epoch, despite ...string) (Effects, error) {
 	a.now = now
 	if a.me < 0 || !next.follows(a.Current(), a.hash) {
 		return a.effects(), nil
 	}
-	if err := a.checkUpgraded(next); err != nil {
+	if err := a.checkUpgraded(next, despite...); err != nil {
 		return a.effects(), err
 	}
 	a.proposal, a.proposed = next, now
@@ -51,10 +52,11 @@ func (a *Agent) Format() int {
 }
 
 // checkUpgraded fails if a member that e does not declare lost may not read format 2.
-func (a *Agent) checkUpgraded(e *Epoch) error {
+func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
 	var older []string
 	for i, m := range e.Members {
-		if a.Current().Format() == 1 && !e.Standing(i).Lost && !m.Is(a.cfg.Self) && (a.cfg.Upgraded == nil || !a.cfg.Upgraded(m)) {
+		counts := !e.Standing(i).Lost && !slices.Contains(despite, m.ID) && !m.Is(a.cfg.Self)
+		if a.Current().Format() == 1 && counts && (a.cfg.Upgraded == nil || !a.cfg.Upgraded(m)) {
 			older = append(older, m.ID)
 		}
 	}

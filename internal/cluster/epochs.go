@@ -125,17 +125,22 @@ var errDismissed = fmt.Errorf("%w: this node has left the cluster or was removed
 // proposeEvery is how long Propose waits. The agent tries for longer than that.
 const proposeEvery = 2 * time.Second
 
-// Propose has the members agree on next, which was made of the epoch of v; or with force, puts it
-// in force without them. It returns nil as soon as there is any epoch after v's, and Timeout if
-// there is none after some seconds. next may still be agreed then.
-func (c *Cluster) Propose(ctx context.Context, v *View, next *topology.Epoch, force bool) error {
-	m, refused, deadline := c.members, make(chan error, 1), run.Now().Add(proposeEvery)
-	m.queue(inbound{call: func(now time.Time) topology.Effects {
-		propose := m.agent.Propose
-		if force {
-			propose = m.agent.Force
-		}
-		effects, err := propose(now, next)
+// Propose has the members agree on next, which was made of the epoch of v: see topology.Agent. It
+// returns nil as soon as there is any epoch after v's, and Timeout if there is none after some
+// seconds. next may still be agreed then.
+func (c *Cluster) Propose(ctx context.Context, v *View, next *topology.Epoch, despite ...string) error {
+	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Propose(now, next, despite...) })
+}
+
+// Force is Propose without the others' agreement.
+func (c *Cluster) Force(ctx context.Context, v *View, next *topology.Epoch) error {
+	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Force(now, next) })
+}
+
+func (c *Cluster) callAgent(ctx context.Context, v *View, call func(time.Time) (topology.Effects, error)) error {
+	refused, deadline := make(chan error, 1), run.Now().Add(proposeEvery)
+	c.members.queue(inbound{call: func(now time.Time) topology.Effects {
+		effects, err := call(now)
 		refused <- err
 		return effects
 	}})

@@ -46,13 +46,13 @@ func (m *Mover) look(ctx context.Context, ids []string) (s *survey, away []strin
 		case n == looks:
 			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; start them, or if they are gone for good see DB.ForceRecoverWithDataLoss", errs.Unavailable, v.Voters())
 		}
-		_ = run.Pause(ctx, surveyWait/2)
+		_ = run.Pause(ctx, askAgain)
 	}
 }
 
 // Agree proposes what step makes of the newest epoch, again and again, until step gives nil: that
-// is when it finds its wish fulfilled. An error of step ends it.
-func (m *Mover) Agree(ctx context.Context, step func(*cluster.View) (*topology.Epoch, error)) error {
+// is when it finds its wish fulfilled. An error of step ends it. For despite see topology.Agent.Propose.
+func (m *Mover) Agree(ctx context.Context, step func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
 	for began := run.Now(); ; {
 		v, err := m.view()
 		if err != nil {
@@ -62,7 +62,7 @@ func (m *Mover) Agree(ctx context.Context, step func(*cluster.View) (*topology.E
 		if next == nil || err != nil {
 			return err
 		}
-		switch err = m.cluster.Propose(ctx, v, next, false); {
+		switch err = m.cluster.Propose(ctx, v, next, despite...); {
 		case errors.Is(err, topology.ErrOlderMembers):
 			if run.Since(began) > upgradeWithin || run.Pause(ctx, pollSoon) != nil {
 				return fmt.Errorf("%w: %w", errs.NotReady, err)
@@ -93,7 +93,7 @@ func (m *Mover) spread(ctx context.Context) error {
 		if s := m.survey(ctx, v); v.Self >= 0 || s.hasMajority(epoch) {
 			return nil
 		}
-		if err := run.Pause(ctx, surveyWait); err != nil {
+		if err := run.Pause(ctx, askAgain); err != nil {
 			return err
 		}
 	}

@@ -3,7 +3,6 @@ package move
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -121,7 +120,7 @@ func (c *Change) begin(ctx context.Context) error {
 	for _, id := range c.request.Remove {
 		c.removed = append(c.removed, v.Members[v.Ring.Index(id)].UID)
 	}
-	if c.request.Add == nil {
+	if len(c.request.Add) == 0 {
 		return nil
 	}
 	if !c.cluster.Listens() {
@@ -135,16 +134,12 @@ func (c *Change) begin(ctx context.Context) error {
 	c.holding = c.request.added()
 	c.mu.holds = append(c.mu.holds, c.holding...)
 	c.mu.Unlock()
-	err = c.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+	return c.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
 			return nil, nil
 		}
 		return refusal(v.WithHolds(c.store.Self.UID, distinct(append(ownHolds(v), c.holding...))))
-	})
-	if errors.Is(err, topology.ErrOlderMembers) && len(away) > 0 {
-		err = fmt.Errorf("%w; remove the dead ones first, by a change without Add", err)
-	}
-	return err
+	}, away...)
 }
 
 // agreeIfGathered sets the goals, once all nodes that are to be added can take data.

@@ -34,7 +34,7 @@ func (m *Mover) driveLoop() {
 			if v.Number != epoch {
 				epoch, learned = v.Number, run.Now()
 			} else if next := m.nextStep(v, run.Since(learned)); next != nil {
-				_ = m.cluster.Propose(m.life.Context(), v, next, false) // else it is worked out again
+				_ = m.cluster.Propose(m.life.Context(), v, next) // else it is worked out again
 			}
 			until = run.Now().Add(pollAfter(run.Since(learned)) + m.store.Self.Jitter())
 		}

@@ -64,8 +64,13 @@ func (p *Progress) add(r *replica.Report) {
 	p.Left = max(p.Left, r.Left)
 }
 
+// progressWait is how long Progress waits for a member.
+const progressWait = 500 * time.Millisecond
+
 // Progress asks all members how far they are.
 func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
+	ctx, cancel := context.WithTimeout(ctx, progressWait)
+	defer cancel()
 	return m.survey(ctx, v).progress()
 }
 

@@ -47,7 +47,7 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		if err != nil {
 			return Loss{}, err
 		}
-		if waiting != nil && (run.Pause(ctx, surveyWait) != nil || run.Since(began) > 4*m.cluster.DeadAfter()) {
+		if waiting != nil && (run.Pause(ctx, askAgain) != nil || run.Since(began) > 4*m.cluster.DeadAfter()) {
 			return Loss{}, errors.Join(waiting, run.Ended(ctx))
 		}
 	}
@@ -122,5 +122,8 @@ func (m *Mover) expel(ctx context.Context, v *cluster.View, gone []string) error
 	if err != nil {
 		return errs.Invalidf("%w", err)
 	}
-	return m.cluster.Propose(ctx, v, next, forced)
+	if forced {
+		return m.cluster.Force(ctx, v, next)
+	}
+	return m.cluster.Propose(ctx, v, next)
 }

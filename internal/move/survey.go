@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	// surveyWait is how long members may take to answer.
-	surveyWait = 500 * time.Millisecond
+	// surveyWait is how long members may take to answer, and askAgain the pause before a caller
+	// asks those once more that did not.
+	surveyWait, askAgain = 2 * time.Second, 500 * time.Millisecond
 	// overdueAfter is how long a move waits for a joiner that is away, if nothing else waits.
 	overdueAfter = 10 * time.Minute
 	// unfitFor is how long a node takes no new data after its volume was full. Dropping what it
