@@ -1,0 +1,161 @@
+package upgrade
+
+import (
+	"flag"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
+)
+
+var rewrite = flag.Bool("rewrite", false, "write the fixture of the newest format; those of released versions stay as they are")
+
+// The fixture has the disks of four members and a joiner that has a part of its share.
+const (
+	fixture                     = "testdata/format2.zip"
+	fixtureMembers, fixtureKeys = 4, 300
+	fixtureJoiner               = fixtureMembers
+)
+
+// fixtureKey gives key i, and its values before the move and in the end; "" is deleted.
+func fixtureKey(i int) (key, first, last string) {
+	key = fmt.Sprint("key ", i)
+	switch first = "first of " + key; i % 5 {
+	case 0:
+		return key, "", ""
+	case 1:
+		return key, first, ""
+	case 2:
+		return key, first, "last of " + key
+	}
+	return key, first, first
+}
+
+// hinted is the key, and the value, of a write that only counted hints have.
+const hinted = "hinted"
+
+func fixtureOptions(bytesPerSecond int64) *kvtest.Options {
+	return &kvtest.Options{Nodes: fixtureMembers, Spares: 1, Stopped: true, Configure: func(_ int, o *kvstore.Options) {
+		o.SloppyQuorum, o.Partitions, o.MoveBytesPerSecond = true, 64, bytesPerSecond
+	}}
+}
+
+// Directories of format 2 open, the move goes on where it was, and every owner ends up with its keys.
+func TestFormat2Fixture(t *testing.T) {
+	if *rewrite {
+		kvtest.Run(t, 1, fixtureOptions(200), writeFixture)
+	}
+	kvtest.Run(t, 2, fixtureOptions(200), func(c *kvtest.Cluster) {
+		t, ctx := c.T, c.T.Context()
+		time.Sleep(time.Hour) // virtual time starts anew, before the stamps of the fixture
+		loadDisks(c, fixture)
+		c.Restart(fixtureJoiner)
+		db := c.Node(fixtureJoiner).DB()
+		alone, err := db.Status(ctx)
+		require.NoError(t, err)
+		require.NotNil(t, alone.Change)
+		require.Positive(t, alone.Change.Partitions, "the joiner remembers what it has got")
+		require.Less(t, alone.Change.Partitions, alone.Change.Total)
+		for i := range fixtureMembers {
+			c.Restart(i)
+		}
+		c.Settle()
+		await(c, "the end of the move", func() bool {
+			s, err := db.Status(ctx)
+			require.NoError(t, err)
+			require.Len(t, s.Members, fixtureMembers+1)
+			return s.Change == nil && !slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.Lacking > 0 || m.Partitions == 0 })
+		})
+
+		want, got := map[string]string{}, map[string]string{}
+		checkOwners := func(key, value string) {
+			e, err := db.Explain(ctx, key)
+			require.NoError(t, err)
+			require.Len(t, e.Replicas, 3)
+			states := []string{"tombstone", "absent"}
+			if value != "" {
+				want[key], states = value, []string{"value"}
+			}
+			for _, r := range e.Replicas {
+				require.Contains(t, states, r.State, "%v", e)
+			}
+		}
+		checkOwners(hinted, hinted)
+		for i := range fixtureKeys {
+			key, _, last := fixtureKey(i)
+			checkOwners(key, last)
+		}
+		for it, err := range db.Scan(ctx) {
+			require.NoError(t, err)
+			got[it.Key] = string(it.Value)
+		}
+		require.Equal(t, want, got)
+	})
+}
+
+func writeFixture(c *kvtest.Cluster) {
+	t, ctx := c.T, c.T.Context()
+	for i := range fixtureMembers {
+		c.Restart(i)
+	}
+	c.Settle()
+	write := func(key, value string) {
+		_, err := c.Node(0).Put(ctx, key, []byte(value), kvstore.All)
+		require.NoError(t, err)
+		if value == "" {
+			require.NoError(t, c.Node(0).Delete(ctx, key, kvstore.All))
+		}
+	}
+	for i := range fixtureKeys {
+		key, first, _ := fixtureKey(i)
+		write(key, first)
+	}
+	c.Restart(fixtureJoiner)
+	c.Settle()
+	await(c, "a part of the move", func() bool { return partlyJoined(c) })
+	for i := range fixtureKeys {
+		if key, first, last := fixtureKey(i); last != first {
+			write(key, last)
+		}
+	}
+
+	// The one member that does not own the key is left alone, and takes the write.
+	e, err := c.Node(0).DB().Explain(ctx, hinted)
+	require.NoError(t, err)
+	keeper := slices.IndexFunc(c.Nodes(), func(n *kvtest.Node) bool { return n.ID() == e.Fallbacks[0] })
+	for i := range c.Nodes() {
+		if i != keeper {
+			c.Stop(i)
+		}
+	}
+	_, err = c.Node(keeper).Put(ctx, hinted, []byte(hinted), kvstore.One, kvstore.Sloppy)
+	require.NoError(t, err)
+	e, err = c.Node(keeper).DB().Explain(ctx, hinted)
+	require.NoError(t, err)
+	require.NotEqual(t, fixtureJoiner, keeper)
+	require.True(t, slices.ContainsFunc(e.Replicas, func(r kvstore.ReplicaState) bool { return r.Hints != nil }), "%v", e)
+	c.Crash(keeper)
+	saveDisks(c, fixture)
+}
+
+// partlyJoined reports whether the joiner has some of its partitions, and lacks several.
+func partlyJoined(c *kvtest.Cluster) bool {
+	s, err := c.Node(fixtureJoiner).DB().Status(c.T.Context())
+	require.NoError(c.T, err)
+	return slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool {
+		return m.Self && m.Joining && m.Lacking > 1 && m.Lacking < m.Partitions
+	})
+}
+
+// await waits in virtual time.
+func await(c *kvtest.Cluster, what string, done func() bool) {
+	c.T.Helper()
+	for began := c.Now(); !done(); time.Sleep(time.Second) {
+		require.Less(c.T, c.Now()-began, 5*time.Minute, "waiting for %s", what)
+	}
+}
