@@ -12,68 +12,26 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
-
-// A build is the program in testdata/node, built with one version of the module.
-type build struct{ bin string }
-
-// root is the directory of this module.
-const root = "../.."
-
-// buildWith builds the program with the module in dir.
-func buildWith(t *testing.T, dir string) build {
-	t.Helper()
-	dir, err := filepath.Abs(dir)
-	require.NoError(t, err)
-	at := t.TempDir()
-	source, err := os.ReadFile("testdata/node/main.go")
-	require.NoError(t, err)
-	sums, err := os.ReadFile(filepath.Join(dir, "go.sum"))
-	require.NoError(t, err)
-	module := fmt.Sprintf("module node\n\ngo 1.26.0\n\nrequire example.com/kvstore v0.0.0\n\nreplace example.com/kvstore => %s\n", dir)
-	for name, content := range map[string][]byte{"main.go": source, "go.sum": sums, "go.mod": []byte(module)} {
-		require.NoError(t, os.WriteFile(filepath.Join(at, name), content, 0o600))
-	}
-	run(t, at, "go", "build", "-mod=mod", "-o", "node", ".")
-	return build{filepath.Join(at, "node")}
-}
-
-// buildReleased builds it with the released version.
-func buildReleased(t *testing.T) build {
-	t.Helper()
-	at := t.TempDir()
-	out, err := exec.Command("bash", filepath.Join(root, "tools", "released.sh"), at).CombinedOutput()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) && exit.ExitCode() == 3 {
-		t.Skipf("%s", out)
-	}
-	require.NoError(t, err, "%s", out)
-	return buildWith(t, at)
-}
-
-func run(t *testing.T, dir, name string, args ...string) {
-	t.Helper()
-	cmd := exec.Command(name, args...)
-	cmd.Dir = dir
-	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s %s: %s", name, strings.Join(args, " "), out)
-}
 
 // A question and its answer are those of testdata/node.
 type question struct {
 	Do, Key, Value string
 	Delta          int64
+	Within         time.Duration
 }
 
 type answer struct {
 	Error, Applied string
-	Values         []string
+	Kinds, Values  []string
 	Count          int64
 	NotFound       bool
 }
@@ -84,38 +42,41 @@ type node struct {
 	Dir, ID, Listen string
 	Seeds           []string
 	Memory          int64
+	Partitions      int
 
-	log *os.File
-	mu  sync.Mutex
-	cmd *exec.Cmd
-	in  io.WriteCloser
-	out *json.Decoder
+	port net.Listener // keeps Listen free until the first start
+	log  *os.File
+	mu   sync.Mutex
+	cmd  *exec.Cmd
+	in   io.WriteCloser
+	out  *json.Decoder
 }
 
 var errDown = errors.New("the node is down")
 
-// cluster gives n nodes that know each other, on free ports.
+var crashed = regexp.MustCompile(`(?m)^(panic|fatal error): .*`)
+
+// cluster gives n nodes that know each other, on free ports. None may panic.
 func cluster(t *testing.T, n int) []*node {
 	t.Helper()
 	nodes := make([]*node, n)
-	var addrs []string
-	for range nodes {
+	for i := range nodes {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
-		defer l.Close()
-		addrs = append(addrs, l.Addr().String())
-	}
-	for i := range nodes {
 		log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 		require.NoError(t, err)
-		nodes[i] = &node{Dir: t.TempDir(), ID: fmt.Sprint("n", i), Listen: addrs[i], Memory: 32 << 20, log: log}
+		nodes[i] = &node{Dir: t.TempDir(), ID: fmt.Sprint("n", i), Listen: l.Addr().String(), Memory: 32 << 20, port: l, log: log}
 		if i > 0 {
-			nodes[i].Seeds = addrs[:1]
+			nodes[i].Seeds = []string{nodes[0].Listen}
 		}
 		t.Cleanup(func() {
 			_ = nodes[i].kill()
+			_ = l.Close()
+			b, _ := os.ReadFile(log.Name())
+			if crash := crashed.Find(b); crash != nil {
+				t.Errorf("%s: %s", nodes[i].ID, crash)
+			}
 			if t.Failed() {
-				b, _ := os.ReadFile(log.Name())
 				t.Logf("log of %s:\n%s", nodes[i].ID, b[max(0, len(b)-4000):])
 			}
 			_ = log.Close()
@@ -124,14 +85,33 @@ func cluster(t *testing.T, n int) []*node {
 	return nodes
 }
 
+// smallCluster is cluster with few partitions: under load, a move rests after each.
+func smallCluster(t *testing.T, n int) []*node {
+	t.Helper()
+	nodes := cluster(t, n)
+	for _, n := range nodes {
+		n.Partitions = 64
+	}
+	return nodes
+}
+
+func (n *node) command(t *testing.T, b build) *exec.Cmd {
+	t.Helper()
+	config, err := json.Marshal(map[string]any{"Dir": n.Dir, "ID": n.ID, "Listen": n.Listen, "Seeds": n.Seeds, "Memory": n.Memory, "Partitions": n.Partitions})
+	require.NoError(t, err)
+	return exec.Command(b.bin, string(config))
+}
+
 // start starts the node as a process of b.
 func (n *node) start(t *testing.T, b build) {
 	t.Helper()
-	config, err := json.Marshal(map[string]any{"Dir": n.Dir, "ID": n.ID, "Listen": n.Listen, "Seeds": n.Seeds, "Memory": n.Memory})
-	require.NoError(t, err)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.cmd = exec.Command(b.bin, string(config))
+	if n.port != nil && n.Listen != "" {
+		_ = n.port.Close()
+	}
+	var err error
+	n.cmd = n.command(t, b)
 	n.cmd.Stderr = n.log
 	n.in, err = n.cmd.StdinPipe()
 	require.NoError(t, err)
@@ -190,55 +170,52 @@ func (n *node) must(t *testing.T, q question) answer {
 	return a
 }
 
-// fill writes one key of each kind, and returns what is to be read of them.
-func fill(t *testing.T, n *node, name string) contents {
+// awaitRefusal asks Ready until it fails with this kind and reason. It must never succeed.
+func (n *node) awaitRefusal(t *testing.T, kind, reason string) {
 	t.Helper()
-	for _, q := range []question{
-		{Do: "put", Key: name + "/plain", Value: "old"},
-		{Do: "put", Key: name + "/plain", Value: "value"},
-		{Do: "brief", Key: name + "/brief", Value: "for an hour"},
-		{Do: "put", Key: name + "/deleted", Value: "gone"},
-		{Do: "delete", Key: name + "/deleted"},
-		{Do: "replace", Key: name + "/replaced", Value: "one"},
-		{Do: "replace", Key: name + "/replaced", Value: "two"},
-		{Do: "beside", Key: name + "/siblings", Value: "one"},
-		{Do: "beside", Key: name + "/siblings", Value: "two"},
-		{Do: "update", Key: name + "/updated", Value: "a"},
-		{Do: "update", Key: name + "/updated", Value: "b"},
-		{Do: "count", Key: name + "/counter", Value: "request 1", Delta: 3},
-		{Do: "count", Key: name + "/counter", Value: "request 1", Delta: 3},
-		{Do: "count", Key: name + "/counter", Delta: -1},
-		{Do: "add", Key: name + "/set", Value: "x"},
-		{Do: "add", Key: name + "/set", Value: "y"},
-		{Do: "remove", Key: name + "/set", Value: "x"},
-		{Do: "field", Key: name + "/map", Value: "field's"},
-		{Do: "put", Key: name + "/large", Value: strings.Repeat("large ", 20_000)},
-	} {
-		n.must(t, q)
+	for deadline := time.Now().Add(20 * time.Second); ; {
+		a, err := n.ask(question{Do: "member", Within: 50 * time.Millisecond})
+		require.NoError(t, err, n.ID)
+		require.NotEmpty(t, a.Error, "%s is ready", n.ID)
+		if slices.Contains(a.Kinds, kind) && strings.Contains(a.Error, reason) {
+			t.Logf("%s: %s", n.ID, a.Error)
+			return
+		}
+		require.True(t, time.Now().Before(deadline), "%s: want %s and %q, got %+v", n.ID, kind, reason, a)
 	}
-	return contents{name}
 }
 
-// contents are what fill has written under a name.
-type contents struct{ name string }
-
-// check reads all of it through n.
-func (c contents) check(t *testing.T, n *node) {
+// checkIncompatible wants b to refuse the directory of a node that is down.
+func (n *node) checkIncompatible(t *testing.T, b build) {
 	t.Helper()
-	values := func(do, key string) []string { return n.must(t, question{Do: do, Key: c.name + key}).Values }
-	require.Equal(t, []string{"value"}, values("get", "/plain"))
-	require.Equal(t, []string{"for an hour"}, values("get", "/brief"))
-	require.True(t, n.must(t, question{Do: "get", Key: c.name + "/deleted"}).NotFound)
-	require.Equal(t, []string{"two"}, values("get", "/replaced"))
-	require.Equal(t, []string{"one", "two"}, values("get", "/siblings"))
-	require.Equal(t, []string{"a b"}, values("get", "/updated"))
-	require.Equal(t, int64(2), n.must(t, question{Do: "counted", Key: c.name + "/counter"}).Count)
-	require.Equal(t, []string{"y"}, values("elements", "/set"))
-	require.Equal(t, []string{"field's"}, values("fielded", "/map"))
-	require.Equal(t, []string{strings.Repeat("large ", 20_000)}, values("get", "/large"))
-	scanned := values("scan", "")
-	for _, key := range []string{"/plain", "/brief", "/replaced", "/updated", "/counter", "/set", "/map", "/large"} {
-		require.True(t, slices.Contains(scanned, c.name+key), "a scan has %s", key)
+	out, err := n.command(t, b).CombinedOutput()
+	require.Error(t, err, "%s opens", n.ID)
+	require.Contains(t, string(out), "[ErrIncompatible]")
+}
+
+// startAll starts nodes that are all the members there are, and waits for them.
+func startAll(t *testing.T, nodes []*node, b build) {
+	t.Helper()
+	for _, n := range nodes {
+		n.start(t, b)
 	}
-	require.False(t, slices.Contains(scanned, c.name+"/deleted"))
+	awaitAll(t, nodes)
+}
+
+// awaitAll waits until the nodes are ready, and each sees just so many members alive.
+func awaitAll(t *testing.T, nodes []*node) {
+	t.Helper()
+	for _, n := range nodes {
+		n.must(t, question{Do: "ready", Delta: int64(len(nodes))})
+	}
+}
+
+// roll restarts some of the members with b, one after the other.
+func roll(t *testing.T, members []*node, b build, some ...*node) {
+	t.Helper()
+	for _, n := range some {
+		n.stop(t)
+		n.start(t, b)
+		awaitAll(t, members)
+	}
 }

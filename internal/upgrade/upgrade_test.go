@@ -6,12 +6,8 @@
 package upgrade
 
 import (
-	"fmt"
 	"os"
-	"sync"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -20,9 +16,30 @@ func TestUpgrade(t *testing.T) {
 	if os.Getenv("KVSTORE_THOROUGH") == "" && os.Getenv("KVSTORE_TORTURE") == "" {
 		t.Skip("it builds the released version; runs with KVSTORE_THOROUGH=1")
 	}
-	before, after := buildReleased(t), buildWith(t, root)
-	t.Run("lone node", func(t *testing.T) { testLoneNode(t, before, after) })
-	t.Run("cluster", func(t *testing.T) { testCluster(t, before, after) })
+	before, after := buildReleased(t), buildWith(t, root, "main.go", "changes.go")
+	for _, s := range []struct {
+		name    string
+		test    func(t *testing.T, before, after build)
+		torture bool
+	}{
+		{"lone node", testLoneNode, false},
+		{"cluster", testCluster, false},
+		{"waiting joiners", testWaitingJoiners, false},
+		{"refused changes", testRefusedChanges, false},
+		{"lone node grows", testLoneNodeGrows, false},
+		{"dead old member", testDeadOldMember, false},
+		{"frozen old member", testFrozenOldMember, true},
+		{"lost disks", testLostDisks, true},
+		{"late downgrade", testLateDowngrade, true},
+	} {
+		t.Run(s.name, func(t *testing.T) {
+			if s.torture && os.Getenv("KVSTORE_TORTURE") == "" {
+				t.Skip("runs with KVSTORE_TORTURE=1")
+			}
+			t.Parallel()
+			s.test(t, before, after)
+		})
+	}
 }
 
 // A lone node's directory, closed or killed, opens whole in the new version; and the old one
@@ -58,50 +75,13 @@ func testLoneNode(t *testing.T, before, after build) {
 // back to the old version and upgraded again. No acknowledged write is lost and counts are exact.
 func testCluster(t *testing.T, before, after build) {
 	nodes := cluster(t, 3)
-	for _, n := range nodes {
-		n.start(t, before)
-	}
-	for _, n := range nodes {
-		n.must(t, question{Do: "ready", Delta: 3})
-	}
+	startAll(t, nodes, before)
 	all := []contents{fill(t, nodes[0], "old")}
 
-	// A writer at each node; what it has to say is right whatever happens to the nodes.
-	var writers sync.WaitGroup
-	var stop atomic.Bool
-	var counted atomic.Int64
-	acked := make([]map[string]string, len(nodes))
-	for i, n := range nodes {
-		acked[i] = map[string]string{}
-		writers.Go(func() {
-			for k := 0; !stop.Load(); k++ {
-				key, value := fmt.Sprint("writer ", i, " key ", k%50), fmt.Sprint(k)
-				if a, err := n.ask(question{Do: "put", Key: key, Value: value}); err != nil || a.Error != "" {
-					delete(acked[i], key) // it may be there or not
-					time.Sleep(10 * time.Millisecond)
-				} else {
-					acked[i][key] = value
-				}
-				// Under its name it is counted once, however often it is sent.
-				for {
-					a, err := n.ask(question{Do: "count", Key: "writers", Value: fmt.Sprint(i, " ", k), Delta: 1})
-					if err == nil && a.Error == "" {
-						counted.Add(1)
-						break
-					}
-					time.Sleep(10 * time.Millisecond)
-				}
-			}
-		})
-	}
-	defer func() { stop.Store(true) }()
+	finish := load(t, nodes)
 	change := func(n *node, b build, name string) {
 		t.Helper()
-		n.stop(t)
-		n.start(t, b)
-		for _, other := range nodes {
-			other.must(t, question{Do: "ready", Delta: 3})
-		}
+		roll(t, nodes, b, n)
 		all = append(all, fill(t, n, name))
 		for _, c := range all {
 			for _, other := range nodes {
@@ -114,14 +94,7 @@ func testCluster(t *testing.T, before, after build) {
 	change(nodes[1], after, "new again")
 	change(nodes[0], after, "second new")
 	change(nodes[2], after, "all new")
-	stop.Store(true)
-	writers.Wait()
-	for i := range nodes {
-		for key, value := range acked[i] {
-			require.Equal(t, []string{value}, nodes[(i+1)%len(nodes)].must(t, question{Do: "get", Key: key}).Values, key)
-		}
-	}
-	require.Equal(t, counted.Load(), nodes[0].must(t, question{Do: "counted", Key: "writers"}).Count)
+	finish()
 	for _, n := range nodes {
 		n.must(t, question{Do: "repair"})
 	}

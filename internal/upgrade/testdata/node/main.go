@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,19 +23,36 @@ type config struct {
 	Dir, ID, Listen string
 	Seeds           []string
 	Memory          int64
+	Partitions      int
 }
 
 type question struct {
 	Do, Key, Value string
 	Delta          int64
+	Within         time.Duration // default 20 s
 }
 
 type answer struct {
 	Error    string   `json:",omitempty"`
+	Kinds    []string `json:",omitempty"` // what the error matches
 	Applied  string   `json:",omitempty"` // what the error says of the outcome
 	Values   []string `json:",omitempty"`
 	Count    int64    `json:",omitempty"`
 	NotFound bool     `json:",omitempty"`
+}
+
+// later has the questions that need a later version.
+var later map[string]func(context.Context, *kvstore.DB, question) (answer, error)
+
+func kinds(err error) (names []string) {
+	for name, kind := range map[string]error{
+		"ErrIncompatible": kvstore.ErrIncompatible, "ErrJoinRefused": kvstore.ErrJoinRefused, "ErrNotReady": kvstore.ErrNotReady,
+	} {
+		if errors.Is(err, kind) {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 func main() {
@@ -43,14 +61,14 @@ func main() {
 		panic(err)
 	}
 	if err := serve(c); err != nil {
-		fmt.Fprintln(os.Stderr, err)
+		fmt.Fprintln(os.Stderr, kinds(err), err)
 		os.Exit(1)
 	}
 }
 
 func serve(c config) error {
 	db, err := kvstore.Open(c.Dir, &kvstore.Options{
-		NodeID: c.ID, Cluster: "upgrade", Listen: c.Listen, Seeds: c.Seeds, MemoryBytes: c.Memory,
+		NodeID: c.ID, Cluster: "upgrade", Listen: c.Listen, Seeds: c.Seeds, MemoryBytes: c.Memory, Partitions: c.Partitions,
 		GossipInterval: 200 * time.Millisecond, SuspectAfter: time.Second, MaxRequest: 5 * time.Second,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	})
@@ -69,7 +87,7 @@ func serve(c config) error {
 		if errors.Is(err, kvstore.ErrNotFound) {
 			a.NotFound = true
 		} else if err != nil {
-			a.Error, a.Applied = err.Error(), kvstore.OutcomeOf(err).String()
+			a.Error, a.Kinds, a.Applied = err.Error(), kinds(err), kvstore.OutcomeOf(err).String()
 		}
 		if err := out.Encode(a); err != nil {
 			return err
@@ -78,7 +96,7 @@ func serve(c config) error {
 }
 
 func do(db *kvstore.DB, q question) (a answer, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(q.Within, 20*time.Second))
 	defer cancel()
 	switch q.Do {
 	case "ready": // and q.Delta members are alive
@@ -101,6 +119,8 @@ func do(db *kvstore.DB, q question) (a answer, err error) {
 			}
 			time.Sleep(20 * time.Millisecond)
 		}
+	case "member":
+		err = db.Ready(ctx)
 	case "put":
 		_, err = db.Put(ctx, q.Key, []byte(q.Value))
 	case "replace": // whatever is there
@@ -164,6 +184,9 @@ func do(db *kvstore.DB, q question) (a answer, err error) {
 			err = errors.Join(err, e)
 		}
 	default:
+		if f := later[q.Do]; f != nil {
+			return f(ctx, db, q)
+		}
 		err = fmt.Errorf("no question %q", q.Do)
 	}
 	return a, err

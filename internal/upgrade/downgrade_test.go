@@ -1,0 +1,79 @@
+//go:build unix
+
+package upgrade
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// While one member is old every change fails and names it. Nothing of them stays behind: after
+// the last upgrade, and a crash, the whole cluster can go back.
+func testRefusedChanges(t *testing.T, before, after build) {
+	nodes := smallCluster(t, 5)
+	startAll(t, nodes, before)
+	old := fill(t, nodes[0], "old")
+	for _, n := range nodes[:4] {
+		n.stop(t)
+		n.start(t, after)
+	}
+	awaitAll(t, nodes)
+
+	var asking sync.WaitGroup // each waits some seconds for news of the old member
+	for i, q := range []question{
+		{Do: "add member", Value: "n5"},
+		{Do: "weigh member", Value: "n0", Delta: 2},
+		{Do: "leave"},
+		{Do: "remove member", Value: "n4"},
+	} {
+		asking.Go(func() {
+			a, err := nodes[i].ask(q)
+			assert.NoError(t, err, q.Do)
+			assert.Equal(t, []string{"ErrNotReady"}, a.Kinds, q.Do)
+			assert.Regexp(t, `later than 0\.1\.0.*: n4$`, a.Error, q.Do)
+		})
+	}
+	asking.Wait()
+
+	roll(t, nodes, after, nodes[4])
+	awaitSettled(t, nodes)
+	later := fill(t, nodes[4], "later")
+	for _, n := range nodes {
+		require.NoError(t, n.kill())
+	}
+	startAll(t, nodes, before)
+	old.check(t, nodes[0])
+	later.check(t, nodes[0])
+}
+
+// An upgraded member is down when format 2 begins, so the old version still opens its directory.
+// The change waits until it is upgraded again, and nothing that it acknowledges meanwhile is lost.
+func testLateDowngrade(t *testing.T, before, after build) {
+	nodes := smallCluster(t, 4)
+	members, late, joiner := nodes[:3], nodes[2], nodes[3]
+	startAll(t, members, before)
+	keys := newSpread("spread")
+	keys.put(t, late, "old")
+	roll(t, members, after, late, members[0], members[1]) // the others hear of its version as they start
+	late.stop(t)
+	joiner.start(t, after)
+	joiner.must(t, question{Do: "member"})
+
+	finish := load(t, members)
+	late.start(t, before)
+	late.must(t, question{Do: "ready", Delta: 3})
+	keys.put(t, late, "new")
+	a, err := joiner.ask(question{Do: "settled", Within: 2 * time.Second})
+	require.NoError(t, err)
+	require.Contains(t, a.Error, "changing:")
+	require.Contains(t, a.Error, late.ID+" does not answer")
+	roll(t, nodes, after, late)
+	awaitSettled(t, nodes)
+	finish()
+	keys.checkShare(t, joiner)
+	keys.check(t, joiner, "new")
+}

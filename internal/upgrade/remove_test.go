@@ -1,0 +1,79 @@
+//go:build unix
+
+package upgrade
+
+import (
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A member dies with the old version, and starts with it again after its removal.
+func testDeadOldMember(t *testing.T, before, after build) {
+	testRemoval(t, before, after,
+		func(n *node) { require.NoError(t, n.kill()) },
+		func(n *node) { n.start(t, before) })
+}
+
+// A member that was only frozen wakes up ready, in an epoch that is over.
+func testFrozenOldMember(t *testing.T, before, after build) {
+	testRemoval(t, before, after,
+		func(n *node) { require.NoError(t, n.cmd.Process.Signal(syscall.SIGSTOP)) },
+		func(n *node) { require.NoError(t, n.cmd.Process.Signal(syscall.SIGCONT)) })
+}
+
+// The upgraded members remove an old one that is away. When it is back it acknowledges nothing and
+// brings nothing back, and the present version tells it why.
+func testRemoval(t *testing.T, before, after build, away, back func(*node)) {
+	nodes := smallCluster(t, 4)
+	others, removed := nodes[:3], nodes[3]
+	startAll(t, nodes, before)
+	old, changed, deleted := fill(t, removed, "old"), newSpread("changed"), newSpread("deleted")
+	slices.Concat(changed, deleted).put(t, removed, "old")
+	away(removed)
+	for _, n := range others {
+		n.stop(t)
+		n.start(t, after)
+	}
+	awaitAll(t, others)
+	others[0].must(t, question{Do: "remove member", Value: removed.ID})
+	awaitSettled(t, others)
+	for _, n := range others {
+		changed.checkShare(t, n)
+	}
+	changed.put(t, others[0], "new")
+	deleted.put(t, others[0], "")
+
+	finish := load(t, others)
+	back(removed)
+	checkOutOfService(t, removed, slices.Concat(changed, deleted), 2*time.Second)
+	removed.stop(t)
+	removed.start(t, after)
+	removed.awaitRefusal(t, "ErrJoinRefused", "was removed")
+	finish()
+	awaitSettled(t, others)
+	for _, n := range others {
+		old.check(t, n)
+		changed.check(t, n, "new")
+		deleted.check(t, n, "")
+	}
+}
+
+// checkOutOfService tries all keys at n, again and again for so long. No call at Quorum may succeed.
+func checkOutOfService(t *testing.T, n *node, keys spread, during time.Duration) {
+	t.Helper()
+	var last string
+	for i, began := 0, time.Now(); i < len(keys) || time.Since(began) < during; i++ {
+		for _, do := range []string{"put", "beside", "get", "delete"} {
+			q := question{Do: do, Key: keys[i%len(keys)], Value: "from outside", Within: 100 * time.Millisecond}
+			a, err := n.ask(q)
+			require.NoError(t, err)
+			require.NotEmpty(t, a.Error, "%s has acknowledged %+v after %v", n.ID, q, time.Since(began))
+			last = a.Error
+		}
+	}
+	t.Logf("%s: %s", n.ID, last)
+}
