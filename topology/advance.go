@@ -214,7 +214,8 @@ func (e *Epoch) involved(role func(p int) []int32) (members set) {
 }
 
 // mustCancel reports whether the move had better be planned anew: it makes keys unavailable,
-// gives data to a member that leaves, or waits for a dead joiner too long or at others' cost.
+// would leave them to lost members, gives data to a member that leaves, or waits for a dead joiner
+// too long or at others' cost.
 func (s *situation) mustCancel() bool {
 	if s.rescues() {
 		return false
@@ -232,7 +233,11 @@ func (s *situation) mustCancel() bool {
 			return !s.lost(i) && !s.reports[i].Dead && (s.reports[i].Unfit == "" || !pullers.has(int(i)))
 		}) > len(owners)/2
 	}
-	return s.Ring.Select(func(p int) bool { return quorum(s.Ring.Owners(p)) && !quorum(s.Move.To.Owners(p)) }).Len() > 0
+	mostLost := func(owners []int32) bool { return count(owners, s.lost) > len(owners)/2 }
+	return s.Ring.Select(func(p int) bool {
+		before, after := s.Ring.Owners(p), s.Move.To.Owners(p)
+		return quorum(before) && !quorum(after) || mostLost(after) && !mostLost(before)
+	}).Len() > 0
 }
 
 // rescues reports whether all that is left of some partitions is at their new owners, and that

@@ -103,7 +103,7 @@ var graph = map[string]edges{
 	// Tests of the project itself.
 	"internal/check":          {imports: []string{"vclock", "crdt"}, modules: []string{porcupine}},
 	"internal/archtest":       {},
-	"internal/upgrade":        {},
+	"internal/upgrade":        {tests: []string{".", "internal/store", "kvtest", "lsm/vfs"}},
 	"internal/nodetest":       {tests: part(".", "crdt", "internal/check", "internal/nodetest/probe", "kvtest", "lsm/vfs", "topology", "transport")},
 	"internal/nodetest/probe": {imports: part(".", "crdt", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
 }
@@ -114,7 +114,7 @@ func part(imports ...string) []string {
 }
 
 // aboveRoot are the only packages that may import the root package.
-var aboveRoot = []string{"client", "gateway", "admin", "kvtest", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/nodetest", "internal/nodetest/probe"}
+var aboveRoot = []string{"client", "gateway", "admin", "kvtest", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/nodetest", "internal/nodetest/probe", "internal/upgrade"}
 
 // withoutIO are state machines and pure values: what they know of the world is
 // handed to them, so they have no use for these.

@@ -50,6 +50,15 @@ func (c *Cluster) Serving() (*View, error) {
 	return nil, c.NotReady()
 }
 
+// Finishing is Serving for a call that is under way. A departing node takes no new calls, but
+// is not dismissed before it has finished the old ones, which may have stored something.
+func (c *Cluster) Finishing() (*View, error) {
+	if c.departing() && c.Trusted() && c.members.fatal.Load() == nil {
+		return c.View(), nil
+	}
+	return c.Serving()
+}
+
 // joinWithin is how long AwaitReady waits for a joiner, which serves already, to get its data.
 const joinWithin = 5 * time.Second
 

@@ -21,6 +21,7 @@ type Request struct {
 	From     string // the sender's address
 	Op       replica.Op
 
+	sender   string // its id
 	onWorker bool
 	cluster  *Cluster
 }
@@ -42,7 +43,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)
 	case serve != nil:
-		q := Request{Responder: r.Responder, Body: r.Body, Deadline: r.Deadline, From: r.From.Addr, Op: r.Op, cluster: c}
+		q := Request{Responder: r.Responder, Body: r.Body, Deadline: r.Deadline, From: r.From.Addr, Op: r.Op, sender: r.From.Node, cluster: c}
 		if limit := run.Now().Add(c.life.MaxRequest); limit.Before(q.Deadline) {
 			q.Deadline = limit
 		}
@@ -106,6 +107,8 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 		r.Answer(replica.ClockSkew)
 	case to != c.store.Self.UID: // this address was another member's
 		r.Answer(replica.NotOwner)
+	case epoch < v.Number && r.Op != replica.OpReport && v.Ring.Index(r.sender) < 0:
+		r.Answer(replica.Stale) // it was removed, which version 0.1.0 never learns
 	case epoch > v.Number:
 		c.members.hear(r.From, epoch)
 		r.RetryAfter(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })

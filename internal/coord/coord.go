@@ -102,7 +102,7 @@ func (c *Coordinator) catchUp(ctx context.Context, epoch uint64, deadline time.T
 	if err := c.cluster.AwaitEpoch(ctx, epoch, deadline); err != nil {
 		return nil, err
 	}
-	return c.cluster.Serving()
+	return c.cluster.Finishing()
 }
 
 // bytesOf views a key's bytes. They must not be modified.

@@ -82,6 +82,9 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
 	f := w.failure()
 	v, deadline, err := c.begin(ctx)
+	if w.tried && errs.Is(err, errs.NotReady) { // it began in a batch
+		v, err = c.cluster.Finishing()
+	}
 	var room targetRoom
 	for range maxAttempts {
 		if err != nil {
@@ -103,7 +106,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			return PlainVersion(w.sent.Dot), nil
 		case out.Verdict == replica.Restamp:
 			c.restamp(w, out.newer)
-			v, err = c.cluster.Serving()
+			v, err = c.cluster.Finishing()
 		case out.epoch > v.Number:
 			v, err = c.catchUp(ctx, out.epoch, deadline)
 		default:

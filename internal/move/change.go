@@ -111,7 +111,12 @@ func (c *Change) begin(ctx context.Context) error {
 	c.began = run.Now()
 	v, err := c.view()
 	if err == nil {
-		_, _, err = c.request.Plan(v.Epoch)
+		trial := c.request
+		trial.Add = slices.Clone(trial.Add)
+		for i := range trial.Add { // their options are not known yet
+			trial.Add[i].Weight = cmp.Or(trial.Add[i].Weight, 1)
+		}
+		_, _, err = trial.Plan(v.Epoch)
 	}
 	if err = cmp.Or(run.Ended(ctx), err); err != nil {
 		return err
