@@ -94,6 +94,20 @@ func seededBugs() []seededBug {
 		{name: "two take places of one partition at once", find: followedTwice, off: "OneReplacement", rule: "K2", seed: 1},
 		{name: "a causal write brings back what it had read", find: forgotten, off: "Late", rule: "K1", seed: 1},
 		{name: "a change brings back what it had read", find: forgottenRead, off: "ForgottenBase", rule: "K1", seed: 1},
+		{name: "writes do without the new owners", find: amongSeven(writtenAfterPull), off: "JointWrites", backups: roundsAlone, rule: "K1", seed: 1},
+		{name: "reads do without the new owners", find: amongSeven(readAfterCommit), off: "JointReads", rule: "K2", seed: 1},
+		{name: "write-backs do without the new owners", find: amongSeven(seenAfterPull), off: "JointWriteBack", backups: roundsAlone, rule: "K2", seed: 1},
+		{name: "reads do without the old owners", find: amongSeven(readBeforePull), off: "OldOwners", rule: "K2", seed: 1},
+		{name: "requests of before a move are served", find: amongSeven(writtenInOldEpoch), off: "MoveFence", rule: "K1", seed: 1},
+		{name: "a move copies from one old owner", find: amongSeven(missedPutsMove), off: "PullAll", backups: roundsAlone, rule: "K1", seed: 1},
+		{name: "a move leaves deletes behind", find: amongSeven(missedDeletesMove), off: "PullDeletes", backups: roundsAlone, rule: "K1", seed: 1},
+		{name: "what a new owner lost is not copied again", find: amongSeven(lostAfterPull), off: "PullAgain", rule: "K1", seed: 1},
+		{name: "owners that stay copy nothing", find: amongSeven(missedPutsStay), off: "PullStayers", backups: roundsAlone, rule: "K1", seed: 1},
+		{name: "a move ends before the copies are made", find: amongSeven(latePull), off: "AwaitPulls", rule: "K1", seed: 1},
+		{name: "old owners keep what has moved away", find: amongSeven(thereAndBack), off: "DropFirst", rule: "K1", seed: 1},
+		{name: "rounds go on during a move", find: amongSeven(roundAfterPull), off: "MovePause", backups: roundsAlone, rule: "K1", seed: 1},
+		{name: "new owners coordinate causal writes", find: amongSeven(updatedAtOne), off: "CausalOwners", backups: roundsAlone, rule: "K1", seed: 1},
+		{name: "counted hints stay with old owners", find: amongSeven(onlyHinted), off: "Readdress", rule: "K1", seed: 1},
 	}
 }
 
