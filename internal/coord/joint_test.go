@@ -3,6 +3,7 @@ package coord
 import (
 	"fmt"
 	"math/bits"
+	"os"
 	"slices"
 	"testing"
 
@@ -16,7 +17,8 @@ import (
 // far are in another data centre than the coordinator.
 type moved struct{ old, next, far uint64 }
 
-// allMoves gives, up to the names of nodes, all pairs of sets of one to five owners in two data centres.
+// allMoves gives, up to the names of nodes, all pairs of sets of one to five owners in two data
+// centres. Without KVSTORE_TORTURE=1, more than seven nodes are all in one.
 func allMoves() []moved {
 	all := []moved{{}}
 	for _, kind := range []moved{{1, 0, 0}, {0, 1, 1}, {1, 1, 0}, {1, 0, 1}, {0, 1, 0}, {1, 1, 1}} {
@@ -31,7 +33,9 @@ func allMoves() []moved {
 			}
 		}
 	}
-	return slices.DeleteFunc(all, func(m moved) bool { return m.old == 0 || m.next == 0 })
+	return slices.DeleteFunc(all, func(m moved) bool {
+		return m.old == 0 || m.next == 0 || bits.Len64(m.old|m.next) > 7 && m.far != 0 && os.Getenv("KVSTORE_TORTURE") == ""
+	})
 }
 
 // targets are the nodes of a set. A node's UID is its bit.

@@ -60,10 +60,13 @@ func readBeforePull(s *stage) []check.Violation {
 // readAfterCommit reads through two old owners that have not heard of the move's end.
 func readAfterCommit(s *stage) []check.Violation {
 	s.hold(allTo(3, 4, 5))
+	s.pull()
 	s.ignore(replica.OpTopology, 1, 2)
 	s.finish()
-	s.write(3, s.keys)
-	s.look(1)
+	put(s.Cluster, 3, "new", 1) // an older value would be written back, which shows the epoch too
+	s.ignore(replica.OpRead, 0)
+	time.Sleep(time.Microsecond) // calls of one instant are concurrent
+	_, _ = s.Node(1).Get(ctx, "new")
 	return check.Dominance(s.History())
 }
 

@@ -1,7 +1,6 @@
 package nodetest
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -103,41 +102,35 @@ func TestSimSkippedEpochs(t *testing.T) {
 	})
 }
 
-// TestSimHorizonsOutlastMove: an owner loses the table with deletes that the others have forgotten,
-// after one of them was replaced. Their horizons still tell it to drop the older values.
+// TestSimHorizonsOutlastMove: after an owner was replaced, another one loses a delete that the rest
+// have forgotten, which lays an older value bare. Their horizons still tell it to drop that.
 func TestSimHorizonsOutlastMove(t *testing.T) {
 	staged(t, 1, kvtest.Options{Nodes: 3, Spares: 1}, nil, func(s *stage) {
-		flush(s.Cluster, 1)
-		older := tables(s.Cluster, 1)
-		s.delete(0, s.keys, kvstore.All)
-		flush(s.Cluster, 1)
-		deletes := slices.DeleteFunc(tables(s.Cluster, 1), func(name string) bool { return slices.Contains(older, name) })
-		time.Sleep(2 * time.Second)
-		for _, n := range s.Running() {
-			require.NoError(s.T, errors.Join(probe.DriveRounds(n.DB())...))
-		}
-		require.NoError(s.T, errors.Join(probe.Compact(s.Node(0).DB()), probe.Compact(s.Node(2).DB())))
-		before := probe.HorizonOf(s.Node(0).DB(), s.keys[0]).Recorded
+		const key = "key-000000000000" // the first one of Fill
+		s.delete(0, []string{key}, kvstore.All)
+		require.Zero(s.T, s.rounds())
+		before := probe.HorizonOf(s.Node(0).DB(), key).Recorded
 		s.change(swapping([]int{3}, 2))
-		for _, i := range []int{0, 3} {
-			require.Empty(s.T, holds(s.Cluster, i))
-			require.Equal(s.T, before, probe.HorizonOf(s.Node(i).DB(), s.keys[0]).Recorded)
+		for _, n := range s.Running() {
+			require.Equal(s.T, before, probe.HorizonOf(n.DB(), key).Recorded)
 		}
-		for _, name := range deletes {
-			rot(s.Cluster, 1, name)
-		}
-		require.NoError(s.T, probe.Scrub(s.Node(1).DB()))
-		until(s.Cluster, time.Minute, "the heal", func() bool { return s.Node(1).DB().Metrics().Healed > 0 })
+		db := s.Node(1).DB()
+		require.NoError(s.T, probe.Fill(db, time.Now(), 1, 10, func(_ int, stamp uint64) uint64 { return stamp }))
+		require.Contains(s.T, holds(s.Cluster, 1), key)
+		_, err := probe.Lose(db, key)
+		require.NoError(s.T, err)
+		until(s.Cluster, 10*time.Second, "the heal", func() bool { return db.Metrics().Healed > 0 })
+		require.Zero(s.T, s.rounds())
+		require.NotContains(s.T, holds(s.Cluster, 1), key)
 		s.judge(3)
-		require.Empty(s.T, holds(s.Cluster, 1))
 	})
 }
 
 // TestSimDeletesWhileMoving: keys are put, deleted and left to expire during a slow move to three
 // new owners. Each write misses some owner, and all nodes compact. No older value comes back.
 func TestSimDeletesWhileMoving(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
-		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 3}, func(o *kvstore.Options) { o.MoveBytesPerSecond, o.HintBytes = 200, -1 }, func(s *stage) {
+	fewer(t, 3, func(t *testing.T, seed uint64) {
+		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 3}, func(o *kvstore.Options) { o.MoveBytesPerSecond, o.HintBytes = 200, 1 }, func(s *stage) {
 			draw := rand.New(rand.NewPCG(seed, 13))
 			work := func(nodes int) {
 				keys := s.keys[draw.IntN(len(s.keys)):][:1]

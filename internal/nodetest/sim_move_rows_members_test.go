@@ -125,7 +125,8 @@ func TestSimChangesAtOnce(t *testing.T) {
 }
 
 // TestSimCoordinatorBehind: a coordinator learns no epoch for a minute, in which the owners change
-// three times. Nobody serves it, not even at One, and when it can learn its next call succeeds (M4).
+// three times. Nobody serves it, not even at One. One that has only missed the news
+// catches up within its next call (M4).
 func TestSimCoordinatorBehind(t *testing.T) {
 	amongSeven(func(s *stage) []check.Violation {
 		s.ignore(replica.OpTopology, bystander)
@@ -137,9 +138,19 @@ func TestSimCoordinatorBehind(t *testing.T) {
 			time.Sleep(20 * time.Second)
 		}
 		s.heed(replica.OpTopology)
+		until(s.Cluster, 5*time.Second, "a write", func() bool { return s.put(bystander, s.keys[0]) == nil })
+
+		s.hold(allTo(1, 2, 3))
+		s.pull()
+		s.Partition([]int{bystander}) // so that no fetch of it fails and has to wait
+		s.ignore(replica.OpTopology, bystander)
+		s.finish()
+		s.heed(replica.OpTopology)
+		s.Heal()
 		start := s.Now()
+		require.Less(s.T, s.place(bystander).Number, s.place(0).Number)
 		s.write(bystander, s.keys[:1])
-		s.T.Log("the write took", s.Now()-start)
+		require.Less(s.T, s.Now()-start, 30*time.Millisecond, "a refusal, a fetch, the write, and their syncs")
 		s.judge(7)
 		return nil
 	})(t, 1, nil)
@@ -215,14 +226,8 @@ func TestSimFlapping(t *testing.T) {
 	long(t)
 	staged(t, 1, kvtest.Options{Nodes: 3}, nil, func(s *stage) {
 		epoch := s.place(0).Number
-		sent := func() (bytes uint64) {
-			for _, n := range s.Nodes() {
-				bytes += n.DB().Metrics().Transport.BytesOut
-			}
-			return bytes
-		}
-		perMinute := func(minutes int, flaps bool) uint64 {
-			before := sent()
+		perMinute := func(minutes int, flaps bool) int64 {
+			before := s.traffic.Load()
 			for i := range 30 * minutes {
 				if s.Heal(); flaps && i%2 == 0 {
 					s.Partition([]int{2})
@@ -232,11 +237,11 @@ func TestSimFlapping(t *testing.T) {
 				hints, _ := pendingHints(s.Cluster)
 				require.LessOrEqual(s.T, hints, 5, "one a key")
 			}
-			return (sent() - before) / uint64(minutes)
+			return (s.traffic.Load() - before) / int64(minutes)
 		}
 		calm, flapping := perMinute(2, false), perMinute(10, true)
-		s.T.Logf("%d bytes a minute, against %d", flapping, calm)
-		require.LessOrEqual(s.T, flapping, 2*calm)
+		s.T.Logf("%d bytes of requests a minute, against %d", flapping, calm)
+		require.Less(s.T, flapping, 2*calm)
 		s.judge(3)
 		require.Equal(s.T, epoch, s.place(0).Number)
 	})

@@ -32,6 +32,7 @@ type stage struct {
 	last    map[string]int  // the number of each key's value that write has stored; 0 is deleted
 	values  int             // the last number
 	ignored []atomic.Uint64 // by node, a bit for each replica.Op
+	traffic atomic.Int64    // the bytes of all requests that have arrived
 	epochs  chain
 	asked   context.Context
 	asking  sync.WaitGroup
@@ -43,7 +44,7 @@ func staged(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Optio
 	each := o.Configure
 	o.Configure = func(i int, o *kvstore.Options) {
 		o.Partitions, o.MemoryBytes, o.SuspectAfter = 8, 1<<20, 2*time.Second
-		o.Transport = deafTransport{o.Transport, &s.ignored[i]}
+		o.Transport = deafTransport{o.Transport, &s.ignored[i], &s.traffic}
 		o.Events = &kvstore.EventListener{EpochLearned: func(kvstore.EpochInfo) { s.epochs.note(i) }}
 		if each != nil {
 			each(i, o)
@@ -69,20 +70,23 @@ func staged(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Optio
 type deafTransport struct {
 	transport.Transport
 	ignored *atomic.Uint64
+	traffic *atomic.Int64
 }
 
 func (t deafTransport) Open(c transport.Config) (transport.Endpoint, error) {
 	accept := c.Accept
-	c.Accept = func() transport.Handler { return deafHandler{accept(), t.ignored} }
+	c.Accept = func() transport.Handler { return deafHandler{accept(), t.ignored, t.traffic} }
 	return t.Transport.Open(c)
 }
 
 type deafHandler struct {
 	transport.Handler
 	ignored *atomic.Uint64
+	traffic *atomic.Int64
 }
 
 func (h deafHandler) Receive(c transport.Conn, msg []byte) {
+	h.traffic.Add(int64(len(msg)))
 	if len(msg) < 2 || h.ignored.Load()>>msg[1]&1 == 0 {
 		h.Handler.Receive(c, msg)
 	}
