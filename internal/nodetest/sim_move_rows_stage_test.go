@@ -15,7 +15,6 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/nodetest/probe"
-	"example.com/kvstore/internal/store"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -117,7 +116,7 @@ func (s *stage) without(nodes []int, meanwhile func()) {
 	time.Sleep(10 * time.Millisecond) // some are still on their way
 }
 
-func (s *stage) place(node int) *store.Place { return probe.Store(s.Node(node).DB()).Place() }
+func (s *stage) place(node int) *probe.Place { return probe.Store(s.Node(node).DB()).Place() }
 
 // informed are the nodes that run and learn epochs.
 func (s *stage) informed() (nodes []int) {
@@ -130,7 +129,7 @@ func (s *stage) informed() (nodes []int) {
 }
 
 // await waits until something holds for all informed nodes.
-func (s *stage) await(what string, met func(node int, place *store.Place) bool) {
+func (s *stage) await(what string, met func(node int, place *probe.Place) bool) {
 	s.T.Helper()
 	until(s.Cluster, 5*time.Minute, what, func() bool {
 		return !slices.ContainsFunc(s.informed(), func(i int) bool { return s.place(i) == nil || !met(i, s.place(i)) })
@@ -171,7 +170,7 @@ func (s *stage) hold(change kvstore.Change) {
 	s.T.Helper()
 	s.ignore(replica.OpPull)
 	s.ask(change)
-	s.await("the joint epoch", func(_ int, place *store.Place) bool { return place.Move != nil })
+	s.await("the joint epoch", func(_ int, place *probe.Place) bool { return place.Move != nil })
 }
 
 // pull lets all be copied, and nobody hear of that.
@@ -179,7 +178,7 @@ func (s *stage) pull() {
 	s.T.Helper()
 	s.ignore(replica.OpReport)
 	s.heed(replica.OpPull)
-	s.await("the copies", func(i int, place *store.Place) bool { return place.Move != nil && s.pending(i) == 0 })
+	s.await("the copies", func(i int, place *probe.Place) bool { return place.Move != nil && s.pending(i) == 0 })
 }
 
 func (s *stage) pending(node int) int {
@@ -195,7 +194,7 @@ func (s *stage) release() {
 func (s *stage) finish() {
 	s.T.Helper()
 	s.release()
-	s.await("the end of the change", func(i int, place *store.Place) bool {
+	s.await("the end of the change", func(i int, place *probe.Place) bool {
 		node := s.Node(i).DB()
 		return place.Self < 0 || place.Settled() && probe.Cluster(node).Ready() && probe.Store(node).Moves.Leftover().Len() == 0 &&
 			!slices.ContainsFunc(s.informed(), func(j int) bool { return s.place(j) == nil || s.place(j).Number > place.Number })

@@ -3,9 +3,13 @@ package probe
 import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )
+
+// A Place is an epoch and a node's part in it.
+type Place = store.Place
 
 // Erase is Lose, and the key is really gone from the node's copy.
 func Erase(db *kvstore.DB, key string) error {
