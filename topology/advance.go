@@ -74,6 +74,8 @@ func (s *situation) wait(format string, a ...any) {
 // able reports whether member i answers and, if it is to take data, can. If not it notes why.
 func (s *situation) able(i int, takes bool) bool {
 	switch id, r := s.Members[i].ID, s.reports[i]; {
+	case !r.Answered && r.Unfit != "":
+		s.wait("%s: %s", id, r.Unfit)
 	case !r.Answered:
 		s.wait("%s does not answer: start it, or remove it if it is gone for good", id)
 	case takes && r.Unfit != "":

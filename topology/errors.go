@@ -8,7 +8,7 @@ import (
 // Why a join is refused. Effects.Refused wraps one of them.
 var (
 	// ErrHasData: the cluster has accepted a write, and the joiner or a member cannot move data.
-	ErrHasData = errors.New("topology: the cluster already holds data, and takes a new node only when that node and all members run a version later than 0.1.0; upgrade them, and start or remove members that are down")
+	ErrHasData = errors.New("topology: the cluster already holds data, and takes a new node only when that node and all members run a version later than 0.1.0; upgrade, start or remove those that are older or down")
 	// ErrNameTaken: a member that is alive, or that nobody can stand in for, has this node
 	// id and another data directory. Choose another id, or end that member first.
 	ErrNameTaken = errors.New("topology: the node id is that of another data directory")

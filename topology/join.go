@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -220,11 +221,17 @@ func (a *Agent) foundData() {
 }
 
 func (a *Agent) refusesWithData(j joiner) bool {
-	refused := !j.format2 || a.cfg.Upgraded == nil || a.checkUpgraded(a.Current()) != nil
-	if refused {
-		a.refuse(j.Addr, ErrHasData, "")
+	older := a.older(a.Current())
+	if !j.format2 {
+		older = append(older, j.ID)
 	}
-	return refused
+	if a.cfg.Upgraded == nil {
+		older = []string{a.cfg.Self.ID}
+	}
+	if older != nil {
+		a.refuse(j.Addr, ErrHasData, strings.Join(older, ", "))
+	}
+	return older != nil
 }
 
 // greet records a join request of m; j is its previous entry, if any. Until m has

@@ -53,17 +53,20 @@ func (a *Agent) Format() int {
 
 // checkUpgraded fails if a member that e does not declare lost may not read format 2.
 func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
-	var older []string
+	if older := a.older(e, despite...); older != nil {
+		return fmt.Errorf("%w: %s", ErrOlderMembers, strings.Join(older, ", "))
+	}
+	return nil
+}
+
+func (a *Agent) older(e *Epoch, despite ...string) (older []string) {
 	for i, m := range e.Members {
 		counts := !e.Standing(i).Lost && !slices.Contains(despite, m.ID) && !m.Is(a.cfg.Self)
 		if a.Current().Format() == 1 && counts && (a.cfg.Upgraded == nil || !a.cfg.Upgraded(m)) {
 			older = append(older, m.ID)
 		}
 	}
-	if older != nil {
-		return fmt.Errorf("%w: %s", ErrOlderMembers, strings.Join(older, ", "))
-	}
-	return nil
+	return older
 }
 
 // withFormer copies into the first epoch of format 2 what only the chain before it knows.

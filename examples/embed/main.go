@@ -6,7 +6,7 @@
 //	curl -i localhost:8080/kv/greeting?level=one
 //
 // A second and a third node join the first, each with a directory and ports of
-// its own. As yet they have to before anything is stored.
+// its own. They may do so at any time.
 //
 //	go run ./examples/embed -dir /tmp/n1 -listen 127.0.0.1:7001
 //	go run ./examples/embed -dir /tmp/n2 -listen 127.0.0.1:7002 -seeds 127.0.0.1:7001 -http 127.0.0.1:8081

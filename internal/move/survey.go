@@ -90,7 +90,7 @@ func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
 		node, r := &v.Nodes[i], &s.reports[i]
 		switch told, err := cluster.Decode(a, replica.DecodeReport); {
 		case err == errs.Older:
-			s.epochs[i] = v.Number
+			s.epochs[i], r.Unfit = v.Number, "it runs version 0.1.0; upgrade it"
 		case a.Epoch == 0 || err == errs.NotOwner: // that is another directory
 			since := cmp.Or(m.mu.silent[node.UID], run.Now())
 			_, known := heardOf[node.ID]
