@@ -101,8 +101,8 @@ func (l load) run(ctx context.Context, op func(context.Context, *kvstore.DB, str
 	var wg sync.WaitGroup
 	for i := range l.callers {
 		wg.Go(func() {
-			// Differs from node to node and round to round by its start.
-			rng := rand.New(rand.NewPCG(uint64(i), uint64(l.from.UnixNano())))
+			// Callers with one seed would follow each other from key to key.
+			rng := rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
 			value := make([]byte, l.valueBytes)
 			for j := range value {
 				value[j] = byte(rng.Uint32())
