@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"testing"
@@ -19,6 +20,7 @@ func FuzzManifest(f *testing.F) {
 	}
 	f.Add(contentOf(f, mem))
 	f.Fuzz(func(t *testing.T, b []byte) {
+		b = bytes.Clone(b) // else the fuzzer saves another input than the one that failed
 		repair(b)
 		d, at, err := decode(b)
 		if err != nil {
@@ -47,6 +49,7 @@ func FuzzCheckpoint(f *testing.F) {
 	}
 	f.Add(AppendCheckpoint(nil, m.State()))
 	f.Fuzz(func(t *testing.T, b []byte) {
+		b = bytes.Clone(b) // else the fuzzer saves another input than the one that failed
 		repair(b)
 		s, err := decodeCheckpoint(b)
 		if err != nil {

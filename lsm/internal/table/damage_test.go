@@ -230,7 +230,7 @@ func repair(b []byte) {
 		return
 	}
 	sum := func(from, to uint64) {
-		if from+4 <= to && to <= uint64(at) {
+		if from <= to && to-from >= 4 && to <= uint64(at) {
 			binary.LittleEndian.PutUint32(b[to-4:], base.Checksum(testID, int64(from), b[from:to-4]))
 		}
 	}

@@ -1,6 +1,7 @@
 package table
 
 import (
+	"bytes"
 	"errors"
 	"math"
 	"testing"
@@ -19,6 +20,7 @@ func FuzzTable(f *testing.F) {
 		f.Add(bytesOf(f, file))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
+		b = bytes.Clone(b) // else the fuzzer saves another input than the one that failed
 		repair(b)
 		file := readOnly{b: b}
 		m, _, _, err := readMeta(file, testID)

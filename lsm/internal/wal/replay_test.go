@@ -371,6 +371,7 @@ func FuzzReplay(f *testing.F) {
 		for i, b := range [][]byte{a, b} {
 			segment := uint64(i + 1)
 			if right {
+				b = bytes.Clone(b) // else the fuzzer saves another input than the one that failed
 				repair(b, segment)
 			}
 			file, err := fs.Create("log/" + base.LogName(segment))
