@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/internal/offheap"
 )
 
 // TestManyKeys fills a tree on a real disk with KVSTORE_KEYS keys of 16 bytes with
@@ -114,16 +116,23 @@ func spentCPU(t *testing.T) time.Duration {
 // watchMemory looks at the anonymous memory of the process until the function that it
 // gives is called, which gives by how much it grew at most. It is 0 where the system
 // does not tell.
+//
+// Under the race detector most of that memory is the detector's shadow of the heap, so
+// what the engine has allocated is watched instead.
 func watchMemory() (grown func() int64) {
+	used := anonymous
+	if raceEnabled {
+		used = offheap.Live
+	}
 	debug.FreeOSMemory()
-	before, peak := anonymous(), int64(0)
+	before, peak := used(), int64(0)
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
 		for {
-			peak = max(peak, anonymous())
+			peak = max(peak, used())
 			select {
 			case <-tick.C:
 			case <-stop:
