@@ -37,7 +37,10 @@ bench-engine:
 
 # The long forms of the tests: all crash points, many seeds, large clusters, real
 # processes. Takes hours; prints what it did, and says what it could not run on this machine.
+# First what CI abridges: builds for other platforms, the demo, the engine under the detector.
 torture:
+	DEMO_FILES=0 bash .ci/run crossbuild demo
+	go test -race -count=1 -timeout 2h ./lsm/...
 	KVSTORE_TORTURE=1 go test -v -tags=invariants -count=1 -timeout 24h ./...
 
 cover:

@@ -205,6 +205,7 @@ func cutEverywhere(t testing.TB, seeds uint64, reopenings int) *workload {
 // flushes, compactions, rewritten manifests, a log that grows, and reopenings, then before each operation
 // of the recovery from that, and in some of those recoveries again.
 func TestCrash(t *testing.T) {
+	sweep(t)
 	defer func(n int64) { manifest.MinRewriteBytes = n }(manifest.MinRewriteBytes)
 	manifest.MinRewriteBytes = 0
 	defer func(n int64) { wal.FirstRoom = n }(wal.FirstRoom)

@@ -152,6 +152,7 @@ func (c content) endure(t testing.TB, at string, disk *vfs.Mem) (refused int) {
 // TestBitRot flips a bit of each byte of each table: row S4 of the faults.
 // Reads give what was written or ErrCorrupt, with Isolate and without.
 func TestBitRot(t *testing.T) {
+	sweep(t)
 	disk, c := damagedDisk(t, 60)
 	tables := filesOf(t, disk, "db", ".table")
 	require.Len(t, tables, 4)
@@ -195,6 +196,7 @@ func TestBitRot(t *testing.T) {
 
 // TestLostTable removes and cuts tables.
 func TestLostTable(t *testing.T) {
+	sweep(t)
 	disk, c := damagedDisk(t, 60)
 	for _, name := range filesOf(t, disk, "db", ".table") {
 		info, err := disk.Stat(name)
@@ -255,6 +257,7 @@ func TestAside(t *testing.T) {
 // TestDamagedLog flips bytes of the segments of a log: row S1. What is read is
 // right or refused, and what is left is a prefix of the batches.
 func TestDamagedLog(t *testing.T) {
+	sweep(t)
 	w := newWorkload(0)
 	w.disk = vfs.NewMem(1)
 	o := small(w.disk)
@@ -333,6 +336,7 @@ func TestDamagedLog(t *testing.T) {
 // TestAstray lets single writes be lost or go to another place: row S5. Whatever
 // file they were for, reads are right or refused.
 func TestAstray(t *testing.T) {
+	sweep(t)
 	faults := map[string]error{"lost": vfs.ErrLost, "misdirected": &vfs.MisdirectedError{Off: 4096}}
 	detected, harmless := 0, 0
 	for what, fault := range faults {
@@ -430,6 +434,7 @@ func TestSetAside(t *testing.T) {
 // TestIsolateLog cuts the power while a damaged log is set aside by Open: one with a
 // bad group, and one of which the end is gone, which only the manifest knows.
 func TestIsolateLog(t *testing.T) {
+	sweep(t)
 	for what, hurt := range map[string]func(disk *vfs.Mem, log string, size int64) error{
 		"bad": func(disk *vfs.Mem, log string, _ int64) error { return disk.Corrupt(log, 900, 4) },
 		"cut": func(disk *vfs.Mem, log string, size int64) error {

@@ -331,7 +331,10 @@ func swappedBlocks(t testing.TB) {
 
 // TestMisplacedWrites lets one write, of each in turn, go astray: lost, or
 // to another place of its file. It is reported, or does no harm, or was the last one and is taken for torn (S5).
-func TestMisplacedWrites(t *testing.T) { misplacedWrites(t) }
+func TestMisplacedWrites(t *testing.T) {
+	sweep(t)
+	misplacedWrites(t)
+}
 
 func misplacedWrites(t testing.TB) {
 	reported, harmless := 0, 0

@@ -137,6 +137,7 @@ func TestMetadataBounds(t *testing.T) {
 // TestDamagedMetadata requires an error, and neither absence nor a crash, when an
 // index or filter is damaged while it is not in memory.
 func TestDamagedMetadata(t *testing.T) {
+	sweep(t)
 	disk := vfs.NewMem(1)
 	o, keys := manyTables(t, disk)
 	o.MaxOpenFiles = 1

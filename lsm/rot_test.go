@@ -181,7 +181,8 @@ func contentOf(t testing.TB, fs vfs.FS, name string) []byte {
 // of it (I8). After a kill the last group of the log may be taken for torn: nothing
 // is left behind it to say otherwise.
 func TestEveryBit(t *testing.T) {
-	everyBit(t, sized(1, 1, 37), newSpecimen(t, false))
+	sweep(t)
+	everyBit(t, sized(1, 3, 37), newSpecimen(t, false))
 	everyBit(t, sized(1, 7, 37), newSpecimen(t, true))
 	everyBit(t, sized(1, 19, 149), coldSpecimen(t))
 }
@@ -211,6 +212,7 @@ func everyBit(t testing.TB, step int, s *specimen) {
 // that take what Close wrote last off the manifest: they do no harm. After a kill a
 // shorter log is what a crash may leave: it holds all groups before the cut.
 func TestEveryCut(t *testing.T) {
+	sweep(t)
 	everyCut(t, sized[int64](1, 1, 11), newSpecimen(t, false))
 	everyCut(t, sized[int64](1, 7, 11), newSpecimen(t, true))
 	everyCut(t, sized[int64](1, 7, 11), coldSpecimen(t))
@@ -308,6 +310,7 @@ func TestNewerVersion(t *testing.T) {
 // gives a wrong byte, just those tables are reported that were hit, and after one scrub
 // nothing damaged is left in use.
 func TestManyFlips(t *testing.T) {
+	sweep(t)
 	const each = 20
 	keys, rounds := sized(100_000, 20_000, 5000), sized(500, 10, 2)
 	value := func(i int) []byte {

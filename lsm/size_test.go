@@ -1,6 +1,9 @@
 package lsm
 
-import "os"
+import (
+	"os"
+	"testing"
+)
 
 // torture asks for the long versions of the tests.
 var torture = os.Getenv("KVSTORE_TORTURE") != ""
@@ -18,4 +21,13 @@ func sized[N int | int64 | uint64 | bool](all, many, few N) N {
 		return many
 	}
 	return few
+}
+
+// sweep marks a test in which one caller takes the same steps on many damaged or crashed
+// disks. The repetition shows the race detector little, so -race -short leaves it out.
+func sweep(t *testing.T) {
+	t.Helper()
+	if raceEnabled && testing.Short() {
+		t.Skip("a sweep; runs without -race or without -short")
+	}
 }
