@@ -222,31 +222,38 @@ func valueBeforeHorizon(t testing.TB) {
 		var looks atomic.Int64
 		var horizon atomic.Uint64
 		var tree *Tree
-		apply := func(kind Kind, stamp uint64) {
+		applied := make(chan error, 1)
+		apply := func(kind Kind, stamp uint64) error {
 			d := vclock.Dot{Stamp: stamp, Actor: 1}
-			require.NoError(t, tree.Apply([]Record{{Token: Token(key(1)), Key: key(1), Kind: kind, Min: d, Max: d}}))
+			return tree.Apply([]Record{{Token: Token(key(1)), Key: key(1), Kind: kind, Min: d, Max: d}})
 		}
 		o := small(vfs.NewMem(1))
 		o.pick = neverPick
 		o.Horizon = func(uint64) vclock.Dot {
 			if armed.Load() && looks.Add(1) == look {
-				apply(Value, 3)
+				err := apply(Value, 3)
 				horizon.Store(10)
+				applied <- err // require would end a goroutine of the tree
 			}
 			return vclock.Dot{Stamp: horizon.Load(), Actor: math.MaxUint64}
 		}
 		tree = open(t, o)
 		defer tree.Close()
-		apply(Tombstone, 5)
+		require.NoError(t, apply(Tombstone, 5))
 		require.NoError(t, tree.Flush())
 		armed.Store(true)
 		require.NoError(t, tree.Compact(t.Context()))
-		armed.Store(false)
+		// The tree also looks in the background. No later look writes, and one that
+		// has begun to must end before Close.
+		reached := looks.Swap(look) >= look
+		if reached {
+			require.NoError(t, <-applied)
+		}
 		_, ok, err := tree.Get(key(1))
 		require.NoError(t, err)
 		require.False(t, ok, "a deleted key is back after look %d", look)
 		require.NoError(t, tree.Close())
-		if looks.Load() < look {
+		if !reached {
 			return
 		}
 	}
