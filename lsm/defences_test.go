@@ -69,7 +69,11 @@ func TestDefences(t *testing.T) {
 		{"hold-files", "HoldFiles", "a slow reader", slowReader},
 		{"restamp", "Restamp", "oracle", oracle(false)},
 		{"purge-horizon", "PurgeHorizon", "schedules", func(t testing.TB) { schedules(t, 0, 3000) }},
-		{"purge-in-order", "PurgeInOrder", "a value before the horizon", valueBeforeHorizon},
+		{"purge-in-order", "PurgeInOrder", "a value before the horizon", func(t testing.TB) {
+			for range 20 { // looks in the background shift the count, so one pass may miss the moment
+				valueBeforeHorizon(t)
+			}
+		}},
 		{"purge-tables", "PurgeTables", "schedules", func(t testing.TB) { schedules(t, 1200, 9000) }},
 		{"purge-memtables", "PurgeMemtables", "schedules", func(t testing.TB) { schedules(t, 5500, 20_000) }},
 		{"purge-strays", "PurgeStrays", "a stray value", strayValue},
