@@ -69,7 +69,11 @@ func TestDefences(t *testing.T) {
 		{"hold-files", "HoldFiles", "a slow reader", slowReader},
 		{"restamp", "Restamp", "oracle", oracle(false)},
 		{"purge-horizon", "PurgeHorizon", "schedules", func(t testing.TB) { schedules(t, 0, 3000) }},
-		{"purge-in-order", "PurgeInOrder", "a value before the horizon", valueBeforeHorizon},
+		{"purge-in-order", "PurgeInOrder", "a value before the horizon", func(t testing.TB) {
+			for range 20 { // looks in the background shift the count, so one pass may miss the moment
+				valueBeforeHorizon(t)
+			}
+		}},
 		{"purge-tables", "PurgeTables", "schedules", func(t testing.TB) { schedules(t, 1200, 9000) }},
 		{"purge-memtables", "PurgeMemtables", "schedules", func(t testing.TB) { schedules(t, 5500, 20_000) }},
 		{"purge-strays", "PurgeStrays", "a stray value", strayValue},
@@ -331,7 +335,10 @@ func swappedBlocks(t testing.TB) {
 
 // TestMisplacedWrites lets one write, of each in turn, go astray: lost, or
 // to another place of its file. It is reported, or does no harm, or was the last one and is taken for torn (S5).
-func TestMisplacedWrites(t *testing.T) { misplacedWrites(t) }
+func TestMisplacedWrites(t *testing.T) {
+	sweep(t)
+	misplacedWrites(t)
+}
 
 func misplacedWrites(t testing.TB) {
 	reported, harmless := 0, 0
