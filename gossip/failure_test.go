@@ -371,6 +371,36 @@ func TestForget(t *testing.T) {
 	}
 }
 
+// A member that is not allowed stays out, whoever tells of it, until it is allowed again.
+func TestRestrict(t *testing.T) {
+	w := newWorld(23)
+	w.cluster(10)
+	id := nodeID(9)
+	for _, n := range w.nodes[:5] {
+		n.Restrict(func(other string) bool { return other != id && other != n.self.id })
+		require.Len(t, n.Members(), 9, "the node itself stays")
+	}
+	w.run(time.Minute)
+	for i, n := range w.nodes {
+		require.Equal(t, i >= 5, n.state(id) != 0, n.self.id)
+		require.Equal(t, Alive, n.state(nodeID(0)))
+		n.Restrict(func(other string) bool { return other != id })
+	}
+
+	c := w.config(9) // a new directory counts its starts from 1
+	c.Addr, c.Incarnation, c.Seeds = "elsewhere:7000", 1, []string{w.nodes[0].self.addr}
+	w.start(c)
+	w.run(time.Second)
+	for _, n := range w.nodes {
+		n.Restrict(func(string) bool { return true })
+	}
+	w.run(10 * time.Second)
+	require.True(t, w.everywhere(id, Alive))
+	for _, n := range w.nodes {
+		require.Equal(t, c.Addr, n.find([]byte(id)).addr)
+	}
+}
+
 // Jumps of the clock handed in do not look like silence.
 func TestClockJumps(t *testing.T) {
 	for _, jump := range []time.Duration{time.Hour, -time.Hour, 30 * time.Second} {

@@ -2,7 +2,9 @@ package topology
 
 import (
 	"bytes"
+	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -19,8 +21,58 @@ func testEpoch(t testing.TB) *Epoch {
 	return second
 }
 
+// movingEpoch has every field of format 2.
+func movingEpoch(t testing.TB) *Epoch {
+	ok := made(t)
+	e := ok(testEpoch(t).Admit(member("joiner"), member("held"), member("leaver"), member("lost")))
+	e, _, err := e.Expel("p")
+	e = ok(ok(e, err).WithChange(Change{Leave: []string{"leaver"}, Lose: []string{"lost"}, N: 2}))
+	e = ok(e.succeeded([]Member{member("a")}))
+	e = ok(e.WithHolds(8, []string{"held", "awaited"}))
+	e = ok(e.WithIntent([]byte("intent")))
+	e, _, err = e.begin(e.goals(func(int) bool { return true }), 77)
+	return ok(e, err)
+}
+
 func TestEpochEncoding(t *testing.T) {
-	e := testEpoch(t)
+	t.Run("format 1", func(t *testing.T) { checkEncoding(t, testEpoch(t)) })
+	t.Run("format 2", func(t *testing.T) { checkEncoding(t, movingEpoch(t)) })
+}
+
+// The hash is what version 0.1.0 computes, so the bytes of both epochs of the chain are the same.
+func TestFormat1Unchanged(t *testing.T) {
+	require.Equal(t, "90213a8b7a34f5ce356ffd9b2c143e51b70608f7dacfa093e35b9d64ad1bb2ec", fmt.Sprintf("%x", testEpoch(t).Hash()))
+}
+
+func TestDecodeContradictions(t *testing.T) {
+	for name, spoil := range map[string]func(e *Epoch){
+		"no voter":           func(e *Epoch) { e.Standings = slices.Repeat([]Standing{{Joining: true}}, len(e.Members)) },
+		"too many holds":     func(e *Epoch) { e.Holds = slices.Repeat(e.Holds[:1], MaxJoiners+1) },
+		"long intent":        func(e *Epoch) { e.Intent = make([]byte, MaxIntentBytes+1) },
+		"move without epoch": func(e *Epoch) { e.Move.Since = 0 },
+		"move of the future": func(e *Epoch) { e.Move.Since = e.Number + 1 },
+		"later target":       func(e *Epoch) { e.Move.To, _ = e.Move.To.Renewed() },
+		"other nodes": func(e *Epoch) {
+			e.Move.To, _ = e.Ring.Carry(e.Number, e.Ring.Nodes()[:2], e.Ring.Changed)
+		},
+		"other partitions": func(e *Epoch) {
+			r, _ := ring.New(4, 3, e.Ring.Nodes())
+			e.Move.To, _ = r.Carry(e.Number, r.Nodes(), r.Changed)
+		},
+	} {
+		e := movingEpoch(t)
+		spoil(e)
+		_, err := DecodeEpoch(encoded(e))
+		require.ErrorIs(t, err, ErrCorrupt, name)
+	}
+}
+
+func encoded(e *Epoch) []byte {
+	b, _ := e.AppendBinary(nil)
+	return b
+}
+
+func checkEncoding(t *testing.T, e *Epoch) {
 	b, err := e.AppendBinary([]byte("before"))
 	require.NoError(t, err)
 	b = b[len("before"):]
@@ -116,9 +168,10 @@ func FuzzStep(f *testing.F) {
 }
 
 func FuzzDecodeEpoch(f *testing.F) {
-	b, err := testEpoch(f).AppendBinary(nil)
-	require.NoError(f, err)
-	f.Add(b[:len(b)-4])
+	for _, e := range []*Epoch{testEpoch(f), made(f)(testEpoch(f).Admit(member("c"))), movingEpoch(f)} {
+		b := encoded(e)
+		f.Add(b[:len(b)-4])
+	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		b := seal(bytes.Clone(body), 0)
 		e, err := DecodeEpoch(b)
@@ -127,6 +180,10 @@ func FuzzDecodeEpoch(f *testing.F) {
 		}
 		again, _ := e.AppendBinary(nil)
 		require.Equal(t, b, again)
+		if next, _ := e.Advance(allFit(e), 1); next != nil { // what is proposed must be readable
+			_, err = DecodeEpoch(encoded(next))
+			require.NoError(t, err)
+		}
 	})
 }
 

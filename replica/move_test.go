@@ -1,0 +1,83 @@
+package replica_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+var (
+	someReport = replica.Report{Reply: replica.Reply{Epoch: 1, Stamp: 2}, Keeps: true, Lacking: 3, Unfit: "full", Move: 4,
+		Pulls: 5, Pending: 6, Records: 7, Bytes: 8, Rate: 9, Left: time.Minute, Stuck: "down", Incomplete: []byte{10}}
+	somePull = replica.Pull{To: 1, Epoch: 2, Stamp: 3, Lo: 4, Hi: 5}
+	somePage = replica.Pulled{Reply: replica.Reply{Epoch: 1, Stamp: 2}, End: 3, Horizon: replica.Horizon{Promised: 5, Recorded: 4},
+		Records: []replica.KeyRecord{
+			{Key: []byte("a"), Record: replica.Record{Dot: vclock.Dot{Stamp: 6, Actor: 7}, Value: []byte("one")}},
+			{Key: []byte("b"), Record: replica.Record{Dot: vclock.Dot{Stamp: 8, Actor: 9}, Value: []byte("two"), Deadline: 10}},
+		}}
+)
+
+func appendPage(p *replica.Pulled, dst []byte) []byte {
+	dst = p.AppendHead(dst, len(p.Records))
+	for i := range p.Records {
+		dst = replica.AppendPulled(dst, &p.Records[i])
+	}
+	return dst
+}
+
+// checkMessage decodes the encoding of m, and none that is cut short.
+func checkMessage[M any](t *testing.T, m M, encode func(*M, []byte) []byte, decode func([]byte) (M, error)) M {
+	b := encode(&m, nil)
+	for i := range b {
+		_, err := decode(b[:i])
+		require.ErrorIs(t, err, replica.ErrMalformed, "cut at %d", i)
+	}
+	got, err := decode(b)
+	require.NoError(t, err)
+	require.Equal(t, b, encode(&got, nil))
+	return got
+}
+
+func TestReportEncoding(t *testing.T) {
+	r := someReport
+	for range 2 {
+		got := checkMessage(t, r, (*replica.Report).Append, replica.DecodeReport)
+		require.Equal(t, r, got)
+		got, err := replica.DecodeReport(append(r.Append(nil), "of a later version"...))
+		require.NoError(t, err)
+		require.Equal(t, r, got)
+		r.Keeps, r.Serving = false, true
+	}
+}
+
+func TestPullEncoding(t *testing.T) {
+	require.Equal(t, somePage.Records, checkMessage(t, somePage, appendPage, replica.DecodePulled).Records)
+	q := checkMessage(t, somePull, (*replica.Pull).Append, replica.DecodePull)
+	q.Lo, q.Hi = q.Hi, q.Lo
+	_, err := replica.DecodePull(q.Append(nil))
+	require.ErrorIs(t, err, replica.ErrMalformed)
+}
+
+// checkStable requires that what b decodes to, if anything, survives another trip.
+func checkStable[M any](t *testing.T, b []byte, encode func(*M, []byte) []byte, decode func([]byte) (M, error)) {
+	if m, err := decode(b); err == nil {
+		again, err := decode(encode(&m, nil))
+		require.NoError(t, err)
+		require.Equal(t, m, again)
+	}
+}
+
+func FuzzDecodeMove(f *testing.F) {
+	f.Add(someReport.Append(nil))
+	f.Add(somePull.Append(nil))
+	f.Add(appendPage(&somePage, nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		checkStable(t, b, (*replica.Report).Append, replica.DecodeReport)
+		checkStable(t, b, (*replica.Pull).Append, replica.DecodePull)
+		checkStable(t, b, appendPage, replica.DecodePulled)
+	})
+}
