@@ -33,6 +33,7 @@ type clocks struct {
 		sync.Mutex
 		readings map[string]reading // by node ID
 		starts   map[uint64][]start // by UID
+		sample   sample
 	}
 }
 
@@ -86,15 +87,20 @@ func (c *Cluster) CheckStamps() error {
 	return nil
 }
 
-// compare judges the local clock anew and asks every live member for its time. One that seems
-// dead but is connected is asked too: it may be refusing this node's gossip as a duplicate's.
+// compare judges the local clock anew and asks the live voters whose turn it is for their time.
+// One that seems dead but is connected is asked too: it may be refusing this node's gossip as a
+// duplicate's. A live one without a connection is asked out of turn, since holderOf needs one.
 func (c *clocks) compare() {
-	c.mu.Lock()
-	c.judgeLocked()
-	c.mu.Unlock()
 	v := c.View()
+	c.mu.Lock()
+	due := c.takeTurnsLocked(v, c.judgeLocked())
+	c.mu.Unlock()
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; !n.Local() && v.Standing(i).Votes() && (!n.Dead || n.Peer.Remote().Node != "") {
+		n := &v.Nodes[i]
+		if n.Local() || !v.Standing(i).Votes() {
+			continue
+		}
+		if connected := n.Peer.Remote().Node != ""; connected && (due == nil || due[i]) || !connected && !n.Dead {
 			c.ask(n, true)
 		}
 	}
@@ -108,20 +114,29 @@ func (c *clocks) note(id string, r reading) {
 	c.judgeLocked()
 }
 
+// forget drops the reading of a member that has refused this node.
 func (c *clocks) forget(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.mu.readings, id)
+	if c.samplesLocked() {
+		c.mu.sample.refusals[id] = run.Now()
+	}
 }
+
+func (c *clocks) expired(at time.Time) bool { return run.Since(at) > readingsKept*c.cfg.GossipInterval }
 
 func (c *clocks) expireLocked() {
 	v := c.View()
-	maps.DeleteFunc(c.mu.readings, func(id string, r reading) bool {
-		return run.Since(r.at) > readingsKept*c.cfg.GossipInterval || !v.votes(id)
-	})
+	void := func(id string, at time.Time) bool { return c.expired(at) || !v.votes(id) }
+	maps.DeleteFunc(c.mu.readings, func(id string, r reading) bool { return void(id, r.at) })
+	maps.DeleteFunc(c.mu.sample.turns, void)
+	maps.DeleteFunc(c.mu.sample.refusals, void)
 }
 
-func (c *clocks) judgeLocked() {
+// judgeLocked reports whether a quorum confirms the local clock, as it was when they were read and
+// as it is now.
+func (c *clocks) judgeLocked() (confirmed bool) {
 	c.expireLocked()
 	wall, bound := c.life.Clock(), c.life.MaxClockOffset
 	offsets, closeThen, closeNow := []time.Duration{0}, 1, 1 // the local clock counts too
@@ -142,12 +157,13 @@ func (c *clocks) judgeLocked() {
 	c.wrong.Store(closeThen < majority)
 	c.split.Store(len(agree) < majority)
 	c.shareLocked(wall, closeNow >= majority)
+	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumLocked())
 }
 
 // shareLocked works out the time that the members share: the median of where their stamps
 // stand, or the wall clock if that is later and most clocks confirm it.
 func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
-	if len(c.mu.readings) == 0 || c.countLocked() < replica.Majority(c.View().Voters()) {
+	if len(c.mu.readings) == 0 || c.countLocked() < c.quorumLocked() {
 		return // what is known runs on
 	}
 	stamp, shared := c.store.Clock.Position(c.Ready())
@@ -183,11 +199,15 @@ func sharedTime(stamp uint64, ago time.Duration) store.SharedTime {
 
 // known is the number of clocks that were read lately, the local one included. A new node
 // knows none until all live members have answered: perhaps only one of them has stamped
-// anything yet, and all have to follow that one.
+// anything yet, and all have to follow that one. One that samples counts all voters that have
+// not refused it.
 func (c *clocks) known() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireLocked()
+	if c.samplesLocked() {
+		return c.View().Voters() - len(c.mu.sample.refusals)
+	}
 	unheard := func(n Node) bool {
 		return !n.Local() && !n.Dead && c.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero()
 	}
