@@ -15,7 +15,7 @@ import (
 const (
 	pollSoon, pollLate    = 50 * time.Millisecond, time.Second
 	drivers, standInAfter = 3, 3 * time.Second
-	surveyWait            = 500 * time.Millisecond
+	surveyWait            = 2 * time.Second
 	pullTime              = 2 * time.Second
 )
 

@@ -40,7 +40,7 @@ func sum(bytes [protocols]int) int { return bytes[ofGossip] + bytes[ofEpochs] + 
 // What a node sends for gossip and surveys stays below one bound at all sizes. A change
 // costs each node a few copies of the epoch, most of which the driver sends.
 func TestTraffic(t *testing.T) {
-	for _, nodes := range sized([]int{25}, []int{25, 100}, []int{25, 50, 100, 200, 400}) {
+	for _, nodes := range sized([]int{25}, []int{25, 50}, []int{25, 50, 100, 200, 400}) {
 		w := newWorld(t, 1, nodes, 4096)
 		w.run(30 * time.Second)
 		rest := w.measure(10*time.Second, func() {})
