@@ -144,6 +144,9 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 			save = old.Owned
 			s.Horizons.alone.idle.Store(0)
 		}
+		if old.outgrown(place) { // they would delete what the others have written since
+			reset = old.Owned
+		}
 	} else if old != nil {
 		reset = place.joinedEmpty(old.Epoch, chain)
 		save = reset

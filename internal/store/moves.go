@@ -79,8 +79,9 @@ func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err err
 		if st.leftover = before.leftover.Union(old.Held).Without(place.Owned); !defences.DropFirst {
 			st.leftover = nil
 		}
-		if place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls {
-			s.life.Logger.Error("kvstore: this directory does not remember getting data that moved to it; the other owners bring it back")
+		unreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
+		if unreceived || old.outgrown(place) && len(place.Ring.Owners(0)) > 1 {
+			s.life.Logger.Error("kvstore: this directory does not remember a move that it took part in; the other owners bring its data back")
 			if err := s.tree.Doubt(0, LastToken, false); err != nil {
 				return nil, nil, errs.FromEngine(err)
 			}

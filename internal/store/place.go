@@ -69,6 +69,10 @@ func (pl *Place) Staying(i int32) bool {
 // Alone reports whether this node is the only member. pl may be nil.
 func (pl *Place) Alone() bool { return pl != nil && len(pl.Members) == 1 && pl.Self == 0 }
 
+// outgrown reports whether next shows that this node only believed to be alone, being an older
+// copy: the only member makes the next epoch itself, and so skips none.
+func (pl *Place) outgrown(next *Place) bool { return pl.Alone() && next.Number > pl.Number+1 }
+
 // Admit says whether this node answers for partition p to a request sent in the given
 // epoch (rules: fence, own-only).
 func (pl *Place) Admit(epoch uint64, p int) replica.Status {
