@@ -108,6 +108,12 @@ func (m *message) encode() []byte {
 	return b
 }
 
+// OnlyLearns reports whether a message asks for agreed epochs or carries them, and so has no part
+// in agreeing one.
+func OnlyLearns(msg []byte) bool {
+	return len(msg) > 1 && msg[0] == messageVersion && (msg[1] == kindFetch || msg[1] == kindChain)
+}
+
 var errMessage = errors.New("topology: not a message of this version")
 
 // decodeMessage decodes b; epochs and value alias it.

@@ -7,6 +7,7 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
 
@@ -26,7 +27,7 @@ func (c *Cluster) holderOf(r *transport.Request) string {
 	}
 	n, holder := &v.Nodes[i], transport.Identity{}
 	switch {
-	case r.Op == replica.OpTopology && (v.Predecessors(n.UID) != nil || v.Format() > 1):
+	case r.Op == replica.OpTopology && topology.OnlyLearns(r.Body) && (v.Predecessors(n.UID) != nil || v.Format() > 1):
 	// It may be a directory that was replaced or dismissed, and has to learn that.
 	case n.Local() && c.Ready():
 		holder = c.identity()
