@@ -40,7 +40,7 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		waiting, err := s.checkRecovery(gone)
 		if err == nil && waiting == nil {
 			loss = s.loss(gone)
-			if err = m.expel(ctx, v, gone); err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
+			if err = m.expel(ctx, s, gone); err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
 				waiting, err = fmt.Errorf("%w: %w", errs.NotReady, err), nil
 			}
 		}
@@ -117,7 +117,14 @@ func (s *survey) loss(gone []string) Loss {
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
 }
 
-func (m *Mover) expel(ctx context.Context, v *cluster.View, gone []string) error {
+// expel also does without the votes of lost members that do not answer, named or not.
+func (m *Mover) expel(ctx context.Context, s *survey, gone []string) error {
+	v, gone := s.View, slices.Clone(gone)
+	for i, n := range v.Nodes {
+		if v.Standing(i).Lost && !s.reports[i].Answered {
+			gone = append(gone, n.ID)
+		}
+	}
 	next, forced, err := v.Expel(gone...)
 	if err != nil {
 		return errs.Invalidf("%w", err)
