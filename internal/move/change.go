@@ -30,6 +30,7 @@ type Change struct {
 	removed  []uint64 // the UIDs of request.Remove
 	holding  []string
 	agreed   bool
+	heard    time.Time // when all that are to be removed last kept up with the epochs
 	progress Progress
 }
 
@@ -66,12 +67,28 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	if ctx.Err() == nil {
 		c.note(s)
 	}
-	if c.Insist && slices.ContainsFunc(c.remaining(v), func(id string) bool {
-		return s.reports[v.Ring.Index(id)].Dead && !v.Standing(v.Ring.Index(id)).Lost
-	}) {
-		err = c.agree(ctx)
+	if c.Insist {
+		err = c.insist(ctx, s)
 	}
 	return c.progress, false, err
+}
+
+// insist declares members lost that are to be removed and have died, or that stay behind the
+// epoch, as one does whose disk has failed.
+func (c *Change) insist(ctx context.Context, s *survey) error {
+	behind := slices.DeleteFunc(c.remaining(s.View), func(id string) bool {
+		i := s.Ring.Index(id)
+		return s.epochs[i] >= s.Number || s.Standing(i).Lost
+	})
+	switch {
+	case len(behind) == 0:
+		c.heard = run.Now()
+	case run.Since(c.heard) > c.cluster.DeadAfter():
+		return c.agree(ctx, behind...)
+	case slices.ContainsFunc(behind, func(id string) bool { return s.reports[s.Ring.Index(id)].Dead }):
+		return c.agree(ctx)
+	}
+	return nil
 }
 
 func (c *Change) waits() string {
@@ -108,7 +125,7 @@ func (c *Change) Close() {
 }
 
 func (c *Change) begin(ctx context.Context) error {
-	c.began = run.Now()
+	c.began, c.heard = run.Now(), run.Now()
 	v, err := c.view()
 	if err == nil {
 		trial := c.request
@@ -167,9 +184,10 @@ func (c *Change) agreeIfGathered(ctx context.Context) error {
 	return c.agree(ctx)
 }
 
-func (c *Change) agree(ctx context.Context) error {
+// agree sets the goals. Of the members to be removed, those that are away or behind become lost.
+func (c *Change) agree(ctx context.Context, behind ...string) error {
 	s, away, err := c.look(ctx, c.remaining(c.cluster.View()))
-	if err == nil && s.unsure(s.Ring, away).Len() > s.unsure(s.Ring, nil).Len() {
+	if away = distinct(append(away, behind...)); err == nil && s.unsure(s.Ring, away).Len() > s.unsure(s.Ring, nil).Len() {
 		_, err = refusal(nil, topology.ErrMajorityLost)
 	}
 	if err != nil {
