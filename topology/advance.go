@@ -190,7 +190,7 @@ func (s *situation) tryBegin(stamp uint64) (*Epoch, error) {
 		return nil, nil
 	}
 	next, _, err := s.begin(goals, stamp)
-	if absent && (err != nil || len(next.Move.To.Owners(0)) < len(s.Ring.Owners(0))) {
+	if absent && (err != nil || s.fallsShort(next.Move.To)) {
 		return nil, nil // rather than go on with fewer replicas than are planned
 	} else if err != nil {
 		return nil, err
@@ -203,6 +203,15 @@ func (s *situation) tryBegin(stamp uint64) (*Epoch, error) {
 		return nil, nil
 	}
 	return next, nil
+}
+
+// fallsShort reports whether r has fewer replicas than there are now, and than are planned.
+func (e *Epoch) fallsShort(r *ring.Ring) bool {
+	if len(r.Owners(0)) >= len(e.Ring.Owners(0)) {
+		return false
+	}
+	planned, _, err := e.Plan()
+	return err != nil || len(r.Owners(0)) < len(planned.Owners(0))
 }
 
 // involved are the members that have a role in any moving partition.
