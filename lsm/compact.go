@@ -94,7 +94,7 @@ func (t *Tree) compactLoop() {
 // cure: without compaction reads and space would get ever worse. One that met
 // damage in its runs goes on without the damaged tables.
 func (t *Tree) judge(err error, runs ...*run) error {
-	if t.o.Isolate && errors.Is(err, ErrCorrupt) {
+	if t.isolates() && errors.Is(err, ErrCorrupt) {
 		switch again := t.isolate(); {
 		case again != nil:
 			err = again
@@ -105,7 +105,7 @@ func (t *Tree) judge(err error, runs ...*run) error {
 	switch {
 	case err == nil, errors.Is(err, errStale), errors.Is(err, errPutOff), errors.Is(err, ErrClosed), vfs.Lacking(err):
 		return err
-	case t.o.Isolate && errors.Is(err, base.ErrUnreadable):
+	case t.isolates() && errors.Is(err, base.ErrUnreadable):
 		return err // it becomes damage, or passes: see hurt
 	}
 	return t.fail(err)

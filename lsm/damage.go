@@ -139,7 +139,7 @@ func (f *tableFile) hurt(err error) error {
 	if missing {
 		err = base.Corrupt(f.name(), 0, "a table", "no such file")
 	}
-	if f.t.o.Isolate {
+	if f.t.isolates() {
 		switch {
 		case errors.Is(err, ErrCorrupt):
 			f.suspected(err)
@@ -362,3 +362,8 @@ func (t *Tree) tendLoop() {
 		}
 	}
 }
+
+// Isolate switches Options.Isolate on until Close, for a tree whose data has got other replicas.
+func (t *Tree) Isolate() { t.isolated.Store(true) }
+
+func (t *Tree) isolates() bool { return t.o.Isolate || t.isolated.Load() }

@@ -82,6 +82,7 @@ type Tree struct {
 	stopping     chan struct{} // closed when the background is to end
 	stopped      atomic.Bool   // the same, to be polled
 	closing      atomic.Bool   // Close has begun, and has closed the queue
+	isolated     atomic.Bool   // see Isolate
 	ending       chan struct{} // closed by Close at its beginning
 	full         atomic.Bool   // flushes find no space, or wait for a merge that does not, or the reserve has none
 	reserve      reserve

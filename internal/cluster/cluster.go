@@ -131,14 +131,14 @@ func (c *Cluster) identity() transport.Identity {
 
 // Start has the node take part.
 func (c *Cluster) Start() {
-	c.opened, c.mayFound = run.Now(), c.members.first != nil
+	c.opened, c.mayFound = run.Now(), c.members.first != nil || !c.members.askUntil.IsZero()
 	c.started.Store(true)
 	c.life.Go(c.members.loop)
 	c.members.seeds.watch(c.life)
 }
 
-// AwaitFounding waits a moment if this node may form a cluster, so that its first calls succeed
-// like those of a node without seeds.
+// AwaitFounding waits a moment if this node may form a cluster, or be one by itself, so that its
+// first calls succeed like those of a node without seeds.
 func (c *Cluster) AwaitFounding() {
 	if c.mayFound {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(foundSoon), c.members.settled)

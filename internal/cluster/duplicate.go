@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"fmt"
+	"io"
+	"syscall"
 	"time"
 
 	"example.com/kvstore/internal/errs"
@@ -13,7 +15,7 @@ import (
 
 // Two processes may run under one member's name, each on a copy of its directory. If both
 // counted, quorums would not intersect. So a member refuses the second one for as long as it is
-// connected to the first (rule: one-holder).
+// connected to the first, or hears of it from others (rule: one-holder).
 
 // holderOf gives the address of another live process with the sender's name, or "".
 func (c *Cluster) holderOf(r *transport.Request) string {
@@ -31,6 +33,8 @@ func (c *Cluster) holderOf(r *transport.Request) string {
 	// It may be a directory that was replaced or dismissed, and has to learn that.
 	case n.Local() && c.Ready():
 		holder = c.identity()
+	case !n.Local() && c.heardOfOnly(n):
+		return n.Addr
 	case !n.Local() && n.Up():
 		holder = n.Peer.Remote()
 	}
@@ -38,6 +42,16 @@ func (c *Cluster) holderOf(r *transport.Request) string {
 		return ""
 	}
 	return n.Addr
+}
+
+// heardOfOnly reports whether a member has lately been alive, by gossip, and has no connection
+// with this node, though nothing says that its process has ended.
+func (c *Cluster) heardOfOnly(n *Node) bool {
+	if n.Dead || n.Peer.Remote().Node != "" || errs.Is(n.Peer.Err(), transport.ErrLeaving, io.EOF, syscall.ECONNREFUSED, syscall.ECONNRESET) {
+		return false
+	}
+	g, known := c.Gossip()[n.ID]
+	return known && g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter
 }
 
 // A rival is another process that some member takes for this node.

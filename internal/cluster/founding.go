@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
@@ -77,6 +78,34 @@ func (m *members) found(t time.Time) error {
 	first := m.first
 	m.first = nil
 	return m.apply(m.agent.Found(t, first))
+}
+
+// grownWithin is how long the only voter asks whether its cluster has grown. Open waits longer.
+const grownWithin = foundSoon * 3 / 4
+
+// mayHaveGrown reports whether this node, the only voter by its directory, should not believe
+// that yet: the directory may be a backup from before others joined (rule: current-epoch).
+func (m *members) mayHaveGrown(v *View) (may bool) {
+	if v.Voters() > 1 || !run.Now().Before(m.askUntil) {
+		return false
+	}
+	if may = m.seeds.missing(); !m.started.Load() {
+		return true
+	}
+	for _, addr := range m.contacts() {
+		p := m.mux.Peer(addr)
+		id := p.Remote()
+		if id.Node == "" && p.Err() == nil {
+			p.Dial()
+			may = true
+		} else if id.Cluster == v.Cluster && id.Boot != m.store.Self.Actor {
+			if may = true; !m.askedGrown {
+				m.hear(addr, v.Number+1)
+				m.askedGrown = true
+			}
+		}
+	}
+	return may
 }
 
 // handshakeFailed reports whether a node runs but does not agree with this one on a key,

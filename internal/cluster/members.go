@@ -36,18 +36,20 @@ type members struct {
 	seeds *seeds
 
 	// Owned by loop.
-	gossip    *gossip.Gossip // nil without a listener
-	agent     *topology.Agent
-	pending   []topology.Effects   // what the agent asked for and the disk has not taken
-	unfence   bool                 // the agent wants the fence lowered
-	busyUntil time.Time            // an epoch is probably being agreed until then
-	learned   time.Time            // when the last epoch was learned, or the node started
-	first     *topology.Epoch      // of the cluster that this node may form: see found
-	foundAt   time.Time            // when it stops waiting for silent seeds
-	lastUse   map[string]time.Time // of connections, by address
-	sentMeta  meta
-	logSpeed  logSpeed
-	reported  reported
+	gossip     *gossip.Gossip // nil without a listener
+	agent      *topology.Agent
+	pending    []topology.Effects // what the agent asked for and the disk has not taken
+	unfence    bool               // the agent wants the fence lowered
+	busyUntil  time.Time          // an epoch is probably being agreed until then
+	learned    time.Time          // when the last epoch was learned, or the node started
+	first      *topology.Epoch    // of the cluster that this node may form: see found
+	foundAt    time.Time          // when it stops waiting for silent seeds
+	askUntil   time.Time          // see mayHaveGrown; zero if there is nobody to ask
+	askedGrown bool
+	lastUse    map[string]time.Time // of connections, by address
+	sentMeta   meta
+	logSpeed   logSpeed
+	reported   reported
 
 	// Read by any goroutine.
 	reach     reach
@@ -97,6 +99,9 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 	if len(chain) == 0 {
 		m.agent.Join(run.Now())
 		return nil
+	}
+	if e := chain[len(chain)-1]; e.Voters() == 1 && (m.seeds.others() || len(e.Members) > 1) {
+		m.askUntil = run.Now().Add(grownWithin)
 	}
 	m.publish()
 	m.checkMembership()

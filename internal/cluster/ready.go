@@ -98,7 +98,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 // voters, has compared clocks and epochs with them, and the time has passed its earlier stamps.
 func (m *members) checkReady() {
 	v := m.View()
-	if m.Ready() || v == nil || v.Self < 0 {
+	if m.Ready() || v == nil || v.Self < 0 || m.mayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())

@@ -91,6 +91,19 @@ func (v *View) Owners(p int) (uids []uint64) {
 	return uids
 }
 
+// Quorums are the groups of a partition's owners of which calls need a majority: all of them, and
+// where there are several data centres those in each.
+func (v *View) Quorums(owners []int32) [][]int32 {
+	all := [][]int32{owners}
+	for _, i := range owners {
+		near := slices.DeleteFunc(slices.Clone(owners), func(j int32) bool { return v.Nodes[j].Centre != v.Nodes[i].Centre })
+		if near[0] == i && len(near) < len(owners) {
+			all = append(all, near)
+		}
+	}
+	return all
+}
+
 // Fallbacks are the members that follow the owners in the preference list of partition p, but
 // for those that gain it or are leaving.
 func (v *View) Fallbacks(p int) []int32 {

@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -107,7 +106,7 @@ func judgeVoters(v *cluster.View, all []Condition) {
 // judge clears SafeToStop of those old, or new, owners that partition p cannot do without, and reports
 // whether p is at risk.
 func judge(v *cluster.View, side []int32, p int, all []Condition) (atRisk bool) {
-	for n, owners := range quorums(v, side) {
+	for n, owners := range v.Quorums(side) {
 		serving, majority := 0, replica.Majority(len(owners))
 		for _, i := range owners {
 			if all[i].serves(p) {
@@ -131,17 +130,4 @@ func judge(v *cluster.View, side []int32, p int, all []Condition) (atRisk bool) 
 		}
 	}
 	return atRisk
-}
-
-// quorums are the groups of owners of which calls need a majority: all of them,
-// and where there are several data centres those in each.
-func quorums(v *cluster.View, owners []int32) [][]int32 {
-	all := [][]int32{owners}
-	for _, i := range owners {
-		near := slices.DeleteFunc(slices.Clone(owners), func(j int32) bool { return v.Nodes[j].Centre != v.Nodes[i].Centre })
-		if near[0] == i && len(near) < len(owners) {
-			all = append(all, near)
-		}
-	}
-	return all
 }

@@ -59,7 +59,7 @@ func (m *Mover) ownReport(v *cluster.View, _ []byte) []byte {
 	}
 	if r.Serving = true; v.Self >= 0 && v.Departing(int(v.Self)) && !m.cluster.Ready() {
 		m.mu.departing = cmp.Or(m.mu.departing, run.Now())
-		r.Serving = m.life.Calls.Inside() > 0 && run.Since(m.mu.departing) < m.life.MaxRequest
+		r.Serving = (m.life.Calls.Inside() > 0 || m.store.Moves.Leftover().Len() > 0) && run.Since(m.mu.departing) < m.life.MaxRequest
 	}
 	return r.Append(nil)
 }
@@ -128,17 +128,22 @@ func (s *survey) absent(ids []string) []string {
 }
 
 // unsure are the partitions of which most owners in r are lost, are among gone, or have lost data
-// that they can get back only with the help of those.
+// that they can get back only with the help of those; overall, or in a data centre with several.
 func (s *survey) unsure(r *ring.Ring, gone []string) ring.Set {
-	return r.Select(func(p int) bool {
+	mostGone := func(owners []int32, p int) bool {
 		away, incomplete := 0, 0
-		for _, i := range r.Owners(p) {
+		for _, i := range owners {
 			if s.Standing(int(i)).Lost || slices.Contains(gone, s.Nodes[i].ID) {
 				away++
 			} else if ring.Set(s.told[i].Incomplete).Has(p) {
 				incomplete++
 			}
 		}
-		return away > 0 && !replica.Heals(len(r.Owners(p)), len(r.Owners(p))-away-incomplete)
+		return away > 0 && !replica.Heals(len(owners), len(owners)-away-incomplete)
+	}
+	return r.Select(func(p int) bool {
+		return slices.ContainsFunc(s.Quorums(r.Owners(p)), func(owners []int32) bool {
+			return (len(owners) > 1 || len(r.Owners(p)) == 1) && mostGone(owners, p)
+		})
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/nodetest/probe"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
 )
@@ -391,5 +392,48 @@ func TestSimChangeRefused(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		require.Same(c.T, before, db.Ring())
+	})
+}
+
+// TestSimBackupOfTheFirst: a backup from when the node was alone asks its seeds before it serves.
+func TestSimBackupOfTheFirst(t *testing.T) {
+	withData(t, &kvtest.Options{Nodes: 1, Spares: 2}, func(c *kvtest.Cluster) {
+		backup := c.Node(0).Disk().CrashSynced()
+		c.Restart(1)
+		c.Restart(2)
+		awaitChanges(c)
+		put(c, 0, "later", 1)
+		c.Stop(0)
+		c.PutDisk(0, backup)
+		c.Restart(0)
+		c.Ready()
+		get(c, 0, "later", 1)
+	})
+}
+
+// TestSimHealsOnceReplicated: when N has risen from 1, damage is healed without a restart.
+func TestSimHealsOnceReplicated(t *testing.T) {
+	withData(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.N = 1 }}, func(c *kvtest.Cluster) {
+		mustChange(c, 0, kvstore.Change{N: 3})
+		flush(c, 1)
+		rot(c, 1, tables(c, 1)[0])
+		_ = probe.Scrub(c.Node(1).DB())
+		until(c, time.Minute, "the heal", func() bool { return c.Node(1).DB().Metrics().Healed > 0 })
+	})
+}
+
+// TestSimAllLeave: if all members leave at once, one is refused and has all keys.
+func TestSimAllLeave(t *testing.T) {
+	withData(t, &kvtest.Options{Nodes: 4, MaxDelay: 30 * time.Millisecond}, func(c *kvtest.Cluster) {
+		var leaving sync.WaitGroup
+		for i, n := range c.Nodes() {
+			leaving.Go(func() {
+				if n.DB().Leave(ctx) == nil {
+					c.Stop(i)
+				}
+			})
+		}
+		leaving.Wait()
+		require.Len(c.T, c.Running(), 1)
 	})
 }

@@ -2,6 +2,7 @@ package nodetest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -199,7 +200,7 @@ func (op *operator) tidy() {
 	soon, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	for _, n := range op.c.Running() {
-		if place := probe.Store(n.DB()).Place(); place != nil && place.Self < 0 && n.DB().Leave(soon) == nil {
+		if place := probe.Store(n.DB()).Place(); place != nil && place.Self < 0 && !errors.Is(n.DB().Leave(soon), kvstore.ErrTimeout) {
 			op.c.Retire(n.Index)
 		}
 	}

@@ -3,6 +3,7 @@ package nodetest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -97,6 +98,7 @@ func TestSimExpelledReturn(t *testing.T) {
 			until(c, time.Minute, "the refusal", func() bool { return errors.Is(readyError(c, i), kvstore.ErrJoinRefused) })
 		}
 		time.Sleep(time.Minute)
+		require.ErrorContains(c.T, c.Node(1).DB().Leave(ctx), "has not handed its data over")
 		require.Contains(c.T, holds(c, 1), "theirs", "its directory stays as it is")
 		for _, key := range []string{"deleted", "theirs"} {
 			_, err := c.Node(0).DB().Get(ctx, key)
@@ -167,5 +169,16 @@ func TestSimRecoverIncomplete(t *testing.T) {
 		c.Settle()
 		require.ErrorContains(c.T, c.Node(0).DB().Remove(ctx, "n2"), "ForceRecoverWithDataLoss")
 		require.Len(c.T, mustRecover(c, 0, "n2").Unsure, 64)
+	})
+}
+
+// TestSimRecoverCentre: most owners in one data centre are a quorum too.
+func TestSimRecoverCentre(t *testing.T) {
+	withData(t, &kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) { o.DataCenter = fmt.Sprint(i / 3) }}, func(c *kvtest.Cluster) {
+		c.Retire(4)
+		c.Retire(5)
+		_, err := carryOut(ctx, c.Node(0).DB(), kvstore.Change{Remove: []string{"n4", "n5"}})
+		require.ErrorContains(c.T, err, "ForceRecoverWithDataLoss")
+		require.Len(c.T, mustRecover(c, 0, "n4", "n5").Unsure, 64)
 	})
 }

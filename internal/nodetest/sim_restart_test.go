@@ -146,6 +146,22 @@ func TestSimCopiedDirectory(t *testing.T) {
 	})
 }
 
+// TestSimCopyBehindBrokenLink: the copy reaches only a member that the original does not. That one
+// hears of the original through the third, so the two make no second quorum.
+func TestSimCopyBehindBrokenLink(t *testing.T) {
+	twins(t, 1, func(c *kvtest.Cluster) {
+		for _, link := range [][2]int{{1, 2}, {0, 3}, {2, 3}} {
+			c.Cut(link[0], link[1])
+			c.Cut(link[1], link[0])
+		}
+		time.Sleep(time.Minute)
+		c.PutDisk(3, c.Node(2).Disk().Strict())
+		c.Restart(3)
+		require.ErrorIs(c.T, readyError(c, 3), kvstore.ErrJoinRefused)
+		put(c, 2, "k", 2)
+	})
+}
+
 // TestSimMovedDirectory: a directory that moves to another machine is no copy, even if the
 // connections to the old one never end.
 func TestSimMovedDirectory(t *testing.T) {

@@ -160,6 +160,9 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	}
 	t.forget(reset)
 	s.Moves.state.Store(moves)
+	if s.cfg.Listen != "" && place.Ring.Replicated() { // N may have been 1 at the start
+		s.tree.Isolate()
+	}
 	s.place.Store(place)
 	publish()
 	return nil
