@@ -73,7 +73,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	}
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
-	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair)
+	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.gauges())
 	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(given, db.coord.Reads))
 	return db.cluster.Listen()
 }

@@ -1,6 +1,8 @@
 package inspect
 
 import (
+	"time"
+
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/hints"
 	"example.com/kvstore/internal/repair"
@@ -16,12 +18,15 @@ type Inspector struct {
 	cluster *cluster.Cluster
 	hints   *hints.Hints
 	repair  *repair.Repair
+	gauges  Gauges
+	started time.Time
 }
 
 // New registers the handlers.
-func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair) *Inspector {
-	in := &Inspector{life, st, cl, hi, re}
+func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges) *Inspector {
+	in := &Inspector{life, st, cl, hi, re, g, run.Now()}
 	cl.HandleAll(replica.OpCondition, in.ownCondition)
 	cl.HandleAll(replica.OpExplain, in.ownExplanation)
+	cl.HandleAll(replica.OpLoad, in.ownUsage)
 	return in
 }

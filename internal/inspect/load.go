@@ -1,0 +1,109 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"runtime"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+)
+
+// loadWait is how long a member may take to tell its counters. It is long since the load of
+// those that are slow to answer matters most.
+const loadWait = 2 * time.Second
+
+var errRestarted = fmt.Errorf("%w: it has started or joined just now", errs.NotReady)
+
+// Gauges are the figures of a node that an Inspector cannot read by itself.
+type Gauges struct {
+	Calls     func() uint64
+	FreeBytes func() (int64, error)
+	// NoCPU keeps the process's time out of a run that must be repeatable.
+	NoCPU bool
+}
+
+// A Load is a kvstore.Load, which documents the fields.
+type Load struct {
+	ID                   string
+	Calls, Bytes, CPU    float64
+	QueueDelay           time.Duration
+	UsedBytes, FreeBytes int64
+	Err                  error
+}
+
+// ownUsage reads counters that are kept anyway.
+func (in *Inspector) ownUsage(*cluster.View, []byte) []byte {
+	engine, network := in.store.Engine().Metrics(), in.cluster.Metrics()
+	p := replica.LoadReply{Reply: in.store.Head(replica.OK), Usage: replica.Usage{
+		Start: in.started.UnixNano(), Uptime: run.Since(in.started),
+		Calls: int64(in.gauges.Calls()), Bytes: int64(engine.LogBytes + network.BytesIn + network.BytesOut),
+		Delay: in.store.Throttle.Delay(), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: -1,
+	}}
+	if !in.gauges.NoCPU {
+		if used, known := run.CPUTime(); known {
+			p.CPU, p.Cores = used, int64(runtime.GOMAXPROCS(0))
+		}
+	}
+	if free, err := in.gauges.FreeBytes(); err == nil && free < math.MaxInt64 {
+		p.FreeBytes = free
+	}
+	return p.Append(nil)
+}
+
+// Loads asks all members for their counters twice, with a pause in between. So members keep
+// nothing for it, and those who ask do not disturb each other.
+func (in *Inspector) Loads(ctx context.Context, pause time.Duration) ([]Load, error) {
+	first := in.cluster.View()
+	if first == nil || first.Self < 0 {
+		return nil, in.cluster.NotReady()
+	}
+	before := in.askUsage(ctx, first)
+	if err := run.Pause(ctx, pause); err != nil {
+		return nil, err
+	}
+	v := in.cluster.View()
+	loads := make([]Load, len(v.Nodes))
+	for i, after := range in.askUsage(ctx, v) {
+		loads[i].Err = errRestarted
+		if j := first.Ring.Index(v.Nodes[i].ID); j >= 0 {
+			loads[i] = loadBetween(before[j], after)
+		}
+		loads[i].ID = v.Nodes[i].ID
+	}
+	if err := run.Ended(ctx); err != nil {
+		return nil, err
+	}
+	return loads, nil
+}
+
+func (in *Inspector) askUsage(ctx context.Context, v *cluster.View) []cluster.Answer {
+	own := make(chan cluster.Answer, 1)
+	if !in.life.Workers.Run(func() { own <- cluster.Answer{Body: in.ownUsage(v, nil)} }) { // the disk may hang
+		own <- cluster.Answer{Err: errs.Overloaded}
+	}
+	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, run.Now().Add(loadWait))(ctx)
+}
+
+func loadBetween(before, after cluster.Answer) Load {
+	a, errBefore := cluster.Decode(before, replica.DecodeLoadReply)
+	b, errAfter := cluster.Decode(after, replica.DecodeLoadReply)
+	if err := cmp.Or(errAfter, errBefore); err != nil {
+		return Load{Err: err}
+	}
+	seconds := (b.Uptime - a.Uptime).Seconds()
+	if a.Start != b.Start || seconds <= 0 {
+		return Load{Err: errRestarted}
+	}
+	l := Load{Calls: float64(b.Calls-a.Calls) / seconds, Bytes: float64(b.Bytes-a.Bytes) / seconds, CPU: -1,
+		QueueDelay: b.Delay, UsedBytes: b.UsedBytes, FreeBytes: b.FreeBytes}
+	if a.Cores > 0 && b.Cores > 0 {
+		l.CPU = min((b.CPU-a.CPU).Seconds()/seconds/float64(b.Cores), 1)
+	}
+	return l
+}
