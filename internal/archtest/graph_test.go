@@ -95,10 +95,11 @@ var graph = map[string]edges{
 	// Above the root.
 	"client":       {imports: []string{".", "ring", "transport"}, tests: []string{"kvtest"}},
 	"admin":        {imports: []string{"."}, tests: []string{"kvtest"}},
+	"autoscale":    {imports: []string{".", "internal/run", "ring"}, tests: []string{"internal/check", "kvtest"}},
 	"gateway":      {imports: []string{"."}, tests: []string{"kvtest"}},
 	"kvtest":       {imports: []string{".", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/check"}, modules: []string{porcupine}},
 	"cmd/...":      {imports: []string{".", "admin", "client", "gateway", "lsm", "ring"}},
-	"examples/...": {imports: []string{".", "admin", "client", "crdt", "gateway", "kvtest"}},
+	"examples/...": {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "ring"}},
 
 	// Tests of the project itself.
 	"internal/check":          {imports: []string{"vclock", "crdt"}, modules: []string{porcupine}},
@@ -115,7 +116,7 @@ func part(imports ...string) []string {
 }
 
 // aboveRoot are the only packages that may import the root package.
-var aboveRoot = []string{"client", "gateway", "admin", "kvtest", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/nodetest", "internal/nodetest/probe", "internal/upgrade"}
+var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "kvtest", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/nodetest", "internal/nodetest/probe", "internal/upgrade"}
 
 // withoutIO are state machines and pure values: what they know of the world is
 // handed to them, so they have no use for these.

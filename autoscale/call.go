@@ -1,0 +1,80 @@
+package autoscale
+
+import (
+	"cmp"
+	"context"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/run"
+)
+
+// maxTries bounds the calls of the provisioner in one step.
+const maxTries = 5
+
+// mayCall reports whether no other member is in a call, and the pause after a failed one is over.
+func (s *scaler) mayCall(status kvstore.Status) bool {
+	in, age := s.intent, run.Since(s.intentSeen)
+	if in.Actor == "" {
+		return in.Tries == 0 || in.Tries >= maxTries || age >= s.Interval<<(in.Tries-1)
+	}
+	actor := member(status, in.Actor)
+	return actor == nil || actor.Self || actor.State == "dead" || age-2*s.Interval > s.Timeout
+}
+
+// call calls the provisioner for a node that is no member, if the members agree that this one does.
+func (s *scaler) call(ctx context.Context) error {
+	do, done, failed, why := s.provisioner.Stop, rest, rest, "Stop keeps failing; the node is no member, so stop it yourself"
+	if s.intent.Step == start {
+		do, done, failed, why = s.provisioner.Start, join, cancel, "Start keeps failing"
+	}
+	if s.intent.Tries >= maxTries {
+		return s.giveUp(ctx, failed, why)
+	}
+	claimed, ok, err := s.claim(ctx)
+	if !ok {
+		return err
+	}
+	again := claimed
+	again.Actor = ""
+	if err := s.within(ctx, do, claimed.Order); ctx.Err() != nil {
+		return ctx.Err()
+	} else if err != nil {
+		s.Logger.Warn("autoscale: the provisioner failed", "step", claimed.Step, "order", claimed.ID, "node", claimed.NodeID, "try", claimed.Tries, "error", err)
+		return s.release(ctx, claimed, again)
+	}
+	// A cancelled node may have asked to join just before its end, and must be removed then.
+	if claimed.Step == cancel && run.Pause(ctx, s.Interval) == nil && s.db.Ring().Index(claimed.NodeID) >= 0 {
+		return s.release(ctx, claimed, again)
+	}
+	return s.release(ctx, claimed, claimed.at(done))
+}
+
+// within waits for a call no longer than Timeout, even if that ignores its context.
+func (s *scaler) within(ctx context.Context, do func(context.Context, Order) error, o Order) error {
+	ctx, done := context.WithTimeout(ctx, s.Timeout)
+	defer done()
+	result := make(chan error, 1) // never closed
+	s.calls.Go(func() { result <- do(ctx, o) })
+	failure, err := run.Wait(ctx, run.Forever, result)
+	return cmp.Or(failure, err)
+}
+
+// claim makes this member the actor. That needs a majority, so one that is cut off begins no call.
+func (s *scaler) claim(ctx context.Context) (claimed intent, ok bool, err error) {
+	claimed = s.intent
+	claimed.Actor, claimed.Tries = s.self, claimed.Tries+1
+	ok, err = s.swap(ctx, claimed)
+	return claimed, ok, err
+}
+
+// release records what came of a claim, unless another member has taken over.
+func (s *scaler) release(ctx context.Context, claimed, next intent) error {
+	for {
+		if err := s.read(ctx); err != nil || s.intent != claimed {
+			return err
+		}
+		if _, err := s.swap(ctx, next); err != nil {
+			return err
+		}
+	}
+}
