@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"strings"
@@ -28,6 +29,11 @@ type client struct {
 	// failovers counts requests that were in flight to a service when it was
 	// killed. They had no coordinator any more, so no level was promised.
 	failovers atomic.Int64
+	// insists has requests sent again after a retryable error, which retries counts.
+	insists bool
+	retries atomic.Int64
+	// unwarned says that nodes leave without the client knowing. It then takes the next.
+	unwarned bool
 }
 
 func newClient(nodes []*node, callers int) *client {
@@ -46,6 +52,8 @@ type reply struct {
 	// outcome is what a put left behind.
 	outcome kvstore.Outcome
 	err     error
+	status  int
+	from    string // the node that was asked
 }
 
 // put stores value through the node with index via, or one after it.
@@ -60,14 +68,44 @@ func (c *client) get(ctx context.Context, via int, level kvstore.Consistency, ke
 
 func (c *client) call(ctx context.Context, via int, method string, level kvstore.Consistency, key string, value []byte) reply {
 	path := "/kv?" + url.Values{"key": {key}, "level": {level.String()}}.Encode()
+	if c.insists {
+		return c.insist(ctx, method, path, value)
+	}
+	return c.try(ctx, via, method, path, value)
+}
+
+// insist sends a request to any node that serves, and again after retryable errors, for
+// maxCall at most.
+func (c *client) insist(ctx context.Context, method, path string, value []byte) reply {
+	for began, unsure := time.Now(), false; ; c.retries.Add(1) {
+		via := 0
+		for _, via = range rand.Perm(len(c.nodes)) {
+			if c.nodes[via].serving() != nil {
+				break
+			}
+		}
+		r := c.try(ctx, via, method, path, value)
+		if unsure = unsure || r.outcome == kvstore.Unknown; unsure && r.err != nil {
+			r.outcome = kvstore.Unknown
+		}
+		if r.status != http.StatusServiceUnavailable || time.Since(began) > maxCall || wait(ctx, probeEvery) != nil {
+			return r
+		}
+	}
+}
+
+// try sends a request to the first service from via on that answers.
+func (c *client) try(ctx context.Context, via int, method, path string, value []byte) reply {
 	unsure := false
 	for i := range c.nodes {
-		p := c.nodes[(via+i)%len(c.nodes)].serving()
+		n := c.nodes[(via+i)%len(c.nodes)]
+		p := n.serving()
 		if p == nil {
 			continue
 		}
 		r, answered := c.send(ctx, method, "http://"+p.api+path, value)
-		if !answered && p.killed.Load() {
+		r.from = n.config.ID
+		if !answered && (p.killed.Load() || p.stopped.Load()) || c.unwarned && r.status == http.StatusGone {
 			c.failovers.Add(1)
 			unsure = true // it may have been carried out; sending the same value again does no harm
 			continue
@@ -107,7 +145,7 @@ func (c *client) send(ctx context.Context, method, address string, value []byte)
 		return reply{}, true
 	}
 	r.err = fmt.Errorf("%s: %s", res.Status, strings.TrimSpace(string(body)))
-	r.outcome = kvstore.Unknown
+	r.outcome, r.status = kvstore.Unknown, res.StatusCode
 	if res.Header.Get(outcomeHeader) == kvstore.NotApplied.String() {
 		r.outcome = kvstore.NotApplied
 	}

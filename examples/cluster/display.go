@@ -11,6 +11,7 @@ import (
 // A display shows the tour while it runs.
 type display interface {
 	open()
+	note(line string) // about the running step
 	stepDone(step)
 	close()
 }
@@ -18,9 +19,23 @@ type display interface {
 // headless prints one line per step.
 type headless struct{ out io.Writer }
 
-func (h headless) open()           {}
-func (h headless) close()          {}
-func (h headless) stepDone(s step) { fmt.Fprintln(h.out, s) }
+func (h headless) open()            {}
+func (h headless) close()           {}
+func (h headless) note(line string) { fmt.Fprintln(h.out, " ", line) }
+func (h headless) stepDone(s step)  { fmt.Fprintln(h.out, s) }
+
+// noteEvery is the least time between two notes of progress.
+const noteEvery = 3 * time.Second
+
+func (t *tour) note(format string, a ...any) { t.show.note(fmt.Sprintf(format, a...)) }
+
+// noteAtTimes is note for what the script hears too often to print it all.
+func (t *tour) noteAtTimes(format string, a ...any) {
+	if time.Since(t.noted) >= noteEvery {
+		t.noted = time.Now()
+		t.note(format, a...)
+	}
+}
 
 // String is one line.
 func (s step) String() string {
@@ -31,18 +46,27 @@ func (s step) String() string {
 func (t *tour) summarize(w io.Writer) {
 	s := &t.score
 	fmt.Fprintln(w)
-	for _, l := range []struct {
+	type line struct {
 		name   string
 		number int64
 		remark string
-	}{
+	}
+	last := line{"stale at one", s.staleAtOne.Load(), "before the kill; reads at one may be"}
+	if t.resizes() && t.client != nil {
+		last = line{"retried", t.client.retries.Load(), "after a retryable error"}
+	}
+	lost := "in flight to the killed node's service"
+	if t.autoscale {
+		lost = "came to a node that had left"
+	}
+	for _, l := range []line{
 		{"acknowledged writes", s.acked.Load(), ""},
 		{"reads compared", s.read.Load(), ""},
 		{"lost writes", s.lost.Load(), "must be 0"},
 		{"wrong bytes", s.wrong.Load(), "must be 0"},
 		{"failed requests", s.errors.Load(), "must be 0"},
-		{"failed over", failovers(t.client), "in flight to the killed node's service, sent again through another"},
-		{"stale at one", s.staleAtOne.Load(), "before the kill; reads at one may be"},
+		{"failed over", failovers(t.client), lost + ", sent again through another"},
+		last,
 	} {
 		fmt.Fprintln(w, strings.TrimSpace(fmt.Sprintf("%-20s %11s  %s", l.name, count(int(l.number)), l.remark)))
 	}

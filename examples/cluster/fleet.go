@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
 	"sync"
 )
 
@@ -25,9 +24,9 @@ const (
 
 // startNodes starts n nodes below dir that form a cluster. When it fails, none is
 // left.
-func startNodes(ctx context.Context, dir string, n, maxValue int) ([]*node, error) {
+func startNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*node, error) {
 	for try := 1; ; try++ {
-		nodes, err := tryStart(ctx, dir, n, maxValue)
+		nodes, err := tryStart(ctx, dir, n, common)
 		if err == nil {
 			return nodes, nil
 		}
@@ -43,21 +42,17 @@ func startNodes(ctx context.Context, dir string, n, maxValue int) ([]*node, erro
 	}
 }
 
-func tryStart(ctx context.Context, dir string, n, maxValue int) ([]*node, error) {
+func tryStart(ctx context.Context, dir string, n int, common nodeConfig) ([]*node, error) {
 	addrs, err := freeAddrs(n)
 	if err != nil {
 		return nil, err
 	}
 	nodes := make([]*node, n)
 	for i := range nodes {
-		id := fmt.Sprintf("n%d", i+1)
-		nodes[i] = &node{log: filepath.Join(dir, id+".log"), config: nodeConfig{
-			ID: id, Dir: filepath.Join(dir, id), Listen: addrs[i], MaxValueBytes: maxValue,
-			// All know all, so that each may be started again, in any order. One has
-			// to begin: were there no cluster yet, the others would wait for ever.
-			Seeds: addrs, Bootstrap: i == 0,
-		}}
-		nodes[i].set(stateDown, nil)
+		// All know all, so that each may be started again, in any order. One has
+		// to begin: were there no cluster yet, the others would wait for ever.
+		common.Listen, common.Seeds, common.Bootstrap = addrs[i], addrs, i == 0
+		nodes[i] = newNode(dir, i, common)
 	}
 	for _, node := range nodes {
 		if err := node.start(ctx); err != nil {

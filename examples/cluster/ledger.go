@@ -16,7 +16,7 @@ type sum = [sha256.Size]byte
 // time: so there is always one value that must be read.
 type entry struct {
 	key  string // path below the source directory
-	path string // the file
+	path string // the file; "" for a small key
 	// puts counts the versions handed out.
 	puts int
 	// acked is the last acknowledged version, if stored; older are those before.
@@ -32,7 +32,7 @@ type entry struct {
 // next makes the key's next version: the file, and from the second version on a
 // line before it with the version's number.
 func (e *entry) next() ([]byte, error) {
-	content, err := os.ReadFile(e.path)
+	content, err := e.content()
 	if err != nil {
 		return nil, err
 	}
@@ -41,6 +41,13 @@ func (e *entry) next() ([]byte, error) {
 		return content, nil
 	}
 	return append(fmt.Appendf(make([]byte, 0, tagBytes+len(content)), "version %d\n", e.puts), content...), nil
+}
+
+func (e *entry) content() ([]byte, error) {
+	if e.path == "" {
+		return []byte("the value of " + e.key), nil
+	}
+	return os.ReadFile(e.path)
 }
 
 // acknowledged notes that a version is stored.

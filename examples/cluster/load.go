@@ -4,7 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"sync"
-	"sync/atomic"
+	"time"
 
 	"example.com/kvstore"
 )
@@ -13,13 +13,20 @@ import (
 // many requests have failed. Every caller has entries of its own, so it knows
 // what each read must return.
 type load struct {
-	stopping atomic.Bool
+	stopping context.Context
+	end      context.CancelFunc
+	pause    time.Duration // between the beginnings of one caller's requests
 	callers  sync.WaitGroup
 }
 
-func (t *tour) startLoad(ctx context.Context) *load {
-	l := &load{}
-	for c := range min(t.callers, len(t.files.entries)) {
+// startLoad sends up to rate requests a second; 0 is as many as it can.
+func (t *tour) startLoad(ctx context.Context, rate int) *load {
+	l, callers := &load{}, min(t.callers, len(t.files.entries))
+	l.stopping, l.end = context.WithCancel(ctx)
+	if rate > 0 {
+		l.pause = time.Duration(callers) * time.Second / time.Duration(rate)
+	}
+	for c := range callers {
 		l.callers.Go(func() { l.run(ctx, t, c) })
 	}
 	return l
@@ -29,7 +36,12 @@ func (t *tour) startLoad(ctx context.Context) *load {
 func (l *load) run(ctx context.Context, t *tour, c int) {
 	draw := rand.New(rand.NewPCG(1, uint64(c)))
 	own := (len(t.files.entries) - c + t.callers - 1) / t.callers
-	for ctx.Err() == nil && !l.stopping.Load() && t.score.errors.Load() < maxErrors {
+	next := time.Now().Add(l.pause * time.Duration(c) / time.Duration(t.callers))
+	for l.stopping.Err() == nil && t.score.errors.Load() < maxErrors {
+		if l.pause > 0 && wait(l.stopping, time.Until(next)) != nil {
+			return
+		}
+		next = time.Now().Add(l.pause)
 		e := &t.files.entries[c+t.callers*draw.IntN(own)]
 		via := draw.IntN(len(t.nodes))
 		if draw.IntN(2) == 0 {
@@ -42,6 +54,6 @@ func (l *load) run(ctx context.Context, t *tour, c int) {
 
 // stop waits for the requests in flight.
 func (l *load) stop() {
-	l.stopping.Store(true)
+	l.end()
 	l.callers.Wait()
 }

@@ -5,6 +5,11 @@
 //	go run ./examples/cluster             # a table that repaints itself
 //	go run ./examples/cluster -headless   # one line per step
 //
+// Two other tours change the members under load, over small keys:
+//
+//	go run ./examples/cluster -grow       # 3 to 6 nodes, a disk is lost, back to 3
+//	go run ./examples/cluster -autoscale  # the nodes follow a load that rises and falls
+//
 // The program starts itself once per node. Each child is a service as anyone
 // would write it (service.go): it embeds a node and serves a small HTTP API.
 // The parent is the services' user, and knows what it was promised: it exits
@@ -13,6 +18,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -34,6 +40,7 @@ const (
 
 	minNodes = 3 // with fewer, a quorum does not survive the loss of one
 	maxNodes = 16
+	maxKeys  = 10_000_000 // the parent keeps some 150 bytes for each
 )
 
 // settings are the flags.
@@ -46,7 +53,13 @@ type settings struct {
 	files    int
 	callers  int
 	outage   time.Duration
+
+	grow, autoscale bool
+	keys            int
 }
+
+// resizes reports whether the tour is one in which the members change.
+func (s settings) resizes() bool { return s.grow || s.autoscale }
 
 func main() {
 	if c, ok := childConfig(); ok {
@@ -107,6 +120,9 @@ func parse(args []string, errs io.Writer) (settings, error) {
 	f.IntVar(&s.files, "files", 0, "store at most so `many` files (default all)")
 	f.IntVar(&s.callers, "callers", 32, "`number` of requests in flight")
 	f.DurationVar(&s.outage, "outage", 8*time.Second, "how `long` reads and writes go on around the kill, before the restart")
+	f.BoolVar(&s.grow, "grow", false, "another tour: add three nodes, lose a disk, remove three nodes")
+	f.BoolVar(&s.autoscale, "autoscale", false, "another tour: the cluster starts and stops nodes as a load rises and falls")
+	f.IntVar(&s.keys, "keys", 0, "`number` of small keys that those store in place of files (default 1000000 with -grow, 10000 with -autoscale)")
 	if err := f.Parse(args); err != nil {
 		return s, err
 	}
@@ -119,8 +135,17 @@ func parse(args []string, errs io.Writer) (settings, error) {
 		return s, fmt.Errorf("-max-file is %d; use 0 to %d", s.maxFile, maxValueBytes-tagBytes)
 	case s.callers < 1 || s.files < 0 || s.outage < 0:
 		return s, errors.New("-callers must be positive, -files and -outage not negative")
+	case s.grow && s.autoscale:
+		return s, errors.New("-grow and -autoscale are different tours; choose one")
+	case s.keys < 0 || s.keys > maxKeys || s.keys > 0 && !s.resizes():
+		return s, fmt.Errorf("-keys is %d; use 1 to %d, with -grow or -autoscale", s.keys, maxKeys)
 	}
-	if s.source == "" {
+	switch {
+	case s.grow:
+		s.keys = cmp.Or(s.keys, 1_000_000)
+	case s.autoscale:
+		s.keys = cmp.Or(s.keys, 10_000)
+	case s.source == "":
 		root, err := exec.Command("go", "env", "GOROOT").Output()
 		if err != nil {
 			return s, fmt.Errorf("go env GOROOT: %w; name a directory of files with -src", err)

@@ -139,6 +139,7 @@ func requireEmpty(t *testing.T, dir string) {
 func TestFlags(t *testing.T) {
 	for _, args := range [][]string{
 		{"-nodes", "2"}, {"-nodes", "17"}, {"-callers", "0"}, {"-files", "-1"}, {"-outage", "-1s"}, {"-max-file", "8388608"}, {"extra"}, {"-unknown"},
+		{"-grow", "-autoscale"}, {"-keys", "5"}, {"-grow", "-keys", "-1"},
 	} {
 		_, err := parse(args, io.Discard)
 		require.Error(t, err, args)

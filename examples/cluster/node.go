@@ -1,12 +1,15 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 )
@@ -17,6 +20,7 @@ const (
 	stateDown    = "down"
 	stateJoining = "joining"
 	stateServing = "serving"
+	stateLeaving = "leaving"
 	stateKilled  = "killed"
 )
 
@@ -32,7 +36,36 @@ type node struct {
 		sync.Mutex
 		process *process // the last one started; nil before that
 		state   string
+		member  string // its name in the cluster, if that is not config.ID
 	}
+}
+
+// newNode makes place i below dir.
+func newNode(dir string, i int, c nodeConfig) *node {
+	c.ID = fmt.Sprintf("n%d", i+1)
+	c.Dir = filepath.Join(dir, c.ID)
+	n := &node{config: c, log: c.Dir + ".log"}
+	n.set(stateDown, nil)
+	return n
+}
+
+// String names the node and its last process.
+func (n *node) String() string {
+	if _, p := n.state(); p != nil {
+		return fmt.Sprintf("%s (pid %d)", n.config.ID, p.pid())
+	}
+	return n.config.ID
+}
+
+func (n *node) member() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return cmp.Or(n.mu.member, n.config.ID)
+}
+
+func (n *node) down() bool {
+	state, _ := n.state()
+	return state == stateDown
 }
 
 func (n *node) state() (string, *process) {
@@ -56,8 +89,16 @@ func (n *node) set(state string, p *process) {
 }
 
 // start starts the node's process.
-func (n *node) start(ctx context.Context) error {
-	p, err := startProcess(ctx, n.config, n.log)
+func (n *node) start(ctx context.Context) error { return n.startAs(ctx, n.config.ID) }
+
+// startAs is start with a name in the cluster.
+func (n *node) startAs(ctx context.Context, member string) error {
+	n.mu.Lock()
+	n.mu.member = member
+	n.mu.Unlock()
+	c := n.config
+	c.ID = member
+	p, err := startProcess(ctx, c, n.log)
 	if err != nil {
 		return n.explain(err)
 	}
@@ -110,6 +151,31 @@ func (n *node) explain(err error) error {
 	logged, _ := os.ReadFile(n.log)
 	logged = logged[max(0, len(logged)-maxLogged):]
 	return fmt.Errorf("node %s: %w; it logged:\n%s", n.config.ID, err, logged)
+}
+
+// post sends v to a host and path, and has read take the answer, if it is not nil.
+func post(ctx context.Context, h *http.Client, to string, v any, read func(*json.Decoder) error) error {
+	body, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+to, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	res, err := h.Do(r)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	switch {
+	case res.StatusCode != http.StatusOK:
+		body, _ = io.ReadAll(res.Body)
+		return fmt.Errorf("%s: %s", res.Status, bytes.TrimSpace(body))
+	case read == nil:
+		return nil
+	}
+	return read(json.NewDecoder(res.Body))
 }
 
 // fetch gets path from the process and decodes the answer, if v is not nil.

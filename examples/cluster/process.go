@@ -18,12 +18,13 @@ var errPortTaken = errors.New("the port is taken")
 
 // A process is one run of a child.
 type process struct {
-	cmd    *exec.Cmd
-	in     io.Closer // closing it asks the child to end
-	api    string    // address of its HTTP API
-	killed atomic.Bool
-	exited chan struct{} // closed when the child is gone and err is set
-	err    error
+	cmd     *exec.Cmd
+	in      io.Closer // closing it asks the child to end
+	api     string    // address of its HTTP API
+	killed  atomic.Bool
+	stopped atomic.Bool
+	exited  chan struct{} // closed when the child is gone and err is set
+	err     error
 }
 
 // startProcess starts a child with the configuration and waits for its greeting.
@@ -101,6 +102,7 @@ func (p *process) stop() error {
 	if p.killed.Load() {
 		return nil
 	}
+	p.stopped.Store(true)
 	_ = p.in.Close()
 	// The child has a limit of its own; this one is for a child that is stuck.
 	stuck := time.AfterFunc(2*maxClosing, func() { _ = p.cmd.Process.Kill() })

@@ -25,7 +25,7 @@ func TestPortTaken(t *testing.T) {
 func TestStartInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err := startNodes(ctx, t.TempDir(), 3, 100)
+	_, err := startNodes(ctx, t.TempDir(), 3, nodeConfig{MaxValueBytes: 100})
 	require.ErrorIs(t, err, context.Canceled)
 }
 

@@ -47,6 +47,11 @@ func (t *tour) get(ctx context.Context, e *entry, via int, level kvstore.Consist
 		return
 	}
 	t.latencies.add(kind{"get", level}, time.Since(began))
+	t.compare(e, r, level, mustSee)
+}
+
+// compare keeps account of what a read returned.
+func (t *tour) compare(e *entry, r reply, level kvstore.Consistency, mustSee bool) {
 	t.score.read.Add(1)
 	switch e.judge(r.value, r.found) {
 	case wrong:
@@ -61,7 +66,7 @@ func (t *tour) get(ctx context.Context, e *entry, via int, level kvstore.Consist
 			e.lost = true
 			t.score.lost.Add(1)
 		}
-		t.score.note(fmt.Sprintf("get %s at %v through node %d: not the last acknowledged version (found %v)", e.key, level, via%len(t.nodes)+1, r.found))
+		t.score.note(fmt.Sprintf("get %s at %v through node %s: not the last acknowledged version (found %v)", e.key, level, r.from, r.found))
 	}
 }
 

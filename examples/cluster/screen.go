@@ -18,6 +18,8 @@ const (
 	// width fits the terminals of old; longer lines would wrap and spoil the
 	// repainting.
 	width = 80
+	// maxNotes is how many lines are shown below the running step.
+	maxNotes = 9
 
 	heading   = "%-4s %6s %-7s %-7s %9s %8s %7s %7s %7s %7s"
 	rowFormat = "%-4s %6d %-7s %-7s %9s %8s %7s %7s %7s %7s"
@@ -38,6 +40,10 @@ type screen struct {
 	http http.Client
 	stop chan struct{} // closed by close
 	loop sync.WaitGroup
+	mu   struct {
+		sync.Mutex
+		notes []string // the last ones of the running step
+	}
 
 	// Owned by the painting goroutine.
 	lines   int // painted last
@@ -74,7 +80,18 @@ func (s *screen) open() {
 	})
 }
 
-func (s *screen) stepDone(step) {} // the next painting shows it
+func (s *screen) note(line string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.notes = append(s.mu.notes[max(len(s.mu.notes)+1-maxNotes, 0):], "  "+line)
+}
+
+// stepDone drops the step's notes. The next painting shows its result.
+func (s *screen) stepDone(step) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.notes = nil
+}
 
 func (s *screen) close() {
 	close(s.stop)
@@ -103,6 +120,9 @@ func (s *screen) paint(last bool) {
 	if running.name != "" {
 		lines = append(lines, fmt.Sprintf("%-12s %7s  %s", running.name, seconds(running.took), s.tour.progress.bar()))
 	}
+	s.mu.Lock()
+	lines = append(lines, s.mu.notes...)
+	s.mu.Unlock()
 	sc := &s.tour.score
 	lines = append(lines, "", fmt.Sprintf("%s writes acknowledged, %s reads compared, %d lost, %d wrong, %d failed",
 		count(int(sc.acked.Load())), count(int(sc.read.Load())), sc.lost.Load(), sc.wrong.Load(), sc.errors.Load()))
@@ -135,7 +155,7 @@ func (s *screen) ask(nodes []*node) {
 		if err == nil {
 			mu.Lock()
 			defer mu.Unlock()
-			reports[n.config.ID] = r
+			reports[n.member()] = r
 		}
 		return nil
 	})
@@ -165,13 +185,16 @@ func (s *screen) ask(nodes []*node) {
 // line is one node's row of the table.
 func (s *screen) line(n *node) string {
 	state, p := n.state()
-	r := s.rows[n.config.ID]
+	r := s.rows[n.member()]
 	pid := 0
 	if p != nil {
 		pid = p.pid()
 	}
 	if state != stateServing {
 		r.perSecond = 0
+	}
+	if state == stateDown {
+		r.seen = kvstore.MemberStatus{}
 	}
 	m := r.report.Metrics
 	records := int(m.Engine.MemtableRecords + m.Engine.Records) // a key may have one in memory and some in tables

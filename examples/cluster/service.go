@@ -30,6 +30,10 @@ type nodeConfig struct {
 	Seeds           []string
 	Bootstrap       bool
 	MaxValueBytes   int
+	Partitions      int
+	// Cloud is where nodes can be ordered, with -autoscale; MinNodes then stay.
+	Cloud    string
+	MinNodes int
 }
 
 // A greeting is a child's first and only line on its standard output.
@@ -74,8 +78,8 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 
 	db, err := kvstore.Open(c.Dir, &kvstore.Options{
 		NodeID: c.ID, Cluster: "demo", Listen: c.Listen, Seeds: c.Seeds, Bootstrap: c.Bootstrap,
-		MaxValueBytes: c.MaxValueBytes,
-		MemoryBytes:   128 << 20, // all nodes share this machine
+		MaxValueBytes: c.MaxValueBytes, Partitions: c.Partitions,
+		MemoryBytes: 128 << 20, // all nodes share this machine
 		// Quicker than the defaults, so that a short demo shows how a member
 		// becomes suspect, then dead.
 		GossipInterval: 250 * time.Millisecond, SuspectAfter: 2 * time.Second,
@@ -86,6 +90,9 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 		return err
 	}
 	defer db.Close()
+	if c.Cloud != "" {
+		go scale(db, c)
+	}
 
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -147,6 +154,7 @@ func api(db *kvstore.DB, c nodeConfig) http.Handler {
 		}
 		_ = json.NewEncoder(w).Encode(report{status, db.Metrics()})
 	})
+	resizeAPI(mux, db)
 	return mux
 }
 
@@ -162,6 +170,8 @@ func fail(w http.ResponseWriter, err error) {
 	switch {
 	case errors.Is(err, kvstore.ErrNotFound):
 		status = http.StatusNotFound
+	case errors.Is(err, kvstore.ErrJoinRefused): // the node has left; only another one can help
+		status = http.StatusGone
 	case kvstore.Retryable(err):
 		status = http.StatusServiceUnavailable
 	}

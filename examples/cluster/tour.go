@@ -33,7 +33,10 @@ type tour struct {
 	files     *collection
 	nodes     []*node
 	client    *client
-	load      *load // while it runs
+	load      *load  // while it runs
+	cloud     *cloud // with -autoscale
+	show      display
+	noted     time.Time // by noteAtTimes
 	progress  progress
 	score     score
 	latencies *latencies
@@ -42,7 +45,9 @@ type tour struct {
 func newTour(s settings) (*tour, error) {
 	t := &tour{settings: s, dir: s.dir, latencies: newLatencies()}
 	var err error
-	if t.files, err = collect(s.source, int64(s.maxFile), s.files); err != nil {
+	if s.resizes() {
+		t.files = smallKeys(s.keys)
+	} else if t.files, err = collect(s.source, int64(s.maxFile), s.files); err != nil {
 		return nil, err
 	}
 	if t.dir == "" {
@@ -58,17 +63,20 @@ func newTour(s settings) (*tour, error) {
 	return t, nil
 }
 
-// run goes through the script. Whatever happens, it leaves no process behind.
-func (t *tour) run(ctx context.Context, show display) (err error) {
-	show.open()
-	defer func() {
-		err = errors.Join(err, t.close())
-		show.close()
-	}()
-	for _, s := range []struct {
-		name string
-		do   func(context.Context) (result string, err error)
-	}{
+// An action is a step of a script.
+type action struct {
+	name string
+	do   func(context.Context) (result string, err error)
+}
+
+func (t *tour) script() []action {
+	switch {
+	case t.grow:
+		return t.growScript()
+	case t.autoscale:
+		return t.autoscaleScript()
+	}
+	return []action{
 		{"start", t.start},
 		{"store", t.store},
 		{"read one", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.One, 1) }},
@@ -78,7 +86,18 @@ func (t *tour) run(ctx context.Context, show display) (err error) {
 		{"restart", t.restart},
 		{"converge", t.converge},
 		{"restarted", t.readRestarted},
-	} {
+	}
+}
+
+// run goes through the script. Whatever happens, it leaves no process behind.
+func (t *tour) run(ctx context.Context, show display) (err error) {
+	t.show = show
+	show.open()
+	defer func() {
+		err = errors.Join(err, t.close())
+		show.close()
+	}()
+	for _, s := range t.script() {
 		t.progress.begin(s.name)
 		result, err := s.do(ctx)
 		if err != nil {
@@ -97,6 +116,9 @@ func (t *tour) close() error {
 	if t.load != nil {
 		t.load.stop()
 	}
+	if t.cloud != nil {
+		t.cloud.close()
+	}
 	err := stopNodes(t.nodes)
 	if t.client != nil {
 		t.client.close()
@@ -107,15 +129,32 @@ func (t *tour) close() error {
 	return err
 }
 
-// start brings the cluster up. Members can only join before there is data, so
-// all must be ready before anything is stored.
-func (t *tour) start(ctx context.Context) (string, error) {
-	nodes, err := startNodes(ctx, t.dir, t.settings.nodes, t.maxFile+tagBytes)
+// start brings the cluster up.
+func (t *tour) start(ctx context.Context) (_ string, err error) {
+	common := nodeConfig{MaxValueBytes: t.maxFile + tagBytes}
+	if t.resizes() {
+		common.MaxValueBytes = smallValueBytes
+	}
+	if t.autoscale {
+		if t.cloud, err = openCloud(t); err != nil {
+			return "", err
+		}
+		common.Cloud, common.MinNodes = t.cloud.server.Addr, t.settings.nodes
+		common.Partitions = 256 // with so few keys, a move takes its time by the partition
+	}
+	nodes, err := startNodes(ctx, t.dir, t.settings.nodes, common)
 	if err != nil {
 		return "", err
 	}
-	t.nodes, t.client = nodes, newClient(nodes, t.callers)
-	t.progress.started(nodes)
+	if t.nodes = nodes; t.resizes() { // places for those that come later
+		common.Listen, common.Seeds = "127.0.0.1:0", nodes[0].config.Seeds
+		for range extraNodes {
+			t.nodes = append(t.nodes, newNode(t.dir, len(t.nodes), common))
+		}
+	}
+	t.client = newClient(t.nodes, t.callers)
+	t.client.insists, t.client.unwarned = t.resizes(), t.autoscale
+	t.progress.started(t.nodes)
 	ctx, cancel := context.WithTimeout(ctx, maxReady)
 	defer cancel()
 	if err := allReady(ctx, t.client.http, nodes); err != nil {
@@ -158,7 +197,7 @@ func (t *tour) readBack(ctx context.Context, level kvstore.Consistency, shift in
 
 // kill ends one node with SIGKILL under load, which goes on through the others.
 func (t *tour) kill(ctx context.Context) (string, error) {
-	t.load = t.startLoad(ctx)
+	t.load = t.startLoad(ctx, 0)
 	if err := wait(ctx, t.outage/4); err != nil {
 		return "", err
 	}

@@ -1,0 +1,127 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// extraNodes come and go with -grow and -autoscale.
+	extraNodes = 3
+	// growRate is the requests a second during -grow.
+	growRate = 1000
+	// maxChange bounds a step that moves data.
+	maxChange = 20 * time.Minute
+)
+
+func (t *tour) growScript() []action {
+	return []action{{"start", t.start}, {"store", t.storeKeys}, {"grow", t.addNodes}, {"lose a disk", t.loseDisk}, {"shrink", t.removeNodes}, {"verify", t.verifyKeys}}
+}
+
+// addNodes begins the load, and adds the extra nodes in one change.
+func (t *tour) addNodes(ctx context.Context) (string, error) {
+	t.load = t.startLoad(ctx, growRate)
+	var c kvstore.Change
+	added := t.nodes[t.settings.nodes:]
+	for _, n := range added {
+		c.Add = append(c.Add, ring.Node{ID: n.config.ID, Weight: 1})
+	}
+	progress, err := t.change(ctx, t.nodes[0], c, added)
+	return fmt.Sprintf("%d nodes, with %v: %v", len(t.nodes), added, progress), err
+}
+
+// loseDisk kills a node, starts it with an empty directory, and waits until it lacks nothing.
+func (t *tour) loseDisk(ctx context.Context) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, maxChange)
+	defer cancel()
+	n := t.nodes[victim]
+	n.kill()
+	if err := os.RemoveAll(n.config.Dir); err != nil {
+		return "", err
+	}
+	t.note("%v got SIGKILL, and its directory is deleted", n)
+	if err := t.join(ctx, n); err != nil {
+		return "", err
+	}
+	for {
+		r, err := n.report(ctx, t.client.http)
+		if err != nil {
+			return "", err
+		}
+		lacking := 0
+		for _, m := range r.Status.Members {
+			lacking += m.Lacking
+		}
+		if lacking == 0 {
+			return fmt.Sprintf("%v has its data back: %s records from the other owners", n, count(int(r.Metrics.ExchangedReceived))), nil
+		}
+		t.noteAtTimes("%s replicas lack data, %s partitions are at risk", count(lacking), count(r.Status.AtRisk))
+		if err := wait(ctx, paintEvery); err != nil {
+			return "", err
+		}
+	}
+}
+
+// removeNodes removes the oldest nodes. Of three, none is left that the keys were stored on.
+func (t *tour) removeNodes(ctx context.Context) (string, error) {
+	var c kvstore.Change
+	removed := t.nodes[:extraNodes]
+	for _, n := range removed {
+		c.Remove = append(c.Remove, n.config.ID)
+		n.set(stateLeaving, n.serving()) // no more requests: once it has left it refuses them for good
+	}
+	progress, err := t.change(ctx, t.nodes[extraNodes], c, nil)
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("%d nodes, without %v: %v", t.settings.nodes, c.Remove, progress), stopNodes(removed)
+}
+
+// join starts a node with an empty directory, and waits until it serves.
+func (t *tour) join(ctx context.Context, n *node) error {
+	if err := n.startAs(ctx, n.config.ID); err != nil {
+		return err
+	}
+	return n.ready(ctx, t.client.http)
+}
+
+// change shows the plan of a change and has a node carry it out. It starts the added nodes once
+// the change has begun.
+func (t *tour) change(ctx context.Context, at *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
+	ctx, cancel := context.WithTimeout(ctx, maxChange)
+	defer cancel()
+	api, patient := at.serving().api, &http.Client{Transport: t.client.http.Transport}
+	var plan kvstore.Plan
+	if err := post(ctx, patient, api+"/plan", c, func(d *json.Decoder) error { return d.Decode(&plan) }); err != nil {
+		return last, err
+	}
+	for line := range strings.Lines("plan " + plan.String()) {
+		t.note("%s", strings.TrimSuffix(line, "\n"))
+	}
+	err = post(ctx, patient, api+"/change", c, func(d *json.Decoder) error {
+		for ; ; added = nil {
+			var news changeNews
+			if err := d.Decode(&news); err != nil || news.Done {
+				return err
+			} else if news.Error != "" {
+				return errors.New(news.Error)
+			}
+			if err := together(added, func(n *node) error { return t.join(ctx, n) }); err != nil {
+				return err
+			}
+			if last = news.Progress; last.Total > 0 {
+				t.noteAtTimes("%v", last)
+			}
+		}
+	})
+	return last, at.explain(err)
+}

@@ -1,0 +1,38 @@
+package main
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/autoscale"
+)
+
+// band is the calls a second that one node should have. It is far below what a node can take, and
+// the times are far shorter than the defaults, so that a small machine shows it soon.
+var band = autoscale.Band{Low: 30, High: 70}
+
+// scale is all that a service does for -autoscale. It returns when db is closed.
+func scale(db *kvstore.DB, c nodeConfig) {
+	policy := autoscale.Policy{
+		Min: c.MinNodes, Max: c.MinNodes + extraNodes, Calls: band,
+		Interval: 500 * time.Millisecond, GrowAfter: time.Second, ShrinkAfter: 2 * time.Second, CoolDown: 2 * time.Second,
+		Timeout: maxReady, Logger: slog.Default(),
+	}
+	if err := autoscale.Run(context.Background(), db, policy, provisioner(c.Cloud)); err != nil {
+		slog.Error("no autoscaling", "error", err)
+	}
+}
+
+// A provisioner is the address of the parent's cloud.
+type provisioner string
+
+func (p provisioner) Start(ctx context.Context, o autoscale.Order) error {
+	return post(ctx, http.DefaultClient, string(p)+"/start", o, nil)
+}
+
+func (p provisioner) Stop(ctx context.Context, o autoscale.Order) error {
+	return post(ctx, http.DefaultClient, string(p)+"/stop", o, nil)
+}
