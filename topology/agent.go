@@ -17,6 +17,7 @@ const (
 	fenceTimeout = 2 * time.Second        // then a fenced member decides the epoch itself
 	askedTimeout = 15 * time.Second       // a joiner that stops asking is forgotten
 	fetchTries   = 8                      // then a newer epoch has to be heard of again
+	deltaTries   = 3                      // then an accept carries the whole epoch
 )
 
 // MaxJoiners bounds how many joiners a member keeps waiting. Further ones ask again.
@@ -94,6 +95,7 @@ type Agent struct {
 	chain []*Epoch
 	hash  [32]byte // of the newest epoch
 	me    int      // own place among its members, -1: not a member
+	news  news
 
 	// The epoch after the newest.
 	acceptor acceptor
@@ -230,6 +232,9 @@ func (a *Agent) stepInside(m *message) {
 	case kindChain:
 		a.learnChain(m)
 		return
+	case kindChainDelta:
+		a.learnDelta(m)
+		return
 	}
 	a.hear(m.from.Addr, m.epoch)
 	from := cur.index(m.from)
@@ -256,6 +261,9 @@ func (a *Agent) stepInside(m *message) {
 	case kindPrepare:
 		a.prepare(m)
 	case kindAccept:
+		a.accept(m)
+	case kindAcceptDelta:
+		m.value = applyDelta(cur, m.value)
 		a.accept(m)
 	default:
 		if a.attempt != nil && a.attempt.ballot == m.ballot && cur.Standing(from).Votes() {
@@ -370,6 +378,7 @@ func (a *Agent) learn(e *Epoch) {
 }
 
 func (a *Agent) extend(e *Epoch) {
+	a.news = news{base: a.Current()}
 	if e.Format() > 1 {
 		a.chain, a.hasData = nil, true
 		clear(a.addr)

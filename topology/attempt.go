@@ -20,7 +20,8 @@ type attempt struct {
 	proposer
 	probing bool
 	probed  set
-	join    bool // for joiners
+	join    bool   // for joiners
+	delta   []byte // of value; nil if there is none
 	tries   int
 	again   time.Time // when to remind those that did not answer
 }
@@ -137,7 +138,7 @@ func (a *Agent) advance() {
 		return
 	}
 	a.dirty = true
-	t.value, t.tries = value, 0
+	t.value, t.delta, t.tries = value, encodeDelta(a.Current(), value), 0
 	if a.votes() && t.accept(a.me) {
 		a.chosen()
 		return
@@ -251,6 +252,8 @@ func (a *Agent) remind() {
 			q.kind = kindProbe
 		case !t.probing && t.value == nil && !t.answered(i):
 			q.kind, q.flag = kindPrepare, t.join
+		case t.delta != nil && t.tries < deltaTries && !t.answered(i):
+			q.kind, q.value = kindAcceptDelta, t.delta
 		case !t.probing && t.value != nil && !t.answered(i):
 			q.kind, q.value = kindAccept, t.value
 		default:

@@ -2,6 +2,7 @@ package topology
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -119,7 +120,7 @@ func messages(t testing.TB) [][]byte {
 	require.NoError(t, err)
 	from := Member{Node: ring.Node{ID: "a", Zone: "z1", Weight: 1}, Addr: "a:1", UID: 7}
 	var all [][]byte
-	for kind := byte(kindJoin); kind <= kindPresent+1; kind++ {
+	for kind := byte(kindJoin); kind <= kindChainDelta+1; kind++ {
 		m := &message{kind: kind, cluster: [16]byte{1, 2, 3}, epoch: 2, from: from, slot: 3, ballot: ballot{4, 7},
 			name: simName, code: 1, text: "no", epochs: [][]byte{e, e}, flag: true, other: ballot{2, 8}, value: e}
 		all = append(all, m.encode())
@@ -172,7 +173,15 @@ func FuzzDecodeEpoch(f *testing.F) {
 		b := encoded(e)
 		f.Add(b[:len(b)-4])
 	}
+	base := movingEpoch(f)
+	committed, _ := base.Advance(allFit(base), 1)
+	for _, e := range []*Epoch{committed, made(f)(base.Admit(member("c")))} {
+		f.Add(encodeDelta(base, encoded(e)))
+	}
 	f.Fuzz(func(t *testing.T, body []byte) {
+		if whole := applyDelta(base, body); whole != nil {
+			require.Equal(t, [32]byte(body), sha256.Sum256(whole))
+		}
 		b := seal(bytes.Clone(body), 0)
 		e, err := DecodeEpoch(b)
 		if err != nil {

@@ -28,13 +28,21 @@ func (a *Agent) tickFetch() {
 		*f = fetch{}
 		return
 	}
-	a.send(f.addr, &message{kind: kindFetch, slot: a.Current().Number})
+	since := a.Current().Number
+	if f.tries > 0 && a.Current().Format() > 1 {
+		since = 0 // the whole epoch, in case a delta did not fit
+	}
+	a.send(f.addr, &message{kind: kindFetch, slot: since})
 	f.again = a.now.Add(a.backoff(f.tries))
 	f.tries++
 }
 
 // sendChain sends the epochs after since, or as many as fit; the receiver asks for more.
 func (a *Agent) sendChain(addr string, since uint64) {
+	if cur := a.Current(); cur != nil && cur.Format() > 1 && cur.Number > since {
+		a.send(addr, a.news.message(cur, since))
+		return
+	}
 	m := &message{kind: kindChain}
 	size := 0
 	for _, e := range a.Chain(since) {

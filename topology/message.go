@@ -32,6 +32,9 @@ const (
 	kindAccepted            //
 	kindCall                // before the first epoch: who is at this address?
 	kindPresent             // the answer
+
+	kindAcceptDelta // an accept, with a delta from the epoch before slot
+	kindChainDelta  // the newest epoch, as a delta from epoch slot
 )
 
 // A message is what agents send each other.
@@ -40,7 +43,7 @@ const (
 //	join: cluster name, zone, data centre: strings; weight 8    refused: code 1, text string
 //	chain: blobs         probed: data 1     prepare: join 1
 //	promise: accepted ballot 16, value blob      reject: promised ballot 16, data 1      accept: value blob
-//	call: cluster name, address called: strings
+//	call: cluster name, address called: strings      deltas: blob, see encodeDelta
 //	present: as join; address called string, Expect 8, partitions 8, N 8, sloppy 1, knows of a cluster 1
 //
 // A join and a prepare may end with a byte 1: the sender reads epochs of format 2.
@@ -59,7 +62,7 @@ type message struct {
 	epochs  [][]byte // chain
 	flag    bool     // probed and reject: has data; prepare: for a join; present: knows of a cluster
 	other   ballot   // promise: accepted; reject: promised
-	value   []byte   // promise, accept
+	value   []byte   // promise, accept, deltas
 	terms   Terms    // present
 	format2 bool     // join, prepare
 }
@@ -99,7 +102,7 @@ func (m *message) encode() []byte {
 		b = appendBlob(appendBallot(b, m.other), m.value)
 	case kindReject:
 		b = appendFlag(appendBallot(b, m.other), m.flag)
-	case kindAccept:
+	case kindAccept, kindAcceptDelta, kindChainDelta:
 		b = appendBlob(b, m.value)
 	}
 	if m.format2 {
@@ -159,7 +162,7 @@ func decodeMessage(b []byte) (*message, error) {
 		m.other, m.value = r.ballot(), r.blob()
 	case kindReject:
 		m.other, m.flag = r.ballot(), r.byte() == 1
-	case kindAccept:
+	case kindAccept, kindAcceptDelta, kindChainDelta:
 		m.value = r.blob()
 	}
 	m.format2 = (m.kind == kindJoin || m.kind == kindPrepare) && len(r.rest) > 0 && r.byte() == 1

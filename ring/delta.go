@@ -1,0 +1,110 @@
+package ring
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"slices"
+)
+
+// AppendDelta appends how r differs from base, which must have as many partitions. Owners
+// are compared by id. Numbers are varints, nodes and partitions as in AppendBinary.
+//
+//	epoch | n 1 | owners of a partition 1
+//	| per node of base that is gone or changed: its index + 1 | 0
+//	| per node that is new or changed: 1, node | 0
+//	| per partition that differs: how many equal ones it follows, partition
+func (r *Ring) AppendDelta(b []byte, base *Ring) []byte {
+	b = append(binary.AppendUvarint(b, r.epoch), byte(r.n), byte(r.r))
+	index := r.indexes(base)
+	for i, n := range base.nodes {
+		if index[i] < 0 || r.nodes[index[i]] != n {
+			b = binary.AppendUvarint(b, uint64(i+1))
+		}
+	}
+	b = append(b, 0)
+	for _, n := range r.nodes {
+		if i := base.Index(n.ID); i < 0 || base.nodes[i] != n {
+			b = append(b, 1)
+			for _, s := range [...]string{n.ID, n.Zone, n.DataCenter} {
+				b = append(append(b, byte(len(s))), s...)
+			}
+			b = binary.LittleEndian.AppendUint64(b, math.Float64bits(n.Weight))
+		}
+	}
+	b = append(b, 0)
+	equal, sameNode := uint64(0), func(x, old int32) bool { return x == index[old] }
+	for p, changed := range r.changed {
+		if changed == base.changed[p] && slices.EqualFunc(r.Owners(p), base.Owners(p), sameNode) {
+			equal++
+			continue
+		}
+		b, equal = binary.AppendUvarint(b, equal), 0
+		for _, x := range r.Owners(p) {
+			b = binary.AppendUvarint(b, uint64(x))
+		}
+		b = binary.AppendUvarint(b, r.epoch-changed)
+	}
+	return b
+}
+
+// DecodeDelta is the opposite of AppendDelta, and checks the result as Decode does. It cannot
+// tell whether base is the right one.
+func DecodeDelta(b []byte, base *Ring) (*Ring, error) {
+	d := decoder{rest: b}
+	r := &Ring{epoch: d.uvarint(), n: int(d.byte()), r: int(d.byte()), shift: base.shift, changed: slices.Clone(base.changed)}
+	if r.nodes = d.changedNodes(base.nodes); d.bad || r.r > MaxOwners {
+		return nil, fmt.Errorf("%w: a delta with a bad header", ErrCorrupt)
+	}
+	r.owners = make([]int32, len(r.changed)*r.r)
+	if r.r == base.r {
+		index := r.indexes(base)
+		for i, old := range base.owners {
+			r.owners[i] = index[old]
+		}
+	}
+	for p := 0; len(d.rest) > 0; p++ {
+		equal := d.uvarint()
+		if equal >= uint64(len(r.changed)-p) {
+			return nil, fmt.Errorf("%w: a delta with too many partitions", ErrCorrupt)
+		}
+		p += int(equal)
+		for i := range r.r {
+			r.Owners(p)[i] = int32(min(d.uvarint(), MaxNodes))
+		}
+		r.changed[p] = r.epoch - d.uvarint()
+	}
+	if d.bad {
+		return nil, fmt.Errorf("%w: a delta is cut short", ErrCorrupt)
+	}
+	whole, _ := r.AppendBinary(nil)
+	return Decode(whole)
+}
+
+// changedNodes takes the two lists of nodes of a delta, and gives what they make of old.
+func (d *decoder) changedNodes(old []Node) (nodes []Node) {
+	gone := d.uvarint()
+	for i, n := range old {
+		if gone == uint64(i+1) {
+			gone = d.uvarint()
+		} else {
+			nodes = append(nodes, n)
+		}
+	}
+	for len(nodes) <= MaxNodes && d.byte() != 0 {
+		nodes = append(nodes, Node{ID: d.string(), Zone: d.string(), DataCenter: d.string(), Weight: math.Float64frombits(d.uint64())})
+	}
+	d.bad = d.bad || gone != 0
+	slices.SortFunc(nodes, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
+	return nodes
+}
+
+// indexes gives the Index of each node of base.
+func (r *Ring) indexes(base *Ring) []int32 {
+	index := make([]int32, len(base.nodes))
+	for i, n := range base.nodes {
+		index[i] = int32(r.Index(n.ID))
+	}
+	return index
+}

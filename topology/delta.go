@@ -1,0 +1,132 @@
+package topology
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"math"
+
+	"example.com/kvstore/ring"
+)
+
+// encodeDelta tells a node that has base how to rebuild whole, the encoding of a later epoch. It
+// gives nil unless both are of format 2 and that is shorter. Deltas are sent, never stored.
+//
+//	hash 32 | prev 32 | ring | moving 1 [| since 8 | stamp 8 | ring] | goal N 1
+//	| new intent 1 [| intent blob] | (1, held id string, by 8)* 0 | (id string, seat)*
+//
+// A ring is a flag, set if it is compared with base's Move.To, and a blob of ring.AppendDelta.
+// Only seats that are new or changed are listed, in the order of the members.
+func encodeDelta(base *Epoch, whole []byte) []byte {
+	if base.Format() == 1 || !isFormat2(whole) {
+		return nil
+	}
+	e, err := DecodeEpoch(whole)
+	if err != nil || e.Ring.Partitions() != base.Ring.Partitions() {
+		return nil
+	}
+	hash := sha256.Sum256(whole)
+	b := appendRingDelta(append(hash[:], e.Prev[:]...), e.Ring, base)
+	if b = appendFlag(b, e.Move != nil); e.Move != nil {
+		b = binary.LittleEndian.AppendUint64(b, e.Move.Since)
+		b = binary.LittleEndian.AppendUint64(b, e.Move.Stamp)
+		b = appendRingDelta(b, e.Move.To, base)
+	}
+	newIntent := !bytes.Equal(e.Intent, base.Intent)
+	if b = appendFlag(append(b, byte(e.GoalN)), newIntent); newIntent {
+		b = appendBlob(b, e.Intent)
+	}
+	for _, h := range e.Holds {
+		b = binary.LittleEndian.AppendUint64(appendString(appendFlag(b, true), h.ID), h.By)
+	}
+	b = appendFlag(b, false)
+	for i, m := range e.Members {
+		if s, old := e.encodeSeat(i), base.Ring.Index(m.ID); old < 0 || !bytes.Equal(s, base.encodeSeat(old)) {
+			b = append(appendString(b, m.ID), s...)
+		}
+	}
+	if len(b) >= len(whole) {
+		return nil
+	}
+	return b
+}
+
+// applyDelta gives the encoding that delta was made of, or nil if it is damaged or does not
+// fit base. The result is to be decoded and checked like one that came whole.
+func applyDelta(base *Epoch, delta []byte) []byte {
+	r, e := &reader{rest: delta}, &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Intent: base.Intent}
+	hash := r.bytes(sha256.Size)
+	copy(e.Prev[:], r.bytes(sha256.Size))
+	if e.Ring = r.ringDelta(base); r.flag() {
+		e.Move = &Move{Since: r.uint64(), Stamp: r.uint64(), To: r.ringDelta(base)}
+	}
+	if e.GoalN = int(r.byte()); r.flag() {
+		e.Intent = r.blob()
+	}
+	for len(e.Holds) <= MaxJoiners && r.flag() {
+		e.Holds = append(e.Holds, Hold{r.string(), r.uint64()})
+	}
+	if r.bad || base.Format() == 1 {
+		return nil
+	}
+	e.Number = e.Ring.Epoch()
+	for _, n := range e.Ring.Nodes() {
+		var s seat
+		var listed bool
+		if r.rest, listed = bytes.CutPrefix(r.rest, appendString(nil, n.ID)); listed {
+			s = r.seat()
+		} else if old := base.Ring.Index(n.ID); old >= 0 {
+			s = seat{base.Members[old], base.Standings[old]}
+		}
+		e.Members, e.Standings = append(e.Members, s.Member), append(e.Standings, s.Standing)
+	}
+	whole, _ := e.AppendBinary(nil)
+	if r.bad || len(r.rest) > 0 || len(whole) > maxEpochBytes || sha256.Sum256(whole) != [sha256.Size]byte(hash) {
+		return nil
+	}
+	return whole
+}
+
+func appendRingDelta(b []byte, r *ring.Ring, base *Epoch) []byte {
+	fromRing, fromTarget := r.AppendDelta(nil, base.Ring), r.AppendDelta(nil, base.Target())
+	if len(fromTarget) < len(fromRing) {
+		return appendBlob(appendFlag(b, true), fromTarget)
+	}
+	return appendBlob(appendFlag(b, false), fromRing)
+}
+
+func (r *reader) ringDelta(base *Epoch) *ring.Ring {
+	from := base.Ring
+	if r.flag() {
+		from = base.Target()
+	}
+	to, err := ring.DecodeDelta(r.blob(), from)
+	r.bad = r.bad || err != nil
+	return to
+}
+
+// encodeSeat gives the fields that AppendBinary has for member i outside the rings.
+func (e *Epoch) encodeSeat(i int) []byte {
+	m, s := e.Members[i], e.Standings[i]
+	b := binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID)
+	b = appendString(appendString(b, s.Goal.Zone), s.Goal.DataCenter)
+	b = binary.LittleEndian.AppendUint64(b, math.Float64bits(s.Goal.Weight))
+	for _, f := range []bool{s.Joining, s.Leaving, s.Lost, s.Expelled} {
+		b = appendFlag(b, f)
+	}
+	b = append(b, byte(len(s.Former)))
+	for _, uid := range s.Former {
+		b = binary.LittleEndian.AppendUint64(b, uid)
+	}
+	return b
+}
+
+func (r *reader) seat() (s seat) {
+	s.Addr, s.UID = r.string(), r.uint64()
+	s.Goal = ring.Node{Zone: r.string(), DataCenter: r.string(), Weight: math.Float64frombits(r.uint64())}
+	s.Joining, s.Leaving, s.Lost, s.Expelled = r.flag(), r.flag(), r.flag(), r.flag()
+	for n := r.byte(); n > 0 && !r.bad; n-- {
+		s.Former = append(s.Former, r.uint64())
+	}
+	return s
+}
