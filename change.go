@@ -82,8 +82,9 @@ func progressOf(p move.Progress) Progress {
 func (db *DB) AbortChange(ctx context.Context) error { return db.background(ctx, db.move.Abort) }
 
 // Leave hands this node's data over to the other members and takes it out of the cluster for good.
-// The node serves until the data has moved; then its calls fail with ErrNotReady. After Leave, Close
-// it and delete its directory. It is a Change, so it goes on if ctx ends, and may be called again.
+// The node serves until the data has moved; then its calls fail with ErrNotReady, which is Retryable,
+// at another node, for MaxRequest. After Leave, Close it and delete its directory. It is a Change,
+// so it goes on if ctx ends, and may be called again.
 func (db *DB) Leave(ctx context.Context) error { return db.background(ctx, db.move.Leave) }
 
 // Remove takes a dead member out of the cluster for good, and returns when the others have made

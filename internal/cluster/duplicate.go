@@ -1,8 +1,8 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
-	"io"
 	"syscall"
 	"time"
 
@@ -44,14 +44,26 @@ func (c *Cluster) holderOf(r *transport.Request) string {
 	return n.Addr
 }
 
-// heardOfOnly reports whether a member has lately been alive, by gossip, and has no connection
-// with this node, though nothing says that its process has ended.
+// newsLag is for how many gossip intervals news of a process may still arrive after its end.
+const newsLag = 3
+
+// heardOfOnly reports whether gossip shows that a member lives on although this node has lost
+// its connection to it.
 func (c *Cluster) heardOfOnly(n *Node) bool {
-	if n.Dead || n.Peer.Remote().Node != "" || errs.Is(n.Peer.Err(), transport.ErrLeaving, io.EOF, syscall.ECONNREFUSED, syscall.ECONNRESET) {
+	if n.Dead || n.Peer.Remote().Node != "" || errors.Is(n.Peer.Err(), syscall.ECONNREFUSED) {
 		return false
 	}
-	g, known := c.Gossip()[n.ID]
-	return known && g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter
+	g, connected := c.Gossip()[n.ID], time.Unix(0, n.Health.connected.Load())
+	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > newsLag*c.cfg.GossipInterval
+}
+
+// noteConnections notes to which members this node is connected now.
+func (m *members) noteConnections(now time.Time) {
+	for _, n := range m.View().Nodes {
+		if !n.Local() && n.Peer.Remote().Node != "" {
+			n.Health.connected.Store(now.UnixNano())
+		}
+	}
 }
 
 // A rival is another process that some member takes for this node.

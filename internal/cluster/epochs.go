@@ -112,6 +112,9 @@ func (m *members) checkMembership() {
 	case v.Self >= 0 && !v.Departing(int(v.Self)):
 		return
 	case v.Self >= 0:
+		if !v.Standing(int(v.Self)).Lost {
+			m.departed.Store(new(run.Now()))
+		}
 	case named && member.UID != m.store.Self.UID:
 		m.fail(fmt.Errorf("%w: %w; it has taken this one's place while this node was away, and has its data: this directory is not needed any more", errs.JoinRefused, topology.ErrNameTaken))
 	default:

@@ -30,10 +30,11 @@ const (
 type Health struct {
 	// latency is a mean over time of single reads, in nanoseconds: an answer weighs as much
 	// as the time since the one before. It is 0 before the first.
-	latency  atomic.Int64
-	answered atomic.Int64 // the last answer, in Unix nanoseconds
-	retried  atomic.Int64 // the last time that RetryDue was true
-	silent   atomic.Bool  // it ignored a probe and has not answered a read since
+	latency   atomic.Int64
+	answered  atomic.Int64 // the last answer, in Unix nanoseconds
+	retried   atomic.Int64 // the last time that RetryDue was true
+	connected atomic.Int64 // when it was last seen to have a connection
+	silent    atomic.Bool  // it ignored a probe and has not answered a read since
 
 	mu struct {
 		sync.Mutex

@@ -59,7 +59,8 @@ type members struct {
 	denied    atomic.Pointer[error] // why it has not been admitted so far
 	waiting   atomic.Pointer[error] // why Options.Expect has formed no cluster so far
 	rival     atomic.Pointer[rival]
-	settled   chan struct{} // closed when it is ready, or fatal is set
+	departed  atomic.Pointer[time.Time] // when it was last seen to be departing
+	settled   chan struct{}             // closed when it is ready, or fatal is set
 	settle    sync.Once
 	settledAt time.Time // set before that, if it is ready
 }
@@ -179,6 +180,7 @@ func (m *members) tick() error {
 	if m.gossips() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
 		m.clocks.compare()
+		m.noteConnections(now)
 		m.closeIdle(now)
 	}
 	if err := m.checkRival(); err != nil {

@@ -144,6 +144,10 @@ func (c *Cluster) NotReady() error {
 		return errs.Closed
 	}
 	m := c.members
+	// For a while after a node has left, callers that were on their way to it may try again.
+	if at := m.departed.Load(); c.departing() || at != nil && run.Since(*at) < c.life.MaxRequest {
+		return fmt.Errorf("%w: this node is leaving the cluster, or has left; call another one", errs.NotReady)
+	}
 	if p := m.fatal.Load(); p != nil {
 		return fmt.Errorf("%w: %w", errs.NotReady, *p)
 	}
@@ -151,9 +155,7 @@ func (c *Cluster) NotReady() error {
 	if v == nil {
 		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMember())
 	}
-	if c.departing() {
-		return fmt.Errorf("%w: this node is leaving the cluster; call another one", errs.NotReady)
-	}
+
 	if r := m.currentRival(); r != nil {
 		return fmt.Errorf("%w: %w", errs.NotReady, r)
 	}

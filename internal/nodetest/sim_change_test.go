@@ -233,6 +233,9 @@ func TestSimLeaveOverRestarts(t *testing.T) {
 		require.NoError(c.T, c.Node(0).DB().Leave(ctx))
 		_, err := c.Node(0).DB().Put(ctx, "k", nil)
 		require.ErrorIs(c.T, err, kvstore.ErrNotReady)
+		require.True(c.T, kvstore.Retryable(err))
+		time.Sleep(time.Minute)
+		_, err = c.Node(0).DB().Put(ctx, "k", nil)
 		require.False(c.T, kvstore.Retryable(err))
 		c.Retire(0)
 		c.Restart(0) // the name is free
@@ -408,6 +411,7 @@ func TestSimBackupOfTheFirst(t *testing.T) {
 		c.Restart(0)
 		c.Ready()
 		get(c, 0, "later", 1)
+		heal(c, time.Minute)
 	})
 }
 

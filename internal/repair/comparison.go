@@ -111,23 +111,26 @@ func (c *comparison) yield(ctx context.Context, since *time.Time, least time.Dur
 	return err
 }
 
-// scan gives the local records of the range, from the tables that have dots above a floor.
+// scan gives the local records of the range, from the tables that have dots above a floor. It skips
+// partitions that this node holds and that do not take part; a group may be a small part of them.
 func (c *comparison) scan(floor vclock.Dot) iter.Seq2[lsm.Record, error] {
 	engine, hi := c.store.Engine(), min(c.Hi, store.LastToken)
-	if c.salvage {
-		return engine.Salvage(c.Lo, hi)
+	read, skipped := engine.Salvage, c.view.Held.Without(c.partitions)
+	if !c.salvage {
+		read = func(lo, hi uint64) iter.Seq2[lsm.Record, error] { return engine.ScanAbove(lo, hi, floor) }
+		skipped = skipped.Union(c.incomplete)
 	}
-	return func(yield func(lsm.Record, error) bool) { // one scan for each run of complete partitions
+	return func(yield func(lsm.Record, error) bool) { // one scan for each run of partitions
 		for p, last := c.view.Ring.Partition(c.Lo), c.view.Ring.Partition(hi); p <= last; p++ {
-			if c.incomplete.Has(p) {
+			if !c.partitions.Has(p) {
 				continue
 			}
 			from, _ := c.view.Tokens(p)
-			for p < last && !c.incomplete.Has(p+1) {
+			for p < last && !skipped.Has(p+1) {
 				p++
 			}
 			_, to := c.view.Tokens(p)
-			for rec, err := range engine.ScanAbove(max(from, c.Lo), min(to, hi), floor) {
+			for rec, err := range read(max(from, c.Lo), min(to, hi)) {
 				if !yield(rec, err) {
 					return
 				}
