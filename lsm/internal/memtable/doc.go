@@ -2,6 +2,7 @@
 //
 //	shard (by the top bits of mix(token)):
 //	    slots   {token, ref} {token, ref} ...    open addressing, at most 60 % full
+//	    chains                                   link the slots of each range of tokens, for scans
 //	    overflow                                 ordered list of what found no slot
 //	    slabs   [record|record|...] [...]        256 KiB
 //

@@ -83,7 +83,12 @@ func TestAgainstMap(t *testing.T) {
 			}
 			_, ok := m.Get(token(r), []byte("absent"))
 			require.False(t, ok)
-			for _, bounds := range [][2]uint64{{0, math.MaxUint64}, {0, 2}, {7 << 40, 7<<40 + 99}, {5, 4}, {1, 1}, {42, 42}, {7 << 40, 7 << 40}} {
+			ranges := [][2]uint64{{0, math.MaxUint64}, {0, 2}, {7 << 40, 7<<40 + 99}, {5, 4}, {1, 1}, {42, 42}, {7 << 40, 7 << 40}}
+			for bits := 52; bits < 63; bits++ { // from a part of one chain to many
+				lo := token(r)
+				ranges = append(ranges, [2]uint64{lo, lo + 1<<bits}, [2]uint64{math.MaxUint64 - 1<<bits, math.MaxUint64})
+			}
+			for _, bounds := range ranges {
 				v, n := m.View(bounds[0], bounds[1]), 0
 				for _, rec := range want {
 					if bounds[0] <= rec.Token && rec.Token <= bounds[1] {
@@ -224,8 +229,15 @@ func TestFree(t *testing.T) {
 	a, b := fill(0), fill(0)
 	require.GreaterOrEqual(t, a.Bytes(), int64(bytes))
 	require.LessOrEqual(t, a.Bytes(), int64(bytes+500_000))
-	// Bytes counts the nodes of the overflow too, which are on the Go heap.
-	require.InDelta(t, a.Bytes()+b.Bytes(), offheap.Live()-before, 100*nodeBytes)
+	// Bytes counts the chains and the nodes of the overflow too, which are on the Go heap.
+	withoutChains := func(m *Table) int64 {
+		n := m.Bytes()
+		for i := range m.shards {
+			n -= 4 * int64(2*len(m.shards[i].index.Load().chains)-1) // of all sizes that it has had
+		}
+		return n
+	}
+	require.InDelta(t, withoutChains(a)+withoutChains(b), offheap.Live()-before, 100*nodeBytes)
 	a.View(0, math.MaxUint64).Close()
 	a.Free()
 	b.Free()
@@ -237,7 +249,7 @@ func TestFree(t *testing.T) {
 		require.Greater(t, p.Bytes(), int64(bytes/2), "what lies idle serves the next one")
 	}
 	c := fill(0)
-	require.InDelta(t, c.Bytes()+p.Bytes(), offheap.Live()-before, 100*nodeBytes)
+	require.InDelta(t, withoutChains(c)+p.Bytes(), offheap.Live()-before, 100*nodeBytes)
 	// With four in use nothing lies idle beside them.
 	full := []*Table{fill(0), fill(0), fill(0)}
 	require.Zero(t, p.Bytes())

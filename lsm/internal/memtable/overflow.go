@@ -92,9 +92,14 @@ func (o *overflow) set(token uint64, key []byte, p ref) {
 	}
 }
 
-// all calls f for each ref in order.
-func (o *overflow) all(f func(token uint64, key []byte, p ref)) {
-	for n := o.head.next[0].Load(); n != nil; n = n.next[0].Load() {
+// between calls f, in order, for each ref with a token from lo to hi.
+func (o *overflow) between(lo, hi uint64, f func(token uint64, key []byte, p ref)) {
+	if o.n == 0 {
+		return
+	}
+	var before [maxHeight]*node
+	o.find(lo, nil, &before)
+	for n := before[0].next[0].Load(); n != nil && n.token <= hi; n = n.next[0].Load() {
 		f(n.token, n.key, ref(n.ref.Load()))
 	}
 }

@@ -2,6 +2,7 @@ package memtable
 
 import (
 	"bytes"
+	"math"
 	"sync"
 	"sync/atomic"
 	"unsafe"
@@ -16,12 +17,24 @@ const (
 	// maxProbe bounds the slots that one lookup looks at. At 60 % full most find
 	// theirs among the first four; 32 are rarely all taken.
 	maxProbe = 32
+	// chainSlots is the number of slots for which there is one chain.
+	chainSlots = 16
+	// maxSlots is the largest index whose links fit beside a ref. It takes 512 MiB.
+	maxSlots = 1 << (63 - refBits)
 )
 
 // A slot is free while its ref is 0. Its token is set before its ref.
 type slot struct {
-	token, ref atomic.Uint64
+	token atomic.Uint64
+	word  atomic.Uint64 // next << refBits | ref
 }
+
+// A link is the number of a slot plus 1; 0 is none.
+type link uint32
+
+func (t *slot) ref() ref             { return ref(t.word.Load() & (1<<refBits - 1)) }
+func (t *slot) next() link           { return link(t.word.Load() >> refBits) }
+func (t *slot) set(p ref, next link) { t.word.Store(uint64(next)<<refBits | uint64(p)) }
 
 // An index finds refs. It is replaced as a whole when it grows. The memory of
 // the slots is the arena's: readers may be in those of an index that was replaced.
@@ -31,7 +44,12 @@ type slot struct {
 type index struct {
 	slots []slot // a power of two
 	over  *overflow
+	// chains link the taken slots of equal ranges of tokens. The shard's lock guards them.
+	chains []link
 }
+
+// chain is the number of the chain that a token belongs to.
+func (x *index) chain(token uint64) int { return int(token >> 32 * uint64(len(x.chains)) >> 32) }
 
 type shard struct {
 	// What readers use. Invariant: slabs hold what index refers to; so readers
@@ -66,7 +84,10 @@ func (s *shard) free() {
 func newIndex(a *arena, slots int) *index {
 	b := a.alloc(slots * slotBytes)
 	clear(b)
-	return &index{slots: unsafe.Slice((*slot)(unsafe.Pointer(unsafe.SliceData(b))), slots), over: newOverflow()}
+	x := &index{slots: unsafe.Slice((*slot)(unsafe.Pointer(unsafe.SliceData(b))), slots), over: newOverflow()}
+	x.chains = make([]link, slots/chainSlots) // in the arena they would break up its pieces
+	a.note(4 * len(x.chains))
+	return x
 }
 
 // crowded reports whether a key more is too many for so many slots.
@@ -78,7 +99,7 @@ func (s *shard) find(token uint64, key []byte) (slabs, ref) {
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		t := &x.slots[i&mask]
-		p := ref(t.ref.Load())
+		p := t.ref()
 		if p == 0 {
 			return nil, 0
 		}
@@ -118,7 +139,7 @@ func (s *shard) writeLocked(r *base.Record) ref {
 // setLocked points the key of the record at p to it.
 func (s *shard) setLocked(p ref) {
 	x := s.index.Load()
-	if crowded(s.mu.used, len(x.slots)) {
+	if crowded(s.mu.used, len(x.slots)) && len(x.slots) < maxSlots {
 		x = s.growLocked(x)
 	}
 	m := *s.slabs.Load()
@@ -136,17 +157,19 @@ func (x *index) set(m slabs, token uint64, key []byte, p ref) bool {
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		t := &x.slots[i&mask]
-		old := ref(t.ref.Load())
+		old := t.ref()
 		if old == 0 {
 			t.token.Store(token)
-			t.ref.Store(uint64(p))
+			first := &x.chains[x.chain(token)]
+			t.set(p, *first)
+			*first = link(i&mask + 1)
 			return true
 		}
 		if t.token.Load() != token {
 			continue
 		}
 		if _, k := m.key(old); bytes.Equal(k, key) {
-			t.ref.Store(uint64(p))
+			t.set(p, t.next())
 			return false
 		}
 	}
@@ -165,12 +188,12 @@ func (s *shard) growLocked(old *index) *index {
 		}
 	}
 	for i := range old.slots {
-		if p := ref(old.slots[i].ref.Load()); p != 0 {
+		if p := old.slots[i].ref(); p != 0 {
 			token, key := m.key(p)
 			move(token, key, p)
 		}
 	}
-	old.over.all(move)
+	old.over.between(0, math.MaxUint64, move)
 	s.index.Store(x)
 	return x
 }

@@ -6,14 +6,17 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// A ref is the place of a record in the slabs of a shard: slab number << 32 |
-// offset + 1; 0 is none.
+// A ref is the place of a record in the slabs of a shard: slab number << 16 |
+// offset / 8 + 1; 0 is none.
 type ref uint64
 
-func makeRef(slab, off int) ref { return ref(slab)<<32 | ref(off) + 1 }
+// refBits is the size of a ref: enough for 2 GiB of the smallest slabs.
+const refBits = 38
 
-func (r ref) slab() int { return int(r >> 32) }
-func (r ref) off() int  { return int(uint32(r)) - 1 }
+func makeRef(slab, off int) ref { return ref(slab)<<16 | ref(off/8+1) }
+
+func (r ref) slab() int { return int(r >> 16) }
+func (r ref) off() int  { return 8 * (int(uint16(r)) - 1) }
 
 // A record in a slab:
 //

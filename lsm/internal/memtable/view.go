@@ -99,25 +99,34 @@ func (v *View) Close() {
 	}
 }
 
+// linkCost is how many slots in a row are read in the time that it takes to follow a link.
+const linkCost = 32
+
 func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p ref)) {
 	if s.mu.count == 0 || lo > hi {
 		return
 	}
 	x := s.index.Load()
-	slots := x.slots
+	x.over.between(lo, hi, func(token uint64, _ []byte, p ref) { f(token, p) })
+	slots, chains := x.slots, x.chains[x.chain(lo):x.chain(hi)+1]
+	if links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains)); links*linkCost < int64(len(slots)) {
+		for _, at := range chains {
+			for ; at != 0; at = slots[at-1].next() {
+				if token := slots[at-1].token.Load(); token-lo <= hi-lo {
+					f(token, slots[at-1].ref())
+				}
+			}
+		}
+		return
+	}
 	for i := range slots {
 		// One comparison, and first: for a narrow range the processor predicts it.
 		if token := slots[i].token.Load(); token-lo <= hi-lo {
-			if p := ref(slots[i].ref.Load()); p != 0 {
+			if p := slots[i].ref(); p != 0 {
 				f(token, p)
 			}
 		}
 	}
-	x.over.all(func(token uint64, _ []byte, p ref) {
-		if lo <= token && token <= hi {
-			f(token, p)
-		}
-	})
 }
 
 // collectTokenLocked is collectLocked for one token. It probes as find does.
@@ -126,7 +135,7 @@ func (s *shard) collectTokenLocked(token uint64, f func(p ref)) {
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		t := &x.slots[i&mask]
-		p := ref(t.ref.Load())
+		p := t.ref()
 		if p == 0 {
 			return
 		}
@@ -134,11 +143,7 @@ func (s *shard) collectTokenLocked(token uint64, f func(p ref)) {
 			f(p)
 		}
 	}
-	x.over.all(func(other uint64, _ []byte, p ref) {
-		if other == token {
-			f(p)
-		}
-	})
+	x.over.between(token, token, func(_ uint64, _ []byte, p ref) { f(p) })
 }
 
 // Len is the number of records.
