@@ -6,12 +6,14 @@
 //	go run . -rounds 1 -time 300ms    # a quick look
 //	go run . -perf -out results       # count all system calls, keep the results
 //	go run . -outage 60s              # instead: what callers feel of a node that is away, and its return
+//	go run . -move all                # instead: a node joins, and one is removed
 //
 // Each round runs every workload once, so that a noisy minute hurts all alike;
 // the table shows the median of the rounds.
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -31,7 +33,7 @@ func main() {
 	var o options
 	flag.IntVar(&o.nodes, "nodes", 3, "nodes, one process each")
 	flag.IntVar(&o.callers, "callers", 64, "callers in all, spread over the nodes")
-	flag.IntVar(&o.keys, "keys", 100_000, "keys; each has 16 bytes")
+	flag.IntVar(&o.keys, "keys", 0, "keys; each has 16 bytes; default 100,000, or 1,000,000 with -move")
 	flag.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	flag.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
 	flag.DurationVar(&o.time, "time", 3*time.Second, "time of one measurement")
@@ -39,11 +41,18 @@ func main() {
 	flag.DurationVar(&o.every, "every", 100*time.Millisecond, "sync interval of the unsynced workload")
 	flag.StringVar(&o.workloads, "workloads", "", "comma-separated names, default all: "+strings.Join(workloadNames(), ", "))
 	flag.DurationVar(&o.outage, "outage", 0, "instead of the workloads: kill the third node for so long, at half load, and let it catch up")
+	flag.StringVar(&o.move, "move", "", "instead of the workloads: measure moves of data; all, or some of "+strings.Join(moveParts, ","))
+	flag.StringVar(&o.moveValues, "move-values", "1024,16384", "further sizes of values for -move rate and fresh")
+	flag.StringVar(&o.profiles, "move-profiles", "", "directory for CPU profiles of the joins of -move; default none")
 	flag.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")
 	flag.BoolVar(&o.perf, "perf", false, "count all system calls with perf stat (Linux, needs permission)")
 	out := flag.String("out", "", "directory for the results, as JSON lines and as a table; default none")
-	label := flag.String("label", "", "name of the result files, which a run replaces; default path, or outage with -outage")
+	label := flag.String("label", "", "name of the result files, which a run replaces; default path, outage or move")
 	flag.Parse()
+	if o.move != "" {
+		o.keys, *label = cmp.Or(o.keys, 1_000_000), cmp.Or(*label, "move")
+	}
+	o.keys = cmp.Or(o.keys, 100_000)
 	if *label == "" {
 		*label = "path"
 		if o.outage > 0 {
@@ -71,6 +80,9 @@ func main() {
 
 // run gives the results, one by one, and a table of them.
 func run(ctx context.Context, o options) (lines []any, table string, err error) {
+	if o.move != "" {
+		return measureMoves(ctx, o)
+	}
 	if o.outage > 0 {
 		results, err := measureOutages(ctx, o)
 		for _, r := range results {
@@ -96,6 +108,7 @@ type options struct {
 	nodes, callers, keys, valueBytes, rounds int
 	time, warm, every, outage                time.Duration
 	workloads, dir                           string
+	move, moveValues, profiles               string
 	perf                                     bool
 }
 

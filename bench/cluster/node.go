@@ -23,6 +23,9 @@ type nodeConfig struct {
 	Every           time.Duration // sync interval, 0 syncs always
 	Keys            int
 	ValueBytes      int
+	Moves           bool // a node of -move, which the rest is for
+	Expect          int
+	MoveRate        int64
 }
 
 // A command goes to a node's standard input, one JSON object per line; each gets
@@ -62,7 +65,9 @@ func runAsNode() bool {
 	}
 	var c nodeConfig
 	err := json.Unmarshal([]byte(text), &c)
-	if err == nil {
+	if err == nil && c.Moves {
+		err = serveMoves(c, os.Stdin, os.Stdout)
+	} else if err == nil {
 		err = serve(c, os.Stdin, os.Stdout)
 	}
 	if err != nil {
