@@ -113,6 +113,15 @@ func (m *merger) Next() bool {
 	if m.err != nil {
 		return false
 	}
+	if len(m.live) == 0 && len(m.taken) == 1 { // nothing to merge
+		c := m.taken[0]
+		if !c.Next() {
+			m.taken, m.err = nil, c.Err()
+			return false
+		}
+		m.r = *c.Record()
+		return true
+	}
 	for _, c := range m.taken {
 		if c.Next() {
 			m.live = append(m.live, c)

@@ -8,17 +8,20 @@ const maxActors = 1 << 16
 type dictionary struct {
 	actors []uint64
 	byID   map[uint64]uint64
+	recent [256]uint16 // numbers by the low byte of the actor; cheaper than the map
 }
 
 // index gives the number of an actor; false when the dictionary is full and
 // does not have it.
 func (d *dictionary) index(actor uint64) (uint64, bool) {
-	if len(d.actors) > 0 && d.actors[0] == actor {
-		return 0, true
+	guess := &d.recent[uint8(actor)]
+	if i := uint64(*guess); i < uint64(len(d.actors)) && d.actors[i] == actor {
+		return i, true
 	}
 	i, ok := d.byID[actor]
 	switch {
 	case ok:
+		*guess = uint16(i)
 		return i, true
 	case len(d.actors) == maxActors:
 		return 0, false

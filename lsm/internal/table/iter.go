@@ -1,11 +1,20 @@
 package table
 
-import "example.com/kvstore/lsm/internal/base"
+import (
+	"sync"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/offheap"
+)
 
 const (
 	firstReadBytes   = 16 << 10  // of an iterator's first read
 	largestReadBytes = 256 << 10 // reads double up to this
 )
+
+// iterMemory has the memory of closed iterators. For a short range, new memory costs more than
+// the reading.
+var iterMemory = sync.Pool{New: func() any { return new(Scratch) }}
 
 // Iter gives the records of a range of tokens in (token, key) order. It reads
 // several blocks at once, more the longer it runs. It is not safe for
@@ -23,8 +32,8 @@ type Iter struct {
 	window  []byte // stored bytes of the blocks up to ahead
 	from    uint64 // offset of the window
 	ahead   int
-	read    int // size of the next read
-	scratch Scratch
+	read    int      // size of the next read
+	scratch *Scratch // from iterMemory, with the window in it; nil before the first read
 }
 
 // Iter iterates over the tokens from lo to hi, both included.
@@ -36,6 +45,9 @@ func (r *Reader) Iter(lo, hi uint64) *Iter {
 	first, _ := r.index.blocks(lo)
 	_, last := r.index.blocks(hi)
 	it.next, it.ahead, it.end = first, first, last+1
+	if it.next < it.end && r.index.offset[it.end]-r.index.offset[first] <= 4*firstReadBytes {
+		it.read *= 4 // all at once
+	}
 	return it
 }
 
@@ -71,13 +83,17 @@ func (it *Iter) load() {
 			it.ahead++
 		}
 		it.read = min(2*it.read, largestReadBytes)
-		it.window = resize(it.window, int(x.offset[it.ahead]-it.from))
+		if it.scratch == nil {
+			it.scratch = iterMemory.Get().(*Scratch)
+		}
+		it.scratch.stored = resize(it.scratch.stored, int(x.offset[it.ahead]-it.from))
+		it.window = it.scratch.stored
 		if it.err = ReadAt(it.r.f, it.r.name, it.window, int64(it.from)); it.err != nil {
 			return
 		}
 	}
 	stored := it.window[x.offset[it.next]-it.from : x.offset[it.next+1]-it.from]
-	if it.block, it.err = it.r.unpack(it.next, stored, &it.scratch); it.err != nil {
+	if it.block, it.err = it.r.unpack(it.next, stored, it.scratch); it.err != nil {
 		return
 	}
 	it.next++
@@ -99,7 +115,14 @@ func (it *Iter) Err() error { return it.err }
 
 // Close ends the iteration and lets its memory go. It gives Err.
 func (it *Iter) Close() error {
-	it.end, it.block, it.window, it.scratch = 0, block{}, nil, Scratch{}
+	if s := it.scratch; s != nil && max(cap(s.stored), cap(s.content)) <= largestReadBytes {
+		if offheap.Traps { // for whoever has kept a record
+			clear(s.stored)
+			clear(s.content)
+		}
+		iterMemory.Put(s)
+	}
+	it.end, it.block, it.window, it.scratch = 0, block{}, nil, nil
 	it.next = 0
 	return it.err
 }
