@@ -15,7 +15,7 @@ const (
 
 // A Pull asks for the records with tokens from Lo to Hi, which lie in one partition.
 //
-//	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | above 8 | promise 8 | bytes 8 | (token 8 | sum 8)*
+//	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | above 8 | promise 8 | bytes 8 | largest 8 | (token 8 | sum 8)*
 type Pull struct {
 	To, Epoch, Stamp uint64 // as in a Request
 	Lo, Hi           uint64
@@ -25,23 +25,26 @@ type Pull struct {
 	Promise uint64
 	// Bytes is the size of the page that is wanted.
 	Bytes uint64
+	// Largest bounds a record that is larger than Bytes, and so has a page of its own. If the first
+	// is above it, the answer is Overloaded. 0 is no bound.
+	Largest uint64
 	// Have lists, by ascending tokens, records to leave out. See AppendHave.
 	Have []byte
 }
 
-const pullHead, haveSize = 8 * 8, 16
+const pullHead, haveSize = 9 * 8, 16
 
 // Append encodes the message.
 func (q *Pull) Append(dst []byte) []byte {
-	return append(appendWords(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes), q.Have...)
+	return append(appendWords(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes, q.Largest), q.Have...)
 }
 
 // DecodePull decodes what Append made. Have aliases b.
 func DecodePull(b []byte) (Pull, error) {
-	if len(b) < pullHead || len(b)%haveSize != 0 || word(b, 3) > word(b, 4) {
+	if len(b) < pullHead || (len(b)-pullHead)%haveSize != 0 || word(b, 3) > word(b, 4) {
 		return Pull{}, ErrMalformed
 	}
-	return Pull{word(b, 0), word(b, 1), word(b, 2), word(b, 3), word(b, 4), word(b, 5), word(b, 6), word(b, 7), b[pullHead:]}, nil
+	return Pull{word(b, 0), word(b, 1), word(b, 2), word(b, 3), word(b, 4), word(b, 5), word(b, 6), word(b, 7), word(b, 8), b[pullHead:]}, nil
 }
 
 // AppendHave adds a record to Pull.Have.

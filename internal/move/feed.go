@@ -5,6 +5,8 @@ import (
 	"context"
 	"math"
 	"sync"
+
+	"example.com/kvstore/internal/errs"
 )
 
 // A feed gives the pages of a pass in the order of their tokens, and fetches ahead.
@@ -13,9 +15,24 @@ type feed struct {
 	ctx      context.Context
 	todo     []uint32       // partitions that were not begun
 	from     map[int]cursor // where they begin, if not at their first token
-	running  []chan fetched // one for each partition that was; closed at its end
+	running  []stream       // one for each partition that was
 	fetching sync.WaitGroup
 	failed   error // why the first partition was left out
+}
+
+// A stream is the pages of one partition.
+type stream struct {
+	pages chan fetched  // of capacity 1; closed at its end
+	turn  chan struct{} // closed by the feed when it begins to take them
+}
+
+func (s stream) early() bool {
+	select {
+	case <-s.turn:
+		return false
+	default:
+		return true
+	}
 }
 
 type fetched struct {
@@ -31,11 +48,14 @@ func (f *feed) more() bool {
 // next gives the next page, or nil at the end of a partition.
 func (f *feed) next() *page {
 	for ; len(f.running) < ahead && len(f.todo) > 0; f.todo = f.todo[1:] {
-		p, out := int(f.todo[0]), make(chan fetched, 1)
+		p, out := int(f.todo[0]), stream{make(chan fetched, 1), make(chan struct{})}
 		f.running = append(f.running, out)
 		f.fetching.Go(func() { f.fetchAll(p, out) })
 	}
-	got := <-f.running[0]
+	if f.running[0].early() {
+		close(f.running[0].turn)
+	}
+	got := <-f.running[0].pages
 	if got.page == nil || got.err != nil {
 		f.running, f.failed = f.running[1:], cmp.Or(f.failed, got.err)
 		return nil
@@ -43,17 +63,25 @@ func (f *feed) next() *page {
 	return got.page
 }
 
-func (f *feed) fetchAll(p int, out chan<- fetched) {
-	defer close(out)
+func (f *feed) fetchAll(p int, out stream) {
+	defer close(out.pages)
 	at, begun := f.from[p]
 	if !begun {
 		at.next, _ = f.view.Tokens(p)
 		at.horizon.Recorded = math.MaxUint64
 	}
-	for !at.done {
-		pg, err := f.fetch(p, at)
+	for early := true; !at.done; early = out.early() {
+		pg, err := f.fetch(p, at, early)
+		if early && errs.Is(err, errs.Overloaded) { // a large record, or a busy owner
+			select {
+			case <-out.turn:
+				continue
+			case <-f.ctx.Done():
+				return
+			}
+		}
 		select {
-		case out <- fetched{pg, err}:
+		case out.pages <- fetched{pg, err}:
 		case <-f.ctx.Done():
 			return
 		}

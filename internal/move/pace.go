@@ -10,7 +10,10 @@ import (
 const (
 	// pageBytes is the size of a page, and busyPageBytes that while clients are at work: a call
 	// may have to wait for one page, on a core or on a connection.
-	pageBytes, busyPageBytes = 1 << 20, 64 << 10
+	pageBytes, busyPageBytes = 768 << 10, 64 << 10
+	// aheadBytes bounds a page, and a record, of a partition that is fetched before its turn. All
+	// pages on their way must fit into an owner's send queue, or it closes the connection.
+	aheadBytes = 256 << 10
 	// While clients are at work, a move gets one part in busyShare of the time.
 	busyShare = 10
 	// readsFor is how long after a read clients count as being at work.

@@ -57,10 +57,13 @@ func sources(v *cluster.View, p int) []cluster.Target {
 
 // fetch gets the page of partition p at a cursor. The first source sends all its records. Behind
 // its horizon all owners are proven to be equal, so the others send only what they have above it
-// and the first has not.
-func (x *pass) fetch(p int, at cursor) (*page, error) {
+// and the first has not. An early page is one of a partition whose turn has not come.
+func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
 	_, hi := x.view.Tokens(p)
 	q := replica.Pull{Epoch: x.view.Number, Lo: at.next, Hi: hi, Bytes: x.pageSize()}
+	if early {
+		q.Bytes, q.Largest = min(q.Bytes, aheadBytes), aheadBytes
+	}
 	if x.cfg.BytesPerSecond > 0 {
 		q.Bytes = min(q.Bytes, uint64(x.cfg.BytesPerSecond))
 	}

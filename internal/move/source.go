@@ -29,7 +29,9 @@ func (m *Mover) servePull(r cluster.Request) {
 	}
 	m.Counts.BytesOut.Add(uint64(len(records)))
 	r.Reply(head, records)
-	*buf = records
+	if cap(records) <= 2*pageBytes {
+		*buf = records
+	}
 }
 
 // readPage answers a Pull with the two parts of a Pulled. This node has entered the move's epoch,
@@ -58,6 +60,9 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, records []byte) (head
 		}
 		looks, last = looks+1, rec.Token
 		if r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r) && (!r.Tombstone || defences.PullDeletes) {
+			if q.Largest > 0 && uint64(r.Size()) > q.Largest {
+				return nil, nil, errs.Overloaded
+			}
 			records, count = replica.AppendPulled(records, &r), count+1
 		}
 	}
