@@ -52,17 +52,26 @@ func (t *Tree) Ingest(records iter.Seq[Record]) error {
 	return nil
 }
 
+// lookBytes is how much is ingested between two looks at the room of the volume.
+const lookBytes = 16 << 20
+
 // takeIn writes the records to out.
 func (t *Tree) takeIn(out *output, records iter.Seq[Record]) error {
 	var last Record
 	var one [1]Record
+	unseen := 0
 	for r := range records {
 		if t.closing.Load() {
 			return ErrClosed
 		}
 		one[0] = r
-		if _, err := t.check(one[:]); err != nil {
+		size, err := t.check(one[:])
+		if err != nil {
 			return err
+		}
+		if unseen += size; unseen >= lookBytes {
+			kick(t.space.look)
+			unseen = 0
 		}
 		if last.Key != nil && one[0].Compare(last.Token, last.Key) <= 0 {
 			return fmt.Errorf("%w: records are not in the order of tokens and keys: token %016x after %016x", ErrInvalid, r.Token, last.Token)
