@@ -36,6 +36,13 @@ type Iter struct {
 	scratch *Scratch // from iterMemory, with the window in it; nil before the first read
 }
 
+// A blockEnd is the last token of a block, which the index does not have. Without it a large
+// record would be read for each of the empty ranges behind it.
+type blockEnd struct {
+	block int
+	token uint64
+}
+
 // Iter iterates over the tokens from lo to hi, both included.
 func (r *Reader) Iter(lo, hi uint64) *Iter {
 	it := &Iter{r: r, lo: lo, hi: hi, read: firstReadBytes}
@@ -43,6 +50,9 @@ func (r *Reader) Iter(lo, hi uint64) *Iter {
 		return it
 	}
 	first, _ := r.index.blocks(lo)
+	if end := r.large.Load(); end != nil && end.block == first && end.token < lo {
+		first++
+	}
 	_, last := r.index.blocks(hi)
 	it.next, it.ahead, it.end = first, first, last+1
 	if it.next < it.end && r.index.offset[it.end]-r.index.offset[first] <= 4*firstReadBytes {
@@ -95,6 +105,9 @@ func (it *Iter) load() {
 	stored := it.window[x.offset[it.next]-it.from : x.offset[it.next+1]-it.from]
 	if it.block, it.err = it.r.unpack(it.next, stored, it.scratch); it.err != nil {
 		return
+	}
+	if it.block.n == 1 && len(it.block.bodies) > largestBlockBytes {
+		it.r.large.Store(&blockEnd{it.next, it.block.first})
 	}
 	it.next++
 	it.at = place{}

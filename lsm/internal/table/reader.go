@@ -3,6 +3,7 @@ package table
 import (
 	"encoding/binary"
 	"fmt"
+	"sync/atomic"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/defences"
@@ -21,7 +22,8 @@ type Reader struct {
 	filter filter
 	index  index
 	actors []uint64
-	around *around // nil: nothing is read around blocks
+	around *around                  // nil: nothing is read around blocks
+	large  atomic.Pointer[blockEnd] // of the last large block that an iterator read
 }
 
 // ReadAround has the first Get that reads in a stretch of the file bring all of it

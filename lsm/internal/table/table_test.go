@@ -304,6 +304,18 @@ func TestLargeRecords(t *testing.T) {
 	}
 }
 
+func TestEmptyRangeBehindLargeRecord(t *testing.T) {
+	recs := halfRandom(2, 1)
+	recs[0].Token, recs[0].Value, recs[1].Token = 10, make([]byte, 1<<20), 20
+	r := open(t, WriterOptions{}, recs)
+	for range 2 {
+		requireSame(t, recs[:1], collect(t, r, 10, 11))
+		requireSame(t, recs[1:], collect(t, r, 11, 20))
+	}
+	require.NoError(t, r.f.Truncate(0))
+	require.Empty(t, collect(t, r, 11, 19), "nothing is read")
+}
+
 func TestManyActors(t *testing.T) {
 	var recs []base.Record
 	for i := range maxActors + 1000 {
