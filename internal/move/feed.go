@@ -45,9 +45,21 @@ func (f *feed) more() bool {
 	return len(f.todo)+len(f.running) > 0 && f.ctx.Err() == nil && f.store.Unchanged(f.began) == nil
 }
 
+// toBegin is how many more partitions should be fetched now. Several at once share system calls,
+// but clients would feel them.
+func (f *feed) toBegin() int {
+	switch {
+	case len(f.running) > ahead/2:
+		return 0
+	case f.busy():
+		return busyAhead - len(f.running)
+	}
+	return ahead - len(f.running)
+}
+
 // next gives the next page, or nil at the end of a partition.
 func (f *feed) next() *page {
-	for ; len(f.running) < ahead && len(f.todo) > 0; f.todo = f.todo[1:] {
+	for n := f.toBegin(); n > 0 && len(f.todo) > 0; n, f.todo = n-1, f.todo[1:] {
 		p, out := int(f.todo[0]), stream{make(chan fetched, 1), make(chan struct{})}
 		f.running = append(f.running, out)
 		f.fetching.Go(func() { f.fetchAll(p, out) })

@@ -17,10 +17,12 @@ import (
 )
 
 const (
-	// ahead is how many partitions are fetched at a time. Each holds up to two pages.
-	ahead = 8
-	// What was pulled is made durable after chunkBytes or chunkTime.
-	chunkBytes, chunkTime = 64 << 20, 5 * time.Second
+	// ahead is how many partitions are fetched at a time, and busyAhead that while clients are at
+	// work. Each holds up to two pages.
+	ahead, busyAhead = 16, 4
+	// What was pulled is made durable after chunkBytes or chunkTime. Each chunk begins a new run,
+	// which the engine has to merge later.
+	chunkBytes, chunkTime = 256 << 20, 5 * time.Second
 	// pullRetry is the pause after a pass that left something to do.
 	pullRetry = 500 * time.Millisecond
 	// pauseAbove is the least pause that is worth a timer. Shorter ones add up.
