@@ -18,10 +18,13 @@ const (
 	busyShare = 10
 	// readsFor is how long after a read clients count as being at work.
 	readsFor = time.Second
-	// pageLooks bounds the records that are looked at for one page.
-	pageLooks = 1 << 16
+	// A page may look at one record for every lookBytes of its size.
+	lookBytes = 16
+	// leastRate is the bytes a second below which pauses do not slow full pages. On a crowded machine
+	// most of the time that a page takes is spent waiting for a core, and pauses multiply that.
+	leastRate = 4 << 20
 	// assumedRate is the bytes a second that Takes reckons with for one node under load.
-	assumedRate = 8 << 20
+	assumedRate = leastRate
 )
 
 // busy reports whether clients are at work on this node.

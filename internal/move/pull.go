@@ -160,7 +160,8 @@ func (x *pass) account(pg *page, worked time.Duration) {
 			t.partitions, t.unsaved = t.partitions+1, t.unsaved+1
 		}
 	})
-	x.rest += max(pg.pause+x.pauseAfter(worked), atRate(int64(pg.bytes), x.cfg.BytesPerSecond))
+	yield := min(pg.pause+x.pauseAfter(worked), atRate(int64(max(pg.bytes, busyPageBytes)), leastRate))
+	x.rest += max(yield, atRate(int64(pg.bytes), x.cfg.BytesPerSecond))
 	if began := run.Now(); x.rest > pauseAbove {
 		x.awaitNext(x.view, began.Add(x.rest))
 		x.rest = min(max(x.rest-run.Since(began), -pauseAbove), 0)

@@ -43,7 +43,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, records []byte) (head
 	}
 	page := replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}
 	began, limit := run.Now(), int(min(q.Bytes, m.pageSize()))
-	count, looks, last := 0, 0, uint64(0)
+	count, looks, last := 0, int(m.pageSize()/lookBytes), uint64(0)
 	for rec, err := range m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)) {
 		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
 		if err == nil && r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above { // it may have siblings in tables that were skipped
@@ -54,11 +54,11 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, records []byte) (head
 		if err != nil {
 			return nil, nil, err
 		}
-		if rec.Token != last && (looks >= pageLooks || count > 0 && len(records)+r.Size() > limit) {
+		if rec.Token != last && (looks <= 0 || count > 0 && len(records)+r.Size() > limit) {
 			page.End = rec.Token - 1
 			break
 		}
-		looks, last = looks+1, rec.Token
+		looks, last = looks-1, rec.Token
 		if r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r) && (!r.Tombstone || defences.PullDeletes) {
 			if q.Largest > 0 && uint64(r.Size()) > q.Largest {
 				return nil, nil, errs.Overloaded
