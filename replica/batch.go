@@ -2,6 +2,7 @@ package replica
 
 import (
 	"encoding/binary"
+	"slices"
 	"time"
 )
 
@@ -99,10 +100,18 @@ func DecodeBatch(b []byte) (Batch, error) {
 
 // decodeKeyRecords decodes n records and returns what follows them.
 func decodeKeyRecords(b []byte, n int) ([]KeyRecord, []byte, error) {
+	return decodeKeyRecordsInto(nil, b, n)
+}
+
+// decodeKeyRecordsInto is decodeKeyRecords that uses the memory of records if they fit.
+func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []byte, error) {
 	if n > len(b)/(keyRecordHead+1) {
 		return nil, nil, ErrMalformed
 	}
-	records := make([]KeyRecord, n)
+	if records == nil {
+		records = make([]KeyRecord, n)
+	}
+	records = slices.Grow(records[:0], n)[:n]
 	for i := range records {
 		if len(b) < keyRecordHead {
 			return nil, nil, ErrMalformed

@@ -98,13 +98,16 @@ func (p *Pulled) AppendHead(dst []byte, count int) []byte {
 func AppendPulled(dst []byte, r *KeyRecord) []byte { return appendKeyRecord(dst, r) }
 
 // DecodePulled decodes a page. Keys and values alias b.
-func DecodePulled(b []byte) (Pulled, error) {
+func DecodePulled(b []byte) (Pulled, error) { return DecodePulledInto(nil, b) }
+
+// DecodePulledInto is DecodePulled that uses the memory of records if they fit.
+func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 	head, b, err := CutReply(b)
 	if err != nil || len(b) < 5*8 || word(b, 4) > uint64(len(b)) {
 		return Pulled{}, ErrMalformed
 	}
 	p := Pulled{Reply: head, End: word(b, 0), Horizon: Horizon{word(b, 1), word(b, 2)}, Pause: time.Duration(word(b, 3))}
-	if p.Records, b, err = decodeKeyRecords(b[5*8:], int(word(b, 4))); err != nil || len(b) > 0 {
+	if p.Records, b, err = decodeKeyRecordsInto(records, b[5*8:], int(word(b, 4))); err != nil || len(b) > 0 {
 		return Pulled{}, ErrMalformed
 	}
 	return p, nil

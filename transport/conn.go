@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -254,6 +255,9 @@ func (r *reader) limitTime(fresh bool) error {
 	return nil
 }
 
+// largeMemory has buffers for large frames.
+var largeMemory = sync.Pool{New: func() any { return new([]byte) }}
+
 // large receives a frame that does not fit into the buffer.
 func (r *reader) large(size int) error {
 	c := r.c
@@ -261,7 +265,12 @@ func (r *reader) large(size int) error {
 		return c.reason()
 	}
 	defer c.e.budget.give(size)
-	b := make([]byte, size)
+	memory := largeMemory.Get().(*[]byte)
+	defer largeMemory.Put(memory)
+	b := slices.Grow((*memory)[:0], size)[:size]
+	if cap(b) <= keepBuffer {
+		*memory = b
+	}
 	if err := r.nc.SetReadDeadline(now().Add(c.e.cfg.Limits.frameTimeout())); err != nil {
 		return err
 	}

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"time"
@@ -31,6 +30,11 @@ func (f completion) Complete(_ uint64, body []byte, err error) { f(body, err) }
 // Send sends head and body to another node. Unless it fails, in which case nothing was
 // sent, done is called once, soon after the deadline at the latest. done must not block.
 func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
+	return c.sendInto(nil, to, op, head, body, deadline, done)
+}
+
+// sendInto is Send that appends the answer's body to buf.
+func (c *Cluster) sendInto(buf []byte, to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
 	err := to.Peer.Call(op, deadline, head, body, completion(func(body []byte, err error) {
 		if err != nil {
 			done(Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)})
@@ -42,7 +46,7 @@ func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time
 			return
 		}
 		c.Heard(&p, to)
-		done(Answer{bytes.Clone(body), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain})
+		done(Answer{append(buf, body...), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain})
 	}), 0)
 	if err != nil {
 		return errs.FromSend(err)
@@ -62,7 +66,13 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 // AskWhileUp asks the member uid and waits for its answer, but only as long as the member
 // is up and the epoch lasts.
 func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
-	var answer <-chan Answer
+	return c.AskInto(nil, uid, epoch, op, msg, deadline)
+}
+
+// AskInto is AskWhileUp that appends the answer's body to buf. After an error buf must not be used
+// again, since the answer may still come.
+func (c *Cluster) AskInto(buf []byte, uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
+	var answer chan Answer
 	for {
 		v := c.View()
 		switch to := v.Reach(uid); {
@@ -71,7 +81,10 @@ func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadl
 		case v.Number != epoch:
 			return Answer{Err: errs.Stale}
 		case answer == nil:
-			answer = c.Ask(to, op, msg, nil, deadline)
+			answer = make(chan Answer, 1)
+			if err := c.sendInto(buf, to, op, msg, nil, deadline, func(a Answer) { answer <- a }); err != nil {
+				return Answer{Err: err}
+			}
 		}
 		select {
 		case a := <-answer:

@@ -36,6 +36,7 @@ type Mover struct {
 	cfg     Config
 
 	promised atomic.Uint64 // a stamp that this node has durably promised for a Pull
+	reading  chan struct{} // a token for each page that is being read, at most maxReading
 
 	mu struct {
 		sync.Mutex
@@ -52,7 +53,7 @@ type Mover struct {
 
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
-	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg}
+	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, reading: make(chan struct{}, maxReading)}
 	cl.HandleLater(replica.OpPull, m.servePull)
 	cl.HandleAll(replica.OpReport, m.ownReport)
 	return m

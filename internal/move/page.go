@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -32,6 +33,24 @@ type page struct {
 	records   []replica.KeyRecord // in the order of a scan, each key once
 	bytes     int                 // of the messages
 	pause     time.Duration       // that the owners ask for
+	bulk      *memory             // of the first source's answer
+}
+
+// A memory holds an answer and its records.
+type memory struct {
+	body    []byte
+	records []replica.KeyRecord
+}
+
+// memories are those of pages that were stored. A new node has a small heap, so without them the
+// collector would run every few pages.
+var memories = sync.Pool{New: func() any { return new(memory) }}
+
+// free ends the use of the page's records.
+func (pg *page) free() {
+	if cap(pg.bulk.body) <= 2*pageBytes {
+		memories.Put(pg.bulk)
+	}
 }
 
 // sources are the old owners of partition p in the order in which they are asked. The first one
@@ -70,7 +89,7 @@ func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
-	pg, from := &page{partition: p, after: at}, sources(x.view, p)
+	pg, from := &page{partition: p, after: at, bulk: memories.Get().(*memory)}, sources(x.view, p)
 	if len(from) == 0 {
 		pg.after.horizon.Recorded = 0
 	}
@@ -81,7 +100,11 @@ func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
 	}
 	var more []replica.KeyRecord
 	for i, source := range from {
-		got, err := x.ask(source.Node, q, pg)
+		into := pg.bulk
+		if i > 0 {
+			into = new(memory)
+		}
+		got, err := x.ask(source.Node, q, pg, into)
 		if err != nil {
 			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, err)
 		}
@@ -105,17 +128,18 @@ func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
 }
 
 // ask gets one source's answer, and charges it to the page.
-func (x *pass) ask(source *cluster.Node, q replica.Pull, pg *page) (replica.Pulled, error) {
+func (x *pass) ask(source *cluster.Node, q replica.Pull, pg *page, into *memory) (replica.Pulled, error) {
 	var a cluster.Answer
 	if q.To, q.Stamp = source.UID, x.store.Clock.Now(); source.Local() {
 		q.Above = x.store.Horizons.At(pg.partition).Recorded
 		head, records, err := x.readPage(x.view, &q, nil)
 		a = cluster.Answer{Body: append(head, records...), Err: err}
 	} else {
-		a = x.cluster.AskWhileUp(source.UID, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
+		a = x.cluster.AskInto(into.body[:0], source.UID, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
 		pg.bytes += len(a.Body)
 	}
-	got, err := cluster.Decode(a, replica.DecodePulled)
+	got, err := cluster.Decode(a, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
+	into.body, into.records = a.Body, got.Records
 	if err == nil && (got.End < q.Lo || got.End > q.Hi) {
 		err = replica.ErrMalformed
 	}

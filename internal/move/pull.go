@@ -135,6 +135,7 @@ func (x *pass) chunk(f *feed) error {
 			}
 			reached[pg.partition], size = pg.after, size+pg.bytes
 			x.account(pg, run.Since(began))
+			pg.free()
 		}
 	})
 	if err != nil {

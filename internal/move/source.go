@@ -11,6 +11,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
+// maxReading bounds the scans for pages. Each holds a record of every run.
+const maxReading = 4
+
 // pageMemory has buffers for pages that are sent; the transport copies them.
 var pageMemory = sync.Pool{New: func() any { return new([]byte) }}
 
@@ -37,6 +40,12 @@ func (m *Mover) servePull(r cluster.Request) {
 // readPage answers a Pull with the two parts of a Pulled. This node has entered the move's epoch,
 // so the page has all that it ever acknowledged without the new owners.
 func (m *Mover) readPage(v *cluster.View, q *replica.Pull, records []byte) (head, _ []byte, err error) {
+	select {
+	case m.reading <- struct{}{}:
+		defer func() { <-m.reading }()
+	case <-m.life.Context().Done():
+		return nil, nil, errs.Closed
+	}
 	p, end := v.Ring.Partition(q.Lo), m.store.BeginScan(q.Lo, q.Hi)
 	if err := m.admitPull(v, q, p); err != nil {
 		return nil, nil, err
