@@ -22,7 +22,7 @@ type Plan struct {
 	// To one that is given up.
 	Moves []ring.Move
 	// Bytes is what would be moved, as far as this node can tell: by the size of its own
-	// partitions. It is 0 at a node that owns none.
+	// partitions on disk, where they may be compressed. It is 0 at a node that owns none.
 	Bytes int64
 	// Duration is a rough estimate for a cluster under load. An idle one is many times faster.
 	Duration time.Duration

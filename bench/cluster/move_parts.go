@@ -71,7 +71,7 @@ func (m *moves) felt(t *trial) {
 	note, three := m.figures.of("join at half load"), t.nodes
 	m.startHalfLoad(t, three)
 	t.lap(three, 2*m.warm)
-	before := t.lap(three, 2*m.time)
+	before := t.lap(three, 10*m.time) // as long as the join, so that both meet flushes and rounds
 	joiner, whole := t.join(m.profiles)
 	during := t.lap(three, 0)
 	after := t.lap(three, m.time)

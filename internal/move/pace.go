@@ -24,7 +24,7 @@ const (
 	// most of the time that a page takes is spent waiting for a core, and pauses multiply that.
 	leastRate = 4 << 20
 	// assumedRate is the bytes a second that Takes reckons with for one node under load.
-	assumedRate = leastRate
+	assumedRate = 2 << 20
 )
 
 // busy reports whether clients are at work on this node.

@@ -165,7 +165,7 @@ func (x *pass) account(pg *page, worked time.Duration) {
 	x.rest += max(yield, atRate(int64(pg.bytes), x.cfg.BytesPerSecond))
 	if began := run.Now(); x.rest > pauseAbove {
 		x.awaitNext(x.view, began.Add(x.rest))
-		x.rest = min(max(x.rest-run.Since(began), -pauseAbove), 0)
+		x.rest = max(x.rest-run.Since(began), -pauseAbove) // a new epoch only puts the rest off
 	}
 }
 
