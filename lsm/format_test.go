@@ -75,7 +75,7 @@ func header(b []byte, magic string) uint64 {
 	must(string(s.take(8)) == magic, "magic %q", b[:8])
 	version := s.u16()
 	must(version == 1 || version == 2 && (magic == "kvsmanif" || magic == "kvscheck"), "version %d", version)
-	must(s.u8() == 0 && s.u8() == 0 && s.u32() == 0, "cipher or key")
+	must(s.u16() == 0 && s.u32() == 0, "cipher or key")
 	number := s.u64()
 	length := int(s.u32()) * 4096
 	must(length == 0 || magic == "kvs-log\n", "a length")

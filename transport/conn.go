@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -267,8 +266,11 @@ func (r *reader) large(size int) error {
 	defer c.e.budget.give(size)
 	memory := largeMemory.Get().(*[]byte)
 	defer largeMemory.Put(memory)
-	b := slices.Grow((*memory)[:0], size)[:size]
-	if cap(b) <= keepBuffer {
+	b := *memory
+	if cap(b) < size {
+		b = make([]byte, size)
+	}
+	if b = b[:size]; cap(b) <= keepBuffer {
 		*memory = b
 	}
 	if err := r.nc.SetReadDeadline(now().Add(c.e.cfg.Limits.frameTimeout())); err != nil {

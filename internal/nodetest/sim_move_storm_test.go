@@ -29,16 +29,11 @@ import (
 func TestSimMoves(t *testing.T) {
 	done := map[string]int{}
 	manySeeds(t, 8, func(t *testing.T, seed uint64) {
-		for _, v := range changingCluster(t, seed, nil, done) {
+		for _, v := range changingCluster(t, seed, done) {
 			t.Error(v)
 		}
 	})
 	t.Log(done)
-}
-
-// changing is the scenario of TestSimMoves.
-func changing(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return changingCluster(t, seed, set, map[string]int{})
 }
 
 // An operator changes the members of a cluster.
@@ -51,7 +46,7 @@ type operator struct {
 }
 
 // changingCluster counts in done what happened.
-func changingCluster(t *testing.T, seed uint64, set func(*kvstore.Options), done map[string]int) (found []check.Violation) {
+func changingCluster(t *testing.T, seed uint64, done map[string]int) (found []check.Violation) {
 	var epochs chain
 	destroys, nodes := seed%2 == 0, 1+int(seed/2%4)
 	if destroys {
@@ -62,9 +57,7 @@ func changingCluster(t *testing.T, seed uint64, set func(*kvstore.Options), done
 		o.MaxRequest, o.SuspectAfter, o.Partitions, o.MemoryBytes = 2*time.Second, 2*time.Second, 16, 1<<20
 		o.SloppyQuorum, o.MoveBytesPerSecond = !destroys, []int64{0, 6 << 10, 20 << 10}[seed%7%3]
 		o.Events = &kvstore.EventListener{EpochLearned: func(kvstore.EpochInfo) { epochs.note(i) }}
-		if set != nil {
-			set(o)
-		}
+
 	}
 	simulate(t, seed, o, func(c *kvtest.Cluster) {
 		epochs.c.Store(c)
