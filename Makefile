@@ -2,7 +2,7 @@
 
 .PHONY: check test race fuzz sim thorough bench bench-engine torture cover ci
 
-# Before every commit: all that is quick.
+# Before a commit: the steps of CI that find most.
 check:
 	bash .ci/run format vet staticcheck imports race fuzz simulation thorough
 

@@ -19,6 +19,7 @@ import (
 // memory, while there is everything to do. Reads tell the truth, nothing is taken for
 // damaged, and all goes on by itself.
 func TestExhausted(t *testing.T) {
+	sweep(t)
 	opens := func(op vfs.Op) bool {
 		switch op.Kind {
 		case vfs.OpCreate, vfs.OpOpen, vfs.OpOpenReadWrite, vfs.OpSyncDir, vfs.OpList, vfs.OpLock:

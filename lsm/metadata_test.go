@@ -63,6 +63,7 @@ func manyTables(t *testing.T, fs vfs.FS) (o *Options, keys int) {
 // filters are 4 times all the memory that it may take, or whose tables are more than
 // may be open.
 func TestMetadataBounds(t *testing.T) {
+	sweep(t)
 	const readers = 4
 	before := offheap.Live()
 	disk := vfs.NewMem(1)

@@ -23,7 +23,7 @@ func sized[N int | int64 | uint64 | bool](all, many, few N) N {
 	return few
 }
 
-// sweep marks a test in which one caller takes the same steps on many damaged or crashed
+// sweep marks a test in which one caller takes the same steps on many damaged, full or crashed
 // disks. The repetition shows the race detector little, so -race -short leaves it out.
 func sweep(t *testing.T) {
 	t.Helper()

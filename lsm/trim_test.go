@@ -65,6 +65,7 @@ func TestTrim(t *testing.T) {
 // TestDropWhenFull: a tree that refuses values can do all that giving data away takes,
 // even if another program has used up the rest of the volume.
 func TestDropWhenFull(t *testing.T) {
+	sweep(t)
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
 		for _, brim := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%v/brim=%v", policy, brim), func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 // writes are refused with ErrNoSpace, and they and flushes succeed within 5
 // seconds of there being room.
 func TestSmallVolume(t *testing.T) {
+	sweep(t)
 	volume := t.TempDir()
 	if err := syscall.Mount("tmpfs", volume, "tmpfs", 0, "size=64m"); err != nil {
 		t.Skipf("not run: a volume of 64 MiB cannot be mounted here: %v", err)

@@ -311,7 +311,9 @@ func (n *endedState) end() {
 // that it has heard of, though owners take over what ended actors have counted; and each
 // rule is needed for that. Two owners, under KVSTORE_TORTURE=1 three.
 func TestSearchEnded(t *testing.T) {
-	longSearch(t)
+	if os.Getenv("KVSTORE_TORTURE") == "" {
+		t.Skip("half a minute; runs with KVSTORE_TORTURE=1")
+	}
 	for _, tt := range []struct {
 		name                            string
 		holds                           bool
