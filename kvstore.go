@@ -99,7 +99,11 @@ func (db *DB) Ready(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
 	}
-	return db.cluster.AwaitReady(ctx)
+	if err := db.cluster.AwaitReady(ctx); err != nil {
+		return err
+	}
+	db.move.AwaitOptions(ctx)
+	return nil
 }
 
 // Close stops the node, which keeps its place in the cluster and is expected back. It

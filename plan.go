@@ -59,6 +59,11 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 		return Plan{}, err
 	}
 	p := Plan{Epoch: v.Number, Moves: report.Moves, Members: planned(v, after), AtRisk: append(report.Unmet, inspect.Risks(v, after, change.Remove)...)}
+	for _, n := range change.Add {
+		if after.Nodes()[after.Index(n.ID)].Weight == 0 {
+			p.AtRisk = append(p.AtRisk, fmt.Sprintf("%s has no Weight here and is planned as a proxy; Change goes by its own options then", n.ID))
+		}
+	}
 	size, gets := db.inspect.PartitionBytes(v), map[string]int64{}
 	for _, m := range p.Moves {
 		if m.To != "" {

@@ -108,14 +108,14 @@ func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
 // checkMembership takes this node out of service if it is no member, or about to be none.
 func (m *members) checkMembership() {
 	v := m.View()
-	switch member, named := v.Member(m.store.Self.ID); {
+	switch uid := m.store.Self.UID; {
 	case v.Self >= 0 && !v.Departing(int(v.Self)):
 		return
 	case v.Self >= 0:
 		if !v.Standing(int(v.Self)).Lost {
 			m.departed.Store(new(run.Now()))
 		}
-	case named && member.UID != m.store.Self.UID:
+	case v.Successor(uid) != uid:
 		m.fail(fmt.Errorf("%w: %w; it has taken this one's place while this node was away, and has its data: this directory is not needed any more", errs.JoinRefused, topology.ErrNameTaken))
 	default:
 		m.fail(errDismissed)

@@ -193,7 +193,7 @@ func (c *Cluster) NotReady() error {
 func (m *members) notMember() error {
 	if p := m.denied.Load(); p != nil {
 		if errors.Is(*p, topology.ErrNameTaken) {
-			return fmt.Errorf("%w; if that directory is lost, wait: this node takes its place when the members take the old one for dead; else choose another Options.NodeID", *p)
+			return fmt.Errorf("%w; if that directory is lost, wait: this node takes its place when the members take the old one for dead and most of them are up (if they never will be, as with one of two, call DB.ForceRecoverWithDataLoss at a survivor); else choose another Options.NodeID", *p)
 		}
 		return fmt.Errorf("%w; this node asks on", *p)
 	}
@@ -220,7 +220,7 @@ func (m *members) notMember() error {
 		case m.outside(addr):
 			outside++
 		default:
-			return fmt.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), and one that lost its directory when they take the old one for dead", addr)
+			return fmt.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), and one that lost its directory when they take the old one for dead; if half of them or more are gone for good, call DB.ForceRecoverWithDataLoss at a survivor", addr)
 		}
 	}
 	switch {

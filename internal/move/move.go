@@ -35,8 +35,9 @@ type Mover struct {
 	hints   *hints.Hints
 	cfg     Config
 
-	promised atomic.Uint64 // a stamp that this node has durably promised for a Pull
-	reading  chan struct{} // a token for each page that is being read, at most maxReading
+	optionsAgreed chan struct{} // closed when new options are goals; nil if there are none
+	promised      atomic.Uint64 // a stamp that this node has durably promised for a Pull
+	reading       chan struct{} // a token for each page that is being read, at most maxReading
 
 	mu struct {
 		sync.Mutex
@@ -63,7 +64,11 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 func (m *Mover) Start() {
 	m.life.Go(m.driveLoop)
 	m.life.Go(m.pullLoop)
-	m.life.Go(m.applyOptions)
+	var last Options
+	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.optionsAreNew(v) {
+		last, m.optionsAgreed = m.last(v), make(chan struct{})
+	}
+	m.life.Go(func() { m.applyOptions(last) })
 }
 
 // awaitNext waits for an epoch after that of v, which may be nil, or until the given time. It

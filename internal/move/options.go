@@ -2,6 +2,7 @@ package move
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"time"
 
@@ -66,40 +67,53 @@ func (m *Mover) CheckOptions(v *cluster.View) error {
 	return nil
 }
 
+func (m *Mover) optionsAreNew(v *cluster.View) bool {
+	o, last := m.cfg.Options, m.last(v)
+	return o.Zone != last.Zone || o.Weight != last.Weight || m.wanted(v, last).Goals != nil
+}
+
+// AwaitOptions waits briefly until what is new in this node's options shows as a change.
+func (m *Mover) AwaitOptions(ctx context.Context) {
+	if m.optionsAgreed != nil {
+		_, _ = run.Wait(ctx, run.Now().Add(optionsRetry), m.optionsAgreed)
+	}
+}
+
 // applyOptions has the members agree on what is new in this node's options, and then stores them.
-func (m *Mover) applyOptions() {
-	v := m.cluster.View()
-	for ; v == nil; v = m.cluster.View() {
+func (m *Mover) applyOptions(last Options) {
+	for m.cluster.View() == nil {
 		if !m.awaitNext(nil, run.Forever) {
 			return
 		}
 	}
-	if v.Self < 0 {
+	if m.optionsAgreed != nil && !m.agreeOnOptions(last) {
 		return
 	}
-	ctx, last := m.life.Context(), m.last(v)
-	for told := false; ; {
-		var err error
-		if m.wanted(v, last).Goals != nil || m.cfg.Options.Zone != last.Zone || m.cfg.Options.Weight != last.Weight {
-			if m.cluster.AwaitReady(ctx) != nil {
-				return
-			}
-			err = m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
-				if wanted := m.wanted(v, last); wanted.Goals != nil {
-					return v.WithChange(wanted)
-				}
-				return nil, nil
-			})
-			if err != nil && !told && !m.life.Stopped() {
-				told = true
-				m.life.Logger.Warn("kvstore: the new Zone, Weight or Proxy is not in effect yet", "err", err)
-			}
-		}
-		if b, _ := json.Marshal(m.cfg.Options); err == nil && !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
-			err = m.store.Keys.Set(store.Bytes(store.KeyOptions, b))
-		}
-		if err == nil || !m.life.Pause(optionsRetry) {
+	b, _ := json.Marshal(m.cfg.Options)
+	for !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
+		if m.store.Keys.Set(store.Bytes(store.KeyOptions, b)) != nil && !m.life.Pause(optionsRetry) {
 			return
 		}
 	}
+}
+
+// agreeOnOptions tries until it succeeds, or the node is out of service.
+func (m *Mover) agreeOnOptions(last Options) bool {
+	defer close(m.optionsAgreed)
+
+	for ctx, told := m.life.Context(), false; m.cluster.AwaitReady(ctx) == nil; told = true {
+		err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+			if wanted := m.wanted(v, last); wanted.Goals != nil {
+				return v.WithChange(wanted)
+			}
+			return nil, nil
+		})
+		if err == nil {
+			return m.spread(ctx) == nil
+		} else if !told && !m.life.Stopped() {
+			m.life.Logger.Warn("kvstore: the new Zone, Weight or Proxy is not in effect yet", "err", err)
+		}
+		m.life.Pause(optionsRetry)
+	}
+	return false
 }

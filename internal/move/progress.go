@@ -1,6 +1,7 @@
 package move
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -75,7 +76,15 @@ func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
 }
 
 func (s *survey) progress() (p Progress) {
-	_, p.Waiting = s.Advance(s.reports, 0)
+	reports := slices.Clone(s.reports)
+	for i, r := range reports {
+		if !r.Answered && !r.Dead { // too early for advice
+			reports[i].Unfit = cmp.Or(r.Unfit, "no answer so far")
+		}
+	}
+	if slices.Max(s.epochs) <= s.Number { // else the change has gone on
+		_, p.Waiting = s.Advance(reports, 0)
+	}
 	expelled := slices.ContainsFunc(s.Standings, func(s topology.Standing) bool { return s.Expelled })
 	if !expelled && s.unsure(s.Ring, nil).Len() > 0 {
 		p.Waiting = "an owner has lost data that only a removed member has: start that one, or see DB.ForceRecoverWithDataLoss"

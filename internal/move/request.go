@@ -58,7 +58,7 @@ func (r *Request) check(e *topology.Epoch) error {
 	added := r.added()
 	for n, id := range added {
 		if i := e.Ring.Index(id); i >= 0 && !e.Standing(i).Joining || slices.Contains(added[:n], id) {
-			return errs.Invalidf("Change.Add names %q, which is a member, or twice; call Change before the node starts, or leave it out", id)
+			return errs.Invalidf("Change.Add names %q, which is a member already or is named twice; call Change before the node starts, or leave it out", id)
 		}
 	}
 	return nil

@@ -170,6 +170,7 @@ func TestSimChangeAsPlanned(t *testing.T) {
 		require.NoError(c.T, err)
 		require.InDelta(c.T, 0, math.Log2(plan.Duration.Seconds()/(c.Now()-began).Seconds()), 1.5)
 		require.True(c.T, slices.ContainsFunc(told, func(p kvstore.Progress) bool { return p.Rate > 0 && p.Left > 0 && p.Partitions < p.Total }))
+		require.NotContains(c.T, fmt.Sprint(told), "remove it", "all were well")
 		last := told[len(told)-1]
 		require.Equal(c.T, []int{len(plan.Moves), len(plan.Moves)}, []int{last.Partitions, last.Total})
 		require.InDelta(c.T, 0, math.Log2(float64(plan.Bytes)/float64(last.Bytes)), 1.5)
@@ -254,8 +255,8 @@ func TestSimChangeByOptions(t *testing.T) {
 			c.T.Helper()
 			c.Stop(3)
 			c.Restart(3)
-			time.Sleep(20 * time.Second)
-			awaitChanges(c)
+			c.Ready()
+			mustChange(c, 0, kvstore.Change{})
 			s := statusAt(c, 0)
 			require.Equal(c.T, []any{weight, zone, 2}, []any{s.Members[3].Weight, s.Members[3].Zone, s.N})
 		}
@@ -266,7 +267,7 @@ func TestSimChangeByOptions(t *testing.T) {
 		mustChange(c, 3, kvstore.Change{Zones: map[string]string{"n3": ""}})
 		third.Proxy = true
 		restart(0, "")
-		require.Empty(c.T, holds(c, 3))
+		until(c, time.Minute, "the drop", func() bool { return len(holds(c, 3)) == 0 })
 		third.Proxy, third.Weight = false, 0.5
 		restart(0.5, "")
 
@@ -274,6 +275,7 @@ func TestSimChangeByOptions(t *testing.T) {
 		c.Retire(3)
 		c.Restart(3) // in the place of its lost disk
 		awaitChanges(c)
+		heal(c, time.Minute)
 		restart(3, "")
 	})
 }

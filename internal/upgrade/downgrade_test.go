@@ -70,7 +70,7 @@ func testLateDowngrade(t *testing.T, before, after build) {
 	a, err := joiner.ask(question{Do: "settled", Within: 2 * time.Second})
 	require.NoError(t, err)
 	require.Contains(t, a.Error, "changing:")
-	require.Contains(t, a.Error, late.ID+" does not answer")
+	require.Contains(t, a.Error, late.ID+": it runs version 0.1.0")
 	roll(t, nodes, after, late)
 	awaitSettled(t, nodes)
 	finish()
