@@ -152,17 +152,9 @@ func Prefix(p string) ScanOption { return prefixOption(p) }
 // ErrDataLoss ends no scan: it stands for the keys of a partition that no owner can
 // read, or the rest of them. A caller that goes on gets those behind them.
 func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, error] {
-	level, prefix, after := levelIn(opts, db.opts.Read), "", ""
-	for _, o := range opts {
-		switch o := o.(type) {
-		case prefixOption:
-			prefix = string(o)
-		case Cursor:
-			after = string(o)
-		}
-	}
+	call, _ := CallOf(opts) // only a TTL can be wrong
 	return func(yield func(Item, error) bool) {
-		for scan := db.coord.NewScan(coord.Level(level), prefix, after); ; {
+		for scan := db.coord.NewScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), call.Prefix, string(call.Cursor)); ; {
 			items, more, err := db.page(ctx, scan)
 			for _, it := range items {
 				if !yield(it, nil) {

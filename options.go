@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -161,6 +162,16 @@ type Options struct {
 	// RootCAs or from GetConfigForClient, which may read them anew for each connection.
 	// What is set for one direction does for the other. docs/tls.md has the usual set-ups.
 	TLS *tls.Config
+	// ClientToken is a secret with which clients (package client) read and write keys, at the
+	// Listen address. AdminToken also lets them change the members, repair, and write
+	// checkpoints. Use long random ones, which differ from each other and from ClusterKey.
+	//
+	// With neither, and without ClientCAs, a node that listens on loopback takes every client,
+	// and any other node none. On loopback all clients are administrators unless AdminToken is set.
+	ClientToken, AdminToken string
+	// ClientCAs are authorities whose certificates count as ClientToken. It needs TLS. Use
+	// others than those of the nodes, whose certificates make their holders members.
+	ClientCAs *x509.CertPool
 	// Logger gets what an operator should know; nil is silent. Values are
 	// never logged.
 	Logger *slog.Logger
@@ -241,7 +252,8 @@ func (o Options) String() string {
 		{"N", e.N}, {"SloppyQuorum", e.SloppyQuorum}, {"Read", e.Read}, {"Write", e.Write}, {"Conflicts", e.Conflicts}, {"Partitions", e.Partitions}, {"Weight", e.Weight}, {"Proxy", e.Proxy},
 		{"Sync", e.Sync}, {"MemoryBytes", e.MemoryBytes}, {"HintBytes", e.HintBytes}, {"MoveBytesPerSecond", e.MoveBytesPerSecond}, {"ColdDir", e.ColdDir}, {"ColdAfter", e.ColdAfter}, {"MaxKeyBytes", e.MaxKeyBytes}, {"MaxValueBytes", e.MaxValueBytes},
 		{"MaxClockOffset", e.MaxClockOffset}, {"MaxRequest", e.MaxRequest}, {"GossipInterval", e.GossipInterval},
-		{"SuspectAfter", e.SuspectAfter}, {"ClusterKey", len(e.ClusterKey) > 0}, {"TLS", e.TLS != nil}, {"Seed", e.Seed},
+		{"SuspectAfter", e.SuspectAfter}, {"ClusterKey", len(e.ClusterKey) > 0}, {"TLS", e.TLS != nil},
+		{"ClientToken", e.ClientToken != ""}, {"AdminToken", e.AdminToken != ""}, {"ClientCAs", e.ClientCAs != nil}, {"Seed", e.Seed},
 	} {
 		fmt.Fprintf(&b, "%-15s %v\n", l.name, l.value)
 	}

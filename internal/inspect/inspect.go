@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"sync"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -20,13 +21,16 @@ type Inspector struct {
 	repair  *repair.Repair
 	gauges  Gauges
 	started time.Time
+
+	services sync.Map // addresses by name
 }
 
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges) *Inspector {
-	in := &Inspector{life, st, cl, hi, re, g, run.Now()}
+	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, started: run.Now()}
 	cl.HandleAll(replica.OpCondition, in.ownCondition)
 	cl.HandleAll(replica.OpExplain, in.ownExplanation)
 	cl.HandleAll(replica.OpLoad, in.ownUsage)
+	cl.HandleAll(replica.OpService, in.ownService)
 	return in
 }

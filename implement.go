@@ -1,0 +1,82 @@
+package kvstore
+
+import (
+	"iter"
+	"time"
+
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/vclock"
+)
+
+// This file has what it takes to implement KV in another package: in a fake, a cache or a client.
+
+// A Call is what the options of one call say. A field is zero where they say nothing.
+type Call struct {
+	Level    Consistency
+	TTL      time.Duration
+	Sloppy   bool
+	Replaces *Version
+	// Prefix and Cursor are those of a Scan.
+	Prefix string
+	Cursor Cursor
+	// RepairWith are the nodes that a Repair is limited to.
+	RepairWith []string
+}
+
+// CallOf reads the options of any call, for those who implement KV. It fails with ErrInvalid for a
+// TTL that is too short.
+func CallOf[Option any](opts []Option) (Call, error) {
+	var w coord.Write
+	err := applyOptions(&w, opts)
+	c := Call{Level: Consistency(w.Level), TTL: w.TTL, Sloppy: w.Sloppy}
+	if w.Replaces {
+		c.Replaces = &Version{w.Seen}
+	}
+	for _, o := range opts {
+		switch o := any(o).(type) {
+		case prefixOption:
+			c.Prefix = string(o)
+		case Cursor:
+			c.Cursor = o
+		case repairWith:
+			c.RepairWith = append(c.RepairWith, string(o))
+		}
+	}
+	return c, err
+}
+
+// A BatchWrite is one operation of a Batch, with its own options.
+type BatchWrite struct {
+	Key string
+	// Value is nil for a Delete. It must not be modified.
+	Value []byte
+	Call
+}
+
+// Writes gives the operations in their order, each with the error of CallOf for its options.
+func (b *Batch) Writes() iter.Seq2[BatchWrite, error] {
+	return func(yield func(BatchWrite, error) bool) {
+		for _, o := range b.ops {
+			call, err := CallOf(o.put)
+			if o.op == coord.OpDelete {
+				call, err = CallOf(o.delete)
+			}
+			if !yield(BatchWrite{o.key, o.value, call}, err) {
+				return
+			}
+		}
+	}
+}
+
+// NewItem makes an item that is Found, for those who implement KV and set its other fields. It
+// keeps value and siblings. The item of a key without a value is Item{Key: key}.
+func NewItem(key string, value []byte, siblings ...Item) Item {
+	if value == nil {
+		value = []byte{}
+	}
+	return Item{Key: key, Value: value, found: true, siblings: siblings}
+}
+
+// NewVersion makes the version of a fake's n-th write, which is After those of lower numbers.
+// It means nothing to a real cluster.
+func NewVersion(n uint64) Version { return Version{coord.PlainVersion(vclock.Dot{Stamp: n, Actor: 1})} }
