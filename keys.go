@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// KV is what can be done with keys: by a DB, by a client without storage (not built yet), and by
+// KV is what can be done with keys: by a DB, by a client without storage, and by
 // the nodes of kvtest.
 type KV interface {
 	Get(ctx context.Context, key string, opts ...GetOption) (Item, error)
@@ -39,7 +39,10 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 		return Item{Key: key}, err
 	}
 	defer db.life.Calls.Leave()
-	got, err := db.coord.Get(ctx, key, coord.Level(levelIn(opts, db.opts.Read)))
+	level := levelIn(opts, db.opts.Read)
+	watch := db.timed(callGet, level)
+	got, err := db.coord.Get(ctx, key, coord.Level(level))
+	watch.stop()
 	if err != nil {
 		return Item{Key: key}, db.outward(err)
 	}
@@ -64,7 +67,7 @@ func (db *DB) Put(ctx context.Context, key string, value []byte, opts ...PutOpti
 	if err := applyOptions(&w, opts); err != nil {
 		return Version{}, err
 	}
-	return db.write(ctx, &w)
+	return db.write(ctx, callPut, &w)
 }
 
 // Delete removes the key's value at the level in opts, else Options.Write. It
@@ -74,12 +77,12 @@ func (db *DB) Delete(ctx context.Context, key string, opts ...DeleteOption) erro
 	w := coord.Write{Op: coord.OpDelete, Key: key}
 	err := applyOptions(&w, opts)
 	if err == nil {
-		_, err = db.write(ctx, &w)
+		_, err = db.write(ctx, callDelete, &w)
 	}
 	return err
 }
 
-func (db *DB) write(ctx context.Context, w *coord.Write) (Version, error) {
+func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version, error) {
 	if err := db.prepare(w, db.opts.Write); err != nil {
 		return Version{}, err
 	}
@@ -87,6 +90,7 @@ func (db *DB) write(ctx context.Context, w *coord.Write) (Version, error) {
 		return Version{}, err
 	}
 	defer db.life.Calls.Leave()
+	defer db.timed(call, Consistency(w.Level)).stop()
 	version, err := db.coord.Put(ctx, w)
 	return Version{version}, db.outward(err)
 }
@@ -123,6 +127,7 @@ func (db *DB) Update(ctx context.Context, key string, fn func(Item) ([]byte, err
 	case fn == nil:
 		return Item{Key: key}, errs.Invalidf("Update's function is nil")
 	}
+	defer db.timed(callUpdate, levelIn(opts, Default)).stop()
 	var shown Item
 	wrote, err := db.coord.Update(ctx, key, func(siblings vclock.Set) (coord.Write, error) {
 		shown = db.opts.Conflicts.resolve(key, siblings, db.cluster.Time())

@@ -31,6 +31,9 @@ type DB struct {
 	coord   *coord.Coordinator
 	inspect *inspect.Inspector
 	closed  chan error // capacity 1; holds the result of Close from its end on
+
+	proofs    proofs
+	latencies latencySwitch
 }
 
 // Open opens the node whose data is in dir, creating it if there is none; dir ""

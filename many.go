@@ -30,6 +30,7 @@ func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]
 		return nil, err
 	}
 	defer db.life.Calls.Leave()
+	defer db.timed(callGetMany, levelIn(opts, Default)).stop()
 	items, failed := make([]Item, len(keys)), make([]error, len(keys))
 	for i, key := range keys {
 		items[i].Key, failed[i] = key, db.checkKey(key)
@@ -110,6 +111,7 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 	}
 	defer db.life.Calls.Leave()
 	level := levelIn(opts, db.opts.Write)
+	defer db.timed(callApply, level).stop()
 	keys, writes, failed := make([]string, b.Len()), make([]coord.Write, b.Len()), make([]error, b.Len())
 	for i, o := range b.ops {
 		w := &writes[i]
@@ -155,7 +157,9 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 	call, _ := CallOf(opts) // only a TTL can be wrong
 	return func(yield func(Item, error) bool) {
 		for scan := db.coord.NewScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), call.Prefix, string(call.Cursor)); ; {
+			watch := db.timed(callScan, levelIn(opts, Default))
 			items, more, err := db.page(ctx, scan)
+			watch.stop()
 			for _, it := range items {
 				if !yield(it, nil) {
 					return

@@ -69,6 +69,7 @@ func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Con
 		return err
 	}
 	defer db.life.Calls.Leave()
+	defer db.timed(callMutate, level).stop()
 	return db.outward(db.coord.Mutate(ctx, key, m, coord.Level(cmp.Or(level, db.opts.Write))))
 }
 

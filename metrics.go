@@ -70,6 +70,9 @@ type Metrics struct {
 	PendingHintBytes int64
 	// MovedInBytes came to this node, and MovedOutBytes went from it, in changes of the members.
 	MovedInBytes, MovedOutBytes uint64
+	// Latencies are those of each call at its default level, and at the others that were used;
+	// nil before MeasureLatencies.
+	Latencies []Latency
 
 	Engine    lsm.Metrics
 	Transport transport.Metrics
@@ -98,6 +101,7 @@ func (db *DB) Metrics() Metrics {
 		MovedInBytes: db.move.Counts.BytesIn.Load(), MovedOutBytes: db.move.Counts.BytesOut.Load(),
 		Rounds: db.store.Horizons.Raised.Load(), Incomplete: db.store.Damage.Incomplete().Len(),
 		Engine: db.store.Engine().Metrics(), Expired: db.cluster.ExpiredRequests.Load(), Transport: db.cluster.Metrics(),
+		Latencies: db.histograms(),
 	}
 	for _, kept := range db.hints.Pending() {
 		m.PendingHints += kept.Hints

@@ -89,6 +89,7 @@ var permits = map[string]permit{
 	"transport/direct_unix.go": {[]string{"syscall"}, "a write to a socket that never waits"},
 	"transport/listen_unix.go": {[]string{"syscall"}, "a port that is free at once"},
 	"transport/tcp.go":         {[]string{"net", "math/rand/v2"}, "the real network"},
+	"gateway/server.go":        {[]string{"net", "net/http"}, "the port that Listen is asked for"},
 	"kvtest/...":               {[]string{"time", "os"}, "a test kit: in its bubble the time is simulated, and the process is the test's own"},
 
 	"lsm/internal/offheap/mmap.go":       {[]string{xsys}, "memory from the operating system"},

@@ -94,9 +94,10 @@ var graph = map[string]edges{
 
 	// Above the root.
 	"client":       {imports: []string{".", "ring", "transport"}, tests: []string{"kvtest"}},
-	"admin":        {imports: []string{"."}, tests: []string{"kvtest"}},
+	"admin":        {imports: []string{".", "internal/web"}, tests: []string{"kvtest", "lsm/vfs"}},
 	"autoscale":    {imports: []string{".", "internal/run", "ring"}, tests: []string{"internal/check", "kvtest"}},
-	"gateway":      {imports: []string{"."}, tests: []string{"kvtest"}},
+	"gateway":      {imports: []string{".", "internal/run", "internal/web"}, tests: []string{"admin", "client", "crdt", "kvtest"}},
+	"internal/web": {},
 	"kvtest":       {imports: []string{".", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/check"}, modules: []string{porcupine}},
 	"cmd/...":      {imports: []string{".", "admin", "client", "gateway", "lsm", "ring"}},
 	"examples/...": {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "ring"}},

@@ -1,0 +1,85 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/web"
+)
+
+// statuses has every error of package kvstore. The first that matches counts.
+var statuses = []struct {
+	err    error
+	status int
+	code   string
+}{
+	{kvstore.ErrNotFound, http.StatusNotFound, "not_found"},
+	{kvstore.ErrKeyTooLarge, http.StatusRequestURITooLong, "key_too_large"},
+	{kvstore.ErrValueTooLarge, http.StatusRequestEntityTooLarge, "value_too_large"},
+	{kvstore.ErrInvalid, http.StatusBadRequest, "invalid"},
+	{kvstore.ErrConflict, http.StatusConflict, "conflict"},
+	{kvstore.ErrTooManySiblings, http.StatusConflict, "too_many_siblings"},
+	{kvstore.ErrWrongType, http.StatusConflict, "wrong_type"},
+	{kvstore.ErrOverflow, http.StatusConflict, "overflow"},
+	{kvstore.ErrAborted, http.StatusConflict, "aborted"},
+	{kvstore.ErrJoinRefused, http.StatusServiceUnavailable, "join_refused"},
+	{kvstore.ErrUnavailable, http.StatusServiceUnavailable, "unavailable"},
+	{kvstore.ErrOverloaded, http.StatusServiceUnavailable, "overloaded"},
+	{kvstore.ErrNotReady, http.StatusServiceUnavailable, "not_ready"},
+	{kvstore.ErrClockSkew, http.StatusServiceUnavailable, "clock_skew"},
+	{kvstore.ErrClosed, http.StatusServiceUnavailable, "closed"},
+	{kvstore.ErrReadOnly, http.StatusServiceUnavailable, "read_only"},
+	{context.DeadlineExceeded, http.StatusGatewayTimeout, "timeout"}, // ErrTimeout is one
+	{kvstore.ErrPartial, http.StatusGatewayTimeout, "partial"},       // like a timeout, only known sooner
+	{context.Canceled, http.StatusGatewayTimeout, "canceled"},
+	{kvstore.ErrNoSpace, http.StatusInsufficientStorage, "no_space"},
+	{kvstore.ErrDataLoss, http.StatusInternalServerError, "data_loss"},
+	{kvstore.ErrCorrupt, http.StatusInternalServerError, "corrupt"},
+	{kvstore.ErrLocked, http.StatusInternalServerError, "locked"},
+	{kvstore.ErrIncompatible, http.StatusInternalServerError, "incompatible"},
+	{kvstore.ErrListen, http.StatusInternalServerError, "listen"},
+}
+
+// A keyProblem is the failure of one key of a batch.
+type keyProblem struct {
+	Index int  `json:"index"`
+	Key   text `json:"key"`
+	*web.Problem
+}
+
+// problemOf translates an error.
+func problemOf(err error) *web.Problem {
+	if p, ok := errors.AsType[*web.Problem](err); ok {
+		return p
+	}
+	p := &web.Problem{
+		Status: http.StatusInternalServerError, Code: "internal", Message: err.Error(), Outcome: kvstore.OutcomeOf(err).String(),
+		// A node that was closed comes back, or a load balancer picks another one.
+		Retryable: kvstore.Retryable(err) || errors.Is(err, kvstore.ErrClosed),
+	}
+	for _, s := range statuses {
+		if errors.Is(err, s.err) {
+			p.Status, p.Code = s.status, s.code
+			break
+		}
+	}
+	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
+		failed := make([]keyProblem, len(batch.Failed))
+		for i, f := range batch.Failed {
+			failed[i] = keyProblem{f.Index, text(f.Key), problemOf(f.Err)}
+		}
+		p.Failed = failed
+	}
+	return p
+}
+
+func invalidf(format string, a ...any) error {
+	return fmt.Errorf("%w: %s", kvstore.ErrInvalid, fmt.Sprintf(format, a...))
+}
+
+func notImplemented(why string) error {
+	return web.Refusal(http.StatusNotImplemented, "not_implemented", why)
+}

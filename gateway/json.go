@@ -1,0 +1,147 @@
+package gateway
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"time"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"example.com/kvstore"
+)
+
+// A text is any bytes. In JSON it is a string if it is UTF-8, and else {"base64": "..."}.
+type text string
+
+type encodedText struct {
+	Base64 []byte `json:"base64"`
+}
+
+var errText = errors.New(`keys, values and elements are strings of valid Unicode, or {"base64":"..."}`)
+
+func (t text) MarshalJSON() ([]byte, error) {
+	if utf8.ValidString(string(t)) {
+		return json.Marshal(string(t))
+	}
+	return json.Marshal(encodedText{[]byte(t)})
+}
+
+// UnmarshalJSON refuses what package json would turn into U+FFFD, and so into another key.
+func (t *text) UnmarshalJSON(b []byte) error {
+	if b[0] == '"' && utf8.Valid(b) && !hasLoneSurrogate(b) {
+		return json.Unmarshal(b, (*string)(t))
+	}
+	var e encodedText
+	if json.Unmarshal(b, &e) != nil || e.Base64 == nil {
+		return errText
+	}
+	*t = text(e.Base64)
+	return nil
+}
+
+// hasLoneSurrogate reports whether a well-formed JSON string has an escape for half a character.
+func hasLoneSurrogate(b []byte) bool {
+	next := func() rune { // takes uXXXX
+		n, _ := strconv.ParseUint(string(b[1:5]), 16, 16)
+		b = b[5:]
+		return rune(n)
+	}
+	for {
+		var found bool
+		if _, b, found = bytes.Cut(b, []byte(`\`)); !found {
+			return false
+		}
+		if b[0] != 'u' {
+			b = b[1:]
+		} else if first := next(); utf16.IsSurrogate(first) {
+			if b, found = bytes.CutPrefix(b, []byte(`\`)); !found || b[0] != 'u' || utf16.DecodeRune(first, next()) == utf8.RuneError {
+				return true
+			}
+		}
+	}
+}
+
+// A list is an array that is refused at its element kvstore.MaxBatch+1, before the rest takes memory.
+type list[T any] []T
+
+func (l *list[T]) UnmarshalJSON(b []byte) error {
+	d := strictDecoder(b)
+	if first, _ := d.Token(); first != nil && first != json.Delim('[') {
+		return errors.New("an array is expected")
+	}
+	for d.More() {
+		if len(*l) == kvstore.MaxBatch {
+			return fmt.Errorf("an array may have %d elements; send several requests", kvstore.MaxBatch)
+		}
+		var element T
+		if err := d.Decode(&element); err != nil {
+			return fmt.Errorf("at index %d: %w", len(*l), err)
+		}
+		*l = append(*l, element)
+	}
+	return nil
+}
+
+func convert[To, From ~string](from []From) []To {
+	to := make([]To, len(from))
+	for i, s := range from {
+		to[i] = To(s)
+	}
+	return to
+}
+
+func strictDecoder(b []byte) *json.Decoder {
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.DisallowUnknownFields()
+	return d
+}
+
+// decodingCopies is about how many copies of a body are made while it is decoded.
+const decodingCopies = 4
+
+// readJSON decodes the body, whatever its Content-Type: curl -d calls everything a form.
+func (c *call) readJSON(into any, example string) error {
+	body, err := c.body()
+	if err == nil {
+		err = c.hold(decodingCopies * len(body))
+	}
+	if err != nil {
+		return err
+	}
+	d := strictDecoder(bytes.TrimPrefix(body, []byte("\uFEFF")))
+	if err = d.Decode(into); err == nil {
+		if _, err = d.Token(); err == io.EOF {
+			return nil
+		}
+		err = errors.New("something follows the object")
+	} else if e, ok := err.(*json.UnmarshalTypeError); ok { // its text speaks of Go's types
+		err = fmt.Errorf("unexpected %s before byte %d", e.Value, e.Offset)
+	}
+	return invalidf("the body must be JSON like %s: %.200v", example, err)
+}
+
+// An item is a kvstore.Item in JSON. Value is null if the key has none.
+type item struct {
+	Key      text            `json:"key,omitempty"`
+	Value    *text           `json:"value"`
+	Version  kvstore.Version `json:"version"`
+	Modified time.Time       `json:"modified,omitzero"`
+	Expires  time.Time       `json:"expires,omitzero"`
+	Siblings []item          `json:"siblings,omitempty"`
+}
+
+func itemOf(it kvstore.Item) item {
+	out := item{Key: text(it.Key), Version: it.Version}
+	if it.Found() {
+		out.Value, out.Modified, out.Expires = new(text(it.Value)), it.Modified.UTC(), it.Expires.UTC()
+	}
+	for _, sibling := range it.Siblings() {
+		sibling.Key = ""
+		out.Siblings = append(out.Siblings, itemOf(sibling))
+	}
+	return out
+}

@@ -1,0 +1,70 @@
+package gateway
+
+import (
+	"net/http"
+
+	"example.com/kvstore"
+)
+
+// merging makes an operation of one that needs counters and sets.
+func merging(serve func(*call, kvstore.Mergeable) error) func(*call) error {
+	return func(c *call) error {
+		m, ok := c.kv.(kvstore.Mergeable)
+		if !ok {
+			return notImplemented("the store behind this gateway has no counters and sets: it is no kvstore.Mergeable")
+		}
+		return serve(c, m)
+	}
+}
+
+func (c *call) readCounter(m kvstore.Mergeable) error {
+	n, err := m.Counter(c.key).Value(c.ctx, c.level)
+	if err != nil {
+		return err
+	}
+	return c.sendJSON(http.StatusOK, map[string]int64{"value": n})
+}
+
+type counterChange struct {
+	Add *int64 `json:"add"`
+	ID  text   `json:"id"`
+}
+
+func (c *call) changeCounter(m kvstore.Mergeable) error {
+	var change counterChange
+	if err := c.readJSON(&change, `{"add":1}`); err != nil {
+		return err
+	}
+	if change.Add == nil {
+		return invalidf(`say how much to add, as in {"add":1}`)
+	}
+	err := m.Counter(c.key).Add(c.ctx, *change.Add, c.level, kvstore.RequestID(change.ID))
+	if change.ID == "" && kvstore.OutcomeOf(err) == kvstore.Unknown {
+		p := problemOf(err)
+		p.Retryable = false
+		p.Message += `; without an "id" a retry may count twice`
+		return p
+	}
+	return c.acknowledge(err)
+}
+
+func (c *call) readSet(m kvstore.Mergeable) error {
+	elements, err := m.Set(c.key).Elements(c.ctx, c.level)
+	if err != nil {
+		return err
+	}
+	return c.sendJSON(http.StatusOK, map[string][]text{"elements": convert[text](elements)})
+}
+
+type setChange struct {
+	Add    list[text] `json:"add"`
+	Remove list[text] `json:"remove"`
+}
+
+func (c *call) changeSet(m kvstore.Mergeable) error {
+	var change setChange
+	if err := c.readJSON(&change, `{"add":["a"],"remove":["b"]}`); err != nil {
+		return err
+	}
+	return c.acknowledge(m.Set(c.key).Update(c.ctx, convert[string](change.Add), convert[string](change.Remove), c.level))
+}

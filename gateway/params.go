@@ -1,0 +1,139 @@
+package gateway
+
+import (
+	"errors"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"example.com/kvstore"
+)
+
+// params are what the URL of a request says.
+type params struct {
+	key, format, prefix, cursor string
+	level                       kvstore.Consistency
+	ttl, timeout                time.Duration
+	replaces                    kvstore.WriteOption
+	sloppy                      bool
+	limit                       int
+}
+
+// parse reads a query. It refuses unknown names: a misspelt ttl would keep a value for ever.
+func (p *params) parse(query string, allowed []string) error {
+	var seen uint
+	for pair := range strings.SplitSeq(query, "&") {
+		if pair == "" {
+			continue
+		}
+		name, escaped, _ := strings.Cut(pair, "=")
+		i := slices.Index(allowed, name)
+		if i < 0 {
+			return invalidf("unknown parameter %.40q; this request takes %v, and a ? in a key is written %%3F", name, allowed)
+		}
+		if seen&(1<<i) != 0 {
+			return invalidf("%s is given twice", name)
+		}
+		seen |= 1 << i
+		value, err := url.QueryUnescape(escaped)
+		if err != nil {
+			return invalidf("%s: %v; a %% is written %%25", name, err)
+		}
+		if err := p.set(name, value); err != nil {
+			return invalidf("%s is %.40q; %v", name, value, err)
+		}
+	}
+	return nil
+}
+
+// set takes one parameter. Its error is advice.
+func (p *params) set(name, value string) (err error) {
+	switch name {
+	case "key":
+		if p.key != "" {
+			return errors.New("name the key in the path or in the query, not in both")
+		}
+		p.key = value
+	case "format":
+		if p.format = value; value != "json" && value != "raw" {
+			return errors.New("use json or raw")
+		}
+	case "prefix":
+		p.prefix = value
+	case "cursor":
+		p.cursor = value
+	case "level":
+		p.level, err = parseLevel(value)
+	case "ttl":
+		p.ttl, err = parseDuration(value)
+	case "timeout":
+		p.timeout, err = parseDuration(value)
+	case "replaces":
+		var v kvstore.Version
+		if text := versionIn(value); text == "" || v.UnmarshalText([]byte(text)) != nil {
+			return errors.New("use the ETag or the version of an earlier answer")
+		}
+		p.replaces = kvstore.Replaces(v)
+	case "sloppy":
+		if p.sloppy, err = strconv.ParseBool(value); err != nil {
+			return errors.New("use true or false")
+		}
+	case "limit":
+		if p.limit, err = strconv.Atoi(value); err != nil || p.limit < 1 {
+			return errors.New("use a number from 1")
+		}
+	}
+	return err
+}
+
+var levels = map[string]kvstore.Consistency{
+	"": kvstore.Default, "default": kvstore.Default, "one": kvstore.One, "quorum": kvstore.Quorum, "all": kvstore.All,
+	"localone": kvstore.LocalOne, "localquorum": kvstore.LocalQuorum, "eachquorum": kvstore.EachQuorum,
+}
+
+func parseLevel(s string) (kvstore.Consistency, error) {
+	name := strings.ToLower(s)
+	if i := strings.IndexAny(name, "_- "); i > 0 {
+		name = name[:i] + name[i+1:]
+	}
+	if level, ok := levels[name]; ok {
+		return level, nil
+	}
+	if n, err := strconv.Atoi(s); err == nil && n > 0 {
+		return kvstore.AtLeast(n), nil
+	}
+	return 0, errors.New("use one, quorum, all, local_one, local_quorum, each_quorum or a number of replicas")
+}
+
+func parseDuration(s string) (time.Duration, error) {
+	if strings.Trim(s, "0123456789.") == "" {
+		s += "s"
+	}
+	if d, err := time.ParseDuration(s); err == nil && d >= time.Millisecond {
+		return d, nil
+	}
+	return 0, errors.New("use seconds, or a duration such as 500ms or 1h30m, of at least 1ms")
+}
+
+// versionIn gives the text in an ETag, which a proxy may have made weak.
+func versionIn(etag string) string {
+	return strings.Trim(strings.TrimPrefix(strings.TrimSpace(etag), "W/"), `"`)
+}
+
+// writeOptions gives the options of a put or of a delete, which has no TTL.
+func writeOptions[Option any](p *params) (opts []Option) {
+	add := func(o any) { opts = append(opts, o.(Option)) }
+	add(p.level)
+	if p.ttl != 0 {
+		add(kvstore.TTL(p.ttl))
+	}
+	if p.replaces != nil {
+		add(p.replaces)
+	}
+	if p.sloppy {
+		add(kvstore.Sloppy)
+	}
+	return opts
+}

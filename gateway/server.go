@@ -1,0 +1,126 @@
+package gateway
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore"
+)
+
+const (
+	maxHeaderBytes = 64 << 10 // with the URL
+	headerTime     = 10 * time.Second
+	// idleTime is above the minute for which load balancers usually keep a connection.
+	idleTime = 2 * time.Minute
+	// answerTime is how long a handler may work before it writes, unless it moves its deadline.
+	answerTime = time.Minute
+)
+
+// A Server is a Handler on a port of its own, with limits on connections, headers and time. It
+// speaks HTTP/1.1, so it works on one request of each connection at a time.
+type Server struct {
+	http    http.Server
+	addr    string
+	open    atomic.Int64   // connections
+	running sync.WaitGroup // the loop that accepts, and each connection
+	err     error          // why that loop ended
+}
+
+// Listen serves kv at addr, "host:port", in the background. Port 0 picks one.
+//
+// An address beyond loopback is kvstore.ErrInvalid without Options.Token, verified client
+// certificates or Options.Authenticated. One that cannot be used is kvstore.ErrListen.
+func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
+	opts := o.withDefaults()
+	l, err := listen(addr, &opts)
+	if err != nil {
+		return nil, err
+	}
+	s := &Server{addr: l.Addr().String()}
+	s.http = http.Server{
+		Handler:           Handler(kv, o),
+		MaxHeaderBytes:    maxHeaderBytes,
+		ReadHeaderTimeout: min(headerTime, opts.Patience),
+		ReadTimeout:       opts.Patience,
+		WriteTimeout:      opts.Patience + answerTime,
+		IdleTimeout:       idleTime,
+		ErrorLog:          slog.NewLogLogger(opts.Logger.Handler(), slog.LevelWarn),
+		ConnState:         func(c net.Conn, state http.ConnState) { s.count(c, state, opts.MaxConnections) },
+	}
+	s.running.Go(func() { s.err = s.http.Serve(l) })
+	return s, nil
+}
+
+func listen(addr string, o *Options) (net.Listener, error) {
+	at, err := net.ResolveTCPAddr("tcp", addr)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", kvstore.ErrListen, err)
+	}
+	if err := o.checkListening(at); err != nil {
+		return nil, err
+	}
+	l, err := net.ListenTCP("tcp", at)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", kvstore.ErrListen, err)
+	}
+	if o.TLS == nil {
+		return l, nil
+	}
+	config := o.TLS.Clone()
+	config.NextProtos = []string{"http/1.1"}
+	return tls.NewListener(l, config), nil
+}
+
+func (o *Options) checkListening(at *net.TCPAddr) error {
+	t := o.TLS
+	fixed, verifies := t != nil && t.GetConfigForClient == nil, t != nil && t.ClientAuth == tls.RequireAndVerifyClientCert
+	switch {
+	case fixed && len(t.Certificates) == 0 && t.GetCertificate == nil:
+		return invalidf("TLS for HTTP has no certificate")
+	case fixed && verifies && t.ClientCAs == nil:
+		return invalidf("TLS for HTTP would accept the client certificates of every public authority; set ClientCAs")
+	case !at.IP.IsLoopback() && o.Token == "" && !verifies && !o.Authenticated:
+		return invalidf("HTTP at %s would be open to other machines; set a token, require verified client certificates, or listen on loopback (127.0.0.1)", at)
+	}
+	return nil
+}
+
+// count keeps the number of connections, and closes those beyond the limit.
+func (s *Server) count(c net.Conn, state http.ConnState, limit int) {
+	switch state {
+	case http.StateNew:
+		s.running.Add(1)
+		if s.open.Add(1) > int64(limit) {
+			_ = c.Close() // the server notices, and reports StateClosed
+		}
+	case http.StateClosed, http.StateHijacked:
+		s.open.Add(-1)
+		s.running.Done()
+	}
+}
+
+// Addr is the address listened on.
+func (s *Server) Addr() string { return s.addr }
+
+// Shutdown takes no more requests, lets the running ones finish until ctx ends, and calls Close.
+func (s *Server) Shutdown(ctx context.Context) error {
+	return errors.Join(s.http.Shutdown(ctx), s.Close())
+}
+
+// Close breaks off all connections and waits for their handlers. It does not close the store, and
+// may be called again.
+func (s *Server) Close() error {
+	_ = s.http.Close() // it fails if Shutdown has closed the listener
+	if s.running.Wait(); s.err != http.ErrServerClosed {
+		return s.err
+	}
+	return nil
+}

@@ -1,0 +1,159 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+)
+
+const (
+	// proofWait is how long the log may take to sync. Probes usually give up after a second.
+	proofWait = 800 * time.Millisecond
+	// proofAskWait is how long other members may take to say what they keep for this one.
+	proofAskWait = 250 * time.Millisecond
+	// proofLasts bounds the work that callers of Health can cause.
+	proofLasts = 100 * time.Millisecond
+	// proofKey is a key of the node's own state. It is only ever deleted.
+	proofKey = "node/probe"
+)
+
+// Health returns nil if this node should be sent calls now, and else the reason. It is what
+// /readyz of package admin answers, and takes less than a second. A node is not healthy while
+//
+//   - it is not Ready, is joining or leaving, or Close was called;
+//   - its volume is full, or its log does not sync a record that Health writes;
+//   - it lacks data: it lost some, or has missed writes that other members keep for it;
+//   - it reaches fewer than half of the members that hold data. Only those of its data centre
+//     count if Options.Read and Write are local levels, and one is enough at One and LocalOne.
+//
+// What an established member gains in a change does not count as lacking: the old owners still
+// answer for it, and all members may gain at once.
+//
+// Calls within 100 ms share one sync, and one question to the other members.
+func (db *DB) Health(ctx context.Context) error {
+	if err := db.enter(ctx); err != nil {
+		return err
+	}
+	defer db.life.Calls.Leave()
+	if err := db.checkStanding(); err != nil {
+		return err
+	}
+	p := db.prove()
+	if _, err := run.Wait(ctx, p.began.Add(proofWait), p.done); err != nil {
+		return cmp.Or(run.Ended(ctx), notReadyf("the log has not synced for %v; check the disk", run.Since(p.began).Round(time.Millisecond)))
+	}
+	// Once more, since marks may have come here from another member before that was asked.
+	return cmp.Or(p.err, db.checkStanding())
+}
+
+func notReadyf(format string, a ...any) error {
+	return fmt.Errorf("%w: %w", ErrNotReady, fmt.Errorf(format, a...))
+}
+
+// checkStanding is the part of Health that needs no I/O.
+func (db *DB) checkStanding() error {
+	v, err := db.cluster.Serving()
+	switch {
+	case err != nil:
+		return err
+	case v.Self < 0 || v.Standing(int(v.Self)).Leaving:
+		return notReadyf("this node is leaving the cluster")
+	case v.Standing(int(v.Self)).Joining && !db.opts.Proxy:
+		return notReadyf("this node is joining, and has not got its data yet")
+	case db.store.Engine().Refuses():
+		return notReadyf("this node takes no writes: its volume is full or has failed")
+	}
+	if n := v.Held.Intersect(db.repair.Needs().Union(db.store.Damage.Incomplete())).Len(); n > 0 {
+		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners", n)
+	}
+	return cmp.Or(checkReach(v, db.opts.Read), checkReach(v, db.opts.Write))
+}
+
+// checkReach fails if this node is cut off from most of the members that matter at a level.
+func checkReach(v *cluster.View, level Consistency) error {
+	up, all := 0, 0
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; v.Members[i].Weight > 0 && (n.Near || level != LocalOne && level != LocalQuorum) {
+			if all++; n.Up() {
+				up++
+			}
+		}
+	}
+	if up == 0 || 2*up < all && level != One && level != LocalOne {
+		return notReadyf("this node reaches only %d of the %d members that hold data", up, all)
+	}
+	return nil
+}
+
+// A proof is one trial of the log, and one question to the other members.
+type proof struct {
+	began time.Time
+	done  chan struct{} // closed when the fields below are set
+	ended time.Time
+	err   error
+}
+
+func (p *proof) outdated() bool {
+	select {
+	case <-p.done:
+		return run.Since(p.ended) >= proofLasts
+	default:
+		return false
+	}
+}
+
+// proofs run one at a time, so a disk that hangs holds one goroutine.
+type proofs struct {
+	sync.Mutex
+	latest *proof
+}
+
+// prove gives the proof that is running or has just ended, or starts one.
+func (db *DB) prove() *proof {
+	db.proofs.Lock()
+	defer db.proofs.Unlock()
+	if p := db.proofs.latest; p != nil && !p.outdated() {
+		return p
+	}
+	p := &proof{began: run.Now(), done: make(chan struct{})}
+	db.proofs.latest = p
+	db.life.Go(func() {
+		defer close(p.done)
+		v := db.cluster.View()
+		answers := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, p.began.Add(proofAskWait))
+		p.err = cmp.Or(db.checkLog(), checkMissed(v, answers(db.life.Context())))
+		p.ended = run.Now()
+	})
+	return p
+}
+
+func (db *DB) checkLog() error {
+	began := run.Now()
+	if err := db.store.Keys.Remove(proofKey); err != nil {
+		return notReadyf("the log takes no writes: %w", errs.FromEngine(err))
+	}
+	if took := run.Since(began); took > proofWait {
+		return notReadyf("the log took %v to sync; check the disk", took.Round(time.Millisecond))
+	}
+	return nil
+}
+
+// checkMissed fails if a member answered that it keeps hints or marks for this node.
+func checkMissed(v *cluster.View, answers []cluster.Answer) error {
+	for i, a := range answers {
+		told, _ := cluster.Decode(a, replica.DecodeConditionReply) // another's silence is no fault of this node
+		for _, kept := range told.Kept {
+			if n := v.Node(v.Successor(kept.Target)); n != nil && n.Local() {
+				return notReadyf("this node has missed writes, which %s has yet to hand over", v.Nodes[i].ID)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,67 @@
+// Package web has what the HTTP handlers share: who is let in, and the form of an error.
+package web
+
+import (
+	"crypto/sha256"
+	"crypto/subtle"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+// A Guard decides who is served. Its fields are those of gateway.Options.
+type Guard struct {
+	Token         string
+	Authenticated bool
+}
+
+var sameOrigin http.CrossOriginProtection
+
+// Admit reports whether r may be served. If not, it has answered.
+func (g Guard) Admit(w http.ResponseWriter, r *http.Request) bool {
+	p := g.Check(r)
+	if p != nil {
+		p.Send(w)
+	}
+	return p == nil
+}
+
+// Check tells why r must not be served, or returns nil.
+func (g Guard) Check(r *http.Request) *Problem {
+	if g.Token != "" {
+		return g.checkToken(r)
+	}
+	// A browser adds cookies and certificates to the requests of any page, but never a token.
+	if sameOrigin.Check(r) != nil {
+		return forbidden("a page of another origin needs a token to write; give the server one")
+	}
+	local, overTCP := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+	switch {
+	case g.Authenticated, !overTCP, r.TLS != nil && len(r.TLS.VerifiedChains) > 0:
+	case !local.IP.IsLoopback():
+		return forbidden("without credentials only loopback is served; give the server a token, have it verify client certificates, or set Options.Authenticated if it checks callers itself")
+	case rebindable(r.Host):
+		return forbidden("without credentials the Host must be localhost or an IP address; use one of these, or give the server a token")
+	}
+	return nil
+}
+
+func (g Guard) checkToken(r *http.Request) *Problem {
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	// Hashes hide the length too. A header cannot carry the newline of a token from a file.
+	got, want := sha256.Sum256([]byte(strings.TrimSpace(token))), sha256.Sum256([]byte(strings.TrimSpace(g.Token)))
+	if subtle.ConstantTimeCompare(got[:], want[:]) == 0 || strings.TrimSpace(token) == "" || !strings.EqualFold(scheme, "Bearer") {
+		return Refusal(http.StatusUnauthorized, "unauthorized", "the token is missing or wrong; send the header Authorization: Bearer TOKEN")
+	}
+	return nil
+}
+
+func forbidden(why string) *Problem { return Refusal(http.StatusForbidden, "forbidden", why) }
+
+// rebindable reports whether host is a name that a stranger's DNS could point at loopback, which
+// would give the stranger's pages the origin of this server.
+func rebindable(host string) bool {
+	name := strings.TrimSuffix(strings.ToLower((&url.URL{Host: host}).Hostname()), ".")
+	return name != "" && name != "localhost" && !strings.HasSuffix(name, ".localhost") && net.ParseIP(name) == nil
+}
