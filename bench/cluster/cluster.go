@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,13 +12,18 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
-	"strings"
+	"slices"
 	"time"
 )
 
-// A cluster is the node processes of one configuration.
-type cluster struct{ nodes []*process }
+// lead is the time until every node has its command.
+const lead = 50 * time.Millisecond
+
+// A cluster is the processes of one system.
+type cluster struct {
+	system system
+	nodes  []*process // first the leader, if there is one; last that of the callers, if they have their own
+}
 
 // A process is one node, seen from the parent.
 type process struct {
@@ -28,36 +34,58 @@ type process struct {
 	answers *json.Decoder
 }
 
-// start opens the nodes one after the other; each joins through the first.
-func start(ctx context.Context, o options, dir string, every time.Duration) (*cluster, error) {
-	c := &cluster{}
-	addrs, err := freeAddrs(o.nodes)
+func nodeID(i int) string { return fmt.Sprint("n", i+1) }
+
+// start forms a cluster for a workload, with all keys if that reads. Its processes end with ctx
+// or kill, also after an error.
+func (c *cluster) start(ctx context.Context, o options, name string, w workload, dir string) error {
+	c.system = systems[name]
+	n := cmp.Or(c.system.nodes, o.nodes)
+	addrs, err := freeAddrs(2 * n)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	for i, addr := range addrs {
-		config := nodeConfig{ID: fmt.Sprintf("n%d", i+1), Dir: filepath.Join(dir, strconv.Itoa(i+1)), Listen: addr,
-			Every: every, Keys: o.keys, ValueBytes: o.valueBytes}
-		if i > 0 {
-			config.Seeds = addrs[:1]
-		}
+	config := nodeConfig{System: name, Seeds: addrs[:n], Fronts: addrs[n:], Callers: o.callers, Deadline: o.deadline,
+		Keys: o.keys, ValueBytes: cmp.Or(w.valueBytes, o.valueBytes)}
+	if w.unsynced {
+		config.Every = o.every
+	}
+	add := func(id, listen string) error {
+		config.ID, config.Dir, config.Listen = id, filepath.Join(dir, id), listen
 		p, err := startNode(ctx, config)
-		if err != nil {
-			return nil, errors.Join(err, c.close())
+		if err == nil {
+			c.nodes = append(c.nodes, p)
 		}
-		c.nodes = append(c.nodes, p)
+		return err
 	}
-	if _, err := c.all(func(int) command { return command{Do: "ready"} }); err != nil {
-		return nil, errors.Join(err, c.close())
+	for i, addr := range config.Seeds {
+		if err := add(nodeID(i), addr); err != nil {
+			return err
+		}
 	}
-	// Only now that all have joined may there be data.
-	_, err = c.all(func(i int) command {
-		return command{Do: "fill", Part: i, Parts: len(c.nodes), Callers: max(1, o.callers/o.nodes)}
-	})
-	if err != nil {
-		return nil, errors.Join(err, c.close())
+	var answers []answer
+	for _, step := range []string{"open", "ready", "leads"} {
+		if answers, err = tell(c.nodes, step); err != nil {
+			return err
+		}
 	}
-	return c, nil
+	if i := slices.IndexFunc(answers, func(a answer) bool { return a.Leads }); i >= 0 {
+		c.nodes[0], c.nodes[i] = c.nodes[i], c.nodes[0]
+		config.Fronts = slices.Concat(config.Fronts[i:], config.Fronts[:i]) // for a client with one connection
+	} else if !c.system.ours {
+		return errors.New("no node leads")
+	}
+	if w.Gets > 0 {
+		_, err = tell(c.nodes[:1], "fill")
+	}
+	if err != nil || c.system.dial == nil {
+		return err
+	}
+	if err := add("callers", ""); err != nil {
+		return err
+	}
+	_, err = tell(c.nodes[n:], "open")
+	return err
 }
 
 func startNode(ctx context.Context, config nodeConfig) (*process, error) {
@@ -72,6 +100,7 @@ func startNode(ctx context.Context, config nodeConfig) (*process, error) {
 	cmd := exec.CommandContext(ctx, self)
 	cmd.Env = append(os.Environ(), nodeVariable+"="+string(text))
 	cmd.Stderr = os.Stderr
+	confine(cmd)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -86,25 +115,76 @@ func startNode(ctx context.Context, config nodeConfig) (*process, error) {
 	return &process{config, cmd, in, json.NewEncoder(in), json.NewDecoder(bufio.NewReader(out))}, nil
 }
 
+func (p *process) kill() {
+	if p.cmd != nil && p.cmd.ProcessState == nil {
+		_ = p.cmd.Cancel() // it may have ended
+		_ = p.cmd.Wait()
+	}
+}
+
+// spread gives each process a command with its portion of the callers. Profiles get the label.
+func (c *cluster) spread(o options, cmd command, label string) func(int) command {
+	return func(i int) command {
+		switch last := len(c.nodes) - 1; {
+		case c.system.dial != nil:
+			cmd.Callers = portion(o.callers, last-i, 1)
+		case c.system.atLeader:
+			cmd.Callers = portion(o.callers, i, 1)
+		default:
+			cmd.Callers = portion(o.callers, i, len(c.nodes))
+		}
+		if config := c.nodes[i].config; o.profiles != "" {
+			cmd.Profile = filepath.Join(o.profiles, fmt.Sprintf("%s.%s.%d.%s.prof", config.System, label, o.round, config.ID))
+		}
+		return cmd
+	}
+}
+
+// portion is what the i-th gets when the first n share a total.
+func portion(total, i, n int) int {
+	if i >= n {
+		return 0
+	}
+	return (total + n - 1 - i) / n
+}
+
+// tell gives some nodes a command that has no arguments.
+func tell(nodes []*process, do string) ([]answer, error) {
+	return (&cluster{nodes: nodes}).all(func(int) command { return command{Do: do} })
+}
+
 // all gives every node its command at once and collects the answers.
 func (c *cluster) all(make func(node int) command) ([]answer, error) {
+	if err := c.send(make); err != nil {
+		return nil, err
+	}
+	return c.collect()
+}
+
+func (c *cluster) send(make func(node int) command) error {
 	for i, p := range c.nodes {
 		if err := p.enc.Encode(make(i)); err != nil {
-			return nil, fmt.Errorf("node %d: %w", i+1, err)
+			return fmt.Errorf("%s: %w", p.config.ID, err)
 		}
 	}
-	answers := []answer{}
-	var errs []error
+	return nil
+}
+
+// collect waits for one answer of each node. After an error the cluster is of no more use.
+func (c *cluster) collect() ([]answer, error) {
+	answers := make([]answer, len(c.nodes))
 	for i, p := range c.nodes {
-		var a answer
-		if err := p.answers.Decode(&a); err != nil {
-			errs = append(errs, fmt.Errorf("node %d: %w", i+1, err))
-		} else if a.Error != "" {
-			errs = append(errs, fmt.Errorf("node %d: %s", i+1, a.Error))
+		if err := p.answers.Decode(&answers[i]); err != nil {
+			return nil, fmt.Errorf("%s gave no answer: %w", p.config.ID, err)
+		} else if answers[i].Error != "" {
+			return nil, fmt.Errorf("%s: %s", p.config.ID, answers[i].Error)
 		}
-		answers = append(answers, a)
 	}
-	return answers, errors.Join(errs...)
+	return answers, nil
+}
+
+func (c *cluster) kill() {
+	_ = together(len(c.nodes), func(i int) error { c.nodes[i].kill(); return nil })
 }
 
 // close ends the nodes' input and waits until they have closed.
@@ -121,51 +201,12 @@ func (c *cluster) close() error {
 	return errors.Join(errs...)
 }
 
-// run drives one workload on all nodes over the same stretch of time.
-func (c *cluster) run(ctx context.Context, o options, w workload) (result, error) {
-	const lead = 50 * time.Millisecond // until every node has its command
-	from := time.Now().Add(lead + o.warm)
-	until := from.Add(o.time)
-	syscalls := make(chan float64, 1)
-	if o.perf {
-		go func() { syscalls <- c.countSyscalls(ctx, from, o.time) }()
-	} else {
-		syscalls <- -1
+func sleepUntil(ctx context.Context, t time.Time) error {
+	select {
+	case <-time.After(time.Until(t)):
+	case <-ctx.Done():
 	}
-	answers, err := c.all(func(i int) command {
-		callers := o.callers / len(c.nodes)
-		if i < o.callers%len(c.nodes) {
-			callers++
-		}
-		return command{Do: "run", Workload: w.name, Callers: callers, From: from, Until: until}
-	})
-	r := summarize(w.name, o.time, answers, <-syscalls)
-	if err != nil {
-		return r, fmt.Errorf("%s: %w", w.name, err)
-	}
-	return r, nil
-}
-
-// countSyscalls counts the system calls of all nodes with perf. It gives -1
-// where perf is missing or may not.
-func (c *cluster) countSyscalls(ctx context.Context, from time.Time, d time.Duration) float64 {
-	var pids []string
-	for _, p := range c.nodes {
-		pids = append(pids, strconv.Itoa(p.cmd.Process.Pid))
-	}
-	time.Sleep(time.Until(from))
-	cmd := exec.CommandContext(ctx, "perf", "stat", "-x", ",", "-e", "raw_syscalls:sys_enter", "-p", strings.Join(pids, ","),
-		"sleep", strconv.FormatFloat(d.Seconds(), 'f', 3, 64))
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		return -1
-	}
-	first, _, _ := strings.Cut(string(out), ",")
-	n, err := strconv.ParseFloat(first, 64)
-	if err != nil {
-		return -1
-	}
-	return n
+	return ctx.Err()
 }
 
 // freeAddrs finds n loopback addresses that nobody listens on.

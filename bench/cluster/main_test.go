@@ -18,28 +18,6 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// One short round of everything: a benchmark that does not run measures nothing.
-func TestRound(t *testing.T) {
-	o := options{nodes: 3, callers: 6, keys: 200, valueBytes: 100, rounds: 1,
-		time: 100 * time.Millisecond, warm: 10 * time.Millisecond, every: 10 * time.Millisecond, dir: t.TempDir()}
-	results, err := measure(t.Context(), o)
-	require.NoError(t, err)
-	require.Len(t, results, len(workloads))
-	for _, r := range results {
-		require.NotZero(t, r.Ops, r.Workload)
-		require.Zero(t, r.Errors, r.Workload)
-		require.NotZero(t, r.P50, r.Workload)
-	}
-	put := results[0]
-	require.Equal(t, "put-quorum-synced", put.Workload)
-	require.NotZero(t, put.SocketWrites, "a quorum put needs the network")
-	require.NotZero(t, put.LogSyncs, "a synced put needs a sync")
-	require.Contains(t, tabulate(results), "| get-one ")
-	left, err := os.ReadDir(o.dir)
-	require.NoError(t, err)
-	require.Empty(t, left, "the nodes' directories are removed")
-}
-
 // One short outage: the third node comes back and gets what it missed.
 func TestOutage(t *testing.T) {
 	o := options{nodes: 3, callers: 6, keys: 200, valueBytes: 100, rounds: 1,

@@ -163,7 +163,7 @@ func (c *clients) call(s share, every time.Duration) {
 			c.count(time.Since(due), err, errors.Is(err, kvstore.ErrNotFound) || err == nil && !c.right(buf, key, item.Value))
 			continue
 		}
-		err := put(ctx, c.db, keyName(key), c.value(buf, key, c.acked[key]+1))
+		err := kvStore{c.db}.put(ctx, keyName(key), c.value(buf, key, c.acked[key]+1), quorum)
 		if c.count(time.Since(due), err, false); err == nil {
 			c.acked[key]++
 		}

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"runtime/pprof"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -73,7 +71,7 @@ func serveMoves(c nodeConfig, in io.Reader, out io.Writer) (err error) {
 		n.times.Lock()
 		r.Pulled = n.times.moved.Sub(n.times.began)
 		n.times.Unlock()
-		r.CPU, r.Sent, r.Resident, r.Peak = cpuTime(), n.db.Metrics().Transport.BytesOut, memory("VmRSS:"), memory("VmHWM:")
+		r.CPU, r.Sent, r.Resident, r.Peak = cpuTime(), n.db.Metrics().Transport.BytesOut, memory(os.Getpid(), "VmRSS:"), memory(os.Getpid(), "VmHWM:")
 		if err := json.NewEncoder(out).Encode(r); err != nil {
 			return err
 		}
@@ -122,7 +120,7 @@ func (n *moveNode) do(o order, r *report) (err error) {
 	case "owners":
 		r.Owners = n.owners()
 	case "mark":
-		_ = os.WriteFile("/proc/self/clear_refs", []byte("5"), 0) // resets the peak, on Linux
+		resetPeak(os.Getpid())
 	case "profile":
 		return profile(o.Name)
 	default:
@@ -157,24 +155,4 @@ func await(ctx context.Context, done func() bool) error {
 		time.Sleep(poll)
 	}
 	return ctx.Err()
-}
-
-// profile ends a CPU profile, and begins one if it is given a file.
-func profile(name string) error {
-	if pprof.StopCPUProfile(); name == "" {
-		return nil
-	}
-	f, err := os.Create(name)
-	if err != nil {
-		return err
-	}
-	return pprof.StartCPUProfile(f)
-}
-
-// memory gives a size from this process's status, or 0 on other systems than Linux.
-func memory(field string) (bytes int64) {
-	status, _ := os.ReadFile("/proc/self/status")
-	_, rest, _ := strings.Cut(string(status), field)
-	_, _ = fmt.Sscan(rest, &bytes)
-	return bytes << 10
 }

@@ -8,9 +8,9 @@ import (
 	"text/tabwriter"
 )
 
-// A figure is one measure of one round of -move.
+// A figure is one measure of one round.
 type figure struct {
-	Of    string  `json:"of"`
+	Of    string  `json:"of,omitzero"`
 	Name  string  `json:"name"`
 	Value float64 `json:"value"`
 }

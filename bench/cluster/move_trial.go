@@ -48,9 +48,7 @@ func (d dataset) try(ctx context.Context, f func(*trial)) error {
 }
 
 func (t *trial) kill() error {
-	for _, p := range t.nodes {
-		p.kill()
-	}
+	(&cluster{nodes: t.nodes}).kill()
 	return t.err
 }
 
@@ -59,12 +57,12 @@ func (t *trial) end() error {
 	if t.err != nil {
 		return t.kill()
 	}
-	return (&cluster{t.nodes}).close()
+	return (&cluster{nodes: t.nodes}).close()
 }
 
 // add starts another node. Its moves have at most that rate, unless it is 0.
 func (t *trial) add(moveRate int64) {
-	id := fmt.Sprint("n", len(t.nodes)+1)
+	id := nodeID(len(t.nodes))
 	c := nodeConfig{ID: id, Dir: filepath.Join(t.dir, id), Listen: t.addrs[len(t.nodes)], Seeds: t.addrs[:3],
 		Keys: t.keys, ValueBytes: t.valueBytes, Moves: true, MoveRate: moveRate}
 	if len(t.nodes) < 3 {
@@ -75,13 +73,6 @@ func (t *trial) add(moveRate int64) {
 		p = &process{config: c}
 	}
 	t.nodes, t.err = append(t.nodes, p), cmp.Or(t.err, err)
-}
-
-func (p *process) kill() {
-	if p.cmd != nil {
-		_ = p.cmd.Process.Kill() // it may have ended
-		_ = p.cmd.Wait()
-	}
 }
 
 // ask gives some nodes an order at once. They share its keys, callers and rate.

@@ -3,13 +3,13 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"runtime"
+	"slices"
 	"time"
-
-	"example.com/kvstore"
 )
 
 // nodeVariable in the environment makes the process a node; its value is the
@@ -18,9 +18,13 @@ const nodeVariable = "KVSTORE_BENCH_NODE"
 
 // A nodeConfig is what a node is started with.
 type nodeConfig struct {
-	ID, Dir, Listen string
-	Seeds           []string
+	System          string
+	ID, Dir, Listen string        // a process without Listen has only callers
+	Seeds           []string      // where the nodes listen for each other
+	Fronts          []string      // and for clients, where that takes a second port
 	Every           time.Duration // sync interval, 0 syncs always
+	Deadline        time.Duration // of a call
+	Callers         int           // of all processes
 	Keys            int
 	ValueBytes      int
 	Moves           bool // a node of -move, which the rest is for
@@ -28,15 +32,20 @@ type nodeConfig struct {
 	MoveRate        int64
 }
 
+func (c nodeConfig) index() int    { return slices.Index(c.Seeds, c.Listen) }
+func (c nodeConfig) front() string { return c.Fronts[c.index()] }
+
 // A command goes to a node's standard input, one JSON object per line; each gets
 // one answer on its standard output.
 type command struct {
-	Do          string // "ready", "fill", "run", "hints"
-	Part, Parts int    // fill: the keys of this node
-	Workload    string
+	Do          string
 	Callers     int
+	From, Until time.Time // what is counted
+	Mix         mix       // run
 	Rate        float64   // run: operations a second of all callers; 0: as many as they can
-	From, Until time.Time // run: what is counted
+	Profile     string    // run: a file for a CPU profile
+	Share       share     // endure: the keys of this process
+	Fault       time.Time // endure: when another node fails
 }
 
 // An answer is what a node measured between From and Until.
@@ -45,6 +54,9 @@ type answer struct {
 	Tally  tally
 	Before counters
 	After  counters
+	Peak   int64 // resident bytes of a node, warm-up included
+	Ordeal ordeal
+	Leads  bool
 	Hints  int // that the node keeps for others, and partitions that need an exchange
 }
 
@@ -77,73 +89,98 @@ func runAsNode() bool {
 	return true
 }
 
-// serve opens a node and does what it is told until its input ends, which it
-// also does when the parent dies.
-func serve(c nodeConfig, in io.Reader, out io.Writer) error {
-	o := &kvstore.Options{NodeID: c.ID, Listen: c.Listen, Seeds: c.Seeds}
-	if c.Every > 0 {
-		o.Sync = kvstore.SyncEvery(c.Every)
+// A child is a process of a cluster, seen from within.
+type child struct {
+	load
+	node node // nil if it has only callers
+	pid  int  // of the process that holds the data
+}
+
+// serve opens a node or a client and does what it is told until its input ends, which it
+// also does when the parent dies. Nothing is closed, since the data is thrown away.
+func serve(config nodeConfig, in io.Reader, out io.Writer) error {
+	c := &child{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, pid: os.Getpid()}
+	if err := c.open(config); err != nil {
+		return json.NewEncoder(out).Encode(answer{Error: err.Error()})
 	}
-	db, err := kvstore.Open(c.Dir, o)
-	if err != nil {
-		return err
+	if n, ok := c.node.(*redisNode); ok {
+		c.pid = n.server.Process.Pid
+		defer n.server.Process.Kill()
 	}
-	defer db.Close()
-	l := load{db: db, keys: keyNames(c.Keys), valueBytes: c.ValueBytes}
-	commands, answers := json.NewDecoder(in), json.NewEncoder(out)
-	for {
-		var cmd command
-		switch err := commands.Decode(&cmd); err {
-		case nil:
-		case io.EOF:
-			return db.Close()
-		default:
+	for commands := json.NewDecoder(in); ; {
+		if err := commands.Decode(&c.command); err == io.EOF {
+			return nil
+		} else if err != nil {
 			return err
 		}
-		if err := answers.Encode(l.do(cmd)); err != nil {
+		var a answer
+		if err := c.do(context.Background(), &a); err != nil {
+			a.Error = err.Error()
+		}
+		if err := json.NewEncoder(out).Encode(a); err != nil {
 			return err
 		}
 	}
 }
 
-func (l load) do(cmd command) answer {
-	var a answer
-	var err error
-	ctx := context.Background()
-	l.callers = cmd.Callers
-	switch cmd.Do {
+func (c *child) open(config nodeConfig) (err error) {
+	if s := systems[config.System]; config.Listen == "" {
+		c.store, err = s.dial(context.Background(), config)
+	} else if err = os.MkdirAll(config.Dir, 0o700); err == nil {
+		c.node, err = s.open(config)
+		c.store = c.node
+	}
+	return err
+}
+
+func (c *child) do(ctx context.Context, a *answer) (err error) {
+	switch c.Do {
+	case "open": // the answer says that it is
 	case "ready":
-		err = l.db.Ready(ctx)
+		return within(ctx, maxOrder, c.node.ready)
+	case "leads":
+		a.Leads = c.node.leads()
 	case "hints":
-		m := l.db.Metrics()
+		m := c.node.(kvNode).db.Metrics()
 		a.Hints = m.PendingHints + m.NeedExchange
 	case "fill":
-		err = l.fill(ctx, cmd.Part, cmd.Parts)
+		return c.fill(ctx, c.node)
 	case "run":
-		l.from, l.until, l.rate = cmd.From, cmd.Until, cmd.Rate
-		var w workload
-		if w, err = named(cmd.Workload); err != nil {
-			break
-		}
-		time.AfterFunc(time.Until(l.from), func() { a.Before = snapshot(l.db) })
-		last := make(chan struct{})
-		time.AfterFunc(time.Until(l.until), func() { a.After = snapshot(l.db); close(last) })
-		a.Tally, err = l.run(ctx, w.op)
-		<-last
+		observed := make(chan error, 1)
+		go func() { observed <- c.observe(ctx, a) }()
+		a.Tally, err = c.run()
+		return errors.Join(err, <-observed)
+	case "endure":
+		a.Ordeal, err = c.endure(ctx)
 	default:
-		err = fmt.Errorf("no command %q", cmd.Do)
+		return fmt.Errorf("no command %q", c.Do)
 	}
-	if err != nil {
-		a.Error = err.Error()
-	}
-	return a
+	return err
 }
 
-func snapshot(db *kvstore.DB) counters {
+// observe notes what the process uses between From and Until.
+func (c *child) observe(ctx context.Context, a *answer) error {
+	resetPeak(c.pid)
+	time.Sleep(time.Until(c.From))
+	err := errors.Join(profile(c.Profile), c.count(ctx, &a.Before))
+	time.Sleep(time.Until(c.Until))
+	if c.node != nil {
+		a.Peak = memory(c.pid, "VmHWM:")
+	}
+	return errors.Join(err, c.count(ctx, &a.After), profile(""))
+}
+
+func (c *child) count(ctx context.Context, to *counters) (err error) {
+	to.CPU = cpuTime()
 	var mem runtime.MemStats
 	runtime.ReadMemStats(&mem)
-	c := counters{CPU: cpuTime(), Mallocs: mem.Mallocs}
-	m := db.Metrics()
-	c.SocketWrites, c.LogWrites, c.LogSyncs = m.Transport.Writes, m.Engine.Groups, m.Engine.Syncs
-	return c
+	to.Mallocs = mem.Mallocs
+	switch n := c.node.(type) {
+	case kvNode:
+		m := n.db.Metrics()
+		to.SocketWrites, to.LogWrites, to.LogSyncs = m.Transport.Writes, m.Engine.Groups, m.Engine.Syncs
+	case *redisNode:
+		to.CPU, err = n.cpuTime(ctx)
+	}
+	return err
 }

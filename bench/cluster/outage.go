@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -33,25 +32,24 @@ const (
 
 // measureOutages runs all rounds on one cluster, whose third node dies in each.
 func measureOutages(ctx context.Context, o options) (results []outage, err error) {
-	if o.nodes != 3 || o.callers < 3 || o.rounds < 1 {
-		return nil, errors.New("an outage takes 3 nodes, and a caller for each")
+	if o.nodes != 3 || o.callers < 3 || o.rounds < 1 || o.keys < 1 || o.valueBytes < 16 {
+		return nil, errors.New("an outage takes 3 nodes, a caller for each, and values of 16 bytes")
 	}
 	dir, err := os.MkdirTemp(o.dir, "kvstore-bench-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	c, err := start(ctx, o, filepath.Join(dir, "outage"), 0)
-	if err != nil {
+	c := &cluster{}
+	defer c.kill()
+	if err := c.start(ctx, o, "kvstore", syncedPuts, dir); err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, c.close()) }()
-	w, err := named("put-quorum-synced")
-	if err != nil {
+	if _, err := tell(c.nodes[:1], "fill"); err != nil {
 		return nil, err
 	}
 	for round := range o.rounds {
-		full, err := c.run(ctx, o, w)
+		full, err := c.steady(ctx, o, syncedPuts)
 		if err != nil {
 			return nil, err
 		}
@@ -73,10 +71,9 @@ func (c *cluster) outage(ctx context.Context, o options, rate float64) (outage, 
 	r := outage{Rate: rate, Away: o.outage.Seconds()}
 	living := &cluster{nodes: c.nodes[:2]}
 	load := func(d time.Duration) (tally, error) {
-		const lead = 50 * time.Millisecond
 		from := time.Now().Add(lead)
 		answers, err := living.all(func(int) command {
-			return command{Do: "run", Workload: "put-quorum-synced", Callers: o.callers / 2, Rate: rate / 2, From: from, Until: from.Add(d)}
+			return command{Do: "run", Callers: o.callers / 2, Rate: rate / 2, From: from, Until: from.Add(d)}
 		})
 		var sum tally
 		for i := range answers {
@@ -94,10 +91,7 @@ func (c *cluster) outage(ctx context.Context, o options, rate float64) (outage, 
 		return r, err
 	}
 	third := c.nodes[2]
-	if err := third.cmd.Process.Kill(); err != nil {
-		return r, err
-	}
-	_ = third.cmd.Wait() // it was killed
+	third.kill()
 	during, err := load(o.outage)
 	if err != nil {
 		return r, err
@@ -106,9 +100,10 @@ func (c *cluster) outage(ctx context.Context, o options, rate float64) (outage, 
 		return r, err
 	}
 	began := time.Now()
-	if c.nodes[2], err = startNode(ctx, third.config); err != nil {
+	if third, err = startNode(ctx, third.config); err != nil {
 		return r, err
 	}
+	c.nodes[2] = third
 	var after tally
 	for left := r.Hints; left > 0; {
 		if time.Since(began) > maxCatchUp {
@@ -125,13 +120,13 @@ func (c *cluster) outage(ctx context.Context, o options, rate float64) (outage, 
 	}
 	r.CatchUp = time.Since(began).Seconds()
 	r.Before, r.During, r.After = p99(before), p99(during), p99(after)
-	_, err = (&cluster{nodes: c.nodes[2:]}).all(func(int) command { return command{Do: "ready"} })
+	_, err = tell(c.nodes[2:], "ready")
 	return r, err
 }
 
 // hints is how many hints the nodes keep.
 func (c *cluster) hints() (n int, err error) {
-	answers, err := c.all(func(int) command { return command{Do: "hints"} })
+	answers, err := tell(c.nodes, "hints")
 	for _, a := range answers {
 		n += a.Hints
 	}

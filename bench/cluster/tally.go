@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"math/bits"
 	"time"
 )
@@ -10,6 +11,7 @@ import (
 type tally struct {
 	Buckets [40 * subBuckets]uint64
 	Errors  uint64
+	AnError string // one of them, to show
 }
 
 // subBuckets is the number of buckets for each doubling of the latency.
@@ -17,6 +19,12 @@ const subBuckets = 32
 
 func (t *tally) add(d time.Duration) {
 	t.Buckets[bucket(uint64(max(d, 0)))]++
+}
+
+func (t *tally) fail(err error) {
+	if t.Errors++; t.AnError == "" {
+		t.AnError = err.Error()
+	}
 }
 
 // bucket gives the place of a number of nanoseconds.
@@ -43,6 +51,7 @@ func (t *tally) merge(o *tally) {
 		t.Buckets[i] += n
 	}
 	t.Errors += o.Errors
+	t.AnError = cmp.Or(t.AnError, o.AnError)
 }
 
 // count is the number of operations without an error.

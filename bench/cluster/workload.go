@@ -2,170 +2,100 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"math/rand/v2"
-	"strings"
-	"sync"
+	"os/exec"
 	"time"
-
-	"example.com/kvstore"
 )
+
+// A mix is what callers do.
+type mix struct {
+	Gets  int // of a hundred calls; the others are puts
+	Level level
+	Zipf  bool // keys are drawn by rank, not evenly
+}
 
 // A workload is one kind of request against one kind of cluster.
 type workload struct {
-	name   string
-	synced bool // which cluster: SyncAlways or SyncEvery
-	op     func(ctx context.Context, db *kvstore.DB, key string, value []byte) error
+	name string
+	mix
+	unsynced   bool                  // the log is synced at an interval, not for each write
+	valueBytes int                   // 0: as -value says
+	fault      func(*exec.Cmd) error // of the failure suite
 }
 
-var workloads = []workload{
-	{"put-quorum-synced", true, put},
-	{"put-quorum-unsynced", false, put},
-	{"get-quorum", true, get(kvstore.Quorum)},
-	{"get-one", true, get(kvstore.One)},
+// shares tells whether next may run on the cluster that w leaves behind.
+func (w workload) shares(next workload) bool {
+	return w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes
 }
 
-func put(ctx context.Context, db *kvstore.DB, key string, value []byte) error {
-	_, err := db.Put(ctx, key, value, kvstore.Quorum)
-	return err
+var syncedPuts = workload{name: "put-quorum-synced"}
+
+// steadyWorkloads has those side by side that share a cluster.
+var steadyWorkloads = []workload{
+	syncedPuts,
+	{name: "put-quorum-unsynced", unsynced: true},
+	{name: "get-quorum", mix: mix{Gets: 100}},
+	{name: "get-one", mix: mix{Gets: 100, Level: one}},
+	{name: "mixed-95-zipf", mix: mix{Gets: 95, Zipf: true}},
+	{name: "mixed-50", mix: mix{Gets: 50}},
+	{name: "put-quorum-synced-1k", valueBytes: 1024},
+	{name: "get-quorum-1k", mix: mix{Gets: 100}, valueBytes: 1024},
 }
 
-// get reads a key and checks that the value is of this key and whole.
-func get(level kvstore.Consistency) func(context.Context, *kvstore.DB, string, []byte) error {
-	return func(ctx context.Context, db *kvstore.DB, key string, value []byte) error {
-		item, err := db.Get(ctx, key, level)
-		if err == nil && (len(item.Value) != len(value) || string(item.Value[:len(key)]) != key) {
-			return fmt.Errorf("key %s has a wrong value: %q", key, item.Value)
-		}
-		return err
-	}
+// A goal is how many times a peer's rate one of our systems must reach, and aims at.
+type goal struct {
+	workload, ours, peer string
+	must, aim            float64
 }
 
-func workloadNames() []string {
-	var names []string
-	for _, w := range workloads {
-		names = append(names, w.name)
-	}
-	return names
+// A suite is a table of workloads and systems. By default it measures the cells that its goals
+// name, and its systems on every workload.
+type suite struct {
+	workloads      []workload
+	goals          []goal
+	systems        []string
+	warm, deadline time.Duration // defaults of the flags
+	measure        func(*cluster, context.Context, options, workload) (outcome, error)
 }
 
-// chosen gives the workloads of a comma-separated list, or all.
-func chosen(list string) ([]workload, error) {
-	if list == "" {
-		return workloads, nil
-	}
-	var some []workload
-	for name := range strings.SplitSeq(list, ",") {
-		w, err := named(name)
-		if err != nil {
-			return nil, err
-		}
-		some = append(some, w)
-	}
-	return some, nil
-}
-
-func named(name string) (workload, error) {
-	for _, w := range workloads {
-		if w.name == name {
-			return w, nil
-		}
-	}
-	return workload{}, fmt.Errorf("no workload %q; there are %s", name, strings.Join(workloadNames(), ", "))
-}
-
-// keyNames gives n keys of 16 bytes.
-func keyNames(n int) []string {
-	keys := make([]string, n)
-	for i := range keys {
-		keys[i] = fmt.Sprintf("key-%012d", i)
-	}
-	return keys
-}
-
-// A load keeps callers busy with one operation each at a time and counts those
-// that end between from and until.
-type load struct {
-	db          *kvstore.DB
-	keys        []string
-	valueBytes  int
-	callers     int
-	rate        float64 // operations a second; 0: one after the other
-	from, until time.Time
-}
-
-// run returns when until has passed and all callers have stopped.
-func (l load) run(ctx context.Context, op func(context.Context, *kvstore.DB, string, []byte) error) (tally, error) {
-	tallies := make([]tally, l.callers)
-	errs := make([]error, l.callers)
-	var wg sync.WaitGroup
-	for i := range l.callers {
-		wg.Go(func() {
-			// Callers with one seed would follow each other from key to key.
-			rng := rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
-			value := make([]byte, l.valueBytes)
-			for j := range value {
-				value[j] = byte(rng.Uint32())
-			}
-			// With a rate the latency counts from when the operation was due.
-			due := time.Now()
-			every := time.Duration(0)
-			if l.rate > 0 {
-				every = time.Duration(float64(l.callers) / l.rate * float64(time.Second))
-				due = due.Add(rand.N(every))
-			}
-			for began := due; began.Before(l.until); {
-				time.Sleep(time.Until(began))
-				key := l.keys[rng.IntN(len(l.keys))]
-				copy(value, key)
-				err := op(ctx, l.db, key, value)
-				ended := time.Now()
-				if ended.After(l.from) && ended.Before(l.until) {
-					if err != nil {
-						tallies[i].Errors++
-						errs[i] = err
-					} else {
-						tallies[i].add(ended.Sub(began))
-					}
-				}
-				if began = began.Add(every); every == 0 {
-					began = ended
-				}
-			}
-		})
-	}
-	wg.Wait()
-	var sum tally
-	for i := range tallies {
-		sum.merge(&tallies[i])
-	}
-	for _, err := range errs {
-		if err != nil {
-			return sum, err // one of them, to show
-		}
-	}
-	return sum, nil
-}
-
-// fill puts the keys whose number modulo parts is part, all at once over the
-// callers.
-func (l load) fill(ctx context.Context, part, parts int) error {
-	var wg sync.WaitGroup
-	errs := make([]error, l.callers)
-	for c := range l.callers {
-		wg.Go(func() {
-			value := make([]byte, l.valueBytes)
-			for i := part + c*parts; i < len(l.keys) && errs[c] == nil; i += l.callers * parts {
-				copy(value, l.keys[i])
-				errs[c] = put(ctx, l.db, l.keys[i], value)
-			}
-		})
-	}
-	wg.Wait()
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+var suites = map[string]suite{
+	"embedded": {
+		workloads: steadyWorkloads, warm: 10 * time.Second, deadline: 5 * time.Second, measure: (*cluster).steady,
+		goals: []goal{
+			{"put-quorum-synced", "kvstore", "nats", 5, 7},
+			{"put-quorum-synced", "kvstore", "etcd", 5, 7},
+			{"put-quorum-synced", "kvstore", "raft", 5, 7},
+			{"put-quorum-unsynced", "kvstore", "nats", 5, 8},
+			{"get-quorum", "kvstore", "raft", 2, 3},
+			{"get-quorum", "kvstore", "etcd", 2.5, 4},
+			{"get-one", "kvstore", "etcd", 5, 8},
+			{"mixed-95-zipf", "kvstore", "etcd", 4, 6},
+			{"mixed-50", "kvstore", "nats", 5, 7},
+			{"put-quorum-synced-1k", "kvstore", "etcd", 5, 7},
+			{"get-quorum-1k", "kvstore", "etcd", 2, 3},
+		},
+	},
+	"client": {
+		workloads: steadyWorkloads[:4], warm: 10 * time.Second, deadline: 5 * time.Second, measure: (*cluster).steady,
+		goals: []goal{
+			{"put-quorum-synced", "client", "redis", 2, 3},
+			{"put-quorum-unsynced", "client", "redis", 1, 1.5},
+			{"get-quorum", "client", "etcd-grpc", 4, 7},
+			{"get-quorum", "client-1", "etcd-grpc", 0, 0},
+			{"get-quorum", "client-4", "etcd-grpc", 0, 0},
+			{"get-quorum", "client-8", "etcd-grpc", 0, 0},
+			{"get-quorum", "http", "etcd-grpc", 1, 2},
+			{"get-one", "client", "redis", 1, 2},
+			{"get-one", "resp", "redis", 0.7, 1},
+		},
+	},
+	"failure": {
+		workloads: []workload{{name: "kill", fault: func(cmd *exec.Cmd) error { return cmd.Cancel() }}, {name: "freeze", fault: freeze}},
+		systems:   []string{"kvstore", "etcd", "nats", "raft", "redis-nowait"},
+		warm:      3 * time.Second, deadline: 500 * time.Millisecond, measure: (*cluster).failure,
+	},
+	"burst": {
+		workloads: []workload{{name: "get-after-burst", mix: mix{Gets: 100}}, {name: "put-after-burst"}},
+		systems:   []string{"kvstore"},
+		warm:      3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).burst,
+	},
 }

@@ -1,0 +1,60 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A program is a command that takes its turn in each round as if it were a system.
+type program struct{ name, workload, command string }
+
+func parseProgram(text string) (program, error) {
+	parts := strings.SplitN(text, ":", 3)
+	if len(parts) < 3 || parts[0] == "" || parts[2] == "" {
+		return program{}, errors.New("write it as name:workload:command")
+	}
+	if _, taken := systems[parts[0]]; taken {
+		return program{}, fmt.Errorf("%s is a system; choose another name", parts[0])
+	}
+	return program{parts[0], parts[1], parts[2]}, nil
+}
+
+// watched runs the command $1, and kills its whole process group when descriptor 3 ends. That
+// happens however the benchmark dies.
+const watched = `(read _ <&3; kill -9 0) >&- 2>&- & sh -c "$1"`
+
+var printedRate = regexp.MustCompile(`(\d[\d,]*(?:\.\d+)?(?:e\+?\d+)?) *ops/s`)
+
+// runProgram gives the last rate that a command prints. Its temporary files go to dir.
+func runProgram(ctx context.Context, command, dir string) (outcome, error) {
+	watch, alive, err := os.Pipe()
+	if err != nil {
+		return outcome{}, err
+	}
+	defer watch.Close()
+	defer alive.Close()
+	cmd := exec.CommandContext(ctx, "sh", "-c", watched, "sh", command)
+	cmd.Env, cmd.ExtraFiles, cmd.WaitDelay = append(os.Environ(), "TMPDIR="+dir), []*os.File{watch}, 5*time.Second
+	confine(cmd)
+	out, err := cmd.CombinedOutput()
+	var r outcome
+	for _, match := range printedRate.FindAllStringSubmatch(string(out), -1) {
+		if rate, err := strconv.ParseFloat(strings.ReplaceAll(match[1], ",", ""), 64); err == nil {
+			r.OpsPerSecond = rate
+		}
+	}
+	if err == nil && r.OpsPerSecond == 0 {
+		err = errors.New(`it must print a rate, such as "1234 ops/s"`)
+	}
+	if err != nil {
+		return r, fmt.Errorf("%w; its output ends with %q", err, out[max(0, len(out)-200):])
+	}
+	return r, nil
+}

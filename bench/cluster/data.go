@@ -1,0 +1,104 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"sync"
+)
+
+const (
+	valueOffsets = 1 << 18
+	fillBatch    = 128 // the most that a transaction of etcd takes
+	fillers      = 8
+)
+
+var errWrong = errors.New("wrong value")
+
+// data is the keys and values, the same in every process. A value is its key followed by random
+// bytes that depend on the key's number, so that it does not compress and can be checked whole.
+type data struct {
+	keys       []string
+	valueBytes int
+	random     []byte
+}
+
+func newData(keys, valueBytes int) *data {
+	d := &data{make([]string, keys), valueBytes, make([]byte, valueOffsets+valueBytes)}
+	for i := range d.keys {
+		d.keys[i] = keyName(i)
+	}
+	_, _ = rand.NewChaCha8([32]byte{}).Read(d.random) // never fails
+	return d
+}
+
+func (d *data) key(i int) string {
+	if i < len(d.keys) {
+		return d.keys[i]
+	}
+	return keyName(i)
+}
+
+// value overwrites buf.
+func (d *data) value(buf []byte, i int) []byte {
+	key := d.key(i)
+	return append(append(buf[:0], key...), d.random[noise(i)%valueOffsets:][:d.valueBytes-len(key)]...)
+}
+
+// read gets a key and checks its value. It overwrites buf.
+func (d *data) read(ctx context.Context, s store, buf []byte, i int, l level) error {
+	value, err := s.get(ctx, d.key(i), l)
+	if err == nil && !bytes.Equal(value, d.value(buf, i)) {
+		return fmt.Errorf("%w of %s: %.40q", errWrong, d.key(i), value)
+	}
+	return err
+}
+
+// fill stores all keys.
+func (d *data) fill(ctx context.Context, n node) error {
+	batch := max(1, min(fillBatch, 512<<10/d.valueBytes))
+	return together(fillers, func(filler int) error {
+		for from := filler * batch; from < len(d.keys); from += fillers * batch {
+			keys := d.keys[from:min(from+batch, len(d.keys))]
+			values := make([][]byte, len(keys))
+			for i := range values {
+				values[i] = d.value(nil, from+i)
+			}
+			if err := n.fill(ctx, keys, values); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// zipfian gives numbers of keys, each as often as YCSB's distribution (exponent 0.99) has it, to
+// within one entry. Drawing from a list costs callers next to nothing.
+func zipfian(keys int) []int32 {
+	sums := make([]float64, keys+1)
+	for rank := 1; rank <= keys; rank++ {
+		sums[rank] = sums[rank-1] + math.Pow(float64(rank), -0.99)
+	}
+	list := make([]int32, 0, 16*keys) // long enough to hold the rarest key
+	for i, key := range rand.New(rand.NewPCG(1, 1)).Perm(keys) {
+		for len(list) < int(sums[i+1]/sums[keys]*float64(cap(list))) {
+			list = append(list, int32(key))
+		}
+	}
+	return list
+}
+
+// together runs n calls at once and gives one of their errors.
+func together(n int, call func(i int) error) error {
+	errs := make([]error, n)
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() { errs[i] = call(i) })
+	}
+	wg.Wait()
+	return cmp.Or(errs...)
+}

@@ -1,0 +1,149 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+const (
+	probes     = 32                    // keys that each process with callers watches
+	probePause = 20 * time.Millisecond // between the puts of a probe
+	errorPause = 5 * time.Millisecond  // after a put that failed
+	maxFailure = 30 * time.Second      // from the end of the measured time until all keys must be writable
+)
+
+// An ordeal is what callers went through when a node failed.
+type ordeal struct {
+	Before, After int           // puts acknowledged between From and Fault, and from then to Until
+	Failed        int           // puts
+	Longest       time.Duration // from the first attempt at a key until a put of it was acknowledged
+	Acked, Lost   int
+}
+
+func (d *ordeal) merge(o ordeal) {
+	*d = ordeal{d.Before + o.Before, d.After + o.After, d.Failed + o.Failed, max(d.Longest, o.Longest), d.Acked + o.Acked, d.Lost + o.Lost}
+}
+
+// failure kills or freezes the first node, which leads if any does, while callers elsewhere put.
+func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, error) {
+	victim, callers := c.nodes[0], &cluster{nodes: c.nodes[1:]}
+	if c.system.dial != nil {
+		callers.nodes = c.nodes[len(c.nodes)-1:]
+	}
+	fault, before, n := time.Now().Add(lead+o.warm), o.warm*2/3, len(callers.nodes)
+	if err := callers.send(func(i int) command {
+		return command{Do: "endure", Share: share{i, n}, Callers: portion(o.callers, i, n), From: fault.Add(-before), Fault: fault, Until: fault.Add(o.time)}
+	}); err != nil {
+		return outcome{}, err
+	}
+	if err := sleepUntil(ctx, fault); err != nil {
+		return outcome{}, err
+	}
+	if err := w.fault(victim.cmd); err != nil {
+		return outcome{}, err
+	}
+	answers, err := callers.collect()
+	if err != nil {
+		return outcome{}, err
+	}
+	var sum ordeal
+	for _, a := range answers {
+		sum.merge(a.Ordeal)
+	}
+	if sum.Before == 0 {
+		return outcome{}, errors.New("no put succeeded before the fault; give a longer -warm")
+	}
+	r := outcome{OpsPerSecond: float64(sum.Before) / before.Seconds()}
+	r.note("longest unwritable, ms", sum.Longest.Seconds()*1e3)
+	r.note("rate that goes on, %", 100*float64(sum.After)/o.time.Seconds()/r.OpsPerSecond)
+	r.note("puts failed", float64(sum.Failed))
+	r.note("acknowledged", float64(sum.Acked))
+	r.note("lost", float64(sum.Lost))
+	return r, nil
+}
+
+// endure runs callers and probes through a failure, and then reads all that the callers wrote.
+func (l load) endure(ctx context.Context) (sum ordeal, err error) {
+	ordeals, acked := make([]ordeal, l.Callers+probes), make([][]int, l.Callers)
+	err = together(len(ordeals), func(i int) error {
+		keys := l.Share.split(i, len(ordeals))
+		if i >= l.Callers {
+			return l.probe(&ordeals[i], keys.Part)
+		}
+		acked[i] = l.insert(&ordeals[i], keys)
+		return nil
+	})
+	if err == nil {
+		err = together(l.Callers, func(i int) error { return l.verify(ctx, &ordeals[i], acked[i]) })
+	}
+	for _, o := range ordeals {
+		sum.merge(o)
+	}
+	return sum, err
+}
+
+// attempt puts a key that has been waiting since a time, and tells whether that was acknowledged.
+func (l load) attempt(o *ordeal, i int, since time.Time) bool {
+	err := within(context.Background(), l.deadline, func(ctx context.Context) error {
+		return l.store.put(ctx, l.key(i), l.value(nil, i), quorum)
+	})
+	if now := time.Now(); now.After(l.Fault) {
+		o.Longest = max(o.Longest, now.Sub(since))
+	}
+	if err != nil {
+		o.Failed++
+		time.Sleep(errorPause)
+	}
+	return err == nil
+}
+
+// insert puts each key once, so that no later put can hide a loss.
+func (l load) insert(o *ordeal, keys share) (acked []int) {
+	for i, now := keys.Part, time.Now(); now.Before(l.Until); i += keys.Parts {
+		ok := l.attempt(o, i, now)
+		if now = time.Now(); !ok {
+			continue
+		}
+		switch acked = append(acked, i); {
+		case now.Before(l.From):
+		case now.Before(l.Fault):
+			o.Before++
+		case now.Before(l.Until):
+			o.After++
+		}
+	}
+	return acked
+}
+
+// probe puts one key again and again, beyond Until if it is unwritable then.
+func (l load) probe(o *ordeal, i int) error {
+	for ; time.Now().Before(l.Until); time.Sleep(probePause) {
+		for since := time.Now(); !l.attempt(o, i, since); {
+			if time.Since(l.Until) > maxFailure {
+				return fmt.Errorf("a key is still unwritable %v after the fault", time.Since(l.Fault).Round(time.Second))
+			}
+		}
+	}
+	return nil
+}
+
+// verify counts the keys that are lost. A replica that is only behind has a second to catch up.
+func (l load) verify(ctx context.Context, o *ordeal, acked []int) error {
+	o.Acked = len(acked)
+	buf, began := make([]byte, l.valueBytes), time.Now()
+	for _, i := range acked {
+		if err := persist(ctx, l.deadline, func(ctx context.Context) error {
+			err := l.read(ctx, l.store, buf, i, quorum)
+			if errors.Is(err, errWrong) || err == errMissing && time.Since(began) > time.Second {
+				o.Lost++
+				return nil
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

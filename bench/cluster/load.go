@@ -1,0 +1,73 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+)
+
+// A load keeps callers busy with one operation each at a time and counts those
+// that end between From and Until.
+type load struct {
+	command
+	*data
+	store    store
+	deadline time.Duration // of each call; 0: none
+}
+
+// run returns when Until has passed and all callers have stopped. Calls that fail are counted;
+// only a wrong value is an error.
+func (l load) run() (sum tally, err error) {
+	draw := func() int { return rand.IntN(len(l.keys)) }
+	if l.Mix.Zipf && l.Callers > 0 {
+		list := zipfian(len(l.keys))
+		draw = func() int { return int(list[rand.IntN(len(list))]) }
+	}
+	tallies := make([]tally, l.Callers)
+	err = together(l.Callers, func(i int) error { return l.call(&tallies[i], draw) })
+	for i := range tallies {
+		sum.merge(&tallies[i])
+	}
+	return sum, err
+}
+
+// call is one caller.
+func (l load) call(t *tally, draw func() int) error {
+	buf := make([]byte, l.valueBytes)
+	op := func(ctx context.Context) error {
+		i := draw()
+		if rand.IntN(100) < l.Mix.Gets {
+			return l.read(ctx, l.store, buf, i, l.Mix.Level)
+		}
+		return l.store.put(ctx, l.key(i), l.value(buf, i), l.Mix.Level)
+	}
+	// Times count from start, since time.Since reads one clock where time.Now reads two.
+	start := time.Now()
+	from, until := l.From.Sub(start), l.Until.Sub(start)
+	var began, every time.Duration
+	if l.Rate > 0 { // then the latency counts from when the operation was due
+		every = time.Duration(float64(l.Callers) / l.Rate * float64(time.Second))
+		began = rand.N(every)
+	}
+	for began < until {
+		if every > 0 {
+			time.Sleep(began - time.Since(start))
+		}
+		err := within(context.Background(), l.deadline, op)
+		ended := time.Since(start)
+		switch {
+		case errors.Is(err, errWrong):
+			return err
+		case ended < from || ended >= until:
+		case err != nil:
+			t.fail(err)
+		default:
+			t.add(ended - began)
+		}
+		if began += every; every == 0 {
+			began = ended
+		}
+	}
+	return nil
+}

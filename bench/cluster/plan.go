@@ -1,0 +1,113 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+)
+
+// A turn is the cells that one cluster, or one program, runs one after the other.
+type turn struct {
+	system    string
+	command   string // of a program
+	workloads []workload
+}
+
+// plan gives the turns of a round. Those that are compared with each other form a group.
+func plan(o options) (groups [][]turn, err error) {
+	s, ok := suites[o.suite]
+	switch {
+	case !ok:
+		return nil, fmt.Errorf("no suite %q; there are %s", o.suite, suiteNames)
+	case o.valueBytes < 16 || min(o.nodes, o.callers, o.keys, o.rounds) < 1 || min(o.time, o.every, o.patience) <= 0 || o.warm < 0:
+		return nil, errors.New("-value is at least 16, -warm at least 0, and -nodes, -callers, -keys, -rounds, -time, -every and -patience are above 0")
+	case o.suite == "failure" && (o.nodes < 3 || o.deadline <= 0):
+		return nil, errors.New("a failure takes 3 nodes or more, and a -deadline")
+	}
+	if err := s.checkNames(o); err != nil {
+		return nil, err
+	}
+	var last workload
+	for _, w := range s.workloads {
+		if o.workloads != "" && !slices.Contains(list(o.workloads), w.name) {
+			continue
+		}
+		if !last.shares(w) {
+			groups = append(groups, nil)
+		}
+		turns := groups[len(groups)-1]
+		for _, name := range s.systemsOf(o, w) {
+			if i := slices.IndexFunc(turns, func(t turn) bool { return t.system == name }); i >= 0 {
+				turns[i].workloads = append(turns[i].workloads, w)
+			} else {
+				turns = append(turns, turn{name, "", []workload{w}})
+			}
+		}
+		for _, p := range o.beside {
+			if p.workload == w.name {
+				turns = append(turns, turn{p.name, p.command, []workload{w}})
+			}
+		}
+		groups[len(groups)-1], last = turns, w
+	}
+	if len(slices.Concat(groups...)) == 0 {
+		return nil, errors.New("none of these systems runs any of these workloads")
+	}
+	return groups, nil
+}
+
+func (s suite) checkNames(o options) error {
+	for _, name := range list(o.systems) {
+		if _, ok := systems[name]; !ok && name != "default" {
+			return fmt.Errorf("no system %q; there are %s (etcd, NATS and raft need a build with -tags peers)", name, systemNames())
+		}
+	}
+	names := list(o.workloads)
+	for _, p := range o.beside {
+		names = append(names, p.workload)
+	}
+	for _, name := range names {
+		if known := s.workloadNames(); !slices.Contains(known, name) {
+			return fmt.Errorf("no workload %q in the suite %s; there are %s", name, o.suite, strings.Join(known, ", "))
+		}
+	}
+	return nil
+}
+
+func (s suite) workloadNames() (names []string) {
+	for _, w := range s.workloads {
+		names = append(names, w.name)
+	}
+	return names
+}
+
+// systemsOf gives the systems that run a workload, and tells of those that cannot.
+func (s suite) systemsOf(o options, w workload) (able []string) {
+	names := list(o.systems)
+	if i := slices.Index(names, "default"); i >= 0 {
+		usual := slices.Clone(s.systems)
+		for _, g := range s.goals {
+			if g.workload == w.name {
+				usual = append(usual, g.ours, g.peer)
+			}
+		}
+		names = slices.Replace(names, i, i+1, usual...)
+	}
+	for i, name := range names {
+		switch sys, built := systems[name]; {
+		case slices.Contains(names[:i], name):
+		case !built:
+			fmt.Fprintf(os.Stderr, "%s is left out of %s: build with -tags peers\n", name, w.name)
+		case w.unsynced && sys.alwaysSyncs:
+			fmt.Fprintf(os.Stderr, "%s is left out of %s: it has no sync interval\n", name, w.name)
+		default:
+			able = append(able, name)
+		}
+	}
+	return able
+}
+
+// list splits a flag at its commas.
+func list(text string) []string { return strings.Fields(strings.ReplaceAll(text, ",", " ")) }

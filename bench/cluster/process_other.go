@@ -1,0 +1,17 @@
+//go:build !unix
+
+package main
+
+import (
+	"errors"
+	"os/exec"
+	"time"
+)
+
+// cpuTime is not measured on this system.
+func cpuTime() time.Duration { return 0 }
+
+// confine does nothing: there are no process groups.
+func confine(*exec.Cmd) {}
+
+func freeze(*exec.Cmd) error { return errors.New("only on Unix can a process be frozen") }

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// An outcome is what was measured in a cell, over all processes. Per-operation figures
+// divide by the operations of all callers; 0 also stands for a figure that was not taken.
+type outcome struct {
+	Seconds      float64 `json:"seconds,omitzero"`
+	Ops          uint64  `json:"ops,omitzero"`
+	Errors       uint64  `json:"errors,omitzero"`
+	OpsPerSecond float64 `json:"ops_per_second,omitzero"`
+	P50          float64 `json:"p50_us,omitzero"`
+	P99          float64 `json:"p99_us,omitzero"`
+	CPU          float64 `json:"cpu_us_per_op,omitzero"`
+	Allocs       float64 `json:"allocs_per_op,omitzero"`
+	SocketWrites float64 `json:"socket_writes_per_op,omitzero"`
+	LogWrites    float64 `json:"log_writes_per_op,omitzero"`
+	LogSyncs     float64 `json:"log_syncs_per_op,omitzero"`
+	Syscalls     float64 `json:"syscalls_per_op,omitzero"`
+	Peak         float64 `json:"peak_resident_mb,omitzero"` // sum of the nodes' peaks
+	AnError      string  `json:"an_error,omitzero"`
+	Figures      figures `json:"figures,omitzero"` // of a failure or a burst
+}
+
+func (r *outcome) note(name string, value float64) {
+	r.Figures = append(r.Figures, figure{Name: name, Value: value})
+}
+
+func (r *outcome) nothingDone() error {
+	return fmt.Errorf("no call succeeded in the measured time, and %d failed %s", r.Errors, r.AnError)
+}
+
+// steady drives one workload in all processes over the same stretch of time.
+func (c *cluster) steady(ctx context.Context, o options, w workload) (outcome, error) {
+	from := time.Now().Add(lead + o.warm)
+	if err := c.send(c.spread(o, command{Do: "run", Mix: w.mix, From: from, Until: from.Add(o.time)}, w.name)); err != nil {
+		return outcome{}, err
+	}
+	var syscalls float64
+	if o.perf && c.system.ours && sleepUntil(ctx, from) == nil {
+		syscalls = c.countSyscalls(ctx, o.time)
+	}
+	answers, err := c.collect()
+	r := summarize(o.time, answers)
+	if err == nil && r.Ops == 0 {
+		err = r.nothingDone()
+	}
+	r.Syscalls = syscalls / float64(max(r.Ops, 1))
+	return r, err
+}
+
+// summarize adds up what the nodes measured.
+func summarize(d time.Duration, answers []answer) outcome {
+	var all tally
+	var sum counters
+	var peak int64
+	for _, a := range answers {
+		all.merge(&a.Tally)
+		peak += a.Peak
+		sum.CPU += a.After.CPU - a.Before.CPU
+		sum.Mallocs += a.After.Mallocs - a.Before.Mallocs
+		sum.SocketWrites += a.After.SocketWrites - a.Before.SocketWrites
+		sum.LogWrites += a.After.LogWrites - a.Before.LogWrites
+		sum.LogSyncs += a.After.LogSyncs - a.Before.LogSyncs
+	}
+	ops := float64(max(all.count(), 1))
+	return outcome{
+		Seconds: d.Seconds(), Ops: all.count(), Errors: all.Errors, AnError: all.AnError,
+		OpsPerSecond: float64(all.count()) / d.Seconds(),
+		P50:          float64(all.quantile(0.50)) / 1e3,
+		P99:          float64(all.quantile(0.99)) / 1e3,
+		CPU:          float64(sum.CPU) / 1e3 / ops,
+		Allocs:       float64(sum.Mallocs) / ops,
+		SocketWrites: float64(sum.SocketWrites) / ops,
+		LogWrites:    float64(sum.LogWrites) / ops,
+		LogSyncs:     float64(sum.LogSyncs) / ops,
+		Peak:         float64(peak) / 1e6,
+	}
+}
+
+// countSyscalls counts the system calls of all nodes with perf. It gives 0
+// where perf is missing or may not.
+func (c *cluster) countSyscalls(ctx context.Context, d time.Duration) float64 {
+	var pids []string
+	for _, p := range c.nodes {
+		pids = append(pids, strconv.Itoa(p.cmd.Process.Pid))
+	}
+	cmd := exec.CommandContext(ctx, "perf", "stat", "-x", ",", "-e", "raw_syscalls:sys_enter", "-p", strings.Join(pids, ","),
+		"sleep", strconv.FormatFloat(d.Seconds(), 'f', 3, 64))
+	confine(cmd)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return 0
+	}
+	first, _, _ := strings.Cut(string(out), ",")
+	n, err := strconv.ParseFloat(first, 64)
+	if err != nil {
+		return 0
+	}
+	return n
+}

@@ -1,0 +1,84 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// A system is a kind of cluster and the way in which callers reach it.
+type system struct {
+	open func(nodeConfig) (node, error)
+	// dial connects callers that have a process of their own. Without it they are in the nodes.
+	dial        func(context.Context, nodeConfig) (store, error)
+	nodes       int  // 0: as -nodes says
+	ours        bool // the nodes are kvstore's
+	atLeader    bool // all callers are in the leader's process
+	alwaysSyncs bool // it has no sync interval
+}
+
+// systems gets its entries from the file of each system. Those that take minutes to compile
+// are behind the build tag "peers".
+var systems = map[string]system{}
+
+// A level is how many copies take part in a call. Each system gives the nearest that it has.
+type level bool
+
+const quorum, one level = false, true
+
+// A store is what callers call.
+type store interface {
+	// put may not keep value.
+	put(ctx context.Context, key string, value []byte, l level) error
+	// get gives errMissing for a key without a value.
+	get(ctx context.Context, key string, l level) ([]byte, error)
+}
+
+// A node is a member of a cluster, seen from its own process.
+type node interface {
+	store
+	// ready is called on all nodes at once when all are open, and before any other method.
+	ready(context.Context) error
+	leads() bool
+	// fill stores up to fillBatch values in the quickest way.
+	fill(ctx context.Context, keys []string, values [][]byte) error
+}
+
+var errMissing = errors.New("the key has no value")
+
+// missingIf replaces a system's own error for a key without a value.
+func missingIf(err, notFound error) error {
+	if errors.Is(err, notFound) {
+		return errMissing
+	}
+	return err
+}
+
+func systemNames() string { return strings.Join(slices.Sorted(maps.Keys(systems)), ", ") }
+
+// persist repeats a call, with so much time for each attempt, until it succeeds or ctx ends.
+func persist(ctx context.Context, attempt time.Duration, call func(context.Context) error) error {
+	for ; ; time.Sleep(poll) {
+		err := within(ctx, attempt, call)
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("gave up: %w", err)
+		}
+	}
+}
+
+// within gives a call a deadline, unless d is 0.
+func within(ctx context.Context, d time.Duration, call func(context.Context) error) error {
+	if d > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, d)
+		defer cancel()
+	}
+	return call(ctx)
+}

@@ -1,0 +1,79 @@
+package main
+
+import (
+	"context"
+
+	"example.com/kvstore"
+)
+
+func init() {
+	systems["kvstore"] = system{open: openKV(nil), ours: true}
+}
+
+// A kvStore calls an embedded node or a client.
+type kvStore struct{ kv kvstore.KV }
+
+// A list of options that is made in a call through an interface would be allocated each time.
+var (
+	putQuorum, putOne = []kvstore.PutOption{kvstore.Quorum}, []kvstore.PutOption{kvstore.One}
+	getQuorum, getOne = []kvstore.GetOption{kvstore.Quorum}, []kvstore.GetOption{kvstore.One}
+)
+
+func (s kvStore) put(ctx context.Context, key string, value []byte, l level) error {
+	opts := putQuorum
+	if l == one {
+		opts = putOne
+	}
+	_, err := s.kv.Put(ctx, key, value, opts...)
+	return err
+}
+
+func (s kvStore) get(ctx context.Context, key string, l level) ([]byte, error) {
+	opts := getQuorum
+	if l == one {
+		opts = getOne
+	}
+	item, err := s.kv.Get(ctx, key, opts...)
+	return item.Value, missingIf(err, kvstore.ErrNotFound)
+}
+
+type kvNode struct {
+	kvStore
+	db *kvstore.DB
+}
+
+// openKV gives the function that opens a node. Unless it is nil, listen puts a gateway before it.
+func openKV(listen func(addr string, db *kvstore.DB) error) func(nodeConfig) (node, error) {
+	return func(c nodeConfig) (node, error) {
+		o := &kvstore.Options{NodeID: c.ID, Listen: c.Listen, Seeds: c.Seeds, Expect: len(c.Seeds)}
+		if c.Every > 0 {
+			o.Sync = kvstore.SyncEvery(c.Every)
+		}
+		db, err := kvstore.Open(c.Dir, o)
+		if err == nil && listen != nil {
+			err = listen(c.front(), db)
+		}
+		return kvNode{kvStore{db}, db}, err
+	}
+}
+
+// ready also waits until this node sees the others up.
+func (n kvNode) ready(ctx context.Context) error {
+	if err := n.db.Ready(ctx); err != nil {
+		return err
+	}
+	return retry(ctx, func() error {
+		_, err := n.db.Put(ctx, "ready", nil, kvstore.All)
+		return err
+	})
+}
+
+func (kvNode) leads() bool { return false }
+
+func (n kvNode) fill(ctx context.Context, keys []string, values [][]byte) error {
+	var b kvstore.Batch
+	for i, key := range keys {
+		b.Put(key, values[i])
+	}
+	return retry(ctx, func() error { return n.db.Apply(ctx, &b, kvstore.All) })
+}

@@ -1,0 +1,156 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os/exec"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/logging"
+	"github.com/redis/go-redis/v9/maintnotifications"
+)
+
+func init() {
+	systems["redis"] = system{open: openRedis, dial: dialRedis(true), nodes: 2 * redisMasters}
+	systems["redis-nowait"] = system{open: openRedis, dial: dialRedis(false), nodes: 2 * redisMasters}
+}
+
+const redisMasters, redisSlots = 3, 16384
+
+type redisStore struct {
+	cluster *redis.ClusterClient
+	wait    bool // for the replica, in each put
+}
+
+// dialRedis gives the function that connects callers. Only synced puts ever wait.
+func dialRedis(wait bool) func(context.Context, nodeConfig) (store, error) {
+	return func(ctx context.Context, c nodeConfig) (store, error) {
+		s := redisStore{redis.NewClusterClient(redisOptions(c)), wait && c.Every == 0}
+		return s, s.cluster.Ping(ctx).Err()
+	}
+}
+
+func redisOptions(c nodeConfig) *redis.ClusterOptions {
+	logging.Disable()
+	return &redis.ClusterOptions{Addrs: c.Fronts, PoolSize: c.Callers + probes, ContextTimeoutEnabled: true, ReadTimeout: c.Deadline,
+		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}}
+}
+
+func (s redisStore) put(ctx context.Context, key string, value []byte, _ level) (err error) {
+	if s.wait {
+		err = s.setAndWait(ctx, key, value)
+	} else {
+		err = s.cluster.Set(ctx, key, value, 0).Err()
+	}
+	if err != nil {
+		s.cluster.ReloadState(ctx) // a dead master sends no MOVED
+	}
+	return err
+}
+
+// setAndWait takes one round trip on one connection: WAIT knows only of that connection's writes.
+func (s redisStore) setAndWait(ctx context.Context, key string, value []byte) error {
+	master, err := s.cluster.MasterForKey(ctx, key)
+	if err != nil {
+		return err
+	}
+	p := master.Pipeline()
+	p.Set(ctx, key, value, 0)
+	p.Do(ctx, "WAIT", 1, 0) // without a timeout it answers only when the replica has
+	_, err = p.Exec(ctx)
+	return err
+}
+
+func (s redisStore) get(ctx context.Context, key string, _ level) ([]byte, error) {
+	value, err := s.cluster.Get(ctx, key).Bytes()
+	return value, missingIf(err, redis.Nil)
+}
+
+// A redisNode looks after one redis-server. The first nodes are masters, the rest their replicas.
+type redisNode struct {
+	redisStore
+	config nodeConfig
+	server *exec.Cmd
+	own    *redis.Client
+}
+
+func openRedis(c nodeConfig) (node, error) {
+	fsync := map[time.Duration]string{0: "always", time.Second: "everysec"}[c.Every]
+	if fsync == "" {
+		return nil, errors.New("redis-server has no other sync interval than -every 1s")
+	}
+	host, port, bus := redisAddress(c, c.index())
+	server := exec.Command("redis-server", "--bind", host, "--port", port, "--dir", c.Dir,
+		"--appendonly", "yes", "--appendfsync", fsync, "--save", "", "--repl-diskless-sync-delay", "0",
+		"--cluster-enabled", "yes", "--cluster-port", bus, "--cluster-node-timeout", "5000", "--cluster-require-full-coverage", "no")
+	dieWithParent(server)
+	if err := server.Start(); err != nil {
+		return nil, fmt.Errorf("%w; install Redis 7 or later", err)
+	}
+	return &redisNode{redisStore{cluster: redis.NewClusterClient(redisOptions(c))}, c, server, redis.NewClient(&redis.Options{Addr: c.front()})}, nil
+}
+
+func redisAddress(c nodeConfig, i int) (host, port, bus string) {
+	host, port, _ = net.SplitHostPort(c.Fronts[i]) // both come from a listener
+	_, bus, _ = net.SplitHostPort(c.Seeds[i])
+	return host, port, bus
+}
+
+// ready does this node's part of "redis-cli --cluster create".
+func (n *redisNode) ready(ctx context.Context) (err error) {
+	// ask repeats a command until its answer holds a text so many times.
+	ask := func(to *redis.Client, want string, times int, command ...any) (got string) {
+		if err == nil {
+			err = persist(ctx, 0, func(ctx context.Context) (err error) {
+				if got, err = to.Do(ctx, command...).Text(); err == nil && strings.Count(got, want) < times {
+					err = fmt.Errorf("%v gives %q", command, got)
+				}
+				return err
+			})
+		}
+		return got
+	}
+	for i := range n.config.Fronts {
+		host, port, bus := redisAddress(n.config, i)
+		ask(n.own, "OK", 1, "CLUSTER", "MEET", host, port, bus)
+	}
+	if i := n.config.index(); n.leads() {
+		ask(n.own, "OK", 1, "CLUSTER", "ADDSLOTSRANGE", i*redisSlots/redisMasters, (i+1)*redisSlots/redisMasters-1)
+		ask(n.own, "state=online", 1, "INFO", "replication")
+	} else {
+		master := redis.NewClient(&redis.Options{Addr: n.config.Fronts[i-redisMasters]})
+		defer master.Close()
+		ask(n.own, "OK", 1, "CLUSTER", "REPLICATE", ask(master, "", 0, "CLUSTER", "MYID"))
+		ask(n.own, "master_link_status:up", 1, "INFO", "replication")
+	}
+	ask(n.own, "slave", redisMasters, "CLUSTER", "NODES")
+	ask(n.own, fmt.Sprint("cluster_slots_ok:", redisSlots), 1, "CLUSTER", "INFO")
+	ask(n.own, "cluster_state:ok", 1, "CLUSTER", "INFO")
+	return err
+}
+
+func (n *redisNode) leads() bool { return n.config.index() < redisMasters }
+
+func (n *redisNode) fill(ctx context.Context, keys []string, values [][]byte) error {
+	p := n.cluster.Pipeline()
+	for i, key := range keys {
+		p.Set(ctx, key, values[i], 0)
+	}
+	_, err := p.Exec(ctx)
+	return err
+}
+
+// cpuTime is that of the server and of the children that rewrite its log.
+func (n *redisNode) cpuTime(ctx context.Context) (sum time.Duration, err error) {
+	info, err := n.own.InfoMap(ctx, "cpu").Result()
+	for _, name := range []string{"sys", "user", "sys_children", "user_children"} {
+		seconds, errParse := strconv.ParseFloat(info["CPU"]["used_cpu_"+name], 64)
+		sum, err = sum+time.Duration(seconds*1e9), errors.Join(err, errParse)
+	}
+	return sum, err
+}
