@@ -157,7 +157,7 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 	call, _ := CallOf(opts) // only a TTL can be wrong
 	return func(yield func(Item, error) bool) {
 		for scan := db.coord.NewScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), call.Prefix, string(call.Cursor)); ; {
-			watch := db.timed(callScan, levelIn(opts, Default))
+			watch := db.timed(callScan, call.Level)
 			items, more, err := db.page(ctx, scan)
 			watch.stop()
 			for _, it := range items {

@@ -1,0 +1,83 @@
+# Alert rules for Prometheus. They expect one job for each cluster; see docs/monitoring.md.
+groups:
+  - name: kvstore
+    rules:
+      - alert: KvstoreNodeDown
+        expr: up == 0 and on (job, instance) max_over_time(kvstore_ready[1d])
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: "Start the node, or check the token that Prometheus sends."
+
+      - alert: KvstoreNodeNotReady
+        expr: kvstore_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          description: "Its /readyz says why."
+
+      - alert: KvstoreMemberDead
+        expr: max by (job) (kvstore_members{state=~"dead|unknown"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member of {{ $labels.job }} is dead"
+          description: "/status names it. Start it or remove it; tombstones pile up meanwhile."
+
+      - alert: KvstoreQuorumAtRisk
+        expr: max by (job) (kvstore_at_risk_partitions) > 0 and max by (job) (kvstore_replicas) > 2 and max by (job) (sum without (state) (kvstore_members)) > 2
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "One more failure makes keys of {{ $labels.job }} unavailable"
+          description: "Stop no node. /status shows which member is away or lacks data."
+
+      - alert: KvstoreReadsFailing
+        expr: rate(kvstore_read_failures_total[5m]) / rate(kvstore_reads_total[5m]) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Over 1 % of the reads at {{ $labels.instance }} fail"
+          description: "The callers' errors name the replicas at fault."
+
+      - alert: KvstoreWritesFailing
+        expr: rate(kvstore_write_failures_total[5m]) / rate(kvstore_writes_total[5m]) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Over 1 % of the writes at {{ $labels.instance }} fail"
+          description: "Look for dead members and full volumes."
+
+      - alert: KvstoreCallsSlow
+        expr: histogram_quantile(0.99, sum by (job, instance, call, le) (rate(kvstore_call_duration_seconds_bucket{call=~"get|put|delete"}[5m]))) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Over 1 % of the {{ $labels.call }} calls at {{ $labels.instance }} take more than 250 ms"
+          description: "Look for a slow disk, or add nodes."
+
+      - alert: KvstoreDataDamaged
+        expr: increase(kvstore_damages_total[1h]) > 0 or kvstore_incomplete_partitions > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost data"
+          description: "It heals from the other owners if they are up. Check its disk."
+
+      - alert: KvstoreLogStalling
+        expr: rate(kvstore_log_stall_seconds_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not keep up with writes"
+          description: "Use a faster disk, or add nodes."
+
+      - alert: KvstoreChangeWaiting
+        expr: max by (job) (kvstore_change_waiting) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A change of the members of {{ $labels.job }} is held up"
+          description: "Change.Waiting in /status says what helps."

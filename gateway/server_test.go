@@ -1,0 +1,159 @@
+package gateway
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"io"
+	"iter"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+)
+
+func serve(t *testing.T, kv kvstore.KV, o *Options) *Server {
+	s, err := Listen("127.0.0.1:0", kv, o)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.Close()) })
+	return s
+}
+
+// begin sends a request's first line and Host on a new connection, and then rest.
+func begin(t *testing.T, s *Server, request, rest string) net.Conn {
+	c, err := net.Dial("tcp", s.Addr())
+	require.NoError(t, err)
+	t.Cleanup(func() { c.Close() })
+	require.NoError(t, c.SetDeadline(time.Now().Add(time.Minute)))
+	io.WriteString(c, request+" HTTP/1.1\r\nHost: localhost\r\n"+rest) // the server may hang up first
+	return c
+}
+
+// statusOn is the status of the next answer, or 0 if none comes.
+func statusOn(c net.Conn) int {
+	res, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil {
+		return 0
+	}
+	return res.StatusCode
+}
+
+func eventually(t *testing.T, condition func() bool) {
+	t.Helper()
+	require.Eventually(t, condition, time.Minute, time.Millisecond)
+}
+
+// A scanner is a store whose scan is a given one.
+type scanner struct {
+	kvstore.KV
+	items iter.Seq2[kvstore.Item, error]
+}
+
+func (s scanner) Scan(context.Context, ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+	return s.items
+}
+
+func TestListeningBeyondLoopback(t *testing.T) {
+	withTLS := func(auth tls.ClientAuthType, cas *x509.CertPool) *Options {
+		return &Options{TLS: &tls.Config{Certificates: []tls.Certificate{{}}, ClientAuth: auth, ClientCAs: cas}}
+	}
+	for o, allowed := range map[*Options]bool{
+		{}: false, {Token: "secret"}: true, {Authenticated: true}: true,
+		withTLS(tls.RequireAnyClientCert, x509.NewCertPool()):       false,
+		withTLS(tls.RequireAndVerifyClientCert, nil):                false,
+		withTLS(tls.RequireAndVerifyClientCert, x509.NewCertPool()): true,
+	} {
+		require.Equal(t, allowed, o.checkListening(&net.TCPAddr{}) == nil, "%+v", o)
+	}
+	_, err := Listen("127.0.0.1:0", nil, &Options{TLS: &tls.Config{}})
+	require.ErrorIs(t, err, kvstore.ErrInvalid)
+	_, err = Listen(serve(t, nil, nil).Addr(), nil, nil)
+	require.ErrorIs(t, err, kvstore.ErrListen)
+}
+
+func TestTLS(t *testing.T) {
+	certified := httptest.NewTLSServer(nil)
+	defer certified.Close()
+	res, err := certified.Client().Head("https://" + serve(t, open(t, nil), &Options{TLS: certified.TLS}).Addr() + "/kv/k")
+	require.NoError(t, err)
+	require.Equal(t, 404, res.StatusCode)
+}
+
+func TestSizes(t *testing.T) {
+	s := serve(t, open(t, nil), &Options{MaxBodyBytes: 3})
+	for rest, status := range map[string]int{
+		"Content-Length: 3\r\n\r\nabc":                             204,
+		"Content-Length: 999999999999\r\n\r\n":                     413,
+		"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n":  204,
+		"Transfer-Encoding: chunked\r\n\r\n4\r\nabcd\r\n0\r\n\r\n": 413,
+		"Long: " + strings.Repeat("x", maxHeaderBytes+8<<10):       431,
+	} {
+		require.Equal(t, status, statusOn(begin(t, s, "PUT /kv/k", rest)), "%.60s", rest)
+	}
+	cut := begin(t, s, "PUT /kv/k", "Content-Length: 3\r\n\r\nab")
+	require.NoError(t, cut.(*net.TCPConn).CloseWrite())
+	require.Equal(t, 400, statusOn(cut))
+}
+
+func TestConnections(t *testing.T) {
+	s := serve(t, open(t, nil), &Options{MaxConnections: 1})
+	first := begin(t, s, "GET /kv/k", "\r\n")
+	require.Equal(t, 404, statusOn(first))
+	require.Zero(t, statusOn(begin(t, s, "GET /kv/k", "\r\n")))
+	first.Close()
+	eventually(t, func() bool { return s.open.Load() == 0 })
+	require.Equal(t, 404, statusOn(begin(t, s, "GET /kv/k", "\r\n")))
+}
+
+func TestSlowCallersAreDropped(t *testing.T) {
+	endless := scanner{items: func(yield func(kvstore.Item, error) bool) {
+		for yield(kvstore.Item{Key: strings.Repeat("k", 1<<16)}, nil) {
+		}
+	}}
+	h := Handler(endless, &Options{Patience: 50 * time.Millisecond})
+	s := serve(t, nil, &Options{Patience: time.Hour, Next: http.StripPrefix("/mounted", h)})
+	begin(t, s, "PUT /mounted/kv/k", "Content-Length: 2\r\n\r\na")
+	statusOn(begin(t, s, "GET /mounted/scan", "\r\n")) // now both were accepted
+	eventually(t, func() bool { return s.open.Load() == 0 })
+	require.Zero(t, h.(*handler).buffered.Load())
+}
+
+func TestBuffersAndShutdown(t *testing.T) {
+	s := serve(t, open(t, nil), &Options{MaxBufferedBytes: 1})
+	c, large := caller{t, s.http.Handler}, strings.Repeat("v", 200_000)
+	c.want(204, "PUT /kv/large", large)
+	slow := begin(t, s, "PUT /kv/slow", "Content-Length: 200001\r\n\r\n"+large)
+	eventually(t, func() bool { return c.h.(*handler).buffered.Load() > 100_000 })
+	c.want(503, "PUT /kv/large", large)
+	c.want(503, "GET /kv/large", "")
+	c.want(503, "GET /scan", "")
+	c.want(204, "PUT /kv/small", "v")
+
+	s.http.RegisterOnShutdown(func() { io.WriteString(slow, "!") })
+	require.NoError(t, s.Shutdown(t.Context()))
+	require.Equal(t, 204, statusOn(slow))
+	require.Equal(t, large+"!", c.get("/kv/slow"))
+}
+
+func TestFailedScanIsNotTakenForWhole(t *testing.T) {
+	for failure, want := range map[error]string{
+		kvstore.ErrUnavailable: `^{"key":"a".*\n{"error":"unavailable".*\n$`,
+		kvstore.ErrDataLoss:    `^{"key":"a".*\n{"key":"b".*\n{"error":"data_loss".*\n$`,
+	} {
+		s := serve(t, scanner{items: func(yield func(kvstore.Item, error) bool) {
+			_ = yield(kvstore.Item{Key: "a"}, nil) && yield(kvstore.Item{}, failure) && yield(kvstore.Item{Key: "b"}, nil)
+		}}, nil)
+		res, err := http.ReadResponse(bufio.NewReader(begin(t, s, "GET /scan", "\r\n")), nil)
+		require.NoError(t, err)
+		body, err := io.ReadAll(res.Body)
+		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+		require.Regexp(t, want, string(body))
+	}
+}
