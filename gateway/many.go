@@ -73,7 +73,7 @@ func (c *call) getMany() error {
 		return err
 	}
 	return c.stream(func() error {
-		err := c.hold(pageBytes)
+		err := c.hold(min(len(body.Keys), keysAtOnce) * (pageBytes / keysAtOnce))
 		for keys := body.Keys; err == nil && c.lines < len(keys); {
 			err = c.sendItems(convert[string](keys[c.lines:min(c.lines+keysAtOnce, len(keys))]))
 		}
