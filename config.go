@@ -122,6 +122,7 @@ func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config 
 		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum,
 		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,
 		ClusterKey: o.ClusterKey, TLS: o.TLS, Transport: o.Transport,
+		ClientToken: o.ClientToken, AdminToken: o.AdminToken, ClientCAs: o.ClientCAs,
 
 		CheckOptions: check,
 		MemberChanged: func(id, addr, before, state string) {

@@ -158,13 +158,15 @@ type QuorumError struct {
 }
 
 // Error is one line that ends with the outcome.
-func (e *QuorumError) Error() string {
-	f := coord.Failure{Op: e.Op, Key: e.Key, Level: coord.Level(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
+func (e *QuorumError) Error() string { return e.failure().Error() }
+
+func (e *QuorumError) failure() *coord.Failure {
+	f := &coord.Failure{Op: e.Op, Key: e.Key, Level: coord.Level(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
 		Kind: e.kind, Cause: e.cause, Unknown: e.outcome == Unknown}
 	for _, r := range e.Replicas {
 		f.Replicas = append(f.Replicas, coord.ReplicaError(r))
 	}
-	return f.Error()
+	return f
 }
 
 // Unwrap gives the kind of failure.
@@ -257,14 +259,8 @@ func (db *DB) outward(err error) error {
 
 // batchError is the error of a call for many keys, given that of each; nil if none failed.
 func (db *DB) batchError(keys []string, failed []error, read bool) error {
-	e := &BatchError{Of: len(keys), read: read}
 	for i, err := range failed {
-		if err != nil {
-			e.Failed = append(e.Failed, KeyError{Index: i, Key: keys[i], Err: db.outward(err)})
-		}
+		failed[i] = db.outward(err)
 	}
-	if e.Failed == nil {
-		return nil
-	}
-	return e
+	return NewBatchError(keys, failed, read)
 }

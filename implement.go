@@ -80,3 +80,34 @@ func NewItem(key string, value []byte, siblings ...Item) Item {
 // NewVersion makes the version of a fake's n-th write, which is After those of lower numbers.
 // It means nothing to a real cluster.
 func NewVersion(n uint64) Version { return Version{coord.PlainVersion(vclock.Dot{Stamp: n, Actor: 1})} }
+
+// VersionOf makes the version that has seen what the clock has. Version.Clock is the reverse.
+func VersionOf(clock vclock.Version) Version { return Version{clock} }
+
+// Clock gives the writes that v has seen. It must not be modified.
+func (v Version) Clock() vclock.Version { return v.seen }
+
+// NewQuorumError completes e with the error that it wraps, such as ErrUnavailable, and its
+// outcome. cause only adds to the text, and may be nil.
+func NewQuorumError(e QuorumError, kind, cause error, o Outcome) *QuorumError {
+	e.kind, e.cause, e.outcome = kind, cause, o
+	return &e
+}
+
+// NewConflictError makes the error of an Update that gave up at the item.
+func NewConflictError(it Item, o Outcome) *ConflictError { return &ConflictError{it, o} }
+
+// NewBatchError makes the error of a GetMany, if read is set, or else of an Apply, out of the
+// error of each key. It is nil if all those are.
+func NewBatchError(keys []string, failed []error, read bool) error {
+	e := &BatchError{Of: len(keys), read: read}
+	for i, err := range failed {
+		if err != nil {
+			e.Failed = append(e.Failed, KeyError{Index: i, Key: keys[i], Err: err})
+		}
+	}
+	if e.Failed == nil {
+		return nil
+	}
+	return e
+}

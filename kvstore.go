@@ -14,6 +14,7 @@ import (
 	"example.com/kvstore/internal/owner"
 	"example.com/kvstore/internal/repair"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/serve"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/transport"
 )
@@ -30,6 +31,7 @@ type DB struct {
 	repair  *repair.Repair
 	coord   *coord.Coordinator
 	inspect *inspect.Inspector
+	clients *serve.Server
 	closed  chan error // capacity 1; holds the result of Close from its end on
 
 	proofs    proofs
@@ -78,6 +80,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.gauges())
 	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(given, db.coord.Reads))
+	db.clients = serve.New(life, db.cluster, served{db})
 	return db.cluster.Listen()
 }
 
@@ -109,7 +112,12 @@ func (db *DB) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Close stops the node, which keeps its place in the cluster and is expected back. It
+// Addr is the address at which nodes and clients reach this one, with the port that was picked.
+// It is empty without Options.Listen.
+func (db *DB) Addr() string { return db.cluster.Addr() }
+
+// Close stops the node, which keeps its place in the cluster and is expected back. It sends
+// clients to other nodes,
 // gives connected members a second to collect their answers, waits for running calls
 // (each at most MaxRequest), syncs, and leaves no goroutine, lock or open file behind. If
 // that takes long the log says why. Calling it again returns the same error.
@@ -117,6 +125,7 @@ func (db *DB) Ready(ctx context.Context) error {
 // The function of an Update and the body of a loop over Scan may call Close, which does
 // not wait for them. A merge function and an EventListener must not.
 func (db *DB) Close() error {
+	db.await("calls of clients", db.clients.Drain)
 	if db.life.Calls.Shut() {
 		db.cluster.Goodbye()
 		db.life.Closing.Store(true)
@@ -136,6 +145,7 @@ func (db *DB) release() error {
 	db.await("a Checkpoint, a Backup or other background work", db.life.Stop)
 	err := db.cluster.Close()
 	if db.coord != nil {
+		db.clients.Close()
 		db.coord.Close()
 		defer db.repair.Close()
 	}

@@ -166,8 +166,8 @@ type Options struct {
 	// Listen address. AdminToken also lets them change the members, repair, and write
 	// checkpoints. Use long random ones, which differ from each other and from ClusterKey.
 	//
-	// With neither, and without ClientCAs, a node that listens on loopback takes every client,
-	// and any other node none. On loopback all clients are administrators unless AdminToken is set.
+	// Only a node on loopback without ClientToken, ClusterKey and TLS takes clients that have no
+	// credentials. On loopback all clients are administrators unless AdminToken is set.
 	ClientToken, AdminToken string
 	// ClientCAs are authorities whose certificates count as ClientToken. It needs TLS. Use
 	// others than those of the nodes, whose certificates make their holders members.

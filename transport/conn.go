@@ -119,7 +119,7 @@ func (c *streamConn) shake(nc net.Conn, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	id, err := handshake(sc, &c.e.cfg, dialer)
+	id, err := handshake(sc, c.e.configFor(c.host), dialer)
 	if err != nil {
 		return nil, m.refused(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 )
 
 // magic begins every hello, in all versions.
@@ -23,6 +24,8 @@ const (
 	helloFixed  = 2 + nonceBytes // flags and nonce
 
 	flagKeyed = 1
+	// flagClient says of a dialer that it is a client, of an acceptor that it knows clients.
+	flagClient = 2
 )
 
 // Verdicts, part of the protocol: append only.
@@ -31,7 +34,14 @@ const (
 	verdictBadKey       = 1
 	verdictWrongCluster = 2
 	verdictVersion      = 3
+	verdictNoClients    = 4
+	verdictBadToken     = 5
+	verdictTooMany      = 6
 )
+
+// refusals are the errors that the verdicts stand for.
+var refusals = []error{verdictOK: nil, verdictBadKey: ErrBadKey, verdictWrongCluster: ErrWrongCluster, verdictVersion: ErrVersion,
+	verdictNoClients: ErrNoClients, verdictBadToken: ErrBadToken, verdictTooMany: errTooMany}
 
 const proofBytes = 1 + sha256.Size
 
@@ -120,6 +130,9 @@ func handshake(nc net.Conn, cfg *Config, dialer bool) (Identity, error) {
 	if len(cfg.ClusterKey) > 0 {
 		mine.flags |= flagKeyed
 	}
+	if cfg.AsClient || !dialer {
+		mine.flags |= flagClient
+	}
 	sent, err := appendHello(nil, mine)
 	if err != nil {
 		return Identity{}, err
@@ -148,6 +161,14 @@ func handshake(nc net.Conn, cfg *Config, dialer bool) (Identity, error) {
 		transcript.dialer, transcript.acceptor = received, sent
 	}
 
+	switch {
+	case dialer && cfg.AsClient:
+		return theirs.identity, proveClient(nc, cfg.Token, mine, theirs, transcript)
+	case !dialer && theirs.flags&flagClient != 0:
+		return cfg.Clients.check(nc, mine, theirs, transcript)
+	case tlsState(nc).NegotiatedProtocol == clientALPN: // its certificate was not judged as a node's
+		return Identity{}, fmt.Errorf("%w: a node's hello on a client's connection", ErrCorrupt)
+	}
 	refusal := agree(mine, theirs)
 	if dialer {
 		err := sendProof(nc, refusal, transcript.proof(dialerRole))
@@ -203,15 +224,11 @@ func (p proofs) proof(role string) []byte {
 // because of err; then it gives err back.
 func sendProof(w io.Writer, err error, proof []byte) error {
 	msg := make([]byte, 1, proofBytes)
-	switch {
+	switch verdict := slices.IndexFunc(refusals, func(r error) bool { return errors.Is(err, r) }); {
 	case err == nil:
 		msg = append(msg, proof...)
-	case errors.Is(err, ErrBadKey):
-		msg[0] = verdictBadKey
-	case errors.Is(err, ErrWrongCluster):
-		msg[0] = verdictWrongCluster
-	case errors.Is(err, ErrVersion):
-		msg[0] = verdictVersion
+	case verdict > 0:
+		msg[0] = byte(verdict)
 	default:
 		return err // the stream itself is broken
 	}
@@ -231,18 +248,11 @@ func readProof(r io.Reader, want []byte) error {
 	if _, err := io.ReadFull(r, b[:]); err != nil {
 		return err
 	}
-	switch b[0] {
-	case verdictOK:
-		if !hmac.Equal(b[1:], want) {
-			return errUnproved
-		}
-		return nil
-	case verdictBadKey:
-		return ErrBadKey
-	case verdictWrongCluster:
-		return ErrWrongCluster
-	case verdictVersion:
-		return ErrVersion
+	switch {
+	case b[0] == verdictOK && !hmac.Equal(b[1:], want):
+		return errUnproved
+	case int(b[0]) < len(refusals):
+		return refusals[b[0]]
 	}
 	return fmt.Errorf("%w: verdict %d", ErrCorrupt, b[0])
 }

@@ -28,6 +28,8 @@ type Identity struct {
 	// lacks one of them is refused.
 	Features uint64
 	Boot     uint64 // random, drawn at each start of the node
+	// Role is not sent: the acceptor's handshake finds it out.
+	Role Role
 }
 
 // requiredFeatures are the bits of Identity.Features that both sides must have.

@@ -23,6 +23,12 @@ type MuxConfig struct {
 	Handle func(*Request)
 	// Seed makes the jitter of redials reproducible.
 	Seed uint64
+	// Clients, AsClient and Token are those of Config.
+	Clients  Clients
+	AsClient bool
+	Token    string
+	// Departed, if not nil, is told of the end of each accepted connection. It must not block.
+	Departed func(Conn)
 }
 
 // Mux sends calls and one-way messages to other nodes and answers theirs.
@@ -58,6 +64,7 @@ func NewMux(t Transport, cfg MuxConfig) (*Mux, error) {
 	ep, err := t.Open(Config{
 		Listen: cfg.Listen, Advertise: cfg.Advertise, Identity: cfg.Identity,
 		ClusterKey: cfg.ClusterKey, TLS: cfg.TLS, NameOf: cfg.NameOf, Refused: cfg.Refused, Limits: cfg.Limits,
+		Clients: cfg.Clients, AsClient: cfg.AsClient, Token: cfg.Token,
 		Accept: func() Handler { return &inbound{m: m} },
 	})
 	if err != nil {
@@ -113,6 +120,9 @@ func (m *Mux) arrived(c Conn) {
 }
 
 func (m *Mux) departed(c Conn) {
+	if m.cfg.Departed != nil {
+		m.cfg.Departed(c)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	i := slices.Index(m.mu.inbound, c)

@@ -267,12 +267,15 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 		return // a duplicate
 	}
 	mine := e.cfg.Identity().complete()
-	if _, err := mine.Version(theirs); err != nil {
-		refuse(err)
-		return
+	var err error
+	if dialer := &from.e.cfg; dialer.AsClient {
+		theirs = Identity{}
+		_, theirs.Role, err = e.cfg.Clients.admit(false, func(token string) bool { return token == dialer.Token })
+	} else if _, err = mine.Version(theirs); err == nil && !hmac.Equal(e.cfg.ClusterKey, dialer.ClusterKey) {
+		err = ErrBadKey
 	}
-	if !hmac.Equal(e.cfg.ClusterKey, from.e.cfg.ClusterKey) {
-		refuse(ErrBadKey)
+	if err != nil {
+		refuse(err)
 		return
 	}
 	if (e.cfg.TLS == nil) != (from.e.cfg.TLS == nil) {

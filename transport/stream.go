@@ -163,6 +163,11 @@ func (e *streamEndpoint) receive(c *streamConn, nc net.Conn) {
 		e.remove(c)
 		return
 	}
+	if c.Remote().Role != RoleNode {
+		limits := e.cfg.Limits
+		limits.QueueBytes = min(limits.queueBytes(), clientQueueBytes)
+		c.out.limits = &limits
+	}
 	c.h = e.cfg.Accept()
 	c.finish(c.serve(sc, true))
 	e.remove(c)

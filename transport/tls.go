@@ -23,6 +23,9 @@ type security struct {
 	keyed  bool        // a cluster key keeps strangers out, whatever certificates say
 	own    string      // the host that others reach this endpoint by, if it has a name
 	nameOf func(addr string) string
+
+	asClient  bool
+	clientCAs *x509.CertPool
 }
 
 // newSecurity gives nil when there is no TLS.
@@ -37,7 +40,8 @@ func newSecurity(cfg *Config) *security {
 			*pool = (*pool).Clone()
 		}
 	}
-	return &security{given: given, keyed: len(cfg.ClusterKey) > 0, own: host(cmp.Or(cfg.Advertise, cfg.Listen)), nameOf: cfg.NameOf}
+	return &security{given: given, keyed: len(cfg.ClusterKey) > 0, own: host(cmp.Or(cfg.Advertise, cfg.Listen)), nameOf: cfg.NameOf,
+		asClient: cfg.AsClient, clientCAs: cfg.Clients.CAs}
 }
 
 // judges reports whether a callback of c judges the certificates of others.
@@ -50,7 +54,9 @@ func judges(c *tls.Config) bool {
 func (s *security) harden(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	c.MinVersion = tls.VersionTLS13
-	c.NextProtos = []string{alpn}
+	if c.NextProtos = []string{alpn}; s.asClient {
+		c.NextProtos = []string{clientALPN}
+	}
 	c.SessionTicketsDisabled, c.ClientSessionCache = true, nil
 	c.ClientCAs, c.RootCAs = cmp.Or(c.ClientCAs, c.RootCAs), cmp.Or(c.RootCAs, c.ClientCAs)
 	judged := judges(c) || s.keyed
@@ -105,12 +111,12 @@ func (m *meeting) secure(ctx context.Context, nc net.Conn, addr string) (net.Con
 		}
 		tc = tls.Client(nc, c)
 	} else {
-		tc = tls.Server(nc, m.accepting(m.s.given))
+		tc = tls.Server(nc, m.s.orClients(m.accepting(m.s.given)))
 	}
 	if err := tc.HandshakeContext(ctx); err != nil {
 		return nil, m.explain(err, addr != "")
 	}
-	if p := tc.ConnectionState().NegotiatedProtocol; p != alpn {
+	if p := tc.ConnectionState().NegotiatedProtocol; p != alpn && p != clientALPN {
 		return nil, fmt.Errorf("%w: the peer offers the protocol %q; check the address", ErrTLS, p)
 	}
 	return tc, nil

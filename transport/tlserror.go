@@ -14,6 +14,9 @@ import (
 // explain says why a handshake failed: whose certificate was refused, for whom it is, and
 // what helps.
 func (m *meeting) explain(err error, dialer bool) error {
+	if m.s.asClient && strings.Contains(err.Error(), "no application protocol") {
+		return errOlder
+	}
 	if advice := m.advice(err, dialer); advice != "" {
 		return fmt.Errorf("%w: %w; %s", ErrTLS, err, advice)
 	}
@@ -88,6 +91,9 @@ func (m *meeting) adviceRefused(dialer bool) string {
 		return ours + ": " + bothUsages
 	case !inDate(leaf, now()):
 		return ours + ": renew it, or set the clock of this machine right, which says " + now().UTC().Format(time.RFC3339)
+	}
+	if m.s.asClient {
+		return ours + ": the node's Options.ClientCAs must have that authority"
 	}
 	return ours + ": the log over there says why; its TLS.RootCAs must have that authority, and its clock must be right"
 }

@@ -40,6 +40,11 @@ type Config struct {
 	// Accept gives the handler of a connection that another endpoint dialed. It
 	// may be nil when Listen is empty.
 	Accept func() Handler
+	// Clients are taken beside nodes. Conn.Remote tells them apart.
+	Clients Clients
+	// AsClient has the endpoint dial as a client, which proves Token instead of ClusterKey.
+	AsClient bool
+	Token    string
 }
 
 func (c *Config) validate() error {

@@ -87,18 +87,20 @@ var graph = map[string]edges{
 	"internal/coord":   {imports: part("crdt", "internal/cluster", "internal/hints", "internal/owner", "internal/store", "lsm")},
 	"internal/move":    {imports: part("internal/cluster", "internal/hints", "internal/store", "lsm", "topology")},
 	"internal/inspect": {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store")},
+	"internal/wire":    {imports: part("internal/coord")},
+	"internal/serve":   {imports: part("internal/cluster", "internal/coord", "internal/wire", "transport")},
 
 	// The root wires the above.
 	".": {imports: part("crdt", "gossip", "internal/cluster", "internal/coord", "internal/hints", "internal/inspect", "internal/move", "internal/owner",
-		"internal/repair", "internal/store", "lsm", "lsm/vfs", "transport")},
+		"internal/repair", "internal/serve", "internal/store", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
-	"client":       {imports: []string{".", "ring", "transport"}, tests: []string{"kvtest"}},
+	"client":       {imports: part(".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/wire", "transport"), tests: []string{"gateway", "kvtest", "lsm/vfs"}},
 	"admin":        {imports: []string{".", "internal/web"}, tests: []string{"kvtest", "lsm/vfs"}},
 	"autoscale":    {imports: []string{".", "internal/run", "ring"}, tests: []string{"internal/check", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/run", "internal/web"}, tests: []string{"admin", "client", "crdt", "kvtest"}},
 	"internal/web": {},
-	"kvtest":       {imports: []string{".", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/check"}, modules: []string{porcupine}},
+	"kvtest":       {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/check"}, modules: []string{porcupine}},
 	"cmd/...":      {imports: []string{".", "admin", "client", "gateway", "lsm", "ring"}},
 	"examples/...": {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "ring"}},
 

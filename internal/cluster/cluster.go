@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,9 @@ import (
 
 // leaveTime bounds how long Close waits for the other members to hang up.
 const leaveTime = time.Second
+
+// FrameBytes is the largest message to or from a node.
+const FrameBytes = store.MaxRecordBytes + 2*store.MaxKeyBytes
 
 // A Config has the options that concern the cluster. Fields without a comment are those
 // of kvstore.Options.
@@ -28,6 +32,8 @@ type Config struct {
 	GossipInterval, SuspectAfter time.Duration
 	ClusterKey                   []byte
 	TLS                          *tls.Config
+	ClientToken, AdminToken      string
+	ClientCAs                    *x509.CertPool
 	Transport                    transport.Transport
 
 	// CheckOptions fails if the options contradict how the cluster was formed.
@@ -50,6 +56,7 @@ type Cluster struct {
 	cfg      Config
 	mux      *transport.Mux     // nil without a listener
 	handlers [256]func(Request) // by operation
+	clients  ClientServer
 	members  *members
 	clocks   clocks
 
@@ -105,9 +112,10 @@ func (c *Cluster) openMux() (err error) {
 	c.mux, err = transport.NewMux(t, transport.MuxConfig{
 		Listen: c.cfg.Listen, Advertise: c.cfg.Advertise, ClusterKey: c.cfg.ClusterKey, TLS: c.cfg.TLS,
 		Identity: c.identity, Handle: c.dispatch, Refused: m.rejected.note, Seed: c.seed(),
+		Clients: c.cfg.admission(), Departed: c.clients.Departed,
 		NameOf: func(addr string) string { return m.seeds.nameOf(addr) },
 		Limits: transport.Limits{
-			FrameBytes: store.MaxRecordBytes + 2*store.MaxKeyBytes,
+			FrameBytes: FrameBytes,
 			QueueBytes: int(max(c.cfg.MemoryBytes/64, 2*store.MaxValueBytes)),
 		},
 	})

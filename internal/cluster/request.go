@@ -39,6 +39,10 @@ func (c *Cluster) dispatch(r *transport.Request) {
 		r.Fail(uint8(replica.NotReady), "not in service")
 		return
 	}
+	if r.From.Role != transport.RoleNode {
+		c.clients.Handle(r)
+		return
+	}
 	switch serve, holder := c.handlers[r.Op], c.holderOf(r); {
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)

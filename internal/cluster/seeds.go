@@ -137,7 +137,7 @@ func (n *seedName) look(ctx context.Context, log *slog.Logger) (news bool) {
 	n.mu.Lock()
 	n.mu.began = run.Now()
 	n.mu.Unlock()
-	found, err := lookup(ctx, n.seed)
+	found, err := LookupSeed(ctx, n.seed)
 	switch {
 	case len(found) > 0: // some records may have been wrong
 		err = nil
@@ -175,8 +175,8 @@ func (n *seedName) trouble() error {
 	return nil
 }
 
-// lookup gives the addresses behind a seed with a scheme.
-func lookup(ctx context.Context, seed string) ([]string, error) {
+// LookupSeed gives the addresses behind a seed with a scheme.
+func LookupSeed(ctx context.Context, seed string) ([]string, error) {
 	scheme, name, _ := strings.Cut(seed, "://")
 	var out []string
 	if scheme == "srv" {

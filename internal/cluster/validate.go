@@ -15,7 +15,7 @@ import (
 
 // Validate refuses addresses and protection that cannot work.
 func (c *Config) Validate() error {
-	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised(), c.validateExpect())
+	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised(), c.validateExpect(), c.validateClients())
 }
 
 // validateExpect refuses an Expect that could form two clusters, or none. What names stand
@@ -48,7 +48,7 @@ func (c *Config) validateAddresses() error {
 		if c.Transport != nil && !strings.Contains(s, "://") {
 			continue // an address in the words of that transport
 		}
-		if err := validateSeed(s); err != nil {
+		if err := ValidateSeed(s); err != nil {
 			return errs.Invalidf("Options.Seeds: %v", err)
 		}
 	}
@@ -106,8 +106,8 @@ func validateAddr(addr string) error {
 	return fmt.Errorf("%q is not host:port, with a port from 0 to 65535", addr)
 }
 
-// validateSeed refuses what can never be an address.
-func validateSeed(seed string) error {
+// ValidateSeed refuses what can never be an address.
+func ValidateSeed(seed string) error {
 	scheme, name, ok := strings.Cut(seed, "://")
 	if !ok {
 		scheme, name = "", seed

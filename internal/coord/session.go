@@ -20,7 +20,8 @@ type sessionKey struct{}
 
 // A session remembers, for each key, what its calls have seen and a read must cover.
 type session struct {
-	mu struct {
+	limit int // of keys
+	mu    struct {
 		sync.Mutex
 		seen map[string]*seenKey
 	}
@@ -35,7 +36,7 @@ type seenKey struct {
 
 // WithSession gives a context that carries a new session.
 func WithSession(ctx context.Context) context.Context {
-	s := &session{}
+	s := &session{limit: sessionKeys}
 	s.mu.seen = map[string]*seenKey{}
 	return context.WithValue(ctx, sessionKey{}, s)
 }
@@ -81,19 +82,25 @@ func (s *session) note(key string, v vclock.Version) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.mu.seen[key]
+	k := s.enterLocked(key)
 	if k == nil {
-		if len(s.mu.seen) == sessionKeys {
-			return
-		}
-		k = &seenKey{}
-		s.mu.seen[key] = k
+		return
 	}
 	k.past = k.past.Join(v.Past)
-	if !v.Own.IsZero() && !k.past.Contains(v.Own) {
+	if !v.Own.IsZero() && !slices.Contains(k.own, v.Own) {
 		k.own = append(k.own, v.Own)
 	}
 	k.own = slices.DeleteFunc(k.own, k.past.Contains)
+}
+
+// enterLocked gives the key's entry, a new one if need be, or nil if there is no room.
+func (s *session) enterLocked(key string) *seenKey {
+	k := s.mu.seen[key]
+	if k == nil && len(s.mu.seen) < s.limit {
+		k = &seenKey{}
+		s.mu.seen[key] = k
+	}
+	return k
 }
 
 // level is the level at which a call for the key must be made: the one asked for, or Quorum if
@@ -104,7 +111,7 @@ func (s *session) level(v *cluster.View, key string, level Level) Level {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.seen[key] != nil || len(s.mu.seen) < sessionKeys {
+	if s.mu.seen[key] != nil || len(s.mu.seen) < s.limit {
 		return level
 	}
 	owners := len(v.Ring.Owners(v.Partition(bytesOf(key))))

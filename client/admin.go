@@ -1,0 +1,103 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"iter"
+	"slices"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/wire"
+)
+
+// Status gives the cluster as one node sees it, ready or not: the seed that answered Dial, while
+// that answers. See [kvstore.DB.Status].
+func (c *Client) Status(ctx context.Context) (s kvstore.Status, err error) {
+	if t := c.members.table.Load(); len(t.routes) > 0 {
+		if s, err = c.Node(cmp.Or(t.to(t.first), t.routes[0]).Node).Status(ctx); !errs.Is(err, errs.Unavailable, errs.NotReady) {
+			return s, err
+		}
+	}
+	var p wire.Reply
+	return decode[kvstore.Status](&p, c.do(ctx, "", &wire.Request{Op: wire.Status}, &p))
+}
+
+// Explain tells what each owner of the key holds: see [kvstore.DB.Explain].
+func (c *Client) Explain(ctx context.Context, key string) (kvstore.Explanation, error) {
+	var p wire.Reply
+	q, err := requestOf[any](wire.Explain, key, nil, nil, kvstore.Default)
+	if err == nil {
+		err = c.do(ctx, "", &q, &p)
+	}
+	e, err := decode[kvstore.Explanation](&p, err)
+	if err != nil || len(p.Results) != len(e.Replicas)+len(e.Silent) {
+		return kvstore.Explanation{}, cmp.Or(err, wire.ErrMalformed)
+	}
+	e.Key = key // JSON has no strings of any bytes
+	for i := range e.Replicas {
+		e.Replicas[i].Err = p.Results[i].Err
+	}
+	for i := range e.Silent {
+		e.Silent[i].Err = p.Results[len(e.Replicas)+i].Err
+	}
+	return e, nil
+}
+
+// Plan tells what a change would move, and changes nothing: see [kvstore.DB.Plan].
+func (c *Client) Plan(ctx context.Context, change kvstore.Change) (kvstore.Plan, error) {
+	var p wire.Reply
+	q, err := changeRequest(wire.Plan, change)
+	if err == nil {
+		err = c.do(ctx, "", &q, &p)
+	}
+	return decode[kvstore.Plan](&p, err)
+}
+
+// Change carries out a change of the members: see [kvstore.DB.Change]. It is for administrators. If
+// the node that tells of it goes, the empty Change follows it at another.
+func (c *Client) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kvstore.Progress, error] {
+	return func(yield func(kvstore.Progress, error) bool) {
+		if q, err := changeRequest(wire.Change, change); err != nil {
+			yield(kvstore.Progress{}, err)
+		} else {
+			c.anyBut(change.Remove...).follow(ctx, q, yield)
+		}
+	}
+}
+
+// AbortChange gives up the changes under way: see [kvstore.DB.AbortChange]. It is for administrators.
+func (c *Client) AbortChange(ctx context.Context) error {
+	return c.anyBut().finish(ctx, wire.AbortChange, "")
+}
+
+// Remove takes a member out for good: see [kvstore.DB.Remove]. It is for administrators.
+func (c *Client) Remove(ctx context.Context, nodeID string) error {
+	return c.anyBut(nodeID).finish(ctx, wire.Remove, nodeID)
+}
+
+// anyBut gives a node to lead a change: if possible one that is ready and stays.
+func (c *Client) anyBut(leaving ...string) Node {
+	if r, _ := c.members.table.Load().choose(&wish{avoid: slices.Compact(slices.Sorted(slices.Values(leaving)))}, clock()); r != nil {
+		return c.Node(r.Node)
+	}
+	return c.Node("")
+}
+
+func changeRequest(op wire.Op, change kvstore.Change) (wire.Request, error) {
+	body, err := json.Marshal(change)
+	if err != nil {
+		err = errs.Invalidf("the change: %v", err)
+	}
+	return wire.Request{Op: op, Entry: wire.Entry{Value: body}}, err
+}
+
+// decode gives the value in a reply, which may come with an error.
+func decode[T any](p *wire.Reply, err error) (value T, _ error) {
+	if bad := json.Unmarshal(p.Body, &value); err == nil && bad != nil {
+		err = errors.Join(wire.ErrMalformed, bad)
+	}
+	return value, err
+}

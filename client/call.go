@@ -1,0 +1,248 @@
+package client
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/transport"
+)
+
+const (
+	// maxCalls bounds the requests that a client waits for at a time.
+	maxCalls = 1 << 16
+	// keepBytes is the largest buffer that a pooled call keeps.
+	keepBytes = 4 << 10
+	// sweepEvery is the resolution of hedging. The odd rest keeps it apart from other timers in a
+	// simulation.
+	sweepEvery = 5*time.Millisecond + 23*time.Nanosecond
+	// silentAfter is how much longer than usual a node may say nothing while a request waits.
+	silentAfter = 200 * time.Millisecond
+)
+
+var errTooManyCalls = fmt.Errorf("%w: the client has %d calls in flight", errs.Overloaded, maxCalls)
+
+// An answer is a reply, or why none came.
+type answer struct {
+	wire.Reply
+	lost error
+}
+
+func answerOf(reply []byte, err error) (a answer) {
+	if a.lost = err; err == nil {
+		a.Reply, a.lost = wire.DecodeReply(reply)
+	}
+	return a
+}
+
+// A call waits for the answer to a request, which a hedge sends to a second node. Calls are pooled.
+type call struct {
+	wake    run.Signal
+	late    atomic.Int64 // from this instant on the sweeper sets wake; 0 is never
+	message []byte
+	to      [2]*route
+	sent    [2]instant
+
+	mu struct {
+		sync.Mutex
+		use     uint64 // tells the answers to earlier requests apart; only the owner writes it
+		pending int
+		done    bool
+		by      uint64 // index in to
+		answer  answer
+	}
+}
+
+func newCall() *call { return &call{wake: run.NewSignal()} }
+
+// Complete keeps the first good answer, or else the last.
+func (k *call) Complete(tag uint64, reply []byte, err error) {
+	a := answerOf(reply, err)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if tag>>1 != k.mu.use || k.mu.done {
+		return
+	}
+	k.mu.pending--
+	k.mu.answer, k.mu.by = a, tag&1
+	if k.mu.done = k.mu.pending == 0 || a.lost == nil && a.Err == nil; k.mu.done {
+		k.wake.Set()
+	}
+}
+
+// send sends the message for the i-th time. After an error nothing was sent, and Complete is owed.
+func (k *call) send(i uint64, r *route, op wire.Op, deadline time.Time) error {
+	k.to[i], k.sent[i] = r, clock()
+	r.health.tried.Store(int64(k.sent[i]))
+	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.use<<1|i)
+}
+
+// expect counts an answer that is to come.
+func (k *call) expect() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.mu.pending++
+}
+
+func (k *call) done() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.mu.done
+}
+
+// recycle makes a call fit for another request.
+func (c *Client) recycle(k *call) {
+	k.late.Store(0)
+	k.mu.Lock()
+	k.mu.use++
+	k.mu.pending, k.mu.done, k.mu.answer = 0, false, answer{}
+	k.mu.Unlock()
+	if k.to = [2]*route{}; cap(k.message) > keepBytes {
+		k.message = nil
+	}
+	c.calls.Put(k)
+}
+
+// exchange sends q over a route and waits for the reply. The error is that of the reply, or
+// says why none came.
+func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
+	*p = wire.Reply{}
+	if !t.life.Calls.Enter() {
+		return errs.Closed
+	}
+	defer t.life.Calls.Leave()
+	k := t.calls.Get()
+	if k == nil {
+		return errTooManyCalls
+	}
+	defer t.recycle(k)
+	k.message = q.Append(k.message[:0])
+	if err := t.send(k, r, q.Op); err != nil {
+		return t.failure(r, err, false)
+	}
+	changes := !q.Op.Reads() && q.Op != wire.Update // which only reads until its next step
+	if err := t.wait(k, q.Op, changes); err != nil {
+		return t.failure(r, err, changes)
+	}
+	a, by, now := &k.mu.answer, k.mu.by, clock() // they stay as they are once it is done
+	if a.lost != nil {
+		return t.failure(k.to[by], a.lost, changes && errs.MayHaveActed(a.lost))
+	}
+	k.to[by].health.hear(now)
+	for i := uint64(0); q.Op == wire.Get && a.Err == nil && i <= by; i++ {
+		k.to[i].health.measure(now, now-k.sent[i])
+	}
+	if *p = a.Reply; p.Session != nil && coord.InSession(t.ctx) {
+		p.Session.AddTo(t.ctx)
+	}
+	return errorOf(t.key, p.Err)
+}
+
+// send waits for room on the connection, while the node is heard from.
+func (t *task) send(k *call, r *route, op wire.Op) error {
+	k.expect()
+	for pause := time.Millisecond; ; pause = min(2*pause, firstRedial) {
+		err := k.send(0, r, op, t.deadline)
+		if !errors.Is(err, transport.ErrBusy) || clock()-instant(r.health.heard.Load()) > answerWithin {
+			return err
+		}
+		if err := run.Pause(t.ctx, t.jitter(pause)); err != nil {
+			return err
+		}
+	}
+}
+
+// wait returns when the call is done, which the transport sees to by the deadline. A request that
+// changes nothing is given up as soon as its node is.
+func (t *task) wait(k *call, op wire.Op, changes bool) error {
+	r := k.to[0]
+	slow := k.sent[0] + slowAfter(r.health.mean())
+	k.late.Store(int64(slow))
+	for t.sweeper.wake(); ; {
+		if ended := t.ctx.Done(); ended == nil {
+			<-k.wake
+		} else {
+			select {
+			case <-k.wake:
+			case <-ended:
+			}
+		}
+		if k.done() {
+			return nil
+		} else if err := run.Ended(t.ctx); err != nil {
+			return err
+		}
+		now := clock()
+		if now < slow {
+			continue
+		}
+		k.late.Store(int64(now + min(now-slow, silentAfter/4)))
+		if t.keyed && op != wire.Update && now-max(slow, instant(r.health.heard.Load())) > silentAfter {
+			r.health.silent.Store(true)
+		}
+		if changes || k.to[1] != nil {
+			continue
+		}
+		if table := t.members.table.Load(); table.ready && now-instant(r.health.heard.Load()) > answerWithin && table.to(r.Node) == nil {
+			return errSilent
+		} else if op == wire.Get || op == wire.GetMany && r.health.silent.Load() {
+			t.hedge(k, op, table, now)
+		}
+	}
+}
+
+// hedge sends a slow read to a second node, if there is a good one and the budget allows it. At a
+// node that has fallen silent the read has as good as failed, so a retry may pay for it.
+func (t *task) hedge(k *call, op wire.Op, table *table, now instant) {
+	w := t.wish
+	w.avoid = append(slices.Clip(w.avoid), k.to[0].Node)
+	r, cost := table.choose(&w, now)
+	switch {
+	case cost >= costOpen:
+		return
+	case t.hedges.spend():
+		t.count.hedges.Add(1)
+	case k.to[0].health.silent.Load() && t.retries.spend():
+		t.count.retries.Add(1)
+	default:
+		return
+	}
+	k.expect()
+	if err := k.send(1, r, op, t.deadline); err != nil {
+		k.Complete(k.mu.use<<1|1, nil, err)
+	}
+}
+
+// A sweeper wakes the calls that are late, which spares each a timer.
+type sweeper struct {
+	asleep atomic.Bool // while there are no calls
+	alarm  run.Signal
+}
+
+func (s *sweeper) wake() {
+	if s.asleep.Load() && s.asleep.CompareAndSwap(true, false) {
+		s.alarm.Set()
+	}
+}
+
+func (c *Client) sweep() {
+	for c.life.Pause(sweepEvery) {
+		now := int64(clock())
+		for _, k := range c.calls.Every() {
+			if late := k.late.Load(); late != 0 && late <= now {
+				k.wake.Set()
+			}
+		}
+		if c.sweeper.asleep.Store(true); c.life.Calls.Inside() > 0 { // they may have seen it awake
+			c.sweeper.wake()
+		}
+		_, _ = run.Wait(c.life.Context(), run.Forever, c.sweeper.alarm)
+	}
+}

@@ -1,0 +1,181 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/transport"
+)
+
+// ErrDenied says that a node does not take the client's credentials, or that they are not enough
+// for a call; the text says what to set. It is also kvstore.ErrInvalid.
+var ErrDenied = wire.ErrDenied
+
+var errNoContext = errs.Invalidf("nil context")
+
+// meetOthers is how long Dial waits for the other members after the first has answered.
+const meetOthers = 250 * time.Millisecond
+
+// A Client is a cluster seen from outside. All methods may be called concurrently; one client is
+// enough for a process.
+type Client struct {
+	opts    Options
+	life    *run.Life
+	members *members
+	calls   *run.Pool[call]
+	sweeper sweeper
+	// opening is held by Updates that wait for their key, so that they leave room on the
+	// connection for the one that has it.
+	opening run.Semaphore
+	close   func() error
+
+	retries, hedges budget
+	conversations   atomic.Uint64 // so far
+	random          atomic.Uint64
+	count           struct{ calls, indirect, retries, redirects, hedges atomic.Uint64 }
+}
+
+var (
+	_ kvstore.KV        = (*Client)(nil)
+	_ kvstore.Mergeable = (*Client)(nil)
+	_ kvstore.Mutator   = (*Client)(nil)
+)
+
+// Dial connects to the cluster of the seeds: "host:port", "dns://name:port" or "srv://name", where
+// nodes listen. One that answers is enough, and it need not be ready. ctx bounds only Dial.
+//
+// Errors: kvstore.ErrInvalid for seeds or options that cannot work, ErrDenied, and
+// kvstore.ErrUnavailable, with the reason for each seed, if none answers.
+func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
+	o = cmp.Or(o, &Options{})
+	if err := o.validate(seeds); err != nil {
+		return nil, err
+	}
+	c := &Client{opts: o.withDefaults(), calls: run.NewPool(maxCalls, newCall), opening: run.NewSemaphore(wire.MaxCalls / 2)}
+	c.life, c.close = run.NewLife(run.Settings{MaxRequest: c.opts.Timeout}), sync.OnceValue(c.release)
+	c.members, c.sweeper.alarm = newMembers(c.life, &c.opts, seeds, c.jitter), run.NewSignal()
+	c.random.Store(run.Rand(o.Seed, "client", 0).Uint64())
+	c.retries.init(retryEvery, firstRetries)
+	c.hedges.init(hedgeEvery, 0)
+	if err := c.connect(ctx); err != nil {
+		_ = c.Close() // err says more
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *Client) connect(ctx context.Context) error {
+	if ctx == nil {
+		return errNoContext
+	}
+	deadline, err := c.life.Deadline(ctx)
+	if err != nil {
+		return err
+	}
+	m := c.members
+	for range c.opts.Connections {
+		mux, err := transport.NewMux(c.opts.Transport, transport.MuxConfig{
+			Identity: func() transport.Identity { return transport.Identity{} },
+			AsClient: true, Token: c.opts.Token, TLS: c.opts.TLS, NameOf: m.nameOf, Seed: c.draw(),
+			Limits: transport.Limits{FrameBytes: cluster.FrameBytes, Calls: wire.MaxCalls, StallTimeout: max(c.opts.Timeout, answerWithin)},
+		})
+		if err != nil {
+			return err
+		}
+		m.lanes = append(m.lanes, mux)
+	}
+	c.life.Go(c.sweep)
+	m.start()
+	t, err := m.await(ctx, deadline, func(t *table) bool { return len(t.routes) > 0 || t.settled })
+	if len(t.routes) == 0 {
+		return t.unreachable("no seed answers", err)
+	}
+	t, _ = m.await(ctx, run.Now().Add(meetOthers), func(t *table) bool { return t.settled })
+	if centre := c.opts.DataCenter; centre != "" && t.ring != nil && !slices.ContainsFunc(t.ring.Nodes(), func(n ring.Node) bool { return n.DataCenter == centre }) {
+		return errs.Invalidf("Options.DataCenter is %q, where the cluster has no member; use that of the nearest nodes, or leave it out", centre)
+	}
+	return nil
+}
+
+// Ready waits until the client reaches a node that is ready. If ctx ends first it fails with
+// kvstore.ErrNotReady.
+func (c *Client) Ready(ctx context.Context) error {
+	if ctx == nil {
+		return errNoContext
+	}
+	t, err := c.members.await(ctx, run.Forever, func(t *table) bool { return t.ready })
+	if err == nil || err == errs.Closed {
+		return err
+	}
+	return fmt.Errorf("%w: none of the nodes that answer is%s: %w", errs.NotReady, t.reasons(), err)
+}
+
+// Close waits for the requests that nodes are working on, and closes the connections. Later
+// calls fail with kvstore.ErrClosed. It may be called again, also by the function of an Update or
+// in a loop over Scan.
+func (c *Client) Close() error { return c.close() }
+
+func (c *Client) release() (err error) {
+	c.life.Calls.Shut()
+	<-c.life.Calls.Drained
+	c.life.Stop()
+	c.members.stop()
+	for _, mux := range c.members.lanes {
+		err = errors.Join(err, mux.Close())
+	}
+	return err
+}
+
+// Ring is the placement of the newest epoch that a node has told of; nil if none has joined yet.
+func (c *Client) Ring() *ring.Ring { return c.members.table.Load().ring }
+
+// Metrics is a snapshot of what a client did since Dial.
+type Metrics struct {
+	// Calls counts each page of a scan and each node's share of a batch as one.
+	Calls uint64
+	// Indirect requests went to a node that does not own their key, which costs a hop.
+	Indirect uint64
+	// Retries were sent after a failure, Redirects after a node was closing, gone or not
+	// ready, and Hedges beside a read that was slow.
+	Retries, Redirects, Hedges uint64
+	// Epoch is the newest one known.
+	Epoch uint64
+	// Connected are the ids of the nodes that answer, and Avoided those of them whose breaker is open.
+	Connected, Avoided []string
+}
+
+// Metrics gives a snapshot.
+func (c *Client) Metrics() Metrics {
+	n, t := &c.count, c.members.table.Load()
+	m := Metrics{Calls: n.calls.Load(), Indirect: n.indirect.Load(), Retries: n.retries.Load(), Redirects: n.redirects.Load(), Hedges: n.hedges.Load(), Epoch: t.epoch}
+	for _, r := range t.routes {
+		if slices.Contains(m.Connected, r.Node) {
+			continue
+		}
+		if m.Connected = append(m.Connected, r.Node); r.health.open() || r.health.silent.Load() {
+			m.Avoided = append(m.Avoided, r.Node)
+		}
+	}
+	slices.Sort(m.Connected)
+	slices.Sort(m.Avoided)
+	return m
+}
+
+func (c *Client) draw() uint64 { return run.Mix(c.random.Add(1)) }
+
+// jitter takes up to a half off d.
+func (c *Client) jitter(d time.Duration) time.Duration {
+	return d - time.Duration(c.draw()%uint64(d/2))
+}

@@ -1,0 +1,65 @@
+package client
+
+import (
+	"context"
+
+	"example.com/kvstore"
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/wire"
+)
+
+// Get returns the key's value, or kvstore.ErrNotFound: see [kvstore.DB.Get].
+func (c *Client) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
+	var p wire.Reply
+	q, err := requestOf(wire.Get, key, nil, opts, c.opts.Read)
+	if err == nil {
+		err = c.do(ctx, coord.OpGet, &q, &p)
+	}
+	if err == nil && !p.Item.Found {
+		err = kvstore.ErrNotFound
+	}
+	return itemOf(key, &p.Item), err
+}
+
+// Put stores value under key: see [kvstore.DB.Put].
+func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
+	var p wire.Reply
+	q, err := requestOf(wire.Write, key, value, opts, c.opts.Write)
+	if err == nil {
+		err = c.do(ctx, coord.OpPut, &q, &p)
+	}
+	return kvstore.VersionOf(p.Item.Version), err
+}
+
+// Delete removes the key's value: see [kvstore.DB.Delete].
+func (c *Client) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
+	q, err := requestOf(wire.Write, key, nil, opts, c.opts.Write)
+	if err != nil {
+		return err
+	}
+	q.Delete = true
+	return c.do(ctx, coord.OpDelete, &q, &wire.Reply{})
+}
+
+// Mutate changes the counter, set or map at key: see [kvstore.DB.Mutate].
+func (c *Client) Mutate(ctx context.Context, key string, m crdt.Mutation, level kvstore.Consistency) error {
+	if err := m.Check(); err != nil {
+		return errs.Invalidf("%v", err)
+	}
+	e, err := entryOf(key, m.Append(nil), &kvstore.Call{Level: level}, c.opts.Write)
+	if err != nil {
+		return err
+	}
+	return c.do(ctx, coord.OpUpdate, &wire.Request{Op: wire.Mutate, Entry: e}, &wire.Reply{})
+}
+
+// Counter gives the counter at key.
+func (c *Client) Counter(key string) kvstore.Counter { return kvstore.MergeableBy(c).Counter(key) }
+
+// Set gives the set at key.
+func (c *Client) Set(key string) kvstore.Set { return kvstore.MergeableBy(c).Set(key) }
+
+// Map gives the map at key.
+func (c *Client) Map(key string) kvstore.Map { return kvstore.MergeableBy(c).Map(key) }

@@ -1,0 +1,99 @@
+package client
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/transport"
+)
+
+const (
+	// answerWithin is how long a node may leave a watch unanswered before it counts as gone.
+	answerWithin = 3 * wire.Heartbeat
+	// Pauses between attempts to connect grow from the first to the second.
+	firstRedial, lastRedial = 20 * time.Millisecond, 500 * time.Millisecond
+)
+
+// A link is the connection of one lane to one address. It always has a watch pending, by which the
+// node tells of changes. It carries calls only after the first answer: a node that has given
+// that waits for the client before it closes.
+type link struct {
+	*members
+	addr string
+	lane int
+
+	// Written by keep, under members.mu.
+	route *route // nil while the node does not answer
+	err   error  // why not; nil before the first attempt has ended
+}
+
+// keep connects again and again, until nobody tells of the address any more.
+func (l *link) keep() {
+	for pause, wanted := firstRedial, true; wanted; pause = min(2*pause, lastRedial) {
+		peer := l.lanes[l.lane].Peer(l.addr)
+		err := l.watch(peer)
+		if l.route != nil {
+			pause = firstRedial
+			l.route.health.silent.Store(true)
+		}
+		// On a connection that is still there, answers may yet come.
+		lost := errs.Is(err, transport.ErrDown, transport.ErrClosed) && !errors.Is(err, transport.ErrLeaving)
+		if lost || errors.Is(err, transport.ErrWrongCluster) {
+			peer.Close()
+			lost = true
+		}
+		l.update(func() {
+			l.route, l.err = nil, err
+			if wanted = !lost || slices.Contains(l.wantedLocked(), l.addr); !wanted {
+				l.mu.links = slices.DeleteFunc(l.mu.links, func(other *link) bool { return other == l })
+			}
+		})
+		if !l.life.Pause(l.jitter(pause)) {
+			return
+		}
+	}
+}
+
+// watch follows what a node tells, until that fails.
+func (l *link) watch(peer *transport.Peer) error {
+	for q := (wire.Request{Op: wire.Watch}); ; {
+		q.Value, _ = json.Marshal(wire.Known{Epoch: l.table.Load().epoch}) // it cannot fail
+		var a answer
+		answers, err := post(peer, &q, run.Now().Add(answerWithin))
+		if errors.Is(err, transport.ErrBusy) && l.life.Pause(firstRedial) {
+			continue
+		} else if err == nil {
+			a, err = run.Wait(l.life.Context(), run.Forever, answers)
+		}
+		if err = cmp.Or(err, a.lost, a.Err); err != nil {
+			return err
+		}
+		if q.Number = a.Number; a.Body != nil || l.route == nil {
+			var layout wire.Layout
+			if err = json.Unmarshal(a.Body, &layout); err == nil {
+				l.update(func() { err = l.learnLocked(l, peer, layout) })
+			}
+			if err != nil {
+				return err
+			}
+		}
+		l.route.health.hear(clock())
+	}
+}
+
+// A mailbox has room for one answer.
+type mailbox chan answer
+
+func (m mailbox) Complete(_ uint64, reply []byte, err error) { m <- answerOf(reply, err) }
+
+// post sends a request that is no caller's, so that Close does not wait for it.
+func post(peer *transport.Peer, q *wire.Request, deadline time.Time) (<-chan answer, error) {
+	answers := make(mailbox, 1)
+	return answers, peer.Call(uint8(q.Op), deadline, nil, q.Append(nil), answers, 0)
+}

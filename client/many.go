@@ -1,0 +1,198 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"slices"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/ring"
+)
+
+// sharesAtOnce bounds the nodes that one batch waits for at a time.
+const sharesAtOnce = 32
+
+// GetMany reads several keys, with one request to each node that is first for some of them: see
+// [kvstore.DB.GetMany].
+func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
+	if len(keys) > kvstore.MaxBatch {
+		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), kvstore.MaxBatch)
+	}
+	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
+	b := batch{op: wire.GetMany, items: make([]kvstore.Item, len(keys))}
+	for i, key := range keys {
+		b.items[i].Key = key
+		b.add(entryOf(key, nil, &call, c.opts.Read))
+	}
+	if err := b.run(ctx, c, coord.OpGet, cmp.Or(call.Level, c.opts.Read)); err != nil {
+		return nil, err
+	}
+	return b.items, kvstore.NewBatchError(keys, b.failed, true)
+}
+
+// Apply carries out a batch, with one request to each node that is first for some of its keys. It
+// is not atomic: see [kvstore.DB.Apply].
+func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvstore.BatchOption) error {
+	if writes == nil {
+		return errs.Invalidf("nil batch")
+	}
+	size := 0
+	for key, value := range writes.All() {
+		size += len(key) + len(value)
+	}
+	if writes.Len() > kvstore.MaxBatch || size > kvstore.MaxBatchBytes {
+		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes", writes.Len(), size, kvstore.MaxBatch, kvstore.MaxBatchBytes)
+	}
+	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
+	b, level := batch{op: wire.Apply}, cmp.Or(call.Level, c.opts.Write)
+	var keys []string
+	for w, bad := range writes.Writes() {
+		e, err := entryOf(w.Key, w.Value, &w.Call, level)
+		e.Delete, keys = w.Value == nil, append(keys, w.Key)
+		b.add(e, cmp.Or(err, bad))
+	}
+	if err := b.run(ctx, c, coord.OpPut, level); err != nil {
+		return err
+	}
+	return kvstore.NewBatchError(keys, b.failed, false)
+}
+
+// A batch is a call for many keys. A share of it is a list of indexes, in ascending order.
+type batch struct {
+	op      wire.Op
+	entries []wire.Entry
+	failed  []error
+	items   []kvstore.Item // of a GetMany
+}
+
+func (b *batch) add(e wire.Entry, err error) {
+	b.entries, b.failed = append(b.entries, e), append(b.failed, err)
+}
+
+// run fails only with what is no error of single keys.
+func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.Consistency) error {
+	whole, ended := c.begin(ctx, name, "", coord.Level(level))
+	if ctx == nil {
+		return ended
+	} else if c.life.Stopped() {
+		return errs.Closed
+	}
+	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocal(e.Level) })
+	run.Each(sharesAtOnce, b.split(c.members.table.Load(), whole.local), func(share []int) {
+		t, err := whole, ended
+		t.key = b.entries[share[0]].Key
+		t.token, t.keyed = ring.Token(t.key), true
+		var last error // of the last attempt, which has given the keys their errors
+		if err == nil {
+			err = t.try(func(r *route) error {
+				share, last = b.attempt(&t, r, share)
+				return last
+			})
+		}
+		if err != last {
+			b.fail(share, err)
+		}
+	})
+	return nil
+}
+
+// split makes a share for each node. All entries of one key are in the same.
+func (b *batch) split(t *table, local bool) (shares [][]int) {
+	byKey, byNode, now := map[string]int{}, map[string]int{}, clock()
+	for i := range b.entries {
+		if b.failed[i] != nil {
+			continue
+		}
+		key := b.entries[i].Key
+		n, known := byKey[key]
+		if !known {
+			node := ""
+			if r, _ := t.choose(&wish{token: ring.Token(key), local: local}, now); r != nil {
+				node = r.Node
+			}
+			if n, known = byNode[node]; !known {
+				n, shares = len(shares), append(shares, nil)
+			}
+			byKey[key], byNode[node] = n, n
+		}
+		shares[n] = append(shares[n], i)
+	}
+	return shares
+}
+
+// attempt sends a share to a node. It gives what of it may be sent again, and one error of that.
+func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error) {
+	for rest, most := share, len(share); len(rest) > 0; {
+		q, size := wire.Request{Op: b.op, Entry: wire.Entry{Level: t.level}}, 0
+		for _, i := range rest[:min(most, len(rest))] {
+			if size += len(b.entries[i].Key); size > wire.PageBytes {
+				break
+			}
+			q.Entries = append(q.Entries, b.entries[i])
+		}
+		t.addSession(&q)
+		var p wire.Reply
+		if err = t.exchange(r, &q, &p); err == nil && (len(p.Results) == 0 || len(p.Results) > len(q.Entries)) {
+			err = t.failure(r, wire.ErrMalformed, b.op == wire.Apply)
+		}
+		if err != nil {
+			b.fail(rest, err)
+			break
+		}
+		for n, i := range rest[:len(p.Results)] {
+			key := b.entries[i].Key
+			if b.failed[i] = errorOf(key, p.Results[n].Err); b.op == wire.GetMany {
+				b.items[i] = itemOf(key, &p.Results[n].Item)
+			}
+		}
+		rest, most = rest[len(p.Results):], 2*len(p.Results) // large values fill a reply early
+	}
+	settled := map[string]bool{} // a write must not come after a later one of its key
+	for _, i := range slices.Backward(share) {
+		if key := b.entries[i].Key; repeatable(b.failed[i]) && !settled[key] {
+			again, err = append(again, i), b.failed[i]
+		} else if b.op == wire.Apply {
+			settled[key] = true
+		}
+	}
+	slices.Reverse(again)
+	return again, err
+}
+
+// fail gives all of a share one error, each under its own key.
+func (b *batch) fail(share []int, err error) {
+	for _, i := range share {
+		b.failed[i] = err
+		if e, ok := err.(*kvstore.QuorumError); ok {
+			own := *e
+			own.Key, b.failed[i] = b.entries[i].Key, &own
+		}
+	}
+}
+
+// Scan gives every key that has a value: see [kvstore.DB.Scan]. Any node can give the next page,
+// so a scan outlasts restarts.
+func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
+	start := wire.Entry{Key: string(call.Cursor), Value: []byte(call.Prefix), Level: coord.Level(cmp.Or(call.Level, c.opts.Read))}
+	return func(yield func(kvstore.Item, error) bool) {
+		for q := (wire.Request{Op: wire.Scan, Entry: start}); ; {
+			var p wire.Reply
+			err := c.do(ctx, coord.OpScan, &q, &p)
+			for i := range p.Results {
+				if it := &p.Results[i].Item; !yield(itemOf(it.Key, it), nil) {
+					return
+				}
+			}
+			if err != nil && !yield(kvstore.Item{}, err) || !p.More {
+				return
+			}
+			q.Key, q.Number = string(p.Body), p.Number
+		}
+	}
+}

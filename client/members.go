@@ -1,0 +1,213 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/transport"
+)
+
+// The name of a seed is looked up every lookupEvery, and every lookupSoon while some address does
+// not answer.
+const lookupEvery, lookupSoon = 30 * time.Second, time.Second
+
+// members keeps links to the seeds and to all addresses that nodes tell of, and publishes what
+// they find as a table.
+type members struct {
+	life   *run.Life
+	opts   *Options
+	jitter func(time.Duration) time.Duration
+	lanes  []*transport.Mux // one for each slice of the token space
+	table  atomic.Pointer[table]
+
+	mu struct {
+		sync.Mutex
+		seeds     []seed
+		told      []string // the members' addresses, by the nodes that answered last
+		links     []*link
+		first     *wire.Layout // of the seed that answered first
+		clusterID string
+		epoch     uint64
+		ring      *ring.Ring
+	}
+}
+
+// A seed is an address or a name, with what it stands for.
+type seed struct {
+	name  string
+	addrs []string
+	err   error // of the last look-up
+}
+
+func newMembers(life *run.Life, o *Options, seeds []string, jitter func(time.Duration) time.Duration) *members {
+	m := &members{life: life, opts: o, jitter: jitter}
+	for _, name := range seeds {
+		m.mu.seeds = append(m.mu.seeds, seed{name: name})
+	}
+	m.table.Store(&table{replaced: make(chan struct{}), since: run.Now()})
+	return m
+}
+
+func (m *members) start() {
+	m.update(func() {
+		for i, s := range m.mu.seeds {
+			if isName(s.name) {
+				m.life.Go(func() { m.lookUp(i, s.name) })
+			} else {
+				m.mu.seeds[i].addrs = []string{s.name}
+			}
+		}
+	})
+}
+
+// stop wakes those who wait for a table. The links must have ended.
+func (m *members) stop() {
+	last := *m.table.Load()
+	last.replaced = nil
+	close(m.table.Swap(&last).replaced)
+}
+
+// lookUp keeps the addresses of the i-th seed up to date.
+func (m *members) lookUp(i int, name string) {
+	var last time.Time
+	for pause := time.Duration(0); m.life.Pause(pause); pause = lookupSoon {
+		if t := m.table.Load(); t.ready && len(t.trouble) == 0 && run.Since(last) < lookupEvery {
+			continue
+		}
+		addrs, err := cluster.LookupSeed(m.life.Context(), name)
+		last = run.Now()
+		m.update(func() {
+			if s := &m.mu.seeds[i]; len(addrs) > 0 {
+				s.addrs, s.err = addrs, nil
+			} else if s.err = err; err == nil {
+				s.err = errors.New("it has no address")
+			}
+		})
+	}
+}
+
+// nameOf gives the name behind which the DNS has addr, or "". A certificate may be for either.
+func (m *members) nameOf(addr string) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, s := range m.mu.seeds {
+		if name, ok := strings.CutPrefix(s.name, "dns://"); ok && slices.Contains(s.addrs, addr) {
+			host, _, _ := net.SplitHostPort(name)
+			return host
+		}
+	}
+	return ""
+}
+
+// update makes a change under the lock, starts links to new addresses, and publishes the result.
+func (m *members) update(change func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	change()
+	type end struct {
+		addr string
+		lane int
+	}
+	linked := map[end]bool{}
+	for _, l := range m.mu.links {
+		linked[end{l.addr, l.lane}] = true
+	}
+	for _, addr := range m.wantedLocked() {
+		for lane := range m.lanes {
+			if !linked[end{addr, lane}] {
+				l := &link{members: m, addr: addr, lane: lane}
+				linked[end{addr, lane}], m.mu.links = true, append(m.mu.links, l)
+				m.life.Go(l.keep)
+			}
+		}
+	}
+	close(m.table.Swap(m.tableLocked()).replaced)
+}
+
+func (m *members) wantedLocked() (addrs []string) {
+	for _, s := range m.mu.seeds {
+		addrs = append(addrs, s.addrs...)
+	}
+	return append(addrs, m.mu.told...)
+}
+
+// learnLocked takes in what the node at the end of a link has told, unless it is a stranger.
+func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout) error {
+	switch {
+	case m.opts.Cluster != "" && layout.Cluster != m.opts.Cluster:
+		return fmt.Errorf("%w: its name is %q, and Options.Cluster is %q", transport.ErrWrongCluster, layout.Cluster, m.opts.Cluster)
+	case m.mu.clusterID == "":
+		m.mu.clusterID = layout.ClusterID
+	case layout.ClusterID != "" && layout.ClusterID != m.mu.clusterID:
+		return fmt.Errorf("%w, or Dial again if the cluster was formed anew", transport.ErrWrongCluster)
+	}
+	if layout.Epoch > m.mu.epoch {
+		placement, err := ring.Decode(layout.Ring)
+		if err != nil {
+			return err
+		}
+		m.mu.epoch, m.mu.ring = layout.Epoch, placement
+	}
+	if layout.Ring = nil; m.mu.first == nil {
+		m.mu.first = &layout
+	}
+	r := &route{Layout: layout, peer: peer, lane: l.lane, health: &health{}}
+	if r.near = layout.DataCenter == m.mu.first.DataCenter; m.opts.DataCenter != "" {
+		r.near = layout.DataCenter == m.opts.DataCenter
+	}
+	for _, other := range m.table.Load().routes {
+		if other.Node == r.Node {
+			r.health = other.health
+		}
+	}
+	if l.route, l.err = r, nil; !m.opts.SeedsOnly {
+		m.gatherLocked()
+	}
+	return nil
+}
+
+// gatherLocked collects the addresses that the nodes tell of: they differ while the news of a new
+// one spreads. Old ones are kept as long as no node that answers is up to date.
+func (m *members) gatherLocked() {
+	var told, last []string
+	current := false
+	for _, l := range m.mu.links {
+		if r := l.route; r != nil {
+			if current = current || r.Ready && r.Epoch == m.mu.epoch; !slices.Equal(r.Addrs, last) {
+				told, last = append(told, r.Addrs...), r.Addrs
+			}
+		}
+	}
+	if !current {
+		told = append(told, m.mu.told...)
+	}
+	slices.Sort(told)
+	m.mu.told = slices.DeleteFunc(slices.Compact(told), func(addr string) bool { return addr == "" })
+}
+
+// await waits for a table that is good. With an error it gives the last one.
+func (m *members) await(ctx context.Context, deadline time.Time, good func(*table) bool) (*table, error) {
+	for {
+		t := m.table.Load()
+		if m.life.Stopped() {
+			return t, errs.Closed
+		} else if good(t) {
+			return t, nil
+		}
+		if _, err := run.Wait(ctx, deadline, t.replaced); err != nil {
+			return t, err
+		}
+	}
+}

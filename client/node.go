@@ -1,0 +1,120 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+)
+
+// A Node is a handle for the calls that are about one node. The client must reach that node itself.
+// All but Status are for administrators, and take as long as their context allows.
+type Node struct {
+	c  *Client
+	id string
+}
+
+// Node gives the node with this id; "" is the seed that answered Dial first.
+func (c *Client) Node(id string) Node { return Node{c, cmp.Or(id, c.members.table.Load().first)} }
+
+// ID is the node's id.
+func (n Node) ID() string { return n.id }
+
+// Status gives the cluster as this node sees it: see [kvstore.DB.Status].
+func (n Node) Status(ctx context.Context) (kvstore.Status, error) {
+	var p wire.Reply
+	t, r, err := n.begin(ctx)
+	if err == nil {
+		err = t.exchange(r, &wire.Request{Op: wire.Status}, &p)
+	}
+	return decode[kvstore.Status](&p, err)
+}
+
+// Leave has the node hand its data over and go for good: see [kvstore.DB.Leave].
+func (n Node) Leave(ctx context.Context) error { return n.finish(ctx, wire.Leave, "") }
+
+// Checkpoint copies the node's data to a directory on its machine: see [kvstore.DB.Checkpoint].
+func (n Node) Checkpoint(ctx context.Context, dir string) error {
+	return n.finish(ctx, wire.Checkpoint, dir)
+}
+
+// Backup is a Checkpoint that shares no file with the node: see [kvstore.DB.Backup].
+func (n Node) Backup(ctx context.Context, dir string) error { return n.finish(ctx, wire.Backup, dir) }
+
+// Repair compares all that the node owns with the other owners: see [kvstore.DB.Repair].
+func (n Node) Repair(ctx context.Context, opts ...kvstore.RepairOption) iter.Seq2[kvstore.Progress, error] {
+	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
+	return func(yield func(kvstore.Progress, error) bool) {
+		n.follow(ctx, naming(wire.Repair, call.RepairWith), yield)
+	}
+}
+
+// ForceRecoverWithDataLoss makes the members that are left the cluster. ACKNOWLEDGED WRITES MAY BE
+// LOST: see [kvstore.DB.ForceRecoverWithDataLoss].
+func (n Node) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (kvstore.Recovery, error) {
+	var p wire.Reply
+	return decode[kvstore.Recovery](&p, n.converse(ctx, naming(wire.Recover, gone), &p, nil))
+}
+
+func naming(op wire.Op, nodes []string) wire.Request {
+	q := wire.Request{Op: op}
+	for _, id := range nodes {
+		q.Entries = append(q.Entries, wire.Entry{Key: id})
+	}
+	return q
+}
+
+// begin finds the node, and waits for the next attempt to connect if need be.
+func (n Node) begin(ctx context.Context) (t task, r *route, err error) {
+	if t, err = n.c.begin(ctx, "", "", coord.Default); err != nil {
+		return t, nil, err
+	}
+	last, err := n.c.members.await(ctx, run.Now().Add(2*lastRedial), func(t *table) bool {
+		r = t.to(n.id)
+		return r != nil
+	})
+	switch {
+	case err == nil, err == errs.Closed:
+		return t, r, err
+	case last.ready && last.ring != nil && last.ring.Index(n.id) < 0:
+		return t, nil, errs.Invalidf("%q is no member of the cluster; Status lists them", n.id)
+	}
+	return t, nil, last.unreachable(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as a seed", n.id), run.Ended(ctx))
+}
+
+// finish waits for long work that tells of no steps.
+func (n Node) finish(ctx context.Context, op wire.Op, argument string) error {
+	return n.converse(ctx, wire.Request{Op: op, Entry: wire.Entry{Key: argument}}, &wire.Reply{}, nil)
+}
+
+// follow yields the steps of long work, and then its error if it has one.
+func (n Node) follow(ctx context.Context, q wire.Request, yield func(kvstore.Progress, error) bool) {
+	if err := n.converse(ctx, q, &wire.Reply{}, yield); err != nil {
+		yield(kvstore.Progress{}, err)
+	}
+}
+
+// converse asks for step after step, and leaves the last reply in p. yield may be nil.
+func (n Node) converse(ctx context.Context, q wire.Request, p *wire.Reply, yield func(kvstore.Progress, error) bool) error {
+	t, r, err := n.begin(ctx)
+	if err != nil {
+		return err
+	}
+	q.Number = n.c.conversations.Add(1)
+	defer stop(r, q.Number)
+	for ; ; q = (wire.Request{Op: wire.Next, Number: q.Number}) {
+		t.deadline = run.Now().Add(wire.Heartbeat + max(n.c.opts.Timeout, answerWithin))
+		if err = t.exchange(r, &q, p); !p.More {
+			return err
+		}
+		if p.Body != nil && yield != nil && !yield(decode[kvstore.Progress](p, err)) {
+			return nil
+		}
+	}
+}

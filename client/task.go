@@ -1,0 +1,186 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/transport"
+)
+
+const (
+	// maxAttempts bounds how often a request is sent.
+	maxAttempts = 6
+	// The pause before a retry begins with firstBackoff, and grows by backoffFactor.
+	firstBackoff, backoffFactor = 4 * time.Millisecond, 3
+	// patience is for how long after the last ready node has gone calls wait for another.
+	// From then on they fail at once.
+	patience = 5 * time.Second
+)
+
+var errSilent = errors.New("it has stopped answering")
+
+// A task is a caller's call with all its attempts.
+type task struct {
+	*Client
+	wish
+	ctx      context.Context
+	deadline time.Time
+	name     string // as in QuorumError.Op; empty for a call about the cluster
+	key      string
+	level    coord.Level
+	// redirect says that the last attempt was no work for any node, or is lost with its node.
+	redirect bool
+}
+
+// begin starts a task. Without a key any node is as good as another.
+func (c *Client) begin(ctx context.Context, name, key string, level coord.Level) (t task, err error) {
+	if ctx == nil {
+		return t, errNoContext
+	}
+	t = task{Client: c, ctx: ctx, name: name, key: key, level: level}
+	t.local = isLocal(level)
+	if t.keyed = key != "" && name != coord.OpScan; t.keyed {
+		t.token = ring.Token(key)
+	} else {
+		t.token = c.draw()
+	}
+	if t.deadline, err = c.life.Deadline(ctx); err != nil {
+		err = t.failure(nil, err, false)
+	}
+	return t, err
+}
+
+func isLocal(l coord.Level) bool { return l == coord.LocalOne || l == coord.LocalQuorum }
+
+// do carries out a call of one request.
+func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.Reply) error {
+	t, err := c.begin(ctx, name, q.Key, q.Level)
+	if err != nil {
+		return err
+	}
+	if t.timed = q.Op == wire.Get; t.keyed && name != "" {
+		t.addSession(q)
+	}
+	return t.try(func(r *route) error { return t.exchange(r, q, p) })
+}
+
+func (t *task) addSession(q *wire.Request) {
+	if coord.InSession(t.ctx) {
+		q.Session = coord.ExcerptOf(t.ctx, q.Keys())
+	}
+}
+
+// try makes attempts at one node after the other, as long as they fail without an effect.
+func (t *task) try(attempt func(*route) error) error {
+	t.count.calls.Add(1)
+	t.retries.earn()
+	if t.name == coord.OpGet {
+		t.hedges.earn()
+	}
+	for n, pause := 1, firstBackoff; ; n, pause = n+1, pause*backoffFactor {
+		r, err := t.route()
+		if err != nil {
+			return err
+		}
+		t.redirect = false
+		err = attempt(r)
+		if r.health.judge(err); !repeatable(err) || n == maxAttempts || !r.Ready || t.deadline.Sub(run.Now()) < 2*pause {
+			return err
+		}
+		if _, asked := err.(*kvstore.QuorumError); t.redirect || !asked && errors.Is(err, errs.NotReady) {
+			t.count.redirects.Add(1)
+		} else if t.retries.spend() {
+			t.count.retries.Add(1)
+		} else {
+			return err
+		}
+		if err := run.Pause(t.ctx, t.jitter(pause)); err != nil {
+			return t.failure(nil, err, false)
+		}
+		t.avoid = append(t.avoid, r.Node)
+	}
+}
+
+// passing reports whether another node, or a later moment, may do better than one that gave err.
+func passing(err error) bool {
+	return err != nil && errs.Is(err, errs.Unavailable, errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.Partial, errs.Timeout)
+}
+
+// repeatable reports whether a request that failed with err may be sent again.
+func repeatable(err error) bool {
+	return passing(err) && !errors.Is(err, errs.Timeout) && kvstore.OutcomeOf(err) == kvstore.NotApplied
+}
+
+// route chooses a node, and waits for one if all have gone just now. One that is not ready is the
+// last resort: it tells why, and may serve reads at One.
+func (t *task) route() (*route, error) {
+	for {
+		now := t.members.table.Load()
+		r, cost := now.choose(&t.wish, clock())
+		if cost < costNotReady {
+			if t.keyed && cost&costNoOwner != 0 {
+				t.count.indirect.Add(1)
+			}
+			return r, nil
+		}
+		wait := patience - run.Since(now.since)
+		if now.ready {
+			wait = silentAfter // for the table to learn of a connection that is lost
+		}
+		until := run.Now().Add(min(wait, t.deadline.Sub(run.Now())-slowSlack))
+		_, err := t.members.await(t.ctx, until, func(next *table) bool {
+			return next != now && (!now.ready || len(next.routes) != len(now.routes) || !next.ready)
+		})
+		switch {
+		case err == nil:
+		case err == errs.Closed:
+			return nil, err
+		case r != nil && t.ctx.Err() == nil:
+			return r, nil
+		case t.local:
+			return nil, now.unreachable("no node of the client's data centre answers", run.Ended(t.ctx))
+		default:
+			return nil, now.unreachable("no node answers", run.Ended(t.ctx))
+		}
+	}
+}
+
+// failure is the error of a request that got no reply over r, which may be nil. unknown says that
+// it may have had its effect.
+func (t *task) failure(r *route, cause error, unknown bool) error {
+	kind := errs.Unavailable
+	switch remote, refused := errors.AsType[*transport.RemoteError](cause); {
+	case errs.Is(cause, errs.Timeout, transport.ErrDeadline):
+		kind = errs.Timeout
+	case errors.Is(cause, context.Canceled):
+		kind = context.Canceled
+	case unknown:
+		kind = errs.Partial
+	case errors.Is(cause, transport.ErrTooLarge), refused && remote.Code == transport.CodeTooLarge:
+		kind = errs.ValueTooLarge
+	case errors.Is(cause, transport.ErrBusy):
+		kind = errs.Overloaded
+	case refused:
+		kind = errs.FromCall(cause)
+	default:
+		t.redirect = true
+	}
+	e := kvstore.QuorumError{Op: t.name, Key: t.key, Level: kvstore.Consistency(t.level)}
+	switch {
+	case t.name == "" && r == nil:
+		return kind
+	case t.name == "":
+		return fmt.Errorf("%w: no answer from %s: %v", kind, r.Node, cause)
+	case r != nil:
+		e.Replicas = []kvstore.ReplicaError{{Node: r.Node, Err: cause}}
+	}
+	return kvstore.NewQuorumError(e, kind, nil, outcome(unknown))
+}

@@ -1,0 +1,86 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+)
+
+// Update lets fn make a new value of the key's present one: see [kvstore.DB.Update]. A node carries
+// it out and asks the client for each run of fn, so it takes two round trips. If that node goes
+// before anything was written, another one begins anew.
+func (c *Client) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (kvstore.Item, error) {
+	u := update{fn: fn}
+	var err error
+	if u.first, err = requestOf(wire.Update, key, nil, opts, c.opts.Write); err == nil && fn == nil {
+		err = errs.Invalidf("Update's function is nil")
+	}
+	if err == nil {
+		u.task, err = c.begin(ctx, coord.OpUpdate, key, u.first.Level)
+	}
+	if err == nil {
+		u.addSession(&u.first)
+		err = u.try(u.attempt)
+	}
+	if err != nil {
+		return kvstore.Item{Key: key}, err
+	}
+	return u.item, u.aborted
+}
+
+type update struct {
+	task
+	first   wire.Request
+	fn      func(kvstore.Item) ([]byte, error)
+	item    kvstore.Item // what was written, or else what fn saw last
+	aborted error        // by fn, which is no reason for a retry whatever it says
+}
+
+// attempt has the conversation with one node.
+func (u *update) attempt(r *route) error {
+	if err := u.opening.LockBefore(u.ctx, u.deadline); err != nil {
+		return u.failure(nil, err, false)
+	}
+	u.first.Number = u.conversations.Add(1)
+	next, over := wire.Request{Op: wire.Next, Number: u.first.Number}, false
+	defer func() { // also when fn panics
+		if !over {
+			stop(r, next.Number)
+		}
+	}()
+	var p wire.Reply
+	err := u.exchange(r, &u.first, &p)
+	u.opening.Unlock()
+	// Once the node has had a value, only its last reply can say that nothing was stored.
+	for hadValue := false; err == nil && p.More; hadValue = true {
+		u.item = itemOf(u.key, &p.Item)
+		next.Value, err = u.fn(u.item)
+		if err = cmp.Or(err, checkValue(next.Value)); err != nil {
+			last, told := u.exchange(r, &wire.Request{Op: wire.Stop, Number: next.Number}, &p).(coord.Abort)
+			u.aborted, over = coord.Abort{Err: err, Unknown: hadValue && (!told || last.Unknown)}, told
+			return nil
+		}
+		if err := run.Ended(u.ctx); err != nil {
+			return u.failure(r, err, hadValue)
+		}
+		if err = u.exchange(r, &next, &p); err != nil && hadValue && p.Number != next.Number {
+			return u.failure(r, err, true)
+		}
+	}
+	if over = p.Number == next.Number; err == nil {
+		p.Item.Value = bytes.Clone(next.Value)
+		u.item = itemOf(u.key, &p.Item)
+	}
+	return err
+}
+
+// stop ends a conversation without waiting. A node that does not hear of it gives up by itself.
+func stop(r *route, conversation uint64) {
+	_, _ = post(r.peer, &wire.Request{Op: wire.Stop, Number: conversation}, run.Now().Add(answerWithin))
+}

@@ -1,0 +1,62 @@
+package cluster
+
+import (
+	"cmp"
+	"net"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/transport"
+)
+
+// A ClientServer gets all that comes from clients, who never reach the handlers for nodes.
+type ClientServer interface {
+	Handle(*transport.Request)
+	Departed(transport.Conn)
+}
+
+// ServeClients must be called before Listen.
+func (c *Cluster) ServeClients(s ClientServer) { c.clients = s }
+
+// Addr is the address that others reach this node at, or "".
+func (c *Cluster) Addr() string {
+	if c.mux == nil {
+		return ""
+	}
+	return c.mux.Addr()
+}
+
+// Replaced is closed when there is a newer view. v may be nil.
+func (v *View) Replaced() <-chan struct{} {
+	if v == nil {
+		return nil
+	}
+	return v.replaced
+}
+
+// admission says which clients are taken. A port that is protected from strange nodes is not
+// open to strange clients, even on loopback: a tunnel may end there.
+func (c *Config) admission() transport.Clients {
+	protected := len(c.ClusterKey) > 0 || c.TLS != nil
+	local := loopback(c.Listen) && (!protected || loopback(cmp.Or(c.Advertise, c.Listen)))
+	if host, _, _ := net.SplitHostPort(c.Listen); c.Transport != nil && !protected && !isIP(host) && !unspecified(c.Listen) {
+		local = true // in memory, or a Unix socket
+	}
+	return transport.Clients{Token: c.ClientToken, AdminToken: c.AdminToken, CAs: c.ClientCAs,
+		Open: local && !protected && c.ClientToken == "", AllAdmins: local && c.AdminToken == ""}
+}
+
+// validateClients refuses credentials that would give their holders more than they seem to.
+func (c *Config) validateClients() error {
+	switch key := string(c.ClusterKey); {
+	case key != "" && (c.ClientToken == key || c.AdminToken == key):
+		return errs.Invalidf("Options.ClientToken or AdminToken is the ClusterKey, with which a client could pose as a member; use another secret")
+	case c.ClientToken != "" && c.ClientToken == c.AdminToken:
+		return errs.Invalidf("Options.ClientToken is the AdminToken; use two secrets, or set only AdminToken")
+	case c.ClientCAs == nil:
+	case c.TLS == nil:
+		return errs.Invalidf("Options.ClientCAs needs TLS")
+	case key == "" && c.TLS.VerifyConnection == nil && c.TLS.VerifyPeerCertificate == nil && c.ClientCAs.Equal(cmp.Or(c.TLS.ClientCAs, c.TLS.RootCAs)):
+		return errs.Invalidf("Options.ClientCAs are the authorities of the nodes, so a client could pose as a member; use another authority, or set ClusterKey too")
+	}
+	return nil
+}

@@ -1,0 +1,166 @@
+package serve
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
+)
+
+const (
+	// maxRunning bounds the calls of all clients, and maxRunningEach those of one connection,
+	// which include some that the client has given up.
+	maxRunning, maxRunningEach = coord.MaxInFlight / 2, 2 * wire.MaxCalls
+	// maxBytes bounds the running requests. Those up to smallBytes are taken beyond it.
+	maxBytes, smallBytes = 64 << 20, 1 << 10
+	// entryBytes is the memory of a decoded entry beside its key and value.
+	entryBytes = 128
+)
+
+var (
+	errClosing = fmt.Errorf("%w: the node is closing", errs.NotReady)
+	errBusy    = fmt.Errorf("%w: the node has as many calls of clients as it takes", errs.Overloaded)
+	errNoAdmin = fmt.Errorf("%w: this call is for administrators; set Options.AdminToken at the nodes, and give it as the client's Token", wire.ErrDenied)
+)
+
+// A Node does what clients ask for.
+type Node interface {
+	// Layout tells of the node in a view, which may be nil. It leaves the ring out.
+	Layout(v *cluster.View) wire.Layout
+	// Peek answers a Get if it can without waiting.
+	Peek(key string, level coord.Level) (it wire.Item, ok bool)
+	// Answer carries out a request that begins no conversation.
+	Answer(ctx context.Context, q *wire.Request) wire.Reply
+	// Update carries out an update whose function runs at the client.
+	Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply
+	// Administer does long work, and tells of its steps until step returns false.
+	Administer(ctx context.Context, q *wire.Request, step func(wire.Reply) bool) wire.Reply
+}
+
+// A Server serves the clients of one node.
+type Server struct {
+	life    *run.Life
+	cluster *cluster.Cluster
+	node    Node
+	calls   *run.Gate
+	workers *run.Workers
+	closing chan struct{} // closed by Drain
+	conns   sync.Map      // *conn by transport.Conn
+
+	running, bytes atomic.Int64
+}
+
+// A conn is one connection of a client.
+type conn struct {
+	ctx           context.Context // ends with the connection
+	cancel        context.CancelFunc
+	running       atomic.Int64 // on workers
+	conversations sync.Map     // *conversation by number
+	// Replies that found the queue full count as stuck, and take turns.
+	stuck atomic.Int64
+	turn  run.Semaphore
+}
+
+// New registers a server with the cluster.
+func New(life *run.Life, cl *cluster.Cluster, node Node) *Server {
+	// Workers beyond maxRunning are for watches, and for refusals that have to wait.
+	s := &Server{life: life, cluster: cl, node: node, calls: run.NewGate(), workers: run.NewWorkers(2 * maxRunning), closing: make(chan struct{})}
+	cl.ServeClients(s)
+	return s
+}
+
+// Drain refuses further calls, tells the clients, and waits for the calls that run.
+func (s *Server) Drain() {
+	if s.calls.Shut() {
+		close(s.closing)
+	}
+	<-s.calls.Drained
+}
+
+// Close waits for the workers. No more requests may arrive.
+func (s *Server) Close() { s.workers.Wait() }
+
+// Departed ends what waits for the client of a connection.
+func (s *Server) Departed(tc transport.Conn) {
+	if c, ok := s.conns.LoadAndDelete(tc); ok {
+		c.(*conn).cancel()
+	}
+}
+
+func (s *Server) connOf(tc transport.Conn) *conn {
+	if c, ok := s.conns.Load(tc); ok {
+		return c.(*conn)
+	}
+	c := &conn{turn: run.NewSemaphore(1)}
+	c.ctx, c.cancel = context.WithCancel(s.life.Context())
+	s.conns.Store(tc, c)
+	return c
+}
+
+// Handle takes a request on its connection's reader.
+func (s *Server) Handle(r *transport.Request) {
+	if r.Conn() == nil {
+		return // clients have no one-way messages
+	}
+	from := s.connOf(r.Conn())
+	q, err := wire.DecodeRequest(wire.Op(r.Op), r.Body)
+	if err == nil && q.Op == wire.Get && q.Session == nil && from.stuck.Load() == 0 {
+		if it, ok := s.node.Peek(q.Key, q.Level); ok && offer(r.Responder, &wire.Reply{Result: wire.Result{Item: it}}) {
+			return
+		}
+	}
+	c := &call{server: s, conn: from, to: r.Responder, q: q, deadline: r.Deadline, size: int64(len(r.Body) + entryBytes*len(q.Entries))}
+	switch {
+	case err != nil:
+		c.refuse(err)
+	case q.Op == wire.Watch && c.size > smallBytes:
+		c.refuse(wire.ErrMalformed)
+	case q.Op == wire.Watch:
+		c.start((*call).watch)
+	case q.Op == wire.Next, q.Op == wire.Stop:
+		c.continues()
+	case q.Op.Administers() && r.From.Role != transport.RoleAdmin:
+		c.refuse(errNoAdmin)
+	case s.running.Load() >= maxRunning, c.size > smallBytes && s.bytes.Load()+c.size > maxBytes:
+		c.refuse(errBusy)
+	case q.Op.Converses():
+		c.converse()
+	default:
+		c.start((*call).run)
+	}
+}
+
+// start runs work on a worker, or else refuses the call.
+func (c *call) start(work func(*call)) bool {
+	c.count(1)
+	if c.conn.running.Load() <= maxRunningEach && c.server.workers.Run(func() { work(c); c.count(-1) }) {
+		return true
+	}
+	c.count(-1)
+	c.to.Fail(uint8(replica.Overloaded), "too many calls")
+	return false
+}
+
+func (c *call) count(n int64) {
+	c.conn.running.Add(n)
+	c.server.running.Add(n)
+	c.server.bytes.Add(n * c.size)
+}
+
+// refuse answers with an error. It does not block.
+func (c *call) refuse(err error) {
+	if p := failed(err); !offer(c.to, &p) {
+		c.q, c.size = wire.Request{}, 0
+		c.start(func(c *call) { c.reply(p) })
+	}
+}
+
+func failed(err error) wire.Reply { return wire.Reply{Result: wire.Result{Err: err}} }

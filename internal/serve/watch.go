@@ -1,0 +1,67 @@
+package serve
+
+import (
+	"encoding/json"
+	"hash/fnv"
+	"time"
+
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wire"
+)
+
+// readyEvery is how often a watch looks whether the node has become ready.
+const readyEvery = 20 * time.Millisecond
+
+// watch answers with the layout as soon as that differs from the one whose digest the client
+// has, and else with nothing after a heartbeat.
+func (c *call) watch() {
+	var known wire.Known
+	if json.Unmarshal(c.q.Value, &known) != nil {
+		c.reply(failed(wire.ErrMalformed))
+		return
+	}
+	s := c.server
+	for until := run.Now().Add(wire.Heartbeat); !s.closes(); {
+		v := s.cluster.View()
+		layout, wait := s.node.Layout(v), until.Sub(run.Now())
+		p := wire.Reply{Number: digest(layout)}
+		if p.Number != c.q.Number {
+			if layout.Epoch > known.Epoch {
+				layout.Ring, _ = v.Ring.AppendBinary(nil) // it cannot fail
+			}
+			p.Body, p.Err = json.Marshal(layout)
+		}
+		if p.Number != c.q.Number || wait <= 0 {
+			c.reply(p)
+			return
+		}
+		if !layout.Ready {
+			wait = min(wait, readyEvery)
+		}
+		select {
+		case <-v.Replaced():
+		case <-time.After(wait):
+		case <-s.closing:
+		case <-c.conn.ctx.Done():
+			return
+		}
+	}
+	c.reply(failed(errClosing))
+}
+
+// digest is never 0.
+func digest(l wire.Layout) uint64 {
+	h := fnv.New64a()
+	_ = json.NewEncoder(h).Encode(l) // neither can fail
+	return h.Sum64() | 1
+}
+
+// closes reports whether Drain was called.
+func (s *Server) closes() bool {
+	select {
+	case <-s.closing:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,9 @@
+// Package wire has the messages between clients and nodes, as client/PROTOCOL.md specifies them.
+//
+//	operations, layout   ops.go
+//	requests, replies    message.go
+//	errors               errors.go
+//	numbers and strings  fields.go
+//
+// What is decoded never refers to the bytes that it came from.
+package wire

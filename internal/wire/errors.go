@@ -1,0 +1,131 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
+)
+
+// ErrDenied is client.ErrDenied.
+var ErrDenied error = &plainError{"kvstore: access denied", []error{errs.Invalid}}
+
+// kinds are the errors that errors.Is finds on both sides, a bit each. The list is append-only.
+var kinds = []error{errs.NotFound, errs.Invalid, errs.KeyTooLarge, errs.ValueTooLarge, errs.Unavailable, errs.Conflict,
+	errs.TooManySiblings, errs.WrongType, errs.Overflow, errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.Timeout,
+	errs.Partial, errs.NoSpace, errs.ReadOnly, errs.DataLoss, errs.Closed, errs.Locked, errs.Incompatible, errs.Corrupt,
+	errs.JoinRefused, errs.Listen, errs.Aborted, context.Canceled, context.DeadlineExceeded, ErrDenied}
+
+// The forms of an error.
+const (
+	formNone = iota
+	formPlain
+	formQuorum
+	formConflict
+	formAbort
+)
+
+// A plainError has the text and the kinds of an error in another process.
+type plainError struct {
+	text  string
+	kinds []error
+}
+
+func (e *plainError) Error() string   { return e.text }
+func (e *plainError) Unwrap() []error { return e.kinds }
+
+// A Conflict is a kvstore.ConflictError.
+type Conflict struct {
+	Item    Item
+	Unknown bool
+}
+
+// Error is that of its kind.
+func (*Conflict) Error() string { return errs.Conflict.Error() }
+
+func appendError(b []byte, err error) []byte {
+	switch e := err.(type) {
+	case *coord.Failure:
+		b = append(appendFlags(append(b, formQuorum), e.Unknown), byte(e.Level))
+		b = appendPlain(appendPlain(appendBytes(appendBytes(b, e.Op), e.Key), e.Kind), e.Cause)
+		for _, n := range []int{e.Required, e.Received, e.Alive, len(e.Replicas)} {
+			b = appendNumber(b, n)
+		}
+		for _, r := range e.Replicas {
+			b = appendNumber(appendPlain(appendBytes(b, r.Node), r.Err), r.Took)
+		}
+		return b
+	case *Conflict:
+		return e.Item.append(appendFlags(append(b, formConflict), e.Unknown))
+	case coord.Abort:
+		return appendPlain(appendFlags(append(b, formAbort), e.Unknown), e.Err)
+	}
+	return appendPlain(b, err)
+}
+
+func appendPlain(b []byte, err error) []byte {
+	if err == nil {
+		return append(b, formNone)
+	}
+	var bits uint64
+	for i, kind := range kinds {
+		if errors.Is(err, kind) {
+			bits |= 1 << i
+		}
+	}
+	return appendBytes(appendNumber(append(b, formPlain), bits), err.Error())
+}
+
+func (r *reader) error() error {
+	switch form := r.byte(); form {
+	case formQuorum:
+		return r.failure()
+	case formConflict:
+		e := &Conflict{}
+		r.flags(&e.Unknown)
+		e.Item = r.item(len(r.b))
+		return e
+	case formAbort:
+		var e coord.Abort
+		r.flags(&e.Unknown)
+		if e.Err = r.plain(r.byte()); e.Err == nil {
+			r.fail()
+		}
+		return e
+	default:
+		return r.plain(form)
+	}
+}
+
+func (r *reader) failure() *coord.Failure {
+	e := &coord.Failure{}
+	r.flags(&e.Unknown)
+	e.Level, e.Op, e.Key, e.Kind, e.Cause = coord.Level(r.byte()), r.string(), r.string(), r.plain(r.byte()), r.plain(r.byte())
+	e.Required, e.Received, e.Alive = int(r.number()), int(r.number()), int(r.number())
+	for range r.count(replica.ManyKeys) {
+		e.Replicas = append(e.Replicas, coord.ReplicaError{Node: r.string(), Err: r.plain(r.byte()), Took: time.Duration(r.number())})
+	}
+	return e
+}
+
+// plain gives the kind itself for an error that says no more, since callers compare with ==.
+func (r *reader) plain(form byte) error {
+	if form == formNone {
+		return nil
+	} else if form != formPlain {
+		r.fail()
+	}
+	bits, e := r.number(), &plainError{text: r.string()}
+	for i, kind := range kinds {
+		if bits>>i&1 == 0 {
+			continue
+		} else if kind.Error() == e.text {
+			return kind
+		}
+		e.kinds = append(e.kinds, kind)
+	}
+	return e
+}

@@ -1,0 +1,121 @@
+package wire
+
+import (
+	"encoding/binary"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/vclock"
+)
+
+// ErrMalformed is the error of bytes that are no message.
+var ErrMalformed = errs.Invalidf("a malformed message between client and node")
+
+func appendNumber[N ~int | ~int64 | ~uint64](b []byte, n N) []byte {
+	return binary.AppendUvarint(b, uint64(n))
+}
+
+func appendBytes[S string | []byte](b []byte, s S) []byte {
+	return append(appendNumber(b, len(s)), s...)
+}
+
+// appendFlags appends a byte whose lowest bit is the first flag.
+func appendFlags(b []byte, flags ...bool) []byte {
+	var all byte
+	for i, set := range flags {
+		if set {
+			all |= 1 << i
+		}
+	}
+	return append(b, all)
+}
+
+func appendDot(b []byte, d vclock.Dot) []byte {
+	return appendNumber(appendNumber(b, d.Stamp), d.Actor)
+}
+
+func appendHistory(b []byte, h vclock.History) []byte {
+	var room [64]byte
+	return appendBytes(b, vclock.AppendHistory(room[:0], h))
+}
+
+func appendVersion(b []byte, v vclock.Version) []byte {
+	return appendDot(appendHistory(b, v.Past), v.Own)
+}
+
+// A reader takes fields from a message. After an error it gives zeros.
+type reader struct {
+	b   []byte
+	err error
+}
+
+func (r *reader) fail() { r.b, r.err = nil, ErrMalformed }
+
+func (r *reader) byte() byte {
+	if len(r.b) == 0 {
+		r.fail()
+		return 0
+	}
+	first := r.b[0]
+	r.b = r.b[1:]
+	return first
+}
+
+// flags refuses bits that it does not know: they would change the meaning.
+func (r *reader) flags(flags ...*bool) {
+	all := r.byte()
+	for i, f := range flags {
+		*f = all>>i&1 == 1
+	}
+	if all>>len(flags) != 0 {
+		r.fail()
+	}
+}
+
+func (r *reader) number() uint64 {
+	n, size := binary.Uvarint(r.b)
+	if size <= 0 {
+		r.fail()
+		return 0
+	}
+	r.b = r.b[size:]
+	return n
+}
+
+// count reads how many things follow, of which each has at least a byte.
+func (r *reader) count(limit int) int {
+	n := r.number()
+	if n > uint64(min(limit, len(r.b))) {
+		r.fail()
+		return 0
+	}
+	return int(n)
+}
+
+// view gives bytes that are part of the message.
+func (r *reader) view() []byte {
+	n := r.count(len(r.b))
+	b := r.b[:n]
+	r.b = r.b[n:]
+	return b
+}
+
+func (r *reader) bytes() []byte  { return append([]byte(nil), r.view()...) }
+func (r *reader) string() string { return string(r.view()) }
+
+func (r *reader) dot() vclock.Dot { return vclock.Dot{Stamp: r.number(), Actor: r.number()} }
+
+func (r *reader) history() vclock.History {
+	h, err := vclock.DecodeHistory(r.view())
+	if err != nil {
+		r.fail()
+	}
+	return h
+}
+
+func (r *reader) version() vclock.Version {
+	v := vclock.Version{Past: r.history(), Own: r.dot()}
+	if !v.Own.IsZero() && v.Past.Contains(v.Own) {
+		r.fail()
+	}
+	return v
+}

@@ -1,0 +1,234 @@
+package wire
+
+import (
+	"bytes"
+	"time"
+
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// maxOwn bounds the single dots of a session in one message.
+const maxOwn = 1 << 18
+
+// A Request has the same form for all operations, each of which uses some of the fields.
+//
+//	entry | number | count | entries | session
+type Request struct {
+	Op Op // the transport carries it
+	Entry
+	Number  uint64
+	Entries []Entry
+	Session *coord.Excerpt
+}
+
+// An Entry is a key with what is to be done to it.
+//
+//	flags 1 | level 1 | TTL | key | value | version, if it replaces one
+type Entry struct {
+	Key            string
+	Value          []byte
+	Level          coord.Level
+	TTL            time.Duration
+	Delete, Sloppy bool
+	Replaces       *vclock.Version
+}
+
+// A Reply has the same form for all operations.
+//
+//	result | more 1 | number | body | count | results | session
+type Reply struct {
+	Result
+	More    bool
+	Number  uint64
+	Body    []byte
+	Results []Result
+	Session *coord.Excerpt
+}
+
+// A Result is what came of a call, or of one of its keys.
+//
+//	error | item
+type Result struct {
+	Err  error
+	Item Item
+}
+
+// An Item is a kvstore.Item. Only those of a scan have their Key.
+//
+//	flags 1 | key | version | modified | expires | count | siblings | value
+type Item struct {
+	Key               string
+	Value             []byte
+	Found             bool
+	Version           vclock.Version
+	Modified, Expires int64 // in Unix milliseconds; 0 is none
+	Siblings          []Item
+}
+
+// Keys are those that the request is about.
+func (q *Request) Keys() []string {
+	var keys []string
+	if q.Key != "" {
+		keys = append(keys, q.Key)
+	}
+	for i := range q.Entries {
+		keys = append(keys, q.Entries[i].Key)
+	}
+	return keys
+}
+
+// Append appends the encoding of q.
+func (q *Request) Append(b []byte) []byte {
+	b = appendNumber(appendNumber(q.Entry.append(b), q.Number), len(q.Entries))
+	for i := range q.Entries {
+		b = q.Entries[i].append(b)
+	}
+	return appendSession(b, q.Session)
+}
+
+// DecodeRequest is the reverse of Append.
+func DecodeRequest(op Op, b []byte) (Request, error) {
+	r := reader{b: b}
+	q := Request{Op: op, Entry: r.entry(), Number: r.number()}
+	for n := r.count(replica.ManyKeys); n > 0 && r.err == nil; n-- {
+		q.Entries = append(q.Entries, r.entry())
+	}
+	q.Session = r.session()
+	return q, r.err
+}
+
+func (e *Entry) append(b []byte) []byte {
+	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces != nil), byte(e.Level))
+	b = appendBytes(appendBytes(appendNumber(b, e.TTL), e.Key), e.Value)
+	if e.Replaces != nil {
+		b = appendVersion(b, *e.Replaces)
+	}
+	return b
+}
+
+func (r *reader) entry() (e Entry) {
+	var replaces bool
+	r.flags(&e.Delete, &e.Sloppy, &replaces)
+	e.Level, e.TTL, e.Key, e.Value = coord.Level(r.byte()), time.Duration(r.number()), r.string(), r.bytes()
+	if replaces {
+		e.Replaces = new(r.version())
+	}
+	return e
+}
+
+// Append appends the encoding of p.
+func (p *Reply) Append(b []byte) []byte {
+	b = appendFlags(p.Result.append(b), p.More)
+	b = appendNumber(appendBytes(appendNumber(b, p.Number), p.Body), len(p.Results))
+	for i := range p.Results {
+		b = p.Results[i].append(b)
+	}
+	return appendSession(b, p.Session)
+}
+
+// DecodeReply is the reverse of Append.
+func DecodeReply(b []byte) (p Reply, err error) {
+	r := reader{b: b}
+	p.Result = r.result()
+	r.flags(&p.More)
+	p.Number, p.Body = r.number(), r.bytes()
+	for n := r.count(len(b)); n > 0 && r.err == nil; n-- {
+		p.Results = append(p.Results, r.result())
+	}
+	p.Session = r.session()
+	return p, r.err
+}
+
+func (s *Result) append(b []byte) []byte { return s.Item.append(appendError(b, s.Err)) }
+
+func (r *reader) result() Result { return Result{r.error(), r.item(vclock.MaxSiblings)} }
+
+// A Page is a reply that is being filled.
+type Page struct {
+	Reply
+	bytes int
+}
+
+// Add adds a result if it is the first, or fits.
+func (p *Page) Add(r Result) bool {
+	if p.bytes += r.Item.size(); p.bytes > PageBytes && len(p.Results) > 0 {
+		return false
+	}
+	p.Results = append(p.Results, r)
+	return true
+}
+
+// size is about the length of the item's encoding.
+func (it *Item) size() int {
+	n := 64 + len(it.Key) + len(it.Value) + 16*len(it.Version.Past.V)
+	for i := range it.Siblings {
+		n += it.Siblings[i].size()
+	}
+	return n
+}
+
+func (it *Item) append(b []byte) []byte {
+	asFirst := len(it.Siblings) > 0 && bytes.Equal(it.Value, it.Siblings[0].Value)
+	b = appendVersion(appendBytes(appendFlags(b, it.Found, asFirst), it.Key), it.Version)
+	b = appendNumber(appendNumber(appendNumber(b, it.Modified), it.Expires), len(it.Siblings))
+	for i := range it.Siblings {
+		b = it.Siblings[i].append(b)
+	}
+	if asFirst {
+		return b
+	}
+	return appendBytes(b, it.Value)
+}
+
+func (r *reader) item(maxSiblings int) (it Item) {
+	var asFirst bool
+	r.flags(&it.Found, &asFirst)
+	it.Key, it.Version, it.Modified, it.Expires = r.string(), r.version(), int64(r.number()), int64(r.number())
+	for n := r.count(maxSiblings); n > 0 && r.err == nil; n-- {
+		it.Siblings = append(it.Siblings, r.item(0))
+	}
+	switch {
+	case !asFirst:
+		it.Value = r.bytes()
+	case it.Siblings == nil:
+		r.fail()
+	default:
+		it.Value = bytes.Clone(it.Siblings[0].Value)
+	}
+	return it
+}
+
+// appendSession appends
+//
+//	present 1 | count | (key | history | count | dots)...
+func appendSession(b []byte, e *coord.Excerpt) []byte {
+	if b = appendFlags(b, e != nil); e == nil {
+		return b
+	}
+	b = appendNumber(b, len(e.Keys))
+	for _, k := range e.Keys {
+		b = appendNumber(appendHistory(appendBytes(b, k.Key), k.Past), len(k.Own))
+		for _, d := range k.Own {
+			b = appendDot(b, d)
+		}
+	}
+	return b
+}
+
+func (r *reader) session() *coord.Excerpt {
+	var present bool
+	if r.flags(&present); !present {
+		return nil
+	}
+	e, room := &coord.Excerpt{}, maxOwn
+	for n := r.count(replica.ManyKeys); n > 0 && r.err == nil; n-- {
+		k := coord.Seen{Key: r.string(), Past: r.history()}
+		for range r.count(room) {
+			k.Own = append(k.Own, r.dot())
+		}
+		e.Keys, room = append(e.Keys, k), room-len(k.Own)
+	}
+	return e
+}

@@ -1,0 +1,183 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/wire"
+)
+
+// served is a DB as the serve.Node of its clients: it makes calls of their requests.
+type served struct{ db *DB }
+
+func (s served) Peek(key string, level coord.Level) (wire.Item, bool) {
+	db := s.db
+	if db.checkKey(key) != nil || !db.life.Calls.Enter() {
+		return wire.Item{}, false
+	}
+	defer db.life.Calls.Leave()
+	got, ok := db.coord.Peek(key, cmp.Or(level, coord.Level(db.opts.Read)))
+	if !ok {
+		return wire.Item{}, false
+	}
+	it, err := db.item(key, got.Record)
+	return it.sent(), err == nil
+}
+
+func (s served) Answer(ctx context.Context, q *wire.Request) wire.Reply {
+	var it Item
+	var err error
+	switch level := Consistency(q.Level); q.Op {
+	case wire.Get:
+		if it, err = s.db.Get(ctx, q.Key, level); err == ErrNotFound {
+			err = nil
+		}
+	case wire.Write:
+		if q.Delete {
+			err = s.db.Delete(ctx, q.Key, appendOptions(make([]DeleteOption, 0, 3), &q.Entry)...)
+		} else {
+			it.Version, err = s.db.Put(ctx, q.Key, q.Value, appendOptions(make([]PutOption, 0, 4), &q.Entry)...)
+		}
+	case wire.Mutate:
+		if m, bad := crdt.DecodeMutation(q.Value); bad != nil {
+			err = errs.Invalidf("%v", bad)
+		} else {
+			err = s.db.Mutate(ctx, q.Key, m, level)
+		}
+	case wire.GetMany:
+		return s.getMany(ctx, q)
+	case wire.Apply:
+		return s.apply(ctx, q)
+	case wire.Scan:
+		return s.scan(ctx, q)
+	default:
+		return s.inspect(ctx, q)
+	}
+	return replyOf(it, err)
+}
+
+func (s served) Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply {
+	it, err := s.db.Update(ctx, q.Key, func(it Item) ([]byte, error) { return fn(it.sent()) }, appendOptions[PutOption](nil, &q.Entry)...)
+	it.Value, it.siblings = nil, nil // the client has them
+	return replyOf(it, err)
+}
+
+// getMany answers for as many of the first keys as fit into a reply. It reads few at first,
+// since their values may be large.
+func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {
+	const first, most = 64, 256
+	var page wire.Page
+	for keys, n := q.Keys(), first; len(keys) > 0; keys, n = keys[n:], most {
+		n = min(n, len(keys))
+		items, err := s.db.GetMany(ctx, keys[:n], Consistency(q.Level))
+		for i, r := range resultsOf(n, err) {
+			if r.Err == nil {
+				r.Item = items[i].sent()
+			}
+			if !page.Add(r) {
+				return page.Reply
+			}
+		}
+	}
+	return page.Reply
+}
+
+func (s served) apply(ctx context.Context, q *wire.Request) wire.Reply {
+	var b Batch
+	for i := range q.Entries {
+		if e := &q.Entries[i]; e.Delete {
+			b.Delete(e.Key, appendOptions[DeleteOption](nil, e)...)
+		} else {
+			b.Put(e.Key, e.Value, appendOptions[PutOption](nil, e)...)
+		}
+	}
+	return wire.Reply{Results: resultsOf(b.Len(), s.db.Apply(ctx, &b, Consistency(q.Level)))}
+}
+
+// scan gives one page and where the next begins, so that any node can go on.
+func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
+	scan := s.db.coord.NewScan(cmp.Or(q.Level, coord.Level(s.db.opts.Read)), string(q.Value), q.Key)
+	scan.Resume(q.Number)
+	items, more, err := s.db.page(ctx, scan)
+	var page wire.Page
+	for i := range items {
+		r := wire.Result{Item: items[i].sent()}
+		if r.Item.Key = items[i].Key; !page.Add(r) {
+			page.More, page.Body = true, []byte(items[i-1].Key)
+			return page.Reply
+		}
+	}
+	after, token := scan.Position()
+	page.Err, page.More, page.Body, page.Number = sentError(err), more, []byte(after), token
+	return page.Reply
+}
+
+// appendOptions appends those options of a write that its call takes.
+func appendOptions[Option any](opts []Option, e *wire.Entry) []Option {
+	add := func(o any) {
+		if o, ok := o.(Option); ok {
+			opts = append(opts, o)
+		}
+	}
+	add(Consistency(e.Level))
+	if e.TTL != 0 {
+		add(TTL(e.TTL))
+	}
+	if e.Sloppy {
+		add(Sloppy)
+	}
+	if e.Replaces != nil {
+		add(Replaces(Version{*e.Replaces}))
+	}
+	return opts
+}
+
+func replyOf(it Item, err error) wire.Reply {
+	return wire.Reply{Result: wire.Result{Err: sentError(err), Item: it.sent()}}
+}
+
+// resultsOf spreads the error of a call over its n keys.
+func resultsOf(n int, err error) []wire.Result {
+	results := make([]wire.Result, n)
+	if e, ok := errors.AsType[*BatchError](err); ok {
+		for _, f := range e.Failed {
+			results[f.Index].Err = sentError(f.Err)
+		}
+		return results
+	}
+	for i := range results {
+		results[i].Err = sentError(err)
+	}
+	return results
+}
+
+// sent is the item on its way to a client, who knows the key.
+func (it *Item) sent() wire.Item {
+	w := wire.Item{Value: it.Value, Found: it.found, Version: it.Version.seen, Modified: sentTime(it.Modified), Expires: sentTime(it.Expires)}
+	for i := range it.siblings {
+		w.Siblings = append(w.Siblings, it.siblings[i].sent())
+	}
+	return w
+}
+
+func sentTime(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixMilli()
+}
+
+func sentError(err error) error {
+	switch e := err.(type) {
+	case *QuorumError:
+		return e.failure()
+	case *ConflictError:
+		return &wire.Conflict{Item: e.Item.sent(), Unknown: e.outcome == Unknown}
+	}
+	return err
+}

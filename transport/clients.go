@@ -1,0 +1,177 @@
+package transport
+
+import (
+	"crypto/hmac"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+)
+
+// A Role is what the other side of a connection has proved to be.
+type Role uint8
+
+// The roles. Clients and administrators only dial.
+const (
+	RoleNode Role = iota
+	RoleClient
+	RoleAdmin
+)
+
+// Clients says which clients an endpoint takes; the zero value takes none. Stream and Network
+// know clients, other transports need not.
+type Clients struct {
+	// Token proves RoleClient, and AdminToken RoleAdmin. An empty one proves nothing.
+	Token, AdminToken string
+	// CAs are the authorities whose certificates stand for Token.
+	CAs *x509.CertPool
+	// Open takes clients without credentials. AllAdmins gives RoleAdmin to all that are taken.
+	Open, AllAdmins bool
+
+	crowded bool // the places that are left are for nodes
+}
+
+// Why a client was refused.
+var (
+	// ErrNoClients: the node has no credentials for clients, and is not open to all.
+	ErrNoClients = errors.New("transport: the node takes no clients; set Options.ClientToken there, and the same as the client's Token")
+	// ErrBadToken: the client has none of the node's credentials.
+	ErrBadToken = errors.New("transport: the token is wrong or missing; give the node's ClientToken or AdminToken, and none if it has none")
+
+	errOlder = fmt.Errorf("%w: it runs a version that serves no clients", ErrVersion)
+)
+
+const (
+	clientALPN = "kvstore-client"
+	clientRole = "kvstore client\n"
+	serverRole = "kvstore server\n"
+	// clientQueueBytes takes the place of Limits.QueueBytes for replies to a client.
+	clientQueueBytes = 2 << 20
+)
+
+// admit finds the token that a client knows, which may be the empty one, and its role.
+func (c *Clients) admit(certified bool, knows func(token string) bool) (token string, role Role, err error) {
+	if role = RoleClient; c.AllAdmins {
+		role = RoleAdmin
+	}
+	switch {
+	case c.crowded:
+		return "", 0, errTooMany
+	case c.AdminToken != "" && knows(c.AdminToken):
+		return c.AdminToken, RoleAdmin, nil
+	case c.Token != "" && knows(c.Token):
+		return c.Token, role, nil
+	case (c.Open || certified) && knows(""):
+		return "", role, nil
+	case !c.Open && c.Token == "" && c.AdminToken == "" && c.CAs == nil:
+		return "", 0, ErrNoClients
+	}
+	return "", 0, ErrBadToken
+}
+
+// agreeWithClient is agree for a client and a node, of which only the versions must match.
+func agreeWithClient(client, node Identity) error {
+	client.Name, client.Cluster, client.Features = node.Name, node.Cluster, node.Features
+	_, err := client.Version(node)
+	return err
+}
+
+// proveClient is a client's side of the handshake after the hellos.
+func proveClient(nc net.Conn, token string, mine, theirs hello, transcript proofs) error {
+	refusal := agreeWithClient(mine.identity, theirs.identity)
+	if theirs.flags&flagClient == 0 {
+		refusal = errOlder
+	}
+	transcript.key = []byte(token)
+	if err := sendProof(nc, refusal, transcript.proof(clientRole)); err != nil {
+		return err
+	}
+	err := readProof(nc, transcript.proof(serverRole))
+	if err == errUnproved {
+		return fmt.Errorf("%w: the other side does not know it", ErrBadToken)
+	}
+	return err
+}
+
+// check is the node's side. Of what a client says about itself nothing is kept.
+func (c *Clients) check(nc net.Conn, mine, theirs hello, transcript proofs) (Identity, error) {
+	var got [proofBytes]byte
+	if _, err := io.ReadFull(nc, got[:]); err != nil {
+		return Identity{}, err
+	}
+	state := tlsState(nc)
+	certified := state.NegotiatedProtocol == clientALPN && len(state.VerifiedChains) > 0
+	token, role, refusal := c.admit(certified, func(token string) bool {
+		transcript.key = []byte(token)
+		return hmac.Equal(got[1:], transcript.proof(clientRole))
+	})
+	if err := agreeWithClient(theirs.identity, mine.identity); err != nil {
+		refusal = err
+	}
+	transcript.key = []byte(token)
+	return Identity{Role: role}, sendProof(nc, refusal, transcript.proof(serverRole))
+}
+
+// tlsState is zero for a connection without TLS.
+func tlsState(nc net.Conn) (state tls.ConnectionState) {
+	if tc, ok := nc.(*tls.Conn); ok {
+		return tc.ConnectionState()
+	}
+	return state
+}
+
+// orClients makes the configuration for accepted nodes take clients too, who ask for a protocol
+// of their own. They get the same certificate, and are not judged by the rules for nodes.
+func (s *security) orClients(nodes *tls.Config) *tls.Config {
+	both := nodes.Clone()
+	both.GetConfigForClient = func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
+		if renew := nodes.GetConfigForClient; renew != nil {
+			c, err = renew(hello)
+		}
+		if err != nil || !slices.Contains(hello.SupportedProtos, clientALPN) {
+			return c, err
+		}
+		if c == nil {
+			c = nodes
+		}
+		c.NextProtos, c.VerifyPeerCertificate, c.VerifyConnection = []string{clientALPN}, nil, nil
+		if c.ClientAuth, c.ClientCAs = tls.NoClientCert, s.clientCAs; c.ClientCAs != nil {
+			c.ClientAuth = tls.VerifyClientCertIfGiven
+		}
+		return c, nil
+	}
+	return both
+}
+
+// configFor is the configuration for the handshake of a connection from host. Clients get
+// half the places, so that they cannot keep nodes out.
+func (e *streamEndpoint) configFor(host string) *Config {
+	cfg := e.cfg
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	cfg.Clients.crowded = 2*e.mu.accepted >= cfg.Limits.accepted() || 2*e.mu.perHost[host] >= cfg.Limits.acceptedPerHost()
+	return &cfg
+}
+
+// Conn is the connection that the call came on; nil for a one-way message.
+func (r Responder) Conn() Conn { return r.c }
+
+// Offer is Reply for one who can wait: if the connection's queue is full it sends nothing, leaves
+// the connection open and reports false.
+func (r Responder) Offer(body []byte) bool {
+	if r.c == nil {
+		return true
+	}
+	s := newScratch()
+	s.b = appendReply(s.b, r.id)
+	err := r.c.Send(s.b, body)
+	s.free()
+	if errors.Is(err, ErrBusy) {
+		return false
+	}
+	r.sent(err)
+	return true
+}
