@@ -69,12 +69,19 @@ func (b *Batch) Writes() iter.Seq2[BatchWrite, error] {
 }
 
 // NewItem makes an item that is Found, for those who implement KV and set its other fields. It
-// keeps value and siblings. The item of a key without a value is Item{Key: key}.
+// keeps value and siblings, and with siblings it is Conflicted. The item of a key without a value
+// is Item{Key: key}.
 func NewItem(key string, value []byte, siblings ...Item) Item {
 	if value == nil {
 		value = []byte{}
 	}
-	return Item{Key: key, Value: value, found: true, siblings: siblings}
+	return Item{Key: key, Value: value, found: true, siblings: siblings, conflicted: len(siblings) > 0}
+}
+
+// Resolved gives the same item, but not Conflicted.
+func (it Item) Resolved() Item {
+	it.conflicted = false
+	return it
 }
 
 // NewVersion makes the version of a fake's n-th write, which is After those of lower numbers.

@@ -23,8 +23,9 @@ type Item struct {
 	// Expires is when the value's TTL ends; zero is never.
 	Expires time.Time
 
-	found    bool
-	siblings []Item
+	found      bool
+	conflicted bool
+	siblings   []Item
 }
 
 // Found reports whether the key has a value. A Get of a deleted key gives
@@ -45,6 +46,10 @@ func (it Item) String() string {
 // them: a Put with Replaces(it.Version) leaves its value alone. A sibling's
 // Version covers that sibling only. The slice and its values belong to the item.
 func (it Item) Siblings() []Item { return it.siblings }
+
+// Conflicted reports whether the item has siblings that are left to the caller: under
+// KeepSiblings, and unless they are counters, sets or maps.
+func (it Item) Conflicted() bool { return it.conflicted }
 
 // A Version is an opaque causal token: the writes that a value reflects, for
 // Replaces. The zero Version has seen nothing.
@@ -175,7 +180,8 @@ func (r Resolver) resolve(key string, set vclock.Set, now time.Time) Item {
 		siblings[i] = siblingItem(key, s, vclock.Version{Own: s.Dot})
 	}
 	merged := alive[0]
-	if state, err := coord.MergeStates(alive); err == nil {
+	state, err := coord.MergeStates(alive)
+	if err == nil {
 		merged.Value = state.Append(nil)
 	} else if merged.Value = siblings[0].Value; r.merge != nil {
 		for i, s := range alive[1:] {
@@ -186,7 +192,7 @@ func (r Resolver) resolve(key string, set vclock.Set, now time.Time) Item {
 		}
 	}
 	it := siblingItem(key, merged, version)
-	it.siblings = siblings
+	it.siblings, it.conflicted = siblings, err != nil && r.causal() && r.merge == nil
 	return it
 }
 

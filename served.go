@@ -21,10 +21,13 @@ func (s served) Peek(key string, level coord.Level) (wire.Item, bool) {
 		return wire.Item{}, false
 	}
 	defer db.life.Calls.Leave()
-	got, ok := db.coord.Peek(key, cmp.Or(level, coord.Level(db.opts.Read)))
+	level = cmp.Or(level, coord.Level(db.opts.Read))
+	watch := db.timed(callGet, Consistency(level))
+	got, ok := db.coord.Peek(key, level)
 	if !ok {
 		return wire.Item{}, false
 	}
+	watch.stop()
 	it, err := db.item(key, got.Record)
 	return it.sent(), err == nil
 }
@@ -158,7 +161,7 @@ func resultsOf(n int, err error) []wire.Result {
 
 // sent is the item on its way to a client, who knows the key.
 func (it *Item) sent() wire.Item {
-	w := wire.Item{Value: it.Value, Found: it.found, Version: it.Version.seen, Modified: sentTime(it.Modified), Expires: sentTime(it.Expires)}
+	w := wire.Item{Value: it.Value, Found: it.found, Conflicted: it.conflicted, Version: it.Version.seen, Modified: sentTime(it.Modified), Expires: sentTime(it.Expires)}
 	for i := range it.siblings {
 		w.Siblings = append(w.Siblings, it.siblings[i].sent())
 	}

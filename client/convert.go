@@ -53,7 +53,9 @@ func itemOf(key string, w *wire.Item) kvstore.Item {
 		for i := range w.Siblings {
 			siblings = append(siblings, itemOf(key, &w.Siblings[i]))
 		}
-		it = kvstore.NewItem(key, w.Value, siblings...)
+		if it = kvstore.NewItem(key, w.Value, siblings...); !w.Conflicted {
+			it = it.Resolved()
+		}
 	}
 	it.Version, it.Modified, it.Expires = kvstore.VersionOf(w.Version), timeOf(w.Modified), timeOf(w.Expires)
 	return it

@@ -86,7 +86,7 @@ func (n *Node) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]
 		it, err = db.Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
 			value, err := fn(it)
 			if err == nil {
-				seen := seenBy(it.Version)
+				seen := it.Version.Clock()
 				op.Value, op.Replaces = append([]byte(nil), value...), &seen
 				attempts = append(attempts, op.Op)
 			}
@@ -188,7 +188,7 @@ type recorded struct {
 
 // saw notes the version that the call returned.
 func (r *recorded) saw(v kvstore.Version) {
-	r.Seen = seenBy(v)
+	r.Seen = v.Clock()
 	r.Version = r.Seen.Max()
 }
 
@@ -197,7 +197,7 @@ func (r *recorded) read(it kvstore.Item) {
 	r.Value, r.Found = it.Value, it.Found()
 	r.saw(it.Version)
 	for _, s := range it.Siblings() {
-		r.Siblings = append(r.Siblings, check.Sibling{Dot: seenBy(s.Version).Max(), Value: s.Value})
+		r.Siblings = append(r.Siblings, check.Sibling{Dot: s.Version.Clock().Max(), Value: s.Value})
 	}
 }
 
@@ -211,7 +211,7 @@ func (r *recorded) option(o any) {
 	case kvstore.Consistency:
 		r.Strict = intersects(o)
 	case interface{ Replaced() kvstore.Version }:
-		seen := seenBy(o.Replaced())
+		seen := o.Replaced().Clock()
 		r.Replaces = &seen
 	}
 }
@@ -226,15 +226,6 @@ func (n *Node) causal() bool {
 // Default is taken for a quorum.
 func intersects(l kvstore.Consistency) bool {
 	return l == kvstore.Default || l == kvstore.Quorum || l == kvstore.All || l == kvstore.EachQuorum
-}
-
-// seenBy is what a version has seen.
-func seenBy(v kvstore.Version) vclock.Version {
-	var seen vclock.Version
-	if text, err := v.MarshalText(); err != nil || seen.UnmarshalText(text) != nil {
-		return vclock.Version{}
-	}
-	return seen
 }
 
 type clientKey struct{}

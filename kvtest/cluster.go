@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"example.com/kvstore/client"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/transport"
 )
@@ -27,8 +28,9 @@ type Cluster struct {
 	nodes []*Node
 	trace trace
 
-	storms uint64 // so far
-	faults map[string]uint64
+	clients []*client.Client
+	storms  uint64 // so far
+	faults  map[string]uint64
 
 	history struct {
 		sync.Mutex
@@ -71,6 +73,9 @@ func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 
 // stop ends all nodes and tells how to replay a failed run.
 func (c *Cluster) stop() {
+	for _, cl := range c.clients {
+		_ = cl.Close()
+	}
 	for _, n := range c.nodes {
 		if b := n.boot.Swap(nil); b != nil {
 			_ = b.db.Close()

@@ -22,23 +22,30 @@ func (c *Cluster) Partition(groups ...[]int) {
 func (c *Cluster) Cut(from, to int) { c.net.Cut(c.nodes[from].name, c.nodes[to].name) }
 
 // Heal ends the partition and all cuts.
-func (c *Cluster) Heal() { c.net.Heal() }
+func (c *Cluster) Heal() {
+	c.net.Heal()
+	for _, n := range c.nodes {
+		n.hidden.Store(false)
+	}
+}
 
 // fate decides about the n-th message of a link.
 func (c *Cluster) fate(l transport.Link, n uint64) transport.Fate {
-	from, to := c.named(l.From), c.named(l.To)
+	from, to, ofClient := c.ends(l)
 	b := from.last.Load()
-	b.step()
+	if l.From == from.name {
+		b.step()
+	}
 	if b.dead.Load() { // nobody hears what is left of the process
 		return transport.Fate{Drop: true}
 	}
 	f := transport.Chances{Seed: c.Seed, Drop: c.o.Loss, Duplicate: c.o.Duplicate, MinDelay: c.o.MinDelay, MaxDelay: c.o.MaxDelay}.Fate(l, n)
 	f.Delay += max(from.thaw(), to.thaw())
-	if c.o.Distance != nil {
+	if c.o.Distance != nil && !ofClient {
 		f.Delay += c.o.Distance(from.Index, to.Index)
 	}
 	f.Delay += c.align(from.Index*len(c.nodes)+to.Index, f.Delay)
-	if to.last.Load().dead.Load() {
+	if to.last.Load().dead.Load() || ofClient && to.hidden.Load() {
 		f.Drop = true
 	}
 	c.trace.add(c.Now(), "message %s>%s #%d lost %v copies %d delay %d", l.From, l.To, n, f.Drop, f.Copies, f.Delay)

@@ -39,6 +39,7 @@ type Node struct {
 
 	slow   atomic.Int64 // nanoseconds that a sync takes longer
 	frozen atomic.Int64 // until this virtual time
+	hidden atomic.Bool  // from clients
 
 	conflicts atomic.Pointer[kvstore.Resolver] // of the latest boot
 

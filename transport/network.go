@@ -48,6 +48,7 @@ type Network struct {
 		sync.Mutex
 		endpoints map[string]*memEndpoint // by address
 		sent      map[Link]uint64
+		outside   map[string]bool
 		cut       map[Link]bool
 		groups    map[string]int // nil: no partition; nodes not named are group 0
 	}
@@ -67,6 +68,7 @@ func NewNetwork(o *NetworkOptions) *Network {
 	}
 	n.mu.endpoints = make(map[string]*memEndpoint)
 	n.mu.sent = make(map[Link]uint64)
+	n.mu.outside = make(map[string]bool)
 	n.mu.cut = make(map[Link]bool)
 	return n
 }
@@ -75,6 +77,14 @@ func NewNetwork(o *NetworkOptions) *Network {
 // Cut and Partition know it by. Addresses are any strings: Config.Listen is
 // taken as it is.
 func (n *Network) Transport(name string) Transport { return memTransport{n, name} }
+
+// Outside is Transport for a client, which reaches all groups of a Partition.
+func (n *Network) Outside(name string) Transport {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.mu.outside[name] = true
+	return n.Transport(name)
+}
 
 // Cut loses everything that from sends to to, from now on and also what is on
 // its way, until Heal.
@@ -109,7 +119,7 @@ func (n *Network) Heal() {
 func (n *Network) severed(l Link) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.mu.cut[l] || n.mu.groups[l.From] != n.mu.groups[l.To]
+	return n.mu.cut[l] || n.mu.groups[l.From] != n.mu.groups[l.To] && !n.mu.outside[l.From] && !n.mu.outside[l.To]
 }
 
 // carry runs arrive, once or several times or never, as the fate of the next

@@ -29,6 +29,7 @@ type call struct {
 	q        wire.Request
 	size     int64
 	deadline time.Time // the client's
+	work     func(*call)
 	untimed  untimed
 }
 

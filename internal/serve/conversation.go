@@ -143,9 +143,7 @@ func (t *conversation) administer(ctx context.Context) wire.Reply {
 			return false
 		}
 	}
-	if !t.server.workers.Run(func() { last <- t.server.node.Administer(ctx, &t.q, step) }) {
-		return failed(errBusy)
-	}
+	t.server.workers.live.Go(func() { last <- t.server.node.Administer(ctx, &t.q, step) })
 	for {
 		var p wire.Reply
 		select {

@@ -2,7 +2,7 @@
 // runs their calls, and sends them away when the node closes. What a call does is up to the Node.
 //
 //	taking requests in, draining    serve.go
-//	running and answering one       call.go
+//	running and answering one       call.go, workers.go
 //	Update and long work            conversation.go
 //	telling of changes              watch.go
 //

@@ -51,7 +51,7 @@ type Server struct {
 	cluster *cluster.Cluster
 	node    Node
 	calls   *run.Gate
-	workers *run.Workers
+	workers workers
 	closing chan struct{} // closed by Drain
 	conns   sync.Map      // *conn by transport.Conn
 
@@ -71,8 +71,7 @@ type conn struct {
 
 // New registers a server with the cluster.
 func New(life *run.Life, cl *cluster.Cluster, node Node) *Server {
-	// Workers beyond maxRunning are for watches, and for refusals that have to wait.
-	s := &Server{life: life, cluster: cl, node: node, calls: run.NewGate(), workers: run.NewWorkers(2 * maxRunning), closing: make(chan struct{})}
+	s := &Server{life: life, cluster: cl, node: node, calls: run.NewGate(), closing: make(chan struct{})}
 	cl.ServeClients(s)
 	return s
 }
@@ -86,7 +85,7 @@ func (s *Server) Drain() {
 }
 
 // Close waits for the workers. No more requests may arrive.
-func (s *Server) Close() { s.workers.Wait() }
+func (s *Server) Close() { s.workers.close() }
 
 // Departed ends what waits for the client of a connection.
 func (s *Server) Departed(tc transport.Conn) {
@@ -140,13 +139,20 @@ func (s *Server) Handle(r *transport.Request) {
 
 // start runs work on a worker, or else refuses the call.
 func (c *call) start(work func(*call)) bool {
+	c.work = work
 	c.count(1)
-	if c.conn.running.Load() <= maxRunningEach && c.server.workers.Run(func() { work(c); c.count(-1) }) {
+	if c.conn.running.Load() <= maxRunningEach && c.server.workers.run(c) {
 		return true
 	}
 	c.count(-1)
 	c.to.Fail(uint8(replica.Overloaded), "too many calls")
 	return false
+}
+
+// perform is what a worker does with a call.
+func (c *call) perform() {
+	c.work(c)
+	c.count(-1)
 }
 
 func (c *call) count(n int64) {

@@ -61,7 +61,7 @@ type Result struct {
 type Item struct {
 	Key               string
 	Value             []byte
-	Found             bool
+	Found, Conflicted bool
 	Version           vclock.Version
 	Modified, Expires int64 // in Unix milliseconds; 0 is none
 	Siblings          []Item
@@ -171,7 +171,7 @@ func (it *Item) size() int {
 
 func (it *Item) append(b []byte) []byte {
 	asFirst := len(it.Siblings) > 0 && bytes.Equal(it.Value, it.Siblings[0].Value)
-	b = appendVersion(appendBytes(appendFlags(b, it.Found, asFirst), it.Key), it.Version)
+	b = appendVersion(appendBytes(appendFlags(b, it.Found, asFirst, it.Conflicted), it.Key), it.Version)
 	b = appendNumber(appendNumber(appendNumber(b, it.Modified), it.Expires), len(it.Siblings))
 	for i := range it.Siblings {
 		b = it.Siblings[i].append(b)
@@ -184,7 +184,7 @@ func (it *Item) append(b []byte) []byte {
 
 func (r *reader) item(maxSiblings int) (it Item) {
 	var asFirst bool
-	r.flags(&it.Found, &asFirst)
+	r.flags(&it.Found, &asFirst, &it.Conflicted)
 	it.Key, it.Version, it.Modified, it.Expires = r.string(), r.version(), int64(r.number()), int64(r.number())
 	for n := r.count(maxSiblings); n > 0 && r.err == nil; n-- {
 		it.Siblings = append(it.Siblings, r.item(0))

@@ -1,0 +1,93 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"example.com/kvstore"
+	"example.com/kvstore/client"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/ring"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+var ctx = context.Background()
+
+// simulate runs a scenario on a cluster that has settled.
+func simulate(t *testing.T, o *kvtest.Options, scenario func(t testing.TB, c *kvtest.Cluster)) {
+	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		scenario(c.T, c)
+	})
+}
+
+// open starts a node in memory, on a free port of loopback.
+func open(t testing.TB, o kvstore.Options) *kvstore.DB {
+	o.Listen, o.Partitions = "127.0.0.1:0", 64
+	db, err := kvstore.Open("", &o)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	require.NoError(t, db.Ready(ctx))
+	return db
+}
+
+func dial(t testing.TB, addr string, o *client.Options) *client.Client {
+	cl, err := client.Dial(ctx, []string{addr}, o)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, cl.Close()) })
+	return cl
+}
+
+func key(i int) string { return fmt.Sprint("key/", i) }
+
+// owners are indexes of the ring's nodes, and so of kvtest's.
+func owners(r *ring.Ring, key string) []int32 { return r.Owners(r.Partition(ring.Token(key))) }
+
+// keyAt gives a key whose first owner is node i.
+func keyAt(r *ring.Ring, i int32) string {
+	for n := 0; ; n++ {
+		if owners(r, key(n))[0] == i {
+			return key(n)
+		}
+	}
+}
+
+func put(t testing.TB, kv kvstore.KV, key, value string, opts ...kvstore.PutOption) kvstore.Version {
+	t.Helper()
+	v, err := kv.Put(ctx, key, []byte(value), opts...)
+	require.NoError(t, err)
+	return v
+}
+
+func get(t testing.TB, kv kvstore.KV, key string, opts ...kvstore.GetOption) kvstore.Item {
+	t.Helper()
+	it, err := kv.Get(ctx, key, opts...)
+	require.NoError(t, err)
+	return it
+}
+
+func collect[T any](t testing.TB, seq iter.Seq2[T, error]) (all []T) {
+	t.Helper()
+	for x, err := range seq {
+		require.NoError(t, err)
+		all = append(all, x)
+	}
+	return all
+}
+
+func errOf[T any](_ T, err error) error { return err }
+
+// lengthen counts in the length of a value.
+func lengthen(it kvstore.Item) ([]byte, error) { return append(it.Value, '+'), nil }
+
+func requireFailure(t testing.TB, err, kind error, outcome kvstore.Outcome) {
+	t.Helper()
+	require.ErrorIs(t, err, kind)
+	require.Equal(t, outcome, kvstore.OutcomeOf(err), "%v", err)
+}

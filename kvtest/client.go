@@ -1,0 +1,51 @@
+package kvtest
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"example.com/kvstore/client"
+	"example.com/kvstore/transport"
+)
+
+// clientPrefix begins the names of clients in the network.
+const clientPrefix = "client"
+
+// Client dials the cluster over the simulated network, with the given nodes as seeds, or else all.
+// o may be nil. The client is closed when the scenario ends.
+//
+// It reaches all sides of a Partition; see CutClients. Its calls, like those on Node.DB, do not
+// enter the history that Check judges.
+func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
+	c.T.Helper()
+	var addrs []string
+	for _, i := range seeds {
+		addrs = append(addrs, c.nodes[i].addr)
+	}
+	for i := 0; len(seeds) == 0 && i < len(c.nodes); i++ {
+		addrs = append(addrs, c.nodes[i].addr)
+	}
+	opts, name := *cmp.Or(o, &client.Options{}), fmt.Sprint(clientPrefix, len(c.clients))
+	opts.Transport, opts.Seed = c.net.Outside(name), cmp.Or(opts.Seed, hashString(c.Seed, name))
+	cl, err := client.Dial(context.Background(), addrs, &opts)
+	if err != nil {
+		c.T.Fatalf("the client does not connect: %v", err)
+	}
+	c.clients = append(c.clients, cl)
+	return cl
+}
+
+// CutClients loses every message between node i and any client, until Heal.
+func (c *Cluster) CutClients(i int) { c.nodes[i].hidden.Store(true) }
+
+// ends gives the nodes of a link. That of a client has its node at both ends.
+func (c *Cluster) ends(l transport.Link) (from, to *Node, ofClient bool) {
+	if strings.HasPrefix(l.From, clientPrefix) {
+		l.From, ofClient = l.To, true
+	} else if strings.HasPrefix(l.To, clientPrefix) {
+		l.To, ofClient = l.From, true
+	}
+	return c.named(l.From), c.named(l.To), ofClient
+}
