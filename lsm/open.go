@@ -93,6 +93,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t.memory = offheap.NewPool(opts.MemtableBytes/poolPieces, int64(opts.MaxMemtables)*opts.MemtableBytes)
 	if opts.CacheBytes > 0 {
 		t.cache = cache.New(opts.CacheBytes)
+		t.cache.Inherit(t.memory)
 		t.balance.capacity = opts.CacheBytes
 	}
 	t.metadata.limit.Store(opts.metadataBytes)

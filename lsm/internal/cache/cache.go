@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/offheap"
 )
 
 // A Cache is for any goroutine, except for Close. A nil *Cache holds nothing.
@@ -15,6 +16,7 @@ type Cache struct {
 	capacity     atomic.Int64
 	holds        atomic.Int32  // Hold without Release
 	changes      atomic.Uint32 // one up at Hold and at Release
+	supply       supply
 }
 
 const (
@@ -40,9 +42,17 @@ func New(capacity int64) *Cache {
 		shards: make([]shard, n), shift: uint(64 - bits.TrailingZeros(uint(n))),
 		segmentBytes: int(min(max(segment, minSegmentBytes), maxSegmentBytes)),
 	}
+	c.supply.size = c.segmentBytes
+	for i := range c.shards {
+		c.shards[i].mu.segments = segments{size: c.segmentBytes, supply: &c.supply}
+	}
 	c.SetCapacity(capacity)
 	return c
 }
+
+// Inherit has the cache grow into the idle memory of a pool before it takes fresh memory.
+// It is called before the first Fill.
+func (c *Cache) Inherit(p *offheap.Pool) { c.supply.pool = p }
 
 func (c *Cache) shard(hash uint64) *shard { return &c.shards[hash>>c.shift] }
 
@@ -53,13 +63,14 @@ func (c *Cache) SetCapacity(capacity int64) {
 		return
 	}
 	c.capacity.Store(capacity)
-	each := int(max(capacity, 0) / int64(len(c.shards)))
+	memory, limit := shape(int(max(capacity, 0)/int64(len(c.shards))), c.segmentBytes)
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()
-		s.resizeLocked(each, c.segmentBytes, false)
+		s.resizeLocked(memory, limit)
 		s.mu.Unlock()
 	}
+	c.supply.setLimit(limit * len(c.shards))
 }
 
 // Capacity is what SetCapacity was given last.
@@ -68,6 +79,13 @@ func (c *Cache) Capacity() int64 {
 		return 0
 	}
 	return c.capacity.Load()
+}
+
+// Fits reports whether the cache could hold so many records, with so many bytes of keys and
+// values in all.
+func (c *Cache) Fits(records, bytes uint64) bool {
+	need := max(bytes+records*(headerBytes+unit), records*segmentShare)
+	return int64(need+need/4) < c.Capacity() // with the index, and the ends of segments
 }
 
 // Close gives the memory back. Nothing else may be running, nor follow.
@@ -143,6 +161,7 @@ func (c *Cache) Fill(t Ticket, r *base.Record) {
 	if !fresh {
 		s.dropped.Add(1)
 	}
+	c.supply.stock()
 }
 
 // Hold makes every fill be dropped whose read has begun or begins before Release.

@@ -130,23 +130,45 @@ func TestAgainstMap(t *testing.T) {
 
 // requireChunks: every segment that is held has a place of its own.
 func requireChunks(t *testing.T, g *segments) {
-	held := map[int]int{}
-	places := map[[2]int]bool{}
+	places := map[*byte]bool{}
 	for _, one := range g.all {
-		if one.chunk < 0 {
-			require.Nil(t, one.b)
-			continue
-		}
-		require.False(t, places[[2]int{one.chunk, one.at}], "two segments in one place")
-		places[[2]int{one.chunk, one.at}] = true
 		if one.b != nil {
-			held[one.chunk]++
+			require.NotNil(t, one.chunk.memory)
+			places[&one.b[0]] = true
 		}
 	}
-	for k, c := range g.chunks {
-		require.Equal(t, c.held, held[k])
-		require.Equal(t, c.held > 0, c.memory != nil)
+	require.Len(t, places, g.held)
+}
+
+// resident counts the parts that take memory.
+func (s *supply) resident() int {
+	n := s.mu.parts
+	for _, p := range s.mu.free {
+		if p.discarded {
+			n--
+		}
 	}
+	return n
+}
+
+// TestTakesWhatItHolds: the memory of a large cache follows its records, and comes from the
+// pool while that has any.
+func TestTakesWhatItHolds(t *testing.T) {
+	pool := offheap.NewPool(offheap.HugeBytes, 64<<20)
+	defer pool.Close()
+	pool.Put(pool.Get(offheap.HugeBytes))
+	c := New(600 << 20)
+	defer c.Close()
+	c.Inherit(pool)
+	for i := range int64(30_000) {
+		r := numbered(uint64(i), 500)
+		c.Fill(c.Begin(r.Token), &r)
+		require.Less(t, offheap.Live(), 9<<20+600*i)
+	}
+	require.Equal(t, 30_000, c.Stats().Records)
+	require.Zero(t, pool.Bytes())
+	c.SetCapacity(16 << 20)
+	require.LessOrEqual(t, c.supply.resident()*c.segmentBytes, 16<<20)
 }
 
 // TestChunks takes segments and gives them back under a limit that moves. What is held keeps
@@ -154,18 +176,21 @@ func requireChunks(t *testing.T, g *segments) {
 func TestChunks(t *testing.T) {
 	before := offheap.Live()
 	draw := rand.New(rand.NewPCG(1, 2))
-	for _, most := range []int{20, 100} { // below a huge page, and three of them
-		g := segments{size: 64 << 10, limit: most}
+	const size = offheap.HugeBytes / 4
+	for _, most := range []int{20, 2 * minChunked / size} { // without huge pages, and with
+		g := segments{size: size, supply: &supply{size: size}}
 		taken := map[int]byte{}
-		for range 20_000 {
+		for range 1000 {
 			switch draw.IntN(10) {
 			case 0:
 				g.limit = max(len(taken), draw.IntN(most+1))
 				g.trim()
+				g.supply.setLimit(g.limit)
 				requireChunks(t, &g)
 			case 1, 2, 3, 4, 5:
 				if g.left() > 0 {
 					i := g.take()
+					g.supply.stock()
 					require.NotContains(t, taken, i)
 					taken[i] = byte(draw.Int())
 					g.all[i].b[0], g.all[i].b[g.size-1] = taken[i], taken[i]
@@ -180,6 +205,7 @@ func TestChunks(t *testing.T) {
 				}
 			}
 			require.LessOrEqual(t, g.held, g.limit)
+			require.LessOrEqual(t, g.supply.resident(), g.limit)
 			require.Equal(t, g.held, len(g.free)+len(taken))
 		}
 		require.LessOrEqual(t, len(g.all), 2*most, "places are used again")
@@ -188,6 +214,7 @@ func TestChunks(t *testing.T) {
 		}
 		g.limit = 0
 		g.trim()
+		g.supply.setLimit(0)
 		requireChunks(t, &g)
 		require.Equal(t, before, offheap.Live())
 	}

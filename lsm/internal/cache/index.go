@@ -30,6 +30,9 @@ type index struct {
 // full reports whether no word may be added: searches would take too long.
 func (x *index) full() bool { return x.used >= len(x.words)-len(x.words)/8 }
 
+// crowded reports whether the index should grow, if it may.
+func (x *index) crowded() bool { return x.used >= len(x.words)/8*5 }
+
 // home is where a search for a tag begins.
 func (x *index) home(tag uint64) int { return int(tag * uint64(len(x.words)) >> tagBits) }
 

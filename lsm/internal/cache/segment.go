@@ -2,10 +2,8 @@ package cache
 
 import (
 	"encoding/binary"
-	"slices"
 
 	"example.com/kvstore/lsm/internal/base"
-	"example.com/kvstore/lsm/internal/offheap"
 )
 
 // A ref is the place of a record: segment number × segment size + offset, in
@@ -80,16 +78,8 @@ func space(b []byte) int { return unit * int(binary.LittleEndian.Uint16(b[24:]))
 
 // A segment holds records one after another.
 type segment struct {
-	b     []byte // nil: not held
-	used  int
-	chunk int // of which it is a part, and where; -1: of none
-	at    int
-}
-
-// A chunk is memory of several segments, a huge page where a shard has room for it.
-type chunk struct {
-	memory []byte // nil: given back
-	held   int    // segments
+	part // zero: not held
+	used int
 }
 
 // segments are the memory of a shard's records.
@@ -98,11 +88,12 @@ type chunk struct {
 // has a place.
 type segments struct {
 	all    []segment
-	chunks []chunk
+	supply *supply
 	size   int   // of each
 	limit  int   // how many may be held
 	held   int   // how many are
 	free   []int // held, and in no queue
+	vacant []int // not held
 }
 
 // left is how many may be taken.
@@ -119,43 +110,15 @@ func (g *segments) take() int {
 	return i
 }
 
-// grow holds one more, or a chunk of them.
+// grow holds one more.
 func (g *segments) grow() {
-	for i := range g.all {
-		if s := &g.all[i]; s.b == nil && s.chunk >= 0 {
-			g.hold(i)
-			return
-		}
+	i := len(g.all)
+	if n := len(g.vacant); n > 0 {
+		i, g.vacant = g.vacant[n-1], g.vacant[:n-1]
+	} else {
+		g.all = append(g.all, segment{})
 	}
-	n := 1
-	if g.limit*g.size >= offheap.HugeBytes {
-		n = min(offheap.HugeBytes/g.size, g.limit-g.held)
-	}
-	c := slices.IndexFunc(g.chunks, func(c chunk) bool { return c.memory == nil })
-	if c < 0 {
-		c = len(g.chunks)
-		g.chunks = append(g.chunks, chunk{})
-	}
-	g.chunks[c].memory = offheap.Alloc(n * g.size)
-	i := 0
-	for at := range n {
-		for i < len(g.all) && g.all[i].b != nil {
-			i++
-		}
-		if i == len(g.all) {
-			g.all = append(g.all, segment{})
-		}
-		g.all[i] = segment{chunk: c, at: at * g.size}
-		g.hold(i)
-	}
-}
-
-// hold makes a segment of a chunk free for use.
-func (g *segments) hold(i int) {
-	s := &g.all[i]
-	c := &g.chunks[s.chunk]
-	s.b = c.memory[s.at : s.at+g.size : s.at+g.size]
-	c.held++
+	g.all[i].part = g.supply.take()
 	g.held++
 	g.free = append(g.free, i)
 }
@@ -166,53 +129,13 @@ func (g *segments) put(i int) {
 	g.free = append(g.free, i)
 }
 
-// trim gives memory above the limit back to the system. There are as many free. Whole
-// chunks go first: a part of one costs the huge page that it is in.
+// trim gives those above the limit back to the supply. There are as many free.
 func (g *segments) trim() {
-	if g.held <= g.limit {
-		return
-	}
-	free := make([]int, len(g.chunks))
-	for _, i := range g.free {
-		free[g.all[i].chunk]++
-	}
-	g.free = slices.DeleteFunc(g.free, func(i int) bool {
-		k := g.all[i].chunk
-		if k < 0 {
-			return true // released with another one
-		}
-		held := g.chunks[k].held
-		if free[k] < held || g.held-held < g.limit {
-			return false
-		}
-		g.held -= held
-		g.release(k)
-		return true
-	})
-	for g.held > g.limit {
-		n := len(g.free) - 1
-		s := &g.all[g.free[n]]
-		g.free = g.free[:n]
-		g.held--
-		part := s.b
-		s.b, s.used = nil, 0
-		if c := &g.chunks[s.chunk]; c.held > 1 {
-			c.held--
-			offheap.Discard(part)
-		} else {
-			g.release(s.chunk)
-		}
-	}
-}
-
-// release frees a chunk, of which no segment is in use.
-func (g *segments) release(k int) {
-	offheap.Free(g.chunks[k].memory)
-	g.chunks[k] = chunk{}
-	for i := range g.all {
-		if g.all[i].chunk == k {
-			g.all[i] = segment{chunk: -1}
-		}
+	for ; g.held > g.limit; g.held-- {
+		i := g.take()
+		g.supply.put(g.all[i].part)
+		g.all[i] = segment{}
+		g.vacant = append(g.vacant, i)
 	}
 }
 

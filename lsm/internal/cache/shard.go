@@ -39,7 +39,7 @@ type shard struct {
 	// Readers share the lock; they change the uses in the index and nothing else.
 	mu struct {
 		sync.RWMutex
-		share    int    // bytes that the shard may take
+		most     int    // bytes to which memory may grow
 		memory   []byte // of index and ghosts; nil before the first record
 		index    index
 		ghosts   []uint32
@@ -99,8 +99,8 @@ func (s *shard) fillLocked(hash uint64, r *base.Record) {
 	if s.mu.segments.limit == 0 {
 		return
 	}
-	if s.mu.memory == nil {
-		s.resizeLocked(s.mu.share, s.mu.segments.size, true)
+	if n := len(s.mu.memory); n < s.mu.most && s.mu.index.crowded() {
+		s.reindexLocked(min(max(2*n, minSegmentBytes), s.mu.most))
 	}
 	if _, twins, held := s.find(hash, r.Token, r.Key); held || twins >= maxTwins {
 		return
@@ -250,15 +250,10 @@ func (s *shard) forgetSpansLocked(spans base.Spans) {
 	}
 }
 
-// resizeLocked gives the shard so many bytes. Without a record it takes none of
-// them yet, unless one is about to come.
-func (s *shard) resizeLocked(bytes, segmentBytes int, first bool) {
-	x, g := &s.mu.index, &s.mu.segments
-	words, memory, limit := shape(bytes, segmentBytes)
-	s.mu.share, g.size, g.limit = bytes, segmentBytes, limit
-	if s.mu.memory == nil && !first {
-		return
-	}
+// resizeLocked gives the shard a shape. It takes the memory as records come.
+func (s *shard) resizeLocked(memory, limit int) {
+	x, g, words := &s.mu.index, &s.mu.segments, wordsIn(memory)
+	s.mu.most, g.limit = memory, limit
 	if limit == 0 {
 		// Nothing stays, so nothing need be looked up.
 		g.free = append(g.free, append(s.mu.small.order, s.mu.main.order...)...)
@@ -268,11 +263,17 @@ func (s *shard) resizeLocked(bytes, segmentBytes int, first bool) {
 		s.drainLocked(true)
 	}
 	g.trim()
-	if memory == len(s.mu.memory) {
-		return
+	if memory < len(s.mu.memory) {
+		s.reindexLocked(memory)
 	}
+}
+
+// reindexLocked moves the index to so many bytes of memory. The ghosts are forgotten.
+func (s *shard) reindexLocked(memory int) {
+	x, words := &s.mu.index, wordsIn(memory)
 	old, oldWords := s.mu.memory, x.words
 	s.mu.memory = offheap.Alloc(memory)
+	offheap.Populate(s.mu.memory)
 	*x = index{words: unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(s.mu.memory))), words)}
 	s.mu.ghosts = nil
 	if words > 0 {
@@ -287,15 +288,18 @@ func (s *shard) resizeLocked(bytes, segmentBytes int, first bool) {
 	offheap.Free(old)
 }
 
-// shape divides the bytes of a shard into words of the index, the memory of index
-// and ghosts, and segments: all 0 when that makes too few segments.
-func shape(bytes, segmentBytes int) (words, memory, limit int) {
+// shape divides the bytes of a shard into the memory of index and ghosts, and
+// segments: both 0 when that makes too few segments.
+func shape(bytes, segmentBytes int) (memory, limit int) {
 	const each = wordBytes + ghostBytes
 	bytes -= int(unsafe.Sizeof(shard{}))
 	memory = max(int(int64(bytes)*each/(each+segmentShare))&^(minSegmentBytes-1), minSegmentBytes)
 	limit = int(min(int64((bytes-memory)/segmentBytes), maxRef/int64(segmentBytes/unit)))
 	if limit < minSegments {
-		return 0, 0, 0
+		return 0, 0
 	}
-	return memory / each &^ 1, memory, limit
+	return memory, limit
 }
+
+// wordsIn is the size of an index that shares so many bytes with its ghosts.
+func wordsIn(memory int) int { return memory / (wordBytes + ghostBytes) &^ 1 }

@@ -8,3 +8,5 @@ func alloc(n int, _ bool) []byte { return onHeap(n) }
 func free(b []byte) { poison(b) }
 
 func discard(part []byte) { poison(part) }
+
+func populate([]byte) {}

@@ -74,3 +74,6 @@ var smallPagesTake = sync.OnceValue(func() time.Duration {
 
 // preferSmall keeps the kernel from making a huge page of b again, all of it resident.
 func preferSmall(b []byte) { _ = unix.Madvise(b, unix.MADV_NOHUGEPAGE) }
+
+// populate does nothing before Linux 5.14.
+func populate(b []byte) { _ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) }

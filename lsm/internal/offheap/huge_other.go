@@ -5,3 +5,5 @@ package offheap
 func preferHuge([]byte, bool) {}
 
 func preferSmall([]byte) {}
+
+func populate([]byte) {}

@@ -37,6 +37,14 @@ func AllocHasty(n int) []byte { return take(n, true) }
 // system. The part stays the caller's, and is zero or as it was.
 func Discard(part []byte) { discard(part) }
 
+// Populate makes what Alloc gave resident, where the system can do that in one call: at
+// half the cost of a fault for each page.
+func Populate(b []byte) {
+	if len(b) > 0 && !isOnHeap(b) {
+		populate(b)
+	}
+}
+
 // Alloc gives n bytes, all zero. Its capacity is larger by the rest of the last
 // page, and may be used. A few pages, and what the operating system refuses (a limit on
 // mappings or on memory), come from the Go heap. n must not be negative; Alloc(0)

@@ -87,6 +87,19 @@ func (p *Pool) Get(n int) []byte {
 	return b
 }
 
+// Cede gives n idle bytes away for good, to be freed with Free; nil if there is no such piece.
+func (p *Pool) Cede(n int) []byte {
+	if p == nil || n != p.piece {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.mu.idle[0]) == 0 {
+		return nil
+	}
+	return p.takeLocked(0)
+}
+
 func (p *Pool) takeLocked(class int) []byte {
 	idle := p.mu.idle[class]
 	b := idle[len(idle)-1]
