@@ -306,10 +306,14 @@ func (t *Tree) rotateLog(group []byte) error {
 // show joins the records of the chosen entries into the active memtable, in
 // order, and sets their Newer.
 func (t *Tree) show(g wal.Group, chosen func(*wal.Entry) bool) {
+	last := len(g.Entries) // lazy writers have mostly shown their records themselves
+	for last > 0 && !chosen(&g.Entries[last-1]) {
+		last--
+	}
 	m, v := t.active.Load(), t.acquire(0)
 	defer t.release(v, 0)
 	b := g.Bytes[wal.GroupHeaderBytes:]
-	for i := range g.Entries {
+	for i := range last {
 		e := &g.Entries[i]
 		take := chosen(e)
 		for j := range e.Batch {

@@ -15,7 +15,11 @@
 // while others of the slice are.
 package compaction
 
-import "example.com/kvstore/lsm/internal/manifest"
+import (
+	"slices"
+
+	"example.com/kvstore/lsm/internal/manifest"
+)
 
 const (
 	// Width is how many runs of one level become one of the next.
@@ -117,11 +121,14 @@ const (
 // nothing has to be done about it, to 1, where no more may come. Most is the
 // number of runs of a slice at which that is so. Slack is a number of bytes above
 // the bottoms that never counts as waste.
-func Pressure(slices [][]Run, most int, slack uint64) float64 {
+func Pressure(all [][]Run, most int, slack uint64) float64 {
 	var above, below float64
 	crowd := 0
-	for _, runs := range slices {
+	for _, runs := range all {
 		crowd = max(crowd, len(runs))
+		if !slices.ContainsFunc(runs, func(r Run) bool { return r.Level == Bottom }) {
+			continue // its runs are no waste beside the bottoms of others
+		}
 		for _, r := range runs {
 			if r.Level == Bottom {
 				below += float64(r.Bytes)

@@ -31,6 +31,7 @@ func (a *arena) alloc(n int) []byte {
 		return b
 	}
 	b := a.pool.Get(max(n, a.pool.PieceBytes()))
+	offheap.Populate(b)
 	a.mu.blocks = append(a.mu.blocks, b)
 	a.bytes.Add(int64(len(b)))
 	if rest := b[n:]; len(rest) > len(a.mu.rest) {

@@ -61,8 +61,8 @@ func New(o Options) *Table {
 		t.shift--
 	}
 	slab := int(min(max(o.Bytes/256, minSlabBytes), maxSlabBytes)) &^ 7
-	slots := firstSlots
-	for most := int(o.Bytes) / indexShare / o.Shards / slotBytes; crowded(o.Keys/o.Shards, slots) && 2*slots <= most; {
+	slots, keys := firstSlots, (o.Keys+o.Keys/8)/o.Shards // some shards get more than others
+	for most := int(o.Bytes) / indexShare / o.Shards / slotBytes; crowded(keys, slots) && 2*slots <= most; {
 		slots *= 2
 	}
 	for i := range t.shards {
@@ -107,10 +107,10 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	if s.mu.top.Less(r.Max) {
 		s.mu.top = r.Max
 	}
-	for {
+	for drafted := s.draftLocked(r); ; drafted = false {
 		m, p := s.find(r.Token, r.Key)
 		if p == 0 {
-			s.setLocked(s.writeLocked(r))
+			s.setLocked(s.writeLocked(r, drafted))
 			s.mu.count++
 			break
 		}
@@ -120,7 +120,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 		}
 		if old.Kind != base.Causal && r.Kind != base.Causal && old.Max != r.Max {
 			if newer.IsZero() {
-				s.setLocked(s.writeLocked(r))
+				s.setLocked(s.writeLocked(r, drafted))
 			}
 			break
 		}
@@ -131,7 +131,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 		}
 		s.mu.Lock()
 		if _, now := s.find(r.Token, r.Key); now == p {
-			s.setLocked(s.writeLocked(&j))
+			s.setLocked(s.writeLocked(&j, false))
 			break
 		}
 	}

@@ -293,3 +293,18 @@ func TestTop(t *testing.T) {
 		require.Equal(t, want, m.Top())
 	}
 }
+
+// TestIndexFits: an index that was made for a number of keys takes them without growing,
+// although they do not spread evenly over the shards.
+func TestIndexFits(t *testing.T) {
+	const shards, keys = 32, 32 * 610 // on average just too few to crowd 1024 slots
+	m := New(Options{Shards: shards, Bytes: 64 << 20, Keys: keys})
+	defer m.Free()
+	slots := len(m.shards[0].index.Load().slots)
+	for i := range uint64(keys) {
+		m.Apply(&base.Record{Token: i, Key: []byte("key"), Kind: base.Value})
+	}
+	for i := range m.shards {
+		require.Equal(t, slots, len(m.shards[i].index.Load().slots))
+	}
+}

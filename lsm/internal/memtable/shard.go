@@ -118,8 +118,21 @@ func (s *shard) find(token uint64, key []byte) (slabs, ref) {
 	return nil, 0
 }
 
-// writeLocked copies r into a slab.
-func (s *shard) writeLocked(r *base.Record) ref {
+// draftLocked copies a plain record to where writeLocked would, if the slab has room, and
+// does not take that room yet. The processor then fetches the lines of the slab while it waits
+// for that of the index, not afterwards.
+func (s *shard) draftLocked(r *base.Record) bool {
+	if r.Kind == base.Causal || s.mu.room < recordBytes(r) {
+		return false
+	}
+	all := *s.slabs.Load()
+	last := all[len(all)-1]
+	put(last[len(last)-s.mu.room:], r)
+	return true
+}
+
+// writeLocked copies r into a slab, unless it was just drafted.
+func (s *shard) writeLocked(r *base.Record, drafted bool) ref {
 	n := recordBytes(r)
 	all := *s.slabs.Load()
 	if s.mu.room < n {
@@ -131,7 +144,9 @@ func (s *shard) writeLocked(r *base.Record) ref {
 	}
 	last := len(all) - 1
 	off := len(all[last]) - s.mu.room
-	put(all[last][off:off+n], r)
+	if !drafted {
+		put(all[last][off:off+n], r)
+	}
 	s.mu.room -= min((n+7)&^7, s.mu.room)
 	return makeRef(last, off)
 }
@@ -143,17 +158,18 @@ func (s *shard) setLocked(p ref) {
 		x = s.growLocked(x)
 	}
 	m := *s.slabs.Load()
-	token, key := m.key(p)
+	token, _ := m.key(p)
 	nodes := x.over.n
-	if x.set(m, token, key, p) {
+	if x.set(m, token, p) {
 		s.mu.used++
 	} else if x.over.n > nodes {
 		s.arena.note(nodeBytes)
 	}
 }
 
-// set points a key to p and reports whether that took a free slot.
-func (x *index) set(m slabs, token uint64, key []byte, p ref) bool {
+// set points the key of the record at p to it and reports whether that took a free slot.
+// For a new token it need not look at the record.
+func (x *index) set(m slabs, token uint64, p ref) bool {
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		t := &x.slots[i&mask]
@@ -168,11 +184,13 @@ func (x *index) set(m slabs, token uint64, key []byte, p ref) bool {
 		if t.token.Load() != token {
 			continue
 		}
+		_, key := m.key(p)
 		if _, k := m.key(old); bytes.Equal(k, key) {
 			t.set(p, t.next())
 			return false
 		}
 	}
+	_, key := m.key(p)
 	x.over.set(token, key, p)
 	return false
 }
@@ -182,15 +200,14 @@ func (s *shard) growLocked(old *index) *index {
 	x := newIndex(s.arena, 2*len(old.slots))
 	m := *s.slabs.Load()
 	s.mu.used = 0
-	move := func(token uint64, key []byte, p ref) {
-		if x.set(m, token, key, p) {
+	move := func(token uint64, _ []byte, p ref) {
+		if x.set(m, token, p) {
 			s.mu.used++
 		}
 	}
 	for i := range old.slots {
 		if p := old.slots[i].ref(); p != 0 {
-			token, key := m.key(p)
-			move(token, key, p)
+			move(old.slots[i].token.Load(), nil, p)
 		}
 	}
 	old.over.between(0, math.MaxUint64, move)

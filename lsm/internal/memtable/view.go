@@ -156,6 +156,9 @@ func (v *View) Split(token uint64) (below, rest *View) {
 	return &View{t: v.t, items: v.items[:i:i]}, &View{t: v.t, items: v.items[i:]}
 }
 
+// Token gives that of the i-th record, without a look at it.
+func (v *View) Token(i int) uint64 { return v.items[i].token }
+
 // At gives the i-th record; its slices point into the memtable.
 func (v *View) At(i int) base.Record {
 	if i%touchItems == 0 {

@@ -56,14 +56,15 @@ func newFilter(lists [][]uint64, bitsPerKey float64) filter {
 	m := max(uint64(math.Ceil(float64(n)*bitsPerKey)), 64)
 	f := filter{k: min(max(int(math.Round(bitsPerKey*math.Ln2)), 1), maxLocations)}
 	f.bloom = bloom.New(uint(m), uint(f.k))
-	bits := f.bloom.BitSet()
+	words := f.bloom.BitSet().Words()
 	var memory [maxLocations]uint64
 	l := memory[:f.k]
 	for _, tokens := range lists {
 		for _, t := range tokens {
 			locations(t, l)
 			for _, v := range l {
-				bits.Set(uint(v % m))
+				v %= m
+				words[v/64] |= 1 << (v % 64)
 			}
 		}
 	}
