@@ -2,12 +2,14 @@ package lsm
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -140,4 +142,36 @@ func TestCacheGivesWay(t *testing.T) {
 	require.NoError(t, tree.sweep())
 	require.Greater(t, tree.Metrics().CacheCapacity, m.CacheCapacity)
 	require.NoError(t, tree.Close())
+}
+
+// TestCompactionHoldsNoMemtable: a memtable is freed by its flush, however long a compaction
+// takes that began before.
+func TestCompactionHoldsNoMemtable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var armed atomic.Bool
+		reached, resume := make(chan struct{}), make(chan struct{})
+		o := small(vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+			if op.Kind == vfs.OpRead && armed.Swap(false) {
+				close(reached)
+				<-resume
+			}
+			return nil
+		}))
+		o.pick = neverPick
+		tree := open(t, o)
+		defer tree.Close()
+		require.NoError(t, tree.Put(key(1), nil))
+		require.NoError(t, tree.Flush())
+		armed.Store(true)
+		done := make(chan error, 1)
+		go func() { done <- tree.Compact(t.Context()) }()
+		<-reached
+		m := tree.active.Load()
+		err := errors.Join(tree.Put(key(1), nil), tree.Flush())
+		synctest.Wait()
+		held := m.Bytes()
+		close(resume)
+		require.NoError(t, errors.Join(err, <-done))
+		require.Zero(t, held)
+	})
 }

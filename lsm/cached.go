@@ -24,11 +24,12 @@ import (
 //     memtable. It does not matter in which order two writes of a key, or records
 //     with older dots, come: a copy is joined with each of them, or dropped.
 //   - A flush moves records that were written through; a compaction that purges
-//     nothing joins records to the same join. Neither touches the cache.
+//     nothing joins records to the same join. Neither outdates a copy.
 //   - A compaction that purges, and whatever else puts tables in or out or keeps
 //     records from being seen, goes through changeBelow.
 //   - A fill is what a full lookup found. Its ticket is older than the version it
 //     read, and so it is dropped if any of the above happened to the key since.
+//     warm.go has the fills that no read asked for.
 //
 // Expiry is evaluated on read, for cached copies too. Absence is never cached.
 

@@ -108,14 +108,8 @@ func (t *Tree) snapshot() (*manifest.State, []*tableFile) {
 	defer func() { <-t.edits }()
 	v := t.acquire(0)
 	defer t.release(v, 0)
-	var files []*tableFile
-	for f := range v.tables() {
-		f.versions.Add(1)
-		files = append(files, f)
-	}
-	t.mu.Lock()
-	t.mu.versions += len(files)
-	t.mu.Unlock()
+	files := slices.Collect(v.tables())
+	t.pinAll(files...)
 	return t.manifest.State(), files
 }
 

@@ -25,6 +25,8 @@ const (
 	// yieldRecords is how often the background lets others run: much more often
 	// than the scheduler would see to it, which is every 10 ms.
 	yieldRecords = 64
+	// pressedRecords is the same for compactions for whose sake writers are throttled.
+	pressedRecords = 32 * yieldRecords
 	// restAfter is how long after the last flush the tree is at rest, so that
 	// compactions may tidy up what is not worth it under load; restAfterOpen is how long
 	// after Open, for what the last process left.
@@ -114,8 +116,8 @@ func (t *Tree) judge(err error, runs ...*run) error {
 // errPutOff says that there is a compaction to do, but no room for it now.
 var errPutOff = errors.New("lsm: a compaction waits for room")
 
-// A job is a compaction that was begun: its runs are marked busy, and it holds
-// the version that has them.
+// A job is a compaction that was begun: its runs are marked busy, and their tables
+// pinned. It does not hold its version, which would keep memtables long after their flush.
 type job struct {
 	v     *version
 	slice int
@@ -185,9 +187,12 @@ func (t *Tree) begin() (j *job, err error) {
 		t.load.pending.Store(int64(compaction.Debt(shapes)))
 		p := compaction.Pressure(shapes, maxRuns, uint64(2*t.o.MemtableBytes))
 		t.load.tables.Store(math.Float64bits(p))
-		if j == nil {
-			t.release(v, 0)
+		if j != nil {
+			for _, r := range j.runs {
+				t.pinAll(r.files...)
+			}
 		}
+		t.release(v, 0)
 		return j, err
 	}
 	return nil, nil
@@ -304,7 +309,11 @@ func (t *Tree) finish(j *job, err error) {
 		}
 	}
 	t.mu.Unlock()
-	t.release(j.v, 0)
+	for _, r := range j.runs {
+		for _, f := range r.files {
+			t.unpin(f)
+		}
+	}
 }
 
 // compact replaces the runs of a job by their join.
@@ -326,6 +335,7 @@ func (t *Tree) compact(j *job) error {
 	purged := nothingStale()
 	strayed := slices.ContainsFunc(j.runs, (*run).strayed)
 	p := t.newPacer(j.bytes())
+	p.patient = j.merge == nil && !j.frees
 	err := t.mergeInto(&out, m, j, strayed, &purged, p)
 	p.done()
 	err = errors.Join(err, m.Close())
@@ -409,7 +419,7 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, purged *stal
 		if t.stopped.Load() {
 			return ErrClosed
 		}
-		if n%yieldRecords == 0 {
+		if n%yieldRecords == 0 && (n%pressedRecords == 0 || t.pressure() <= 0) {
 			runtime.Gosched()
 		}
 		p.read(len(m.r.Key) + len(m.r.Value))

@@ -174,15 +174,18 @@ func (o *output) writeView(m *mem, view *memtable.View, size int64) ([]*tableFil
 	began := o.t.elapsed()
 	for i := range view.Len() {
 		if i%yieldRecords == 0 {
-			runtime.Gosched()
 			o.t.load.flushing.Add(size * yieldRecords)
-			o.spread += o.t.spread(m, began, float64(i)/float64(view.Len()))
+			if part := float64(i) / float64(view.Len()); !o.t.lags(m, part) {
+				runtime.Gosched()
+				o.spread += o.t.spread(m, began, part)
+			}
 		}
 		r := view.At(i)
 		if err := o.add(&r); err != nil {
 			return nil, err
 		}
 	}
+	o.t.handOver(m, view)
 	return o.finish()
 }
 

@@ -7,7 +7,7 @@ import (
 )
 
 // Writers are throttled before they would stall, and compactions are paced so that they
-// do not starve writers. Pressure measures the backlog of flushes and compactions, from
+// do not starve callers. Pressure measures the backlog of flushes and compactions, from
 // 0 (none) to 1 (full):
 //
 //	memtables   from memorySoft to memoryHard of what all may hold
@@ -39,6 +39,9 @@ const (
 	minPaced     = 64 << 20
 	maxFlushTime = 2 * time.Second
 	paceBytes    = 512 << 10 // between looks at the clock
+
+	// A flush is to be done when the next memtable is filled so far.
+	flushBy = 0.5
 )
 
 // A throttle limits a rate in bytes by assigning each write a time slot.
@@ -72,10 +75,14 @@ type load struct {
 	tables   atomic.Uint64 // pressure of the tables, the bits of a float64
 	pending  atomic.Int64  // bytes that compactions not yet begun have to read
 	reading  atomic.Int64  // and those that run
+	readers  readers
 }
 
 // elapsed is the monotonic time since Open.
 func (t *Tree) elapsed() time.Duration { return since(t.opened) }
+
+// pressure is that of the tables.
+func (t *Tree) pressure() float64 { return math.Float64frombits(t.load.tables.Load()) }
 
 // slowDown makes the writer of n bytes wait, if it has to.
 func (t *Tree) slowDown(n int) {
@@ -115,7 +122,7 @@ func (t *Tree) regulate() {
 	}
 	t.release(v, 0)
 	full := float64(n) / float64(t.o.MemtableBytes*int64(t.o.MaxMemtables))
-	p := max((full-memorySoft)/(memoryHard-memorySoft), math.Float64frombits(t.load.tables.Load()))
+	p := max((full-memorySoft)/(memoryHard-memorySoft), t.pressure())
 	t.load.writers.rate.Store(admitted(p, t.load.drain.Load()))
 	if n := t.load.unpaced.Swap(0); n > 0 {
 		t.slowDown(int(n))
@@ -144,15 +151,28 @@ func (t *Tree) drained(n int64, took time.Duration) {
 }
 
 // paceTime is the time for what there is to compact.
-func (t *Tree) paceTime() time.Duration {
-	return min(max(time.Duration(t.load.filled.Load()*3/4), minPaceTime), maxPaceTime)
+func (t *Tree) paceTime(leisure time.Duration) time.Duration {
+	return min(max(t.fillTime(leisure)*3/4, minPaceTime), maxPaceTime)
+}
+
+// fillTime is the time in which a memtable fills: that of the last one, unless there is more
+// leisure now.
+func (t *Tree) fillTime(leisure time.Duration) time.Duration {
+	return max(time.Duration(t.load.filled.Load()), leisure)
+}
+
+// lags reports whether the flush of m, with a fraction done, is behind the writers. It then
+// does not yield: among many busy goroutines it would get a processor too seldom.
+func (t *Tree) lags(m *mem, part float64) bool {
+	next := t.active.Load() // nil during recovery
+	return next == nil || next.number > m.number+1 || float64(next.size()) > part*flushBy*float64(t.o.MemtableBytes)
 }
 
 // spread paces the flush of m, given its start time and the fraction done, and returns
 // the length of the pause. It does not pause if a caller or another memtable is
 // waiting.
 func (t *Tree) spread(m *mem, began time.Duration, part float64) time.Duration {
-	over := min(time.Duration(t.load.filled.Load()/8), maxFlushTime)
+	over := min(t.fillTime(t.leisure())/8, maxFlushTime)
 	ahead := time.Duration(part*float64(over)) - (t.elapsed() - began)
 	if ahead < minPause || m.awaited.Load() || t.closing.Load() || t.newestSealed() != m {
 		return 0
@@ -169,6 +189,8 @@ type pacer struct {
 	left   int64         // of what load.reading has of this compaction
 	at     time.Duration // of the last look
 	logged uint64        // bytes of the log then
+	// patient says that it was not asked for, and is not to make room: it yields to readers too.
+	patient bool
 }
 
 func (t *Tree) newPacer(bytes uint64) *pacer {
@@ -188,10 +210,14 @@ func (p *pacer) read(bytes int) {
 	n := min(int64(p.bytes), p.left)
 	p.left -= n
 	debt := t.load.pending.Load() + t.load.reading.Add(-n)
-	rate := float64(max(debt, minPaced)) / t.paceTime().Seconds()
+	var leisure time.Duration
+	if p.patient && !t.mergesAwaited() {
+		leisure = t.leisure()
+	}
+	rate := float64(max(debt, minPaced)) / t.paceTime(leisure).Seconds()
 	now, logged := t.elapsed(), t.stats.logBytes.Load()
 	wait := time.Duration(float64(p.bytes)/rate*float64(time.Second)) - (now - p.at)
-	if logged != p.logged && math.Float64frombits(t.load.tables.Load()) <= 0 && wait >= minPause {
+	if (logged != p.logged || leisure > 0) && t.pressure() <= 0 && wait >= minPause {
 		t.pause(min(wait, 10*maxPause))
 		now = t.elapsed()
 	}

@@ -170,3 +170,64 @@ func TestRegulate(t *testing.T) {
 		require.Positive(t, tree.stats.delays.Load())
 	})
 }
+
+// TestYieldsToReaders: beside busy readers a compaction takes its time, unless writers add to
+// the debt, it has fallen behind, or room is short.
+func TestYieldsToReaders(t *testing.T) {
+	for name, c := range map[string]struct {
+		reads    int
+		logged   uint64
+		pressure float64
+		tight    bool
+		yields   bool
+	}{
+		"readers":       {reads: 500, yields: true},
+		"few writes":    {reads: 500, logged: 10, yields: true},
+		"few reads":     {reads: 5},
+		"many writes":   {reads: 500, logged: 1 << 20},
+		"pressure":      {reads: 500, pressure: 0.1},
+		"short of room": {reads: 500, tight: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			tree := open(t, small(vfs.NewMem(1)))
+			defer tree.Close()
+			p := tree.newPacer(1 << 20)
+			p.patient = true
+			for range c.reads {
+				tree.ReadMemory(1, key(1), nil)
+			}
+			time.Sleep(leisureWindow)
+			tree.stats.logBytes.Add(c.logged)
+			tree.load.tables.Store(math.Float64bits(c.pressure))
+			tree.space.tight.Store(c.tight)
+			p.read(paceBytes)
+			require.Equal(t, c.yields, tree.elapsed() > leisureWindow, name)
+		})
+	}
+}
+
+// TestFlushAfterBurst: the memtable that a burst has filled is flushed slowly beside readers,
+// but at once when writers have half filled the next one.
+func TestFlushAfterBurst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := small(vfs.NewMem(1))
+		o.MemtableBytes = 1 << 20
+		tree := open(t, o)
+		defer tree.Close()
+		time.Sleep(2 * time.Second) // so that the flush has a quarter of a second
+		first := tree.active.Load()
+		for i := 0; tree.active.Load() == first; i++ {
+			require.NoError(t, tree.Put(key(i), nil))
+		}
+		for range 5000 {
+			requireGet(t, tree, key(0), "")
+			time.Sleep(100 * time.Microsecond)
+		}
+		require.Zero(t, tree.Metrics().Flushes)
+		for i := range 60 {
+			require.NoError(t, tree.Put(key(i), make([]byte, 10<<10)))
+		}
+		time.Sleep(2 * maxPause)
+		require.EqualValues(t, 1, tree.Metrics().Flushes)
+	})
+}

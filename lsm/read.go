@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"bytes"
+	"cmp"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/cache"
@@ -51,13 +52,23 @@ func (l *lookup) settles(d vclock.Dot) bool {
 	return d.Less(l.r.Max) || d == l.r.Max && !defences.EndStrict
 }
 
-// memory looks into the memtables.
-func (l *lookup) memory(t *Tree, v *version, token uint64, key []byte) {
+// memory looks into the memtables, and gives the newest that has the key.
+func (l *lookup) memory(t *Tree, v *version, token uint64, key []byte) (newest *mem) {
 	l.r, l.found, l.below = Record{}, false, false
 	for _, m := range v.mems {
 		if r, ok := m.Get(token, key); ok {
 			l.join(t, key, &r, false)
+			newest = cmp.Or(newest, m)
 		}
+	}
+	return newest
+}
+
+// begin is memory for a caller's read, which the background takes note of.
+func (l *lookup) begin(t *Tree, v *version, token uint64, key []byte) {
+	t.load.readers.reads[l.slot].Add(1)
+	if m := l.memory(t, v, token, key); m != nil {
+		m.noteRead(token)
 	}
 }
 
@@ -75,7 +86,7 @@ func (l *lookup) tables(t *Tree, v *version, token uint64, key []byte) error {
 		}
 		o := f.pinned()
 		leave(in)
-		if err := l.table(t, f, o, token, key); err != nil {
+		if err := l.table(t, v, f, o, token, key); err != nil {
 			return err
 		}
 		in = grace.enter(l.slot)
@@ -86,7 +97,7 @@ func (l *lookup) tables(t *Tree, v *version, token uint64, key []byte) error {
 
 // table looks into one table, whose filter admits the token if o has it pinned,
 // and releases the pin.
-func (l *lookup) table(t *Tree, f *tableFile, o *opened, token uint64, key []byte) error {
+func (l *lookup) table(t *Tree, v *version, f *tableFile, o *opened, token uint64, key []byte) error {
 	if o == nil {
 		var err error
 		if o, err = f.open(); err != nil {
@@ -99,6 +110,9 @@ func (l *lookup) table(t *Tree, f *tableFile, o *opened, token uint64, key []byt
 	}
 	t.stats.tableReads.Add(1)
 	r, ok, err := o.Get(token, key, &l.scratch[l.free])
+	if ok && t.inDemand(v, f) {
+		t.warmAround(v, o, l.slot, token)
+	}
 	t.releaseAll(o)
 	if err != nil {
 		return f.hurt(err)
@@ -115,7 +129,7 @@ func (l *lookup) table(t *Tree, f *tableFile, o *opened, token uint64, key []byt
 // full looks everywhere, memtables first, and keeps a copy of what it had to read
 // from tables. The ticket is older than the version.
 func (l *lookup) full(t *Tree, v *version, ticket cache.Ticket, token uint64, key []byte) error {
-	l.memory(t, v, token, key)
+	l.begin(t, v, token, key)
 	if l.cached(t, v, token, key) {
 		return nil
 	}
@@ -203,19 +217,20 @@ func (t *Tree) ReadToken(token uint64, key []byte) (Record, bool, error) {
 	return r, true, nil
 }
 
-// needsTables reports, from memory, whether a table may hold more of the key.
-func (l *lookup) needsTables(t *Tree, v *version, token uint64) bool {
+// complete reports, from memory, whether there is no more of the key than was found: not in
+// what was lost, nor in a table other than the one that was read, if any.
+func (l *lookup) complete(t *Tree, v *version, token uint64, read *tableFile) bool {
 	in := t.metadata.grace.enter(l.slot)
 	defer leave(in)
 	for _, u := range v.slices[t.slice(token)] {
 		if l.settles(u.maxDot) {
+			break
+		}
+		if f := u.find(token); f != nil && f != read && !l.settles(f.MaxDot) && f.admits(token) {
 			return false
 		}
-		if f := u.find(token); f != nil && !l.settles(f.MaxDot) && f.admits(token) {
-			return true
-		}
 	}
-	return false
+	return v.lost(token, l) == nil
 }
 
 // ReadMemory is ReadToken from memory alone: it never touches the disk and never
@@ -230,8 +245,8 @@ func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certa
 		return Record{}, false, false
 	}
 	defer t.release(v, l.slot)
-	l.memory(t, v, token, key)
-	certain = l.cached(t, v, token, key) || !l.needsTables(t, v, token) && v.lost(token, l) == nil
+	l.begin(t, v, token, key)
+	certain = l.cached(t, v, token, key) || l.complete(t, v, token, nil)
 	r, found = l.r, l.found
 	if found {
 		n := len(dst)

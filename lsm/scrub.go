@@ -122,14 +122,21 @@ func (t *Tree) pin(id uint64) *tableFile {
 	defer t.release(v, 0)
 	for f := range v.tables() {
 		if f.ID == id {
-			f.versions.Add(1)
-			t.mu.Lock()
-			t.mu.versions++
-			t.mu.Unlock()
+			t.pinAll(f)
 			return f
 		}
 	}
 	return nil
+}
+
+// pinAll pins tables of a version that the caller holds.
+func (t *Tree) pinAll(files ...*tableFile) {
+	for _, f := range files {
+		f.versions.Add(1)
+	}
+	t.mu.Lock()
+	t.mu.versions += len(files)
+	t.mu.Unlock()
 }
 
 func (t *Tree) unpin(f *tableFile) {

@@ -132,6 +132,7 @@ func (t *Tree) newMem(first uint64, keys int) *mem {
 			Shards: t.o.Shards, Bytes: t.o.MemtableBytes, Keys: keys, Pool: t.memory, Join: t.join,
 		}),
 		number: t.memtables.Add(1), first: first, segments: 1, flushed: make(chan struct{}),
+		marks: uint64(t.o.MemtableBytes / markBytes),
 	}
 }
 

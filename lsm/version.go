@@ -37,6 +37,8 @@ type mem struct {
 	flushed  chan struct{}              // closed when its records are in tables
 	awaited  atomic.Bool                // somebody waits for that
 	top      atomic.Pointer[vclock.Dot] // its highest dot; nil while it may change
+	read     atomic.Pointer[base.Bits]  // marks of the tokens that were read; nil: none
+	marks    uint64                     // how many there are
 }
 
 // above reports whether the memtable, which is sealed, may hold a dot above d.
@@ -75,15 +77,16 @@ type tableFile struct {
 	manifest.Table
 	t        *Tree
 	reader   atomic.Pointer[opened]
-	versions atomic.Int64 // that it is in
-	handles  atomic.Int64 // opened readers of it; less discarded when no version has it any more
-	obsolete atomic.Bool  // no manifest names it any more: delete the file
-	suspect  atomic.Bool  // damage was met in it
-	sick     atomic.Bool  // it could not be read, and will be read again
-	aside    atomic.Bool  // no manifest names it any more because of that: keep the file
-	strays   uint64       // the last memtable whose log may hold strays of it: see stray.go
-	purged   bool         // a merge of the whole slice wrote it, all behind the horizon
-	awaits   awaited      // with purged: what was kept for the horizon alone
+	versions atomic.Int64  // that it is in
+	handles  atomic.Int64  // opened readers of it; less discarded when no version has it any more
+	reads    atomic.Uint64 // see inDemand
+	obsolete atomic.Bool   // no manifest names it any more: delete the file
+	suspect  atomic.Bool   // damage was met in it
+	sick     atomic.Bool   // it could not be read, and will be read again
+	aside    atomic.Bool   // no manifest names it any more because of that: keep the file
+	strays   uint64        // the last memtable whose log may hold strays of it: see stray.go
+	purged   bool          // a merge of the whole slice wrote it, all behind the horizon
+	awaits   awaited       // with purged: what was kept for the horizon alone
 }
 
 // An awaited is a record that a merge of a whole slice could not drop since its token's
@@ -218,8 +221,8 @@ type version struct {
 	replaced atomic.Bool // nobody new holds on to it
 	ended    atomic.Bool // and nobody is left
 	mems     []*mem      // newest first; the first one is active
-	// bytes are those of all tables.
-	bytes uint64
+	// bytes are those of all tables, rawBytes those of the keys and values of their records.
+	bytes, rawBytes, records uint64
 	// slices are the runs of each token slice, highest max dot first.
 	slices [][]*run
 	// damaged is what may be missing from the tables.
@@ -344,6 +347,8 @@ func (t *Tree) change(f func(v *version)) {
 	for f := range v.tables() {
 		f.versions.Add(1)
 		v.bytes += f.Bytes
+		v.rawBytes += f.RawBytes
+		v.records += f.Count
 	}
 	t.mu.versions++
 	t.version.Store(v)

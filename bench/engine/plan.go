@@ -23,6 +23,7 @@ func mainRows(p profile) map[string][]string {
 		"fill/1KiB-16":          nil,
 		"fill/8KiB-16":          nil,
 		"read-uniform/" + small: all,
+		"read-first/" + small:   nil,
 		"read-zipf/" + small:    nil,
 		"read-absent/" + small:  nil,
 		"read-uniform/" + large: {"pogreb"},

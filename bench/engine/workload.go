@@ -83,6 +83,10 @@ func workloads(p profile) []workload {
 		read("read-zipf/"+countName(keys), "zipf", 100, keys)
 		read("read-absent/"+countName(keys), "absent", 100, keys)
 	}
+	first := read("read-first/"+countName(p.keys), "uniform", 100, p.keys) // the first second after opening
+	first.Warm, first.Time = 0, min(p.time, time.Second)
+	early := read("read-early/"+countName(p.keys), "uniform", 100, p.keys) // and the two after it
+	early.Warm, early.Time = min(p.time, time.Second), 2*min(p.time, time.Second)
 	big := uint64(p.bigBytes) / (keyBytes + 1<<10)
 	cold := read("beyond-cache/cold", "uniform", 1<<10, big)
 	cold.Cold, cold.Warm = true, 0

@@ -1,8 +1,7 @@
 package table
 
 import (
-	"sync/atomic"
-
+	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -15,19 +14,17 @@ const aroundBytes = 512 << 10
 // is asked for twice, so that it costs no more than to read the file once.
 type around struct {
 	allowed func() bool
-	asked   []atomic.Uint64 // a bit for each aroundBytes of the file
+	asked   base.Bits // a bit for each aroundBytes of the file
 }
 
 func newAround(bytes uint64, allowed func() bool) *around {
-	chunks := (bytes + aroundBytes - 1) / aroundBytes
-	return &around{allowed, make([]atomic.Uint64, (chunks+63)/64)}
+	return &around{allowed, base.NewBits(bytes / aroundBytes)}
 }
 
 // touch is called before what lies at off is read.
 func (a *around) touch(f vfs.File, off uint64) {
 	chunk := off / aroundBytes
-	word, bit := &a.asked[chunk/64], uint64(1)<<(chunk%64)
-	if word.Load()&bit != 0 || !a.allowed() || word.Or(bit)&bit != 0 {
+	if a.asked.Has(chunk) || !a.allowed() || !a.asked.Add(chunk) {
 		return
 	}
 	f.ReadAhead(int64(chunk*aroundBytes), aroundBytes)

@@ -23,6 +23,7 @@ type Reader struct {
 	index  index
 	actors []uint64
 	around *around                  // nil: nothing is read around blocks
+	given  base.Bits                // by Stretch
 	large  atomic.Pointer[blockEnd] // of the last large block that an iterator read
 }
 
@@ -51,6 +52,7 @@ func Open(f vfs.File, m Meta) (*Reader, error) {
 		r.free()
 		return nil, err
 	}
+	r.given = base.NewBits(uint64(len(r.index.first) / stretchBlocks))
 	return r, nil
 }
 
@@ -116,7 +118,7 @@ const readerBytes = 1 << 10
 // MemoryBytes is what the Reader holds in memory, mostly index and filter. To
 // give it back, close the Reader and open the table again when needed.
 func (r *Reader) MemoryBytes() int {
-	return readerBytes + r.index.memoryBytes() + r.filter.memoryBytes() + 8*len(r.actors)
+	return readerBytes + r.index.memoryBytes() + r.filter.memoryBytes() + 8*(len(r.actors)+len(r.given))
 }
 
 // MayContain is false when no record of the table has the token. A false

@@ -1,0 +1,98 @@
+package lsm
+
+import (
+	"runtime"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/memtable"
+)
+
+// Records come into the cache ahead of their readers in two ways, so that not every key
+// has to be read from a table once after an Open or a flush:
+//
+//   - While all tables fit into the cache, a read of a table that is in demand brings the
+//     records around its own along.
+//   - A flush hands over the records that were read in its memtable.
+//
+// Both are fills like any other (cached.go), and leave out a record unless memory shows that
+// it is all there is of its key.
+
+const (
+	// A table is in demand when it was read minDemand times, and once for each demandShare
+	// of its records. Occasional reads take no more memory than they need.
+	minDemand   = 8
+	demandShare = 256
+
+	// markBytes of a memtable have one mark. Every record is larger.
+	markBytes = 32
+)
+
+// inDemand counts a read of f, and reports whether it is to bring its neighbours along.
+func (t *Tree) inDemand(v *version, f *tableFile) bool {
+	return t.cache.Fits(v.records, v.rawBytes) && f.reads.Add(1) > max(minDemand, f.Count/demandShare)
+}
+
+// warmAround fills the cache with the records around a token in a table of v.
+func (t *Tree) warmAround(v *version, o *opened, slot int, token uint64) {
+	it := o.Stretch(token)
+	if it == nil {
+		return
+	}
+	l := lookup{slot: slot}
+	for it.Next() {
+		r := it.Record()
+		ticket := t.beginRead(r.Token)
+		if t.version.Load() != v { // else it is as if v were acquired now, after the ticket
+			break
+		}
+		if v.hides(o.f, r.Token) {
+			continue
+		}
+		if l.memory(t, v, r.Token, r.Key); l.found {
+			continue
+		}
+		if l.r, l.found = *r, true; l.complete(t, v, r.Token, o.f) {
+			t.cache.Fill(ticket, r)
+		}
+	}
+	if err := it.Close(); err != nil {
+		_ = o.f.hurt(err) // the read has its own record all the same
+	}
+}
+
+// mark gives the place of a token among the marks of a memtable.
+func (m *mem) mark(token uint64) uint64 { return token >> 32 * m.marks >> 32 }
+
+// noteRead notes that a reader has found a record of the token in the memtable.
+func (m *mem) noteRead(token uint64) {
+	if m.read.Load() == nil {
+		read := base.NewBits(m.marks)
+		m.read.CompareAndSwap(nil, &read)
+	}
+	m.read.Load().Add(m.mark(token))
+}
+
+// handOver fills the cache with those records of a view of m that were read. m is being
+// flushed, and still in the tree.
+func (t *Tree) handOver(m *mem, view *memtable.View) {
+	read := m.read.Load()
+	if read == nil || t.cache == nil {
+		return
+	}
+	var l lookup
+	for i, n := 0, 0; i < view.Len(); i++ {
+		if !read.Has(m.mark(view.Token(i))) {
+			continue
+		}
+		if n++; n%yieldRecords == 0 && !t.lags(m, 1) {
+			runtime.Gosched()
+		}
+		r := view.At(i)
+		ticket := t.beginRead(r.Token)
+		v := t.acquire(0)
+		if l.memory(t, v, r.Token, r.Key); l.complete(t, v, r.Token, nil) {
+			t.cache.Fill(ticket, &l.r)
+		}
+		t.release(v, 0)
+	}
+}

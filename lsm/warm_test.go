@@ -1,0 +1,110 @@
+package lsm
+
+import (
+	"math"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/vfs"
+)
+
+const warmKeys = 5000
+
+var warmValue = strings.Repeat("v", 100)
+
+// warmTree has warmKeys in its memtable.
+func warmTree(t *testing.T, fs vfs.FS, cacheBytes int64) *Tree {
+	tree := open(t, &Options{FS: fs, Sync: SyncNever, MemtableBytes: 4 << 20, CacheBytes: cacheBytes, Slices: 1, pick: neverPick})
+	t.Cleanup(func() { require.NoError(t, tree.Close()) })
+	for i := range warmKeys {
+		require.NoError(t, tree.Put(key(i), []byte(warmValue)))
+	}
+	return tree
+}
+
+func readWarm(t *testing.T, tree *Tree, keys int) Metrics {
+	for i := range keys {
+		requireGet(t, tree, key(i), warmValue)
+	}
+	return tree.Metrics()
+}
+
+// TestWarmAround: few reads bring all records in, but only if they fit and are in demand.
+func TestWarmAround(t *testing.T) {
+	tree := warmTree(t, vfs.NewMem(1), 4<<20)
+	require.NoError(t, tree.Flush())
+	require.Equal(t, 10, readWarm(t, tree, 10).CacheRecords)
+	require.Less(t, readWarm(t, tree, warmKeys).TableReads, uint64(warmKeys/100))
+
+	tree = warmTree(t, vfs.NewMem(1), 512<<10)
+	require.NoError(t, tree.Flush())
+	require.Equal(t, 500, readWarm(t, tree, 500).CacheRecords)
+}
+
+// TestHandOver: what was read before a flush needs no table after it, and nothing else takes
+// room in the cache.
+func TestHandOver(t *testing.T) {
+	tree := warmTree(t, vfs.NewMem(1), 4<<20)
+	readWarm(t, tree, 1000)
+	require.NoError(t, tree.Flush())
+	m := readWarm(t, tree, 1000)
+	require.Zero(t, m.TableReads)
+	require.Less(t, m.CacheRecords, 1100)
+}
+
+// TestWarmBringsNothingBack removes keys before their neighbours are read, or in the middle
+// of that.
+func TestWarmBringsNothingBack(t *testing.T) {
+	const half = math.MaxUint64 / 2
+	remove := func(tree *Tree) {
+		for i := range warmKeys {
+			if Token(key(i)) > half {
+				require.NoError(t, tree.Delete(key(i)))
+			}
+		}
+	}
+	for name, change := range map[string]func(*Tree){
+		"deleted": remove,
+		"flushed": func(tree *Tree) { remove(tree); require.NoError(t, tree.Flush()) },
+		"dropped": func(tree *Tree) { require.NoError(t, tree.DropRange(half+1, math.MaxUint64)) },
+	} {
+		for _, during := range []bool{false, true} {
+			var tree *Tree
+			var armed atomic.Bool
+			tree = warmTree(t, vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+				if op.Kind == vfs.OpRead && armed.Swap(false) {
+					change(tree)
+				}
+				return nil
+			}), 4<<20)
+			require.NoError(t, tree.Flush())
+			var last []byte // that stays
+			for r, err := range tree.Scan(0, half) {
+				require.NoError(t, err)
+				last = slices.Clone(r.Key)
+			}
+			if armed.Store(during); !during {
+				change(tree)
+			}
+			demandAll(tree)
+			requireGet(t, tree, last, warmValue)
+			require.NoError(t, tree.Flush())
+			for i := range warmKeys {
+				_, ok, err := tree.Get(key(i))
+				require.NoError(t, err)
+				require.Equal(t, Token(key(i)) <= half, ok, "%s, during the read: %v", name, during)
+			}
+		}
+	}
+}
+
+// demandAll puts all tables in demand.
+func demandAll(tree *Tree) {
+	for f := range tree.version.Load().tables() {
+		f.reads.Add(minDemand + f.Count)
+	}
+}
