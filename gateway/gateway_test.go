@@ -151,6 +151,24 @@ func TestHeaders(t *testing.T) {
 	c.want(404, "GET /kv/absent", "", "If-None-Match: *")
 }
 
+func TestSiblings(t *testing.T) {
+	keep := func(_ int, o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings }
+	kvtest.Run(t, 1, &kvtest.Options{Configure: keep}, func(cl *kvtest.Cluster) {
+		cl.Settle()
+		for key, kv := range map[string]kvstore.KV{"/kv/node": cl.Node(0), "/kv/client": cl.Client(nil)} {
+			c := caller{cl.T, Handler(kv, nil)}
+			c.want(204, "PUT "+key, "a")
+			c.want(204, "PUT "+key, "b")
+			it := c.items(300, "GET "+key, "")[0]
+			require.EqualValues(cl.T, "ba", *it.Siblings[0].Value+*it.Siblings[1].Value)
+			require.Equal(cl.T, "b", c.get(key+"?format=raw"))
+			c.want(204, "DELETE "+key+"?replaces="+it.Siblings[0].Version.String(), "")
+			require.Equal(cl.T, "a", c.get(key))
+			c.want(204, "POST /counters/n", `{"add":1}`)
+		}
+	})
+}
+
 func TestManyKeys(t *testing.T) {
 	c := caller{t, Handler(open(t, nil), nil)}
 	var keys, writes []string

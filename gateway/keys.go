@@ -29,6 +29,8 @@ func (c *call) get() error {
 	case c.callerHas(version):
 		c.w.WriteHeader(http.StatusNotModified)
 		return nil
+	case c.format == "" && it.Conflicted():
+		return c.sendJSON(http.StatusMultipleChoices, itemOf(it))
 	case c.format == "json":
 		return c.sendJSON(http.StatusOK, itemOf(it))
 	}
