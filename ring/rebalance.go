@@ -104,10 +104,7 @@ func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*R
 	if err != nil {
 		return nil, err
 	}
-	index := make([]int32, len(r.nodes))
-	for i, n := range r.nodes {
-		index[i] = int32(next.Index(n.ID))
-	}
+	index := next.indexes(r)
 	next.owners = make([]int32, len(r.owners))
 	for i, x := range r.owners {
 		next.owners[i] = index[x]

@@ -125,7 +125,7 @@ func (e *Epoch) Abort() (*Epoch, error) {
 	for i := range d.seats {
 		s := &d.seats[i]
 		if s.Expelled {
-			return nil, errors.New("topology: a recovery cannot be aborted")
+			return nil, errors.New("topology: a recovery cannot be aborted; let it end, then add the expelled nodes again with empty directories")
 		}
 		s.Goal, s.Leaving = s.Node, s.Joining || s.Leaving && s.Weight == 0
 		s.Lost = s.Lost && s.Leaving

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"math"
 
 	"example.com/kvstore/ring"
 )
@@ -107,26 +106,11 @@ func (r *reader) ringDelta(base *Epoch) *ring.Ring {
 
 // encodeSeat gives the fields that AppendBinary has for member i outside the rings.
 func (e *Epoch) encodeSeat(i int) []byte {
-	m, s := e.Members[i], e.Standings[i]
-	b := binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID)
-	b = appendString(appendString(b, s.Goal.Zone), s.Goal.DataCenter)
-	b = binary.LittleEndian.AppendUint64(b, math.Float64bits(s.Goal.Weight))
-	for _, f := range []bool{s.Joining, s.Leaving, s.Lost, s.Expelled} {
-		b = appendFlag(b, f)
-	}
-	b = append(b, byte(len(s.Former)))
-	for _, uid := range s.Former {
-		b = binary.LittleEndian.AppendUint64(b, uid)
-	}
-	return b
+	m := e.Members[i]
+	return appendStanding(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])
 }
 
 func (r *reader) seat() (s seat) {
-	s.Addr, s.UID = r.string(), r.uint64()
-	s.Goal = ring.Node{Zone: r.string(), DataCenter: r.string(), Weight: math.Float64frombits(r.uint64())}
-	s.Joining, s.Leaving, s.Lost, s.Expelled = r.flag(), r.flag(), r.flag(), r.flag()
-	for n := r.byte(); n > 0 && !r.bad; n-- {
-		s.Former = append(s.Former, r.uint64())
-	}
+	s.Addr, s.UID, s.Standing = r.string(), r.uint64(), r.standing("")
 	return s
 }

@@ -54,15 +54,7 @@ func appendRing(b []byte, r *ring.Ring) []byte {
 
 func (e *Epoch) appendFormat2(b []byte) []byte {
 	for _, s := range e.Standings {
-		b = appendString(appendString(b, s.Goal.Zone), s.Goal.DataCenter)
-		b = binary.LittleEndian.AppendUint64(b, math.Float64bits(s.Goal.Weight))
-		for _, f := range []bool{s.Joining, s.Leaving, s.Lost, s.Expelled} {
-			b = appendFlag(b, f)
-		}
-		b = append(b, byte(len(s.Former)))
-		for _, uid := range s.Former {
-			b = binary.LittleEndian.AppendUint64(b, uid)
-		}
+		b = appendStanding(b, s)
 	}
 	b = appendBlob(append(b, byte(e.GoalN)), e.Intent)
 	if b = appendFlag(b, e.Move != nil); e.Move != nil {
@@ -74,6 +66,28 @@ func (e *Epoch) appendFormat2(b []byte) []byte {
 		b = binary.LittleEndian.AppendUint64(appendString(b, h.ID), h.By)
 	}
 	return b
+}
+
+func appendStanding(b []byte, s Standing) []byte {
+	b = appendString(appendString(b, s.Goal.Zone), s.Goal.DataCenter)
+	b = binary.LittleEndian.AppendUint64(b, math.Float64bits(s.Goal.Weight))
+	for _, f := range []bool{s.Joining, s.Leaving, s.Lost, s.Expelled} {
+		b = appendFlag(b, f)
+	}
+	b = append(b, byte(len(s.Former)))
+	for _, uid := range s.Former {
+		b = binary.LittleEndian.AppendUint64(b, uid)
+	}
+	return b
+}
+
+func (r *reader) standing(id string) Standing {
+	s := Standing{Goal: ring.Node{ID: id, Zone: r.string(), DataCenter: r.string(), Weight: math.Float64frombits(r.uint64())},
+		Joining: r.flag(), Leaving: r.flag(), Lost: r.flag(), Expelled: r.flag()}
+	for n := r.byte(); n > 0 && !r.bad; n-- {
+		s.Former = append(s.Former, r.uint64())
+	}
+	return s
 }
 
 func isFormat2(encoded []byte) bool { return bytes.HasPrefix(encoded, []byte(epochMagic2)) }
@@ -117,12 +131,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 
 func (e *Epoch) decodeFormat2(r *reader) (err error) {
 	for _, m := range e.Members {
-		s := Standing{Goal: ring.Node{ID: m.ID, Zone: r.string(), DataCenter: r.string(), Weight: math.Float64frombits(r.uint64())},
-			Joining: r.flag(), Leaving: r.flag(), Lost: r.flag(), Expelled: r.flag()}
-		for n := r.byte(); n > 0 && !r.bad; n-- {
-			s.Former = append(s.Former, r.uint64())
-		}
-		e.Standings = append(e.Standings, s)
+		e.Standings = append(e.Standings, r.standing(m.ID))
 	}
 	e.GoalN, e.Intent = int(r.byte()), append([]byte(nil), r.blob()...)
 	if r.flag() {

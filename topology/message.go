@@ -114,7 +114,7 @@ func (m *message) encode() []byte {
 // OnlyLearns reports whether a message asks for agreed epochs or carries them, and so has no part
 // in agreeing one.
 func OnlyLearns(msg []byte) bool {
-	return len(msg) > 1 && msg[0] == messageVersion && (msg[1] == kindFetch || msg[1] == kindChain)
+	return len(msg) > 1 && msg[0] == messageVersion && (msg[1] == kindFetch || msg[1] == kindChain || msg[1] == kindChainDelta)
 }
 
 var errMessage = errors.New("topology: not a message of this version")

@@ -46,14 +46,14 @@ type Hints struct {
 	pending atomic.Pointer[map[uint64]Backlog]
 
 	// Owned by loop.
-	handoff   *replica.Handoff
-	marks     map[replica.Mark]uint64 // those on disk, and how often each was set
-	cursors   map[uint64]*cursor      // by owner
-	floor     uint64                  // a stamp; durable
-	lowest    uint64                  // no counted hint here is stamped below it
-	recount   bool                    // lowest may be too low by now
-	sorted    uint64                  // the epoch that all hints and marks are addressed for: see readdress
-	sortAfter time.Time               // it is not tried again before
+	handoff        *replica.Handoff
+	marks          map[replica.Mark]uint64 // those on disk, and how often each was set
+	cursors        map[uint64]*cursor      // by owner
+	floor          uint64                  // a stamp; durable
+	lowest         uint64                  // no counted hint here is stamped below it
+	recount        bool                    // lowest may be too low by now
+	addressedFor   uint64                  // the epoch that all hints and marks are addressed for: see readdress
+	readdressAfter time.Time               // it is not tried again before
 }
 
 // An inbox is the work that waits for the loop.

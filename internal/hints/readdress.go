@@ -35,16 +35,16 @@ func outdated(place *store.Place, hint *replica.Hint) bool {
 // readdress deals with outdated hints, and deletes what is kept for nodes that are no members.
 func (h *Hints) readdress() {
 	v := h.cluster.View()
-	if v == nil || v.Format() == 1 || v.Self < 0 || run.Now().Before(h.sortAfter) {
+	if v == nil || v.Format() == 1 || v.Self < 0 || run.Now().Before(h.readdressAfter) {
 		return
 	}
 	gone := func(uid uint64) bool { return v.Node(v.Successor(uid)) == nil }
-	if (h.sorted == v.Number || h.lowest == math.MaxUint64) && !slices.ContainsFunc(h.handoff.Targets(), gone) {
+	if (h.addressedFor == v.Number || h.lowest == math.MaxUint64) && !slices.ContainsFunc(h.handoff.Targets(), gone) {
 		return
 	}
-	h.sorted = v.Number
+	h.addressedFor = v.Number
 	if err := cmp.Or(h.readdressAll(v, gone), h.dropMarks(gone)); err != nil {
-		h.sorted, h.sortAfter = 0, run.Now().Add(readdressRetry)
+		h.addressedFor, h.readdressAfter = 0, run.Now().Add(readdressRetry)
 	}
 	for _, owner := range slices.Sorted(maps.Keys(h.cursors)) {
 		h.closeCursor(owner)

@@ -39,8 +39,8 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 				continue // a disk that did not take the write does not take a hint of it
 			}
 			status := replica.Overloaded
-			if w.counted && w.epoch < h.sorted {
-				h.sorted = 0
+			if w.counted && w.epoch < h.addressedFor {
+				h.addressedFor = 0
 			}
 			if busy && !w.counted {
 				h.Counts.Yielded.Add(1)

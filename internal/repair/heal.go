@@ -150,7 +150,7 @@ func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) er
 	}
 	e := Event{Partitions: g.Partitions.Len(), Lost: complete == nil && len(g.Owners) > 1}
 	if e.Lost {
-		r.life.Logger.Error("kvstore: no owner was whole, after all had ended without closing; writes that none of them had synced are lost", "partitions", e.Partitions)
+		r.life.Logger.Error("kvstore: no owner was whole, after all had crashed or in a forced recovery; writes that none of those left had synced are lost", "partitions", e.Partitions)
 	}
 	r.Counts.Healed.Add(uint64(e.Partitions))
 	r.events.Healed(e)
