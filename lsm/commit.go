@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/lsm/internal/wal"
 	"example.com/kvstore/lsm/vfs"
@@ -16,6 +15,10 @@ import (
 
 // maxSegments bounds the log segments behind one memtable: each Open adds one.
 const maxSegments = 8
+
+// lingerFor is how long a busy log collects records that nobody waits for, to save system calls.
+// The odd nanoseconds keep it apart from the other timers of a simulation.
+const lingerFor = 2*time.Millisecond + 13*time.Nanosecond
 
 // A rotation asks logLoop to seal the active memtable.
 type rotation struct {
@@ -38,11 +41,18 @@ type syncTimer struct {
 // in for it.
 func (t *Tree) logLoop() {
 	defer t.background.Done()
+	linger := stoppedTimer(t.queue.Kick)
 	for {
-		if !t.closing.Load() {
+		switch {
+		case t.closing.Load():
+		case t.o.Sync.lazy && t.company:
+			linger.Reset(lingerFor)
+			t.queue.Doze()
+			linger.Stop()
+		default:
 			t.queue.Wait(!t.company)
 		}
-		if t.company {
+		if t.company && !t.o.Sync.lazy {
 			// The writers that the last group woke are about to submit again:
 			// let them, one sync then serves them all.
 			runtime.Gosched()
@@ -301,38 +311,6 @@ func (t *Tree) rotateLog(group []byte) error {
 	i.Next = t.log.Segment()
 	tell(t.o.Events.LogRotated, i)
 	return nil
-}
-
-// show joins the records of the chosen entries into the active memtable, in
-// order, and sets their Newer.
-func (t *Tree) show(g wal.Group, chosen func(*wal.Entry) bool) {
-	last := len(g.Entries) // lazy writers have mostly shown their records themselves
-	for last > 0 && !chosen(&g.Entries[last-1]) {
-		last--
-	}
-	m, v := t.active.Load(), t.acquire(0)
-	defer t.release(v, 0)
-	b := g.Bytes[wal.GroupHeaderBytes:]
-	for i := range last {
-		e := &g.Entries[i]
-		take := chosen(e)
-		for j := range e.Batch {
-			r, n, err := base.DecodeRecord(b)
-			if err != nil {
-				panic(fmt.Sprintf("lsm: a record in the log's buffer: %v", err))
-			}
-			b = b[n:]
-			if !take {
-				continue
-			}
-			newer := m.Apply(&r)
-			t.showCached(&r)
-			if d := v.newer(t, &r); newer.Less(d) {
-				newer = d
-			}
-			e.Batch[j].Newer = newer
-		}
-	}
 }
 
 // rotateIfDue begins a new memtable and segment when the active one is full or a

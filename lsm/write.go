@@ -134,9 +134,18 @@ func (t *Tree) Submit(batch []Record, done func(error)) {
 // policy it does so before returning. If the log is lagging it behaves like Submit,
 // which gives back-pressure to callers that wait for done.
 func (t *Tree) SubmitHere(batch []Record, done func(error)) {
-	if !t.o.Sync.lazy || !t.queue.Spare() {
+	if tried, err := t.TryApply(batch); tried {
+		done(err)
+	} else {
 		t.Submit(batch, done)
-		return
+	}
+}
+
+// TryApply is Apply if that need not wait: under a lazy policy, while the log keeps up.
+// Otherwise it does nothing and reports false.
+func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
+	if !t.o.Sync.lazy || !t.queue.Spare() {
+		return false, nil
 	}
 	size, err := t.check(batch)
 	switch {
@@ -148,7 +157,7 @@ func (t *Tree) SubmitHere(batch []Record, done func(error)) {
 			t.load.unpaced.Add(int64(size))
 		}
 	}
-	done(err)
+	return true, err
 }
 
 // Spare reports whether less than half of Options.LogBufferBytes waits for the log.

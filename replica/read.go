@@ -4,21 +4,25 @@ import "math/bits"
 
 func count(set uint64) int { return bits.OnesCount64(set) }
 
-// A Read is the quorum state of one read: a pure value that is told each
-// owner's answer once and keeps their join.
-//
-// Invariant: holders are the owners whose answer is the Same as joined; every
-// other owner in answered holds less.
-type Read struct {
+// readCounts is the part of a Read that says how much of the rest is in use.
+type readCounts struct {
 	need             Need
 	owners           int
 	answered, failed uint64
 	holders, damaged uint64
 	absent           uint64 // answered that they hold nothing
 	joined           Record
-	recorded         [MaxOwners]uint64 // horizons of those
+	digests          uint64 // owners in answered that gave a digest; not in holders
+}
 
-	digests  uint64 // owners in answered that gave a digest; not in holders
+// A Read is the quorum state of one read: a pure value that is told each
+// owner's answer once and keeps their join.
+//
+// Invariant: holders are the owners whose answer is the Same as joined; every
+// other owner in answered holds less.
+type Read struct {
+	readCounts
+	recorded [MaxOwners]uint64 // horizons of the absent
 	digested [MaxDigests]struct {
 		owner int
 		Record
@@ -30,7 +34,12 @@ const MaxDigests = 16
 
 // NewRead returns the state of a read that needs the answers need of owners
 // replicas. There are at most MaxOwners, and enough for the need, which is not none.
-func NewRead(need Need, owners int) Read { return Read{need: need, owners: owners} }
+func NewRead(need Need, owners int) Read {
+	return Read{readCounts: readCounts{need: need, owners: owners}}
+}
+
+// Reset makes r a new read, at less cost than NewRead.
+func (r *Read) Reset(need Need, owners int) { r.readCounts = readCounts{need: need, owners: owners} }
 
 // Answer notes what owner i holds. The record's Value is kept by reference. An
 // answer that cannot be joined (damaged bytes) is a failure of that owner.

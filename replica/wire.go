@@ -172,6 +172,12 @@ func DecodeWrite(b []byte) (Request, error) {
 	return q, err
 }
 
+// KeyOf gives the key of an encoded read or write request, or nil. It aliases b.
+func KeyOf(b []byte) []byte {
+	q, _, _ := decodeRequest(b)
+	return q.Key
+}
+
 func decodeRequest(b []byte) (Request, []byte, error) {
 	if len(b) < requestHead {
 		return Request{}, nil, ErrMalformed

@@ -32,7 +32,7 @@ type streamConn struct {
 func newStreamConn(e *streamEndpoint, h Handler) *streamConn {
 	c := &streamConn{e: e, h: h}
 	c.ctx, c.cancel = context.WithCancel(e.ctx)
-	c.out = newOut(&e.cfg.Limits, &e.count, c.shut)
+	c.out = newOut(&e.cfg.Limits, &e.count, &e.gather, c.shut)
 	return c
 }
 
@@ -168,8 +168,9 @@ type reader struct {
 }
 
 func (r *reader) run() error {
+	stream := newSocketReader(r.nc)
 	for {
-		n, err := r.nc.Read(r.buf[r.n:])
+		n, err := stream.Read(r.buf[r.n:])
 		r.n += n
 		r.c.e.count.reads.Add(1)
 		r.c.e.count.bytesIn.Add(uint64(n))
@@ -209,6 +210,9 @@ func (r *reader) batch() (frames, size int, err error) {
 		}
 		if frames == 0 && r.hold {
 			c.out.held.Store(true)
+		}
+		if in, ok := c.h.(*inbound); ok && frames%previewFrames == 0 {
+			in.preview(r.buf[from:r.n])
 		}
 		c.h.Receive(c, msg)
 		frames++

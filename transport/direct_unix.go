@@ -46,7 +46,7 @@ func (d *directWriter) write(b []byte) (int, error) {
 
 func (d *directWriter) writeTo(fd uintptr) {
 	for d.n < len(d.b) {
-		n, err := syscall.Write(int(fd), d.b[d.n:])
+		n, err := writeSocket(fd, d.b[d.n:])
 		if n > 0 {
 			d.n += n
 		}

@@ -21,6 +21,10 @@ type MuxConfig struct {
 	// in the connection's reader: it must not block. It may be nil for a node
 	// that only calls others.
 	Handle func(*Request)
+	// Preview, if not nil, is shown calls that have arrived together, before Handle gets them one
+	// by one, so that it can prefetch what they need. It must not block or keep them. Only
+	// transports over byte streams call it.
+	Preview func([]Preview)
 	// Seed makes the jitter of redials reproducible.
 	Seed uint64
 	// Clients, AsClient and Token are those of Config.
@@ -33,9 +37,10 @@ type MuxConfig struct {
 
 // Mux sends calls and one-way messages to other nodes and answers theirs.
 type Mux struct {
-	cfg   MuxConfig
-	ep    Endpoint
-	start time.Time // deadlines in rings count from here
+	cfg    MuxConfig
+	ep     Endpoint
+	gather *gather   // nil unless ep has byte streams
+	start  time.Time // deadlines in rings count from here
 
 	count struct{ busy, expired, late, lost, dials, malformed atomic.Uint64 }
 
@@ -71,6 +76,9 @@ func NewMux(t Transport, cfg MuxConfig) (*Mux, error) {
 		return nil, err
 	}
 	m.ep = ep
+	if e, ok := ep.(*streamEndpoint); ok {
+		m.gather = &e.gather
+	}
 	return m, nil
 }
 

@@ -11,8 +11,8 @@ import (
 // frames to, and one writer at a time that takes it whole.
 //
 // The writer is usually a goroutine, woken by a sender. It yields before it takes
-// the buffer if the last one held several frames: the other senders that are
-// about to run add theirs first, and many frames leave in one system call. At
+// the buffer, and waits for a gather: the other senders that are about to run add
+// their frames first, and many leave in one system call. At
 // the end of a batch a reader may be the writer, for one write that does not
 // block; the goroutine finishes what is left.
 //
@@ -24,6 +24,7 @@ import (
 type out struct {
 	limits *Limits
 	count  *traffic
+	gather *gather
 	broken func(error) // closes the connection
 	wake   chan struct{}
 	// held: a reader is at work and will flush, so senders need not wake anybody.
@@ -31,13 +32,14 @@ type out struct {
 
 	mu struct {
 		sync.Mutex
-		nc      net.Conn // nil until the connection is open
-		buf     []byte   // frames that wait
-		frames  int      // in buf
-		spare   []byte
-		flight  int // bytes in cur
-		writing bool
-		closed  bool
+		nc        net.Conn // nil until the connection is open
+		buf       []byte   // frames that wait
+		frames    int      // in buf
+		spare     []byte
+		flight    int // bytes in cur
+		writing   bool
+		gathering bool // resume will be called
+		closed    bool
 	}
 
 	// Owned by whoever set writing.
@@ -45,7 +47,7 @@ type out struct {
 	direct *directWriter // nil: this stream knows only blocking writes
 	cur    []byte        // being written
 	off    int           // how far
-	last   int           // frames in cur
+
 }
 
 const (
@@ -55,8 +57,8 @@ const (
 	writePart = 256 << 10
 )
 
-func newOut(l *Limits, count *traffic, broken func(error)) *out {
-	return &out{limits: l, count: count, broken: broken, wake: make(chan struct{}, 1)}
+func newOut(l *Limits, count *traffic, g *gather, broken func(error)) *out {
+	return &out{limits: l, count: count, gather: g, broken: broken, wake: make(chan struct{}, 1)}
 }
 
 // start lets the frames go that were sent before the connection was open. The
@@ -99,10 +101,29 @@ func (o *out) send(head, body []byte, lazy bool) error {
 	}
 	o.mu.buf = appendFrame(o.mu.buf, sum, head, body)
 	o.mu.frames++
-	if !lazy && !o.mu.writing && o.mu.nc != nil && !o.held.Load() {
+	if !lazy && !o.mu.writing && o.mu.nc != nil && !o.held.Load() && !o.gatherLocked() {
 		o.wakeLocked()
 	}
 	return nil
+}
+
+// gatherLocked reports whether the frames wait for more to come. Then resume follows.
+func (o *out) gatherLocked() bool {
+	if len(o.mu.buf) >= gatherBytes {
+		return false
+	}
+	o.mu.gathering = o.mu.gathering || o.gather.enlist(o)
+	return o.mu.gathering
+}
+
+// resume lets the gathered frames go.
+func (o *out) resume() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.mu.gathering = false
+	if !o.mu.writing && o.mu.frames > 0 {
+		o.wakeLocked()
+	}
 }
 
 // flush makes one non-blocking attempt to write the buffer. If another goroutine is
@@ -139,14 +160,12 @@ func (o *out) flush() {
 // run is the writer goroutine. It returns when the connection is closed.
 func (o *out) run() {
 	for range o.wake {
-		if o.last > 1 {
-			runtime.Gosched()
-		}
-		for {
+		runtime.Gosched()
+		for first := true; ; first = false {
 			if err := o.finish(); err != nil {
 				o.broken(err)
 			}
-			more, closed := o.next()
+			more, closed := o.next(first)
 			if closed {
 				return
 			}
@@ -157,8 +176,9 @@ func (o *out) run() {
 	}
 }
 
-// next takes the waiting frames, or goes idle when there are none.
-func (o *out) next() (more, closed bool) {
+// next takes the waiting frames, or goes idle when there are none. Unless they are the first
+// since the writer was woken, they may wait for a gather.
+func (o *out) next(first bool) (more, closed bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.retireLocked()
@@ -166,7 +186,7 @@ func (o *out) next() (more, closed bool) {
 	case o.mu.closed:
 		o.mu.buf, o.mu.spare = nil, nil
 		return false, true
-	case o.mu.frames == 0:
+	case o.mu.frames == 0, !first && o.gatherLocked():
 		o.mu.writing = false
 		return false, false
 	}
@@ -176,10 +196,10 @@ func (o *out) next() (more, closed bool) {
 
 func (o *out) swapLocked() {
 	o.retireLocked()
-	o.cur, o.off, o.last = o.mu.buf, 0, o.mu.frames
+	o.count.framesOut.Add(uint64(o.mu.frames))
+	o.cur, o.off = o.mu.buf, 0
 	o.mu.buf, o.mu.spare = o.mu.spare, nil
 	o.mu.frames, o.mu.flight = 0, len(o.cur)
-	o.count.framesOut.Add(uint64(o.last))
 	o.count.bytesOut.Add(uint64(len(o.cur)))
 }
 

@@ -69,11 +69,10 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	if err != nil {
 		return err
 	}
-	t := now()
 	if deadline.IsZero() {
-		deadline = t.Add(maxRemaining)
+		deadline = now().Add(maxRemaining)
 	}
-	remaining := deadline.Sub(t)
+	remaining := until(deadline)
 	if remaining <= 0 {
 		return ErrDeadline
 	}
@@ -211,6 +210,8 @@ type link struct {
 	attempts int       // that it took; owned by p.mu
 	opened   time.Time // owned by p.mu
 
+	holds bool // a batch of replies is waking callers; owned by the reader
+
 	silent time.Duration // how long calls were pending and nothing was heard; owned by the sweeper
 }
 
@@ -241,6 +242,10 @@ func (l *link) Opened(Conn) {
 }
 
 func (l *link) Receive(c Conn, msg []byte) {
+	if !l.holds {
+		l.holds = true
+		l.p.m.Hold()
+	}
 	if !l.heard.Load() {
 		l.heard.Store(true)
 	}
@@ -287,7 +292,12 @@ func (l *link) leave() {
 	}
 }
 
-func (l *link) BatchEnd(Conn) {}
+func (l *link) BatchEnd(Conn) {
+	if l.holds {
+		l.holds = false
+		l.p.m.Release()
+	}
+}
 
 // Closed fails the calls of this connection before another one is started.
 func (l *link) Closed(_ Conn, err error) {

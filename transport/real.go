@@ -11,6 +11,9 @@ import (
 // wall clock does no harm.
 func now() time.Time { return time.Now() }
 
+// until is cheaper than now: it reads the monotonic clock alone.
+func until(t time.Time) time.Duration { return time.Until(t) }
+
 // newNonce draws the challenge of one handshake.
 func newNonce() (n [32]byte) {
 	rand.Read(n[:]) // never fails

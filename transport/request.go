@@ -13,6 +13,7 @@ type Request struct {
 	Op       uint8
 	Body     []byte    // dies with the handler's return
 	Deadline time.Time // zero for a one-way message
+	Arrived  time.Time // when it was read, with others; zero likewise
 	From     Identity
 	Responder
 }
@@ -95,10 +96,11 @@ func (f *Flusher) Flush() {
 
 // inbound handles the requests of one accepted connection.
 type inbound struct {
-	m     *Mux
-	req   Request
-	batch time.Time // when the running batch began; zero between batches
-	calls window
+	m      *Mux
+	req    Request
+	batch  time.Time // when the running batch began; zero between batches
+	calls  window
+	coming []Preview
 }
 
 func (in *inbound) Opened(c Conn) {
@@ -119,12 +121,12 @@ func (in *inbound) Receive(c Conn, msg []byte) {
 	r := &in.req
 	r.Op, r.Body = m.op, m.body
 	if m.kind == kindOneWay {
-		r.Deadline, r.Responder = time.Time{}, Responder{}
+		r.Arrived, r.Deadline, r.Responder = time.Time{}, time.Time{}, Responder{}
 	} else {
 		if in.batch.IsZero() {
 			in.batch = now()
 		}
-		r.Deadline = in.batch.Add(m.remaining)
+		r.Arrived, r.Deadline = in.batch, in.batch.Add(m.remaining)
 		r.Responder = Responder{m: in.m, c: c, id: m.id}
 	}
 	in.m.cfg.Handle(r)

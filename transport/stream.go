@@ -57,6 +57,7 @@ type streamEndpoint struct {
 	cancel   context.CancelFunc
 	budget   *budget
 	count    traffic
+	gather   gather
 	live     sync.WaitGroup // every goroutine
 
 	mu struct {

@@ -75,7 +75,7 @@ type Parker struct{ room chan struct{} } // capacity 1, never closed
 func NewParker() *Parker { return &Parker{room: make(chan struct{}, 1)} }
 
 // A Buffer collects batches for the log's goroutine, which takes them whole. A
-// writer who finds it asleep may stand in for it: see Lead. All methods but Wait,
+// writer who finds it asleep may stand in for it: see Lead. All methods but Wait, Doze,
 // Take, Taken and HandBack are for any goroutine; nothing blocks under the lock.
 type Buffer struct {
 	limit int
@@ -87,6 +87,8 @@ type Buffer struct {
 		parked []*Parker // writers waiting for room
 		asleep bool      // the log's goroutine waits for wake
 		alone  bool      // and a writer may stand in for it
+		dozing bool      // it sleeps on until the group is urgent
+		urgent bool      // somebody waits for the group, or it is large enough
 		kicked bool      // it has something else to look at
 		err    error     // why nothing is accepted any more
 	}
@@ -182,9 +184,10 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 		g.Bytes = base.AppendRecord(g.Bytes, &e.Batch[i])
 	}
 	g.Entries = append(g.Entries, e)
-	wake := b.mu.asleep
+	b.mu.urgent = b.mu.urgent || !e.Applied || len(g.Bytes) >= min(dozeBytes, b.limit/4)
+	wake := b.mu.asleep && (b.mu.urgent || !b.mu.dozing)
 	leads = wake && willing && b.mu.alone
-	b.mu.asleep = false
+	b.mu.asleep = b.mu.asleep && !wake
 	b.mu.Unlock()
 	if wake && !leads {
 		b.wake <- struct{}{}
@@ -254,8 +257,16 @@ func (b *Buffer) Close(err error) {
 
 // Wait blocks the log's goroutine until there is something to take or it was
 // kicked. With alone, the next writer may stand in for it.
-func (b *Buffer) Wait(alone bool) {
-	if b.idle(alone) {
+func (b *Buffer) Wait(alone bool) { b.wait(alone, false) }
+
+// dozeBytes are worth a write of their own.
+const dozeBytes = 128 << 10
+
+// Doze is Wait, but lets a few entries pile up that are Applied. A Kick must follow in time.
+func (b *Buffer) Doze() { b.wait(false, true) }
+
+func (b *Buffer) wait(alone, doze bool) {
+	if b.idle(alone, doze) {
 		// Invariant: who clears asleep sends exactly one wake, or leads and hands
 		// back, so that the channel is empty whenever asleep is set.
 		<-b.wake
@@ -268,18 +279,18 @@ func (b *Buffer) Wait(alone bool) {
 // HandBack ends what Lead began. The log's goroutine sleeps on unless there is
 // something for it.
 func (b *Buffer) HandBack(alone bool) {
-	if !b.idle(alone) {
+	if !b.idle(alone, false) {
 		b.wake <- struct{}{}
 	}
 }
 
 // idle has the next writer wake the log's goroutine, unless there is something
 // for it already.
-func (b *Buffer) idle(alone bool) bool {
+func (b *Buffer) idle(alone, doze bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	idle := len(b.mu.group.Entries) == 0 && !b.mu.kicked
-	b.mu.asleep, b.mu.alone = idle, alone
+	idle := (len(b.mu.group.Entries) == 0 || doze && !b.mu.urgent) && !b.mu.kicked
+	b.mu.asleep, b.mu.alone, b.mu.dozing = idle, alone, doze
 	b.mu.kicked = false
 	return idle
 }
@@ -289,7 +300,7 @@ func (b *Buffer) idle(alone bool) bool {
 func (b *Buffer) Take() Group {
 	b.reset(&b.spare)
 	b.mu.Lock()
-	b.mu.group, b.spare = b.spare, b.mu.group
+	b.mu.group, b.spare, b.mu.urgent = b.spare, b.mu.group, false
 	parked := b.mu.parked
 	b.mu.parked = nil
 	b.mu.Unlock()

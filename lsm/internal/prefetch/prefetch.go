@@ -1,0 +1,21 @@
+// Package prefetch asks the processor for memory that will be needed soon. Unlike a load
+// that does not wait, so the misses of several lookups overlap.
+package prefetch
+
+import "unsafe"
+
+const (
+	lineBytes = 64
+	// headLines hold a small record. The processor follows a larger one by itself.
+	headLines = 3
+)
+
+// Word asks for the beginning of *p.
+func Word[T any](p *T) { line(unsafe.Pointer(p)) }
+
+// Head asks for the first lines of b.
+func Head(b []byte) {
+	for i := 0; i < min(len(b), headLines*lineBytes); i += lineBytes {
+		Word(&b[i])
+	}
+}

@@ -1,0 +1,8 @@
+//go:build unix && (!linux || race)
+
+package transport
+
+import "syscall"
+
+// writeSocket writes as much of b as fits now.
+func writeSocket(fd uintptr, b []byte) (int, error) { return syscall.Write(int(fd), b) }
