@@ -143,10 +143,10 @@ func (o *Options) coordConfig() coord.Config {
 	return coord.Config{Read: coord.Level(o.Read), Write: coord.Level(o.Write), MaxValueBytes: o.MaxValueBytes}
 }
 
-func (o *Options) moveConfig(given *Options, reads func() uint64) move.Config {
+func (o *Options) moveConfig(given *Options) move.Config {
 	return move.Config{
 		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: given.N},
-		BytesPerSecond: o.MoveBytesPerSecond, Reads: reads,
+		BytesPerSecond: o.MoveBytesPerSecond,
 		Moved: func(p move.Progress) { emit(o.Events.Moved, progressOf(p)) },
 	}
 }

@@ -51,7 +51,8 @@ func Open(dir string, o *Options) (*DB, error) {
 	if err := db.opts.validate(); err != nil {
 		return nil, err
 	}
-	db.life = run.NewLife(run.Settings{Clock: db.opts.Clock, Logger: db.opts.Logger, MaxRequest: db.opts.MaxRequest, MaxClockOffset: db.opts.MaxClockOffset})
+	db.life = run.NewLife(run.Settings{Clock: db.opts.Clock, SystemClock: given.Clock == nil, Logger: db.opts.Logger,
+		MaxRequest: db.opts.MaxRequest, MaxClockOffset: db.opts.MaxClockOffset})
 	if err := db.open(cmp.Or(dir, "/kvstore"), &given); err != nil {
 		return nil, errors.Join(err, db.release())
 	}
@@ -79,7 +80,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.gauges())
-	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(given, db.coord.Reads))
+	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(given))
 	db.clients = serve.New(life, db.cluster, served{db})
 	return db.cluster.Listen()
 }

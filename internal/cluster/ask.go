@@ -150,3 +150,8 @@ func (c *Cluster) Heard(p *replica.Reply, from *Node) {
 		c.members.hear(from.Addr, p.Epoch)
 	}
 }
+
+// Hold and Release let the requests of callers that wake together share a write: see
+// transport.Mux.Hold.
+func (c *Cluster) Hold()    { c.mux.Hold() }
+func (c *Cluster) Release() { c.mux.Release() }

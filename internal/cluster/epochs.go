@@ -125,8 +125,8 @@ func (m *members) checkMembership() {
 
 var errDismissed = fmt.Errorf("%w: this node has left the cluster or was removed, which is for good; to join again, start it with an empty directory", errs.JoinRefused)
 
-// proposeEvery is how long Propose waits. The agent tries for longer than that.
-const proposeEvery = 2 * time.Second
+// proposeWait is how long Propose waits. The agent tries for longer than that.
+const proposeWait = 2 * time.Second
 
 // Propose has the members agree on next, which was made of the epoch of v: see topology.Agent. It
 // returns nil as soon as there is any epoch after v's, and Timeout if there is none after some
@@ -141,7 +141,7 @@ func (c *Cluster) Force(ctx context.Context, v *View, next *topology.Epoch) erro
 }
 
 func (c *Cluster) callAgent(ctx context.Context, v *View, call func(time.Time) (topology.Effects, error)) error {
-	refused, deadline := make(chan error, 1), run.Now().Add(proposeEvery)
+	refused, deadline := make(chan error, 1), run.Now().Add(proposeWait)
 	c.members.queue(inbound{call: func(now time.Time) topology.Effects {
 		effects, err := call(now)
 		refused <- err

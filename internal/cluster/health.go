@@ -16,6 +16,8 @@ import (
 const (
 	// latencyWindow is how far back the mean latency looks. A much shorter stall hardly shows.
 	latencyWindow = time.Second
+	// sampleEvery is the least time between two reads that count for it.
+	sampleEvery = 100 * time.Microsecond
 	// HangsAfter is how long a member may take over a probe, or over a write to its log,
 	// before it counts as hanging. A distant one gets more time, up to maxProbeWait.
 	HangsAfter, maxProbeWait = 200 * time.Millisecond, time.Second
@@ -55,6 +57,9 @@ type probe struct {
 func (h *Health) NoteRead(now time.Time, took time.Duration) {
 	if took < SpareAfter && h.silent.Load() {
 		h.silent.Store(false)
+	}
+	if time.Duration(now.UnixNano()-h.answered.Load()).Abs() < sampleEvery {
+		return
 	}
 	last, mean := h.answered.Swap(now.UnixNano()), h.latency.Load()
 	if last == 0 {

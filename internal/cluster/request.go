@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
 )
@@ -17,6 +18,7 @@ type Request struct {
 	transport.Responder
 	// Body is valid until the handler returns, unless the handler was called by Later.
 	Body     []byte
+	Arrived  time.Time // by run.Now
 	Deadline time.Time
 	From     string // the sender's address
 	Op       replica.Op
@@ -47,8 +49,8 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)
 	case serve != nil:
-		q := Request{Responder: r.Responder, Body: r.Body, Deadline: r.Deadline, From: r.From.Addr, Op: r.Op, sender: r.From.Node, cluster: c}
-		if limit := run.Now().Add(c.life.MaxRequest); limit.Before(q.Deadline) {
+		q := Request{Responder: r.Responder, Body: r.Body, Arrived: r.Arrived, Deadline: r.Deadline, From: r.From.Addr, Op: r.Op, sender: r.From.Node, cluster: c}
+		if limit := r.Arrived.Add(c.life.MaxRequest); limit.Before(q.Deadline) {
 			q.Deadline = limit
 		}
 		serve(q)
@@ -63,6 +65,17 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	}
 }
 
+// preview prefetches the keys of the requests that will be served from memory at once.
+func (c *Cluster) preview(calls []transport.Preview) {
+	tokens := make([]uint64, 0, lsm.PrefetchTokens)
+	for _, call := range calls {
+		if call.Op == replica.OpRead || call.Op == replica.OpWrite && c.store.Lazy() {
+			tokens = append(tokens, lsm.Token(replica.KeyOf(call.Body)))
+		}
+	}
+	c.store.Prefetch(tokens...)
+}
+
 // Answer replies with a status and nothing else.
 func (r Request) Answer(s replica.Status) {
 	var head [64]byte
@@ -72,27 +85,32 @@ func (r Request) Answer(s replica.Status) {
 
 // Later calls serve on a worker, with a request that has its own copy of the body. If all
 // workers are busy it answers Overloaded.
-func (r Request) Later(serve func(Request)) {
+func (r Request) Later(serve func(Request)) { r.later(serve, r.cluster.life.Workers.Run) }
+
+func (r Request) later(serve func(Request), start func(func()) bool) {
 	if r.onWorker {
 		serve(r)
 		return
 	}
 	kept := r
 	kept.Body, kept.onWorker = bytes.Clone(r.Body), true
-	if !r.cluster.life.Workers.Run(func() { serve(kept) }) {
+	if !start(func() { serve(kept) }) {
 		r.Answer(replica.Overloaded)
 	}
 }
 
+// Waited reports whether time may have passed since the request arrived.
+func (r Request) Waited() bool { return r.onWorker }
+
 // RetryAfter waits on a worker and then handles the request again.
 func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
-	r.Later(func(r Request) {
+	r.later(func(r Request) {
 		if wait(r.cluster.life.Context(), r.Deadline) != nil {
 			r.Answer(replica.NotReady)
 			return
 		}
 		r.cluster.handlers[r.Op](r)
-	})
+	}, func(fn func()) bool { return r.cluster.life.Workers.RunWaiting(len(r.Body), fn) })
 }
 
 // Admit checks what all requests have in common, given the error of decoding this one and
@@ -105,7 +123,7 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 		r.Answer(replica.Invalid)
 	case v == nil || c.life.Closing.Load():
 		r.Answer(replica.NotReady)
-	case c.Expired(r.Deadline):
+	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.Expired(r.Deadline): // else it has only just come
 		r.Answer(replica.Overloaded)
 	case c.store.Clock.Observe(stamp) != nil:
 		r.Answer(replica.ClockSkew)

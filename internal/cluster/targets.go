@@ -26,6 +26,8 @@ type Target struct {
 	// While the partition moves, Incoming says that it is only a new owner, and Outgoing that it
 	// is only an old one.
 	Incoming, Outgoing bool
+	// turn is how far it comes after this node among the members, if both hold the partition.
+	turn uint16
 	// StandIn, if not nil, keeps a counted hint for it.
 	StandIn *Node
 }
@@ -34,7 +36,9 @@ type Target struct {
 func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up()} }
 
 // Targets gives the old and new owners of partition p, in dst's memory, in the order in which a
-// read should ask them: by Rank, and then in the order of preference.
+// read should ask them: by Rank, and then in the order of preference. An owner instead
+// begins with the member after itself. That spreads the load as well, and its reads share writes
+// to one connection.
 func (v *View) Targets(dst []Target, p int) []Target {
 	dst = dst[:0]
 	quickest := int64(math.MaxInt64 / (2 * slowFactor))
@@ -46,12 +50,15 @@ func (v *View) Targets(dst []Target, p int) []Target {
 		if mean := t.Health.latency.Load(); mean > 0 && !t.Down {
 			quickest = min(quickest, mean)
 		}
+		if v.Held.Has(p) {
+			t.turn = uint16(i - v.Self)
+		}
 		dst = append(dst, t)
 	}
 	for i := range dst { // a stable insertion sort
 		h := dst[i].Health
 		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack) || h.silent.Load())
-		for j := i; j > 0 && dst[j].Rank() < dst[j-1].Rank(); j-- {
+		for j := i; j > 0 && dst[j].order() < dst[j-1].order(); j-- {
 			dst[j], dst[j-1] = dst[j-1], dst[j]
 		}
 	}
@@ -72,3 +79,5 @@ func (t *Target) Rank() int {
 	}
 	return 2
 }
+
+func (t *Target) order() int { return t.Rank()<<16 | int(t.turn) }

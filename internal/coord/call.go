@@ -28,12 +28,19 @@ type call struct {
 func (c *call) wakeLocked() {
 	if c.waiting {
 		c.waiting = false
+		c.cluster.Hold()
 		c.decided <- struct{}{}
 	}
 }
 
 // awaitAndLock waits until the call is decided or done is closed, and returns with mu held.
 func (c *call) awaitAndLock(done <-chan struct{}) {
+	defer c.cluster.Release()
+	if done == nil {
+		<-c.decided
+		c.mu.Lock()
+		return
+	}
 	select {
 	case <-c.decided:
 		c.mu.Lock()

@@ -70,7 +70,7 @@ type Coordinator struct {
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
 	c.writes, c.reads = run.NewPool(MaxInFlight, c.newWriteCall), run.NewPool(MaxInFlight, c.newReadCall)
-	c.sweeper.alarm = run.NewSignal()
+	c.sweeper.alarm, st.Throttle.Reads = run.NewSignal(), c.Reads
 	cl.Handle(replica.OpForward, c.serveForward)
 	return c
 }

@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
 // Found is what a read gives: the joined record, whose value is the caller's own, or none.
@@ -48,7 +49,7 @@ func (c *Coordinator) GetFrom(ctx context.Context, v *cluster.View, n *cluster.N
 	if call == nil {
 		return Found{}, errTooManyReads
 	}
-	out := call.read(ctx, v, []cluster.Target{n.Target()}, replica.Need{Count: 1}, false, &f, deadline)
+	out := call.read(ctx, v, []cluster.Target{n.Target()}, replica.Need{Count: 1}, false, &f, run.Now(), deadline)
 	switch {
 	case out.Verdict == replica.Done:
 		return out.Found, nil
@@ -70,20 +71,28 @@ func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, 
 
 // getHere coordinates a read on this node.
 func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Found, error) {
-	f := Failure{Op: OpGet, Key: key, Level: level}
-	deadline, err := c.life.Deadline(ctx)
+	if got, ok := c.getFromMemory(key, level); ok && ctx.Err() == nil {
+		return got, nil
+	}
+	f, token, start := Failure{Op: OpGet, Key: key, Level: level}, ring.Token(key), run.Now()
+	c.store.Prefetch(token)
+	deadline, err := c.life.DeadlineAt(ctx, start)
 	var room targetRoom
 	digests := true
-	for range maxAttempts {
+	for attempt := range maxAttempts {
 		var v *cluster.View
+		waited := attempt > 0 || c.store.Fence.Raised()
 		if err == nil {
 			v, err = c.readable(ctx, level, deadline)
 		}
 		if err != nil {
 			return Found{}, f.Because(err)
 		}
+		if waited {
+			start = run.Now()
+		}
 		f.stranded = c.stranded(level)
-		targets, need, failed := choose(v, v.Partition(bytesOf(key)), &f, room[:0])
+		targets, need, failed := choose(v, v.Ring.Partition(token), &f, room[:0])
 		if failed != nil {
 			return Found{}, failed
 		}
@@ -96,7 +105,7 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 		if call == nil {
 			return Found{}, f.Because(errTooManyReads)
 		}
-		out := call.read(ctx, v, targets, need, digests && len(targets) <= replica.MaxDigests, &f, deadline)
+		out := call.read(ctx, v, targets, need, digests && len(targets) <= replica.MaxDigests, &f, start, deadline)
 		switch {
 		case out.Verdict != replica.Done && out.damaged && !level.local():
 			err = errs.DataLoss
@@ -117,6 +126,19 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 		}
 	}
 	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: it met a newer epoch, or took long to repair, %d times in a row", errs.Timeout, maxAttempts)))
+}
+
+// getFromMemory answers a read that needs only this node's memory. It never blocks, and reads
+// no clock.
+func (c *Coordinator) getFromMemory(key string, level Level) (Found, bool) {
+	if !c.cluster.Ready() || c.store.Fence.Raised() {
+		return Found{}, false
+	}
+	v := c.cluster.View()
+	if enough := level == One || level == LocalOne || level == Quorum && v.Alone(); !enough || v.Move != nil || !v.Owned.Has(v.Partition(bytesOf(key))) {
+		return Found{}, false
+	}
+	return c.getLocal(key, false)
 }
 
 // readable gives the view to read in, once the fence is down.

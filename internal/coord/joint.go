@@ -83,13 +83,13 @@ func jointRank(t *cluster.Target) int {
 // needs as many answers, else none (rule: write-back). During a move that goes for each side,
 // but not for the new one if the record is settled: all old owners have it, so the pull brings it.
 func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, settled bool) (holders replica.Need) {
-	before, after := sides(targets)
 	if len(need.Groups) == 0 {
 		if majority := replica.Majority(len(targets)); need.Count >= majority {
 			holders.Count = majority
 		}
 		return holders
 	}
+	before, after := sides(targets)
 	if settled || !defences.JointWriteBack {
 		after = before
 	}

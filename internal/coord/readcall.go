@@ -52,11 +52,11 @@ func (c *Coordinator) newReadCall() *readCall {
 
 // read asks the targets, which it may reorder, until enough have answered. Unless it succeeds
 // it reports to f. Afterwards c must not be used.
-func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, deadline time.Time) readResult {
+func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, start, deadline time.Time) readResult {
 	defer c.release()
 	c.sweeper.wake()
 	c.refs.Store(1)
-	start, first := run.Now(), len(targets)
+	first := len(targets)
 	if c.joint = v.Move != nil && v.Moving(v.Partition(bytesOf(f.Key))); c.joint {
 		first = need.Prefix(len(targets))
 	} else if len(need.Groups) == 0 {
@@ -66,13 +66,14 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		c.op = replica.OpReadStranded
 	}
 	c.key, c.targets, c.head = bytesOf(f.Key), append(c.targets[:0], targets...), c.head[:0]
-	q := replica.Request{Epoch: v.Number, Stamp: c.store.Clock.Now(), Key: c.key}
+	q := replica.Request{Epoch: v.Number, Stamp: c.store.Clock.At(start), Key: c.key}
 	for i, t := range targets { // the first owner gives the whole record, and so do spares
 		q.To, q.Digest = t.UID, digests && i > 0 && i < first
 		c.head = q.AppendRead(c.head)
 	}
 	c.mu.Lock()
-	c.state, c.start, c.spareAt = replica.NewRead(need, len(targets)), start, start.Add(cluster.SpareAfter)
+	c.state.Reset(need, len(targets))
+	c.start, c.spareAt = start, start.Add(cluster.SpareAfter)
 	c.waiting, c.deadline, c.first, c.asked, c.epoch, c.horizon = true, deadline, first, 0, 0, 0
 	c.answers, c.values = slices.Grow(c.answers[:0], len(targets))[:len(targets)], slices.Grow(c.values[:0], len(targets))[:len(targets)]
 	clear(c.answers)
@@ -145,7 +146,7 @@ func (c *readCall) ask(i int) {
 		}
 	} else if !c.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) }) && !c.store.Go(func() {
 		own, err := c.store.Read(c.key)
-		c.note(i, own, c.store.Head(replica.OK).Epoch, err)
+		c.note(i, own, c.store.Place().Number, err)
 	}) {
 		c.note(i, store.Copy{}, 0, errs.Overloaded)
 	}
@@ -168,10 +169,10 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	if err == nil {
 		err = c.store.Clock.ObserveRecord(&held.Record)
 	}
-	now := run.Now()
 	c.mu.Lock()
-	if c.answers[i] = (answer{true, err, now.Sub(c.start)}); err == nil && i < c.first {
-		c.targets[i].Health.NoteRead(now, c.answers[i].took)
+	took := run.Since(c.start)
+	if c.answers[i] = (answer{true, err, took}); err == nil && i < c.first {
+		c.targets[i].Health.NoteRead(c.start.Add(took), took)
 	}
 	switch {
 	case !c.waiting: // the coordinator may be using the joined value

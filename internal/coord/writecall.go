@@ -10,6 +10,7 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -52,12 +53,16 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.targets, c.self, c.writeBack = append(c.targets[:0], targets...), -1, q.Repair
 	c.mu.Lock()
 	c.tally.reset(need, len(targets))
+	c.local.Began = c.tally.start
 	if c.waiting, c.deadline = true, deadline; need.None() {
 		c.wakeLocked()
 	}
 	c.mu.Unlock()
 
-	q.Epoch, q.Stamp = v.Number, c.store.Clock.Now()
+	q.Epoch, q.Stamp = v.Number, c.store.Clock.At(c.local.Began)
+	if c.store.Lazy() {
+		c.store.Prefetch(lsm.Token(q.Key))
+	}
 	c.fanOut(v, q, deadline)
 
 	c.awaitAndLock(ctx.Done())

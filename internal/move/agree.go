@@ -99,7 +99,7 @@ func (m *Mover) spread(ctx context.Context) error {
 	}
 }
 
-// Abort gives up all changes that have not ended, and waits until their joiners are dismissed.
+// Abort gives up all changes that have not ended, and gives their joiners a moment to be dismissed.
 func (m *Mover) Abort(ctx context.Context) error {
 	if _, _, err := m.look(ctx, nil); err != nil {
 		return err

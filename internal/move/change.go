@@ -201,7 +201,7 @@ func (c *Change) agree(ctx context.Context, behind ...string) error {
 		}
 		return refusal(v.WithChange(goals))
 	})
-	if c.cluster.View().Self < 0 { // it has all gone very fast
+	if c.cluster.View().Self < 0 { // this node's own leave has already ended
 		err = nil
 	}
 	c.agreed = c.agreed || err == nil

@@ -51,7 +51,7 @@ func (f *feed) toBegin() int {
 	switch {
 	case len(f.running) > ahead/2:
 		return 0
-	case f.busy():
+	case f.store.Throttle.Busy():
 		return busyAhead - len(f.running)
 	}
 	return ahead - len(f.running)

@@ -18,8 +18,6 @@ type Config struct {
 	Options Options
 	// BytesPerSecond caps what this node pulls; 0 is no cap.
 	BytesPerSecond int64
-	// Reads counts the reads of clients so far. The store knows of their writes.
-	Reads func() uint64
 	// Moved is an event. It must not block.
 	Moved func(Progress)
 }
@@ -37,7 +35,7 @@ type Mover struct {
 
 	optionsAgreed chan struct{} // closed when new options are goals; nil if there are none
 	promised      atomic.Uint64 // a stamp that this node has durably promised for a Pull
-	reading       chan struct{} // a token for each page that is being read, at most maxReading
+	reading       run.Semaphore // held while a page is read
 
 	mu struct {
 		sync.Mutex
@@ -46,15 +44,12 @@ type Mover struct {
 		silent    map[uint64]time.Time // since when members have not answered, by UID
 		departing time.Time            // since when this node takes no calls
 		full      time.Time            // when it last had no room for what it pulled
-		reads     uint64               // Config.Reads at the time sampled
-		sampled   time.Time
-		readAt    time.Time // when it was last seen to rise
 	}
 }
 
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
-	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, reading: make(chan struct{}, maxReading)}
+	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, reading: run.NewSemaphore(maxReading)}
 	cl.HandleLater(replica.OpPull, m.servePull)
 	cl.HandleAll(replica.OpReport, m.ownReport)
 	return m

@@ -3,8 +3,6 @@ package move
 import (
 	"cmp"
 	"time"
-
-	"example.com/kvstore/internal/run"
 )
 
 const (
@@ -16,8 +14,6 @@ const (
 	aheadBytes = 256 << 10
 	// While clients are at work, a move gets one part in busyShare of the time.
 	busyShare = 10
-	// readsFor is how long after a read clients count as being at work.
-	readsFor = time.Second
 	// A page may look at one record for every lookBytes of its size.
 	lookBytes = 16
 	// leastRate is the bytes a second below which pauses do not slow full pages. On a crowded machine
@@ -27,24 +23,9 @@ const (
 	assumedRate = 2 << 20
 )
 
-// busy reports whether clients are at work on this node.
-func (m *Mover) busy() bool {
-	reads := m.cfg.Reads()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if now := run.Now(); reads != m.mu.reads {
-		if now.Sub(m.mu.sampled) < readsFor { // else nobody knows when they were
-			m.mu.readAt = now
-		}
-		m.mu.reads = reads
-	}
-	m.mu.sampled = run.Now()
-	return run.Since(m.mu.readAt) < readsFor || m.store.Throttle.Busy()
-}
-
 // pageSize is the most that this node wants to send or get at once.
 func (m *Mover) pageSize() uint64 {
-	if m.busy() {
+	if m.store.Throttle.Busy() {
 		return busyPageBytes
 	}
 	return pageBytes
@@ -52,7 +33,7 @@ func (m *Mover) pageSize() uint64 {
 
 // pauseAfter is how long a move should rest after it took a core of this node for worked.
 func (m *Mover) pauseAfter(worked time.Duration) time.Duration {
-	if !m.busy() {
+	if !m.store.Throttle.Busy() {
 		return 0
 	}
 	return min(worked*(busyShare-1), time.Second)

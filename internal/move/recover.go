@@ -98,7 +98,7 @@ func (s *survey) checkRecovery(gone []string) (waiting, refused error) {
 		}
 	}
 	if s.hasMajority(1) && s.unsure(s.Ring, gone).Len() == 0 && (waiting == nil || len(s.absent(s.ids())) == len(gone)) {
-		return nil, errs.Invalidf("most members, and enough owners of every key, are there; use DB.Remove, which loses nothing")
+		return nil, errs.Invalidf("most members, and enough owners of every key, are there; use DB.Remove, which loses no write made at Quorum")
 	}
 	return waiting, nil
 }

@@ -40,12 +40,10 @@ func (m *Mover) servePull(r cluster.Request) {
 // readPage answers a Pull with the two parts of a Pulled. This node has entered the move's epoch,
 // so the page has all that it ever acknowledged without the new owners.
 func (m *Mover) readPage(v *cluster.View, q *replica.Pull, records []byte) (head, _ []byte, err error) {
-	select {
-	case m.reading <- struct{}{}:
-		defer func() { <-m.reading }()
-	case <-m.life.Context().Done():
-		return nil, nil, errs.Closed
+	if err := m.reading.LockBefore(m.life.Context(), run.Forever); err != nil {
+		return nil, nil, err
 	}
+	defer m.reading.Unlock()
 	p, end := v.Ring.Partition(q.Lo), m.store.BeginScan(q.Lo, q.Hi)
 	if err := m.admitPull(v, q, p); err != nil {
 		return nil, nil, err

@@ -2,6 +2,7 @@ package nodetest
 
 import (
 	"fmt"
+	"math"
 	"runtime"
 	"runtime/debug"
 	"sync"
@@ -9,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
@@ -65,13 +67,29 @@ func each(t testing.TB, dbs []*kvstore.DB, n int, op func(db *kvstore.DB, i int)
 	wg.Wait()
 }
 
-// TestPathCost bounds what one synced put at Quorum costs three nodes together:
-// socket writes, system calls for data (network and log), and allocations. These
-// do not depend on how fast the machine is, only on how much is batched.
+// pathCost gives what op costs in the best of some runs: an exchange may fall into one.
+func pathCost(t *testing.T, dbs []*kvstore.DB, op func(*kvstore.DB, int) error) (writes, calls, allocs float64) {
+	const runs, n = 6, 3000
+	writes, calls, allocs = math.Inf(1), math.Inf(1), math.Inf(1)
+	for range runs {
+		var before, after runtime.MemStats
+		writes0, calls0 := counters(dbs)
+		runtime.ReadMemStats(&before)
+		each(t, dbs, n, op)
+		runtime.ReadMemStats(&after)
+		writes1, calls1 := counters(dbs)
+		writes, calls = min(writes, float64(writes1-writes0)/n), min(calls, float64(calls1-calls0)/n)
+		allocs = min(allocs, float64(after.Mallocs-before.Mallocs)/n)
+	}
+	return writes, calls, allocs
+}
+
+// TestPathCost bounds what one call costs three nodes together: socket writes, system calls for
+// data (network and log), and allocations. These do not depend on how fast the machine is, only
+// on how much is batched.
 func TestPathCost(t *testing.T) {
-	dbs := openThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second }) // which allocates, too
-	value := make([]byte, 100)
-	keys := make([]string, 1000)
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // with a core for each caller there is nothing to batch
+	value, keys := make([]byte, 100), make([]string, 1000)
 	for i := range keys {
 		keys[i] = fmt.Sprintf("key-%012d", i)
 	}
@@ -79,25 +97,36 @@ func TestPathCost(t *testing.T) {
 		_, err := db.Put(ctx, keys[i%len(keys)], value, kvstore.Quorum)
 		return err
 	}
-	if raceEnabled { // goroutines run in another rhythm, and pools drop what they hold
-		each(t, dbs, 3000, put)
-		return
+	get := func(level kvstore.GetOption) func(*kvstore.DB, int) error {
+		return func(db *kvstore.DB, i int) error {
+			_, err := db.Get(ctx, keys[i%len(keys)], level)
+			return err
+		}
 	}
+	synced := openThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second }) // which allocates, too
+	lazy := openThree(t, func(o *kvstore.Options) { o.GossipInterval, o.Sync = time.Second, kvstore.SyncEvery(time.Second) })
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection empties the pools
-	each(t, dbs, 5000, put)                          // which fill here
-	const n = 20000
-	writes, calls := counters(dbs)
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	each(t, dbs, n, put)
-	runtime.ReadMemStats(&after)
-	writes2, calls2 := counters(dbs)
-	perPut := func(d uint64) float64 { return float64(d) / n }
-	t.Logf("per put: %.2f socket writes, %.2f system calls, %.2f allocations",
-		perPut(writes2-writes), perPut(calls2-calls), perPut(after.Mallocs-before.Mallocs))
-	require.Less(t, perPut(after.Mallocs-before.Mallocs), 1.0)
-	require.Less(t, perPut(writes2-writes), 0.7)
-	require.Less(t, perPut(calls2-calls), 3.0)
+	for _, c := range []struct {
+		name                  string
+		dbs                   []*kvstore.DB
+		op                    func(*kvstore.DB, int) error
+		writes, calls, allocs float64
+	}{
+		{"synced put", synced, put, 0.4, 1.1, 0.5},
+		{"unsynced put", lazy, put, 0.35, 0.8, 0.5},
+		{"get at Quorum", synced, get(kvstore.Quorum), 0.18, 0.36, 1.5},
+		{"get at One", synced, get(kvstore.One), 0.02, 0.04, 1.5},
+	} {
+		each(t, c.dbs, 3000, c.op) // the pools fill
+		if raceEnabled {           // goroutines run in another rhythm, and pools drop what they hold
+			continue
+		}
+		writes, calls, allocs := pathCost(t, c.dbs, c.op)
+		t.Logf("%s: %.2f socket writes, %.2f system calls, %.2f allocations", c.name, writes, calls, allocs)
+		assert.Less(t, writes, c.writes, "socket writes of a %s", c.name)
+		assert.Less(t, calls, c.calls, "system calls of a %s", c.name)
+		assert.Less(t, allocs, c.allocs, "allocations of a %s", c.name)
+	}
 }
 
 func BenchmarkPutQuorum(b *testing.B) {

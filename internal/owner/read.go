@@ -53,7 +53,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 // that is as good as a delete (rule: covered). During a move the horizon is always told: new
 // owners need no write-back of what lies behind it.
 func (o *Owner) answerRead(r cluster.Request, c store.Copy, digest bool) {
-	p := o.store.Head(replica.OK)
+	p := o.store.HeadAt(r.Arrived, replica.OK)
 	if p.Record = c.Record; !c.Found() || o.store.Place().Move != nil {
 		p.Dot = c.Horizon
 	}

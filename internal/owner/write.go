@@ -16,8 +16,9 @@ import (
 func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	w.CanReread = true
 	if verdict := o.store.Take(w); verdict != store.Handled {
-		w.Detach()
-		if !o.life.Workers.Run(func() { o.writeSlowly(w, verdict, deadline) }) {
+		size := w.Detach()
+		w.Began = time.Time{} // the wait is not the log's
+		if !o.life.Workers.RunWaiting(size, func() { o.writeSlowly(w, verdict, deadline) }) {
 			w.End(replica.Overloaded)
 		}
 	}
@@ -64,6 +65,9 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		w.Origin, w.Done = store.Remote, w.answer
 	}
 	w.owner, w.request, w.Epoch, w.Source = o, r, q.Epoch, replica.Fresh
+	if w.Began = r.Arrived; r.Waited() {
+		w.Began = time.Time{}
+	}
 	w.Records = append(w.Records[:0], replica.KeyRecord{Key: q.Key, Record: q.Record})
 	if q.Repair {
 		w.Source = replica.WrittenBack
@@ -79,10 +83,14 @@ func (w *remoteWrite) answer(error) {
 	case a.Status == replica.OK && w.request.Op == replica.OpCausal:
 		o.answerCausal(w.request, w.Records[0])
 	case w.Stored > 0:
-		p := o.store.Head(a.Status)
+		p := o.store.HeadAt(w.request.Arrived, a.Status)
 		p.Dot = a.Dot
 		w.head = p.AppendHead(w.head[:0])
-		o.replies.Reply(w.request.Responder, w.head, nil)
+		if w.InGroup {
+			o.replies.Reply(w.request.Responder, w.head, nil)
+		} else {
+			w.request.Reply(w.head, nil)
+		}
 	default:
 		w.request.Answer(a.Status)
 	}

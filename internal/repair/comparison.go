@@ -30,7 +30,7 @@ const (
 	scanRun, scanPause, maxSlowdown = 256, 5 * time.Millisecond, 16
 	// lookupRun is how many single tokens are read between pauses.
 	lookupRun = 32
-	// While clients write, a routine comparison spans at most routineTokens, and works on one
+	// While clients are at work, a routine comparison spans at most routineTokens, and works on one
 	// message for at most MaxRequest/routineShare. What is overwritten between the scans of
 	// the two sides shows up as a difference, so the scans had better be short.
 	routineTokens, routineShare = 1 << 60, 40
@@ -52,7 +52,7 @@ type comparison struct {
 	incomplete ring.Set
 	salvage    bool
 	// routine says that nobody waits for the exchange and that others will follow. It then
-	// takes a small share of a core while clients write. Other exchanges keep their pace,
+	// takes a small share of a core while clients are at work. Other exchanges take at least half,
 	// or they might fall behind the clients. It is Patient in the message.
 	routine bool
 }
@@ -105,6 +105,8 @@ func (c *comparison) workUntil() time.Time {
 func (c *comparison) yield(ctx context.Context, since *time.Time, least time.Duration) error {
 	if c.routine {
 		least = max(least, c.store.Throttle.PauseAfter(run.Since(*since)))
+	} else if c.above && c.store.Throttle.Busy() {
+		least = max(least, run.Since(*since))
 	}
 	err := run.Pause(ctx, least)
 	*since = run.Now()

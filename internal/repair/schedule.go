@@ -13,6 +13,9 @@ import (
 // hintsOver is the time without hints after which no more are expected.
 const hintsOver = time.Second
 
+// While clients are at work, a routine exchange is followed by a rest of routineRest times its length.
+const routineRest, maxRoutineRest = 3, 2 * time.Second
+
 // exchangeLoop runs the background exchanges, one at a time, as a replica.Rota says.
 func (r *Repair) exchangeLoop() {
 	self := &r.store.Self
@@ -23,7 +26,11 @@ func (r *Repair) exchangeLoop() {
 			continue
 		}
 		if work, ok := r.nextExchange(v, rota); ok && defences.Exchange {
+			began := run.Now()
 			r.runExchange(v, rota, work)
+			if work.Routine && r.store.Throttle.Busy() {
+				r.life.Pause(min(routineRest*run.Since(began), maxRoutineRest))
+			}
 		}
 	}
 }

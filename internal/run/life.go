@@ -15,8 +15,17 @@ const MaxWorkers = 256
 // Settings are the options of a node that all its parts read.
 type Settings struct {
 	Clock                      func() time.Time
+	SystemClock                bool // Clock is Now
 	Logger                     *slog.Logger
 	MaxRequest, MaxClockOffset time.Duration
+}
+
+// WallAt is the time of Clock, for a caller that has read Now.
+func (s *Settings) WallAt(now time.Time) time.Time {
+	if s.SystemClock {
+		return now
+	}
+	return s.Clock()
 }
 
 // A Life is a node's time from Open to Close. It ends in steps: Calls is shut, Closing
@@ -74,11 +83,11 @@ func (l *Life) Background(ctx context.Context, work func(context.Context) error)
 
 // Deadline is when a call that begins now must be over: at the deadline of ctx or
 // after MaxRequest, whichever is sooner. It fails if ctx is over.
-func (l *Life) Deadline(ctx context.Context) (time.Time, error) {
-	d := Now().Add(l.MaxRequest)
-	if ctx.Done() == nil {
-		return d, nil
-	}
+func (l *Life) Deadline(ctx context.Context) (time.Time, error) { return l.DeadlineAt(ctx, Now()) }
+
+// DeadlineAt is Deadline for a caller that has read Now.
+func (l *Life) DeadlineAt(ctx context.Context, now time.Time) (time.Time, error) {
+	d := now.Add(l.MaxRequest)
 	if t, ok := ctx.Deadline(); ok && t.Before(d) {
 		d = t
 	}

@@ -4,23 +4,37 @@ import "sync"
 
 // Workers run functions on a bounded number of goroutines.
 type Workers struct {
-	slots chan struct{} // its capacity is the bound: one per running goroutine
-	wg    sync.WaitGroup
+	slots   chan struct{} // its capacity is the bound: one per running goroutine
+	waiting chan struct{} // likewise, for RunWaiting
+	wg      sync.WaitGroup
 }
 
+// All requests in flight may have to wait for an epoch at the same moment. There is room for
+// maxWaiting of them beyond the bound, of up to waitingBytes each.
+const maxWaiting, waitingBytes = 4096, 4 << 10
+
 // NewWorkers returns workers for so many functions at a time.
-func NewWorkers(bound int) *Workers { return &Workers{slots: make(chan struct{}, bound)} }
+func NewWorkers(bound int) *Workers {
+	return &Workers{slots: make(chan struct{}, bound), waiting: make(chan struct{}, maxWaiting)}
+}
 
 // Run starts fn on its own goroutine, or reports that all are busy. It never
 // blocks.
-func (w *Workers) Run(fn func()) bool {
+func (w *Workers) Run(fn func()) bool { return w.runIn(w.slots, fn) }
+
+// RunWaiting is Run for a request of some bytes that has to wait for an epoch.
+func (w *Workers) RunWaiting(bytes int, fn func()) bool {
+	return bytes <= waitingBytes && w.runIn(w.waiting, fn) || w.Run(fn)
+}
+
+func (w *Workers) runIn(slots chan struct{}, fn func()) bool {
 	select {
-	case w.slots <- struct{}{}:
+	case slots <- struct{}{}:
 	default:
 		return false
 	}
 	w.wg.Go(func() {
-		defer func() { <-w.slots }()
+		defer func() { <-slots }()
 		fn()
 	})
 	return true

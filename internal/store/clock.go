@@ -81,7 +81,7 @@ func (c *Clock) RolledBack(reached uint64) bool { return reached > c.oldCeiling 
 // StartsIn is how long a node waits after a crash for the time to pass its earlier stamps.
 // If that is longer than a ceiling explains it is 0: others coordinate its writes meanwhile.
 func (c *Clock) StartsIn() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(c.life.Clock())); d <= ceilingAhead {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= ceilingAhead {
 		return max(d, 0)
 	}
 	return 0
@@ -89,9 +89,19 @@ func (c *Clock) StartsIn() time.Duration {
 
 // Now is the stamp that messages carry. It is 0 while this node's stamps are ahead of the
 // time, so that others neither adopt them nor refuse the message.
-func (c *Clock) Now() uint64 {
-	wall := c.life.Clock()
-	t, last := c.publicTime(wall), c.Last()
+func (c *Clock) Now() uint64 { return c.stampAt(run.Now()) }
+
+// At is Now for a caller that has lately read run.Now.
+func (c *Clock) At(now time.Time) uint64 {
+	if stamp := c.stampAt(now); stamp != 0 {
+		return stamp
+	}
+	return c.Now() // the stamps may be ahead only of that reading
+}
+
+func (c *Clock) stampAt(now time.Time) uint64 {
+	wall := c.life.WallAt(now)
+	t, last := c.publicTime(now, wall), c.Last()
 	if vclock.StampTime(c.oldCeiling).After(t) || c.excessAt(last, wall, t) > 0 {
 		return 0
 	}
@@ -100,7 +110,11 @@ func (c *Clock) Now() uint64 {
 
 // Observe takes in a stamp from elsewhere, or refuses one that is too far ahead.
 func (c *Clock) Observe(stamp uint64) error {
-	if stamp > c.Last() && c.Excess(stamp) <= 0 {
+	last := c.Last()
+	if stamp <= last {
+		return nil
+	}
+	if vclock.StampTime(stamp).Equal(vclock.StampTime(last)) || c.Excess(stamp) <= 0 {
 		c.stamps.Adopt(stamp)
 		return nil
 	}

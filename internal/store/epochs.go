@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/topology"
@@ -15,8 +17,11 @@ import (
 func (s *Store) Place() *Place { return s.place.Load() }
 
 // Head is what every reply of this node begins with: a status, its stamp and its epoch.
-func (s *Store) Head(status replica.Status) replica.Reply {
-	p := replica.Reply{Status: status, Stamp: s.Clock.Now()}
+func (s *Store) Head(status replica.Status) replica.Reply { return s.HeadAt(run.Now(), status) }
+
+// HeadAt is Head for a caller that has lately read run.Now.
+func (s *Store) HeadAt(now time.Time, status replica.Status) replica.Reply {
+	p := replica.Reply{Status: status, Stamp: s.Clock.At(now)}
 	if place := s.Place(); place != nil {
 		p.Epoch = place.Number
 	}

@@ -77,7 +77,7 @@ func (pl *Place) outgrown(next *Place) bool { return pl.Alone() && next.Number >
 // epoch (rules: fence, own-only).
 func (pl *Place) Admit(epoch uint64, p int) replica.Status {
 	switch {
-	case epoch < pl.Ring.Changed(p) && defences.MoveFence:
+	case epoch < pl.Ring.Epoch() && epoch < pl.Ring.Changed(p) && defences.MoveFence:
 		return replica.Stale
 	case !pl.Held.Has(p):
 		return replica.NotOwner

@@ -42,6 +42,12 @@ func (s *Store) Peek(key []byte, use func(Copy)) bool {
 	return certain
 }
 
+// Prefetch makes reads and writes of the tokens cheaper that follow within microseconds.
+func (s *Store) Prefetch(tokens ...uint64) { s.tree.Prefetch(tokens...) }
+
+// Lazy reports whether writes are confirmed before they are synced.
+func (s *Store) Lazy() bool { return s.Damage.lazy }
+
 // Read reads the copy of a key, from the disk if need be. The value is the caller's.
 func (s *Store) Read(key []byte) (Copy, error) {
 	token, moves := lsm.Token(key), s.Moves.state.Load()

@@ -32,8 +32,9 @@ const (
 )
 
 // Now is the shared time by now, at a node whose wall clock shows wall.
-func (s SharedTime) Now(wall time.Time) time.Time {
-	passed := run.Since(s.At)
+func (s SharedTime) Now(wall time.Time) time.Time { return s.after(run.Since(s.At), wall) }
+
+func (s SharedTime) after(passed time.Duration, wall time.Time) time.Time {
 	t := s.Time.Add(passed)
 	if t.After(wall) {
 		t = later(wall, t.Add(-passed/slewDivisor))
@@ -66,9 +67,12 @@ func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 }
 
 // Time is the time that stamps follow.
-func (c *Clock) Time() time.Time { return c.timeAt(c.life.Clock()) }
+func (c *Clock) Time() time.Time {
+	now := run.Now()
+	return c.timeAt(now, c.life.WallAt(now))
+}
 
-func (c *Clock) timeAt(wall time.Time) time.Time {
+func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	shared := c.shared.Load()
 	switch {
 	case !defences.SharedTime:
@@ -77,27 +81,28 @@ func (c *Clock) timeAt(wall time.Time) time.Time {
 		return later(wall, vclock.StampTime(c.Last()))
 	}
 	if ahead := wall.Sub(shared.Time); ahead >= 0 && ahead <= c.life.MaxClockOffset {
-		return wall // the common case, without a second reading of a clock
+		return wall // the common case
 	}
-	if t := shared.Now(wall); wall.Sub(t).Abs() > c.life.MaxClockOffset {
+	if t := shared.after(now.Sub(shared.At), wall); wall.Sub(t).Abs() > c.life.MaxClockOffset {
 		return t
 	}
 	return wall
 }
 
 // publicTime is timeAt without the local stamps that other nodes may not know of.
-func (c *Clock) publicTime(wall time.Time) time.Time {
+func (c *Clock) publicTime(now, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
 	}
-	return c.timeAt(wall)
+	return c.timeAt(now, wall)
 }
 
 // Excess is positive if a stamp is further ahead than a healthy member's can be, and says
 // by how much. Others may follow clocks that were put forward before this node does.
 func (c *Clock) Excess(stamp uint64) time.Duration {
-	wall := c.life.Clock()
-	return c.excessAt(stamp, wall, c.timeAt(wall))
+	now := run.Now()
+	wall := c.life.WallAt(now)
+	return c.excessAt(stamp, wall, c.timeAt(now, wall))
 }
 
 func (c *Clock) excessAt(stamp uint64, wall, t time.Time) time.Duration {

@@ -60,8 +60,9 @@ type Store struct {
 	tree    *lsm.Tree
 	readers *run.Workers
 
-	place    atomic.Pointer[Place] // nil before the first epoch is known
-	entering atomic.Bool           // a new epoch is coming into force
+	place       atomic.Pointer[Place] // nil before the first epoch is known
+	logAnswered atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
+	entering    atomic.Bool           // a new epoch is coming into force
 	// passage holds the writes that were checked and are not in the log yet.
 	passage run.Passage
 	// changing is held, across the sync, by whoever changes the place or the horizons.

@@ -15,10 +15,12 @@ const (
 	// Background work may write backgroundRate bytes a second, and backgroundBurst at once,
 	// as long as clients' writes are not slowed down.
 	backgroundRate, backgroundBurst = 16 << 20, 1 << 20
-	// While clients write it gets one part in cpuShare of a core.
+	// While clients are at work it gets one part in cpuShare of a core.
 	cpuShare = 16
 	// A batch holds up the log, so while clients write it is batchShrink times smaller.
 	batchShrink = 8
+	// Reads count as work from busyReads a second on, measured over readWindow or more.
+	busyReads, readWindow = 100, 250 * time.Millisecond
 	// trackAfter is the delay of the log from which records on their way to the disk are
 	// tracked. Below it few reads meet one.
 	trackAfter = 20 * time.Millisecond
@@ -27,9 +29,14 @@ const (
 // A Throttle watches clients' writes to the log, and slows hints and exchanges down when
 // those suffer. Clients never wait for it.
 type Throttle struct {
-	mu struct {
+	// Reads counts the reads of clients so far. It is set before the store starts.
+	Reads func() uint64
+	mu    struct {
 		sync.Mutex
-		state replica.Throttle
+		state   replica.Throttle
+		reads   uint64 // Reads at the time sampled
+		sampled time.Time
+		reading bool // they rose quickly before that
 		// inLog holds the dots of plain records that await their sync, and who waits for each.
 		// Without it every read that meets one would write it back to a log that is already
 		// behind.
@@ -38,6 +45,7 @@ type Throttle struct {
 }
 
 func (t *Throttle) init() {
+	t.Reads, t.mu.sampled = func() uint64 { return 0 }, run.Now()
 	t.mu.state = replica.NewThrottle(backgroundRate, backgroundBurst)
 	t.mu.inLog = map[vclock.Dot][]func(error){}
 }
@@ -66,11 +74,17 @@ func (t *Throttle) Slowdown() int {
 	return int(backgroundRate / t.mu.state.Rate(run.Now()))
 }
 
-// Busy reports whether clients have written in the last seconds.
+// Busy reports whether clients have written in the last seconds, or are reading.
 func (t *Throttle) Busy() bool {
+	now := run.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.mu.state.Busy(run.Now())
+	if passed := now.Sub(t.mu.sampled); passed >= readWindow {
+		reads := t.Reads()
+		t.mu.reading = float64(reads-t.mu.reads) >= busyReads*passed.Seconds()
+		t.mu.reads, t.mu.sampled = reads, now
+	}
+	return t.mu.state.Busy(now) || t.mu.reading
 }
 
 // Delay is how long clients' writes have lately taken in the log, or for how long none
@@ -89,11 +103,10 @@ func (t *Throttle) PauseAfter(worked time.Duration) time.Duration {
 	return worked * (cpuShare - 1)
 }
 
-// Began notes that a client's records go to the log, and gives the time for Ended.
-func (t *Throttle) Began(batch []lsm.Record) time.Time {
-	now := run.Now()
+// Began notes that a client's records go to the log.
+func (t *Throttle) Began(now time.Time, batch []lsm.Record) {
 	if !defences.Yield {
-		return now
+		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -104,7 +117,6 @@ func (t *Throttle) Began(batch []lsm.Record) time.Time {
 			}
 		}
 	}
-	return now
 }
 
 // Ended notes that the log has answered.
@@ -112,12 +124,13 @@ func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
 	if !defences.Yield {
 		return
 	}
-	now := run.Now()
+	took := run.Since(began) // cheaper than Now
+	now := began.Add(took)
 	t.mu.Lock()
 	if err != nil {
 		t.mu.state.Failed(now)
 	} else {
-		t.mu.state.Served(now, now.Sub(began))
+		t.mu.state.Served(now, took)
 	}
 	var waiting []func(error)
 	for i := 0; i < len(batch) && len(t.mu.inLog) > 0; i++ {

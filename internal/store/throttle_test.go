@@ -18,7 +18,8 @@ func TestThrottlePauses(t *testing.T) {
 		var th Throttle
 		th.init()
 		require.Zero(t, th.PauseAfter(time.Millisecond))
-		th.Ended(th.Began(nil), nil, nil)
+		th.Began(time.Now(), nil)
+		th.Ended(time.Now(), nil, nil)
 		require.Equal(t, (cpuShare-1)*time.Millisecond, th.PauseAfter(time.Millisecond))
 		require.NoError(t, run.Pause(t.Context(), time.Minute))
 		require.Zero(t, th.PauseAfter(time.Second), "the clients are gone")
@@ -31,17 +32,33 @@ func TestThrottleFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
 		th.init()
-		th.Began(nil)
+		th.Began(time.Now(), nil)
 		batch := []lsm.Record{{Kind: lsm.Value, Max: vclock.Dot{Stamp: 1, Actor: 1}}}
 		var told []error
 		done := func(err error) { told = append(told, err) }
 		for _, err := range []error{nil, lsm.ErrNoSpace} {
 			require.NoError(t, run.Pause(t.Context(), time.Second))
-			began := th.Began(batch)
+			began := time.Now()
+			th.Began(began, batch)
 			require.True(t, th.follow(&batch[0], done))
 			th.Ended(began, batch, err)
 			require.False(t, th.follow(&batch[0], done))
 		}
 		require.Equal(t, []error{nil, lsm.ErrNoSpace}, told)
+	})
+}
+
+// TestThrottleReads: readers count as clients, unless they are few.
+func TestThrottleReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		var reads uint64
+		th.init()
+		th.Reads = func() uint64 { return reads }
+		for _, n := range []uint64{0, busyReads, busyReads - 1} {
+			reads += n
+			require.NoError(t, run.Pause(t.Context(), time.Second))
+			require.Equal(t, n == busyReads, th.Busy(), "%d reads in a second", n)
+		}
 	})
 }

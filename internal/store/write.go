@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 )
@@ -32,6 +33,8 @@ type Write struct {
 	Epoch  uint64
 	Origin Origin
 	Source replica.Source
+	// Began is when a client's write came, if the caller has just read the clock; else zero.
+	Began time.Time
 	// Valid, if not nil, reports whether what a record of partition p was made from still
 	// holds. If not, the answer is Behind. It must not block.
 	Valid func(p int) bool
@@ -43,14 +46,15 @@ type Write struct {
 
 	// Answers has the outcome of each record when Done is called.
 	Answers []replica.ManyAnswer
-	// Stored is how many records the log has synced. If it is not 0, and Origin is not
-	// Local, Done runs on the log's goroutine.
+	// Stored is how many records the log has synced.
 	Stored int
+	// InGroup says that Done runs on the log's goroutine, and that Config.GroupDone follows.
+	InGroup bool
 
-	store  *Store
-	batch  []lsm.Record // those that were accepted
-	index  []int        // of each of them in Records
-	began  time.Time
+	store *Store
+	batch []lsm.Record // those that were accepted
+	index []int        // of each of them in Records
+
 	logged func(error) // w.finish, made once
 }
 
@@ -191,20 +195,39 @@ func (s *Store) submit(w *Write) {
 		w.logged = w.finish
 	}
 	if w.Origin != Background {
-		w.began = s.Throttle.Began(w.batch)
+		if w.Began.IsZero() {
+			w.Began = run.Now()
+		}
+		s.Throttle.Began(w.Began, w.batch)
 	}
-	if w.Origin == Local {
-		s.tree.SubmitHere(w.batch, w.logged)
-	} else {
-		s.tree.Submit(w.batch, w.logged)
+	if s.Damage.lazy && (w.Origin == Local || w.Origin == Remote && s.logAnsweredBefore(w.Began)) {
+		if tried, err := s.tree.TryApply(w.batch); tried {
+			w.finish(err)
+			return
+		}
 	}
+	w.InGroup = true
+	s.tree.Submit(w.batch, w.logged)
+}
+
+// trustLogFor is how long after a write has passed a lazy log others are confirmed without
+// waiting for it. A node whose disk hangs then stops confirming.
+const trustLogFor = 20 * time.Millisecond
+
+// logAnsweredBefore reports whether the log was seen at work shortly before t.
+func (s *Store) logAnsweredBefore(t time.Time) bool {
+	return time.Duration(t.UnixNano()-s.logAnswered.Load()).Abs() < trustLogFor
 }
 
 // finish takes the log's answer.
 func (w *Write) finish(err error) {
 	client := w.Origin != Background
 	if client {
-		w.store.Throttle.Ended(w.began, w.batch, err)
+		w.store.Throttle.Ended(w.Began, w.batch, err)
+	}
+	w.InGroup = w.InGroup && err == nil // the log refuses on any goroutine
+	if w.InGroup && client && w.store.Damage.lazy {
+		w.store.logAnswered.Store(w.Began.UnixNano())
 	}
 	for n, i := range w.index {
 		rec, a := &w.batch[n], &w.Answers[i]
@@ -217,7 +240,7 @@ func (w *Write) finish(err error) {
 		}
 	}
 	clear(w.batch)
-	w.store = nil
+	w.store, w.Began = nil, time.Time{}
 	w.Done(errs.FromEngine(err))
 }
 
@@ -230,16 +253,18 @@ func (w *Write) End(status replica.Status) {
 	w.Done(errs.FromStatus(status))
 }
 
-// Detach copies keys and values, so that w outlives the memory of its caller.
-func (w *Write) Detach() {
+// Detach copies keys and values, so that w outlives the memory of its caller, and gives their size.
+func (w *Write) Detach() (size int) {
 	for i := range w.Records {
 		r := &w.Records[i]
 		r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+		size += len(r.Key) + len(r.Value)
 	}
+	return size
 }
 
 func (w *Write) reset() {
 	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
 	clear(w.Answers)
-	w.batch, w.index, w.Stored = w.batch[:0], w.index[:0], 0
+	w.batch, w.index, w.Stored, w.InGroup = w.batch[:0], w.index[:0], 0, false
 }

@@ -47,7 +47,8 @@ func Miss(db *kvstore.DB, key string, owner uint64) {
 // Strain has a node find that a client's write to its disk took so long.
 func Strain(db *kvstore.DB, took time.Duration) {
 	t := &Store(db).Throttle
-	t.Ended(t.Began(nil).Add(-took), nil, nil)
+	t.Began(run.Now(), nil)
+	t.Ended(run.Now().Add(-took), nil, nil)
 }
 
 // Charge has a node count so many bytes of background work.

@@ -1,0 +1,58 @@
+package nodetest
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/nodetest/probe"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/kvtest"
+)
+
+// TestSimLazyOwnerHangs: an owner that confirms writes without waiting for its log stops that
+// soon after its disk does.
+func TestSimLazyOwnerHangs(t *testing.T) {
+	every := func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(50 * time.Millisecond) }
+	kvtest.Run(t, 1, &kvtest.Options{Configure: every}, func(c *kvtest.Cluster) {
+		c.Ready()
+		c.Settle()
+		putFor := func(d time.Duration) (err error) {
+			for end := c.Now() + d; c.Now() < end && err == nil; {
+				ctx, cancel := context.WithTimeout(ctx, time.Second)
+				_, err = c.Node(0).Put(ctx, "key", fmt.Append(nil, c.Now()), kvstore.All)
+				cancel()
+			}
+			return err
+		}
+		require.NoError(c.T, putFor(200*time.Millisecond))
+		c.SlowDisk(1, 5*time.Second)
+		require.ErrorIs(c.T, putFor(200*time.Millisecond), kvstore.ErrTimeout)
+		c.SlowDisk(1, 0)
+	})
+}
+
+// TestSimCrowdAwaitsEpoch: more writes than there are workers may wait for an epoch together.
+func TestSimCrowdAwaitsEpoch(t *testing.T) {
+	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Ready()
+		c.Settle()
+		fence := &probe.Store(c.Node(1).DB()).Fence
+		require.False(c.T, fence.Raise())
+		time.AfterFunc(200*time.Millisecond, fence.Lower)
+		var wg sync.WaitGroup
+		for i := range 4 * run.MaxWorkers {
+			wg.Go(func() {
+				_, err := c.Node(0).Put(ctx, fmt.Sprint("key", i), fmt.Append(nil, i), kvstore.All)
+				assert.NoError(c.T, err)
+			})
+		}
+		wg.Wait()
+	})
+}
