@@ -126,6 +126,10 @@ func MergeFunc(merge func(a, b []byte) []byte) Resolver {
 	return Resolver{name: mergeName, merge: merge}
 }
 
+// KeepsSiblings reports whether Options.Conflicts is KeepSiblings or a MergeFunc, so that a Put
+// needs Replaces to supersede anything.
+func (db *DB) KeepsSiblings() bool { return db.opts.Conflicts.causal() }
+
 // causal reports whether every write is a causal one.
 func (r Resolver) causal() bool { return r.name != "" }
 

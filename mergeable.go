@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
@@ -54,23 +56,39 @@ var (
 // Map do, which are the usual way. Its errors are theirs. Default is Options.Write.
 //
 // It reads key at Options.Read, and an owner applies m to that joined with its own copy. So m
-// sees all earlier changes and deletes, even those that this owner has missed.
+// sees all earlier changes and deletes, even those that this owner has missed. A value that
+// was given a TTL, by Update, keeps it.
 func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
+	_, err := db.mutate(ctx, key, m, level)
+	return err
+}
+
+// MutateAndGet is Mutate, and gives the value as m left it, without later changes.
+func (db *DB) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
+	made, err := db.mutate(ctx, key, m, level)
+	if err != nil {
+		return Item{Key: key}, err
+	}
+	return db.opts.Conflicts.item(key, made, func() time.Time { return time.Time{} }) // even if it has expired since
+}
+
+func (db *DB) mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (made replica.Record, err error) {
 	if err := db.checkKey(key); err != nil {
-		return err
+		return made, err
 	}
 	if err := m.Check(); err != nil {
-		return errs.Invalidf("%v", err)
+		return made, errs.Invalidf("%v", err)
 	}
 	if n := len(m.Append(nil)); n > db.opts.MaxValueBytes {
-		return fmt.Errorf("%w: a change of %d bytes; Options.MaxValueBytes is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
+		return made, fmt.Errorf("%w: a change of %d bytes; Options.MaxValueBytes is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
 	}
 	if err := db.enter(ctx); err != nil {
-		return err
+		return made, err
 	}
 	defer db.life.Calls.Leave()
 	defer db.timed(callMutate, level).stop()
-	return db.outward(db.coord.Mutate(ctx, key, m, coord.Level(cmp.Or(level, db.opts.Write))))
+	made, err = db.coord.Mutate(ctx, key, m, coord.Level(cmp.Or(level, db.opts.Write)))
+	return made, db.outward(err)
 }
 
 // A Counter is a number that all nodes count up and down, also while they do not

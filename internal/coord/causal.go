@@ -19,7 +19,7 @@ import (
 type result struct {
 	// version is what the author of a write has seen afterwards.
 	version vclock.Version
-	// Found joins what the owners that answered hold.
+	// Found joins what the owners that answered hold. Of a mutation it is what that made.
 	Found
 }
 
@@ -83,7 +83,7 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 	if !v.Owned.Has(v.Partition(bytesOf(w.Key))) && defences.CausalOwners {
 		return result{}, refusal{errs.NotOwner}
 	}
-	if !w.sole {
+	if !w.sole && w.mutation == nil {
 		return c.storeCausal(ctx, v, *w, deadline)
 	}
 	if err := c.precedence.await(ctx, w.Key, w.from, deadline); err != nil {
@@ -135,6 +135,9 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		case err != nil:
 			return result{}, f.Because(err)
 		case set.Floor.Less(step.dot) || !defences.Restamp:
+			if w.mutation != nil {
+				held = step.record // the others may hold the next change already
+			}
 			return result{step.version, Found{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.At(p).Promised:
 			// The clock has jumped, and the floor may be of an owner that retired this actor.

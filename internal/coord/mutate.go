@@ -20,29 +20,30 @@ import (
 // Mutate changes the counter, set or map at a key. That is a causal write whose coordinator
 // makes the value, with the write's own dot, from all that it holds and all that a read has
 // found. So one owner's changes are in sequence, as package crdt requires, and states that were
-// changed apart are siblings until the next change merges them.
-func (c *Coordinator) Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (err error) {
+// changed apart are siblings until the next change merges them. It gives the record as the change
+// left it.
+func (c *Coordinator) Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (made replica.Record, err error) {
 	c.Counts.Updates.Add(1)
 	ctx, cancel := context.WithDeadline(ctx, run.Now().Add(c.life.MaxRequest))
 	defer cancel()
 	base, err := c.readForUpdate(ctx, key)
 	if err == nil {
-		err = c.MutateFrom(ctx, key, base, m, level)
+		made, err = c.MutateFrom(ctx, key, base, m, level)
 	}
 	if err != nil {
 		c.Counts.FailedWrites.Add(1)
 	}
-	return asPartOf(OpUpdate, err)
+	return made, asPartOf(OpUpdate, err)
 }
 
 // MutateFrom is the second half of Mutate; base is what was read.
-func (c *Coordinator) MutateFrom(ctx context.Context, key string, base replica.Record, m crdt.Mutation, level Level) error {
+func (c *Coordinator) MutateFrom(ctx context.Context, key string, base replica.Record, m crdt.Mutation, level Level) (replica.Record, error) {
 	s := sessionOf(ctx)
 	out, err := c.routeCausal(ctx, &Write{Op: OpUpdate, Key: key, Level: s.level(c.cluster.View(), key, level), Causal: true, mutation: &m, base: base})
 	if err == nil {
 		s.note(key, out.version)
 	}
-	return err
+	return out.Record, err
 }
 
 // MergeStates merges values that are counters, sets or maps.
@@ -73,7 +74,8 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 		return step, errs.Invalidf("what was read of key %q: %v", w.Key, err)
 	}
 	set := vclock.Join(own, base)
-	before, err := MergeStates(Alive(set, c.life.Clock()))
+	alive := Alive(set, c.life.Clock())
+	before, err := MergeStates(alive)
 	if err != nil {
 		return step, errs.FromCRDT(w.Key, err)
 	}
@@ -89,7 +91,11 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 	if n := len(value); n > store.MaxValueBytes || n > c.cfg.MaxValueBytes && n > len(before.Append(nil)) {
 		return step, fmt.Errorf("%w: a %v of %d bytes; Options.MaxValueBytes is %d", errs.ValueTooLarge, after.Kind(), n, c.cfg.MaxValueBytes)
 	}
-	set, step.version = set.Replace(vclock.Version{Past: set.History}, vclock.Sibling{Dot: step.dot, Value: value})
+	next := vclock.Sibling{Dot: step.dot, Value: value}
+	if len(alive) > 0 {
+		next.Deadline = alive[0].Deadline // the one that readers see
+	}
+	set, step.version = set.Replace(vclock.Version{Past: set.History}, next)
 	step.record = replica.FromSet(set)
 	return step, nil
 }

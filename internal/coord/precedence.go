@@ -17,7 +17,7 @@ const precedenceTime = 100 * time.Millisecond
 // A precedence keeps Updates from starving at a key's first owner. A node whose Update lost
 // against a faster one gets in line, and the others wait for its next attempt, for at most
 // precedenceTime. Otherwise distant nodes and slow functions would lose for ever. There is no
-// line until somebody loses, and only Updates wait: it is not a lock.
+// line until somebody loses, and only Updates and mutations wait: it is not a lock.
 type precedence struct {
 	mu struct {
 		sync.Mutex

@@ -83,7 +83,8 @@ func AddLate(db *kvstore.DB, key, element string) error {
 	if err = cmp.Or(err, Forget(db, key)); err != nil {
 		return err
 	}
-	return coordOf(db).MutateFrom(ctx, key, base.Record, crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}}, coord.Quorum)
+	_, failed := coordOf(db).MutateFrom(ctx, key, base.Record, crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}}, coord.Quorum)
+	return failed
 }
 
 // Exchange runs one routine exchange with each peer and gives the bytes moved.
