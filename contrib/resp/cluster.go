@@ -1,0 +1,116 @@
+package resp
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+const slotCount = 16384
+
+// slotOf is the slot that clients compute for a key: CRC-16/XMODEM of it, or of its {tag}.
+func slotOf(key string) int {
+	_, rest, _ := strings.Cut(key, "{")
+	if tag, _, closed := strings.Cut(rest, "}"); closed && tag != "" {
+		key = tag
+	}
+	var crc uint16
+	for _, b := range []byte(key) {
+		crc ^= uint16(b) << 8
+		for range 8 {
+			crc = crc<<1 ^ crc>>15*0x1021
+		}
+	}
+	return int(crc % slotCount)
+}
+
+// moved sends the client to the member that has the slot of its key.
+func (r *request) moved(l *layout) replyError {
+	r.redirects.Add(1)
+	slot := slotOf(r.key)
+	m := l.coordinator(slot)
+	return replyError(fmt.Sprintf("MOVED %d %s:%d", slot, r.hostOf(m), m.port))
+}
+
+func (c *conn) hostOf(m member) string {
+	if m.host == "" {
+		m.host, _, _ = splitAddr(c.socket.LocalAddr().String())
+	}
+	return m.host
+}
+
+var clusterReplies = map[string]func(*conn, *layout) any{
+	"SLOTS":  clusterSlots,
+	"SHARDS": clusterShards,
+	"NODES":  clusterNodes,
+	"INFO":   clusterInfo,
+	"MYID":   func(_ *conn, l *layout) any { return l.self.id },
+}
+
+func cluster(r *request) error {
+	if reply := clusterReplies[r.word(1)]; reply != nil && len(r.args) == 2 {
+		return r.answer(reply(r.conn, r.members.survey(r.ctx)))
+	}
+	if r.word(1) == "KEYSLOT" && len(r.args) == 3 {
+		return r.answer(slotOf(string(r.args[2])))
+	}
+	return r.unknownSubcommand("SLOTS, SHARDS, NODES, INFO, MYID and KEYSLOT; members are changed with kvctl")
+}
+
+func clusterSlots(c *conn, l *layout) any {
+	var all []any
+	for i, m := range l.serving {
+		first, last := l.slots(i)
+		all = append(all, []any{first, last, []any{c.hostOf(m), m.port, m.id, pairs{}}})
+	}
+	return all
+}
+
+func clusterShards(c *conn, l *layout) any {
+	port := "port"
+	if c.opts.TLS != nil {
+		port = "tls-port"
+	}
+	var all []any
+	for i, m := range l.serving {
+		first, last := l.slots(i)
+		node := pairs{"id", m.id, port, m.port, "ip", c.hostOf(m), "endpoint", c.hostOf(m), "role", "master", "replication-offset", 0, "health", "online"}
+		all = append(all, pairs{"slots", []any{first, last}, "nodes", []any{node}})
+	}
+	return all
+}
+
+// known gives the members that have slots, and then this one if it has none.
+func (l *layout) known() []member {
+	if slices.ContainsFunc(l.serving, func(m member) bool { return m.id == l.self.id }) {
+		return l.serving
+	}
+	return append(slices.Clip(l.serving), l.self)
+}
+
+func clusterNodes(c *conn, l *layout) any {
+	var b strings.Builder
+	for i, m := range l.known() {
+		flags := "master"
+		if m.id == l.self.id {
+			flags = "myself,master"
+		}
+		fmt.Fprintf(&b, "%s %s:%d@0 %s - 0 0 %d connected", m.id, c.hostOf(m), m.port, flags, l.epoch)
+		if i < len(l.serving) {
+			first, last := l.slots(i)
+			fmt.Fprintf(&b, " %d-%d", first, last)
+		}
+		b.WriteByte('\n')
+	}
+	return page(b.String())
+}
+
+func clusterInfo(_ *conn, l *layout) any {
+	state := "fail"
+	if l.ready {
+		state = "ok"
+	}
+	return page(lines("cluster_state", state, "cluster_slots_assigned", slotCount, "cluster_slots_ok", slotCount,
+		"cluster_slots_pfail", 0, "cluster_slots_fail", 0, "cluster_known_nodes", len(l.known()), "cluster_size", len(l.serving),
+		"cluster_current_epoch", l.epoch, "cluster_my_epoch", l.epoch))
+}

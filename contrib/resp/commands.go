@@ -1,0 +1,207 @@
+package resp
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/redcon"
+)
+
+// A command says how requests of one name are carried out.
+type command struct {
+	name string
+	// arity counts the name and the arguments; -n is at least n.
+	arity  int
+	traits traits
+	// run answers one request.
+	run func(*request) error
+	// combine answers requests for one key with one write, or fails and answers none: see turns.
+	combine func([]*request) error
+	// batch answers requests for any keys with one call, or reports that it cannot.
+	batch func([]*request) bool
+}
+
+type traits uint8
+
+const (
+	oneKey    traits = 1 << iota // the first argument is a key
+	allKeys                      // all are
+	pairKeys                     // every other one is
+	writes                       // it changes keys
+	fetches                      // its reply may be as large as a value
+	open                         // it is allowed before AUTH
+	endsMulti                    // it is allowed after MULTI
+)
+
+func (c *command) has(t traits) bool { return c.traits&t != 0 }
+func (c *command) keyed() bool       { return c.has(oneKey | allKeys | pairKeys) }
+
+// commandsByName is filled by init, since COMMAND refers to it.
+var commandsByName = map[string]*command{}
+
+func init() {
+	for _, c := range []*command{
+		{name: "get", arity: 2, traits: oneKey | fetches, run: get, batch: getBatch},
+		{name: "strlen", arity: 2, traits: oneKey, run: strlen},
+		{name: "mget", arity: -2, traits: allKeys, run: mget},
+		{name: "set", arity: -3, traits: oneKey | writes, run: set, batch: setBatch},
+		{name: "setex", arity: 4, traits: oneKey | writes, run: set, batch: setBatch},
+		{name: "psetex", arity: 4, traits: oneKey | writes, run: set, batch: setBatch},
+		{name: "mset", arity: -3, traits: pairKeys | writes, run: mset},
+
+		{name: "incr", arity: 2, traits: oneKey | writes, combine: count(+1)},
+		{name: "incrby", arity: 3, traits: oneKey | writes, combine: count(+1)},
+		{name: "decr", arity: 2, traits: oneKey | writes, combine: count(-1)},
+		{name: "decrby", arity: 3, traits: oneKey | writes, combine: count(-1)},
+
+		{name: "sadd", arity: -3, traits: oneKey | writes, combine: sadd},
+		{name: "srem", arity: -3, traits: oneKey | writes, combine: srem},
+		{name: "smembers", arity: 2, traits: oneKey | fetches, run: onSet(smembers)},
+		{name: "scard", arity: 2, traits: oneKey, run: onSet(scard)},
+		{name: "sismember", arity: 3, traits: oneKey, run: onSet(sismember)},
+		{name: "smismember", arity: -3, traits: oneKey, run: onSet(smismember)},
+		{name: "sscan", arity: -3, traits: oneKey | fetches, run: onSet(sscan)},
+		{name: "sunion", arity: -2, traits: allKeys, run: sunion},
+		{name: "sinter", arity: -2, traits: allKeys, run: sift(true)},
+		{name: "sdiff", arity: -2, traits: allKeys, run: sift(false)},
+
+		{name: "del", arity: -2, traits: allKeys | writes, run: delMany, combine: del},
+		{name: "unlink", arity: -2, traits: allKeys | writes, run: delMany, combine: del},
+		{name: "exists", arity: -2, traits: allKeys, run: exists},
+		{name: "type", arity: 2, traits: oneKey, run: typeOf},
+		{name: "scan", arity: -2, run: scan},
+		{name: "keys", arity: 2, run: keys},
+		{name: "dbsize", arity: 1, run: dbsize},
+
+		{name: "expire", arity: -3, traits: oneKey | writes, combine: changeExpiry(seconds.expire)},
+		{name: "pexpire", arity: -3, traits: oneKey | writes, combine: changeExpiry(millis.expire)},
+		{name: "expireat", arity: -3, traits: oneKey | writes, combine: changeExpiry(unixSeconds.expire)},
+		{name: "pexpireat", arity: -3, traits: oneKey | writes, combine: changeExpiry(unixMillis.expire)},
+		{name: "persist", arity: 2, traits: oneKey | writes, combine: changeExpiry(persist)},
+		{name: "ttl", arity: 2, traits: oneKey, run: seconds.ttl},
+		{name: "pttl", arity: 2, traits: oneKey, run: millis.ttl},
+		{name: "expiretime", arity: 2, traits: oneKey, run: unixSeconds.ttl},
+		{name: "pexpiretime", arity: 2, traits: oneKey, run: unixMillis.ttl},
+
+		{name: "auth", arity: -2, traits: open, run: auth},
+		{name: "hello", arity: -1, traits: open, run: hello},
+		{name: "quit", arity: -1, traits: open | endsMulti, run: quit},
+		{name: "ping", arity: -1, run: ping},
+		{name: "echo", arity: 2, run: ping},
+		{name: "select", arity: 2, run: selectDB},
+		{name: "client", arity: -2, run: client},
+		{name: "multi", arity: -1, run: multi},
+		{name: "exec", arity: 1, traits: endsMulti, run: endMulti},
+		{name: "discard", arity: 1, traits: endsMulti, run: endMulti},
+
+		{name: "info", arity: -1, run: info},
+		{name: "config", arity: -2, run: config},
+		{name: "time", arity: 1, run: clock},
+		{name: "command", arity: -1, run: describe},
+		{name: "cluster", arity: -2, run: cluster},
+		{name: "readonly", arity: 1, run: agree},
+		{name: "readwrite", arity: 1, run: agree},
+		{name: "asking", arity: 1, run: agree},
+	} {
+		commandsByName[c.name] = c
+	}
+	// Cluster clients send only what COMMAND lists, so their users would not learn the reason otherwise.
+	for _, f := range refusals {
+		for name := range strings.FieldsSeq(f.names) {
+			c := &command{name: strings.ToLower(name), arity: -1, traits: f.traits, run: func(*request) error { return refuse(name, f.reason) }}
+			if commandsByName[c.name] = c; c.keyed() {
+				c.arity = -2
+			}
+		}
+	}
+}
+
+// lookUp finds a command in any case of letters, without allocating.
+func lookUp(name []byte) *command {
+	var room [maxWordBytes]byte
+	lower := room[:copy(room[:], name)]
+	for i, b := range lower {
+		if 'A' <= b && b <= 'Z' {
+			lower[i] += 'a' - 'A'
+		}
+	}
+	return commandsByName[string(lower)]
+}
+
+const (
+	noConditions   = "kvstore has no conditional writes, so two clients could both succeed and it would be no lock; use plain reads and writes, or INCR"
+	noTransactions = "kvstore has no transactions; send the commands as a plain pipeline (redis-py: pipeline(transaction=False))"
+	noTypes        = "kvstore serves strings, integer counters and sets only"
+)
+
+// A refusal names commands of Redis that have no counterpart here.
+type refusal struct {
+	names, reason string
+	traits        traits
+}
+
+var refusals = []refusal{
+	{"SETNX MSETNX GETSET GETDEL SPOP", noConditions, oneKey | writes},
+	{"WATCH RENAME RENAMENX SMOVE COPY SUNIONSTORE SINTERSTORE SDIFFSTORE", noTransactions, oneKey | writes},
+	{"APPEND SETRANGE SETBIT INCRBYFLOAT", "concurrent changes of a string do not merge, so one could be lost; use SET or INCRBY", oneKey | writes},
+	{"HSET HMSET HGET HMGET HGETALL HDEL HINCRBY LPUSH RPUSH LPOP RPOP BLPOP BRPOP LRANGE ZADD ZRANGE XADD PFADD", noTypes, oneKey},
+	{"EVAL EVALSHA SCRIPT FCALL FUNCTION", "a script counts on running alone, and " + noTransactions, 0},
+	{"SUBSCRIBE PSUBSCRIBE SSUBSCRIBE PUBLISH SPUBLISH MONITOR", "kvstore carries no messages between clients", 0},
+	{"FLUSHALL FLUSHDB", "keys cannot be deleted all at once; use SCAN and DEL", 0},
+	{"WAIT WAITAOF", "a write is answered when the replicas of the server's write level have it; leave it out", 0},
+	{"SAVE BGSAVE SHUTDOWN REPLICAOF SLAVEOF SYNC PSYNC MIGRATE", "nodes are managed with kvctl", 0},
+}
+
+func refuse(what, reason string) error { return errorf("%s is not supported: %s", what, reason) }
+
+func unknown(name string) error {
+	return errorf("unknown command %+q; docs/redis.md lists what kvstore has", name)
+}
+
+func (r *request) unknownSubcommand(known string) error {
+	return errorf("unknown subcommand or wrong number of arguments for %+q; kvstore has %s %s", r.word(1), r.word(0), known)
+}
+
+// describe is COMMAND, from which cluster clients learn which arguments are keys.
+func describe(r *request) error {
+	names := slices.Sorted(maps.Keys(commandsByName))
+	switch {
+	case len(r.args) == 1, r.word(1) == "INFO" && len(r.args) == 2:
+	case r.word(1) == "INFO":
+		names = r.texts(2)
+	case r.word(1) == "COUNT":
+		return r.answer(len(names))
+	case r.word(1) == "LIST" && len(r.args) == 2:
+		return r.answer(names)
+	default: // also DOCS, so that redis-cli uses the help that it has built in
+		return r.unknownSubcommand("INFO, COUNT and LIST")
+	}
+	r.reply = redcon.AppendArray(r.reply, len(names))
+	for _, name := range names {
+		r.answer(lookUp([]byte(name)).description())
+	}
+	return nil
+}
+
+func (c *command) description() any {
+	if c == nil {
+		return nil
+	}
+	var first, last, step int
+	switch {
+	case c.has(oneKey):
+		first, last, step = 1, 1, 1
+	case c.has(allKeys):
+		first, last, step = 1, -1, 1
+	case c.has(pairKeys):
+		first, last, step = 1, -1, 2
+	}
+	var flags, none []any
+	if c.has(writes) {
+		flags = append(flags, status("write"))
+	} else if c.keyed() {
+		flags = append(flags, status("readonly"))
+	}
+	return []any{c.name, c.arity, flags, first, last, step, none, none, none, none}
+}

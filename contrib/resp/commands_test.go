@@ -1,0 +1,104 @@
+package resp
+
+import (
+	"context"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/ring"
+)
+
+func TestRefusalsChangeNothing(t *testing.T) {
+	w := dial(t, single(t, nil).Addr())
+	for _, reply := range w.pipe("SETNX k v", "SET k v EX 5 NX", "SET k v XX", "GETSET k v", "MSETNX k v") {
+		require.Contains(t, reply, "no conditional writes")
+	}
+	require.Regexp(t, `^-ERR MULTI.*\n-ERR not executed.*\n-EXECABORT.*\nnil$`, strings.Join(w.pipe("MULTI", "SET k v", "EXEC", "GET k"), "\n"))
+	require.Equal(t, []string{"+OK", ":0"}, w.pipe("MULTI", "INCR k", "DISCARD", "DBSIZE")[2:])
+	require.Contains(t, w.do(`"a\r\n+OK\x1b"`), `unknown command "A\r\n+OK\x1b"`)
+}
+
+func TestValuesAreThoseOfTheNode(t *testing.T) {
+	s, ctx := single(t, nil), t.Context()
+	w := dial(t, s.Addr())
+	w.pipe("SET n 5 EX 9000", "INCR n", "SADD s a")
+	require.NoError(t, s.db.Counter("n").Add(ctx, 10))
+	require.NoError(t, s.db.Set("s").Remove(ctx, "a"))
+	require.NoError(t, s.db.Map("m").Counter("c").Add(ctx, 1))
+	require.Equal(t, []string{"$16", ":1", ":0", ":1", "+map", "-" + string(errWrongType)}, w.pipe("GET n", "PERSIST n", "EXISTS s", "INCR s", "TYPE m", "GET m"))
+	it, err := s.db.Get(ctx, "n")
+	require.NoError(t, err)
+	require.Contains(t, w.do("SET k "+strings.ReplaceAll(strconv.QuoteToASCII(string(it.Value)), " ", `\x20`)), "encoding of a counter")
+}
+
+func TestOldKeysSurviveRewriting(t *testing.T) {
+	inVirtualTime(t, Options{}, func(t *testing.T, _ *Server, connect func() *wire) {
+		connect().pipe("SET a 1", "SET b 1", "INCR c", "SET gone 1", "DEL gone")
+		for _, count := range []string{"2", "3"} {
+			time.Sleep(2 * time.Minute) // the horizon passes them
+			replies := connect().pipe("EXPIRE a 9000", "INCR b", "EXPIRE c 9000", "MGET a b c")
+			require.Equal(t, "*3 $1 $"+count+" $1", replies[3])
+		}
+	})
+}
+
+func TestPipelinesShareWritesButNotFailures(t *testing.T) {
+	s := listen(t, openNode(t, kvstore.Options{MaxValueBytes: 500}), nil)
+	w, large := dial(t, s.Addr()), strings.Repeat("x", 501)
+	require.Equal(t, numbered(":%d", 1001)[1:], w.pipe(slices.Repeat([]string{"INCR n"}, 1000)...))
+	require.Less(t, s.db.Metrics().Updates, uint64(50))
+	require.Regexp(t, `^:1,-ERR.*MaxValueBytes.*,:1$`, strings.Join(w.pipe("SADD s a", "SADD s "+large, "SADD s b"), ","))
+	require.Regexp(t, `^\+OK,-ERR.*MaxValueBytes.*,\+OK$`, strings.Join(w.pipe("SET a 1", "SET a "+large, "SET b 1"), ","))
+	require.Equal(t, "$1", w.do("GET a"))
+	require.Regexp(t, "^-UNCERTAIN", w.do("MSET a 2 b "+large))
+}
+
+func TestWritesThatMayHaveHappenedAreNotRepeated(t *testing.T) {
+	r := request{cmd: commandsByName["incr"], err: context.DeadlineExceeded}
+	require.Regexp(t, "^UNCERTAIN", r.failure())
+	r.cmd = commandsByName["get"]
+	require.Regexp(t, "^TRYAGAIN", r.failure())
+}
+
+func TestScanGoesOnAtAnotherServer(t *testing.T) {
+	const n = kvstore.MaxBatch + 1
+	s := single(t, nil)
+	require.Equal(t, "+OK", dial(t, s.Addr()).do("MSET "+strings.Join(numbered("k%04d v", n), " ")))
+	var found []string
+	pages := 0
+	for at := "0"; pages == 0 || at != "0"; pages++ {
+		w := dial(t, listen(t, s.db, nil).Addr())
+		words := strings.Fields(w.do("SCAN " + at))
+		at, found = words[1][1:], append(found, words[3:]...)
+		require.Equal(t, ":1", w.do("DEL "+found[len(found)-1][1:]))
+	}
+	slices.Sort(found)
+	require.Equal(t, numbered("$k%04d", n), found)
+	require.Equal(t, 6, pages)
+}
+
+func TestKeyWithToken(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	for range 100 {
+		token := random.Uint64()
+		require.Equal(t, token, ring.Token(keyWithToken(token)))
+	}
+}
+
+func TestDocsNameEveryCommand(t *testing.T) {
+	docs, err := os.ReadFile("../../docs/redis.md")
+	require.NoError(t, err)
+	for name, c := range commandsByName {
+		if !slices.ContainsFunc(refusals, func(f refusal) bool { return slices.Contains(strings.Fields(f.names), strings.ToUpper(name)) }) {
+			require.Regexp(t, "`"+strings.ToUpper(c.name)+`\b`, string(docs))
+		}
+	}
+}

@@ -1,0 +1,68 @@
+package resp
+
+import (
+	"math"
+
+	"example.com/kvstore/crdt"
+)
+
+// count gives INCR and INCRBY, or with the sign -1 DECR and DECRBY. They add their sum to the
+// counter, and each gets the count as it would have been after it.
+func count(sign int64) func([]*request) error {
+	return func(rs []*request) error {
+		deltas, sum := make([]int64, len(rs)), int64(0)
+		for i, r := range rs {
+			d, err := r.delta(sign)
+			if err != nil {
+				return err
+			}
+			// With one sign no count in between overflows unless the last one does.
+			if d > 0 && (sum < 0 || sum+d < 0) || d < 0 && (sum > 0 || sum+d >= 0) {
+				return errOverflow // so combine takes fewer at a time
+			}
+			deltas[i], sum = d, sum+d
+		}
+		v, err := rs[0].mutate(rs[0].key, crdt.Mutation{Kind: crdt.CounterKind, Delta: sum}, asCounter)
+		if err != nil {
+			return err
+		}
+		n, err := v.state.Count()
+		if err != nil {
+			return err
+		}
+		n -= sum
+		for i, r := range rs {
+			n += deltas[i]
+			r.answer(n)
+		}
+		return nil
+	}
+}
+
+func (r *request) delta(sign int64) (int64, error) {
+	if len(r.args) == 2 {
+		return sign, nil
+	}
+	n, err := parseInt(r.args[2])
+	if sign < 0 && n == math.MinInt64 {
+		return 0, errorf("decrement would overflow")
+	}
+	return sign * n, err
+}
+
+// asCounter makes a counter of a string of digits. The number is counted under the dot of the
+// string's own write, so it counts once however many nodes convert it at a time.
+func asCounter(v value) (crdt.State, error) {
+	if v.state.Kind() == crdt.CounterKind {
+		return v.state, nil
+	}
+	m := crdt.Mutation{Kind: crdt.CounterKind}
+	text, err := v.text()
+	if err == nil && text != nil {
+		m.Delta, err = parseInt(text)
+	}
+	if err != nil {
+		return crdt.State{}, err
+	}
+	return crdt.State{}.Apply(m, opened(v.Version).Max())
+}

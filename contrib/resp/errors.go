@@ -1,0 +1,80 @@
+package resp
+
+import (
+	"errors"
+	"fmt"
+
+	"example.com/kvstore"
+)
+
+// A replyError is an error as the client gets it. Its first word is a code.
+type replyError string
+
+func (e replyError) Error() string { return string(e) }
+
+// Clients compare these texts with those of Redis.
+const (
+	errSyntax     replyError = "ERR syntax error"
+	errNotInteger replyError = "ERR value is not an integer or out of range"
+	errOverflow   replyError = "ERR increment or decrement would overflow"
+	errWrongType  replyError = "WRONGTYPE Operation against a key holding the wrong kind of value"
+	errNoAuth     replyError = "NOAUTH Authentication required."
+	errWrongPass  replyError = "WRONGPASS invalid username-password pair or user is disabled."
+)
+
+func errorf(format string, args ...any) error {
+	return replyError("ERR " + fmt.Sprintf(format, args...))
+}
+
+func (r *request) wrongArity() error {
+	return errorf("wrong number of arguments for '%s' command", r.cmd.name)
+}
+
+// failure gives the reply for r.err. Clients repeat a command after MOVED and TRYAGAIN, so those
+// are only for what did not happen.
+func (r *request) failure() replyError {
+	err := r.err
+	if e, ok := errors.AsType[replyError](err); ok {
+		return e
+	}
+	code := "ERR "
+	switch {
+	case r.cmd.has(writes) && kvstore.OutcomeOf(err) == kvstore.Unknown:
+		code = "UNCERTAIN the command may have taken effect: "
+	case errors.Is(err, kvstore.ErrWrongType):
+		return errWrongType
+	case errors.Is(err, kvstore.ErrOverflow):
+		return errOverflow
+	case errors.Is(err, kvstore.ErrNoSpace):
+		code = "OOM "
+	case errors.Is(err, kvstore.ErrNotReady) && r.cmd.keyed():
+		if l := r.members.current(r.ctx); l.redirects() {
+			return r.moved(l)
+		}
+		fallthrough
+	case kvstore.Retryable(err):
+		code = "TRYAGAIN "
+	}
+	return replyError(code + err.Error())
+}
+
+// uncertain makes the error of a step, if any, that of a command which has written something.
+func uncertain(err error) error {
+	if err == nil {
+		return nil
+	}
+	return errors.New(err.Error()) // the outcome of a foreign error is unknown
+}
+
+// failEach gives each request its part of the error of a GetMany or an Apply.
+func failEach(rs []*request, err error) {
+	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
+		for _, f := range batch.Failed {
+			rs[f.Index].err = f.Err
+		}
+	} else if err != nil {
+		for _, r := range rs {
+			r.err = err
+		}
+	}
+}

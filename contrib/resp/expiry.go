@@ -1,0 +1,114 @@
+package resp
+
+import (
+	"math"
+	"time"
+)
+
+// maxTTL is some 290 years. A longer one is cut to it.
+const maxTTL = time.Duration(math.MaxInt64)
+
+// A scale is a way to tell when a key expires.
+type scale struct {
+	unit     int64 // in milliseconds
+	absolute bool  // counted from 1970, not from now
+}
+
+var (
+	seconds, unixSeconds = scale{1000, false}, scale{1000, true}
+	millis, unixMillis   = scale{1, false}, scale{1, true}
+)
+
+func (s scale) origin() int64 {
+	if s.absolute {
+		return 0
+	}
+	return time.Now().UnixMilli()
+}
+
+// parse reads argument i, which must be at least least.
+func (s scale) parse(r *request, i int, least int64) (time.Time, error) {
+	n, err := parseInt(r.args[i])
+	origin := s.origin()
+	if err == nil && (n < least || n > (math.MaxInt64-origin)/s.unit) {
+		err = errorf("invalid expire time in '%s' command", r.cmd.name)
+	}
+	return time.UnixMilli(max(origin+n*s.unit, 0)), err
+}
+
+// passed reports whether an expiry has come. The zero time never does.
+func passed(expires time.Time) bool { return !expires.IsZero() && !expires.After(time.Now()) }
+
+// ttl is TTL and its relatives.
+func (s scale) ttl(r *request) error {
+	switch v, err := r.load(r.key, r.opts.Read); {
+	case err != nil:
+		return err
+	case !v.exists():
+		return r.answer(-2)
+	case v.Expires.IsZero():
+		return r.answer(-1)
+	default:
+		return r.answer((max(v.Expires.UnixMilli()-s.origin(), 0) + s.unit/2) / s.unit)
+	}
+}
+
+// An expiryChange is a new expiry, with the conditions of EXPIRE on the old one.
+type expiryChange struct {
+	to             time.Time
+	nx, xx, gt, lt bool
+}
+
+func (c expiryChange) applies(old time.Time) bool {
+	if old.IsZero() {
+		return !c.xx && !c.gt
+	}
+	return !c.nx && (!c.gt || c.to.After(old)) && (!c.lt || c.to.Before(old))
+}
+
+func persist(*request) (expiryChange, error) { return expiryChange{xx: true}, nil }
+
+func (s scale) expire(r *request) (c expiryChange, err error) {
+	for i := 3; i < len(r.args); i++ {
+		flag := map[string]*bool{"NX": &c.nx, "XX": &c.xx, "GT": &c.gt, "LT": &c.lt}[r.word(i)]
+		if flag == nil {
+			return c, errorf("Unsupported option %+q", r.word(i))
+		}
+		*flag = true
+	}
+	switch {
+	case c.nx && (c.xx || c.gt || c.lt):
+		return c, errorf("NX and XX, GT or LT options at the same time are not compatible")
+	case c.gt && c.lt:
+		return c, errorf("GT and LT options at the same time are not compatible")
+	}
+	c.to, err = s.parse(r, 2, math.MinInt64/s.unit)
+	return c, err
+}
+
+// changeExpiry makes a command that writes a value again, with another expiry.
+func changeExpiry(parse func(*request) (expiryChange, error)) func([]*request) error {
+	return func(rs []*request) (err error) {
+		changes, applied := make([]expiryChange, len(rs)), make([]bool, len(rs))
+		for i, r := range rs {
+			if changes[i], err = parse(r); err != nil {
+				return err
+			}
+		}
+		if err := rs[0].rewrite(rs[0].key, func(v value) ([]byte, time.Time, error) {
+			exists, expires, err := v.exists(), v.Expires, errUnchanged
+			for i, c := range changes {
+				if applied[i] = exists && c.applies(expires); applied[i] {
+					exists, expires, err = !passed(c.to), c.to, nil
+				}
+			}
+			return v.Value, expires, err
+		}); err != nil {
+			return err
+		}
+		for i, r := range rs {
+			r.answer(applied[i])
+		}
+		return nil
+	}
+}

@@ -1,0 +1,75 @@
+package resp
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// redisVersion is the version whose replies these are. Clients choose their commands by it.
+const redisVersion = "7.0.0"
+
+func info(r *request) error {
+	wanted := func(title string) bool {
+		for i := 1; i < len(r.args); i++ {
+			if slices.Contains([]string{strings.ToUpper(title), "ALL", "DEFAULT", "EVERYTHING"}, r.word(i)) {
+				return true
+			}
+		}
+		return len(r.args) == 1
+	}
+	var sections []string
+	add := func(title string, fields ...any) {
+		if wanted(title) {
+			sections = append(sections, "# "+title+"\r\n"+lines(fields...))
+		}
+	}
+	buffered, evicted := r.budget.counts()
+	add("Server", "redis_version", redisVersion, "server_name", "kvstore", "redis_mode", "cluster", "process_id", os.Getpid(),
+		"tcp_port", r.listener.Addr().(*net.TCPAddr).Port, "uptime_in_seconds", int64(time.Since(r.started).Seconds()))
+	add("Clients", "connected_clients", len(r.connections()), "maxclients", r.opts.maxConnections())
+	add("Memory", "mem_clients_normal", buffered, "maxmemory_policy", "noeviction")
+	add("Persistence", "loading", 0)
+	add("Stats", "total_connections_received", r.accepted.Load(), "total_commands_processed", r.commands.Load(),
+		"rejected_connections", r.rejected.Load(), "evicted_clients", evicted, "total_redirects", r.redirects.Load())
+	add("Replication", "role", "master", "connected_slaves", 0)
+	add("Cluster", "cluster_enabled", 1)
+	return r.answer(page(strings.Join(sections, "\r\n")))
+}
+
+// lines formats names and values, which are given in turn.
+func lines(fields ...any) string {
+	var b strings.Builder
+	for pair := range slices.Chunk(fields, 2) {
+		fmt.Fprintf(&b, "%v:%v\r\n", pair[0], pair[1])
+	}
+	return b.String()
+}
+
+// config tells the settings that tools and clients ask for when they start.
+func config(r *request) error {
+	if r.word(1) != "GET" || len(r.args) < 3 {
+		return r.unknownSubcommand("GET")
+	}
+	var found pairs
+	patterns := r.texts(2)
+	for _, s := range [][2]string{
+		{"appendonly", "yes"}, {"save", ""}, {"databases", "1"}, {"timeout", "0"},
+		{"maxclients", strconv.Itoa(r.opts.maxConnections())}, {"maxmemory", "0"}, {"maxmemory-policy", "noeviction"},
+		{"cluster-enabled", "yes"}, {"cluster-require-full-coverage", "no"},
+	} {
+		if slices.ContainsFunc(patterns, func(p string) bool { return match(strings.ToLower(p), s[0]) }) {
+			found = append(found, s[0], s[1])
+		}
+	}
+	return r.answer(found)
+}
+
+func clock(r *request) error {
+	now := time.Now()
+	return r.answer([]string{strconv.FormatInt(now.Unix(), 10), strconv.Itoa(now.Nanosecond() / 1000)})
+}

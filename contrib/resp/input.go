@@ -1,0 +1,158 @@
+package resp
+
+import (
+	"bytes"
+	"fmt"
+	"regexp"
+	"strconv"
+
+	"github.com/tidwall/redcon"
+)
+
+const (
+	// inputBytes is the usual size of a connection's buffer.
+	inputBytes = 16 << 10
+	// maxHeaderBytes bounds a line that gives a length.
+	maxHeaderBytes = 24
+	// maxInlineBytes bounds a command that is a line of text.
+	maxInlineBytes = 64 << 10
+	// maxQuotedWords bounds such a line if it has quotes, since redcon allocates the rest of
+	// the line for each word.
+	maxQuotedWords = 64
+)
+
+// limits bound one command.
+type limits struct {
+	args, bytes int
+	when        string
+}
+
+var (
+	clientLimits   = limits{args: 1 << 17, bytes: 9 << 20} // the largest value of any node fits
+	strangerLimits = limits{args: 10, bytes: 4 << 10, when: " before AUTH"}
+)
+
+// A protocolError ends a connection, since nobody knows where the next command begins.
+type protocolError string
+
+func (e protocolError) Error() string { return "ERR Protocol error: " + string(e) }
+
+func (l *limits) exceeded() error {
+	return protocolError(fmt.Sprintf("a command has at most %d arguments and %d bytes%s", l.args, l.bytes, l.when))
+}
+
+// An input finds the commands in what a client has sent. It checks each length as it arrives, and
+// only once, and gives redcon whole commands within the limits.
+type input struct {
+	buf     []byte
+	start   int // of the next command in buf
+	checked int // bytes of that command, which need not have arrived yet
+	missing int // arguments behind those
+}
+
+// pending is what has arrived and was not given out.
+func (in *input) pending() []byte { return in.buf[in.start:] }
+
+// makeRoom leaves free capacity in buf. That follows what has arrived, not what was announced.
+// The arguments of earlier commands become invalid.
+func (in *input) makeRoom() {
+	rest := in.pending()
+	switch size := max(inputBytes, min(2*len(rest), clientLimits.bytes+inputBytes)); {
+	case len(rest) == cap(in.buf) || size < cap(in.buf):
+		in.buf = append(make([]byte, 0, size), rest...)
+	case in.start > 0:
+		in.buf = append(in.buf[:0], rest...)
+	}
+	in.start = 0
+}
+
+// next gives the arguments of the next command, in room if they fit; none if more has to arrive.
+func (in *input) next(l *limits, room [][]byte) (args [][]byte, err error) {
+	for whole := true; whole && err == nil && len(args) == 0 && len(in.pending()) > 0; {
+		if b := in.pending(); b[0] != '*' {
+			if whole, err = in.checkLine(l); whole {
+				args, err = splitInline(b[:in.checked])
+			}
+		} else if whole, err = in.checkArray(l); whole {
+			if _, args, _, _, err = redcon.ReadNextCommand(b[:in.checked], room); err != nil {
+				err = protocolError("an argument is longer than announced")
+			}
+		}
+		if whole {
+			in.start, in.checked = in.start+in.checked, 0
+		}
+	}
+	return args, err
+}
+
+func (in *input) checkArray(l *limits) (whole bool, err error) {
+	b := in.pending()
+	if in.checked == 0 {
+		if in.missing, in.checked, err = header(b, '*'); in.checked == 0 {
+			return false, err
+		}
+		if in.missing > l.args {
+			return false, l.exceeded()
+		}
+	}
+	for ; in.missing > 0 && in.checked < len(b); in.missing-- {
+		n, size, err := header(b[in.checked:], '$')
+		if size == 0 {
+			return false, err
+		}
+		if in.checked += size + len("\r\n"); n > l.bytes-in.checked {
+			return false, l.exceeded()
+		}
+		in.checked += n
+	}
+	return in.missing == 0 && in.checked <= len(b), nil
+}
+
+// header reads a line such as "$5\r\n". Its size is 0 if it is wrong or not whole.
+func header(b []byte, mark byte) (n, size int, err error) {
+	if b[0] != mark {
+		return 0, 0, protocolError(fmt.Sprintf("expected %q, got %q", mark, b[0]))
+	}
+	size = 1 + bytes.IndexByte(b[:min(len(b), maxHeaderBytes)], '\n')
+	if size == 0 && len(b) < maxHeaderBytes {
+		return 0, 0, nil
+	}
+	if size > 0 && b[size-2] == '\r' {
+		if n, err := strconv.ParseUint(string(b[1:size-2]), 10, 31); err == nil {
+			return int(n), size, nil
+		}
+	}
+	return 0, 0, protocolError("invalid length")
+}
+
+func (in *input) checkLine(l *limits) (whole bool, err error) {
+	text, _, whole := bytes.Cut(in.pending()[in.checked:], []byte("\n"))
+	if in.checked += len(text); whole {
+		in.checked++
+	}
+	if most := min(l.bytes, maxInlineBytes); in.checked > most {
+		return false, protocolError(fmt.Sprintf("an inline command has at most %d bytes%s", most, l.when))
+	}
+	return whole, nil
+}
+
+var (
+	// httpLine finds a request whose body a web page could have filled with commands.
+	httpLine = regexp.MustCompile(`^(?i:POST |Host:|\S+ [/*]\S* HTTP/\d)`)
+	// quotedLine is what redcon splits as Redis does.
+	quotedLine = regexp.MustCompile(fmt.Sprintf(`^\w+( ([^\s"']+|'[^'\\]*'|"([^"\\]|\\[nrt"\\])*")){1,%d} ?\r?\n$`, maxQuotedWords-1))
+)
+
+func splitInline(line []byte) ([][]byte, error) {
+	if httpLine.Match(line) {
+		return nil, protocolError("this port speaks the Redis protocol, not HTTP")
+	}
+	if !bytes.ContainsAny(line, `"'`) {
+		return bytes.FieldsFunc(line, func(r rune) bool { return r == ' ' || r == '\t' || r == '\r' || r == '\n' }), nil
+	}
+	if !quotedLine.Match(line) {
+		return nil, protocolError(fmt.Sprintf(`an inline command with quotes needs them balanced, at most %d words one space apart, and no escapes but \n \r \t \" \\; send it as an array`, maxQuotedWords))
+	}
+	_, args, _, _, err := redcon.ReadNextCommand(line, nil)
+	return args, err
+}

@@ -1,0 +1,58 @@
+package resp
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"sync/atomic"
+
+	"example.com/kvstore"
+)
+
+// del deletes one key. It writes even if it finds no value, since an owner that was not asked
+// may have one.
+func del(rs []*request) error {
+	first := rs[0]
+	v, err := first.load(first.key, kvstore.Default)
+	if err != nil && !errors.Is(err, kvstore.ErrDataLoss) {
+		return err
+	}
+	if err := first.db.Delete(first.ctx, first.key, first.opts.Write); err != nil {
+		return err
+	}
+	for _, r := range rs {
+		r.answer(r == first && v.exists())
+	}
+	return nil
+}
+
+func delMany(r *request) error {
+	keys := r.texts(1)
+	slices.Sort(keys)
+	keys = slices.Compact(keys)
+	var deleted atomic.Int64
+	err := writeEach(len(keys), func(i int) error {
+		one := &request{conn: r.conn, cmd: r.cmd, key: keys[i]}
+		if r.turns.take([]*request{one}); string(one.reply) == ":1\r\n" {
+			deleted.Add(1)
+		}
+		return one.err
+	})
+	return cmp.Or(err, r.answer(deleted.Load()))
+}
+
+func exists(r *request) error {
+	n := 0
+	err := r.loadEach(r.texts(1), func(v value) error {
+		if v.exists() {
+			n++
+		}
+		return nil
+	})
+	return cmp.Or(err, r.answer(n))
+}
+
+func typeOf(r *request) error {
+	v, err := r.load(r.key, r.opts.Read)
+	return cmp.Or(err, r.answer(status(v.typeName())))
+}

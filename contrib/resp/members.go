@@ -1,0 +1,143 @@
+package resp
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore"
+)
+
+const (
+	// watchInterval is how often the node's epoch is looked at, which sends nothing.
+	watchInterval = 50 * time.Millisecond
+	// maxSurveyPause is the longest time between two surveys.
+	maxSurveyPause = time.Minute
+)
+
+// A member is a node with a Server.
+type member struct {
+	id   string // 40 hexadecimal digits, as clients expect
+	host string // "" is the one that the client has dialled
+	port int
+}
+
+func newMember(m kvstore.MemberStatus, addr string) member {
+	host, port, _ := splitAddr(addr)
+	if host == "" || net.ParseIP(host).IsUnspecified() {
+		if host, _, _ = splitAddr(m.Addr); host == "localhost" || net.ParseIP(host).IsLoopback() {
+			host = "" // all members are on this machine
+		}
+	}
+	sum := sha256.Sum256([]byte(m.ID))
+	return member{hex.EncodeToString(sum[:20]), host, port}
+}
+
+// A layout says which members coordinate which slots. It is never changed.
+type layout struct {
+	epoch   uint64 // as members.epoch gave it
+	survey  int64  // the number of the one that found it
+	self    member
+	ready   bool
+	leaving bool     // or has left
+	serving []member // share the slots evenly, in this order
+}
+
+// redirects reports whether clients are to be sent to other members.
+func (l *layout) redirects() bool { return l.leaving && l.serving[0] != l.self }
+
+// slots gives the range of serving[i].
+func (l *layout) slots(i int) (first, last int) {
+	n := len(l.serving)
+	return (i*slotCount + n - 1) / n, ((i+1)*slotCount+n-1)/n - 1
+}
+
+func (l *layout) coordinator(slot int) member { return l.serving[slot*len(l.serving)/slotCount] }
+
+// members finds the layout. Members need not agree on it, since each serves any key.
+type members struct {
+	db      *kvstore.DB
+	addr    string // as announced
+	latest  atomic.Pointer[layout]
+	surveys atomic.Int64 // that were begun
+
+	turn  chan struct{}     // capacity 1; full during a survey, which owns addrs
+	addrs map[string]string // by node; kept since one that has left cannot ask any more
+}
+
+// watch keeps the layout recent enough for the node to notice that it leaves, and to know where
+// its clients can go then. It looks again after growing pauses, since servers start after their nodes.
+func (m *members) watch(ctx context.Context) {
+	ticker := time.NewTicker(watchInterval)
+	defer ticker.Stop()
+	var epoch uint64
+	var due time.Time
+	for pause := watchInterval; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		if now := m.epoch(ctx); now != epoch {
+			epoch, pause = now, watchInterval
+		} else if time.Now().Before(due) {
+			continue
+		}
+		m.survey(ctx)
+		due, pause = time.Now().Add(pause), min(4*pause, maxSurveyPause)
+	}
+}
+
+// epoch is the node's, or 0 while it is no member.
+func (m *members) epoch(ctx context.Context) uint64 {
+	_, epoch, _ := m.db.Intent(ctx)
+	return epoch
+}
+
+// current gives a layout of the present epoch.
+func (m *members) current(ctx context.Context) *layout {
+	if l := m.latest.Load(); l.epoch == m.epoch(ctx) {
+		return l
+	}
+	return m.survey(ctx)
+}
+
+// survey asks the members. Callers that have waited together share one.
+func (m *members) survey(ctx context.Context) *layout {
+	before := m.surveys.Load()
+	m.turn <- struct{}{}
+	defer func() { <-m.turn }()
+	if l := m.latest.Load(); l.survey > before {
+		return l
+	}
+	l := &layout{survey: m.surveys.Add(1), epoch: m.epoch(ctx)}
+	var asking sync.WaitGroup
+	asking.Go(func() {
+		if addrs, err := m.db.Services(ctx, service); err == nil {
+			m.addrs = addrs
+		}
+	})
+	status, _ := m.db.Status(ctx) // a closed node has no members and is not ready
+	asking.Wait()
+
+	self := kvstore.MemberStatus{ID: status.NodeID, Leaving: len(status.Members) > 0}
+	if i := slices.IndexFunc(status.Members, func(s kvstore.MemberStatus) bool { return s.Self }); i >= 0 {
+		self = status.Members[i]
+	}
+	l.self, l.ready, l.leaving = newMember(self, m.addr), status.Ready, self.Leaving
+	for _, s := range status.Members {
+		if _, _, valid := splitAddr(m.addrs[s.ID]); valid && !s.Leaving && !s.Joining {
+			l.serving = append(l.serving, newMember(s, m.addrs[s.ID]))
+		}
+	}
+	if l.serving == nil {
+		l.serving = []member{l.self}
+	}
+	m.latest.Store(l)
+	return l
+}

@@ -1,0 +1,85 @@
+package resp
+
+import (
+	"cmp"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+
+	"example.com/kvstore"
+)
+
+const (
+	maxPasswordBytes = 1 << 10
+	minBufferBytes   = 1 << 20
+)
+
+// Options are the settings of a Server. The zero value of every field is its default, and Listen
+// works with nil.
+type Options struct {
+	// Password is what clients must give to AUTH, as the user "default"; at most 1 KiB. An address
+	// that is not loopback needs it, or TLS with tls.RequireAndVerifyClientCert and ClientCAs.
+	Password string
+	// TLS encrypts all connections. Without it the password travels in the clear.
+	TLS *tls.Config
+	// Advertise is the "host:port" that cluster clients are told for this member; default: the
+	// address listened on. Port 0 stands for the port listened on, and a host that means all of
+	// the machine's addresses for the host at which the other members know the node.
+	Advertise string
+	// Read and Write are the levels of commands; default: the node's. Commands that change what
+	// they have read, such as INCR, read at the node's level.
+	Read, Write kvstore.Consistency
+	// MaxConnections bounds the clients at a time; default 4,096. Each takes about 30 KiB.
+	MaxConnections int
+	// BufferBytes bounds large commands, and replies that wait for their clients, over all
+	// connections; default 128 MiB, at least 1 MiB. Beyond it the connection that has held memory
+	// longest is closed.
+	BufferBytes int
+}
+
+func (o *Options) maxConnections() int { return cmp.Or(o.MaxConnections, 4096) }
+func (o *Options) bufferBytes() int    { return cmp.Or(o.BufferBytes, 128<<20) }
+
+func (o *Options) validate(addr *net.TCPAddr) error {
+	// Without ClientCAs any certificate of a public authority would pass.
+	verifies := o.TLS != nil && o.TLS.ClientAuth == tls.RequireAndVerifyClientCert && o.TLS.ClientCAs != nil
+	switch {
+	case !addr.IP.IsLoopback() && o.Password == "" && !verifies:
+		return invalid("%v is not loopback; set Options.Password, or TLS with RequireAndVerifyClientCert and ClientCAs", addr)
+	case len(o.Password) > maxPasswordBytes:
+		return invalid("Options.Password has %d bytes; use at most %d", len(o.Password), maxPasswordBytes)
+	case o.TLS != nil && len(o.TLS.Certificates) == 0 && o.TLS.GetCertificate == nil && o.TLS.GetConfigForClient == nil:
+		return invalid("Options.TLS has no certificate; set Certificates or GetCertificate")
+	case o.MaxConnections < 0:
+		return invalid("Options.MaxConnections is %d; use at least 1", o.MaxConnections)
+	case o.bufferBytes() < minBufferBytes:
+		return invalid("Options.BufferBytes is %d; use at least %d", o.BufferBytes, minBufferBytes)
+	}
+	if _, _, ok := splitAddr(o.Advertise); !ok && o.Advertise != "" {
+		return invalid("Options.Advertise is %q; use host:port", o.Advertise)
+	}
+	return nil
+}
+
+// advertised is the address to announce for a server that listens on addr.
+func (o *Options) advertised(addr *net.TCPAddr) string {
+	host, port, _ := splitAddr(cmp.Or(o.Advertise, addr.String()))
+	return net.JoinHostPort(host, strconv.Itoa(cmp.Or(port, addr.Port)))
+}
+
+func splitAddr(addr string) (host string, port int, ok bool) {
+	host, digits, err := net.SplitHostPort(addr)
+	n, bad := strconv.ParseUint(digits, 10, 16)
+	return host, int(n), err == nil && bad == nil && isWord(host)
+}
+
+// isWord reports whether s can stand in a line whose fields are separated by spaces.
+func isWord(s string) bool {
+	return !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' })
+}
+
+func invalid(format string, args ...any) error {
+	return fmt.Errorf("resp: %w: %s", kvstore.ErrInvalid, fmt.Sprintf(format, args...))
+}

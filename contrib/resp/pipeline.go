@@ -1,0 +1,197 @@
+package resp
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/tidwall/redcon"
+
+	"example.com/kvstore"
+)
+
+const (
+	// maxQueued bounds the commands of one connection that are carried out together.
+	maxQueued = 256
+	// maxParallel bounds the calls of the node that they make at a time.
+	maxParallel = 16
+	// maxFetched bounds the values that are read at once, and fetchBytes is the aim for their size.
+	maxFetched, fetchBytes = 64, 256 << 10
+)
+
+// A pipeline holds the commands for single keys that have arrived together. Those for one key
+// take effect in their order, those for different keys side by side. Any other command waits for
+// all before it, and runs alone.
+type pipeline struct {
+	queue   []*request
+	fetches int // commands in queue whose reply has a value
+	window  window
+}
+
+// A window says how many values to read at once. Their size is not known beforehand, so it
+// begins with one and widens while they are small.
+type window int
+
+func (w window) size() int { return max(int(w), 1) }
+
+// saw adapts the window to n values of so many bytes together.
+func (w *window) saw(n, bytes int) {
+	*w = window(min(w.size()+3*n, maxFetched, n*fetchBytes/max(bytes, 1)))
+}
+
+// take queues a command or carries it out.
+func (c *conn) take(r *request) {
+	if r.err = r.prepare(); r.err == nil && r.cmd.keyed() && (r.cmd.has(oneKey) || len(r.args) == 2 && r.cmd.combine != nil) {
+		if c.queue = append(c.queue, r); r.cmd.has(fetches) {
+			c.fetches++
+		}
+		if len(c.queue) == maxQueued || c.fetches >= c.window.size() {
+			c.drain()
+		}
+		return
+	}
+	if c.drain(); r.err == nil && !c.ended {
+		r.err = r.cmd.run(r)
+	}
+	if c.finish(r); c.quitting {
+		c.hangUp()
+	}
+}
+
+// prepare finds the command, and says why it must not run.
+func (r *request) prepare() error {
+	r.cmd = lookUp(r.args[0])
+	switch {
+	case !r.trusted.Load() && (r.cmd == nil || !r.cmd.has(open)):
+		return errNoAuth
+	case r.inMulti && (r.cmd == nil || !r.cmd.has(endsMulti)):
+		return errorf("not executed, since MULTI was refused; send DISCARD to go on")
+	case r.cmd == nil:
+		return unknown(r.word(0))
+	case len(r.args) != r.cmd.arity && (r.cmd.arity > 0 || len(r.args) < -r.cmd.arity):
+		return r.wrongArity()
+	case r.cmd.keyed():
+		r.key = string(r.args[1])
+		if l := r.members.latest.Load(); l.redirects() {
+			return r.moved(l)
+		}
+	}
+	return nil
+}
+
+// drain carries out the queue.
+func (c *conn) drain() {
+	queue := c.queue
+	switch {
+	case len(queue) == 0:
+		return
+	case len(queue) == 1:
+		runInOrder(queue)
+	case queue[0].cmd.batch != nil && alike(queue) == len(queue) && queue[0].cmd.batch(queue):
+	default:
+		lanes := byKey(queue)
+		inParallel(len(lanes), func(i int) { runInOrder(lanes[i]) })
+	}
+	if c.fetches > 0 {
+		bytes := 0
+		for _, r := range queue {
+			bytes += len(r.reply)
+		}
+		c.window.saw(c.fetches, bytes)
+		c.out = slices.Grow(c.out, bytes)
+	}
+	c.finish(queue...)
+	clear(queue)
+	c.queue, c.fetches = queue[:0], 0
+}
+
+// finish moves the replies to the output.
+func (c *conn) finish(done ...*request) {
+	c.commands.Add(int64(len(done)))
+	for _, r := range done {
+		if r.err != nil {
+			c.out = redcon.AppendError(c.out, string(r.failure()))
+		} else {
+			c.out = append(c.out, r.reply...)
+		}
+		r.free()
+	}
+	if len(c.out) >= flushBytes {
+		c.flush()
+	}
+}
+
+// runInOrder carries out requests for one key.
+func runInOrder(lane []*request) {
+	for n := 0; len(lane) > 0; lane = lane[n:] {
+		if r := lane[0]; r.cmd.combine != nil {
+			n = alike(lane)
+			r.turns.take(lane[:n])
+		} else {
+			n, r.err = 1, r.cmd.run(r)
+		}
+	}
+}
+
+// alike counts the requests at the beginning that have the same command.
+func alike(rs []*request) (n int) {
+	for n < len(rs) && rs[n].cmd == rs[0].cmd {
+		n++
+	}
+	return n
+}
+
+func byKey(rs []*request) (lanes [][]*request) {
+	index := make(map[string]int, len(rs))
+	for _, r := range rs {
+		i, known := index[r.key]
+		if !known {
+			i, index[r.key] = len(lanes), len(lanes)
+			lanes = append(lanes, nil)
+		}
+		lanes[i] = append(lanes[i], r)
+	}
+	return lanes
+}
+
+// inParallel calls do with 0 to n-1, and waits for all.
+func inParallel(n int, do func(i int)) {
+	var taken atomic.Int64
+	work := func() {
+		for i := int(taken.Add(1)); i <= n; i = int(taken.Add(1)) {
+			do(i - 1)
+		}
+	}
+	var others sync.WaitGroup
+	for range min(n, maxParallel) - 1 {
+		others.Go(work)
+	}
+	work()
+	others.Wait()
+}
+
+// writeEach makes the n writes of one command. It begins no more after one has failed.
+func writeEach(n int, write func(i int) error) error {
+	var failed atomic.Pointer[error]
+	var touched atomic.Bool
+	inParallel(n, func(i int) {
+		if failed.Load() != nil {
+			return
+		}
+		err := write(i)
+		if err != nil {
+			failed.Store(&err)
+		}
+		if kvstore.OutcomeOf(err) != kvstore.NotApplied {
+			touched.Store(true)
+		}
+	})
+	switch err := failed.Load(); {
+	case err == nil:
+		return nil
+	case touched.Load():
+		return uncertain(*err)
+	default:
+		return *err
+	}
+}

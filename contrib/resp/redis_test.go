@@ -1,0 +1,93 @@
+package resp
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+)
+
+func startRedis(t *testing.T) *wire {
+	need(t, "redis-server", "--version")
+	dir, err := os.MkdirTemp("", "redis") // t.TempDir may be too long for a socket
+	require.NoError(t, err)
+	socket := filepath.Join(dir, "socket")
+	cmd := exec.CommandContext(t.Context(), "redis-server", "--port", "0", "--unixsocket", socket, "--dir", dir, "--save", "")
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() {
+		cmd.Wait()
+		os.RemoveAll(dir)
+	})
+	var c net.Conn
+	eventually(t, func() bool {
+		c, err = net.Dial("unix", socket)
+		return err == nil
+	})
+	return newWire(t, c)
+}
+
+// normal takes from a reply what may differ: the order of sets and keys, and the time that passed.
+func normal(line, reply string) string {
+	switch strings.Fields(line)[0] {
+	case "SMEMBERS", "SUNION", "SINTER", "SDIFF", "KEYS", "SCAN":
+		return strings.Join(slices.Sorted(strings.SplitSeq(reply, " ")), " ")
+	case "TTL", "EXPIRETIME":
+		if n, _ := strconv.ParseInt(reply[1:], 10, 64); n > 0 {
+			return fmt.Sprint((n+500)/1000, "k")
+		}
+	}
+	return reply
+}
+
+// randomCommands come in runs of one kind, which a pipeline combines.
+func randomCommands(n int) (lines []string) {
+	forms := strings.Split("GET K;SET K N;SET K x;SET K N EX N000;INCR K;INCRBY K N;INCRBY K -N;DECR K;SADD K N N;SREM K N N;SMEMBERS K;"+
+		"DEL K;DEL K K;EXPIRE K N000;EXPIRE K N000 nx;PERSIST K;TTL K;TYPE K;MGET K K;MSET K N K N", ";")
+	random := rand.New(rand.NewPCG(1, 2))
+	for len(lines) < n {
+		name, args, _ := strings.Cut(forms[random.IntN(len(forms))], " ")
+		for range 1 + random.IntN(4) {
+			line := name + " " + strings.Map(func(r rune) rune {
+				if first, varies := map[rune]rune{'K': 'a', 'N': '0'}[r]; varies {
+					return first + random.Int32N(3)
+				}
+				return r
+			}, args)
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
+
+func TestRepliesAreThoseOfRedis(t *testing.T) {
+	script, err := os.ReadFile("testdata/commands")
+	require.NoError(t, err)
+	lines := strings.FieldsFunc(string(script), func(r rune) bool { return r == ';' || r == '\n' })
+	lines = slices.Concat(lines, []string{"DEL a"}, randomCommands(1500))
+	compare := func(t *testing.T, s *Server, protocol string, depth int) {
+		theirs, ours := startRedis(t), dial(t, s.Addr())
+		require.Equal(t, theirs.do("HELLO " + protocol)[:3], ours.do("HELLO " + protocol)[:3])
+		for part := range slices.Chunk(lines, depth) {
+			want, got := theirs.pipe(part...), ours.pipe(part...)
+			for i, line := range part {
+				require.Equal(t, normal(line, want[i]), normal(line, got[i]), "%q", part[max(i-10, 0):i+1])
+			}
+		}
+	}
+	t.Run("one by one", func(t *testing.T) { compare(t, single(t, nil), "2", 1) })
+	t.Run("short pipelines in RESP3", func(t *testing.T) { compare(t, single(t, nil), "3", 3) })
+	t.Run("long pipelines to a cluster", func(t *testing.T) { compare(t, startCluster(t, 3, nil)[0], "2", 500) })
+	t.Run("a node that keeps siblings", func(t *testing.T) {
+		compare(t, listen(t, openNode(t, kvstore.Options{Conflicts: kvstore.KeepSiblings}), nil), "2", 3)
+	})
+}

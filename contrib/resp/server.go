@@ -1,0 +1,174 @@
+package resp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore"
+)
+
+const (
+	// service is the name under which members announce their servers.
+	service = "redis"
+	// closeWait is how long a connection that ends may take for what it has begun.
+	closeWait = time.Second
+	// acceptPause follows a failed accept, such as for lack of file descriptors.
+	acceptPause = 50 * time.Millisecond
+)
+
+// A Server answers Redis clients for one node.
+type Server struct {
+	db       *kvstore.DB
+	opts     Options
+	listener net.Listener
+	started  time.Time
+	members  members
+	turns    turns
+	budget   budget
+
+	ctx                 context.Context // of all calls of the node
+	cancel              context.CancelFunc
+	closing             atomic.Bool
+	closeOnce           sync.Once
+	serving, background sync.WaitGroup
+
+	accepted, rejected, commands, redirects atomic.Int64
+
+	mu struct {
+		sync.Mutex
+		conns map[*conn]struct{}
+	}
+}
+
+// Listen serves db on addr, "host:port", in the background; port 0 picks one. The node need not
+// be ready yet. Close the server before the node.
+//
+// It fails with kvstore.ErrInvalid or kvstore.ErrListen.
+func Listen(addr string, db *kvstore.DB, o *Options) (*Server, error) {
+	if db == nil {
+		return nil, invalid("the DB is nil")
+	}
+	if o == nil {
+		o = &Options{}
+	}
+	at, err := net.ResolveTCPAddr("tcp", addr)
+	if err != nil {
+		return nil, fmt.Errorf("resp: %w: %w", kvstore.ErrListen, err)
+	}
+	if err := o.validate(at); err != nil {
+		return nil, err
+	}
+	listener, err := net.ListenTCP("tcp", at)
+	if err != nil {
+		return nil, fmt.Errorf("resp: %w: %w", kvstore.ErrListen, err)
+	}
+	return serve(listener, db, *o), nil
+}
+
+func serve(listener net.Listener, db *kvstore.DB, o Options) *Server {
+	o.TLS = o.TLS.Clone()
+	s := &Server{db: db, opts: o, listener: listener, started: time.Now()}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.mu.conns = map[*conn]struct{}{}
+	s.turns.mu.waiting = map[string][]*turn{}
+	s.budget.limit = o.bufferBytes()
+	s.members.db, s.members.addr = db, o.advertised(listener.Addr().(*net.TCPAddr))
+	s.members.turn = make(chan struct{}, 1)
+	s.members.latest.Store(&layout{})
+	db.Announce(service, s.members.addr)
+	s.serving.Go(s.accept)
+	s.background.Go(func() { s.members.watch(s.ctx) })
+	return s
+}
+
+// Addr is the address listened on.
+func (s *Server) Addr() string { return s.listener.Addr().String() }
+
+// Close stops listening, gives commands that have arrived a second to be answered, and ends all
+// connections. The node stays open. Close may be called again.
+func (s *Server) Close() (err error) {
+	s.closeOnce.Do(func() {
+		s.closing.Store(true)
+		s.db.Announce(service, "")
+		err = s.listener.Close()
+		for _, c := range s.connections() {
+			_ = c.socket.SetReadDeadline(time.Now())
+		}
+		force := time.AfterFunc(closeWait, func() {
+			s.cancel()
+			for _, c := range s.connections() {
+				c.cut()
+			}
+		})
+		s.serving.Wait()
+		force.Stop()
+		s.cancel()
+		s.background.Wait()
+	})
+	return err
+}
+
+func (s *Server) connections() []*conn {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.mu.conns))
+}
+
+func (s *Server) accept() {
+	for {
+		socket, err := s.listener.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		} else if err != nil {
+			time.Sleep(acceptPause)
+			continue
+		}
+		c := newConn(s, socket)
+		excess := s.admit(c)
+		if excess != c {
+			s.serving.Go(func() {
+				defer s.forget(c)
+				c.serve()
+			})
+		} else if s.opts.TLS == nil {
+			// The buffer of a new socket is empty, so this does not block.
+			_, _ = socket.Write([]byte("-ERR max number of clients reached\r\n"))
+		}
+		if excess != nil {
+			s.rejected.Add(1)
+			excess.cut()
+		}
+	}
+}
+
+// admit adds c, and gives the connection that is one too many, if any. That is the oldest one
+// that has shown no credentials, so that strangers cannot lock clients out; else c itself.
+func (s *Server) admit(c *conn) (excess *conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.conns[c] = struct{}{}
+	if len(s.mu.conns) <= s.opts.maxConnections() {
+		return nil
+	}
+	excess = c
+	for other := range s.mu.conns {
+		if !other.trusted.Load() && other.id < excess.id {
+			excess = other
+		}
+	}
+	delete(s.mu.conns, excess)
+	return excess
+}
+
+func (s *Server) forget(c *conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.mu.conns, c)
+}

@@ -1,0 +1,147 @@
+package resp
+
+import (
+	"crypto/sha256"
+	"crypto/subtle"
+)
+
+const (
+	// maxWrongPasswords end a connection.
+	maxWrongPasswords = 10
+	// maxNameBytes bounds the name of a connection.
+	maxNameBytes = 1 << 10
+)
+
+// A session is what a client has said about its connection.
+type session struct {
+	resp3          bool
+	name           []byte
+	inMulti        bool
+	quitting       bool // the present command is the last
+	wrongPasswords int
+}
+
+func auth(r *request) (err error) {
+	switch {
+	case len(r.args) > 3:
+		return errSyntax
+	case len(r.args) == 3:
+		err = r.logIn(string(r.args[1]), r.args[2])
+	case r.opts.Password == "":
+		return errorf("AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?")
+	default:
+		err = r.logIn("default", r.args[1])
+	}
+	if err != nil {
+		return err
+	}
+	return r.answer(ok)
+}
+
+func (c *conn) logIn(user string, password []byte) error {
+	// Hashes have one length, so the time tells nothing.
+	got, want := sha256.Sum256(password), sha256.Sum256([]byte(c.opts.Password))
+	if user == "default" && (c.opts.Password == "" || subtle.ConstantTimeCompare(got[:], want[:]) == 1) {
+		c.trusted.Store(true)
+		return nil
+	}
+	c.wrongPasswords++
+	c.quitting = c.wrongPasswords >= maxWrongPasswords
+	return errWrongPass
+}
+
+func hello(r *request) (err error) {
+	resp3 := r.resp3
+	if len(r.args) > 1 {
+		if resp3 = r.word(1) == "3"; !resp3 && r.word(1) != "2" {
+			return replyError("NOPROTO unsupported protocol version")
+		}
+	}
+	for i := 2; i < len(r.args); {
+		switch {
+		case r.word(i) == "AUTH" && i+2 < len(r.args):
+			err, i = r.logIn(string(r.args[i+1]), r.args[i+2]), i+3
+		case r.word(i) == "SETNAME" && i+1 < len(r.args):
+			err, i = r.setName(r.args[i+1]), i+2
+		default:
+			err = errSyntax
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if !r.trusted.Load() {
+		return errNoAuth
+	}
+	proto := 2
+	if r.resp3 = resp3; resp3 {
+		proto = 3
+	}
+	return r.answer(pairs{"server", "redis", "version", redisVersion, "proto", proto, "id", r.id, "mode", "cluster", "role", "master", "modules", []any{}})
+}
+
+func (s *session) setName(name []byte) error {
+	if len(name) > maxNameBytes || !isWord(string(name)) {
+		return errorf("a client's name has at most %d bytes, and no spaces, newlines or special characters", maxNameBytes)
+	}
+	s.name = append([]byte(nil), name...)
+	return nil
+}
+
+func client(r *request) error {
+	switch sub, n := r.word(1), len(r.args); {
+	case sub == "ID" && n == 2:
+		return r.answer(r.id)
+	case sub == "GETNAME" && n == 2:
+		r.bulk(r.name)
+		return nil
+	case sub == "SETNAME" && n == 3:
+		r.answer(ok)
+		return r.setName(r.args[2])
+	case sub == "SETINFO" && n == 4:
+		return r.answer(ok)
+	}
+	return r.unknownSubcommand("ID, GETNAME, SETNAME and SETINFO")
+}
+
+func quit(r *request) error {
+	r.quitting = true
+	return r.answer(ok)
+}
+
+func ping(r *request) error {
+	switch len(r.args) {
+	case 1:
+		return r.answer(status("PONG"))
+	case 2:
+		return r.answer(r.args[1])
+	}
+	return r.wrongArity()
+}
+
+func selectDB(r *request) error {
+	if r.word(1) != "0" {
+		return errorf("DB index is out of range: there is only database 0; keep keys apart by a prefix")
+	}
+	return r.answer(ok)
+}
+
+// agree answers commands that ask for what is so anyway.
+func agree(r *request) error { return r.answer(ok) }
+
+// multi refuses a transaction. Clients send all of it before they see that, so what follows is
+// refused too, up to its end.
+func multi(r *request) error {
+	r.inMulti = true
+	return refuse("MULTI", noTransactions)
+}
+
+func endMulti(r *request) error {
+	if !r.inMulti {
+		return errorf("%s without MULTI", r.word(0))
+	}
+	if r.inMulti = false; r.cmd.name == "discard" {
+		return r.answer(ok)
+	}
+	return replyError("EXECABORT Transaction discarded: " + noTransactions)
+}

@@ -1,0 +1,136 @@
+package resp
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"example.com/kvstore"
+	"example.com/kvstore/crdt"
+)
+
+func sadd(rs []*request) error { return changeSet(rs, true) }
+func srem(rs []*request) error { return changeSet(rs, false) }
+
+// changeSet adds or removes the elements of all requests. An element that is there is added
+// again, so that it survives a concurrent removal.
+func changeSet(rs []*request, add bool) error {
+	s, key := rs[0].Server, rs[0].key
+	before, err := s.loadSet(key, kvstore.Default)
+	if err != nil {
+		return err
+	}
+	var named []string
+	seen, changed := map[string]bool{}, make([]int, len(rs))
+	for i, r := range rs {
+		for _, e := range r.texts(2) {
+			if !seen[e] {
+				if seen[e], named = true, append(named, e); before.Contains(e) != add {
+					changed[i]++
+				}
+			}
+		}
+	}
+	if add {
+		_, err = s.mutate(key, crdt.Mutation{Kind: crdt.SetKind, Add: named}, asSet)
+	} else if slices.Max(changed) > 0 {
+		err = s.drop(key, named)
+	}
+	if err != nil {
+		return err
+	}
+	for i, r := range rs {
+		r.answer(changed[i])
+	}
+	return nil
+}
+
+// drop removes elements, and with the last one the key and its expiry.
+func (s *Server) drop(key string, named []string) error {
+	v, err := s.mutate(key, crdt.Mutation{Kind: crdt.SetKind, Drop: named}, asSet)
+	if err == nil && !v.exists() {
+		// If this fails an empty set stays, which clients do not see.
+		_ = s.db.Delete(s.ctx, key, s.opts.Write, kvstore.Replaces(v.Version))
+	}
+	return err
+}
+
+// asSet gives a set, which is empty if there is no value.
+func asSet(v value) (crdt.State, error) {
+	if v.Found() && v.state.Kind() != crdt.SetKind {
+		return crdt.State{}, kvstore.ErrWrongType
+	}
+	return v.state, nil
+}
+
+func (s *Server) loadSet(key string, level kvstore.Consistency) (crdt.State, error) {
+	v, err := s.load(key, level)
+	set, wrong := asSet(v)
+	return set, cmp.Or(err, wrong)
+}
+
+// onSet makes a command that reads one set.
+func onSet(answer func(*request, crdt.State) error) func(*request) error {
+	return func(r *request) error {
+		set, err := r.loadSet(r.key, r.opts.Read)
+		if err != nil {
+			return err
+		}
+		return answer(r, set)
+	}
+}
+
+func smembers(r *request, set crdt.State) error  { return r.answer(elements(set.Elements())) }
+func scard(r *request, set crdt.State) error     { return r.answer(len(set.Elements())) }
+func sismember(r *request, set crdt.State) error { return r.answer(set.Contains(string(r.args[2]))) }
+
+func smismember(r *request, set crdt.State) error {
+	var found []any
+	for _, e := range r.texts(2) {
+		found = append(found, set.Contains(e))
+	}
+	return r.answer(found)
+}
+
+// sscan gives the whole set in one page, since it is read as a whole.
+func sscan(r *request, set crdt.State) error {
+	q, err := r.query(2)
+	if err != nil {
+		return err
+	}
+	return r.answer([]any{"0", slices.DeleteFunc(set.Elements(), func(e string) bool { return !match(q.pattern, e) })})
+}
+
+func sunion(r *request) error {
+	var all elements
+	seen, bytes := map[string]bool{}, 0
+	err := r.loadEach(r.texts(1), func(v value) error {
+		set, err := asSet(v)
+		for _, e := range set.Elements() {
+			if !seen[e] {
+				e = strings.Clone(e) // or it might keep its whole set in memory
+				seen[e], all, bytes = true, append(all, e), bytes+len(e)+entryBytes
+			}
+		}
+		return cmp.Or(err, r.checkSize(bytes))
+	})
+	if err != nil {
+		return err
+	}
+	slices.Sort(all)
+	return r.answer(all)
+}
+
+// sift gives SINTER, which keeps those elements of the first set that are in all others, or SDIFF,
+// which keeps those that are in none.
+func sift(inOthers bool) func(*request) error {
+	return onSet(func(r *request, first crdt.State) error {
+		kept := first.Elements()
+		err := r.loadEach(r.texts(2), func(v value) error {
+			set, err := asSet(v)
+			kept = slices.DeleteFunc(kept, func(e string) bool { return set.Contains(e) != inOthers })
+			return err
+		})
+		return cmp.Or(err, r.answer(elements(kept)))
+	})
+}

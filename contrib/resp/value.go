@@ -1,0 +1,96 @@
+package resp
+
+import (
+	"errors"
+	"strconv"
+
+	"example.com/kvstore"
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/vclock"
+)
+
+// A value is what a key holds, as a Redis client sees it.
+type value struct {
+	kvstore.Item
+	state crdt.State // of no kind for a string
+}
+
+func valueOf(it kvstore.Item) value {
+	if !crdt.Encoded(it.Value) {
+		return value{Item: it}
+	}
+	state, _ := crdt.Decode(it.Value) // what is malformed is a string
+	// A string that the counter or set has not seen is from a SET that raced with a change. It
+	// wins, as if it had come last; the other way round it would have had no effect.
+	for _, s := range it.Siblings() {
+		if !crdt.Encoded(s.Value) && !state.Context().Contains(opened(s.Version).Max()) {
+			return value{Item: s}
+		}
+	}
+	return value{it, state}
+}
+
+// opened gives the writes that v has seen.
+func opened(v kvstore.Version) (seen vclock.Version) {
+	_ = seen.UnmarshalText([]byte(v.String())) // the node wrote the text
+	return seen
+}
+
+// exists reports whether there is a value. To Redis an empty set is none.
+func (v *value) exists() bool {
+	return v.Found() && (v.state.Kind() != crdt.SetKind || len(v.state.Elements()) > 0)
+}
+
+// typeName is the answer to TYPE.
+func (v *value) typeName() string {
+	switch {
+	case !v.exists():
+		return "none"
+	case v.state.Kind() == crdt.SetKind, v.state.Kind() == crdt.MapKind:
+		return v.state.Kind().String()
+	}
+	return "string"
+}
+
+// text gives a string, the digits of a counter, or nil if there is no value.
+func (v *value) text() ([]byte, error) {
+	switch {
+	case !v.exists():
+		return nil, nil
+	case v.state.Kind() == 0:
+		return v.Value, nil
+	case v.state.Kind() != crdt.CounterKind:
+		return nil, kvstore.ErrWrongType
+	}
+	n, err := v.state.Count()
+	return strconv.AppendInt(nil, n, 10), err
+}
+
+// load reads a key, which need not have a value.
+func (s *Server) load(key string, level kvstore.Consistency) (value, error) {
+	it, err := s.db.Get(s.ctx, key, level)
+	if errors.Is(err, kvstore.ErrNotFound) {
+		err = nil
+	}
+	return valueOf(it), err
+}
+
+// loadEach reads keys, a window at a time.
+func (s *Server) loadEach(keys []string, each func(value) error) error {
+	for w := window(maxParallel); len(keys) > 0; {
+		items, err := s.db.GetMany(s.ctx, keys[:min(len(keys), w.size())], s.opts.Read)
+		if err != nil {
+			return err
+		}
+		bytes := 0
+		for _, it := range items {
+			if err := each(valueOf(it)); err != nil {
+				return err
+			}
+			bytes += len(it.Value)
+		}
+		w.saw(len(items), bytes)
+		keys = keys[len(items):]
+	}
+	return nil
+}
