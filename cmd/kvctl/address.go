@@ -1,0 +1,68 @@
+package main
+
+import (
+	"cmp"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"example.com/kvstore"
+)
+
+const (
+	usualListen = "127.0.0.1:7470"
+	usualHTTP   = "127.0.0.1:7480"
+	usualRedis  = "127.0.0.1:7479"
+	anyPort     = "127.0.0.1:0"
+	off         = "off"
+)
+
+// listenChoices are the addresses that a node tries in turn. Several seeds on loopback are a
+// cluster on this machine, whose nodes take one each. A single seed is another node.
+func listenChoices(o *kvstore.Options) []string {
+	switch {
+	case o.Listen != "":
+		return []string{o.Listen}
+	case len(o.Seeds) == 0:
+		return []string{usualListen, anyPort}
+	case len(o.Seeds) > 1 && !slices.ContainsFunc(o.Seeds, func(s string) bool { return !isLoopback(s) }):
+		return append(slices.Clone(o.Seeds), anyPort)
+	}
+	return []string{anyPort}
+}
+
+// gatewayChoices are those for a gateway. Only the node at the usual address tries the usual port.
+func gatewayChoices(asked, usual, listen string) []string {
+	if asked == "" && listen == usualListen {
+		return []string{usual, anyPort}
+	}
+	return []string{cmp.Or(asked, anyPort)}
+}
+
+// expected is the default of --expect: all seeds if this node is one of them, else none.
+func expected(o *kvstore.Options) int {
+	seeds := slices.Compact(slices.Sorted(slices.Values(o.Seeds)))
+	isName := func(s string) bool { return strings.Contains(s, "://") }
+	isSelf := func(s string) bool { return sameAddress(s, o.Listen) || sameAddress(s, o.Advertise) }
+	if o.Bootstrap || slices.ContainsFunc(seeds, isName) || !slices.ContainsFunc(seeds, isSelf) {
+		return 0
+	}
+	return len(seeds)
+}
+
+func sameAddress(a, b string) bool {
+	plain := strings.NewReplacer("localhost:", "127.0.0.1:")
+	return strings.EqualFold(plain.Replace(a), plain.Replace(b))
+}
+
+func isAddress(addr string) bool {
+	_, port, _ := net.SplitHostPort(addr)
+	_, err := strconv.ParseUint(port, 10, 16)
+	return err == nil
+}
+
+func isLoopback(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr)
+	return host == "localhost" || net.ParseIP(host).IsLoopback()
+}

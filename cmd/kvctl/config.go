@@ -1,0 +1,129 @@
+package main
+
+import (
+	"cmp"
+	"log/slog"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"example.com/kvstore"
+)
+
+// A config is the settings of kvctl serve.
+type config struct {
+	file, dir                   string
+	node                        kvstore.Options
+	expectGiven                 bool
+	clusterKey                  string
+	http, redis, redisAdvertise string
+	maxConnections              int
+	tls                         tlsFiles
+	clientCA                    string
+	drain                       time.Duration
+	logLevel                    slog.Level
+}
+
+// flags leaves the node's options zero, so that the library applies its defaults and can tell
+// what was given.
+func (c *config) flags() *pflag.FlagSet {
+	f, o := pflag.NewFlagSet("serve", pflag.ContinueOnError), &c.node
+	f.SortFlags = false
+	f.StringVar(&c.dir, "dir", "", "the `directory` of the node's data (required)")
+	f.StringVar(&o.Listen, "listen", "", "the `address` for other nodes, kvctl and Go clients (default "+usualListen+" or a free port)")
+	f.StringVar(&c.http, "http", "", "the `address` for HTTP, or off (default "+usualHTTP+" or a free port)")
+	f.StringVar(&c.redis, "redis", "", "the `address` for Redis clients, or off (default "+usualRedis+" or a free port)")
+	f.Var(listFlag(&o.Seeds), "seeds", "nodes to join through: host:port, dns://name:port or srv://name")
+	f.StringVar(&c.file, "config", "", "a YAML or JSON `file` whose keys are the names of these flags")
+	f.IntVar(&o.Expect, "expect", 0, "form a cluster when so many seeds see each other (default all, if this node is one)")
+	f.BoolVar(&o.Bootstrap, "bootstrap", false, "form a cluster if no seed is in one; for one node only")
+	f.StringVar(&o.NodeID, "node-id", "", "the node's `name` (default random, kept in the directory)")
+	f.StringVar(&o.Cluster, "cluster", "", "the cluster's `name` (default kvstore)")
+	f.StringVar(&o.Advertise, "advertise", "", "the `address` at which others reach --listen")
+	f.StringVar(&c.redisAdvertise, "redis-advertise", "", "the `address` at which clients reach --redis")
+
+	secretFlags(f, &c.clusterKey, "cluster-key", "the `secret` that nodes share, at least 16 bytes")
+	secretFlags(f, &o.ClientToken, "token", "the `secret` of clients, on all three ports")
+	secretFlags(f, &o.AdminToken, "admin-token", "the `secret` for changes of members, repairs and checkpoints")
+	c.tls.addFlags(f)
+	f.StringVar(&c.clientCA, "client-ca", "", "the PEM `file` of the authorities whose certificates admit clients")
+	f.IntVar(&c.maxConnections, "max-connections", 4096, "the most connections to --http, and to --redis")
+
+	f.IntVar(&o.N, "replicas", 0, "replicas of a key in a new cluster (default 3)")
+	f.IntVar(&o.Partitions, "partitions", 0, "partitions of a new cluster (default 4096)")
+	f.BoolVar(&o.SloppyQuorum, "sloppy-quorum", false, "allow sloppy writes in a new cluster")
+	f.StringVar(&o.Zone, "zone", "", "the `name` of the node's zone")
+	f.StringVar(&o.DataCenter, "data-center", "", "the `name` of the node's data centre")
+	f.Float64Var(&o.Weight, "weight", 0, "the node's share of the data (default 1)")
+	f.BoolVar(&o.Proxy, "proxy", false, "hold no data, only coordinate")
+	f.Var(levelFlag(&o.Read), "read", "the level of reads that name none (default quorum)")
+	f.Var(levelFlag(&o.Write), "write", "the level of writes that name none (default quorum)")
+	f.Var(parsedBy(&o.Conflicts, "rule", parseConflicts), "conflicts", "last-writer-wins (the default) or keep-siblings")
+	f.Var(parsedBy(&o.Sync, "when", parseSync), "sync", "sync the log always (the default), never, or at an interval such as 1s")
+
+	f.Var(sizeFlag(&o.MemoryBytes), "memory-bytes", "the budget for caches and buffers (default a quarter of memory, at most 1GiB)")
+	f.Var(sizeFlag(&o.HintBytes), "hint-bytes", "room for the writes that each other node missed (default 64MiB)")
+	f.Var(sizeFlag(&o.MoveBytesPerSecond), "move-bytes-per-second", "a cap on data that moves to this node")
+	f.Var(sizeFlag(&o.MaxKeyBytes), "max-key-bytes", "the longest key (default 4KiB)")
+	f.Var(sizeFlag(&o.MaxValueBytes), "max-value-bytes", "the longest value (default 1MiB)")
+	f.StringVar(&o.ColdDir, "cold-dir", "", "a second `directory`, for old tables")
+	f.DurationVar(&o.ColdAfter, "cold-after", 0, "the age at which tables go there (default 168h)")
+	f.DurationVar(&o.MaxClockOffset, "max-clock-offset", 0, "how far clocks may differ (default 500ms)")
+	f.DurationVar(&o.MaxRequest, "max-request", 0, "the longest time for a request (default 10s)")
+	f.DurationVar(&o.GossipInterval, "gossip-interval", 0, "the time between rounds of gossip (default 1s)")
+	f.DurationVar(&o.SuspectAfter, "suspect-after", 0, "how long a silent member is suspected (default 5s)")
+	f.DurationVar(&c.drain, "drain", 0, "on SIGTERM, fail /readyz but go on serving for this long")
+	f.TextVar(&c.logLevel, "log-level", slog.LevelInfo, "the least `severity` that is logged: debug, info, warn or error")
+	return f
+}
+
+// load completes and checks the settings, before anything is created.
+func (c *config) load(flags *pflag.FlagSet) (err error) {
+	if err = fromEnvironment(flags); err == nil && c.file != "" {
+		err = fromFile(flags, c.file)
+	}
+	switch o := &c.node; {
+	case err != nil:
+		return err
+	case c.dir == "":
+		return usagef("name the directory of the node's data with --dir")
+	case c.maxConnections < 1:
+		return usagef("--max-connections must be at least 1")
+	case flags.Changed("weight") && o.Weight == 0 && !o.Proxy:
+		return usagef("for a node without data use --proxy, not --weight 0")
+	case c.clusterKey != "" && (c.clusterKey == o.ClientToken || c.clusterKey == o.AdminToken):
+		return usagef("a token must differ from --cluster-key, which makes its holder a member")
+	}
+	for _, port := range [][2]string{{"--http", c.http}, {"--redis", c.redis}} {
+		if err := c.checkClientPort(port[0], port[1]); err != nil {
+			return err
+		}
+	}
+	c.node.ClusterKey, c.expectGiven = []byte(c.clusterKey), flags.Changed("expect")
+	if _, err := c.tls.read(); err != nil {
+		return err
+	}
+	c.node.TLS = c.tls.forNode()
+	c.node.ClientCAs, err = readAuthorities(c.clientCA)
+	return err
+}
+
+// gatewayToken is what the HTTP and Redis ports ask for. They do not stay open at a node that
+// takes only administrators.
+func (c *config) gatewayToken() string {
+	if c.clientCA != "" {
+		return c.node.ClientToken
+	}
+	return cmp.Or(c.node.ClientToken, c.node.AdminToken)
+}
+
+func (c *config) checkClientPort(flag, addr string) error {
+	switch {
+	case addr == "" || addr == off:
+	case !isAddress(addr):
+		return usagef("%s is %q; use host:port, or %s", flag, addr, off)
+	case !isLoopback(addr) && c.node.ClientToken == "" && c.clientCA == "":
+		return usagef("%s %s is not on loopback, so anyone who reaches it could read and write; set --token-file, KVSTORE_TOKEN or --client-ca, or listen on 127.0.0.1", flag, addr)
+	}
+	return nil
+}

@@ -1,0 +1,72 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"example.com/kvstore"
+	"example.com/kvstore/client"
+	"example.com/kvstore/lsm"
+)
+
+// The exit codes. Scripts depend on the numbers.
+const (
+	exitFailed      = 1
+	exitInvalid     = 2
+	exitNotFound    = 3
+	exitRetry       = 4
+	exitUnknown     = 5
+	exitConflict    = 6
+	exitDenied      = 7
+	exitDisk        = 8
+	exitDamaged     = 9
+	exitCannotOpen  = 10
+	exitRefused     = 11
+	exitInterrupted = 130
+)
+
+// exitCodes are tried in order, since some errors match several.
+var exitCodes = []struct {
+	code int
+	errs []error
+}{
+	{exitDenied, []error{client.ErrDenied}},
+	{exitCannotOpen, []error{kvstore.ErrLocked, kvstore.ErrIncompatible, kvstore.ErrJoinRefused, kvstore.ErrListen, lsm.ErrLocked, lsm.ErrIncompatible}},
+	{exitDamaged, []error{kvstore.ErrDataLoss, kvstore.ErrCorrupt}},
+	{exitDisk, []error{kvstore.ErrNoSpace, kvstore.ErrReadOnly}},
+	{exitConflict, []error{kvstore.ErrConflict, kvstore.ErrTooManySiblings, kvstore.ErrWrongType, kvstore.ErrOverflow, kvstore.ErrAborted}},
+	{exitInvalid, []error{kvstore.ErrInvalid, kvstore.ErrKeyTooLarge, kvstore.ErrValueTooLarge, lsm.ErrInvalid}},
+	{exitNotFound, []error{kvstore.ErrNotFound}},
+	{exitRetry, []error{kvstore.ErrUnavailable, kvstore.ErrOverloaded, kvstore.ErrNotReady, kvstore.ErrClockSkew, kvstore.ErrClosed, kvstore.ErrTimeout, kvstore.ErrPartial}},
+}
+
+func exitCode(err error) int {
+	if e, ok := errors.AsType[exitError](err); ok {
+		return e.code
+	}
+	for _, row := range exitCodes {
+		if slices.ContainsFunc(row.errs, func(e error) bool { return errors.Is(err, e) }) {
+			return row.code
+		}
+	}
+	return exitFailed
+}
+
+// An exitError names its own exit code.
+type exitError struct {
+	error
+	code int
+}
+
+func exitf(code int, format string, a ...any) error { return exitError{fmt.Errorf(format, a...), code} }
+
+func usagef(format string, a ...any) error { return exitf(exitInvalid, format, a...) }
+
+// ofWrite marks the error of a write that may have been applied.
+func ofWrite(err error) error {
+	if kvstore.OutcomeOf(err) == kvstore.Unknown {
+		return exitError{err, exitUnknown}
+	}
+	return err
+}

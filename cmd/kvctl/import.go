@@ -1,0 +1,214 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/text/encoding/htmlindex"
+
+	"example.com/kvstore"
+	"example.com/kvstore/cmd/kvctl/internal/records"
+)
+
+const (
+	batchRecords = 2048
+	batchBytes   = 1 << 20
+	retryPause   = 200 * time.Millisecond
+)
+
+func importCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "import [FILE]", Args: takes(0, 1), Short: "Store the records of JSON lines or CSV, from a file or standard input",
+		Long: `Store the records of JSON lines or CSV, from a file or standard input.
+
+Fields or columns are key, value, and optionally expires or ttl. The last record
+of a key wins. Lines that cannot be used are reported, the others are stored,
+and the exit code is then 11.`,
+		Example: `  kvctl import all.jsonl
+  kvctl import users.csv --key-field id --value-field name`,
+	}
+	var o records.Options
+	level, ttl, f := addLevel(cmd), addTTL(cmd, "the TTL of records that have no expiry"), cmd.Flags()
+	f.Var(parsedBy(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name or content)")
+	f.StringVar(&o.KeyField, "key-field", "", "the `name` of the key's field or column, or the column's number")
+	f.StringVar(&o.ValueField, "value-field", "", "the `name` or number for the value; . is the whole JSON object")
+	f.BoolVar(&o.Header, "header", false, "the CSV has a row of names")
+	f.BoolVar(&o.NoHeader, "no-header", false, "all rows of the CSV are data")
+	f.Var(parsedBy(&o.Delimiter, "character", parseDelimiter), "delimiter", "what separates cells (default detected: comma, semicolon, tab or bar)")
+	f.Var(parsedBy(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
+	dryRun := f.Bool("dry-run", false, "print the records as JSON lines, and store nothing")
+	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
+	withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+		im := importer{kv: r, out: out, level: *level, ttl: *ttl, patience: 3 * r.options.Timeout}
+		err := im.read(ctx, cmp.Or(args...), o, im.store)
+		summary := fmt.Sprintf("%d imported, %d expired, %d refused", im.imported, im.expired, im.refused)
+		return cmp.Or(err, out.result(object{"imported": im.imported, "expired": im.expired, "refused": im.refused}, summary))
+	})
+	connected := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if im := (importer{out: out}); *dryRun {
+			return im.read(cmd.Context(), cmp.Or(args...), o, im.show)
+		}
+		return connected(cmd, args)
+	}
+	return cmd
+}
+
+func parseDelimiter(s string) (byte, error) {
+	if s == "tab" || s == `\t` {
+		return '\t', nil
+	}
+	if len(s) != 1 || s == `"` || s == "\n" || s == "\r" {
+		return 0, errors.New("use one ASCII character, or tab")
+	}
+	return s[0], nil
+}
+
+// An importer stores one batch at a time, so that records take effect in the file's order.
+type importer struct {
+	kv       kvstore.KV
+	out      *output
+	level    kvstore.Consistency
+	ttl      time.Duration
+	patience time.Duration // for a batch that fails for a passing reason
+
+	imported, expired, refused int
+}
+
+// read hands the records of a file to take, in batches.
+func (im *importer) read(ctx context.Context, name string, o records.Options, take func(context.Context, []records.Record) error) error {
+	file, err := openInput(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	o.Format = cmp.Or(o.Format, records.FormatOf(name))
+	r, err := records.NewReader(file, o)
+	if err != nil {
+		return usagef("%v", err)
+	}
+	for _, note := range r.Notes {
+		im.out.notef("%s", note)
+	}
+	var batch []records.Record
+	for size := 0; ; {
+		rec, err := r.Read()
+		if refusal, ok := errors.AsType[*records.Refusal](err); ok {
+			im.refuse(refusal)
+			continue
+		}
+		n := len(rec.Key) + len(rec.Value)
+		if len(batch) > 0 && (err != nil || len(batch) == batchRecords || size+n > batchBytes) {
+			if err := take(ctx, batch); err != nil {
+				return fmt.Errorf("stopped, with the lines before %d done; import the file again: %w", batch[0].Line, err)
+			}
+			batch, size = nil, 0
+		}
+		switch {
+		case err == io.EOF && im.refused > 0:
+			return exitf(exitRefused, "some records were refused")
+		case err == io.EOF:
+			return nil
+		case err != nil:
+			return fmt.Errorf("the file was not read to its end: %w", err)
+		}
+		batch, size = append(batch, rec), size+n
+	}
+}
+
+func (im *importer) refuse(r *records.Refusal) {
+	im.refused++
+	im.out.aside(r, r.Error())
+}
+
+func (im *importer) show(_ context.Context, batch []records.Record) error {
+	w := records.NewWriter(im.out.stdout, records.JSONL)
+	for _, r := range batch {
+		if r.TTL != 0 {
+			r.Expires = time.Now().Add(r.TTL)
+		}
+		if err := w.Write(r); err != nil {
+			return err
+		}
+	}
+	return w.Flush()
+}
+
+func (im *importer) store(ctx context.Context, batch []records.Record) (err error) {
+	for began := time.Now(); ; {
+		if batch, err = im.try(ctx, batch); err == nil {
+			im.out.progress("%d imported so far", im.imported)
+			return nil
+		}
+		if !kvstore.Retryable(err) || time.Since(began) > im.patience || !pause(ctx, retryPause) {
+			return ofWrite(err)
+		}
+		im.out.progress("trying again: %v", err)
+	}
+}
+
+// try writes a batch once. It gives what must be written again, and why: the records that
+// failed, and later ones of the same keys, which those would otherwise overwrite.
+func (im *importer) try(ctx context.Context, batch []records.Record) (again []records.Record, why error) {
+	var live []records.Record
+	for _, r := range batch {
+		if r.TTL = cmp.Or(r.TTL, im.ttl); !r.Expires.IsZero() {
+			if r.TTL = time.Until(r.Expires).Round(time.Millisecond); r.TTL <= 0 {
+				im.expired++
+				continue
+			}
+		}
+		live = append(live, r)
+	}
+	failed := map[string]bool{}
+	for i, err := range im.put(ctx, live) {
+		switch r := live[i]; {
+		case errors.Is(err, kvstore.ErrKeyTooLarge), errors.Is(err, kvstore.ErrValueTooLarge), errors.Is(err, kvstore.ErrTooManySiblings):
+			im.refuse(&records.Refusal{Line: r.Line, Reason: inFlagWords(err.Error())})
+		case err != nil || failed[r.Key]:
+			again, why, failed[r.Key] = append(again, r), cmp.Or(why, err), true
+		default:
+			im.imported++
+		}
+	}
+	return again, why
+}
+
+// put gives the error of each record.
+func (im *importer) put(ctx context.Context, batch []records.Record) []error {
+	errs := make([]error, len(batch))
+	if len(batch) == 1 { // it may be larger than a Batch
+		_, errs[0] = im.kv.Put(ctx, batch[0].Key, []byte(batch[0].Value), im.level, ttlOption(batch[0].TTL))
+		return errs
+	}
+	var b kvstore.Batch
+	for _, r := range batch {
+		b.Put(r.Key, []byte(r.Value), ttlOption(r.TTL))
+	}
+	err := im.kv.Apply(ctx, &b, im.level)
+	if some, ok := errors.AsType[*kvstore.BatchError](err); ok {
+		for _, f := range some.Failed {
+			errs[f.Index] = f.Err
+		}
+		return errs
+	}
+	for i := range errs {
+		errs[i] = err
+	}
+	return errs
+}
+
+// pause waits, and reports whether ctx lasted.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

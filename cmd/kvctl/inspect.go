@@ -1,0 +1,114 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"example.com/kvstore"
+	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/ring"
+)
+
+func statusCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "status", Args: takes(0, 0), Short: "Show the members and their health, as one node sees them",
+		Example: `  kvctl status
+  kvctl status --node n2 -o json`,
+	}
+	id := addNode(cmd)
+	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+		s, err := r.Node(*id).Status(ctx)
+		if err != nil {
+			return err
+		}
+		if err := out.result(s, s.String()); err != nil || s.Ready {
+			return err
+		}
+		return fmt.Errorf("%w: the log of %q says what it waits for", kvstore.ErrNotReady, s.NodeID)
+	})
+}
+
+func addNode(cmd *cobra.Command) *string {
+	return cmd.Flags().String("node", "", "the member's `id` (default the node at --addr)")
+}
+
+func ringCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "ring", Args: takes(0, 0), Short: "Show how the partitions are spread over the members",
+		Example: `  kvctl ring
+  kvctl ring --partitions`,
+	}
+	each := cmd.Flags().Bool("partitions", false, "list each partition with its tokens and owners")
+	return withCluster(cmd, func(_ context.Context, r *remote, _ []string) error {
+		placement := r.Ring()
+		if placement == nil {
+			return fmt.Errorf("%w: the node has not joined a cluster", kvstore.ErrNotReady)
+		}
+		data := object{"epoch": placement.Epoch(), "n": placement.N(), "partitions": placement.Partitions()}
+		var rows []string
+		if data["members"], rows = shares(placement); *each {
+			data["ranges"], rows = ranges(placement)
+		}
+		return out.result(data, fmt.Sprintf("epoch %d, %d partitions, %d replicas\n%s", placement.Epoch(), placement.Partitions(), placement.N(), table(rows)))
+	})
+}
+
+func shares(r *ring.Ring) (data []object, rows []string) {
+	owns := make([]int, len(r.Nodes()))
+	for p := range r.Partitions() {
+		for _, i := range r.Owners(p) {
+			owns[i]++
+		}
+	}
+	rows = []string{"node\tdata centre\tzone\tweight\tpartitions\tof all keys"}
+	for i, n := range r.Nodes() {
+		data = append(data, object{"id": n.ID, "data_center": n.DataCenter, "zone": n.Zone, "weight": n.Weight, "partitions": owns[i]})
+		rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t%g\t%d\t%.1f%%", n.ID, cmp.Or(n.DataCenter, "-"), cmp.Or(n.Zone, "-"), n.Weight, owns[i], 100*float64(owns[i])/float64(r.Partitions())))
+	}
+	return data, rows
+}
+
+func ranges(r *ring.Ring) (data []object, rows []string) {
+	rows = []string{"partition\tfirst token\tlast token\towners"}
+	for p := range r.Partitions() {
+		var owners []string
+		for _, i := range r.Owners(p) {
+			owners = append(owners, r.Nodes()[i].ID)
+		}
+		lo, hi := r.Range(p)
+		data = append(data, object{"partition": p, "first": token(lo), "last": token(hi), "owners": owners})
+		rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%s", p, token(lo), token(hi), strings.Join(owners, " ")))
+	}
+	return data, rows
+}
+
+// token is text in JSON too, whose readers round large numbers.
+func token(t uint64) string { return fmt.Sprintf("%016x", t) }
+
+func explainCommand(out *output) *cobra.Command {
+	return withCluster(&cobra.Command{
+		Use: "explain KEY", Args: takes(1, 1), Short: "Show where a key lives and what each replica holds",
+		Example: "  kvctl explain greeting",
+	}, func(ctx context.Context, r *remote, args []string) error {
+		e, err := r.Explain(ctx, args[0])
+		if err != nil {
+			return err
+		}
+		replicas, silent := []object{}, object{}
+		for _, s := range e.Replicas {
+			replica := object{"node": s.Node, "state": s.State, "version": s.Version, "hints": list(s.Hints), "marks": list(s.Marks)}
+			if replicas = append(replicas, replica); s.Err != nil {
+				replica["error"] = s.Err.Error()
+			}
+		}
+		for _, s := range e.Silent {
+			silent[s.Node] = fmt.Sprint(s.Err)
+		}
+		return out.result(object{"key": records.Bytes(e.Key), "token": token(e.Token), "partition": e.Partition, "epoch": e.Epoch, "replicas": replicas,
+			"fallbacks": list(e.Fallbacks), "silent": silent, "promised": e.Promised.UTC(), "horizon": e.Horizon.UTC()}, e.String())
+	})
+}

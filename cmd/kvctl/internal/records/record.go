@@ -1,0 +1,122 @@
+// Package records reads and writes the files of kvctl import and export: JSON lines and CSV.
+//
+// Writing is strict and loses nothing. Reading takes files as editors, spreadsheets and other
+// programs save them, and refuses what is ambiguous. docs/kvctl.md specifies both.
+package records
+
+import (
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"time"
+	"unicode/utf8"
+)
+
+// A Record is one key with its value. Both are any bytes.
+type Record struct {
+	Key, Value string
+	// Expires is zero for never. A file may give a TTL instead.
+	Expires time.Time
+	TTL     time.Duration
+	// Line is where the record begins in its file.
+	Line int
+}
+
+// A Refusal is a record that cannot be used. Reading goes on behind it.
+type Refusal struct {
+	Line   int    `json:"line"`
+	Reason string `json:"reason"`
+}
+
+func (r *Refusal) Error() string { return fmt.Sprintf("line %d: %s", r.Line, r.Reason) }
+
+// A Format is a kind of file.
+type Format string
+
+// The formats. TSV is CSV with tabs.
+const (
+	JSONL Format = "jsonl"
+	CSV   Format = "csv"
+	TSV   Format = "tsv"
+)
+
+// ParseFormat reads the name of a format.
+func ParseFormat(name string) (Format, error) {
+	switch f := Format(strings.ToLower(name)); f {
+	case CSV, TSV:
+		return f, nil
+	case JSONL, "json", "ndjson":
+		return JSONL, nil
+	}
+	return "", errors.New("use jsonl, csv or tsv")
+}
+
+// FormatOf gives the format that a file's name suggests, or "".
+func FormatOf(name string) Format {
+	f, _ := ParseFormat(strings.TrimPrefix(filepath.Ext(strings.TrimSuffix(name, ".gz")), "."))
+	return f
+}
+
+// ParseTTL reads a duration such as "90m", or a number of seconds.
+func ParseTTL(s string) (time.Duration, error) {
+	unit := ""
+	if strings.Trim(s, "0123456789.") == "" {
+		unit = "s"
+	}
+	d, err := time.ParseDuration(s + unit)
+	if err != nil || d != 0 && d < time.Millisecond {
+		return 0, fmt.Errorf("%.40q is no TTL; use seconds, or a duration from 1ms up such as 90m", s)
+	}
+	return d, nil
+}
+
+// fields are the parts of a record as a file has them, by the names that Options.field gives.
+type fields map[string]string
+
+func (f fields) record() (r Record, err error) {
+	if r.Key, err = f.bytes("key"); err != nil {
+		return r, err
+	}
+	if r.Key == "" {
+		return r, errors.New("the key is empty")
+	}
+	if r.Value, err = f.bytes("value"); err != nil {
+		return r, err
+	}
+	if s := strings.TrimSpace(f["expires"]); s != "" {
+		if r.Expires, err = time.Parse(time.RFC3339, strings.Replace(s, " ", "T", 1)); err != nil {
+			return r, fmt.Errorf("expires is %.40q; use a time with its zone, such as 2030-01-31T12:00:00Z", s)
+		}
+	} else if s := strings.TrimSpace(f["ttl"]); s != "" {
+		r.TTL, err = ParseTTL(s)
+	}
+	return r, err
+}
+
+// bytes decodes the key or the value.
+func (f fields) bytes(name string) (string, error) {
+	text, isText := f[name]
+	coded, isCoded := f[name+"_base64"]
+	switch encoding := strings.TrimSpace(f["encoding"]); {
+	case !isText && !isCoded:
+		return "", fmt.Errorf("there is no %s; if it has another name, give that as --%[1]s-field", name)
+	case text != "" && coded != "":
+		return "", fmt.Errorf("both %s and %[1]s_base64 are given", name)
+	case coded != "":
+		b, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(coded, "="))
+		if err != nil {
+			return "", fmt.Errorf("the %s: %w", name, err)
+		}
+		return string(b), nil
+	case !utf8.ValidString(text):
+		return "", errNotUTF8
+	case strings.EqualFold(encoding, percent):
+		return url.PathUnescape(text)
+	case encoding != "":
+		return "", fmt.Errorf("encoding is %.40q; use %q or nothing, or the field %s_base64", encoding, percent, name)
+	}
+	return text, nil
+}

@@ -1,0 +1,149 @@
+package records
+
+import (
+	"bytes"
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding/unicode"
+)
+
+// summary has "key=value" for each record, "!line" for each refusal, and then any error.
+func summary(file io.Reader, o Options) string {
+	var all []string
+	r, err := NewReader(file, o)
+	for err == nil {
+		var rec Record
+		rec, err = r.Read()
+		if refusal, ok := errors.AsType[*Refusal](err); ok {
+			all, err = append(all, fmt.Sprint("!", refusal.Line)), nil
+		} else if err == nil {
+			all = append(all, rec.Key+"="+rec.Value)
+		}
+	}
+	if err != io.EOF {
+		all = append(all, err.Error())
+	}
+	return strings.Join(all, " ")
+}
+
+var files = []struct {
+	name, text, want string
+	options          Options
+}{
+	{name: "empty"},
+	{name: "header", text: "key,value\na,ü\n\n,\nb,", want: "a=ü b="},
+	{name: "no header", text: "a,1\r\nb, 2\r\n", want: "a=1 b= 2"},
+	{name: "CR", text: "a,1\rb\rc,3\r", want: "a=1 !2 c=3"},
+	{name: "semicolons", text: "a;1,5\nb;2,5\n", want: "a=1,5 b=2,5"},
+	{name: "bars in keys", text: "a|b,1\n", want: "a|b=1"},
+	{name: "tabs", text: "a\t{\"x\":1,\"y\":2}\n", want: `a={"x":1,"y":2}`},
+	{name: "sep", text: "sep=;\na,b;1\n", want: "a,b=1"},
+	{name: "other order", text: "Report;;\n\nVALUE;note;Key\n1;x;a\n", want: "a=1"},
+	{name: "padded", text: "key , value\na , \" 1\" \n", want: "a= 1"},
+	{name: "quotes", text: "a,\"1\r\n\"\"2\"\nb,\"x\"y\nc,1,2\nd,\"open\ne,5\n", want: "a=1\r\n\"2 !3 !4 !5"},
+	{name: "joined", text: "key,value,ttl\na,1\n\ufeffkey,value,ttl\nb,2,soon\n", want: "a=1 !4"},
+	{name: "names", text: "id,x,name\n7,,Ann\n", want: "7=Ann", options: Options{KeyField: "ID", ValueField: "name"}},
+	{name: "numbers", text: "1,2,3\n", want: "3=1", options: Options{KeyField: "3", ValueField: "1"}},
+	{name: "told of a header", text: "id,name\n7,Ann\n", want: "7=Ann", options: Options{Header: true}},
+	{name: "told of none", text: "key,value\n", want: "key=value", options: Options{NoHeader: true}},
+	{name: "JSON values", text: `{"key":7,"value":{"a": [1.10, 12345678901234567890]}}` + "\n" + `{"Value":null,"KEY":"b","ttl":null}`, want: `7={"a":[1.10,12345678901234567890]} b=null`},
+	{name: "bad JSON", text: "oops\n{\"key\":\"a\"\n\n[1]\n{\"key\":\"a\"}\n{\"key\":\"b\",\"value\":\"\"}", want: "!1 !2 !4 !5 b="},
+	{name: "twice", text: `{"key":"a","key":"b","value":1}`, want: "!1"},
+	{name: "half a pair", text: `{"key":"a","value":"\ud83d"}`, want: "!1"},
+	{name: "whole pair", text: `{"key":"a","value":"\ud83d\ude00\ufffd\\ud83d"}`, want: "a=😀\ufffd\\ud83d"},
+	{name: "array", text: "[\n {\"key\": \"a\",\n \"value\": \"}\\\"\"},\n 5, {\"key\":\"b\",\"value\":[1]}]", want: `a=}" !4 b=[1]`},
+	{name: "array cut off", text: `[{"key":"a","value":1},`, want: "a=1 !1"},
+	{name: "whole object", text: `{"id":1,"ttl":"x"}`, want: `1={"id":1,"ttl":"x"}`, options: Options{KeyField: "id", ValueField: "."}},
+}
+
+func TestFilesInEveryEncoding(t *testing.T) {
+	for _, f := range files {
+		little, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(f.text)
+		big, _ := unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM).NewEncoder().String(f.text)
+		var zipped strings.Builder
+		z := gzip.NewWriter(&zipped)
+		io.WriteString(z, f.text)
+		z.Close()
+		for _, text := range []string{f.text, bom + f.text, little, big, zipped.String()} {
+			require.Equal(t, f.want, summary(iotest.OneByteReader(strings.NewReader(text)), f.options), "%s: %q", f.name, text)
+		}
+	}
+}
+
+func TestNothingIsGuessed(t *testing.T) {
+	for text, want := range map[string]string{
+		"id,name\n7,Ann\n":        "may be a header",
+		"by,me\nkey,value\na,1\n": "line 2 may be a header",
+		"key,value,Value\n":       "twice",
+		"PK\x03\x04":              "save the sheet as CSV",
+		"a,\xfc\n":                "!1",
+	} {
+		require.Contains(t, summary(strings.NewReader(text), Options{}), want)
+	}
+	require.Equal(t, "a=ü", summary(strings.NewReader("a,\xfc\n"), Options{Charset: charmap.Windows1252}))
+}
+
+func TestFailedReadGivesNoHalfRecord(t *testing.T) {
+	require.Equal(t, "a=1 timeout", summary(iotest.TimeoutReader(strings.NewReader("a,1\nb,12")), Options{}))
+}
+
+func TestLongRecordIsNotKept(t *testing.T) {
+	parts, mib := []io.Reader{strings.NewReader("key,value\na,")}, strings.Repeat("x", 1<<20)
+	for range 33 {
+		parts = append(parts, strings.NewReader(mib))
+	}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	require.Equal(t, "!2 b=2", summary(io.MultiReader(append(parts, strings.NewReader("\nb,2"))...), Options{}))
+	runtime.ReadMemStats(&after)
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(7*MaxRecordBytes))
+}
+
+func FuzzRead(f *testing.F) {
+	for _, file := range files {
+		f.Add(file.text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		require.Equal(t, summary(strings.NewReader(text), Options{}), summary(iotest.OneByteReader(strings.NewReader(text)), Options{}))
+	})
+}
+
+func FuzzRoundTrip(f *testing.F) {
+	for _, s := range []string{"key", " ", "=1+1", " @x", "a;-1", "\t+1", "50%", "=%41", "a\r\nb", "\xff\x00", bom, `"`, "#", "\n{\"a\":1}"} {
+		f.Add(s, s, uint32(0))
+		f.Add(s, "", uint32(1234))
+	}
+	formula := regexp.MustCompile(`[,;\t\n][" ]*[-=+@]`)
+	f.Fuzz(func(t *testing.T, key, value string, millis uint32) {
+		if key == "" {
+			return
+		}
+		want := Record{Key: key, Value: value}
+		if millis != 0 {
+			want.Expires = time.UnixMilli(int64(millis)).UTC()
+		}
+		for _, format := range []Format{JSONL, CSV, TSV} {
+			var file bytes.Buffer
+			w := NewWriter(&file, format)
+			require.NoError(t, errors.Join(w.Write(want), w.Flush()))
+			require.False(t, format != JSONL && formula.Match(file.Bytes()), "%q", &file)
+			r, err := NewReader(&file, Options{})
+			require.NoError(t, err)
+			got, err := r.Read()
+			require.NoError(t, err)
+			got.Line = 0
+			require.Equal(t, want, got)
+		}
+	})
+}

@@ -1,0 +1,189 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"example.com/kvstore"
+	"example.com/kvstore/cmd/kvctl/internal/records"
+)
+
+// maxValueBytes is the most that any node can be set to take.
+const maxValueBytes = 8 << 20
+
+func addLevel(cmd *cobra.Command) *kvstore.Consistency {
+	level := new(kvstore.Consistency)
+	cmd.Flags().Var(levelFlag(level), "level", "how many replicas must answer: one, quorum, all, local-quorum, ... (default the node's)")
+	return level
+}
+
+func addTTL(cmd *cobra.Command, usage string) *time.Duration {
+	ttl := new(time.Duration)
+	cmd.Flags().Var(parsedBy(ttl, "duration", records.ParseTTL), "ttl", usage)
+	return ttl
+}
+
+// addReplaces gives an option that stays nil, which calls ignore, without the flag.
+func addReplaces(cmd *cobra.Command) *kvstore.WriteOption {
+	option := new(kvstore.WriteOption)
+	cmd.Flags().Var(parsedBy(option, "version", func(s string) (kvstore.WriteOption, error) {
+		var v kvstore.Version
+		err := v.UnmarshalText([]byte(s))
+		return kvstore.Replaces(v), err
+	}), "replaces", "supersede only what this version, from 'get -o json', has seen")
+	return option
+}
+
+func ttlOption(ttl time.Duration) kvstore.PutOption {
+	if ttl == 0 {
+		return nil
+	}
+	return kvstore.TTL(ttl)
+}
+
+func getCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "get KEY", Args: takes(1, 1), Short: "Print a key's value",
+		Long: `Print a key's value. A pipe or file gets its exact bytes, without a newline.
+Counters, sets and maps are shown as JSON.`,
+		Example: `  kvctl get greeting
+  kvctl get greeting --level one -o json`,
+	}
+	level := addLevel(cmd)
+	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+		it, err := r.Get(ctx, args[0], *level)
+		if errors.Is(err, kvstore.ErrNotFound) {
+			return fmt.Errorf("%w: %q", err, args[0])
+		} else if err != nil {
+			return err
+		}
+		if n := len(siblingsOf(it)); n > 0 && !out.json {
+			out.notef("the key has %d concurrent values; -o json shows them", n)
+		}
+		if _, isState := stateOf(it); out.json || isState || isTerminal(out.stdout) {
+			return out.result(jsonOf(it), textOf(it))
+		}
+		_, err = out.stdout.Write(it.Value)
+		return err
+	})
+}
+
+func putCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "put KEY [VALUE]", Args: takes(1, 2), Short: "Store a value, from the argument, a file or standard input",
+		Example: `  kvctl put greeting hello
+  kvctl put session/7 --file session.json --ttl 30m
+  kvctl put -- balance -5`,
+	}
+	level, ttl, replaces := addLevel(cmd), addTTL(cmd, "let the value expire after this time"), addReplaces(cmd)
+	file := cmd.Flags().StringP("file", "f", "", "read the value from this `file`")
+	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+		value, err := valueOf(ctx, args[1:], *file)
+		if err != nil {
+			return err
+		}
+		version, err := r.Put(ctx, args[0], value, *level, ttlOption(*ttl), *replaces)
+		if err != nil {
+			return ofWrite(err)
+		}
+		return out.result(object{"version": version}, "")
+	})
+}
+
+func valueOf(ctx context.Context, args []string, file string) ([]byte, error) {
+	if len(args) > 0 {
+		if file != "" {
+			return nil, usagef("give a value or --file, not both")
+		}
+		return []byte(args[0]), nil
+	}
+	in, err := openInput(ctx, file)
+	if err != nil {
+		return nil, err
+	}
+	defer in.Close()
+	value, err := io.ReadAll(io.LimitReader(in, maxValueBytes+1))
+	if len(value) > maxValueBytes {
+		return nil, fmt.Errorf("%w: no node takes more than %d bytes", kvstore.ErrValueTooLarge, maxValueBytes)
+	}
+	return value, err
+}
+
+// openInput opens a file, or standard input for "-" and "". Reading ends with ctx.
+func openInput(ctx context.Context, name string) (_ io.ReadCloser, err error) {
+	file := os.Stdin
+	if name == "" && isTerminal(file) {
+		return nil, usagef("an argument is missing, and nothing is piped to standard input")
+	}
+	if name != "" && name != "-" {
+		if file, err = os.Open(name); err != nil {
+			return nil, usagef("%v", err)
+		}
+	}
+	r, w := io.Pipe()
+	context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
+	go func() { // nobody waits for it: a read of standard input cannot be interrupted
+		defer file.Close()
+		_, err := io.Copy(w, file)
+		w.CloseWithError(err)
+	}()
+	return r, nil
+}
+
+func delCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "del KEY...", Aliases: []string{"delete"}, Args: takes(1, many), Short: "Delete keys, whether or not they have a value",
+		Example: "  kvctl del greeting balance",
+	}
+	level, replaces := addLevel(cmd), addReplaces(cmd)
+	return withCluster(cmd, func(ctx context.Context, r *remote, keys []string) error {
+		if *replaces != nil && len(keys) > 1 {
+			return usagef("a version belongs to one key; give only that with --replaces")
+		}
+		for i, key := range keys {
+			if err := r.Delete(ctx, key, *level, *replaces); err != nil {
+				return fmt.Errorf("after %d of %d keys: %w", i, len(keys), ofWrite(err))
+			}
+		}
+		return out.result(object{"deleted": len(keys)}, "")
+	})
+}
+
+func scanCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "scan [PREFIX]", Args: takes(0, 1), Short: "List keys and values, in no useful order",
+		Example: `  kvctl scan session/
+  kvctl scan --keys-only --limit 2`,
+	}
+	level, f := addLevel(cmd), cmd.Flags()
+	prefix := f.String("prefix", "", "the same as the argument")
+	after := f.String("after", "", "go on behind this `key` of an earlier scan")
+	limit := f.Uint("limit", 0, "stop after so many keys")
+	keysOnly := f.Bool("keys-only", false, "leave the values out")
+	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) (err error) {
+		w, n := bufio.NewWriter(out.stdout), uint(0)
+		defer func() { err = cmp.Or(err, w.Flush()) }()
+		for it, err := range r.Scan(ctx, *level, kvstore.Prefix(cmp.Or(append(args, *prefix)...)), kvstore.Cursor(*after)) {
+			if err != nil {
+				return err
+			}
+			if j := jsonOf(it); *keysOnly {
+				err = out.print(w, records.Object{Key: j.Key}, shown(it.Key))
+			} else {
+				err = out.print(w, j, shown(it.Key)+"\t"+textOf(it))
+			}
+			if n++; err != nil || n == *limit {
+				return err
+			}
+		}
+		return nil
+	})
+}

@@ -1,0 +1,82 @@
+// Kvctl runs a kvstore node, and works with the keys and members of a cluster.
+// docs/kvctl.md is its manual.
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	out, parsed := &output{stdout: os.Stdout, stderr: os.Stderr}, false
+	root := rootCommand(out)
+	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		err := cmd.ValidateFlagGroups()
+		parsed = err == nil
+		return err
+	}
+	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil {
+		return
+	}
+	if !parsed {
+		err = usagef("%v\nSee '%s --help'.", err, cmd.CommandPath())
+	}
+	code := exitCode(err)
+	if ctx.Err() != nil {
+		code = exitInterrupted
+	}
+	out.fail(err, code)
+	os.Exit(code)
+}
+
+func rootCommand(out *output) *cobra.Command {
+	root := &cobra.Command{
+		Use:   "kvctl",
+		Short: "Run a kvstore node, and work with the keys and members of a cluster",
+		Example: `  kvctl serve --dir data
+  kvctl put greeting hello
+  kvctl get greeting`,
+		SilenceErrors: true, SilenceUsage: true,
+	}
+	root.PersistentFlags().VarP(parsedBy(&out.json, "table|json", parseOutput), "output", "o", "the form of results (default table)")
+	cobra.EnableCommandSorting = false
+	group := func(title string, commands ...func(*output) *cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, command := range commands {
+			cmd := command(out)
+			cmd.GroupID = title
+			root.AddCommand(cmd)
+			completeChoices(cmd)
+		}
+	}
+	group("A node", serveCommand, checkpointCommand, restoreCommand, checkCommand)
+	group("Keys", getCommand, putCommand, delCommand, scanCommand, importCommand, exportCommand)
+	group("The cluster", statusCommand, ringCommand, explainCommand, repairCommand, benchCommand)
+	group("Members", planCommand, changeCommand, abortCommand, leaveCommand, removeCommand, recoverCommand)
+	root.InitDefaultCompletionCmd()
+	completion, _, _ := root.Find([]string{"completion"})
+	completion.Example = "  kvctl completion bash"
+	return root
+}
+
+// many is the most arguments of a command that takes any number.
+const many = 1 << 30
+
+// takes checks the number of arguments, and shows what they are if it is wrong.
+func takes(least, most int) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) < least || len(args) > most {
+			return fmt.Errorf("wrong number of arguments; use %s", strings.TrimSuffix(cmd.UseLine(), " [flags]"))
+		}
+		return nil
+	}
+}

@@ -1,0 +1,175 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"example.com/kvstore"
+	"example.com/kvstore/ring"
+)
+
+// changeFlags describe a change, for plan and for change.
+type changeFlags struct {
+	add, remove             []string
+	weights, zones, centres map[string]string
+	replicas                int
+}
+
+func addChange(cmd *cobra.Command) *changeFlags {
+	c, f := new(changeFlags), cmd.Flags()
+	f.StringSliceVar(&c.add, "add", nil, "the `ids` of nodes that join; start them once the change has begun")
+	f.StringSliceVar(&c.remove, "remove", nil, "the `ids` of members that go for good")
+	f.StringToStringVar(&c.weights, "weight", nil, "`id=weight` of a member or an added node; 0 makes a member a proxy")
+	f.StringToStringVar(&c.zones, "zone", nil, "`id=zone` of a member or an added node")
+	f.StringToStringVar(&c.centres, "data-center", nil, "`id=name` of an added node")
+	f.IntVar(&c.replicas, "replicas", 0, "the new number of replicas of a key")
+	return c
+}
+
+// change gives added nodes without a --weight the weight given here. It uses the flags up.
+func (f *changeFlags) change(weight float64) (c kvstore.Change, err error) {
+	c = kvstore.Change{Remove: f.remove, Zones: f.zones, N: f.replicas, Weights: map[string]float64{}}
+	for id, text := range f.weights {
+		if c.Weights[id], err = strconv.ParseFloat(text, 64); err != nil {
+			return c, usagef("the --weight of %q is %q; use a number such as 1.5", id, text)
+		}
+	}
+	for _, id := range f.add {
+		n := ring.Node{ID: id, Zone: f.zones[id], DataCenter: f.centres[id], Weight: weight}
+		if w, ok := c.Weights[id]; ok {
+			n.Weight = w
+		}
+		c.Add = append(c.Add, n)
+		delete(c.Weights, id)
+		delete(c.Zones, id)
+		delete(f.centres, id)
+	}
+	if len(f.centres) > 0 {
+		return c, usagef("--data-center is for nodes in --add; that of a member cannot change")
+	}
+	return c, nil
+}
+
+func planCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "plan", Args: takes(0, 0), Short: "Show what a change would move and endanger, without making it",
+		Example: "  kvctl plan --add n4 --remove n1",
+	}
+	flags := addChange(cmd)
+	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+		c, err := flags.change(1)
+		if err != nil {
+			return err
+		}
+		p, err := r.Plan(ctx, c)
+		if err != nil {
+			return err
+		}
+		var members []object
+		for _, m := range p.Members {
+			members = append(members, object{"id": m.ID, "before": m.Before, "after": m.After, "dead": m.Dead})
+		}
+		return out.result(object{"epoch": p.Epoch, "moves": len(p.Moves), "bytes": p.Bytes, "seconds": p.Duration.Seconds(), "members": members, "at_risk": list(p.AtRisk)}, p.String())
+	})
+}
+
+func changeCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "change", Args: takes(0, 0), Short: "Add, remove or reweigh members, and wait until the data has moved",
+		Long: `Add, remove or reweigh members, and wait until the data has moved.
+
+Without flags it follows the changes under way. A node needs no --add to join:
+that is for joining and removing in one move.`,
+		Example: `  kvctl change --weight n2=2 --zone n2=west
+  kvctl change`,
+	}
+	flags := addChange(cmd)
+	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+		c, err := flags.change(0) // the node's own
+		if err != nil {
+			return err
+		}
+		for p, err := range r.Change(ctx, c) {
+			if err != nil {
+				return ofChange(err)
+			}
+			out.progress("%v", p)
+		}
+		return out.result(object{"done": true}, "done")
+	})
+}
+
+// ofChange says of a change that was not followed to its end that it may go on.
+func ofChange(err error) error {
+	if kvstore.OutcomeOf(err) == kvstore.Unknown && !errors.Is(err, kvstore.ErrAborted) {
+		return exitf(exitUnknown, "%v; the change may go on: 'kvctl change' follows it, 'kvctl abort' stops it", err)
+	}
+	return err
+}
+
+func abortCommand(out *output) *cobra.Command {
+	return withCluster(&cobra.Command{
+		Use: "abort", Args: takes(0, 0), Short: "Give up the changes whose data has not moved yet",
+		Example: "  kvctl abort",
+	}, func(ctx context.Context, r *remote, _ []string) error {
+		if err := r.AbortChange(ctx); err != nil {
+			return err
+		}
+		return out.result(object{"done": true}, "no change is under way now")
+	})
+}
+
+func leaveCommand(out *output) *cobra.Command {
+	return withCluster(&cobra.Command{
+		Use: "leave NODE", Args: takes(1, 1), Short: "Have a running member hand its data over and go for good",
+		Example: "  kvctl leave n4",
+	}, func(ctx context.Context, r *remote, args []string) error {
+		if args[0] == "" { // which would be whichever node answered
+			return usagef("the node's id is empty; 'kvctl status' lists the members")
+		}
+		if err := r.Node(args[0]).Leave(ctx); err != nil {
+			return ofChange(err)
+		}
+		return out.result(object{"left": args[0]}, args[0]+" has left; stop it and delete its directory")
+	})
+}
+
+func removeCommand(out *output) *cobra.Command {
+	return withCluster(&cobra.Command{
+		Use: "remove NODE", Args: takes(1, 1), Short: "Take a dead member out for good; what only it had is lost",
+		Example: "  kvctl remove n3",
+	}, func(ctx context.Context, r *remote, args []string) error {
+		if err := r.Remove(ctx, args[0]); err != nil {
+			return ofChange(err)
+		}
+		return out.result(object{"removed": args[0]}, args[0]+" is removed")
+	})
+}
+
+func recoverCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "recover GONE...", Args: takes(1, many), Short: "Go on without a majority that is gone for good, losing data",
+		Long: `Make the surviving members the cluster when a majority is gone for good.
+
+Start all survivors, which need not become ready, and name all members that are
+gone. Acknowledged writes may be lost, and deleted keys may be back. To recover
+offline, or with backups of the lost members, use 'kvctl restore' instead.`,
+		Example: "  kvctl recover n2 --accept-data-loss",
+	}
+	accepted := cmd.Flags().Bool("accept-data-loss", false, "confirm that the members are gone, not merely cut off")
+	return withCluster(cmd, func(ctx context.Context, r *remote, gone []string) error {
+		if !*accepted {
+			return usagef("what only %s had will be lost; if that is so, add --accept-data-loss", strings.Join(gone, " and "))
+		}
+		loss, err := r.Node("").ForceRecoverWithDataLoss(ctx, gone...)
+		if err != nil {
+			return err
+		}
+		return out.result(object{"partitions": loss.Partitions, "unsure": list(loss.Unsure), "gone": list(loss.Gone)}, fmt.Sprint(loss))
+	})
+}

@@ -1,0 +1,122 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+	"unicode"
+	"unicode/utf8"
+)
+
+// An output takes results, for stdout, and everything else, for stderr.
+type output struct {
+	stdout, stderr io.Writer
+	json           bool
+	progressed     time.Time
+}
+
+// An object is a result in JSON.
+type object = map[string]any
+
+func parseOutput(s string) (isJSON bool, err error) {
+	if s != "table" && s != "json" {
+		return false, errors.New("use table or json; a file is named as an argument")
+	}
+	return s == "json", nil
+}
+
+// result prints data for programs, or text for people.
+func (o *output) result(data any, text string) error { return o.print(o.stdout, data, text) }
+
+// aside is result for what accompanies one.
+func (o *output) aside(data any, text string) { o.print(o.stderr, data, text) }
+
+func (o *output) notef(format string, a ...any) {
+	text := fmt.Sprintf(format, a...)
+	o.aside(object{"note": text}, text)
+}
+
+// progress prints a note about once a second, and none in the first.
+func (o *output) progress(format string, a ...any) {
+	if time.Since(o.progressed) < time.Second {
+		return
+	}
+	if !o.progressed.IsZero() {
+		o.notef(format, a...)
+	}
+	o.progressed = time.Now()
+}
+
+func (o *output) fail(err error, code int) {
+	text := inFlagWords(strings.TrimPrefix(err.Error(), "kvstore: "))
+	o.aside(object{"error": text, "code": code}, "kvctl: "+text)
+}
+
+func (o *output) print(w io.Writer, data any, text string) (err error) {
+	if o.json {
+		e := json.NewEncoder(w)
+		e.SetEscapeHTML(false)
+		return e.Encode(data)
+	}
+	if text != "" {
+		_, err = fmt.Fprintln(w, strings.Map(harmless, strings.TrimSuffix(text, "\n")))
+	}
+	return err
+}
+
+// harmless replaces what could steer a terminal.
+func harmless(r rune) rune {
+	if unicode.IsControl(r) && r != '\n' && r != '\t' {
+		return utf8.RuneError
+	}
+	return r
+}
+
+// shown is a key or value as one unambiguous cell: itself if it is plain, else quoted.
+func shown(s string) string {
+	if s == "" || s[0] == '"' || strings.TrimSpace(s) != s || !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return strconv.Quote(s)
+	}
+	return s
+}
+
+// table aligns rows whose cells are separated by tabs.
+func table(rows []string) string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	io.WriteString(w, strings.Join(rows, "\n"))
+	w.Flush()
+	return b.String()
+}
+
+// list makes an empty slice [] in JSON, not null.
+func list[T any](s []T) []T { return append([]T{}, s...) }
+
+func isTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := f.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
+
+func (o *output) logger(level slog.Level) *slog.Logger {
+	options := &slog.HandlerOptions{Level: level, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if _, isError := a.Value.Any().(error); isError || a.Key == slog.MessageKey {
+			return slog.String(a.Key, inFlagWords(a.Value.String()))
+		}
+		return a
+	}}
+	if o.json {
+		return slog.New(slog.NewJSONHandler(o.stderr, options))
+	}
+	return slog.New(slog.NewTextHandler(o.stderr, options))
+}

@@ -1,0 +1,201 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"example.com/kvstore/client"
+)
+
+// A remote is the cluster that a command works with.
+type remote struct {
+	*client.Client
+	addrs   []string
+	options client.Options
+}
+
+// withCluster gives cmd the flags of a connection, and has it call run with one.
+func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
+	var (
+		r          remote
+		files      tlsFiles
+		adminToken string
+	)
+	f := pflag.NewFlagSet("connection", pflag.ContinueOnError)
+	f.Var(listFlag(&r.addrs), "addr", "the --listen or --http address of one or more nodes (default $KVSTORE_ADDR or "+usualListen+")")
+	f.DurationVar(&r.options.Timeout, "timeout", 10*time.Second, "the longest time for connecting, and for one request")
+	secretFlags(f, &r.options.Token, "token", "the `secret` of clients (default $KVSTORE_TOKEN)")
+	secretFlags(f, &adminToken, "admin-token", "the `secret` of administrators, used in place of --token")
+	files.addFlags(f)
+	cmd.Flags().SortFlags, f.SortFlags = false, false
+	cmd.Flags().AddFlagSet(f)
+	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		given := cmp.Or(adminToken, r.options.Token)
+		if err := fromEnvironment(f); err != nil {
+			return err
+		}
+		if r.options.Token = cmp.Or(given, adminToken, r.options.Token); !f.Changed("addr") {
+			r.addrs = []string{usualListen}
+		}
+		if len(r.addrs) == 0 || r.options.Timeout <= 0 {
+			return usagef("--addr must not be empty, and --timeout must be above 0")
+		}
+		if r.options.TLS, err = files.read(); err != nil {
+			return err
+		}
+		if err := r.connect(cmd.Context()); err != nil {
+			return err
+		}
+		defer r.Close()
+		return run(cmd.Context(), &r, args)
+	}
+	return cmd
+}
+
+// askAfter is how long a node gets to answer before its port is suspected to be another one.
+const askAfter = 250 * time.Millisecond
+
+// connect dials the addresses. If that does not succeed at once, it also asks each whether it is
+// an HTTP or Redis port.
+func (r *remote) connect(ctx context.Context) error {
+	if err := r.cleanAddresses(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
+	defer cancel()
+	dialing, stopDialing := context.WithCancel(ctx)
+	defer stopDialing()
+	ports := make(chan port, len(r.addrs)) // one for each address; never closed
+	ask := func() {
+		for _, addr := range r.addrs {
+			go func() {
+				p := r.identify(ctx, addr)
+				if ports <- p; p.Listen != "" || p.wrong != nil && len(r.addrs) == 1 {
+					stopDialing()
+				}
+			}()
+		}
+	}
+	timer := time.AfterFunc(askAfter, ask)
+	var err error
+	r.Client, err = client.Dial(dialing, r.addrs, &r.options)
+	if unasked := timer.Stop(); err == nil || errors.Is(err, client.ErrDenied) {
+		return err
+	} else if unasked {
+		ask()
+	}
+	err = fmt.Errorf("%w\nsee that 'kvctl serve' runs, and give the address that it prints as --addr", err)
+	for range r.addrs {
+		p := <-ports
+		if p.Listen != "" {
+			return r.follow(ctx, p)
+		}
+		err = cmp.Or(p.wrong, err)
+	}
+	return err
+}
+
+// cleanAddresses makes host:port of URLs.
+func (r *remote) cleanAddresses() error {
+	for i, addr := range r.addrs {
+		if strings.Contains(addr, "@") {
+			return usagef("--addr takes no credentials; use --token")
+		}
+		switch scheme, rest, _ := strings.Cut(addr, "://"); scheme {
+		case "dns", "srv":
+			continue
+		case "redis", "rediss":
+			return redisPortError(addr)
+		case "https":
+			r.options.TLS = cmp.Or(r.options.TLS, &tls.Config{})
+			fallthrough
+		case "http":
+			addr, _, _ = strings.Cut(rest, "/")
+		}
+		if strings.HasPrefix(addr, ":") {
+			addr = "127.0.0.1" + addr
+		}
+		if r.addrs[i] = addr; !isAddress(addr) {
+			return usagef("--addr has %q; use host:port", addr)
+		}
+	}
+	return nil
+}
+
+// A port is what answers at an address. The exported fields are what serve tells at nodePath.
+type port struct {
+	NodeID string `json:"node_id"`
+	Listen string `json:"listen"`
+
+	addr  string
+	wrong error // why it is of no use, if that is certain
+}
+
+const nodePath = "/node"
+
+// identify sends a request without credentials, which a Redis port refuses as a bad command.
+func (r *remote) identify(ctx context.Context, addr string) port {
+	p := port{addr: addr}
+	dial := new(net.Dialer).DialContext
+	if r.options.TLS != nil {
+		dial = (&tls.Dialer{Config: r.options.TLS}).DialContext
+	}
+	conn, err := dial(ctx, "tcp", addr)
+	if err != nil {
+		return p
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	io.WriteString(conn, "GET "+nodePath+" HTTP/1.0\r\n\r\n")
+	in := bufio.NewReader(io.LimitReader(conn, 64<<10))
+	if first, _ := in.Peek(1); string(first) == "-" {
+		p.wrong = redisPortError(addr)
+	} else if answer, err := http.ReadResponse(in, nil); err == nil {
+		if json.NewDecoder(answer.Body).Decode(&p); p.Listen == "" {
+			p.wrong = usagef("%s speaks HTTP but names no node (%s); give a node's --listen address, and --tls-ca if it has TLS", addr, answer.Status)
+		}
+	}
+	return p
+}
+
+// follow dials the node behind an HTTP port. Seen from another machine or through a tunnel, the
+// address that it tells may be that of a different cluster.
+func (r *remote) follow(ctx context.Context, p port) (err error) {
+	elsewhere := usagef("the node behind %s listens at %s, which does not lead to it from here; give an --addr that reaches its --listen port", p.addr, p.Listen)
+	if isLoopback(p.Listen) && !isLoopback(p.addr) {
+		return elsewhere
+	}
+	if r.Client, err = client.Dial(ctx, []string{p.Listen}, &r.options); err != nil {
+		return err
+	}
+	if s, err := r.Node("").Status(ctx); err != nil || s.NodeID != p.NodeID {
+		r.Close()
+		return cmp.Or(err, elsewhere)
+	}
+	return nil
+}
+
+func redisPortError(addr string) error {
+	return usagef("%s is a Redis port; give the node's --listen or --http address as --addr", addr)
+}
+
+// one gives the node that a command is about: the named one, or else that at the only address.
+func (r *remote) one(id string) (client.Node, error) {
+	if id == "" && (len(r.addrs) > 1 || !isAddress(r.addrs[0])) {
+		return client.Node{}, usagef("--addr stands for several nodes; name one with --node")
+	}
+	return r.Node(id), nil
+}

@@ -1,0 +1,147 @@
+package main
+
+import (
+	"bufio"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/rogpeppe/go-internal/testscript"
+	"github.com/stretchr/testify/require"
+)
+
+const patience = time.Minute
+
+func TestMain(m *testing.M) { testscript.Main(m, map[string]func(){"kvctl": main}) }
+
+func TestScripts(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("the scripts send signals")
+	}
+	testscript.Run(t, testscript.Params{
+		Dir: "testdata",
+		Setup: func(e *testscript.Env) error {
+			e.Values["nodes"] = map[string]*exec.Cmd{}
+			e.Vars = append(e.Vars, "KVSTORE_ADDR=none", // never the default address, where a real node may run
+				"KVSTORE_TIMEOUT=1m", "KVSTORE_PARTITIONS=16", "KVSTORE_MEMORY_BYTES=32MiB", "GORACE=atexit_sleep_ms=0")
+			return nil
+		},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"start": start, "term": term, "exits": exits, "await": await, "ports": ports, "send": send, "certificate": certificate,
+		},
+	})
+}
+
+func TestScriptsRunEveryExample(t *testing.T) {
+	names, _ := filepath.Glob("testdata/*.txtar")
+	var scripts []byte
+	for _, name := range names {
+		text, err := os.ReadFile(name)
+		require.NoError(t, err)
+		scripts = append(scripts, text...)
+	}
+	root := rootCommand(&output{})
+	for _, cmd := range append(root.Commands(), root) {
+		require.NotEmpty(t, cmd.Example, cmd.Name())
+		for line := range strings.Lines(cmd.Example) {
+			line = strings.ReplaceAll(strings.TrimSpace(line), "127.0.0.1:700", "$PORT")
+			require.True(t, regexp.MustCompile(`(?m)^(start \w+ )?`+regexp.QuoteMeta(line)+`$`).Match(scripts), line)
+		}
+	}
+}
+
+// start NAME kvctl serve ... runs a node, with its log in NAME.log, and sets $NAME_listen and so on
+// to what it prints.
+func start(ts *testscript.TestScript, _ bool, args []string) {
+	name, cmd := args[0], exec.Command(args[1], args[2:]...)
+	log, err := os.Create(ts.MkAbs(name + ".log"))
+	ts.Check(err)
+	defer log.Close()
+	ts.Check(ts.Exec("env"))
+	cmd.Dir, cmd.Env, cmd.Stderr = ts.MkAbs("."), strings.Split(strings.TrimSpace(ts.ReadFile("stdout")), "\n"), log
+	stdout, err := cmd.StdoutPipe()
+	ts.Check(errors.Join(err, cmd.Start()))
+	ts.Value("nodes").(map[string]*exec.Cmd)[name] = cmd
+	ts.Defer(func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	})
+	for lines := bufio.NewScanner(stdout); lines.Scan(); {
+		words := strings.Fields(lines.Text())
+		if ts.Setenv(name+"_"+words[0], words[1]); words[0] == "redis" {
+			return
+		}
+	}
+	ts.Fatalf("the node has ended: %s", ts.ReadFile(name+".log"))
+}
+
+// term NAME wants a node to end well on SIGTERM.
+func term(ts *testscript.TestScript, _ bool, args []string) {
+	cmd := ts.Value("nodes").(map[string]*exec.Cmd)[args[0]]
+	ts.Check(errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()))
+}
+
+// exits CODE COMMAND... wants a command to fail with this code.
+func exits(ts *testscript.TestScript, _ bool, args []string) {
+	err := ts.Exec(args[1], args[2:]...)
+	if e, ok := errors.AsType[*exec.ExitError](err); !ok || strconv.Itoa(e.ExitCode()) != args[0] {
+		ts.Fatalf("got %v", err)
+	}
+}
+
+// await COMMAND... repeats a command until it succeeds.
+func await(ts *testscript.TestScript, _ bool, args []string) {
+	for began, tick := time.Now(), time.Tick(100*time.Millisecond); ts.Exec(args[0], args[1:]...) != nil; <-tick {
+		if time.Since(began) > patience {
+			ts.Fatalf("it never succeeded")
+		}
+	}
+}
+
+// ports NAME... sets variables to addresses that are free.
+func ports(ts *testscript.TestScript, _ bool, names []string) {
+	for _, name := range names {
+		l, err := net.Listen("tcp", anyPort)
+		ts.Check(err)
+		defer l.Close()
+		ts.Setenv(name, l.Addr().String())
+	}
+}
+
+// send ADDR LINE... prints the answer to some lines, up to the end of the connection.
+func send(ts *testscript.TestScript, _ bool, args []string) {
+	conn, err := net.Dial("tcp", args[0])
+	ts.Check(err)
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(patience))
+	fmt.Fprint(conn, strings.Join(args[1:], "\r\n")+"\r\n")
+	io.Copy(ts.Stdout(), conn)
+}
+
+// certificate NAME writes NAME.crt, which is its own authority, and NAME.key.
+func certificate(ts *testscript.TestScript, _ bool, args []string) {
+	public, private, _ := ed25519.GenerateKey(nil)
+	c := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{{127, 0, 0, 1}}}
+	c.Subject.CommonName = args[0]
+	cert, err := x509.CreateCertificate(rand.Reader, c, c, public, private)
+	ts.Check(err)
+	key, err := x509.MarshalPKCS8PrivateKey(private)
+	ts.Check(err)
+	ts.Check(os.WriteFile(ts.MkAbs(args[0]+".crt"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600))
+	ts.Check(os.WriteFile(ts.MkAbs(args[0]+".key"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), 0o600))
+}

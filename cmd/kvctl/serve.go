@@ -1,0 +1,189 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"example.com/kvstore"
+	"example.com/kvstore/admin"
+	"example.com/kvstore/contrib/resp"
+	"example.com/kvstore/gateway"
+)
+
+const (
+	readyPoll    = 2 * time.Second // how often a node that waits looks at the reason
+	shutdownTime = 5 * time.Second // for HTTP requests that are running
+)
+
+func serveCommand(out *output) *cobra.Command {
+	var c config
+	flags := c.flags()
+	cmd := &cobra.Command{
+		Use: "serve --dir DIR", Args: takes(0, 0), Short: "Run a node, with HTTP and the Redis protocol",
+		Long: `Run a node, with HTTP and the Redis protocol, until SIGTERM or Ctrl-C.
+
+A node without --seeds is a cluster, which others join by naming it. Nodes that
+are all given the same --seeds, themselves included, form one together.
+
+A flag such as --node-id may also be the variable KVSTORE_NODE_ID, or node-id in
+the --config file. Flags override variables, and those the file.`,
+		Example: `  kvctl serve --dir data
+  kvctl serve --dir data1 --node-id n1 --seeds 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
+  kvctl serve --config node.yaml`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := c.load(flags); err != nil {
+				return err
+			}
+			c.node.Logger = out.logger(c.logLevel)
+			s := server{config: &c, addrs: object{}}
+			return errors.Join(s.run(cmd.Context(), out), s.close())
+		},
+	}
+	cmd.Flags().SortFlags = false
+	cmd.Flags().AddFlagSet(flags)
+	return cmd
+}
+
+// A server is a node with its gateways. Parts that are not open are nil.
+type server struct {
+	config *config
+	db     *kvstore.DB
+	http   *gateway.Server
+	redis  *resp.Server
+	id     string
+	listen string
+	addrs  object // what is printed, by the names of the flags
+}
+
+func (s *server) run(ctx context.Context, out *output) error {
+	c := s.config
+	if err := firstFree("listen", listenChoices(&c.node), s.openNode); err != nil {
+		return err
+	}
+	if len(c.node.Seeds) == 0 { // it is ready in a moment; spare its first callers an error
+		s.ready(ctx)
+	}
+	openHTTP := func(addr string) error { return s.openHTTP(ctx, addr) }
+	if err := firstFree("http", gatewayChoices(c.http, usualHTTP, s.listen), openHTTP); err != nil {
+		return err
+	}
+	if err := firstFree("redis", gatewayChoices(c.redis, usualRedis, s.listen), s.openRedis); err != nil {
+		return err
+	}
+	var rows []string
+	for _, name := range []string{"node", "listen", "http", "redis"} {
+		rows = append(rows, fmt.Sprint(name, "\t", cmp.Or[any](s.addrs[name], off)))
+	}
+	out.result(s.addrs, table(rows)) // the node serves even if nobody can read this
+	if err := s.awaitReady(ctx); err != nil {
+		return err
+	}
+	<-ctx.Done()
+	c.node.Logger.Info("stopping")
+	time.Sleep(c.drain)
+	return nil
+}
+
+// firstFree opens a port at the first address that is not taken.
+func firstFree(flag string, addrs []string, open func(addr string) error) (err error) {
+	for _, addr := range addrs {
+		if err = open(addr); !errors.Is(err, kvstore.ErrListen) {
+			return err
+		}
+	}
+	return fmt.Errorf("--%s: %w", flag, err)
+}
+
+func (s *server) openNode(addr string) (err error) {
+	o := s.config.node
+	if o.Listen = addr; !s.config.expectGiven {
+		o.Expect = expected(&o)
+	}
+	if s.db, err = kvstore.Open(s.config.dir, &o); err != nil {
+		return err
+	}
+	status, err := s.db.Status(context.Background())
+	s.id, s.listen = status.NodeID, s.db.Addr()
+	s.addrs["node"], s.addrs["listen"] = s.id, s.listen
+	return err
+}
+
+func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
+	if addr == off {
+		return nil
+	}
+	c, mux := s.config, http.NewServeMux()
+	mux.Handle("/", admin.Handler(s.db, &admin.Options{Token: c.gatewayToken(), Draining: func() bool { return ctx.Err() != nil }}))
+	// This is open to all, so that kvctl need not send its token to a port that it does not know.
+	mux.HandleFunc("GET "+nodePath, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		json.NewEncoder(w).Encode(port{NodeID: s.id, Listen: s.listen})
+	})
+	s.http, err = gateway.Listen(addr, s.db, &gateway.Options{Token: c.gatewayToken(), TLS: c.gatewayTLS(), MaxConnections: c.maxConnections, Logger: c.node.Logger, Next: mux})
+	if err == nil {
+		s.addrs["http"] = s.http.Addr()
+	}
+	return err
+}
+
+func (s *server) openRedis(addr string) (err error) {
+	if addr == off {
+		return nil
+	}
+	c := s.config
+	s.redis, err = resp.Listen(addr, s.db, &resp.Options{Password: c.gatewayToken(), TLS: c.gatewayTLS(), MaxConnections: c.maxConnections, Advertise: c.redisAdvertise})
+	if err == nil {
+		s.addrs["redis"] = s.redis.Addr()
+	}
+	return err
+}
+
+// awaitReady logs what the node waits for. It fails if the cluster will never take it.
+func (s *server) awaitReady(ctx context.Context) error {
+	for log, last := s.config.node.Logger, ""; ; {
+		switch err := s.ready(ctx); {
+		case ctx.Err() != nil:
+			return nil
+		case err == nil:
+			log.Info("ready", "try", "kvctl status --addr "+s.listen)
+			return nil
+		case !errors.Is(err, context.DeadlineExceeded):
+			if !kvstore.Retryable(err) || !pause(ctx, readyPoll) {
+				return err
+			}
+		case err.Error() != last:
+			last = err.Error()
+			log.Warn(strings.TrimSuffix(last, ": "+context.DeadlineExceeded.Error()))
+		}
+	}
+}
+
+func (s *server) ready(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, readyPoll)
+	defer cancel()
+	return s.db.Ready(ctx)
+}
+
+func (s *server) close() (err error) {
+	if s.http != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), shutdownTime)
+		defer cancel()
+		s.http.Shutdown(ctx) // a caller that is too slow is no failure of the node
+		err = s.http.Close()
+	}
+	if s.redis != nil {
+		err = errors.Join(err, s.redis.Close())
+	}
+	if s.db != nil {
+		err = errors.Join(err, s.db.Close())
+	}
+	return err
+}

@@ -1,0 +1,117 @@
+package main
+
+import (
+	"os"
+	"regexp"
+	"strings"
+
+	"github.com/spf13/pflag"
+	"go.yaml.in/yaml/v3"
+)
+
+// This file fills in the flags that the command line left out.
+
+// fromEnvironment sets --node-id from KVSTORE_NODE_ID, and so on.
+func fromEnvironment(flags *pflag.FlagSet) (err error) {
+	flags.VisitAll(func(f *pflag.Flag) {
+		name := "KVSTORE_" + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
+		if value := os.Getenv(name); value != "" && err == nil {
+			if err = fillIn(flags, f, value); err != nil {
+				err = usagef("%s: %v", name, err)
+			}
+		}
+	})
+	return err
+}
+
+// fromFile reads YAML or JSON whose keys are the names of flags.
+func fromFile(flags *pflag.FlagSet, file string) error {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return usagef("--config: %v", err)
+	}
+	var doc yaml.Node
+	if err = yaml.Unmarshal(text, &doc); err == nil && len(doc.Content) == 0 {
+		return nil
+	}
+	if err != nil || doc.Content[0].Kind != yaml.MappingNode {
+		line := ""
+		if err != nil { // the rest of its text may quote a secret
+			line = regexp.MustCompile(` line \d+:`).FindString(err.Error())
+		}
+		return usagef(`%s:%s use YAML or JSON, with lines such as "dir: data" and unusual values in quotes`, file, line)
+	}
+	seen := map[*pflag.Flag]bool{}
+	for pairs := doc.Content[0].Content; len(pairs) > 0; pairs = pairs[2:] {
+		key, f := pairs[0], lookUp(flags, pairs[0].Value)
+		switch value, ok := flagText(pairs[1]); {
+		case f == nil || f.Name == "config":
+			err = usagef("no such setting; the names are those of 'kvctl serve --help'")
+		case seen[f]:
+			err = usagef("it is given twice")
+		case !ok:
+			err = usagef("give a value or a list; one that begins with a sign needs quotes")
+		default:
+			err = fillIn(flags, f, value)
+		}
+		if seen[f] = true; err != nil {
+			return usagef("%s: line %d: %s: %v", file, key.Line, key.Value, err)
+		}
+	}
+	return nil
+}
+
+// flagText gives a value as it would stand on the command line. Nothing at all is refused: that
+// is what YAML makes of a secret that begins with # or !.
+func flagText(n *yaml.Node) (string, bool) {
+	if n.Kind == yaml.AliasNode {
+		n = n.Alias
+	}
+	if n.Kind == yaml.ScalarNode {
+		return n.Value, n.Tag != "!!null" && n.Style&yaml.TaggedStyle == 0
+	}
+	var all []string
+	err := n.Decode(&all)
+	return strings.Join(all, ","), err == nil
+}
+
+// fillIn sets a flag unless it is set. A secret and its file count as one.
+func fillIn(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
+	if name := strings.TrimSuffix(f.Name, "-file"); flags.Changed(name) || flags.Changed(name+"-file") {
+		return nil
+	}
+	f.Changed = true
+	return f.Value.Set(value)
+}
+
+// otherNames are the library's options whose flags have another name.
+var otherNames = map[string]string{"n": "replicas", "clienttoken": "token", "clientcas": "clientca", "tls": "tlscert"}
+
+// lookUp finds a flag by any spelling of its name, or by that of its option.
+func lookUp(flags *pflag.FlagSet, name string) (found *pflag.Flag) {
+	name = fold(name)
+	flags.VisitAll(func(f *pflag.Flag) {
+		if n := fold(f.Name); n == name || n == otherNames[name] {
+			found = f
+		}
+	})
+	return found
+}
+
+// optionWord matches what may be the name of an option. Quotations and paths are matched whole,
+// so that they stay as they are.
+var optionWord = regexp.MustCompile(`"(\\.|[^"\\])*"|\S*[/\\]\S*|\b(client\.|Restore)?Options\.\w+|\b([A-Z][a-z]+[A-Z]\w+|Listen|Advertise|Seeds|Expect|Bootstrap|Partitions|Weight|Proxy)\b`)
+
+// inFlagWords turns the library's advice about options into advice about flags.
+func inFlagWords(text string) string {
+	flags := new(config).flags()
+	flags.Bool("allow-partial", false, "") // of restore
+	text = strings.NewReplacer("DB.ForceRecoverWithDataLoss", "'kvctl recover'", "ForceRecoverWithDataLoss", "'kvctl recover'",
+		"DB.Change", "'kvctl change'", "DB.Remove", "'kvctl remove'", "DB.AbortChange", "'kvctl abort'").Replace(text)
+	return optionWord.ReplaceAllStringFunc(text, func(word string) string {
+		if f := lookUp(flags, word[strings.LastIndex(word, ".")+1:]); f != nil && !strings.ContainsAny(word, `/\`) {
+			return "--" + f.Name
+		}
+		return word
+	})
+}

@@ -1,0 +1,116 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/cmd/kvctl/internal/records"
+)
+
+func quiet() *output { return &output{stdout: io.Discard, stderr: io.Discard} }
+
+func inMemory(t *testing.T, conflicts kvstore.Resolver) *kvstore.DB {
+	db, err := kvstore.Open("", &kvstore.Options{Conflicts: conflicts, Partitions: 16})
+	require.NoError(t, err)
+	t.Cleanup(func() { db.Close() })
+	return db
+}
+
+func TestExportThenImport(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, from := t.Context(), inMemory(t, kvstore.KeepSiblings)
+		var b kvstore.Batch
+		b.Put("\xff\x00", []byte("=\r\n\xfe"), kvstore.TTL(time.Hour))
+		b.Put("empty", nil)
+		b.Put("siblings", []byte("older"))
+		b.Put("siblings", []byte("newer"))
+		require.NoError(t, errors.Join(from.Apply(ctx, &b), from.Counter("counter").Add(ctx, 5),
+			from.Set("set").Add(ctx, "\xff"), from.Map("map").Register("r").Put(ctx, []byte("v"))))
+
+		for name, conflicts := range map[string]kvstore.Resolver{"a.jsonl": kvstore.KeepSiblings, "a.csv": kvstore.LastWriterWins} {
+			file, to := filepath.Join(t.TempDir(), name), inMemory(t, conflicts)
+			e := exporter{out: quiet(), format: records.FormatOf(file), items: from.Scan(ctx)}
+			require.NoError(t, replaceFile(file, e.writeCompressed))
+			im := importer{kv: to, out: quiet()}
+			require.NoError(t, im.read(ctx, file, records.Options{}, im.store))
+			require.Equal(t, 7, im.imported)
+			for want := range from.Scan(ctx) {
+				got, err := to.Get(ctx, want.Key)
+				require.NoError(t, err)
+				require.Equal(t, want.Value, got.Value)
+				require.WithinDuration(t, want.Expires, got.Expires, time.Second)
+				if name == "a.jsonl" {
+					require.Len(t, got.Siblings(), len(want.Siblings()))
+				}
+			}
+
+			// A second import counts nothing twice, and what was imported can be changed.
+			require.NoError(t, im.read(ctx, file, records.Options{}, im.store))
+			require.NoError(t, errors.Join(to.Counter("counter").Add(ctx, 1), to.Set("set").Remove(ctx, "\xff")))
+			for key, want := range map[string]string{"counter": "6", "set": "[]", "map": `{"register:r":["v"]}`} {
+				it, _ := to.Get(ctx, key)
+				require.Equal(t, want, textOf(it))
+			}
+		}
+	})
+}
+
+func TestFailedExportDoesNotLookWhole(t *testing.T) {
+	for _, format := range []records.Format{records.JSONL, records.CSV} {
+		e := exporter{out: quiet(), format: format, items: func(yield func(kvstore.Item, error) bool) {
+			_ = yield(kvstore.NewItem("a", nil), nil) && yield(kvstore.Item{}, kvstore.ErrUnavailable)
+		}}
+		file := filepath.Join(t.TempDir(), "export")
+		require.NoError(t, os.WriteFile(file, []byte("older"), 0o600))
+		require.ErrorIs(t, replaceFile(file, e.write), kvstore.ErrUnavailable)
+		text, _ := os.ReadFile(file)
+		require.Equal(t, "older", string(text))
+		left, _ := os.ReadDir(filepath.Dir(file))
+		require.Len(t, left, 1)
+
+		var stream strings.Builder
+		require.Error(t, e.write(&stream))
+		require.NoError(t, os.WriteFile(file, []byte(stream.String()), 0o600))
+		im := importer{out: quiet()}
+		require.Equal(t, exitRefused, exitCode(im.read(t.Context(), file, records.Options{}, im.show)))
+	}
+}
+
+// A flakyKV reports the first write of some batches as timed out.
+type flakyKV struct {
+	kvstore.KV
+	failures int
+}
+
+func (f *flakyKV) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
+	err := f.KV.Apply(ctx, b, opts...)
+	if f.failures--; f.failures >= 0 {
+		return &kvstore.BatchError{Of: b.Len(), Failed: []kvstore.KeyError{{Err: kvstore.ErrTimeout}}}
+	}
+	return err
+}
+
+func TestRetryKeepsTheOrderOfAKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kv := &flakyKV{inMemory(t, kvstore.LastWriterWins), 2}
+		im := importer{kv: kv, out: quiet(), patience: time.Second}
+		batch := []records.Record{{Key: "a", Value: "first"}, {Key: "b"}, {Key: "a", Value: "last"}}
+		require.NoError(t, im.store(t.Context(), batch))
+		it, _ := kv.Get(t.Context(), "a")
+		require.Equal(t, "last", string(it.Value))
+		require.Equal(t, 3, im.imported)
+
+		kv.failures = 100
+		require.Equal(t, exitUnknown, exitCode(im.store(t.Context(), batch)))
+	})
+}
