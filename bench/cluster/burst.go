@@ -22,7 +22,14 @@ func (c *cluster) burst(_ context.Context, o options, w workload) (r outcome, er
 		add(w.mix, second)
 	}
 	// The nodes have the next phase before one ends, so that they never rest.
-	send := func(i int) error { return c.send(c.spread(o, phases[i], fmt.Sprintf("%s-phase%d", w.name, i))) }
+	send := func(i int) error {
+		o := o
+		if i != 2 { // one profile covers all that follows the burst
+			o.profiles = ""
+		}
+		phases[i].More = i+1 < len(phases)
+		return c.send(c.spread(o, phases[i], w.name))
+	}
 	if err := send(0); err != nil {
 		return r, err
 	}

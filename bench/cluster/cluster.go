@@ -46,7 +46,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 		return err
 	}
 	config := nodeConfig{System: name, Seeds: addrs[:n], Fronts: addrs[n:], Callers: o.callers, Deadline: o.deadline,
-		Keys: o.keys, ValueBytes: cmp.Or(w.valueBytes, o.valueBytes)}
+		Level: w.Level, Keys: o.keys, ValueBytes: cmp.Or(w.valueBytes, o.valueBytes)}
 	if w.unsynced {
 		config.Every = o.every
 	}

@@ -53,7 +53,7 @@ func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, 
 		sum.merge(a.Ordeal)
 	}
 	if sum.Before == 0 {
-		return outcome{}, errors.New("no put succeeded before the fault; give a longer -warm")
+		return outcome{}, errors.New("no call succeeded before the fault; give a longer -warm")
 	}
 	r := outcome{OpsPerSecond: float64(sum.Before) / before.Seconds()}
 	r.note("longest unwritable, ms", sum.Longest.Seconds()*1e3)

@@ -17,6 +17,13 @@ require (
 )
 
 require (
+	github.com/tidwall/btree v1.1.0 // indirect
+	github.com/tidwall/match v1.1.1 // indirect
+	github.com/tidwall/redcon v1.6.4 // indirect
+)
+
+require (
+	example.com/kvstore/contrib/resp v0.0.0
 	github.com/antithesishq/antithesis-sdk-go v0.9.0-default-no-op // indirect
 	github.com/armon/go-metrics v0.4.1 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
@@ -95,3 +102,5 @@ require (
 )
 
 replace example.com/kvstore => ../..
+
+replace example.com/kvstore/contrib/resp => ../../contrib/resp

@@ -68,7 +68,7 @@ func parse(args []string) (o options) {
 	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, or 3s with -outage and -move")
 	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure and burst, 1s with -outage and -move")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure, none with -outage")
-	f.DurationVar(&o.patience, "patience", 45*time.Second, "a cell has failed after this, -warm and twice -time")
+	f.DurationVar(&o.patience, "patience", time.Minute, "a cell has failed after this, -warm and twice -time")
 	f.DurationVar(&o.every, "every", time.Second, "sync interval of the unsynced workload")
 	f.DurationVar(&o.outage, "outage", 0, "instead of the workloads: kill the third node for so long, at half load, and let it catch up")
 	f.StringVar(&o.move, "move", "", "instead of the workloads: measure moves of data; all, or some of "+strings.Join(moveParts, ","))

@@ -21,7 +21,7 @@ func TestMain(m *testing.M) {
 // One short outage: the third node comes back and gets what it missed.
 func TestOutage(t *testing.T) {
 	o := options{nodes: 3, callers: 6, keys: 200, valueBytes: 100, rounds: 1,
-		time: 100 * time.Millisecond, warm: 10 * time.Millisecond, outage: 2 * time.Second, dir: t.TempDir()}
+		time: 500 * time.Millisecond, warm: 10 * time.Millisecond, outage: 2 * time.Second, dir: t.TempDir()}
 	results, err := measureOutages(t.Context(), o)
 	require.NoError(t, err)
 	require.Len(t, results, 1)

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"runtime"
+	"runtime/pprof"
 	"slices"
 	"time"
 )
@@ -24,6 +25,7 @@ type nodeConfig struct {
 	Fronts          []string      // and for clients, where that takes a second port
 	Every           time.Duration // sync interval, 0 syncs always
 	Deadline        time.Duration // of a call
+	Level           level         // of reads, where a call cannot choose it
 	Callers         int           // of all processes
 	Keys            int
 	ValueBytes      int
@@ -44,6 +46,7 @@ type command struct {
 	Mix         mix       // run
 	Rate        float64   // run: operations a second of all callers; 0: as many as they can
 	Profile     string    // run: a file for a CPU profile
+	More        bool      // run: the next follows at once, so a profile goes on
 	Share       share     // endure: the keys of this process
 	Fault       time.Time // endure: when another node fails
 }
@@ -159,15 +162,21 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 }
 
 // observe notes what the process uses between From and Until.
-func (c *child) observe(ctx context.Context, a *answer) error {
+func (c *child) observe(ctx context.Context, a *answer) (err error) {
 	resetPeak(c.pid)
 	time.Sleep(time.Until(c.From))
-	err := errors.Join(profile(c.Profile), c.count(ctx, &a.Before))
+	if c.Profile != "" {
+		err = profile(c.Profile)
+	}
+	if !c.More {
+		defer pprof.StopCPUProfile()
+	}
+	err = errors.Join(err, c.count(ctx, &a.Before))
 	time.Sleep(time.Until(c.Until))
 	if c.node != nil {
 		a.Peak = memory(c.pid, "VmHWM:")
 	}
-	return errors.Join(err, c.count(ctx, &a.After), profile(""))
+	return errors.Join(err, c.count(ctx, &a.After))
 }
 
 func (c *child) count(ctx context.Context, to *counters) (err error) {

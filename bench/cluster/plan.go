@@ -39,7 +39,7 @@ func plan(o options) (groups [][]turn, err error) {
 		}
 		turns := groups[len(groups)-1]
 		for _, name := range s.systemsOf(o, w) {
-			if i := slices.IndexFunc(turns, func(t turn) bool { return t.system == name }); i >= 0 {
+			if i := slices.IndexFunc(turns, func(t turn) bool { return t.system == name }); i >= 0 && !systems[name].fixedLevel {
 				turns[i].workloads = append(turns[i].workloads, w)
 			} else {
 				turns = append(turns, turn{name, "", []workload{w}})

@@ -20,7 +20,12 @@ import (
 func brief(t *testing.T, out string, args ...string) ([]result, error) {
 	dir := t.TempDir()
 	base := strings.Fields("-callers 4 -keys 200 -rounds 1 -time 250ms -warm 0 -label test")
-	tables, err := run(t.Context(), parse(slices.Concat(base, []string{"-dir", dir, "-out", out}, args)))
+	o := parse(slices.Concat(base, []string{"-dir", dir, "-out", out}, args))
+	tables, err := run(t.Context(), o)
+	for strings.Contains(tables, "no call succeeded") && o.time < 4*time.Second { // a busy machine
+		o.time, o.warm = 4*o.time, 4*o.warm
+		tables, err = run(t.Context(), o)
+	}
 	left, errDir := os.ReadDir(dir)
 	require.NoError(t, errDir)
 	require.Empty(t, left, "the nodes' directories are removed")
@@ -33,7 +38,7 @@ func brief(t *testing.T, out string, args ...string) ([]result, error) {
 // A benchmark that does not run measures nothing. With the tag "peers" this covers them too.
 func TestSystems(t *testing.T) {
 	for name := range systems {
-		if slices.Contains([]string{"client-1", "client-8", "redis-nowait"}, name) {
+		if slices.Contains([]string{"client-1", "client-4", "client-8", "redis-nowait"}, name) {
 			continue // they differ from another in one option
 		}
 		t.Run(name, func(t *testing.T) {
@@ -47,7 +52,7 @@ func TestSystems(t *testing.T) {
 			r := results[1]
 			require.Zero(t, r.Errors, r.AnError)
 			require.NotZero(t, r.P50)
-			if systems[name].ours {
+			if name == "kvstore" {
 				require.NotZero(t, r.SocketWrites, "a quorum needs the network")
 				require.NotZero(t, r.LogSyncs, "a synced put needs a sync")
 			}

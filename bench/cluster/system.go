@@ -19,6 +19,7 @@ type system struct {
 	ours        bool // the nodes are kvstore's
 	atLeader    bool // all callers are in the leader's process
 	alwaysSyncs bool // it has no sync interval
+	fixedLevel  bool // the level is an option of the node, not of a call
 }
 
 // systems gets its entries from the file of each system. Those that take minutes to compile

@@ -43,7 +43,7 @@ type kvNode struct {
 }
 
 // openKV gives the function that opens a node. Unless it is nil, listen puts a gateway before it.
-func openKV(listen func(addr string, db *kvstore.DB) error) func(nodeConfig) (node, error) {
+func openKV(listen func(nodeConfig, *kvstore.DB) error) func(nodeConfig) (node, error) {
 	return func(c nodeConfig) (node, error) {
 		o := &kvstore.Options{NodeID: c.ID, Listen: c.Listen, Seeds: c.Seeds, Expect: len(c.Seeds)}
 		if c.Every > 0 {
@@ -51,7 +51,7 @@ func openKV(listen func(addr string, db *kvstore.DB) error) func(nodeConfig) (no
 		}
 		db, err := kvstore.Open(c.Dir, o)
 		if err == nil && listen != nil {
-			err = listen(c.front(), db)
+			err = listen(c, db)
 		}
 		return kvNode{kvStore{db}, db}, err
 	}

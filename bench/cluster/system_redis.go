@@ -16,6 +16,7 @@ import (
 )
 
 func init() {
+	logging.Disable()
 	systems["redis"] = system{open: openRedis, dial: dialRedis(true), nodes: 2 * redisMasters}
 	systems["redis-nowait"] = system{open: openRedis, dial: dialRedis(false), nodes: 2 * redisMasters}
 }
@@ -36,7 +37,6 @@ func dialRedis(wait bool) func(context.Context, nodeConfig) (store, error) {
 }
 
 func redisOptions(c nodeConfig) *redis.ClusterOptions {
-	logging.Disable()
 	return &redis.ClusterOptions{Addrs: c.Fronts, PoolSize: c.Callers + probes, ContextTimeoutEnabled: true, ReadTimeout: c.Deadline,
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}}
 }
@@ -103,35 +103,42 @@ func redisAddress(c nodeConfig, i int) (host, port, bus string) {
 
 // ready does this node's part of "redis-cli --cluster create".
 func (n *redisNode) ready(ctx context.Context) (err error) {
-	// ask repeats a command until its answer holds a text so many times.
-	ask := func(to *redis.Client, want string, times int, command ...any) (got string) {
+	own := n.config.front()
+	ask := func(addr, want string, times int, command ...any) (got string) {
 		if err == nil {
-			err = persist(ctx, 0, func(ctx context.Context) (err error) {
-				if got, err = to.Do(ctx, command...).Text(); err == nil && strings.Count(got, want) < times {
-					err = fmt.Errorf("%v gives %q", command, got)
-				}
-				return err
-			})
+			got, err = askRedis(ctx, addr, want, times, command...)
 		}
 		return got
 	}
 	for i := range n.config.Fronts {
 		host, port, bus := redisAddress(n.config, i)
-		ask(n.own, "OK", 1, "CLUSTER", "MEET", host, port, bus)
+		ask(own, "OK", 1, "CLUSTER", "MEET", host, port, bus)
 	}
 	if i := n.config.index(); n.leads() {
-		ask(n.own, "OK", 1, "CLUSTER", "ADDSLOTSRANGE", i*redisSlots/redisMasters, (i+1)*redisSlots/redisMasters-1)
-		ask(n.own, "state=online", 1, "INFO", "replication")
+		ask(own, "OK", 1, "CLUSTER", "ADDSLOTSRANGE", i*redisSlots/redisMasters, (i+1)*redisSlots/redisMasters-1)
+		ask(own, "state=online", 1, "INFO", "replication")
 	} else {
-		master := redis.NewClient(&redis.Options{Addr: n.config.Fronts[i-redisMasters]})
-		defer master.Close()
-		ask(n.own, "OK", 1, "CLUSTER", "REPLICATE", ask(master, "", 0, "CLUSTER", "MYID"))
-		ask(n.own, "master_link_status:up", 1, "INFO", "replication")
+		master := n.config.Fronts[i-redisMasters]
+		ask(own, "OK", 1, "CLUSTER", "REPLICATE", ask(master, "", 0, "CLUSTER", "MYID"))
+		ask(own, "master_link_status:up", 1, "INFO", "replication")
 	}
-	ask(n.own, "slave", redisMasters, "CLUSTER", "NODES")
-	ask(n.own, fmt.Sprint("cluster_slots_ok:", redisSlots), 1, "CLUSTER", "INFO")
-	ask(n.own, "cluster_state:ok", 1, "CLUSTER", "INFO")
+	ask(own, "slave", redisMasters, "CLUSTER", "NODES")
+	ask(own, fmt.Sprint("cluster_slots_ok:", redisSlots), 1, "CLUSTER", "INFO")
+	ask(own, "cluster_state:ok", 1, "CLUSTER", "INFO")
 	return err
+}
+
+// askRedis repeats a command until its answer holds a text so many times.
+func askRedis(ctx context.Context, addr, want string, times int, command ...any) (got string, err error) {
+	server := redis.NewClient(&redis.Options{Addr: addr})
+	defer server.Close()
+	err = persist(ctx, 0, func(ctx context.Context) (err error) {
+		if got, err = server.Do(ctx, command...).Text(); err == nil && strings.Count(got, want) < times {
+			err = fmt.Errorf("%v gives %q", command, got)
+		}
+		return err
+	})
+	return got, err
 }
 
 func (n *redisNode) leads() bool { return n.config.index() < redisMasters }

@@ -1,0 +1,99 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+
+	"example.com/kvstore"
+	"example.com/kvstore/client"
+	"example.com/kvstore/contrib/resp"
+	"example.com/kvstore/gateway"
+)
+
+// The ways to reach kvstore from another process.
+func init() {
+	for name, connections := range map[string]int{"client": 0, "client-1": 1, "client-4": 4, "client-8": 8} {
+		systems[name] = system{open: openKV(nil), dial: dialClient(connections), ours: true}
+	}
+	systems["http"] = system{open: openKV(listenHTTP), dial: dialHTTP, ours: true}
+	systems["resp"] = system{open: openKV(listenRESP), dial: dialRESP, ours: true, fixedLevel: true}
+}
+
+func dialClient(connections int) func(context.Context, nodeConfig) (store, error) {
+	return func(ctx context.Context, c nodeConfig) (store, error) {
+		kv, err := client.Dial(ctx, c.Seeds, &client.Options{Connections: connections})
+		return kvStore{kv}, err
+	}
+}
+
+func listenRESP(c nodeConfig, db *kvstore.DB) error {
+	var o resp.Options
+	if c.Level == one {
+		o.Read = kvstore.One
+	}
+	_, err := resp.Listen(c.front(), db, &o)
+	return err
+}
+
+// dialRESP waits until every node names all as masters, or the client would use only some.
+func dialRESP(ctx context.Context, c nodeConfig) (store, error) {
+	for _, addr := range c.Fronts {
+		if _, err := askRedis(ctx, addr, "master", len(c.Fronts), "CLUSTER", "NODES"); err != nil {
+			return nil, err
+		}
+	}
+	return dialRedis(false)(ctx, c)
+}
+
+func listenHTTP(c nodeConfig, db *kvstore.DB) error {
+	_, err := gateway.Listen(c.front(), db, nil)
+	return err
+}
+
+// An httpStore sends each call to any node, as a load balancer would.
+type httpStore struct {
+	client *http.Client
+	addrs  []string
+}
+
+func dialHTTP(_ context.Context, c nodeConfig) (store, error) {
+	return httpStore{&http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: c.Callers + probes}}, c.Fronts}, nil
+}
+
+func (s httpStore) put(ctx context.Context, key string, value []byte, l level) error {
+	// The transport may still read the body when a call has failed.
+	_, err := s.call(ctx, http.MethodPut, key, l, bytes.NewReader(bytes.Clone(value)))
+	return err
+}
+
+func (s httpStore) get(ctx context.Context, key string, l level) ([]byte, error) {
+	return s.call(ctx, http.MethodGet, key, l, nil)
+}
+
+func (s httpStore) call(ctx context.Context, method, key string, l level, body io.Reader) ([]byte, error) {
+	query := "?level=quorum"
+	if l == one {
+		query = "?level=one"
+	}
+	request, err := http.NewRequestWithContext(ctx, method, "http://"+s.addrs[rand.IntN(len(s.addrs))]+"/kv/"+key+query, body)
+	if err != nil {
+		return nil, err
+	}
+	response, err := s.client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	content, err := io.ReadAll(response.Body)
+	switch {
+	case response.StatusCode == http.StatusNotFound:
+		return nil, errMissing
+	case response.StatusCode >= 300:
+		return nil, fmt.Errorf("%s: %s", response.Status, content)
+	}
+	return content, err
+}
