@@ -1,10 +1,12 @@
 package client_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
@@ -13,6 +15,7 @@ import (
 	"example.com/kvstore/client"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
+	"example.com/kvstore/transport"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -27,9 +30,14 @@ func simulate(t *testing.T, o *kvtest.Options, scenario func(t testing.TB, c *kv
 	})
 }
 
-// open starts a node in memory, on a free port of loopback.
+// inMemory runs a test in virtual time, with a network of its own.
+func inMemory(t *testing.T, test func(*testing.T, *transport.Network)) {
+	synctest.Test(t, func(t *testing.T) { test(t, transport.NewNetwork(nil)) })
+}
+
+// open starts a node in memory, by default on a free port of loopback.
 func open(t testing.TB, o kvstore.Options) *kvstore.DB {
-	o.Listen, o.Partitions = "127.0.0.1:0", 64
+	o.Listen, o.Partitions = cmp.Or(o.Listen, "127.0.0.1:0"), 64
 	db, err := kvstore.Open("", &o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })

@@ -1,0 +1,132 @@
+package client_test
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/client"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/transport"
+)
+
+// rawPeer connects to a node without package client.
+func rawPeer(t *testing.T, db *kvstore.DB, cfg transport.MuxConfig) *transport.Peer {
+	cfg.Identity = func() transport.Identity { return transport.Identity{Name: "kvstore"} }
+	mux, err := transport.NewMux(transport.TCP(), cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = mux.Close() })
+	return mux.Peer(db.Addr())
+}
+
+type result chan error
+
+func (r result) Complete(_ uint64, reply []byte, err error) {
+	p, bad := wire.DecodeReply(reply)
+	r <- cmp.Or(err, bad, p.Err)
+}
+
+func callRaw(p *transport.Peer, op uint8, body []byte) error {
+	r := make(result, 1)
+	if err := p.Call(op, time.Now().Add(time.Minute), nil, body, r, 0); err != nil {
+		return err
+	}
+	return <-r
+}
+
+func TestRolesHaveTheirOwnOperations(t *testing.T) {
+	db := open(t, kvstore.Options{})
+	asClient, asNode := rawPeer(t, db, transport.MuxConfig{AsClient: true}), rawPeer(t, db, transport.MuxConfig{})
+	body := (&wire.Request{Entry: wire.Entry{Key: "k"}}).Append(nil)
+	for op := range uint8(wire.Watch) {
+		require.ErrorContains(t, callRaw(asClient, op, body), "is none for clients")
+	}
+	require.ErrorIs(t, callRaw(asClient, uint8(wire.Write), body[:3]), kvstore.ErrInvalid)
+	require.ErrorContains(t, callRaw(asNode, uint8(wire.Write), body), "unknown operation")
+	require.NoError(t, callRaw(asClient, uint8(wire.Write), body))
+}
+
+func TestMoreThanFitsAtOnce(t *testing.T) {
+	cl := dial(t, open(t, kvstore.Options{MaxRequest: time.Minute}).Addr(), &client.Options{Timeout: time.Minute})
+	large := []byte(strings.Repeat("v", 1<<20))
+	var keys []string
+	var wg sync.WaitGroup
+	for i := range 18 {
+		keys = append(keys, key(i))
+		wg.Go(func() {
+			assert.NoError(t, errOf(cl.Put(ctx, key(i), large)))
+			assert.NoError(t, errOf(cl.Get(ctx, key(i))))
+		})
+	}
+	wg.Wait()
+	items, err := cl.GetMany(ctx, keys)
+	require.NoError(t, err)
+	items = append(items, collect(t, cl.Scan(ctx))...)
+	require.Equal(t, 36, len(items))
+	require.False(t, slices.ContainsFunc(items, func(it kvstore.Item) bool { return string(it.Value) != string(large) }))
+
+	const callers = 3 * wire.MaxCalls / 2
+	for range callers {
+		wg.Go(func() {
+			assert.NoError(t, cl.Delete(ctx, "k"))
+			assert.NoError(t, errOf(cl.Update(ctx, "hot", lengthen)))
+		})
+	}
+	wg.Wait()
+	require.Len(t, get(t, cl, "hot").Value, callers)
+}
+
+// TestSlowReader: for a client that takes no replies the node stops reading values.
+func TestSlowReader(t *testing.T) {
+	const requests = 3 * wire.MaxCalls / 2
+	db := open(t, kvstore.Options{})
+	put(t, db, "large", strings.Repeat("v", 1<<20))
+	peer, stuck := rawPeer(t, db, transport.MuxConfig{AsClient: true}), make(result)
+	for range requests {
+		require.NoError(t, peer.Call(uint8(wire.Get), time.Time{}, nil, (&wire.Request{Entry: wire.Entry{Key: "large"}}).Append(nil), stuck, 0))
+	}
+	assert.Eventually(t, func() bool { return db.Metrics().Transport.FramesIn >= requests }, time.Minute, time.Millisecond)
+	assert.NoError(t, errOf(dial(t, db.Addr(), nil).Get(ctx, "large")))
+	assert.Less(t, db.Metrics().Gets, uint64(100))
+	peer.Close()
+	for range requests {
+		<-stuck
+	}
+}
+
+func BenchmarkCalls(b *testing.B) {
+	seeds := []string{open(b, kvstore.Options{}).Addr()}
+	open(b, kvstore.Options{Seeds: seeds})
+	open(b, kvstore.Options{Seeds: seeds})
+	cl, value := dial(b, seeds[0], nil), make([]byte, 100)
+	var keys [1024]string
+	for i := range keys {
+		keys[i] = key(i)
+		put(b, cl, keys[i], string(value), kvstore.All)
+	}
+	for name, call := range map[string]func(string) error{
+		"get-one":    func(k string) error { return errOf(cl.Get(ctx, k, kvstore.One)) },
+		"get-quorum": func(k string) error { return errOf(cl.Get(ctx, k)) },
+		"put":        func(k string) error { return errOf(cl.Put(ctx, k, value)) },
+	} {
+		b.Run(name, func(b *testing.B) {
+			b.ReportAllocs()
+			b.SetParallelism(32)
+			b.RunParallel(func(pb *testing.PB) {
+				for pb.Next() {
+					if err := call(keys[rand.N(len(keys))]); err != nil {
+						b.Error(err)
+					}
+				}
+			})
+		})
+	}
+}
