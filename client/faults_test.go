@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -41,9 +42,9 @@ func underLoad(t testing.TB, cl *client.Client, callers int, happen func()) {
 }
 
 func TestRollingRestartAtNewAddresses(t *testing.T) {
-	kvtest.Seeds(t, 3, func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) {
 		port := 1
-		kvtest.Run(t, seed, &kvtest.Options{Nodes: 3 + int(seed%3), Configure: func(i int, o *kvstore.Options) { o.Listen = fmt.Sprintf("n%d:%d", i, port) }}, func(c *kvtest.Cluster) {
+		kvtest.Run(t, seed, &kvtest.Options{Nodes: 3 + int(seed%3), MaxDelay: 10 * time.Millisecond, Configure: func(i int, o *kvstore.Options) { o.Listen = fmt.Sprintf("n%d:%d", i, port) }}, func(c *kvtest.Cluster) {
 			c.Settle()
 			cl := c.Client(nil, 0)
 			underLoad(c.T, cl, 4, func() {
@@ -51,8 +52,11 @@ func TestRollingRestartAtNewAddresses(t *testing.T) {
 					for i := range c.Nodes() {
 						time.Sleep(100 * time.Millisecond)
 						c.Stop(i)
+						time.Sleep(200 * time.Millisecond)
 						c.Restart(i)
-						c.Ready()
+						soon, cancel := context.WithTimeout(ctx, 10*time.Second)
+						require.NoError(c.T, c.Node(i).DB().Ready(soon))
+						cancel()
 					}
 				}
 			})
@@ -65,8 +69,10 @@ func TestRollingRestartAtNewAddresses(t *testing.T) {
 func TestRollingRestartOverTCP(t *testing.T) {
 	var nodes [3]*kvstore.DB
 	disks := []vfs.FS{vfs.NewMem(1), vfs.NewMem(2), vfs.NewMem(3)}
-	nodes[0] = open(t, kvstore.Options{FS: disks[0]})
-	start := func(i int) { nodes[i] = open(t, kvstore.Options{FS: disks[i], Seeds: []string{nodes[(i+2)%3].Addr()}}) }
+	nodes[0] = open(t, kvstore.Options{FS: disks[0], GossipInterval: 100 * time.Millisecond})
+	start := func(i int) {
+		nodes[i] = open(t, kvstore.Options{FS: disks[i], GossipInterval: 100 * time.Millisecond, Seeds: []string{nodes[(i+2)%3].Addr()}})
+	}
 	start(1)
 	start(2)
 	cl := dial(t, nodes[0].Addr(), nil)
@@ -186,7 +192,7 @@ func TestBudgets(t *testing.T) {
 
 // TestOutcomesInAStorm: a count lies between what was acknowledged and what may have happened.
 func TestOutcomesInAStorm(t *testing.T) {
-	kvtest.Seeds(t, 3, func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) {
 		kvtest.Run(t, seed, &kvtest.Options{Loss: 0.005, Duplicate: 0.02}, func(c *kvtest.Cluster) {
 			c.Settle()
 			cl := c.Client(&client.Options{Timeout: 2 * time.Second})

@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -179,24 +180,26 @@ func TestRoutingRiak(t *testing.T) {
 			require.Equal(t, k, w.Body.String())
 		}, balancer)
 
-		// Updates whose functions take their time use up all that node 1 takes from clients.
-		cl, release := c.Client(nil), make(chan struct{})
+		// Updates that wait for their keys use up all that node 1 takes from clients.
+		cl := c.Client(nil)
+		busy, release := context.WithCancel(ctx)
+		defer release()
 		var load sync.WaitGroup
-		for i := range 5 {
+		for i := range 17 {
 			heavy := c.Client(&client.Options{SeedsOnly: true}, 1)
-			for j := range 1700 {
+			for range 500 {
 				load.Go(func() {
-					_, _ = heavy.Update(ctx, fmt.Sprint(i, "/", j), func(kvstore.Item) ([]byte, error) { <-release; return nil, kvstore.ErrAborted })
+					_, _ = heavy.Update(busy, fmt.Sprint(i), func(kvstore.Item) ([]byte, error) { <-busy.Done(); return nil, kvstore.ErrAborted })
 				})
 			}
 		}
-		time.Sleep(time.Second)
+		time.Sleep(20 * time.Millisecond)
 		k := keyAt(cl.Ring(), 1)
 		for range routedKeys {
 			put(t, cl, k, k)
 		}
 		m := cl.Metrics()
-		close(release)
+		release()
 		load.Wait()
 		t.Logf("an overloaded first owner was tried by %d of %d writes, and none failed", m.Retries, routedKeys)
 		require.Equal(t, []string{"n1"}, m.Avoided)

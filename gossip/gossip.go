@@ -257,6 +257,13 @@ func (g *Gossip) SetMeta(meta []byte) error {
 	return nil
 }
 
+// Greet returns what tells the node at addr of this one now, as if it were a seed.
+func (g *Gossip) Greet(now time.Time, addr string) []Message {
+	g.observe(now)
+	g.send(addr, g.appendDigest(g.open(kindPing, 0, ""), digestBytes, nil))
+	return g.take()
+}
+
 // SetSeeds replaces the addresses to meet the cluster through. The slice is kept.
 func (g *Gossip) SetSeeds(seeds []string) { g.config.Seeds = seeds }
 

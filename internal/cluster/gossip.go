@@ -126,12 +126,15 @@ func (m *members) noteChanges() {
 			if p := m.mux.Peer(c.Addr); !p.Up() && !errors.Is(p.Err(), transport.ErrLeaving) {
 				p.Close()
 			}
+			m.greet(c.Addr)
 		}
 		if n := word(c.Meta, 0); known != nil && n > known.Number {
 			m.hear(c.Addr, n)
 		}
 	}
-	m.publish()
+	if m.publish(); known != nil {
+		m.saveAddresses()
+	}
 }
 
 // A node is degraded once its log has taken more than slowLog in slowSamples gossip

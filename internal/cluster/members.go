@@ -47,6 +47,7 @@ type members struct {
 	askUntil   time.Time          // see mayHaveGrown; zero if there is nobody to ask
 	askedGrown bool
 	lastUse    map[string]time.Time // of connections, by address
+	greeted    []string             // addresses: see greet
 	sentMeta   meta
 	logSpeed   logSpeed
 	reported   reported
@@ -244,7 +245,7 @@ func (m *members) closeIdle(now time.Time) {
 }
 
 // contacts are the addresses at which other nodes may be: the seeds, and where the members
-// were when they joined.
+// were when they joined and when they were last seen.
 func (m *members) contacts() []string {
 	addrs := m.seeds.addrs()
 	if place := m.store.Place(); place != nil {
@@ -252,6 +253,11 @@ func (m *members) contacts() []string {
 			if member.ID != m.store.Self.ID && !slices.Contains(addrs, member.Addr) {
 				addrs = append(addrs, member.Addr)
 			}
+		}
+	}
+	for _, addr := range m.savedAddresses() {
+		if !slices.Contains(addrs, addr) {
+			addrs = append(addrs, addr)
 		}
 	}
 	return addrs
