@@ -147,6 +147,6 @@ func (o *Options) moveConfig(given *Options) move.Config {
 	return move.Config{
 		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: given.N},
 		BytesPerSecond: o.MoveBytesPerSecond,
-		Moved: func(p move.Progress) { emit(o.Events.Moved, progressOf(p)) },
+		Moved:          func(p move.Progress) { emit(o.Events.Moved, progressOf(p)) },
 	}
 }

@@ -117,9 +117,10 @@ func (db *DB) Ready(ctx context.Context) error {
 // It is empty without Options.Listen.
 func (db *DB) Addr() string { return db.cluster.Addr() }
 
-// Close stops the node, which keeps its place in the cluster and is expected back. It sends
-// clients to other nodes,
-// gives connected members a second to collect their answers, waits for running calls
+// Close stops the node, which keeps its place in the cluster and is expected back. It finishes
+// its clients' calls and sends them to other nodes.
+//
+// It then gives connected members a second to collect their answers, waits for running calls
 // (each at most MaxRequest), syncs, and leaves no goroutine, lock or open file behind. If
 // that takes long the log says why. Calling it again returns the same error.
 //

@@ -73,6 +73,7 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 	k.mu.pending--
 	k.mu.answer, k.mu.by = a, tag&1
 	if k.mu.done = k.mu.pending == 0 || a.lost == nil && a.Err == nil; k.mu.done {
+		k.to[k.mu.by].mux.Hold() // the caller is likely to send again
 		k.wake.Set()
 	}
 }
@@ -101,9 +102,14 @@ func (k *call) done() bool {
 func (c *Client) recycle(k *call) {
 	k.late.Store(0)
 	k.mu.Lock()
+	var held *transport.Mux
+	if k.mu.done {
+		held = k.to[k.mu.by].mux
+	}
 	k.mu.use++
 	k.mu.pending, k.mu.done, k.mu.answer = 0, false, answer{}
 	k.mu.Unlock()
+	held.Release()
 	if k.to = [2]*route{}; cap(k.message) > keepBytes {
 		k.message = nil
 	}

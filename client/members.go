@@ -163,7 +163,7 @@ func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout)
 	if layout.Ring = nil; m.mu.first == nil {
 		m.mu.first = &layout
 	}
-	r := &route{Layout: layout, peer: peer, lane: l.lane, health: &health{}}
+	r := &route{Layout: layout, peer: peer, mux: m.lanes[l.lane], lane: l.lane, health: &health{}}
 	if r.near = layout.DataCenter == m.mu.first.DataCenter; m.opts.DataCenter != "" {
 		r.near = layout.DataCenter == m.opts.DataCenter
 	}

@@ -34,6 +34,7 @@ type table struct {
 type route struct {
 	wire.Layout
 	peer   *transport.Peer
+	mux    *transport.Mux // of the peer
 	lane   int
 	near   bool    // it is in the client's data centre
 	health *health // the same for all routes to a node

@@ -108,7 +108,7 @@ var graph = map[string]edges{
 	// Tests of the project itself.
 	"internal/check":          {imports: []string{"vclock", "crdt"}, modules: []string{porcupine}},
 	"internal/archtest":       {},
-	"internal/upgrade":        {tests: []string{".", "internal/store", "kvtest", "lsm/vfs"}},
+	"internal/upgrade":        {tests: []string{".", "client", "internal/store", "kvtest", "lsm/vfs"}},
 	"internal/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/nodetest":       {tests: part(".", "crdt", "internal/check", "internal/nodetest/probe", "kvtest", "lsm/vfs", "topology", "transport")},
 	"internal/nodetest/probe": {imports: part(".", "crdt", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/repair", "internal/store", "lsm", "merkle", "topology")},

@@ -12,20 +12,10 @@ import (
 // Peek is a Get that never waits. It is ok if the level needs only this node's copy, and that
 // is in memory. Siblings are left to Get, since merging them may take long.
 func (c *Coordinator) Peek(key string, level Level) (got Found, ok bool) {
-	if !c.cluster.Ready() || c.store.Fence.Raised() || c.mustReadElsewhere() {
+	if c.mustReadElsewhere() {
 		return Found{}, false
 	}
-	v := c.cluster.View()
-	p := v.Partition(bytesOf(key))
-	if need, _ := level.Required(len(v.Ring.Owners(p))); need != 1 {
-		return Found{}, false
-	}
-	var room targetRoom
-	f := Failure{Op: OpGet, Key: key, Level: level}
-	if targets, _, err := choose(v, p, &f, room[:0]); err != nil || f.Required != 1 || !targets[0].Local() {
-		return Found{}, false
-	}
-	if got, ok = c.getLocal(key, false); ok && got.Causal {
+	if got, ok = c.getFromMemory(key, level); ok && got.Causal {
 		set, err := got.Set()
 		ok = err == nil && len(set.Siblings) <= 1
 	}

@@ -43,8 +43,7 @@ type untimed struct {
 func (u *untimed) Deadline() (time.Time, bool) { return u.deadline, true }
 
 // due is when the work has to end.
-func (c *call) due() time.Time {
-	now := run.Now()
+func (c *call) due(now time.Time) time.Time {
 	left := c.deadline.Sub(now)
 	return now.Add(min(left-min(left/marginShare, maxMargin), c.server.life.MaxRequest))
 }
@@ -56,6 +55,13 @@ func (c *call) run() {
 		c.reply(c.answer())
 		return
 	}
+	if c.q.Op == wire.Scan || len(c.q.Entries) > bulkKeys {
+		if c.conn.bulk.LockBefore(c.conn.ctx, c.due(run.Now())) != nil {
+			c.reply(failed(errBusy))
+			return
+		}
+		defer c.conn.bulk.Unlock()
+	}
 	if c.conn.stuck.Load() == 0 {
 		if p := c.answer(); offer(c.to, &p) {
 			return
@@ -66,14 +72,16 @@ func (c *call) run() {
 
 func (c *call) answer() wire.Reply {
 	s := c.server
-	if s.cluster.Expired(c.deadline) {
+	now := run.Now()
+	if now.After(c.deadline) {
+		s.cluster.ExpiredRequests.Add(1)
 		return failed(errBusy)
 	}
 	if !s.calls.Enter() {
 		return failed(errClosing)
 	}
 	defer s.calls.Leave()
-	c.untimed = untimed{s.life.Context(), c.due()}
+	c.untimed = untimed{s.life.Context(), c.due(now)}
 	var ctx context.Context = &c.untimed
 	if c.q.Op != wire.Get && c.q.Op != wire.Write {
 		timed, cancel := context.WithDeadline(s.life.Context(), c.untimed.deadline)

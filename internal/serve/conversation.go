@@ -117,16 +117,19 @@ func (t *conversation) lead(ctx context.Context) wire.Reply {
 	if t.q.Op != wire.Update {
 		return t.administer(ctx)
 	}
-	ctx, cancel := context.WithDeadline(ctx, t.due())
+	ctx, cancel := context.WithDeadline(ctx, t.due(run.Now()))
 	defer cancel()
+	size := t.size
 	return t.inSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {
 		return t.server.node.Update(ctx, q, func(it wire.Item) ([]byte, error) {
 			if t.open == t.call && t.server.closes() { // it has waited for its key, and done nothing
 				return nil, errClosing
 			}
+			t.resize(size + int64(len(it.Value)))
 			if err := t.ask(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {
 				return nil, err
 			}
+			t.resize(size + t.open.size)
 			return t.open.q.Value, nil
 		})
 	})

@@ -19,8 +19,12 @@ const (
 	// maxRunning bounds the calls of all clients, and maxRunningEach those of one connection,
 	// which include some that the client has given up.
 	maxRunning, maxRunningEach = coord.MaxInFlight / 2, 2 * wire.MaxCalls
-	// maxBytes bounds the running requests. Those up to smallBytes are taken beyond it.
-	maxBytes, smallBytes = 64 << 20, 1 << 10
+	// maxBytes bounds the running requests and the values of updates. Other requests up to
+	// smallBytes are taken beyond it.
+	maxBytes, smallBytes = 128 << 20, 1 << 10
+	// maxBulk bounds the scans, and the reads of more than bulkKeys, that run for one connection.
+	// Further ones wait.
+	maxBulk, bulkKeys = 16, 16
 	// entryBytes is the memory of a decoded entry beside its key and value.
 	entryBytes = 128
 )
@@ -64,6 +68,7 @@ type conn struct {
 	cancel        context.CancelFunc
 	running       atomic.Int64 // on workers
 	conversations sync.Map     // *conversation by number
+	bulk          run.Semaphore
 	// Replies that found the queue full count as stuck, and take turns.
 	stuck atomic.Int64
 	turn  run.Semaphore
@@ -98,7 +103,7 @@ func (s *Server) connOf(tc transport.Conn) *conn {
 	if c, ok := s.conns.Load(tc); ok {
 		return c.(*conn)
 	}
-	c := &conn{turn: run.NewSemaphore(1)}
+	c := &conn{bulk: run.NewSemaphore(maxBulk), turn: run.NewSemaphore(1)}
 	c.ctx, c.cancel = context.WithCancel(s.life.Context())
 	s.conns.Store(tc, c)
 	return c
@@ -124,11 +129,13 @@ func (s *Server) Handle(r *transport.Request) {
 		c.refuse(wire.ErrMalformed)
 	case q.Op == wire.Watch:
 		c.start((*call).watch)
+	case (c.size > smallBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > maxBytes:
+		c.refuse(errBusy)
 	case q.Op == wire.Next, q.Op == wire.Stop:
 		c.continues()
 	case q.Op.Administers() && r.From.Role != transport.RoleAdmin:
 		c.refuse(errNoAdmin)
-	case s.running.Load() >= maxRunning, c.size > smallBytes && s.bytes.Load()+c.size > maxBytes:
+	case s.running.Load() >= maxRunning:
 		c.refuse(errBusy)
 	case q.Op.Converses():
 		c.converse()
@@ -141,9 +148,11 @@ func (s *Server) Handle(r *transport.Request) {
 func (c *call) start(work func(*call)) bool {
 	c.work = work
 	c.count(1)
+	c.server.cluster.Hold()
 	if c.conn.running.Load() <= maxRunningEach && c.server.workers.run(c) {
 		return true
 	}
+	c.server.cluster.Release()
 	c.count(-1)
 	c.to.Fail(uint8(replica.Overloaded), "too many calls")
 	return false
@@ -151,6 +160,7 @@ func (c *call) start(work func(*call)) bool {
 
 // perform is what a worker does with a call.
 func (c *call) perform() {
+	c.server.cluster.Release()
 	c.work(c)
 	c.count(-1)
 }
@@ -159,6 +169,12 @@ func (c *call) count(n int64) {
 	c.conn.running.Add(n)
 	c.server.running.Add(n)
 	c.server.bytes.Add(n * c.size)
+}
+
+// resize changes the bytes that a running call counts for.
+func (c *call) resize(size int64) {
+	c.server.bytes.Add(size - c.size)
+	c.size = size
 }
 
 // refuse answers with an error. It does not block.

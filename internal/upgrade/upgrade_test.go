@@ -24,6 +24,7 @@ func TestUpgrade(t *testing.T) {
 	}{
 		{"lone node", testLoneNode, false},
 		{"cluster", testCluster, false},
+		{"client", testClient, false},
 		{"waiting joiners", testWaitingJoiners, false},
 		{"refused changes", testRefusedChanges, false},
 		{"lone node grows", testLoneNodeGrows, false},

@@ -1,0 +1,28 @@
+package upgrade
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/client"
+)
+
+// testClient: a client says why a released node does not serve it, and does without that node.
+func testClient(t *testing.T, before, after build) {
+	nodes := smallCluster(t, 2)
+	startAll(t, nodes, before)
+	seeds := []string{nodes[0].Listen, nodes[1].Listen}
+	_, err := client.Dial(t.Context(), seeds, nil)
+	require.ErrorContains(t, err, "upgrade the older node")
+
+	roll(t, nodes, after, nodes[1])
+	c, err := client.Dial(t.Context(), seeds, nil)
+	require.NoError(t, err)
+	defer c.Close()
+	for i := range 20 {
+		require.NoError(t, c.Counter(fmt.Sprint(i)).Add(t.Context(), 1))
+	}
+	require.Equal(t, []string{nodes[1].ID}, c.Metrics().Connected)
+}

@@ -1,0 +1,56 @@
+package wire
+
+import (
+	"encoding/hex"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/vclock"
+)
+
+var (
+	dot     = vclock.Dot{Stamp: 1, Actor: 2}
+	session = &coord.Excerpt{Keys: []coord.Seen{{Key: "k", Own: []vclock.Dot{dot}}}}
+	item    = Item{Value: []byte("v"), Found: true, Conflicted: true, Modified: 3, Expires: 4, Siblings: []Item{{Value: []byte("v")}, {Key: "k"}}}
+	request = Request{Number: 5, Session: session, Entries: []Entry{{Key: "k", TTL: 6, Sloppy: true, Replaces: &vclock.Version{Own: dot}}, {Delete: true}}}
+	reply   = Reply{More: true, Number: 7, Body: []byte("b"), Session: session, Results: []Result{
+		{Item: item}, {Err: &Conflict{item, true}}, {Err: coord.Abort{Err: ErrDenied, Unknown: true}},
+		{Err: &coord.Failure{Op: "put", Required: 2, Alive: 1, Kind: errs.Timeout, Unknown: true, Replicas: []coord.ReplicaError{{Node: "n", Err: errs.NoSpace, Took: 8}}}},
+	}}
+)
+
+func TestMessages(t *testing.T) {
+	q, err := DecodeRequest(0, request.Append(nil))
+	require.NoError(t, err)
+	require.Equal(t, request, q)
+	b := reply.Append(nil)
+	p, err := DecodeReply(b)
+	require.NoError(t, err)
+	require.Equal(t, reply, p)
+	for n := range b {
+		_, err := DecodeReply(b[:n])
+		require.ErrorIs(t, err, ErrMalformed)
+	}
+	example := Request{Entry: Entry{Key: "k", Value: []byte("v"), Level: coord.Quorum}} // of PROTOCOL.md
+	require.Equal(t, "000200016b0176000000", hex.EncodeToString(example.Append(nil)))
+}
+
+func FuzzDecode(f *testing.F) {
+	f.Add(request.Append(nil))
+	f.Add(reply.Append(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if q, err := DecodeRequest(Get, b); err == nil {
+			again, err := DecodeRequest(Get, q.Append(nil))
+			require.NoError(t, err)
+			require.Equal(t, q, again)
+		}
+		if p, err := DecodeReply(b); err == nil {
+			again, err := DecodeReply(p.Append(nil))
+			require.NoError(t, err)
+			require.Equal(t, p.Append(nil), again.Append(nil))
+		}
+	})
+}
