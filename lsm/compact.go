@@ -25,8 +25,6 @@ const (
 	// yieldRecords is how often the background lets others run: much more often
 	// than the scheduler would see to it, which is every 10 ms.
 	yieldRecords = 64
-	// pressedRecords is the same for compactions for whose sake writers are throttled.
-	pressedRecords = 32 * yieldRecords
 	// restAfter is how long after the last flush the tree is at rest, so that
 	// compactions may tidy up what is not worth it under load; restAfterOpen is how long
 	// after Open, for what the last process left.
@@ -419,8 +417,8 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, purged *stal
 		if t.stopped.Load() {
 			return ErrClosed
 		}
-		if n%yieldRecords == 0 && (n%pressedRecords == 0 || t.pressure() <= 0) {
-			runtime.Gosched()
+		if n%yieldRecords == 0 {
+			p.yield()
 		}
 		p.read(len(m.r.Key) + len(m.r.Value))
 		if r := m.Record(); !keep && t.purgeable(r, j.runs) {

@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"math"
+	"runtime"
 	"sync/atomic"
 	"time"
 )
@@ -42,6 +43,8 @@ const (
 
 	// A flush is to be done when the next memtable is filled so far.
 	flushBy = 0.5
+	// maxTurn bounds how long a compaction keeps a processor that it had to wait for.
+	maxTurn = 2 * time.Millisecond
 )
 
 // A throttle limits a rate in bytes by assigning each write a time slot.
@@ -162,8 +165,12 @@ func (t *Tree) fillTime(leisure time.Duration) time.Duration {
 }
 
 // lags reports whether the flush of m, with a fraction done, is behind the writers. It then
-// does not yield: among many busy goroutines it would get a processor too seldom.
+// does not yield: among many busy goroutines it would get a processor too seldom. Writers
+// that are throttled leave enough, and the flush would take it from compactions.
 func (t *Tree) lags(m *mem, part float64) bool {
+	if t.load.writers.rate.Load() != 0 {
+		return false
+	}
 	next := t.active.Load() // nil during recovery
 	return next == nil || next.number > m.number+1 || float64(next.size()) > part*flushBy*float64(t.o.MemtableBytes)
 }
@@ -189,6 +196,7 @@ type pacer struct {
 	left   int64         // of what load.reading has of this compaction
 	at     time.Duration // of the last look
 	logged uint64        // bytes of the log then
+	turn   time.Duration // until when it need not yield
 	// patient says that it was not asked for, and is not to make room: it yields to readers too.
 	patient bool
 }
@@ -200,6 +208,16 @@ func (t *Tree) newPacer(bytes uint64) *pacer {
 
 // done ends a compaction, wherever it got to.
 func (p *pacer) done() { p.t.load.reading.Add(-p.left) }
+
+// yield lets others run, after the compaction has worked for half as long as they did last
+// time. Among lazy writers it would else starve until they have to be throttled hard.
+func (p *pacer) yield() {
+	if began := p.t.elapsed(); began >= p.turn {
+		runtime.Gosched()
+		now := p.t.elapsed()
+		p.turn = now + min((now-began)/2, maxTurn)
+	}
+}
 
 // read is called for all bytes that the compaction reads.
 func (p *pacer) read(bytes int) {
