@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 )
 
@@ -48,8 +49,13 @@ func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, 
 	if err != nil {
 		return outcome{}, err
 	}
+	victim.kill() // or reads of NATS would keep waiting for a frozen one
+	verified, err := tell(callers.nodes, "verify")
+	if err != nil {
+		return outcome{}, err
+	}
 	var sum ordeal
-	for _, a := range answers {
+	for _, a := range append(answers, verified...) {
 		sum.merge(a.Ordeal)
 	}
 	if sum.Before == 0 {
@@ -64,8 +70,8 @@ func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, 
 	return r, nil
 }
 
-// endure runs callers and probes through a failure, and then reads all that the callers wrote.
-func (l load) endure(ctx context.Context) (sum ordeal, err error) {
+// endure runs callers and probes through a failure, and gives the keys that each caller wrote.
+func (l load) endure() (sum ordeal, acked [][]int, err error) {
 	ordeals, acked := make([]ordeal, l.Callers+probes), make([][]int, l.Callers)
 	err = together(len(ordeals), func(i int) error {
 		keys := l.Share.split(i, len(ordeals))
@@ -75,13 +81,10 @@ func (l load) endure(ctx context.Context) (sum ordeal, err error) {
 		acked[i] = l.insert(&ordeals[i], keys)
 		return nil
 	})
-	if err == nil {
-		err = together(l.Callers, func(i int) error { return l.verify(ctx, &ordeals[i], acked[i]) })
-	}
 	for _, o := range ordeals {
 		sum.merge(o)
 	}
-	return sum, err
+	return sum, acked, err
 }
 
 // attempt puts a key that has been waiting since a time, and tells whether that was acknowledged.
@@ -114,6 +117,7 @@ func (l load) insert(o *ordeal, keys share) (acked []int) {
 			o.After++
 		}
 	}
+	o.Acked = len(acked)
 	return acked
 }
 
@@ -130,20 +134,23 @@ func (l load) probe(o *ordeal, i int) error {
 }
 
 // verify counts the keys that are lost. A replica that is only behind has a second to catch up.
-func (l load) verify(ctx context.Context, o *ordeal, acked []int) error {
-	o.Acked = len(acked)
-	buf, began := make([]byte, l.valueBytes), time.Now()
-	for _, i := range acked {
-		if err := persist(ctx, l.deadline, func(ctx context.Context) error {
-			err := l.read(ctx, l.store, buf, i, quorum)
-			if errors.Is(err, errWrong) || err == errMissing && time.Since(began) > time.Second {
-				o.Lost++
-				return nil
+func (l load) verify(ctx context.Context, acked [][]int) (ordeal, error) {
+	var lost atomic.Int64
+	began := time.Now()
+	err := together(len(acked), func(caller int) error {
+		for _, i := range acked[caller] {
+			if err := persist(ctx, l.deadline, func(ctx context.Context) error {
+				err := l.read(ctx, l.store, nil, i, quorum)
+				if errors.Is(err, errWrong) || err == errMissing && time.Since(began) > time.Second {
+					lost.Add(1)
+					return nil
+				}
+				return err
+			}); err != nil {
+				return err
 			}
-			return err
-		}); err != nil {
-			return err
 		}
-	}
-	return nil
+		return nil
+	})
+	return ordeal{Lost: int(lost.Load())}, err
 }

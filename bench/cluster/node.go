@@ -95,8 +95,9 @@ func runAsNode() bool {
 // A child is a process of a cluster, seen from within.
 type child struct {
 	load
-	node node // nil if it has only callers
-	pid  int  // of the process that holds the data
+	node  node    // nil if it has only callers
+	pid   int     // of the process that holds the data
+	acked [][]int // from "endure" for "verify"
 }
 
 // serve opens a node or a client and does what it is told until its input ends, which it
@@ -154,7 +155,9 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 		a.Tally, err = c.run()
 		return errors.Join(err, <-observed)
 	case "endure":
-		a.Ordeal, err = c.endure(ctx)
+		a.Ordeal, c.acked, err = c.endure()
+	case "verify":
+		a.Ordeal, err = c.verify(ctx, c.acked)
 	default:
 		return fmt.Errorf("no command %q", c.Do)
 	}

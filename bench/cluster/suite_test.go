@@ -120,9 +120,11 @@ func TestEndureSeesLossAndDowntime(t *testing.T) {
 		fault := time.Now().Add(time.Second)
 		l := load{data: newData(10, 100), store: &badStore{down: fault, up: fault.Add(3 * time.Second)},
 			command: command{Callers: 2, Share: share{0, 1}, From: time.Now(), Fault: fault, Until: fault.Add(time.Second)}}
-		got, err := l.endure(t.Context())
+		got, acked, err := l.endure()
 		require.NoError(t, err)
-		require.Equal(t, 2, got.Lost)
+		verified, err := l.verify(t.Context(), acked)
+		require.NoError(t, err)
+		require.Equal(t, 2, verified.Lost)
 		require.InDelta(t, 3, got.Longest.Seconds(), 0.05, "though the measured time is shorter")
 		require.InDelta(t, 200, got.Before, 2)
 		require.InDelta(t, 0, got.After, 2)
