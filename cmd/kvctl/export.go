@@ -39,7 +39,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
 	prefix := cmd.Flags().String("prefix", "", "only keys that begin with this")
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		name := cmp.Or(args...)
-		e := exporter{out: out, format: cmp.Or(format, records.FormatOf(name), records.JSONL), items: r.Scan(ctx, *level, kvstore.Prefix(*prefix))}
+		e := exporter{out: out, format: cmp.Or(format, records.FormatOf(name), records.JSONL), items: r.retrier(out).scan(ctx, r, *level, *prefix, "")}
 		if name == "" || name == "-" || name == os.Stdout.Name() {
 			return e.write(out.stdout)
 		}

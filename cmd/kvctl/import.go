@@ -18,7 +18,6 @@ import (
 const (
 	batchRecords = 2048
 	batchBytes   = 1 << 20
-	retryPause   = 200 * time.Millisecond
 )
 
 func importCommand(out *output) *cobra.Command {
@@ -44,7 +43,7 @@ and the exit code is then 11.`,
 	dryRun := f.Bool("dry-run", false, "print the records as JSON lines, and store nothing")
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
 	withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		im := importer{kv: r, out: out, level: *level, ttl: *ttl, patience: 3 * r.options.Timeout}
+		im := importer{kv: r, out: out, level: *level, ttl: *ttl, retrier: r.retrier(out)}
 		err := im.read(ctx, cmp.Or(args...), o, im.store)
 		summary := fmt.Sprintf("%d imported, %d expired, %d refused", im.imported, im.expired, im.refused)
 		return cmp.Or(err, out.result(object{"imported": im.imported, "expired": im.expired, "refused": im.refused}, summary))
@@ -71,11 +70,11 @@ func parseDelimiter(s string) (byte, error) {
 
 // An importer stores one batch at a time, so that records take effect in the file's order.
 type importer struct {
-	kv       kvstore.KV
-	out      *output
-	level    kvstore.Consistency
-	ttl      time.Duration
-	patience time.Duration // for a batch that fails for a passing reason
+	kv      kvstore.KV
+	out     *output
+	level   kvstore.Consistency
+	ttl     time.Duration
+	retrier retrier
 
 	imported, expired, refused int
 }
@@ -111,7 +110,7 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 		}
 		switch {
 		case err == io.EOF && im.refused > 0:
-			return exitf(exitRefused, "some records were refused")
+			return exitf(exitRefused, "the records named above were refused; all others were taken")
 		case err == io.EOF:
 			return nil
 		case err != nil:
@@ -140,15 +139,11 @@ func (im *importer) show(_ context.Context, batch []records.Record) error {
 }
 
 func (im *importer) store(ctx context.Context, batch []records.Record) (err error) {
-	for began := time.Now(); ; {
-		if batch, err = im.try(ctx, batch); err == nil {
-			im.out.progress("%d imported so far", im.imported)
-			return nil
-		}
-		if !kvstore.Retryable(err) || time.Since(began) > im.patience || !pause(ctx, retryPause) {
+	im.out.progress("%d imported so far", im.imported)
+	for {
+		if batch, err = im.try(ctx, batch); !im.retrier.again(ctx, err) {
 			return ofWrite(err)
 		}
-		im.out.progress("trying again: %v", err)
 	}
 }
 
@@ -201,14 +196,4 @@ func (im *importer) put(ctx context.Context, batch []records.Record) []error {
 		errs[i] = err
 	}
 	return errs
-}
-
-// pause waits, and reports whether ctx lasted.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -171,7 +171,7 @@ func scanCommand(out *output) *cobra.Command {
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) (err error) {
 		w, n := bufio.NewWriter(out.stdout), uint(0)
 		defer func() { err = cmp.Or(err, w.Flush()) }()
-		for it, err := range r.Scan(ctx, *level, kvstore.Prefix(cmp.Or(append(args, *prefix)...)), kvstore.Cursor(*after)) {
+		for it, err := range r.retrier(out).scan(ctx, r, *level, cmp.Or(append(args, *prefix)...), *after) {
 			if err != nil {
 				return err
 			}

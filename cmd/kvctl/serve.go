@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"strings"
 	"time"
@@ -83,6 +84,9 @@ func (s *server) run(ctx context.Context, out *output) error {
 		rows = append(rows, fmt.Sprint(name, "\t", cmp.Or[any](s.addrs[name], off)))
 	}
 	out.result(s.addrs, table(rows)) // the node serves even if nobody can read this
+	if (c.clusterKey != "" || c.node.TLS != nil) && c.gatewayToken() == "" && c.clientCA == "" {
+		c.node.Logger.Warn("with --cluster-key or TLS the node takes kvctl and Go clients only if it has a --token")
+	}
 	if err := s.awaitReady(ctx); err != nil {
 		return err
 	}
@@ -103,6 +107,13 @@ func firstFree(flag string, addrs []string, open func(addr string) error) (err e
 }
 
 func (s *server) openNode(addr string) (err error) {
+	if s.config.node.Listen == "" { // Open would find the port taken only after it has read its log
+		l, err := net.Listen("tcp", addr)
+		if err != nil {
+			return fmt.Errorf("%w: %w", kvstore.ErrListen, err)
+		}
+		l.Close()
+	}
 	o := s.config.node
 	if o.Listen = addr; !s.config.expectGiven {
 		o.Expect = expected(&o)

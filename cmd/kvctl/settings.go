@@ -106,7 +106,8 @@ var optionWord = regexp.MustCompile(`"(\\.|[^"\\])*"|\S*[/\\]\S*|\b(client\.|Res
 func inFlagWords(text string) string {
 	flags := new(config).flags()
 	flags.Bool("allow-partial", false, "") // of restore
-	text = strings.NewReplacer("DB.ForceRecoverWithDataLoss", "'kvctl recover'", "ForceRecoverWithDataLoss", "'kvctl recover'",
+	text = strings.NewReplacer("Status lists", "'kvctl status' lists", "the client's Token", "--token here",
+		"DB.ForceRecoverWithDataLoss", "'kvctl recover'", "ForceRecoverWithDataLoss", "'kvctl recover'",
 		"DB.Change", "'kvctl change'", "DB.Remove", "'kvctl remove'", "DB.AbortChange", "'kvctl abort'").Replace(text)
 	return optionWord.ReplaceAllStringFunc(text, func(word string) string {
 		if f := lookUp(flags, word[strings.LastIndex(word, ".")+1:]); f != nil && !strings.ContainsAny(word, `/\`) {

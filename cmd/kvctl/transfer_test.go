@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"iter"
 	"os"
 	"path/filepath"
 	"strings"
@@ -86,7 +87,7 @@ func TestFailedExportDoesNotLookWhole(t *testing.T) {
 	}
 }
 
-// A flakyKV reports the first write of some batches as timed out.
+// A flakyKV reports the first write of some batches as timed out, and every scan after one item.
 type flakyKV struct {
 	kvstore.KV
 	failures int
@@ -100,15 +101,28 @@ func (f *flakyKV) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.B
 	return err
 }
 
-func TestRetryKeepsTheOrderOfAKey(t *testing.T) {
+func (f *flakyKV) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+	return func(yield func(kvstore.Item, error) bool) {
+		f.KV.Scan(ctx, opts...)(func(it kvstore.Item, err error) bool {
+			_ = yield(it, err) && yield(kvstore.Item{}, kvstore.ErrTimeout)
+			return false
+		})
+	}
+}
+
+func TestRetriesLoseAndReorderNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kv := &flakyKV{inMemory(t, kvstore.LastWriterWins), 2}
-		im := importer{kv: kv, out: quiet(), patience: time.Second}
+		im := importer{kv: kv, out: quiet(), retrier: retrier{out: quiet(), patience: time.Second}}
 		batch := []records.Record{{Key: "a", Value: "first"}, {Key: "b"}, {Key: "a", Value: "last"}}
 		require.NoError(t, im.store(t.Context(), batch))
 		it, _ := kv.Get(t.Context(), "a")
 		require.Equal(t, "last", string(it.Value))
 		require.Equal(t, 3, im.imported)
+
+		e := exporter{out: quiet(), items: im.retrier.scan(t.Context(), kv, kvstore.Default, "", "")}
+		require.NoError(t, e.write(io.Discard))
+		require.Equal(t, 2, e.keys)
 
 		kv.failures = 100
 		require.Equal(t, exitUnknown, exitCode(im.store(t.Context(), batch)))

@@ -76,6 +76,7 @@ func (l *layout) cell(t *text) (cell string, more bool, err error) {
 	}
 	start, quoted := t.kept.Len(), t.skip(`"`)
 	for quoted {
+		t.keepPlain('"')
 		c, ok := t.read()
 		if !ok {
 			return "", false, errOpenQuote
@@ -91,6 +92,7 @@ func (l *layout) cell(t *text) (cell string, more bool, err error) {
 		case c == '\r':
 		case !quoted:
 			t.keep(c)
+			t.keepPlain(l.delimiter)
 		case c != ' ':
 			err = errAfterQuote
 		}

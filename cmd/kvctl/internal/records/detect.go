@@ -161,7 +161,7 @@ func (l *layout) byNumbers(rows []sampleRow, o *Options) error {
 	case o.Header:
 		l.header, l.dataLine = first.cells, first.last+1
 	case o.NoHeader:
-	case names == 0:
+	case names == 0, o.column(first.cells[0]) == "key":
 		return fmt.Errorf("%s may be a header; say --header or --no-header, or name columns with --key-field and --value-field", shown)
 	case names > 0 && headerIn(rows[names:], o) == 0:
 		return fmt.Errorf("line %d may be a header; say --header to begin there, or --no-header", rows[names].first)

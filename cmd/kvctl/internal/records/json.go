@@ -43,6 +43,7 @@ func (r *jsonReader) next() (fields, error) {
 	} else {
 		for c, ok := t.read(); ok && !t.lineEnded(); c, ok = t.read() {
 			t.keep(c)
+			t.keepPlain('\n')
 		}
 	}
 	switch object := bytes.Trim(t.kept.Bytes(), " \t\r\n,\x1a"); {

@@ -72,6 +72,9 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 	}
 	sample, _ := in.Peek(sampleBytes) // an error comes again when it is reached
 	r := &Reader{text: newText(in)}
+	if len(sample) == 0 {
+		r.Notes, o.Format = []string{"the file is empty"}, JSONL
+	}
 	if o.Format == JSONL || o.Format == "" && looksLikeJSON(sample) {
 		r.next = newJSONReader(r.text, sample, &o).next
 		return r, nil
@@ -191,10 +194,22 @@ func (t *text) skip(s string) bool {
 	return found
 }
 
-func (t *text) keep(c byte) {
-	if t.tooLong = t.kept.Len() == MaxRecordBytes; !t.tooLong {
-		t.kept.WriteByte(c)
+func (t *text) keep(b ...byte) {
+	if t.tooLong = t.tooLong || t.kept.Len()+len(b) > MaxRecordBytes; !t.tooLong {
+		t.kept.Write(b)
 	}
+}
+
+// keepPlain is a shortcut: it keeps the buffered bytes before the next special one or end of line.
+func (t *text) keepPlain(special byte) {
+	ahead, _ := t.in.Peek(min(t.in.Buffered(), 256))
+	for _, c := range []byte{special, '\n', '\r'} {
+		if i := bytes.IndexByte(ahead, c); i >= 0 {
+			ahead = ahead[:i]
+		}
+	}
+	t.keep(ahead...)
+	t.in.Discard(len(ahead))
 }
 
 // lineEnded reports whether the byte just read was the last of its line.

@@ -73,6 +73,18 @@ func ParseTTL(s string) (time.Duration, error) {
 	return d, nil
 }
 
+// parseTime reads RFC 3339, and the forms of it that databases write.
+func parseTime(s string) (time.Time, error) {
+	for _, zone := range []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " UTC"} {
+		for _, layout := range []string{"2006-01-02T15:04:05", time.DateTime} {
+			if t, err := time.Parse(layout+zone, s); err == nil {
+				return t, nil
+			}
+		}
+	}
+	return time.Time{}, fmt.Errorf("expires is %.40q; use a time with its zone, such as 2030-01-31T12:00:00Z", s)
+}
+
 // fields are the parts of a record as a file has them, by the names that Options.field gives.
 type fields map[string]string
 
@@ -87,9 +99,7 @@ func (f fields) record() (r Record, err error) {
 		return r, err
 	}
 	if s := strings.TrimSpace(f["expires"]); s != "" {
-		if r.Expires, err = time.Parse(time.RFC3339, strings.Replace(s, " ", "T", 1)); err != nil {
-			return r, fmt.Errorf("expires is %.40q; use a time with its zone, such as 2030-01-31T12:00:00Z", s)
-		}
+		r.Expires, err = parseTime(s)
 	} else if s := strings.TrimSpace(f["ttl"]); s != "" {
 		r.TTL, err = ParseTTL(s)
 	}

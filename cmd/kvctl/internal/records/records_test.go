@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"regexp"
-	"runtime"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -53,6 +52,7 @@ var files = []struct {
 	{name: "padded", text: "key , value\na , \" 1\" \n", want: "a= 1"},
 	{name: "quotes", text: "a,\"1\r\n\"\"2\"\nb,\"x\"y\nc,1,2\nd,\"open\ne,5\n", want: "a=1\r\n\"2 !3 !4 !5"},
 	{name: "joined", text: "key,value,ttl\na,1\n\ufeffkey,value,ttl\nb,2,soon\n", want: "a=1 !4"},
+	{name: "times", text: "key,value,expires\na,1,2030-01-31 12:00:00.5+01\nb,2,2030-01-31 12:00:00", want: "a=1 !3"},
 	{name: "names", text: "id,x,name\n7,,Ann\n", want: "7=Ann", options: Options{KeyField: "ID", ValueField: "name"}},
 	{name: "numbers", text: "1,2,3\n", want: "3=1", options: Options{KeyField: "3", ValueField: "1"}},
 	{name: "told of a header", text: "id,name\n7,Ann\n", want: "7=Ann", options: Options{Header: true}},
@@ -85,6 +85,7 @@ func TestNothingIsGuessed(t *testing.T) {
 	for text, want := range map[string]string{
 		"id,name\n7,Ann\n":        "may be a header",
 		"by,me\nkey,value\na,1\n": "line 2 may be a header",
+		"key,expires\na,\n":       "may be a header",
 		"key,value,Value\n":       "twice",
 		"PK\x03\x04":              "save the sheet as CSV",
 		"a,\xfc\n":                "!1",
@@ -99,15 +100,14 @@ func TestFailedReadGivesNoHalfRecord(t *testing.T) {
 }
 
 func TestLongRecordIsNotKept(t *testing.T) {
-	parts, mib := []io.Reader{strings.NewReader("key,value\na,")}, strings.Repeat("x", 1<<20)
-	for range 33 {
-		parts = append(parts, strings.NewReader(mib))
-	}
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	require.Equal(t, "!2 b=2", summary(io.MultiReader(append(parts, strings.NewReader("\nb,2"))...), Options{}))
-	runtime.ReadMemStats(&after)
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(7*MaxRecordBytes))
+	r, err := NewReader(strings.NewReader("key,value\na,"+strings.Repeat("x", MaxRecordBytes+100)+"\nb,2"), Options{})
+	require.NoError(t, err)
+	_, err = r.Read()
+	require.Equal(t, &Refusal{2, errTooLong.Error()}, err)
+	require.LessOrEqual(t, r.text.kept.Len(), MaxRecordBytes)
+	next, err := r.Read()
+	require.NoError(t, err)
+	require.Equal(t, Record{Key: "b", Value: "2", Line: 3}, next)
 }
 
 func FuzzRead(f *testing.F) {

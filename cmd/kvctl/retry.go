@@ -1,0 +1,60 @@
+package main
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"example.com/kvstore"
+)
+
+const retryPause = 200 * time.Millisecond
+
+// A retrier lets long work outlast failures that pass, such as the restart of a node.
+type retrier struct {
+	out      *output
+	patience time.Duration
+	since    time.Time // of the first failure after the last success
+}
+
+func (r *remote) retrier(out *output) retrier { return retrier{out: out, patience: r.options.Timeout} }
+
+// again takes the result of each step, and waits a little if it is worth repeating.
+func (r *retrier) again(ctx context.Context, err error) bool {
+	if !kvstore.Retryable(err) {
+		r.since = time.Time{}
+		return false
+	}
+	if r.since.IsZero() {
+		r.since = time.Now()
+	}
+	r.out.progress("trying again: %v", err)
+	return time.Since(r.since) < r.patience && pause(ctx, retryPause)
+}
+
+// scan goes on behind the last item after a failure.
+func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consistency, prefix, after string) iter.Seq2[kvstore.Item, error] {
+	return func(yield func(kvstore.Item, error) bool) {
+		for more := true; more; {
+			more = false
+			for it, err := range kv.Scan(ctx, level, kvstore.Prefix(prefix), kvstore.Cursor(after)) {
+				if more = r.again(ctx, err); more || !yield(it, err) {
+					break
+				}
+				if err == nil {
+					after = it.Key
+				}
+			}
+		}
+	}
+}
+
+// pause waits, and reports whether ctx lasted.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
