@@ -113,13 +113,14 @@ func await(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// ports NAME... sets variables to addresses that are free.
+// ports NAME... sets variables to addresses that are free, and below those that port 0 hands out.
 func ports(ts *testscript.TestScript, _ bool, names []string) {
-	for _, name := range names {
-		l, err := net.Listen("tcp", anyPort)
-		ts.Check(err)
-		defer l.Close()
-		ts.Setenv(name, l.Addr().String())
+	for port := 20000 + os.Getpid()%1000*10; len(names) > 0 && port < 32768; port++ {
+		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+			ts.Setenv(names[0], l.Addr().String())
+			names = names[1:]
+			l.Close()
+		}
 	}
 }
 
