@@ -123,21 +123,21 @@ func repeatable(err error) bool {
 // last resort: it tells why, and may serve reads at One.
 func (t *task) route() (*route, error) {
 	for {
-		now := t.members.table.Load()
-		r, cost := now.choose(&t.wish, clock())
+		last := t.members.table.Load()
+		r, cost := last.choose(&t.wish, clock())
 		if cost < costNotReady {
 			if t.keyed && cost&costNoOwner != 0 {
 				t.count.indirect.Add(1)
 			}
 			return r, nil
 		}
-		wait := patience - run.Since(now.since)
-		if now.ready {
+		wait := patience - run.Since(last.since)
+		if last.ready {
 			wait = silentAfter // for the table to learn of a connection that is lost
 		}
 		until := run.Now().Add(min(wait, t.deadline.Sub(run.Now())-slowSlack))
 		_, err := t.members.await(t.ctx, until, func(next *table) bool {
-			return next != now && (!now.ready || len(next.routes) != len(now.routes) || !next.ready)
+			return next != last && (!last.ready || len(next.routes) != len(last.routes) || !next.ready)
 		})
 		switch {
 		case err == nil:
@@ -146,9 +146,9 @@ func (t *task) route() (*route, error) {
 		case r != nil && t.ctx.Err() == nil:
 			return r, nil
 		case t.local:
-			return nil, now.unreachable("no node of the client's data centre answers", run.Ended(t.ctx))
+			return nil, last.unreachable("no node of the client's data centre answers", run.Ended(t.ctx))
 		default:
-			return nil, now.unreachable("no node answers", run.Ended(t.ctx))
+			return nil, last.unreachable("no node answers", run.Ended(t.ctx))
 		}
 	}
 }
