@@ -589,7 +589,8 @@ func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violatio
 		for _, name := range tables(c, 0) {
 			rot(c, 0, name)
 		}
-		_, _ = c.Node(0).Get(ctx, key, kvstore.One)
+		for range c.Node(0).DB().Scan(ctx, kvstore.One) { // a Get would find it in the cache
+		}
 		time.Sleep(1500 * time.Millisecond) // it has healed
 		require.Zero(c.T, incomplete(c))
 		require.NotZero(c.T, c.Node(0).DB().Metrics().Healed)

@@ -101,6 +101,7 @@ func TestSimSlowOwner(t *testing.T) {
 		o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) {
 			o.MemoryBytes = 64 << 20
 			if i == 2 {
+				o.MemoryBytes = 8 << 20 // or its cache would soon hold all keys
 				slowReads(o, &delay)
 			}
 		}}
