@@ -105,13 +105,28 @@ func TestExpireUndoesNoWriteOfAnotherMember(t *testing.T) {
 	servers := startCluster(t, 3, nil)
 	a, b := dial(t, servers[0].Addr()), dial(t, servers[1].Addr())
 	for write, want := range map[string]string{"SET %s new": "$new", "DEL %s": "nil"} {
-		for _, key := range numbered("k%d", 100) {
-			a.do("SET " + key + " old")
-			a.Write(encode("EXPIRE " + key + " 9000"))
+		for i, key := range numbered("k%d", 200) {
+			a.do("SET " + key + " old EX 5000")
+			a.Write(encode("EXPIRE " + key + []string{" 9000", " 9000 XX"}[i%2]))
 			require.Regexp(t, `^(\+OK|:1)$`, b.do(fmt.Sprintf(write, key)))
 			require.Regexp(t, "^:[01]$", a.reply())
-			require.Equal(t, want, b.do("GET "+key), key)
+			if got := b.do("GET " + key); got != want {
+				it, _ := servers[0].db.Get(t.Context(), key, kvstore.All)
+				t.Fatalf("%s is %s, not %s: %v, version %v", key, got, want, it, opened(it.Version))
+			}
 		}
+	}
+}
+
+func TestSetRacesWithIncr(t *testing.T) {
+	servers := startCluster(t, 3, nil)
+	a, b := dial(t, servers[0].Addr()), dial(t, servers[1].Addr())
+	for _, key := range numbered("k%d", 200) {
+		a.do("INCR " + key)
+		a.Write(encode("INCR " + key))
+		require.Equal(t, "+OK", b.do("SET "+key+" 10"))
+		require.Regexp(t, "^:(2|11)$", a.reply())
+		require.Regexp(t, "^:1[12]$", b.do("INCR "+key))
 	}
 }
 

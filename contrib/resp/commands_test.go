@@ -39,6 +39,17 @@ func TestValuesAreThoseOfTheNode(t *testing.T) {
 	require.Contains(t, w.do("SET k "+strings.ReplaceAll(strconv.QuoteToASCII(string(it.Value)), " ", `\x20`)), "encoding of a counter")
 }
 
+func TestSetWinsOverAConcurrentRewrite(t *testing.T) {
+	s := single(t, nil)
+	w := dial(t, s.Addr())
+	old, err := s.db.Put(t.Context(), "k", []byte("old"))
+	require.NoError(t, err)
+	w.do("SET k new")
+	_, err = s.db.Put(t.Context(), "k", []byte("old"), kvstore.Replaces(old), kvstore.TTL(time.Hour))
+	require.NoError(t, err)
+	require.Equal(t, []string{"$new", ":-1", ":1", "$new"}, w.pipe("GET k", "TTL k", "EXPIRE k 9000", "GET k"))
+}
+
 func TestOldKeysSurviveRewriting(t *testing.T) {
 	inVirtualTime(t, Options{}, func(t *testing.T, _ *Server, connect func() *wire) {
 		connect().pipe("SET a 1", "SET b 1", "INCR c", "SET gone 1", "DEL gone")

@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"slices"
@@ -20,10 +21,26 @@ func del(rs []*request) error {
 	if err := first.db.Delete(first.ctx, first.key, first.opts.Write); err != nil {
 		return err
 	}
+	if err := first.deleteRewritten(v); err != nil {
+		return uncertain(err)
+	}
 	for _, r := range rs {
 		r.answer(r == first && v.exists())
 	}
 	return nil
+}
+
+// deleteRewritten deletes a value again if a concurrent rewrite has kept it. Both read after they
+// have written, so at least one of them notices the other.
+func (s *Server) deleteRewritten(deleted value) error {
+	if !deleted.Found() {
+		return nil
+	}
+	now, err := s.load(deleted.Key, kvstore.Default)
+	if err != nil || !now.Found() || !bytes.Equal(now.Value, deleted.Value) {
+		return err
+	}
+	return s.db.Delete(s.ctx, now.Key, s.opts.Write, kvstore.Replaces(now.Version))
 }
 
 func delMany(r *request) error {

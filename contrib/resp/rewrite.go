@@ -2,6 +2,8 @@ package resp
 
 import (
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
 	"example.com/kvstore"
@@ -15,51 +17,90 @@ const maxAttempts = 16
 var (
 	// errUnchanged lets rewrite succeed without writing.
 	errUnchanged = errors.New("unchanged")
+	errContended = replyError("TRYAGAIN other clients keep overwriting the key")
 	errExpiry    = errors.New("another expiry")
 )
 
 // rewrite replaces a value by what change makes of it, with an expiry or the zero time. If that
 // has passed it deletes the key. change may run more than once.
 //
-// Update wants the TTL before it reads, so it starts again when change asks for another.
+// A SET or DEL that comes meanwhile wins, as if the rewrite had been just before it. Update alone
+// would bring a deleted value back, and starve among many SETs.
 func (s *Server) rewrite(key string, change func(value) ([]byte, time.Time, error)) error {
-	var expires time.Time
-	var seen kvstore.Version
+	var expires time.Time // Update wants it before it reads, so it starts again for another
+	var base kvstore.Item // what Update has shown last
 	for range maxAttempts {
 		if passed(expires) {
-			return s.db.Delete(s.ctx, key, s.opts.Write, kvstore.Replaces(seen))
+			return s.db.Delete(s.ctx, key, s.opts.Write, kvstore.Replaces(base.Version))
 		}
-		wrote, err := s.db.Update(s.ctx, key, func(it kvstore.Item) ([]byte, error) {
-			data, at, err := change(valueOf(it))
-			if seen = it.Version; err == nil && !at.Equal(expires) {
-				expires, err = at, errExpiry
+		var stopped error
+		wrote, err := s.db.Update(s.ctx, key, func(it kvstore.Item) (data []byte, _ error) {
+			var at time.Time
+			if base.Found() && overwritten(base, it) {
+				stopped = errUnchanged
+			} else if data, at, stopped = change(valueOf(it)); stopped == nil && !at.Equal(expires) {
+				expires, stopped = at, errExpiry
 			}
-			return data, err
+			base = it
+			return data, stopped
 		}, s.putOptions(expires)...)
-		switch {
+		switch conflict, conflicted := errors.AsType[*kvstore.ConflictError](err); {
 		case err == nil:
-			return uncertain(s.yieldToDelete(seen, wrote))
-		case errors.Is(err, errUnchanged):
+			return uncertain(s.yield(base, wrote))
+		case conflicted && overwritten(base, conflict.Item) && conflict.Item.Siblings() == nil:
 			return nil
-		case !errors.Is(err, errExpiry):
+		case stopped == nil:
+			return err
+		case kvstore.OutcomeOf(err) == kvstore.Unknown:
+			if err := s.takeBack(base); err != nil {
+				return uncertain(err)
+			}
+		}
+		if stopped == errUnchanged {
+			return nil
+		} else if stopped != errExpiry {
 			return err
 		}
 	}
-	return kvstore.ErrConflict
+	return errContended
 }
 
-// yieldToDelete takes a rewrite back if the value that it had seen was deleted meanwhile. An Update
-// survives a concurrent delete, but an EXPIRE must not bring a key back.
-//
-// A version's floor is the newest plain put or delete, unless it is a horizon.
-func (s *Server) yieldToDelete(seen kvstore.Version, wrote kvstore.Item) error {
-	now, err := s.load(wrote.Key, kvstore.Default)
-	floor := opened(now.Version).Past.Floor
-	between := opened(seen).Max().Less(floor) && floor.Less(opened(wrote.Version).Max())
-	if err != nil || !between || floor == store.HorizonDot(floor.Stamp) {
+// overwritten reports whether a plain put or delete has come between two reads. The newest of those
+// is the floor of a version, unless that is a horizon.
+func overwritten(before, after kvstore.Item) bool {
+	floor := opened(after.Version).Past.Floor
+	return opened(before.Version).Max().Less(floor) && floor != store.HorizonDot(floor.Stamp)
+}
+
+// yield deletes what an Update wrote if its base was overwritten or deleted meanwhile.
+func (s *Server) yield(base, wrote kvstore.Item) error {
+	now, err := s.db.Get(s.ctx, wrote.Key)
+	if errors.Is(err, kvstore.ErrNotFound) {
+		return nil
+	}
+	if err != nil || !overwritten(base, now) || !opened(now.Version).Past.Floor.Less(opened(wrote.Version).Max()) {
 		return err
 	}
 	return s.db.Delete(s.ctx, wrote.Key, s.opts.Write, kvstore.Replaces(wrote.Version))
+}
+
+// takeBack deletes the attempt that a stopped Update has left beside a string, which it might hide.
+// That is the sibling that the last item it has shown covers, but does not have.
+func (s *Server) takeBack(shown kvstore.Item) error {
+	if crdt.Encoded(valueOf(shown).Value) {
+		return nil // they merge, and the attempt may have changes that the other lacks
+	}
+	now, err := s.db.Get(s.ctx, shown.Key)
+	for _, sibling := range now.Siblings() {
+		same := func(it kvstore.Item) bool { return it.Version.Equal(sibling.Version) }
+		if shown.Version.After(sibling.Version) && shown.Siblings() != nil && !slices.ContainsFunc(shown.Siblings(), same) {
+			return s.db.Delete(s.ctx, shown.Key, s.opts.Write, kvstore.Replaces(sibling.Version))
+		}
+	}
+	if errors.Is(err, kvstore.ErrNotFound) {
+		return nil
+	}
+	return err
 }
 
 func (s *Server) putOptions(expires time.Time) []kvstore.PutOption {
@@ -73,11 +114,12 @@ func (s *Server) putOptions(expires time.Time) []kvstore.PutOption {
 // mutate changes a counter or set, and gives what that made of it. If the key holds something else,
 // convert makes the right kind of that, or fails.
 func (s *Server) mutate(key string, m crdt.Mutation, convert func(value) (crdt.State, error)) (value, error) {
-	for range maxAttempts {
+	for attempt := range maxAttempts {
 		it, err := s.db.MutateAndGet(s.ctx, key, m, s.opts.Write)
-		if !errors.Is(err, kvstore.ErrWrongType) {
+		if !metOtherKind(key, err) {
 			return valueOf(it), err
 		}
+		time.Sleep(time.Duration(attempt) * time.Millisecond) // to get out of step with other writers
 		if err := s.rewrite(key, func(v value) ([]byte, time.Time, error) {
 			if !v.Found() || v.state.Kind() == m.Kind && v.Siblings() == nil {
 				return nil, time.Time{}, errUnchanged
@@ -91,5 +133,14 @@ func (s *Server) mutate(key string, m crdt.Mutation, convert func(value) (crdt.S
 			return value{}, err
 		}
 	}
-	return value{}, kvstore.ErrConflict
+	return value{}, errContended
+}
+
+// metOtherKind reports whether a mutation has left nothing because the key holds something else.
+// If a SET overwrote it on its way, that is the cause of an ErrPartial, which members pass on
+// only as text.
+func metOtherKind(key string, err error) bool {
+	cause := kvstore.ErrWrongType.Error()
+	return errors.Is(err, kvstore.ErrWrongType) ||
+		errors.Is(err, kvstore.ErrPartial) && strings.Contains(err.Error(), cause) && !strings.Contains(key, cause)
 }

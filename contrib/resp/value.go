@@ -16,18 +16,20 @@ type value struct {
 }
 
 func valueOf(it kvstore.Item) value {
-	if !crdt.Encoded(it.Value) {
-		return value{Item: it}
+	v := value{Item: it}
+	if crdt.Encoded(it.Value) {
+		v.state, _ = crdt.Decode(it.Value) // what is malformed is a string
 	}
-	state, _ := crdt.Decode(it.Value) // what is malformed is a string
-	// A string that the counter or set has not seen is from a SET that raced with a change. It
-	// wins, as if it had come last; the other way round it would have had no effect.
+	// A SET that raced with a change or an EXPIRE wins, as if it had come last; the other way round
+	// it would have had no effect. It is a string that the counter or set has not seen, or among
+	// strings the plain put.
 	for _, s := range it.Siblings() {
-		if !crdt.Encoded(s.Value) && !state.Context().Contains(opened(s.Version).Max()) {
+		dot := opened(s.Version).Max()
+		if !crdt.Encoded(s.Value) && !v.state.Context().Contains(dot) && (v.state.Kind() != 0 || dot == opened(it.Version).Past.Floor) {
 			return value{Item: s}
 		}
 	}
-	return value{it, state}
+	return v
 }
 
 // opened gives the writes that v has seen.
