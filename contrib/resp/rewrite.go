@@ -47,7 +47,7 @@ func (s *Server) rewrite(key string, change func(value) ([]byte, time.Time, erro
 		switch conflict, conflicted := errors.AsType[*kvstore.ConflictError](err); {
 		case err == nil:
 			return uncertain(s.yield(base, wrote))
-		case conflicted && overwritten(base, conflict.Item) && conflict.Item.Siblings() == nil:
+		case conflicted && overwritten(base, conflict.Item):
 			return nil
 		case stopped == nil:
 			return err
