@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -109,6 +110,8 @@ func startNode(ctx context.Context, config nodeConfig) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
+	starting.Lock()
+	defer starting.Unlock()
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
@@ -209,16 +212,28 @@ func sleepUntil(ctx context.Context, t time.Time) error {
 	return ctx.Err()
 }
 
-// freeAddrs finds n loopback addresses that nobody listens on.
-func freeAddrs(n int) ([]string, error) {
-	var addrs []string
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, err
+// starting is held while a port is tried or a node is started, which would inherit the listener.
+var starting struct {
+	sync.Mutex
+	tried int64 // ports, so that two clusters do not get the same
+}
+
+// freeAddrs finds n loopback addresses that nobody listens on. Their ports lie below those that
+// the kernel hands out, so that it gives none away before its node has started.
+func freeAddrs(n int) (addrs []string, err error) {
+	const first, ports = 24000, 8000
+	starting.Lock()
+	defer starting.Unlock()
+	for range ports {
+		starting.tried++
+		addr := fmt.Sprint("127.0.0.1:", first+(int64(os.Getpid())*997+starting.tried)%ports)
+		var l net.Listener
+		if l, err = net.Listen("tcp", addr); err == nil && l.Close() == nil {
+			addrs = append(addrs, addr)
 		}
-		defer l.Close() // all at once, so that they differ
-		addrs = append(addrs, l.Addr().String())
+		if len(addrs) == n {
+			return addrs, nil
+		}
 	}
-	return addrs, nil
+	return nil, fmt.Errorf("too few free ports from %d on: %v", first, err)
 }
