@@ -137,6 +137,16 @@ func (j *job) bytes() (n uint64) {
 	return n
 }
 
+// rawBytes are those of the keys and values in the job's runs.
+func (j *job) rawBytes() (n int64) {
+	for _, r := range j.runs {
+		for _, f := range r.files {
+			n += int64(f.RawBytes)
+		}
+	}
+	return n
+}
+
 // compactNext carries out the most urgent compaction, if there is one.
 func (t *Tree) compactNext() (again bool, err error) {
 	t.answerMerges()
@@ -333,7 +343,7 @@ func (t *Tree) compact(j *job) error {
 	purged := nothingStale()
 	strayed := slices.ContainsFunc(j.runs, (*run).strayed)
 	p := t.newPacer(j.bytes())
-	p.patient = j.merge == nil && !j.frees
+	p.patient, p.raw = j.merge == nil && !j.frees, j.rawBytes()
 	err := t.mergeInto(&out, m, j, strayed, &purged, p)
 	p.done()
 	err = errors.Join(err, m.Close())

@@ -194,6 +194,7 @@ type pacer struct {
 	t      *Tree
 	bytes  int           // read since the last look
 	left   int64         // of what load.reading has of this compaction
+	raw    int64         // what is left of its keys and values, uncompressed
 	at     time.Duration // of the last look
 	logged uint64        // bytes of the log then
 	turn   time.Duration // until when it need not yield
@@ -227,10 +228,14 @@ func (p *pacer) read(bytes int) {
 	t := p.t
 	n := min(int64(p.bytes), p.left)
 	p.left -= n
+	p.raw -= int64(p.bytes)
 	debt := t.load.pending.Load() + t.load.reading.Add(-n)
 	var leisure time.Duration
 	if p.patient && !t.mergesAwaited() {
 		leisure = t.leisure()
+	}
+	if leisure > 0 {
+		debt = max(debt, p.raw) // the size of compressed tables is used up long before their end
 	}
 	rate := float64(max(debt, minPaced)) / t.paceTime(leisure).Seconds()
 	now, logged := t.elapsed(), t.stats.logBytes.Load()

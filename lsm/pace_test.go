@@ -231,3 +231,22 @@ func TestFlushAfterBurst(t *testing.T) {
 		require.EqualValues(t, 1, tree.Metrics().Flushes)
 	})
 }
+
+// TestCompressedDebt: beside busy readers a merge of tables that are small on disk is paced by
+// what they hold, and does not crawl at the least rate.
+func TestCompressedDebt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree := open(t, small(vfs.NewMem(1)))
+		defer tree.Close()
+		const raw = 8 << 30
+		p := tree.newPacer(raw / 4)
+		p.patient, p.raw = true, raw
+		time.Sleep(leisureWindow)
+		for range raw / paceBytes {
+			tree.load.readers.reads[0].Add(busyReads)
+			p.read(paceBytes)
+		}
+		require.Greater(t, tree.elapsed(), maxPaceTime)
+		require.Less(t, tree.elapsed(), 10*maxPaceTime)
+	})
+}
