@@ -3,6 +3,7 @@ package coord
 import (
 	"bytes"
 	"context"
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -82,6 +83,7 @@ func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRe
 			last = p.Last
 		}
 	}
+	var differ []int // among records
 	for {
 		var key []byte // the next one in the order
 		for _, p := range pages {
@@ -90,6 +92,9 @@ func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRe
 			}
 		}
 		if key == nil || last != nil && store.CompareKeys(key, last) > 0 {
+			if err := s.readAgain(ctx, records, differ); err != nil {
+				return nil, nil, err
+			}
 			return records, last, nil
 		}
 		r := replica.NewRead(replica.Need{Count: len(pages)}, len(pages))
@@ -106,10 +111,27 @@ func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRe
 			agreed = agreed && (r.Holds(i) || pages[i].incoming && got.Dot.Stamp <= horizon)
 		}
 		if r.Verdict() != replica.Done || !agreed || s.store.Clock.ObserveRecord(&got.Record) != nil {
-			if got, err = s.get(ctx, string(key), s.level); err != nil {
-				return nil, nil, err
-			}
+			differ = append(differ, len(records))
 		}
 		records = append(records, replica.KeyRecord{Key: key, Record: got.Record})
 	}
+}
+
+// readAgain replaces some of the records by what a read gives. The reads run side by side, so
+// that their repairs share syncs.
+func (s *Scan) readAgain(ctx context.Context, records []replica.KeyRecord, some []int) error {
+	var failed atomic.Pointer[error]
+	run.Each(oneByOne, some, func(i int) {
+		if failed.Load() != nil {
+			return
+		}
+		got, err := s.get(ctx, string(records[i].Key), s.level)
+		if records[i].Record = got.Record; err != nil {
+			failed.CompareAndSwap(nil, &err)
+		}
+	})
+	if err := failed.Load(); err != nil {
+		return *err
+	}
+	return nil
 }

@@ -56,3 +56,23 @@ func TestSimCrowdAwaitsEpoch(t *testing.T) {
 		wg.Wait()
 	})
 }
+
+// TestSimScanRepairsTogether: a scan that meets an owner without the keys does not wait for a
+// sync for each of them.
+func TestSimScanRepairsTogether(t *testing.T) {
+	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		const keys, sync = 500, 10 * time.Millisecond
+		c.Ready()
+		c.Settle()
+		c.Stop(2)
+		c.SlowDisk(1, sync)
+		require.NoError(c.T, probe.Fill(c.Node(0).DB(), time.Now(), keys, 100, func(_ int, stamp uint64) uint64 { return stamp }))
+		start, n := c.Now(), 0
+		for _, err := range c.Node(0).DB().Scan(ctx) {
+			require.NoError(c.T, err)
+			n++
+		}
+		require.Equal(c.T, keys, n)
+		require.Less(c.T, c.Now()-start, keys*sync/5)
+	})
+}
