@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -34,7 +35,8 @@ const (
 //     count if Options.Read and Write are local levels, and one is enough at One and LocalOne.
 //
 // What an established member gains in a change does not count as lacking: the old owners still
-// answer for it, and all members may gain at once.
+// answer for it, and all members may gain at once. Nor do missed writes while all others have
+// missed some too.
 //
 // Calls within 100 ms share one sync, and one question to the other members.
 func (db *DB) Health(ctx context.Context) error {
@@ -128,7 +130,7 @@ func (db *DB) prove() *proof {
 		defer close(p.done)
 		v := db.cluster.View()
 		answers := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, p.began.Add(proofAskWait))
-		p.err = cmp.Or(db.checkLog(), checkMissed(v, answers(db.life.Context())))
+		p.err = cmp.Or(db.checkLog(), db.checkMissed(v, answers(db.life.Context())))
 		p.ended = run.Now()
 	})
 	return p
@@ -145,15 +147,31 @@ func (db *DB) checkLog() error {
 	return nil
 }
 
-// checkMissed fails if a member answered that it keeps hints or marks for this node.
-func checkMissed(v *cluster.View, answers []cluster.Answer) error {
-	for i, a := range answers {
-		told, _ := cluster.Decode(a, replica.DecodeConditionReply) // another's silence is no fault of this node
-		for _, kept := range told.Kept {
-			if n := v.Node(v.Successor(kept.Target)); n != nil && n.Local() {
-				return notReadyf("this node has missed writes, which %s has yet to hand over", v.Nodes[i].ID)
-			}
+// checkMissed fails if a member answered that it keeps hints or marks for this node, unless all
+// that answer have missed writes too: overload or a lossy network would turn callers away from all.
+func (db *DB) checkMissed(v *cluster.View, answers []cluster.Answer) error {
+	keepers := map[uint64]string{} // by the member that has missed writes
+	for target, kept := range db.hints.Pending() {
+		if kept.Hints > 0 || kept.Partitions > 0 {
+			keepers[v.Successor(target)] = "" // this node
 		}
+	}
+	var others []uint64 // that hold data, and have answered
+	for i, a := range answers {
+		told, err := cluster.Decode(a, replica.DecodeConditionReply) // another's silence is no fault of this node
+		if err == nil && v.Members[i].Weight > 0 {
+			others = append(others, v.Nodes[i].UID)
+		}
+		for _, kept := range told.Kept {
+			keepers[v.Successor(kept.Target)] = v.Nodes[i].ID
+		}
+	}
+	complete := func(uid uint64) bool { _, missed := keepers[uid]; return !missed }
+	if v.Self < 0 || len(others) > 0 && !slices.ContainsFunc(others, complete) {
+		return nil
+	}
+	if keeper := keepers[v.Nodes[v.Self].UID]; keeper != "" {
+		return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
 	}
 	return nil
 }

@@ -197,3 +197,23 @@ func TestJoinAndLeave(t *testing.T) {
 		require.Contains(c.T, c.get(3, "/readyz"), "not ready")
 	})
 }
+
+func TestLossDoesNotTurnAllAway(t *testing.T) {
+	simulate(t, kvtest.Options{Loss: 0.05}, func(c probed) {
+		none := 0
+		for i := range 40 {
+			for j := range 30 {
+				go func() {
+					short, cancel := context.WithTimeout(ctx, time.Second)
+					defer cancel()
+					_, _ = c.Node(j%3).DB().Put(short, fmt.Sprint(i, j), nil)
+				}()
+			}
+			time.Sleep(200 * time.Millisecond)
+			if c.get(0, "/readyz") != "ok\n" && c.get(1, "/readyz") != "ok\n" && c.get(2, "/readyz") != "ok\n" {
+				none++
+			}
+		}
+		require.Less(c.T, none, 4, "rounds without a ready node; the probes are not simultaneous")
+	})
+}
