@@ -106,7 +106,9 @@ func (s served) apply(ctx context.Context, q *wire.Request) wire.Reply {
 func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	scan := s.db.coord.NewScan(cmp.Or(q.Level, coord.Level(s.db.opts.Read)), string(q.Value), q.Key)
 	scan.Resume(q.Number)
+	watch := s.db.timed(callScan, Consistency(q.Level))
 	items, more, err := s.db.page(ctx, scan)
+	watch.stop()
 	var page wire.Page
 	for i := range items {
 		r := wire.Result{Item: items[i].sent()}

@@ -18,7 +18,7 @@ const maxChangeBytes = 256 << 10
 
 func (s served) Layout(v *cluster.View) wire.Layout {
 	db := s.db
-	l := wire.Layout{Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter}
+	l := wire.Layout{Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest}
 	if v != nil {
 		l.ClusterID, l.Epoch = hex.EncodeToString(v.Cluster[:]), v.Number
 		l.Ready, l.Degraded = db.cluster.Ready(), v.Self >= 0 && v.Nodes[v.Self].Degraded

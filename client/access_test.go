@@ -120,3 +120,24 @@ func TestDial(t *testing.T) {
 	})
 	put(t, dial(t, "dns://"+open(t, kvstore.Options{}).Addr(), nil), "k", "v")
 }
+
+// TestStrangerThatHasNotJoined: a node at a reused address may join another cluster at any moment.
+func TestStrangerThatHasNotJoined(t *testing.T) {
+	inMemory(t, func(t *testing.T, network *transport.Network) {
+		via := network.Transport("all")
+		db := open(t, kvstore.Options{Listen: "reused:1", Transport: via})
+		cl := dial(t, db.Addr(), &client.Options{Transport: via})
+		require.NoError(t, db.Close())
+		stranger, err := kvstore.Open("", &kvstore.Options{Listen: "reused:1", Seeds: []string{"other:1"}, Partitions: 64, Transport: via})
+		require.NoError(t, err)
+		defer stranger.Close()
+		time.Sleep(6 * time.Second)
+		open(t, kvstore.Options{Listen: "other:1", Transport: via})
+		for range 3000 {
+			require.Error(t, cl.Delete(ctx, "k", kvstore.One))
+			time.Sleep(time.Millisecond)
+		}
+		require.NoError(t, stranger.Ready(ctx))
+		require.Zero(t, stranger.Metrics().Deletes)
+	})
+}

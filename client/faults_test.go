@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/client"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/transport"
 )
 
 // underLoad makes calls of all kinds while something happens. None may fail, or count twice.
@@ -221,5 +222,18 @@ func TestOutcomesInAStorm(t *testing.T) {
 				require.LessOrEqual(c.T, n, o[kvstore.Applied]+o[kvstore.Unknown])
 			}
 		})
+	})
+}
+
+func TestUpdateSlowerThanItsNodeWaits(t *testing.T) {
+	inMemory(t, func(t *testing.T, network *transport.Network) {
+		via := network.Transport("all")
+		db := open(t, kvstore.Options{Listen: "n:1", Transport: via, MaxRequest: time.Second})
+		for _, kv := range []kvstore.KV{db, dial(t, db.Addr(), &client.Options{Transport: via, Timeout: time.Minute})} {
+			runs := 0
+			_, err := kv.Update(ctx, "k", func(kvstore.Item) ([]byte, error) { runs++; time.Sleep(2 * time.Second); return nil, nil })
+			assert.Equal(t, 1, runs)
+			requireFailure(t, err, kvstore.ErrTimeout, kvstore.NotApplied)
+		}
 	})
 }

@@ -105,6 +105,9 @@ const (
 func (t *table) choose(w *wish, now instant) (best *route, least int) {
 	least = costUseless
 	consider := func(r *route, cost int) {
+		if r.ClusterID == "" && t.ring != nil {
+			return // it may join another cluster before the request arrives
+		}
 		if cost += r.cost(w, now); cost < least {
 			best, least = r, cost
 		}

@@ -47,6 +47,9 @@ func (u *update) attempt(r *route) error {
 	if err := u.opening.LockBefore(u.ctx, u.deadline); err != nil {
 		return u.failure(nil, err, false)
 	}
+	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
+		u.deadline = end // no other node would wait longer for fn
+	}
 	u.first.Number = u.conversations.Add(1)
 	next, over := wire.Request{Op: wire.Next, Number: u.first.Number}, false
 	defer func() { // also when fn panics

@@ -125,7 +125,10 @@ func (t *conversation) lead(ctx context.Context) wire.Reply {
 			if t.open == t.call && t.server.closes() { // it has waited for its key, and done nothing
 				return nil, errClosing
 			}
-			t.resize(size + int64(len(it.Value)))
+			t.resize(size + int64(it.Size()))
+			if t.open == t.call && t.size > smallBytes && t.server.bytes.Load() > maxBytes {
+				return nil, errBusy // it was let in before its size was known
+			}
 			if err := t.ask(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {
 				return nil, err
 			}

@@ -153,18 +153,18 @@ type Page struct {
 
 // Add adds a result if it is the first, or fits.
 func (p *Page) Add(r Result) bool {
-	if p.bytes += r.Item.size(); p.bytes > PageBytes && len(p.Results) > 0 {
+	if p.bytes += r.Item.Size(); p.bytes > PageBytes && len(p.Results) > 0 {
 		return false
 	}
 	p.Results = append(p.Results, r)
 	return true
 }
 
-// size is about the length of the item's encoding.
-func (it *Item) size() int {
+// Size is about the length of the item's encoding.
+func (it *Item) Size() int {
 	n := 64 + len(it.Key) + len(it.Value) + 16*len(it.Version.Past.V)
 	for i := range it.Siblings {
-		n += it.Siblings[i].size()
+		n += it.Siblings[i].Size()
 	}
 	return n
 }

@@ -54,8 +54,9 @@ type Layout struct {
 	Node, DataCenter   string
 	Ready, Degraded    bool
 	Epoch              uint64
-	Addrs              []string // of the members
-	Ring               []byte   `json:",omitempty"` // unless the client knows the epoch
+	MaxRequest         time.Duration // the longest that it works on a call
+	Addrs              []string      // of the members
+	Ring               []byte        `json:",omitempty"` // unless the client knows the epoch
 }
 
 // Known is what a client knows when it asks for a Layout.
