@@ -186,14 +186,12 @@ func (r Resolver) resolve(key string, set vclock.Set, now time.Time) Item {
 	merged := alive[0]
 	state, err := coord.MergeStates(alive)
 	if err == nil {
-		merged.Value = state.Append(nil)
+		merged.Value, merged.Deadline = state.Append(nil), coord.LastDeadline(alive)
 	} else if merged.Value = siblings[0].Value; r.merge != nil {
-		for i, s := range alive[1:] {
-			merged.Value = r.merge(merged.Value, siblings[1+i].Value)
-			if s.Deadline == 0 || merged.Deadline != 0 && s.Deadline > merged.Deadline {
-				merged.Deadline = s.Deadline // of the value that stays longest
-			}
+		for _, s := range siblings[1:] {
+			merged.Value = r.merge(merged.Value, s.Value)
 		}
+		merged.Deadline = coord.LastDeadline(alive)
 	}
 	it := siblingItem(key, merged, version)
 	it.siblings, it.conflicted = siblings, err != nil && r.causal() && r.merge == nil

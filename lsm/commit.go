@@ -45,7 +45,7 @@ func (t *Tree) logLoop() {
 	for {
 		switch {
 		case t.closing.Load():
-		case t.o.Sync.lazy && t.company:
+		case t.o.Sync.lazy && t.company && (t.sync.timer == nil || t.sync.armed): // so no sync comes later
 			linger.Reset(lingerFor)
 			t.queue.Doze()
 			linger.Stop()

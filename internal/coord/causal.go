@@ -86,14 +86,18 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 	if !w.sole && w.mutation == nil {
 		return c.storeCausal(ctx, v, *w, deadline)
 	}
-	if err := c.precedence.await(ctx, w.Key, w.from, deadline); err != nil {
+	who := w.from
+	if w.mutation != nil {
+		who += " mutation" // or it would give up the place of its node's Update
+	}
+	if err := c.precedence.await(ctx, w.Key, who, deadline); err != nil {
 		return result{}, w.failure().Because(err)
 	}
 	out, err := c.storeCausal(ctx, v, *w, deadline)
 	if errors.Is(err, errs.Conflict) {
-		c.precedence.stay(w.Key, w.from)
+		c.precedence.stay(w.Key, who)
 	} else {
-		c.precedence.leave(w.Key, w.from)
+		c.precedence.leave(w.Key, who)
 	}
 	return out, err
 }

@@ -74,7 +74,7 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 		return step, errs.Invalidf("what was read of key %q: %v", w.Key, err)
 	}
 	set := vclock.Join(own, base)
-	alive := Alive(set, c.life.Clock())
+	alive := Alive(set, earlier(c.life.Clock(), c.store.Clock.Time())) // the wall clock may have jumped
 	before, err := MergeStates(alive)
 	if err != nil {
 		return step, errs.FromCRDT(w.Key, err)
@@ -91,10 +91,7 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 	if n := len(value); n > store.MaxValueBytes || n > c.cfg.MaxValueBytes && n > len(before.Append(nil)) {
 		return step, fmt.Errorf("%w: a %v of %d bytes; Options.MaxValueBytes is %d", errs.ValueTooLarge, after.Kind(), n, c.cfg.MaxValueBytes)
 	}
-	next := vclock.Sibling{Dot: step.dot, Value: value}
-	if len(alive) > 0 {
-		next.Deadline = alive[0].Deadline // the one that readers see
-	}
+	next := vclock.Sibling{Dot: step.dot, Value: value, Deadline: LastDeadline(alive)}
 	set, step.version = set.Replace(vclock.Version{Past: set.History}, next)
 	step.record = replica.FromSet(set)
 	return step, nil

@@ -52,3 +52,14 @@ func Alive(set vclock.Set, now time.Time) []vclock.Sibling {
 func expired(s vclock.Sibling, now time.Time) bool {
 	return s.Deadline != 0 && s.Deadline <= now.UnixMilli()
 }
+
+// LastDeadline is that of the sibling that stays longest, and so of their merged value; 0 is never.
+func LastDeadline(siblings []vclock.Sibling) (last int64) {
+	for _, s := range siblings {
+		if s.Deadline == 0 {
+			return 0
+		}
+		last = max(last, s.Deadline)
+	}
+	return last
+}

@@ -76,3 +76,26 @@ func TestSimScanRepairsTogether(t *testing.T) {
 		require.Less(c.T, c.Now()-start, keys*sync/5)
 	})
 }
+
+// TestSimMergedCounterStays: what was counted without a TTL does not expire with a concurrent
+// value that has one.
+func TestSimMergedCounterStays(t *testing.T) {
+	one := func(_ int, o *kvstore.Options) { o.Read, o.Write = kvstore.One, kvstore.One }
+	kvtest.Run(t, 1, &kvtest.Options{Configure: one}, func(c *kvtest.Cluster) {
+		c.Ready()
+		c.Settle()
+		a, b := c.Node(0).DB(), c.Node(1).DB()
+		c.Partition([]int{0})
+		time.Sleep(30 * time.Second)
+		require.NoError(c.T, a.Counter("n").Add(ctx, 100))
+		require.NoError(c.T, b.Counter("n").Add(ctx, 10, kvstore.Quorum))
+		_, err := b.Update(ctx, "n", func(it kvstore.Item) ([]byte, error) { return it.Value, nil }, kvstore.TTL(time.Hour))
+		require.NoError(c.T, err)
+		c.Heal()
+		converge(c, time.Minute)
+		require.NoError(c.T, a.Counter("n").Add(ctx, 1))
+		it, err := a.Get(ctx, "n", kvstore.All)
+		require.NoError(c.T, err)
+		require.Zero(c.T, it.Expires)
+	})
+}

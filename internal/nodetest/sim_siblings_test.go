@@ -133,3 +133,22 @@ func TestSimSiblingsOfLeaptClock(t *testing.T) {
 		}
 	})
 }
+
+// TestSimCounterOfLeaptClock: nor does a counter with a TTL begin anew at such a node.
+func TestSimCounterOfLeaptClock(t *testing.T) {
+	simulate(t, 1, &kvtest.Options{}, func(c *kvtest.Cluster) {
+		waitMembers(c, 3)
+		c.Settle()
+		time.Sleep(noticeClock)
+		node := ownersOf(c, "k")[0]
+		db := c.Node(node).DB()
+		require.NoError(c.T, db.Counter("k").Add(ctx, 100))
+		_, err := db.Update(ctx, "k", func(it kvstore.Item) ([]byte, error) { return it.Value, nil }, kvstore.TTL(30*time.Minute))
+		require.NoError(c.T, err)
+		c.Skew(node, time.Hour)
+		require.NoError(c.T, db.Counter("k").Add(ctx, 1))
+		n, err := c.Node((node + 1) % 3).DB().Counter("k").Value(ctx)
+		require.NoError(c.T, err)
+		require.EqualValues(c.T, 101, n)
+	})
+}
