@@ -28,6 +28,9 @@ type Status struct {
 	// goes, or have lost it: that of all owners, or of those in a data centre that has three
 	// or more. With one or two replicas that is every partition, always.
 	AtRisk int
+	// NoQuorum is how many of those have lost it: too many of their owners are Silent, have lost
+	// the data, or take no writes.
+	NoQuorum int
 	// Change tells how far the changes of members have come; it is nil if none is under way.
 	Change *Progress
 	// Members are sorted by ID.
@@ -39,8 +42,11 @@ type MemberStatus struct {
 	ID, Addr, Zone, DataCenter string
 	// State is "alive", "suspect", "dead", or "unknown" before any news. It is what gossip
 	// says: of a member that was closed or lost just now it still is "alive", some 10 s
-	// long, while calls go by the connection and do without it at once.
+	// long, and several times that if the node hears from nobody and so doubts itself.
+	// Calls go by the connection and do without the member at once.
 	State string
+	// Silent says that it did not answer this call of Status, whatever its State.
+	Silent bool
 	// HeartbeatAge is how long ago news of its life came; 0 for the node itself, and
 	// before any news.
 	HeartbeatAge time.Duration
@@ -84,7 +90,7 @@ type HintStatus struct {
 const unknown = "unknown"
 
 // Status gives the cluster as this node sees it. It asks all members what they lack, and
-// waits half a second at most for one that does not answer, which then counts as away.
+// waits half a second at most for one that does not answer, which is then Silent.
 func (db *DB) Status(ctx context.Context) (Status, error) {
 	if ctx == nil {
 		return Status{}, errNoContext
@@ -106,13 +112,13 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	if !v.Settled() && v.Self >= 0 {
 		asking.Go(func() { s.Change = new(progressOf(db.move.Progress(ctx, v))) })
 	}
-	conditions, atRisk := db.inspect.Conditions(ctx, v)
+	conditions, atRisk, noQuorum := db.inspect.Conditions(ctx, v)
 	asking.Wait()
-	s.AtRisk = atRisk
+	s.AtRisk, s.NoQuorum = atRisk, noQuorum
 	for i, n := range v.Members {
 		c := &conditions[i]
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: unknown,
-			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop,
+			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop, Silent: c.Silent(),
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
 			m.State, m.Incarnation, m.Degraded = g.State.String(), g.Incarnation, v.Nodes[i].Degraded
@@ -129,13 +135,16 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 // String is a table.
 func (s Status) String() string {
 	var b strings.Builder
-	each := ""
+	each, where := "", ""
 	if slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.DataCenter != s.Members[0].DataCenter }) {
-		each = " in each data centre"
+		each, where = " in each data centre", ", overall or in a data centre"
 	}
 	fmt.Fprintf(&b, "cluster %s, epoch %d, %d replicas%s, seen by %s\n", s.Cluster, s.Epoch, s.N, each, s.NodeID)
-	if s.AtRisk > 0 {
-		fmt.Fprintf(&b, "%d partitions lose their quorum if one more member goes\n", s.AtRisk)
+	if s.NoQuorum > 0 {
+		fmt.Fprintf(&b, "%d partitions have no quorum%s\n", s.NoQuorum, where)
+	}
+	if s.AtRisk > s.NoQuorum {
+		fmt.Fprintf(&b, "%d partitions lose their quorum if one more member goes\n", s.AtRisk-s.NoQuorum)
 	}
 	if s.Change != nil {
 		fmt.Fprintf(&b, "changing: %v\n", s.Change)
@@ -149,6 +158,8 @@ func (s Status) String() string {
 		state := m.State
 		switch {
 		case state != gossip.Alive.String():
+		case m.Silent:
+			state = "silent"
 		case m.Leaving:
 			state = "leaving"
 		case m.Joining:

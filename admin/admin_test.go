@@ -217,3 +217,32 @@ func TestLossDoesNotTurnAllAway(t *testing.T) {
 		require.Less(c.T, none, 4, "rounds without a ready node; the probes are not simultaneous")
 	})
 }
+
+func TestStatusDoesNotWaitForGossip(t *testing.T) {
+	simulate(t, kvtest.Options{}, func(c probed) {
+		status := func() (s kvstore.Status) {
+			require.NoError(c.T, json.Unmarshal([]byte(c.get(0, "/status")), &s))
+			return s
+		}
+		require.NotRegexp(c.T, "silent|quorum", status().String())
+		c.Crash(2)
+		require.Zero(c.T, status().NoQuorum)
+		require.Contains(c.T, status().String(), "one more member")
+		c.Freeze(1, 10*time.Second)
+		s := status()
+		require.Regexp(c.T, "(?s)have no quorum.* alive .* silent .* silent ", s.String())
+		require.NotContains(c.T, s.String(), "one more member")
+		require.Contains(c.T, c.get(0, "/metrics"), "\nkvstore_silent_members 2\n")
+		require.Contains(c.T, c.get(0, "/metrics"), fmt.Sprintln("\nkvstore_no_quorum_partitions", s.Members[0].Partitions))
+	})
+}
+
+func TestJoinerCostsNoQuorum(t *testing.T) {
+	simulate(t, kvtest.Options{Nodes: 1, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 20_000 }}, func(c probed) {
+		c.fill(100)
+		c.Restart(1)
+		for c.await(1, "joining"); c.get(1, "/readyz") != "ok\n"; time.Sleep(100 * time.Millisecond) {
+			require.Contains(c.T, c.get(0, "/status"), `"NoQuorum": 0`)
+		}
+	})
+}

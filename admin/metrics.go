@@ -30,10 +30,13 @@ func (h *handler) metrics(w http.ResponseWriter, r *http.Request) {
 // cluster has no series for each member: all nodes together would have their number squared.
 func (p *page) cluster(s *kvstore.Status) {
 	var self kvstore.MemberStatus
-	states := map[string]int{}
+	states, silent := map[string]int{}, 0
 	for _, m := range s.Members {
 		if states[m.State]++; m.Self {
 			self = m
+		}
+		if m.Silent {
+			silent++
 		}
 	}
 	p.family("node_info", "gauge", "The names of this node; always 1.")
@@ -42,11 +45,13 @@ func (p *page) cluster(s *kvstore.Status) {
 	for _, state := range []string{"alive", "suspect", "dead", "unknown"} {
 		p.sample("", states[state], "state", state)
 	}
+	p.single("silent_members", silent, "Members that did not answer this node just now.")
 	p.single("epoch", s.Epoch, "The newest epoch that this node knows.")
 	p.single("replicas", s.N, "The wanted number of replicas in each data centre.")
 	p.single("owned_partitions", self.Partitions, "Partitions that this node owns or gains.")
 	p.single("lacking_partitions", self.Lacking, "Partitions whose data this node has yet to get.")
 	p.single("at_risk_partitions", s.AtRisk, "Partitions without a quorum if one more member goes.")
+	p.single("no_quorum_partitions", s.NoQuorum, "Partitions without a quorum, as this node sees it.")
 	p.single("safe_to_stop", self.SafeToStop, "Whether all keys keep their quorum without this node.")
 	p.single("change_running", s.Change != nil, "Whether the members are being changed.")
 	p.single("change_waiting", s.Change != nil && s.Change.Waiting != "", "Whether something holds that change up.")

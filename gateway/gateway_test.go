@@ -231,3 +231,18 @@ func BenchmarkGet(b *testing.B) {
 		h.ServeHTTP(w, r)
 	}
 }
+
+func TestWrongRouteSaysWhatTheKeyHolds(t *testing.T) {
+	db := open(t, nil)
+	c := caller{t, Handler(db, nil)}
+	c.want(204, "PUT /kv/a", "1")
+	c.want(204, "POST /counters/n", `{"add":1}`)
+	c.want(204, "POST /sets/%22%0A", `{"add":["x"]}`)
+	require.NoError(t, db.Map("m").Counter("n").Add(t.Context(), 1))
+	for key, want := range map[string]string{"a": "", "n": `counter; route="/counters/n"`, "%22%0A": `set; route="/sets/%22%0A"`, "m": "map"} {
+		require.Equal(t, want, c.want(200, "GET /kv/"+key, "").Header().Get("Value-Kind"))
+	}
+	for _, request := range []string{"GET /counters/a", "POST /counters/a", "GET /sets/a"} {
+		require.Contains(t, c.want(409, request, `{"add":1}`).Body.String(), "has a plain value")
+	}
+}

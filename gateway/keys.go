@@ -25,6 +25,7 @@ func (c *call) get() error {
 	if n := len(it.Siblings()); n > 0 {
 		c.w.Header().Set("Siblings", strconv.Itoa(n))
 	}
+	c.setKind(it.Value)
 	switch {
 	case c.callerHas(version):
 		c.w.WriteHeader(http.StatusNotModified)

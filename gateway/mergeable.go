@@ -2,9 +2,30 @@ package gateway
 
 import (
 	"net/http"
+	"net/url"
 
 	"example.com/kvstore"
+	"example.com/kvstore/crdt"
 )
+
+// kindRoutes are the paths that decode a state. Maps have none.
+var kindRoutes = map[crdt.Kind]string{crdt.CounterKind: "/counters/", crdt.SetKind: "/sets/"}
+
+// setKind tells a caller who gets the state of a counter, set or map what it is, and where to read it.
+func (c *call) setKind(value []byte) {
+	if !crdt.Encoded(value) { // spares plain values the cost of an error
+		return
+	}
+	s, err := crdt.Decode(value)
+	if err != nil {
+		return
+	}
+	kind := s.Kind().String()
+	if path, ok := kindRoutes[s.Kind()]; ok {
+		kind += `; route="` + path + url.PathEscape(c.key) + `"`
+	}
+	c.w.Header().Set("Value-Kind", kind)
+}
 
 // merging makes an operation of one that needs counters and sets.
 func merging(serve func(*call, kvstore.Mergeable) error) func(*call) error {

@@ -44,7 +44,7 @@ func (c *config) flags() *pflag.FlagSet {
 
 	secretFlags(f, &c.clusterKey, "cluster-key", "the `secret` that nodes share, at least 16 bytes")
 	secretFlags(f, &o.ClientToken, "token", "the `secret` of clients, on all three ports")
-	secretFlags(f, &o.AdminToken, "admin-token", "the `secret` for changes of members, repairs and checkpoints")
+	secretFlags(f, &o.AdminToken, "admin-token", "the `secret` for changes of members, repairs and checkpoints; it does not replace a --token on --http and --redis")
 	c.tls.addFlags(f)
 	f.StringVar(&c.clientCA, "client-ca", "", "the PEM `file` of the authorities whose certificates admit clients")
 	f.IntVar(&c.maxConnections, "max-connections", 4096, "the most connections to --http, and to --redis")

@@ -25,10 +25,16 @@ func statusCommand(out *output) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := out.result(s, s.String()); err != nil || s.Ready {
+		if err := out.result(s, s.String()); err != nil {
 			return err
 		}
-		return fmt.Errorf("%w: the log of %q says what it waits for", kvstore.ErrNotReady, s.NodeID)
+		switch {
+		case !s.Ready:
+			return fmt.Errorf("%w: the log of %q says what it waits for", kvstore.ErrNotReady, s.NodeID)
+		case s.NoQuorum > 0:
+			return exitf(exitRetry, "the quorum is lost; start or reconnect the members that do not answer, or check the disks if all do. If most are gone for good, see 'kvctl recover --help'")
+		}
+		return nil
 	})
 }
 

@@ -63,7 +63,7 @@ Counters, sets and maps are shown as JSON.`,
 		if errors.Is(err, kvstore.ErrNotFound) {
 			return fmt.Errorf("%w: %q", err, args[0])
 		} else if err != nil {
-			return err
+			return suggestOne(err, *level)
 		}
 		if n := len(siblingsOf(it)); n > 0 && !out.json {
 			out.notef("the key has %d concurrent values; -o json shows them", n)

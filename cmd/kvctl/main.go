@@ -4,13 +4,16 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 func main() {
@@ -45,8 +48,9 @@ func rootCommand(out *output) *cobra.Command {
 		Example: `  kvctl serve --dir data
   kvctl put greeting hello
   kvctl get greeting`,
-		SilenceErrors: true, SilenceUsage: true,
+		SilenceErrors: true, SilenceUsage: true, Version: version(),
 	}
+	root.SetFlagErrorFunc(suggestDashes)
 	root.PersistentFlags().VarP(parsedBy(&out.json, "table|json", parseOutput), "output", "o", "the form of results (default table)")
 	cobra.EnableCommandSorting = false
 	group := func(title string, commands ...func(*output) *cobra.Command) {
@@ -67,6 +71,32 @@ func rootCommand(out *output) *cobra.Command {
 	completion.Example = "  kvctl completion bash"
 	completion.RunE = func(*cobra.Command, []string) error { return usagef("name a shell: bash, zsh, fish or powershell") }
 	return root
+}
+
+// version is what the Go tool recorded of this build.
+func version() string {
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return "unknown"
+	}
+	text := info.Main.Version
+	for _, s := range info.Settings {
+		if s.Key == "vcs.revision" {
+			text += fmt.Sprintf(", commit %.12s", s.Value)
+		}
+	}
+	return text + ", " + info.GoVersion
+}
+
+// suggestDashes adds advice for an unknown flag that may be meant as an argument, such as -5.
+func suggestDashes(cmd *cobra.Command, err error) error {
+	_, unknown := errors.AsType[*pflag.NotExistError](err)
+	_, malformed := errors.AsType[*pflag.InvalidSyntaxError](err)
+	_, args, _ := strings.Cut(cmd.Use, " ")
+	if !unknown && !malformed || args == "" || args[0] == '-' {
+		return err
+	}
+	return fmt.Errorf("%w\nAn argument that begins with - goes after --: %s [flags] -- %s", err, cmd.CommandPath(), args)
 }
 
 // many is the most arguments of a command that takes any number.

@@ -133,6 +133,9 @@ func leaveCommand(out *output) *cobra.Command {
 			return usagef("the node's id is empty; 'kvctl status' lists the members")
 		}
 		if err := r.Node(args[0]).Leave(ctx); err != nil {
+			if errors.Is(err, kvstore.ErrUnavailable) {
+				err = fmt.Errorf("%w\nonly a running member can leave; if it is gone for good, use 'kvctl remove %s'", err, args[0])
+			}
 			return ofChange(err)
 		}
 		return out.result(object{"left": args[0]}, args[0]+" has left; stop it and delete its directory")

@@ -38,7 +38,7 @@ func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, ar
 	f.Var(listFlag(&r.addrs), "addr", "the --listen or --http address of one or more nodes (default $KVSTORE_ADDR or "+usualListen+")")
 	f.DurationVar(&r.options.Timeout, "timeout", 10*time.Second, "the longest time for connecting, and for one request")
 	secretFlags(f, &r.options.Token, "token", "the `secret` of clients (default $KVSTORE_TOKEN)")
-	secretFlags(f, &adminToken, "admin-token", "the `secret` of administrators, used in place of --token")
+	secretFlags(f, &adminToken, "admin-token", "the `secret` of administrators, which this command sends in place of --token; HTTP and Redis clients need --token")
 	files.addFlags(f)
 	cmd.Flags().SortFlags, f.SortFlags = false, false
 	cmd.Flags().AddFlagSet(f)

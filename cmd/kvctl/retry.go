@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"iter"
 	"time"
 
@@ -27,8 +29,8 @@ func (r *retrier) again(ctx context.Context, err error) bool {
 	}
 	if r.since.IsZero() {
 		r.since = time.Now()
+		r.out.notef("trying again for up to %v: %v", r.patience, err)
 	}
-	r.out.progress("trying again: %v", err)
 	return time.Since(r.since) < r.patience && pause(ctx, retryPause)
 }
 
@@ -38,7 +40,7 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 		for more := true; more; {
 			more = false
 			for it, err := range kv.Scan(ctx, level, kvstore.Prefix(prefix), kvstore.Cursor(after)) {
-				if more = r.again(ctx, err); more || !yield(it, err) {
+				if more = r.again(ctx, err); more || !yield(it, suggestOne(err, level)) {
 					break
 				}
 				if err == nil {
@@ -47,6 +49,14 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 			}
 		}
 	}
+}
+
+// suggestOne adds the way out to the error of a read that too few replicas answered.
+func suggestOne(err error, level kvstore.Consistency) error {
+	if level == kvstore.One || !errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout) {
+		return err
+	}
+	return fmt.Errorf("%w\n--level one needs only one replica of a key, but may miss recent writes and deletions", err)
 }
 
 // pause waits, and reports whether ctx lasted.

@@ -37,7 +37,7 @@ are all given the same --seeds, themselves included, form one together.
 A flag such as --node-id may also be the variable KVSTORE_NODE_ID, or node-id in
 the --config file. Flags override variables, and those the file.`,
 		Example: `  kvctl serve --dir data
-  kvctl serve --dir data1 --node-id n1 --seeds 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
+  kvctl serve --dir data1 --node-id n1 --listen 127.0.0.1:7001 --seeds 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
   kvctl serve --config node.yaml`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := c.load(flags); err != nil {
@@ -84,7 +84,10 @@ func (s *server) run(ctx context.Context, out *output) error {
 		rows = append(rows, fmt.Sprint(name, "\t", cmp.Or[any](s.addrs[name], off)))
 	}
 	out.result(s.addrs, table(rows)) // the node serves even if nobody can read this
-	if (c.clusterKey != "" || c.node.TLS != nil) && c.gatewayToken() == "" && c.clientCA == "" {
+	switch checksNodes, checksClients := c.clusterKey != "" || c.node.TLS != nil, c.gatewayToken() != "" || c.clientCA != ""; {
+	case checksClients && !checksNodes:
+		c.node.Logger.Warn("a token alone does not protect the data: any process on this machine can join as a node without it, and read, change and serve all keys; give every node the same --cluster-key")
+	case checksNodes && !checksClients:
 		c.node.Logger.Warn("with --cluster-key or TLS the node takes kvctl and Go clients only if it has a --token")
 	}
 	if err := s.awaitReady(ctx); err != nil {

@@ -106,7 +106,7 @@ var optionWord = regexp.MustCompile(`"(\\.|[^"\\])*"|\S*[/\\]\S*|\b(client\.|Res
 func inFlagWords(text string) string {
 	flags := new(config).flags()
 	flags.Bool("allow-partial", false, "") // of restore
-	text = strings.NewReplacer("Status lists", "'kvctl status' lists", "the client's Token", "--token here",
+	text = strings.NewReplacer("Status lists", "'kvctl status' lists", "the client's Token", "--token here", "of it as a seed", "of it as --addr",
 		"DB.ForceRecoverWithDataLoss", "'kvctl recover'", "ForceRecoverWithDataLoss", "'kvctl recover'",
 		"DB.Change", "'kvctl change'", "DB.Remove", "'kvctl remove'", "DB.AbortChange", "'kvctl abort'").Replace(text)
 	return optionWord.ReplaceAllStringFunc(text, func(word string) string {

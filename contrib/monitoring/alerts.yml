@@ -19,12 +19,20 @@ groups:
           description: "Its /readyz says why."
 
       - alert: KvstoreMemberDead
-        expr: max by (job) (kvstore_members{state=~"dead|unknown"}) > 0
+        expr: max by (job) (kvstore_members{state=~"dead|unknown"}) > 0 or max by (job) (kvstore_silent_members) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A member of {{ $labels.job }} is dead"
+          summary: "A member of {{ $labels.job }} is dead or does not answer"
           description: "/status names it. Start it or remove it; tombstones pile up meanwhile."
+
+      - alert: KvstoreQuorumLost
+        expr: kvstore_no_quorum_partitions > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} finds no quorum for {{ $value }} partitions"
+          description: "Start or reconnect the members that its /status shows as Silent. If there are none, check the disks."
 
       - alert: KvstoreQuorumAtRisk
         expr: max by (job) (kvstore_at_risk_partitions) > 0 and max by (job) (kvstore_replicas) > 2 and max by (job) (sum without (state) (kvstore_members)) > 2

@@ -197,6 +197,8 @@ func FromCRDT(key string, err error) error {
 		return fmt.Errorf("%w: key %q", Overflow, key)
 	case errors.Is(err, crdt.ErrLimit):
 		return Invalidf("%v", err)
+	case errors.Is(err, crdt.ErrMalformed): // no damage: checksums find that earlier
+		err = errors.New("it has a plain value, not a counter, set or map")
 	}
 	return fmt.Errorf("%w than the call wants: key %q: %v; use another key, or delete this one first", WrongType, key, err)
 }

@@ -24,6 +24,18 @@ type Condition struct {
 	waiting int                     // hints and marks that others keep for it
 }
 
+// Silent reports whether the member did not tell its condition.
+func (c *Condition) Silent() bool { return c.told == nil }
+
+// A danger is how near a partition is to having no quorum.
+type danger int
+
+const (
+	quorumSafe danger = iota
+	quorumAtRisk
+	quorumLost
+)
+
 // serves reports whether the member counts towards the quorums of partition p.
 func (c *Condition) serves(p int) bool {
 	return c.told != nil && !c.told.Refuses && !ring.Set(c.told.Incomplete).Has(p)
@@ -46,9 +58,9 @@ func (in *Inspector) ownCondition(v *cluster.View, _ []byte) []byte {
 	return p.Append(nil)
 }
 
-// Conditions gives the condition of each member, in the order of v.Nodes, and the number of
-// partitions that lose their quorum if one more member goes.
-func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Condition, atRisk int) {
+// Conditions gives the condition of each member, in the order of v.Nodes, the number of
+// partitions that lose their quorum if one more member goes, and how many of those have none now.
+func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Condition, atRisk, noQuorum int) {
 	all = make([]Condition, len(v.Nodes))
 	own, waiting := make(chan cluster.Answer, 1), map[uint64]int{}
 	own <- cluster.Answer{Body: in.ownCondition(v, nil)}
@@ -75,7 +87,13 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 			}
 		}
 		risk := judge(v, v.Ring.Owners(p), p, all)
-		if v.Moving(p) && judge(v, v.Move.To.Owners(p), p, all) || risk {
+		if v.Moving(p) {
+			risk = max(risk, judge(v, v.Move.To.Owners(p), p, all))
+		}
+		if risk == quorumLost {
+			noQuorum++
+		}
+		if risk != quorumSafe {
 			atRisk++
 		}
 	}
@@ -86,7 +104,7 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 		}
 	}
 	judgeVoters(v, all)
-	return all, atRisk
+	return all, atRisk, noQuorum
 }
 
 // judgeVoters clears SafeToStop of members without which most voters would be away: no node that
@@ -103,9 +121,9 @@ func judgeVoters(v *cluster.View, all []Condition) {
 	}
 }
 
-// judge clears SafeToStop of those old, or new, owners that partition p cannot do without, and reports
-// whether p is at risk.
-func judge(v *cluster.View, side []int32, p int, all []Condition) (atRisk bool) {
+// judge clears SafeToStop of those old, or new, owners that partition p cannot do without, and gives
+// the danger that p is in.
+func judge(v *cluster.View, side []int32, p int, all []Condition) (risk danger) {
 	for n, owners := range v.Quorums(side) {
 		serving, majority := 0, replica.Majority(len(owners))
 		for _, i := range owners {
@@ -113,7 +131,13 @@ func judge(v *cluster.View, side []int32, p int, all []Condition) (atRisk bool) 
 				serving++
 			}
 		}
-		atRisk = atRisk || serving <= majority && (n == 0 || len(owners) > 2)
+		switch {
+		case n > 0 && len(owners) <= 2: // a data centre that never has an owner to spare
+		case serving < majority:
+			risk = quorumLost
+		case serving == majority:
+			risk = max(risk, quorumAtRisk)
+		}
 		for j, i := range owners {
 			left := serving
 			if all[i].serves(p) {
@@ -129,5 +153,5 @@ func judge(v *cluster.View, side []int32, p int, all []Condition) (atRisk bool) 
 			}
 		}
 	}
-	return atRisk
+	return risk
 }

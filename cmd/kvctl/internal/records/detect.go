@@ -20,6 +20,8 @@ var (
 	sepLine = regexp.MustCompile(`^\x{feff}?"?sep=([[:punct:]\t])"?[\r\n]`)
 	// usualName matches words that are more likely the name of a column than data.
 	usualName = regexp.MustCompile(`(?i)^\s*(keys?|values?|val|id|\w+_id|sku|name|data|content|text|email|description)\s*$`)
+	// plainName matches names that any shell takes in double quotes.
+	plainName = regexp.MustCompile(`^\pL[\pL\d _.-]{0,39}$`)
 )
 
 // A sampleRow is a row near the start of a file that is neither blank nor malformed.
@@ -157,18 +159,35 @@ func (l *layout) byNumbers(rows []sampleRow, o *Options) error {
 	names := slices.IndexFunc(rows, func(r sampleRow) bool {
 		return len(r.cells) > 1 && usualName.MatchString(r.cells[0]) && usualName.MatchString(r.cells[1])
 	})
+	likely := names == 0 || o.column(first.cells[0]) == "key"
+	wide := width(first.cells) > len(l.columns)
 	switch {
+	case wide && (o.Header || likely && !o.NoHeader):
+		return fmt.Errorf("%s has more than two columns; choose those of the key and the value, as in %s", shown, fieldFlags(first.cells))
+	case wide && o.NoHeader:
+		l.note("%s has more than two columns; choose two, as in --key-field 1 --value-field 2", shown)
 	case o.Header:
 		l.header, l.dataLine = first.cells, first.last+1
 	case o.NoHeader:
-	case names == 0, o.column(first.cells[0]) == "key":
+	case likely:
 		return fmt.Errorf("%s may be a header; say --header or --no-header, or name columns with --key-field and --value-field", shown)
 	case names > 0 && headerIn(rows[names:], o) == 0:
 		return fmt.Errorf("line %d may be a header; say --header to begin there, or --no-header", rows[names].first)
+	case wide:
+		l.note("%s is taken as data; if it is a header, choose two columns, as in %s; if not, give their numbers", shown, fieldFlags(first.cells))
 	default:
 		l.note("%s is taken as data; if it is a header, say --header", shown)
 	}
 	return nil
+}
+
+// fieldFlags are the flags that choose the first two columns of a header.
+func fieldFlags(header []string) string {
+	key, value := strings.TrimSpace(header[0]), strings.TrimSpace(header[1])
+	if !plainName.MatchString(key) || !plainName.MatchString(value) || strings.EqualFold(key, value) {
+		return "--header --key-field 1 --value-field 2"
+	}
+	return fmt.Sprintf("--key-field %q --value-field %q", key, value)
 }
 
 func (l *layout) note(format string, a ...any) { l.notes = append(l.notes, fmt.Sprintf(format, a...)) }

@@ -86,6 +86,7 @@ func TestNothingIsGuessed(t *testing.T) {
 		"id,name\n7,Ann\n":        "may be a header",
 		"by,me\nkey,value\na,1\n": "line 2 may be a header",
 		"key,expires\na,\n":       "may be a header",
+		"key,$(x),y\n":            "--header --key-field 1 --value-field 2",
 		"key,value,Value\n":       "twice",
 		"PK\x03\x04":              "save the sheet as CSV",
 		"a,\xfc\n":                "!1",
