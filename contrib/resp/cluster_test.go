@@ -125,7 +125,7 @@ func TestSetRacesWithIncr(t *testing.T) {
 		a.do("INCR " + key)
 		a.Write(encode("INCR " + key))
 		require.Equal(t, "+OK", b.do("SET "+key+" 10"))
-		require.Regexp(t, "^:(2|11)$", a.reply())
+		require.Regexp(t, "^(:2$|:11$|-UNCERTAIN)", a.reply())
 		require.Regexp(t, "^:1[12]$", b.do("INCR "+key))
 	}
 }

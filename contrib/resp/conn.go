@@ -63,7 +63,7 @@ func (c *conn) cut() { _ = c.socket.Close() }
 func (c *conn) serve() {
 	defer c.cut()
 	defer c.budget.hold(&c.share, 0)
-	if c.opts.TLS != nil && c.handshake() != nil {
+	if c.opts.TLS != nil && !c.handshake() {
 		return
 	}
 	for r := newRequest(c); !c.ended; {
@@ -86,14 +86,32 @@ func (c *conn) serve() {
 	}
 }
 
-func (c *conn) handshake() error {
+// handshake reports whether the client may go on. Where certificates are the only credential it
+// needs a verified one, whatever GetConfigForClient has put in the place of Options.TLS.
+func (c *conn) handshake() bool {
 	ctx, cancel := context.WithTimeout(c.ctx, patience)
 	defer cancel()
-	stream := tls.Server(c.socket, c.opts.TLS)
-	err := stream.HandshakeContext(ctx)
+	config, authorities := c.opts.TLS, c.opts.TLS.ClientCAs
+	if choose := config.GetConfigForClient; choose != nil {
+		config = config.Clone()
+		config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			chosen, err := choose(hello)
+			if chosen != nil {
+				authorities = chosen.ClientCAs
+			}
+			return chosen, err
+		}
+	}
+	stream := tls.Server(c.socket, config)
 	c.stream = stream
-	c.trusted.Store(err == nil && c.opts.Password == "")
-	return err
+	if stream.HandshakeContext(ctx) != nil {
+		return false
+	}
+	if c.opts.Password != "" {
+		return true
+	}
+	c.trusted.Store(!verifies(config) || authorities != nil && len(stream.ConnectionState().VerifiedChains) > 0)
+	return c.trusted.Load()
 }
 
 // hangUp sends the last replies and lets the client finish writing. To close a socket with unread

@@ -42,11 +42,15 @@ type Options struct {
 func (o *Options) maxConnections() int { return cmp.Or(o.MaxConnections, 4096) }
 func (o *Options) bufferBytes() int    { return cmp.Or(o.BufferBytes, 128<<20) }
 
+// verifies reports whether c asks for certificates that are credentials. Without ClientCAs any of
+// a public authority would pass.
+func verifies(c *tls.Config) bool {
+	return c != nil && c.ClientAuth == tls.RequireAndVerifyClientCert && c.ClientCAs != nil
+}
+
 func (o *Options) validate(addr *net.TCPAddr) error {
-	// Without ClientCAs any certificate of a public authority would pass.
-	verifies := o.TLS != nil && o.TLS.ClientAuth == tls.RequireAndVerifyClientCert && o.TLS.ClientCAs != nil
 	switch {
-	case !addr.IP.IsLoopback() && o.Password == "" && !verifies:
+	case !addr.IP.IsLoopback() && o.Password == "" && !verifies(o.TLS):
 		return invalid("%v is not loopback; set Options.Password, or TLS with RequireAndVerifyClientCert and ClientCAs", addr)
 	case len(o.Password) > maxPasswordBytes:
 		return invalid("Options.Password has %d bytes; use at most %d", len(o.Password), maxPasswordBytes)

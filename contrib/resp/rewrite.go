@@ -3,7 +3,6 @@ package resp
 import (
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"example.com/kvstore"
@@ -26,7 +25,13 @@ var (
 //
 // A SET or DEL that comes meanwhile wins, as if the rewrite had been just before it. Update alone
 // would bring a deleted value back, and starve among many SETs.
-func (s *Server) rewrite(key string, change func(value) ([]byte, time.Time, error)) error {
+func (s *Server) rewrite(key string, change func(value) ([]byte, time.Time, error)) (failed error) {
+	stored := false // by an earlier attempt, so a failure must not say that nothing happened
+	defer func() {
+		if stored {
+			failed = uncertain(failed)
+		}
+	}()
 	var expires time.Time // Update wants it before it reads, so it starts again for another
 	var base kvstore.Item // what Update has shown last
 	for range maxAttempts {
@@ -52,8 +57,9 @@ func (s *Server) rewrite(key string, change func(value) ([]byte, time.Time, erro
 		case stopped == nil:
 			return err
 		case kvstore.OutcomeOf(err) == kvstore.Unknown:
+			stored = true
 			if err := s.takeBack(base); err != nil {
-				return uncertain(err)
+				return err
 			}
 		}
 		if stopped == errUnchanged {
@@ -116,7 +122,7 @@ func (s *Server) putOptions(expires time.Time) []kvstore.PutOption {
 func (s *Server) mutate(key string, m crdt.Mutation, convert func(value) (crdt.State, error)) (value, error) {
 	for attempt := range maxAttempts {
 		it, err := s.db.MutateAndGet(s.ctx, key, m, s.opts.Write)
-		if !metOtherKind(key, err) {
+		if !errors.Is(err, kvstore.ErrWrongType) || kvstore.OutcomeOf(err) != kvstore.NotApplied {
 			return valueOf(it), err
 		}
 		time.Sleep(time.Duration(attempt) * time.Millisecond) // to get out of step with other writers
@@ -134,13 +140,4 @@ func (s *Server) mutate(key string, m crdt.Mutation, convert func(value) (crdt.S
 		}
 	}
 	return value{}, errContended
-}
-
-// metOtherKind reports whether a mutation has left nothing because the key holds something else.
-// If a SET overwrote it on its way, that is the cause of an ErrPartial, which members pass on
-// only as text.
-func metOtherKind(key string, err error) bool {
-	cause := kvstore.ErrWrongType.Error()
-	return errors.Is(err, kvstore.ErrWrongType) ||
-		errors.Is(err, kvstore.ErrPartial) && strings.Contains(err.Error(), cause) && !strings.Contains(key, cause)
 }

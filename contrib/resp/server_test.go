@@ -83,6 +83,20 @@ func TestTLS(t *testing.T) {
 	require.Equal(t, "closed", newWire(t, tls.Client(dial(t, s.Addr()), config)).do("PING"))
 }
 
+func TestConfigForClientCannotWaiveTheCertificate(t *testing.T) {
+	for auth, want := range map[tls.ClientAuthType]string{tls.NoClientCert: "closed", tls.RequireAnyClientCert: "closed",
+		tls.VerifyClientCertIfGiven: "+PONG", tls.RequireAndVerifyClientCert: "+PONG"} {
+		config := selfSigned(t)
+		inner := config.Clone()
+		inner.ClientAuth = auth
+		config.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return inner, nil }
+		addr := single(t, &Options{TLS: config}).Addr()
+		require.Equal(t, want, newWire(t, tls.Client(dial(t, addr), config)).do("PING"), auth)
+		config.Certificates = nil
+		require.Equal(t, "closed", newWire(t, tls.Client(dial(t, addr), config)).do("AUTH default any"), auth)
+	}
+}
+
 func TestPassword(t *testing.T) {
 	addr, large := single(t, &Options{Password: "p"}).Addr(), "SET k "+strings.Repeat("v", 5000)
 	w := dial(t, addr)
