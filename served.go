@@ -70,24 +70,15 @@ func (s served) Update(ctx context.Context, q *wire.Request, fn func(wire.Item) 
 	return replyOf(it, err)
 }
 
-// getMany answers for as many of the first keys as fit into a reply. It reads few at first,
-// since their values may be large.
 func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {
-	const first, most = 64, 256
-	var page wire.Page
-	for keys, n := q.Keys(), first; len(keys) > 0; keys, n = keys[n:], most {
-		n = min(n, len(keys))
-		items, err := s.db.GetMany(ctx, keys[:n], Consistency(q.Level))
-		for i, r := range resultsOf(n, err) {
-			if r.Err == nil {
-				r.Item = items[i].sent()
-			}
-			if !page.Add(r) {
-				return page.Reply
-			}
+	items, err := s.db.GetMany(ctx, q.Keys(), Consistency(q.Level))
+	results := resultsOf(len(q.Entries), err)
+	for i := range results {
+		if results[i].Err == nil {
+			results[i].Item = items[i].sent()
 		}
 	}
-	return page.Reply
+	return wire.Reply{Results: results}
 }
 
 func (s served) apply(ctx context.Context, q *wire.Request) wire.Reply {

@@ -102,6 +102,29 @@ func TestSlowReader(t *testing.T) {
 	}
 }
 
+// TestSlowReaderOfBatches: the node reads few of the 16 GiB that are asked for, and serves others.
+func TestSlowReaderOfBatches(t *testing.T) {
+	const requests = 64
+	db := open(t, kvstore.Options{MaxRequest: time.Minute})
+	put(t, db, "large", strings.Repeat("v", 1<<20))
+	peer, stuck := rawPeer(t, db, transport.MuxConfig{AsClient: true}), make(result)
+	q := wire.Request{Op: wire.GetMany, Entries: slices.Repeat([]wire.Entry{{Key: "large"}}, 256)}
+	for range requests {
+		require.NoError(t, peer.Call(uint8(q.Op), time.Time{}, nil, q.Append(nil), stuck, 0))
+	}
+	assert.Eventually(t, func() bool { return db.Metrics().Transport.FramesIn >= requests }, time.Minute, time.Millisecond)
+	other := dial(t, db.Addr(), &client.Options{Timeout: time.Minute})
+	for range 10 {
+		assert.NoError(t, errOf(other.GetMany(ctx, []string{"large", "large"})))
+	}
+	t.Log("values read:", db.Metrics().Gets)
+	assert.Less(t, db.Metrics().Gets, uint64(256))
+	peer.Close()
+	for range requests {
+		<-stuck
+	}
+}
+
 func BenchmarkCalls(b *testing.B) {
 	seeds := []string{open(b, kvstore.Options{}).Addr()}
 	open(b, kvstore.Options{Seeds: seeds})

@@ -28,6 +28,7 @@ type call struct {
 	to       transport.Responder
 	q        wire.Request
 	size     int64
+	reserved int64     // for the values that it reads
 	deadline time.Time // the client's
 	work     func(*call)
 	untimed  untimed
@@ -48,26 +49,13 @@ func (c *call) due(now time.Time) time.Time {
 	return now.Add(min(left-min(left/marginShare, maxMargin), c.server.life.MaxRequest))
 }
 
-// run carries the call out and answers it. The reply to a read may be large, so it is not kept
-// for a client that is behind: the read is done again when its turn has come.
+// run carries the call out and answers it.
 func (c *call) run() {
-	if !c.q.Op.Reads() {
+	if c.q.Op.Reads() {
+		c.read()
+	} else {
 		c.reply(c.answer())
-		return
 	}
-	if c.q.Op == wire.Scan || len(c.q.Entries) > bulkKeys {
-		if c.conn.bulk.LockBefore(c.conn.ctx, c.due(run.Now())) != nil {
-			c.reply(failed(errBusy))
-			return
-		}
-		defer c.conn.bulk.Unlock()
-	}
-	if c.conn.stuck.Load() == 0 {
-		if p := c.answer(); offer(c.to, &p) {
-			return
-		}
-	}
-	c.replyInTurn(c.answer)
 }
 
 func (c *call) answer() wire.Reply {
@@ -88,7 +76,14 @@ func (c *call) answer() wire.Reply {
 		defer cancel()
 		ctx = timed
 	}
-	return c.inSession(ctx, s.node.Answer)
+	if c.q.Op == wire.GetMany {
+		return c.inSession(ctx, c.getMany)
+	}
+	p := c.inSession(ctx, s.node.Answer)
+	if c.q.Op == wire.Get && p.Err == nil {
+		c.conn.saw(p.Item.Size())
+	}
+	return p
 }
 
 // inSession does the work in the client's session, if it has one, and adds what that has seen.
@@ -105,12 +100,12 @@ func (c *call) inSession(ctx context.Context, work func(context.Context, *wire.R
 // reply answers, and waits for room in the connection's queue if need be.
 func (c *call) reply(p wire.Reply) {
 	if !offer(c.to, &p) {
-		c.replyInTurn(func() wire.Reply { return p })
+		c.inTurn(func(ctx context.Context) { c.insist(ctx, p.Append(nil)) })
 	}
 }
 
-// replyInTurn gives up when the client has, or after MaxRequest.
-func (c *call) replyInTurn(reply func() wire.Reply) {
+// inTurn replies after the others that are stuck. It gives up when the client has, or after MaxRequest.
+func (c *call) inTurn(reply func(context.Context)) {
 	c.conn.stuck.Add(1)
 	defer c.conn.stuck.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))
@@ -119,11 +114,14 @@ func (c *call) replyInTurn(reply func() wire.Reply) {
 		return
 	}
 	defer c.conn.turn.Unlock()
-	if ctx.Err() != nil {
-		return
+	if ctx.Err() == nil {
+		reply(ctx)
 	}
-	p := reply()
-	for b := p.Append(nil); !c.to.Offer(b); {
+}
+
+// insist offers a reply until it is taken or ctx ends.
+func (c *call) insist(ctx context.Context, reply []byte) {
+	for !c.to.Offer(reply) {
 		if run.Pause(ctx, offerEvery) != nil {
 			return
 		}

@@ -22,9 +22,6 @@ const (
 	// maxBytes bounds the running requests and the values of updates. Other requests up to
 	// smallBytes are taken beyond it.
 	maxBytes, smallBytes = 128 << 20, 1 << 10
-	// maxBulk bounds the scans, and the reads of more than bulkKeys, that run for one connection.
-	// Further ones wait.
-	maxBulk, bulkKeys = 16, 16
 	// entryBytes is the memory of a decoded entry beside its key and value.
 	entryBytes = 128
 )
@@ -59,7 +56,8 @@ type Server struct {
 	closing chan struct{} // closed by Drain
 	conns   sync.Map      // *conn by transport.Conn
 
-	running, bytes atomic.Int64
+	running, bytes  atomic.Int64
+	reading, unsent *budget
 }
 
 // A conn is one connection of a client.
@@ -68,7 +66,8 @@ type conn struct {
 	cancel        context.CancelFunc
 	running       atomic.Int64 // on workers
 	conversations sync.Map     // *conversation by number
-	bulk          run.Semaphore
+	reading       *budget
+	guess         atomic.Int64 // at the size of the next value
 	// Replies that found the queue full count as stuck, and take turns.
 	stuck atomic.Int64
 	turn  run.Semaphore
@@ -77,6 +76,7 @@ type conn struct {
 // New registers a server with the cluster.
 func New(life *run.Life, cl *cluster.Cluster, node Node) *Server {
 	s := &Server{life: life, cluster: cl, node: node, calls: run.NewGate(), closing: make(chan struct{})}
+	s.reading, s.unsent = newBudget(maxReading), newBudget(maxUnsent)
 	cl.ServeClients(s)
 	return s
 }
@@ -103,7 +103,8 @@ func (s *Server) connOf(tc transport.Conn) *conn {
 	if c, ok := s.conns.Load(tc); ok {
 		return c.(*conn)
 	}
-	c := &conn{bulk: run.NewSemaphore(maxBulk), turn: run.NewSemaphore(1)}
+	c := &conn{reading: newBudget(maxReadingEach), turn: run.NewSemaphore(1)}
+	c.guess.Store(firstGuess)
 	c.ctx, c.cancel = context.WithCancel(s.life.Context())
 	s.conns.Store(tc, c)
 	return c
@@ -117,8 +118,10 @@ func (s *Server) Handle(r *transport.Request) {
 	from := s.connOf(r.Conn())
 	q, err := wire.DecodeRequest(wire.Op(r.Op), r.Body)
 	if err == nil && q.Op == wire.Get && q.Session == nil && from.stuck.Load() == 0 {
-		if it, ok := s.node.Peek(q.Key, q.Level); ok && offer(r.Responder, &wire.Reply{Result: wire.Result{Item: it}}) {
-			return
+		if it, ok := s.node.Peek(q.Key, q.Level); ok {
+			if from.saw(it.Size()); offer(r.Responder, &wire.Reply{Result: wire.Result{Item: it}}) {
+				return
+			}
 		}
 	}
 	c := &call{server: s, conn: from, to: r.Responder, q: q, deadline: r.Deadline, size: int64(len(r.Body) + entryBytes*len(q.Entries))}
