@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	work "example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/lsm/internal/wal"
 	"example.com/kvstore/lsm/vfs"
@@ -42,6 +43,7 @@ type syncTimer struct {
 func (t *Tree) logLoop() {
 	defer t.background.Done()
 	linger := stoppedTimer(t.queue.Kick)
+	var others courtesy
 	for {
 		switch {
 		case t.closing.Load():
@@ -57,6 +59,9 @@ func (t *Tree) logLoop() {
 			// let them, one sync then serves them all.
 			runtime.Gosched()
 			runtime.Gosched()
+			if t.o.FS == vfs.OS {
+				others.offer(t.elapsed, work.YieldThread)
+			}
 		}
 		last := t.closing.Load()
 		if some := t.commitNext(); last && !some || t.failure() != nil {

@@ -82,3 +82,17 @@ func TestReserveOnNearlyFullVolume(t *testing.T) {
 		require.NoError(t, tree.Close())
 	})
 }
+
+// TestLazyReserveGrowsInSteps: the room for the log's buffer does not make each step tiny.
+func TestLazyReserveGrowsInSteps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var ops vfs.Tally
+		tree := open(t, &Options{MemtableBytes: 16 << 20, LogBufferBytes: 4 << 20, Sync: SyncNever, FS: vfs.Faulty(vfs.NewMem(1), ops.Note)})
+		for i := range 2000 {
+			require.NoError(t, tree.Put(key(i), make([]byte, 1000)))
+			synctest.Wait()
+		}
+		require.Less(t, ops.Count(func(k vfs.Kind) bool { return k == vfs.OpAllocate }), 15)
+		require.NoError(t, tree.Close())
+	})
+}

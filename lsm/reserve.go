@@ -54,7 +54,7 @@ func (t *Tree) needs(n int64) int64 {
 
 // grown returns the preferred size to cover: twice as much, to allow for growth.
 func (t *Tree) grown(n int64) int64 {
-	return max(t.needs(n), min(max(2*n, leastCovered), t.o.MemtableBytes))
+	return t.needs(max(n, min(max(2*n, leastCovered), t.o.MemtableBytes)))
 }
 
 // keepReserve makes the reserve. It is called by flushLoop alone.
@@ -97,9 +97,10 @@ func (t *Tree) extend(n, wanted int64) error {
 	if r.file == nil || t.needs(n) <= r.covers.Load() {
 		return nil
 	}
+	have := reserveBytes(r.covers.Load())
 	var err error
 	for _, want := range []int64{wanted, t.needs(n)} {
-		if err = r.file.Allocate(0, reserveBytes(want)); err == nil {
+		if err = r.file.Allocate(have, reserveBytes(want)-have); err == nil {
 			r.covers.Store(want)
 			return nil
 		}

@@ -1,0 +1,6 @@
+//go:build !linux
+
+package run
+
+// YieldThread does nothing on this system.
+func YieldThread() {}
