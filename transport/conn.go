@@ -192,7 +192,10 @@ func (r *reader) run() error {
 			return err
 		}
 		if batch > 1 {
-			runtime.Gosched() // whom the batch woke sends before the next read
+			r.c.e.gather.yield() // whom the batch woke sends before the next read
+		}
+		if n > len(r.buf)/2 {
+			runtime.Gosched() // the next read may not wait either
 		}
 	}
 }

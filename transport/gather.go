@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"runtime"
 	"sync"
 	"sync/atomic"
 )
@@ -10,6 +11,8 @@ import (
 //
 // Yielding the processor does not do that: an idle one picks the writer up at once.
 type gather struct {
+	// used says that Hold is being called. Until then readers and writers yield, as the next best.
+	used  atomic.Bool
 	holds atomic.Int32
 	mu    struct {
 		sync.Mutex        // after out.mu
@@ -27,6 +30,9 @@ const gatherReleases, gatherBytes = 64, 32 << 10
 // Release as soon as it runs. Both may be called on a nil Mux.
 func (m *Mux) Hold() {
 	if m != nil && m.gather != nil {
+		if !m.gather.used.Load() {
+			m.gather.used.Store(true)
+		}
 		m.gather.holds.Add(1)
 	}
 }
@@ -35,6 +41,13 @@ func (m *Mux) Hold() {
 func (m *Mux) Release() {
 	if m != nil && m.gather != nil {
 		m.gather.release()
+	}
+}
+
+// yield lets senders run that the gather is not told of.
+func (g *gather) yield() {
+	if !g.used.Load() {
+		runtime.Gosched()
 	}
 }
 

@@ -2,7 +2,6 @@ package transport
 
 import (
 	"net"
-	"runtime"
 	"sync"
 	"sync/atomic"
 )
@@ -10,8 +9,8 @@ import (
 // out is the writing half of a connection: a double buffer that senders append
 // frames to, and one writer at a time that takes it whole.
 //
-// The writer is usually a goroutine, woken by a sender. It yields before it takes
-// the buffer, and waits for a gather: the other senders that are about to run add
+// The writer is usually a goroutine, woken by a sender. Before it takes
+// the buffer it waits for the gather: the other senders that are about to run add
 // their frames first, and many leave in one system call. At
 // the end of a batch a reader may be the writer, for one write that does not
 // block; the goroutine finishes what is left.
@@ -160,7 +159,7 @@ func (o *out) flush() {
 // run is the writer goroutine. It returns when the connection is closed.
 func (o *out) run() {
 	for range o.wake {
-		runtime.Gosched()
+		o.gather.yield()
 		for first := true; ; first = false {
 			if err := o.finish(); err != nil {
 				o.broken(err)

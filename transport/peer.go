@@ -242,7 +242,7 @@ func (l *link) Opened(Conn) {
 }
 
 func (l *link) Receive(c Conn, msg []byte) {
-	if !l.holds {
+	if g := l.p.m.gather; !l.holds && g != nil && g.used.Load() {
 		l.holds = true
 		l.p.m.Hold()
 	}

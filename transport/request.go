@@ -115,7 +115,7 @@ func (in *inbound) Receive(c Conn, msg []byte) {
 		c.Close()
 		return
 	}
-	if m.kind == kindCall && !in.calls.first(m.id) {
+	if _, stream := c.(*streamConn); !stream && m.kind == kindCall && !in.calls.first(m.id) { // a stream doubles nothing
 		return // a copy of one that is or was under way
 	}
 	r := &in.req

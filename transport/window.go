@@ -6,7 +6,8 @@ package transport
 const windowIDs = 1 << 16
 
 // A window deduplicates calls on a connection by id. Without it, the duplicate of a
-// refused call could run after the caller was told that nothing happened.
+// refused call could run after the caller was told that nothing happened. Byte streams double nothing
+// and do without: callers who find the ring full use up ids quickly, which would outdate good calls.
 type window struct {
 	seen [windowIDs / 64]uint64 // bit id mod windowIDs, for ids in (top-windowIDs, top]
 	top  uint64                 // the highest id so far
