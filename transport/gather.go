@@ -11,8 +11,9 @@ import (
 //
 // Yielding the processor does not do that: an idle one picks the writer up at once.
 type gather struct {
-	// used says that Hold is being called. Until then readers and writers yield, as the next best.
-	used  atomic.Bool
+	// trust is how many more reads and writes rely on Hold being called. Without it they yield,
+	// as the next best.
+	trust atomic.Int32
 	holds atomic.Int32
 	mu    struct {
 		sync.Mutex        // after out.mu
@@ -25,13 +26,16 @@ type gather struct {
 // and not at all once they have gatherBytes.
 const gatherReleases, gatherBytes = 64, 32 << 10
 
+// gatherTrust is what a Hold sets trust to.
+const gatherTrust = 16
+
 // Hold says that a goroutine is being woken which is likely to send, such as a caller whose
 // reply has come. Messages wait for it, so that they share a write. That goroutine must call
 // Release as soon as it runs. Both may be called on a nil Mux.
 func (m *Mux) Hold() {
 	if m != nil && m.gather != nil {
-		if !m.gather.used.Load() {
-			m.gather.used.Store(true)
+		if m.gather.trust.Load() < gatherTrust {
+			m.gather.trust.Store(gatherTrust)
 		}
 		m.gather.holds.Add(1)
 	}
@@ -46,7 +50,7 @@ func (m *Mux) Release() {
 
 // yield lets senders run that the gather is not told of.
 func (g *gather) yield() {
-	if !g.used.Load() {
+	if g.trust.Load() <= 0 || g.trust.Add(-1) < 0 {
 		runtime.Gosched()
 	}
 }

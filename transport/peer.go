@@ -242,9 +242,9 @@ func (l *link) Opened(Conn) {
 }
 
 func (l *link) Receive(c Conn, msg []byte) {
-	if g := l.p.m.gather; !l.holds && g != nil && g.used.Load() {
+	if g := l.p.m.gather; !l.holds && g != nil && g.trust.Load() > 0 {
 		l.holds = true
-		l.p.m.Hold()
+		g.holds.Add(1)
 	}
 	if !l.heard.Load() {
 		l.heard.Store(true)
