@@ -37,6 +37,7 @@ type Health struct {
 	retried   atomic.Int64 // the last time that RetryDue was true
 	connected atomic.Int64 // when it was last seen to have a connection
 	silent    atomic.Bool  // it ignored a probe and has not answered a read since
+	stalled   atomic.Bool  // a read took SpareAfter, and it has been degraded since
 
 	mu struct {
 		sync.Mutex
@@ -57,6 +58,8 @@ type probe struct {
 func (h *Health) NoteRead(now time.Time, took time.Duration) {
 	if took < SpareAfter && h.silent.Load() {
 		h.silent.Store(false)
+	} else if took >= SpareAfter {
+		h.stalled.Store(true)
 	}
 	if time.Duration(now.UnixNano()-h.answered.Load()).Abs() < sampleEvery {
 		return
@@ -68,6 +71,16 @@ func (h *Health) NoteRead(now time.Time, took time.Duration) {
 	}
 	since := float64(max(now.UnixNano()-last, 0))
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
+}
+
+// diskIsSlow reports whether a member whose log is slow has also stalled a read. The mean hides
+// that while its cache answers most of them.
+func (n *Node) diskIsSlow() bool {
+	stalled := n.Health.stalled.Load()
+	if stalled && !n.Degraded {
+		n.Health.stalled.Store(false)
+	}
+	return stalled && n.Degraded
 }
 
 // NoteWrite takes in that the member has just coordinated a write.

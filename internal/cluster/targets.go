@@ -57,7 +57,7 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	}
 	for i := range dst { // a stable insertion sort
 		h := dst[i].Health
-		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack) || h.silent.Load())
+		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack) || h.silent.Load() || dst[i].diskIsSlow())
 		for j := i; j > 0 && dst[j].order() < dst[j-1].order(); j-- {
 			dst[j], dst[j-1] = dst[j-1], dst[j]
 		}
