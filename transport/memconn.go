@@ -86,8 +86,11 @@ func (c *memConn) Send(head, body []byte) error {
 	}
 	msg := append(append(make([]byte, 0, size), head...), body...)
 	c.mu.Lock()
-	if c.ended != nil {
+	if why := c.ended; why != nil {
 		c.mu.Unlock()
+		if !c.isOpen() {
+			return down(why) // the dial was refused
+		}
 		return ErrDown
 	}
 	if c.bytes > 0 && c.bytes+size > l.queueBytes() {
