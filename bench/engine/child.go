@@ -297,8 +297,9 @@ func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 	}
 	const (
 		polls     = 5
-		busyShare = 0.10      // of one CPU
-		busyBytes = 256 << 10 // written between two polls
+		busyShare = 0.10                          // of one CPU
+		busyBytes = 256 << 10                     // written between two polls
+		pollCost  = float64(3 * time.Millisecond) // of CPU, at most, on a slow machine
 	)
 	poll := j.Quiet / polls
 	busy, changed := time.Now(), time.Now()
@@ -313,7 +314,7 @@ func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 		nowSize := disk()
 		_, nowWritten := deviceBytes()
 		nowCPU := cpuTime()
-		if float64(nowCPU-cpu) > busyShare*float64(poll) || nowWritten-written > busyBytes {
+		if float64(nowCPU-cpu) > max(busyShare*float64(poll), pollCost) || nowWritten-written > busyBytes {
 			busy, changed = now, now
 		}
 		if nowSize != size {
