@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -62,19 +63,23 @@ func TestOpenFilesStay(t *testing.T) {
 // TestEvictedTableIsClosed: a table that was closed to make room for another, and waits for
 // readers that may be in it, is closed before its file is removed.
 func TestEvictedTableIsClosed(t *testing.T) {
-	disk, _ := damagedDisk(t, 60)
-	o := small(vfs.Windows(disk))
-	o.MaxOpenFiles, o.pick = 1, neverPick
-	tree := open(t, o)
-	in := tree.metadata.grace.enter(0) // a reader
-	for i := 0; len(tree.metadata.mu.going) == 0; i++ {
-		_, _, err := tree.Get(key(i))
-		require.NoError(t, err)
-	}
-	leave(in)
-	require.NoError(t, tree.DropRange(0, math.MaxUint64))
-	require.NoError(t, tree.sweep())
-	require.NoError(t, tree.failure())
-	require.Empty(t, filesOf(t, disk, "db", ".table"))
-	require.NoError(t, tree.Close())
+	synctest.Test(t, func(t *testing.T) {
+		disk, _ := damagedDisk(t, 60)
+		o := small(vfs.Windows(disk))
+		o.MaxOpenFiles, o.pick = 1, neverPick
+		tree := open(t, o)
+		synctest.Wait()                    // until the background has let go of the tables
+		in := tree.metadata.grace.enter(0) // a reader
+		for i := 0; len(tree.metadata.mu.going) == 0; i++ {
+			_, _, err := tree.Get(key(i))
+			require.NoError(t, err)
+		}
+		leave(in)
+		require.NoError(t, tree.DropRange(0, math.MaxUint64))
+		synctest.Wait()
+		require.NoError(t, tree.sweep())
+		require.NoError(t, tree.failure())
+		require.Empty(t, filesOf(t, disk, "db", ".table"))
+		require.NoError(t, tree.Close())
+	})
 }
