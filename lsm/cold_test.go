@@ -22,12 +22,25 @@ import (
 )
 
 // cooling are small options of a tree whose tables are cold a millisecond after
-// they were written, and move when the test says so.
+// they were written, and begin to move as soon as it is open.
 func cooling(fs vfs.FS) *Options {
 	o := isolating(fs)
 	o.ColdDir, o.ColdAfter = "cold", time.Millisecond
 	o.Now = func() time.Time { return time.Unix(2_000_000_000, 0) }
 	return o
+}
+
+// keepYoung keeps the tables of a bottomDisk from moving until age is called.
+func keepYoung(o *Options) (age func()) {
+	var old atomic.Bool
+	later := o.Now
+	o.Now = func() time.Time {
+		if old.Load() {
+			return later()
+		}
+		return bottomTime
+	}
+	return func() { old.Store(true) }
 }
 
 var coldHome = coldDir("cold", small(nil).Identity)
@@ -91,20 +104,16 @@ func TestColdFull(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			disk, c := bottomDisk(t)
 			var full atomic.Bool
-			full.Store(true)
 			o := cooling(vfs.Faulty(disk, func(op vfs.Op) error {
 				if (op.Kind == vfs.OpCreate || op.Kind == vfs.OpWrite) && strings.HasPrefix(op.Name, of) && full.Load() {
 					return vfs.ErrNoSpace
 				}
 				return nil
 			}))
-			full.Store(false)
-			var now atomic.Int64 // before anything is old, then after
-			now.Store(1_800_000_000)
-			o.Now = func() time.Time { return time.Unix(now.Load(), 0) }
+			age := keepYoung(o)
 			tree := open(t, o)
 			full.Store(true)
-			now.Store(2_000_000_000)
+			age()
 			time.Sleep(3 * coldEvery)
 			synctest.Wait()
 			require.Zero(t, tree.Metrics().ColdTables, what)
@@ -235,12 +244,14 @@ func TestColdUnmounted(t *testing.T) {
 		return nil
 	}))
 	o.pick, o.MaxOpenFiles, o.CacheBytes = neverPick, 1, -1
+	age := keepYoung(o)
 	tree := open(t, o)
 	v := tree.acquire(0)
 	for f := range v.tables() {
 		f.strays = 7
 	}
 	tree.release(v, 0)
+	age()
 	require.NoError(t, tree.moveCold())
 	v = tree.acquire(0)
 	for f := range v.tables() {
@@ -272,25 +283,16 @@ func TestColdLocked(t *testing.T) {
 		_, err = f.WriteAt(contentOf(t, disk, name), 0)
 		require.NoError(t, errors.Join(err, f.Close()))
 	}
-	young := func() (*Options, *atomic.Bool) { // moves nothing in the background before it is told
-		o, old := cooling(disk), new(atomic.Bool)
-		later := o.Now
-		o.Now = func() time.Time {
-			if old.Load() {
-				return later()
-			}
-			return bottomTime
-		}
-		return o, old
-	}
-	o, old := young()
+	o := cooling(disk)
+	age := keepYoung(o)
 	tree := open(t, o)
-	o, otherOld := young()
+	o = cooling(disk)
+	ageOther := keepYoung(o)
 	other, err := Open("copy", o)
 	require.NoError(t, err, "nothing is cold yet")
-	old.Store(true)
+	age()
 	require.NoError(t, tree.moveCold())
-	otherOld.Store(true)
+	ageOther()
 	require.ErrorIs(t, other.moveCold(), ErrLocked)
 	require.NoError(t, other.Close())
 	_, err = Open("copy", cooling(disk))
