@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -51,7 +52,11 @@ func Wait[T any](ctx context.Context, deadline time.Time, c <-chan T) (value T, 
 	}
 	var timeout <-chan time.Time
 	if !deadline.IsZero() {
-		timer := time.NewTimer(deadline.Sub(Now()))
+		left := deadline.Sub(Now())
+		if left <= 0 { // timers that are due at once crash the race detector in synctest: go.dev/issue/78156
+			return value, cmp.Or(Ended(ctx), ErrTimeout)
+		}
+		timer := time.NewTimer(left)
 		defer timer.Stop()
 		timeout = timer.C
 	}

@@ -34,6 +34,7 @@ func TestReadsShareTheNodesBudget(t *testing.T) {
 		synctest.Wait()
 		require.Len(t, admitted, 128)
 		time.Sleep(time.Second) // the others give up
+		synctest.Wait()
 		for len(admitted) > 0 {
 			(<-admitted).release()
 		}
