@@ -13,11 +13,11 @@ type budget struct {
 	limit         int64
 	used, waiting atomic.Int64
 	first         run.Semaphore // held by the one who has waited longest
-	freed         chan struct{} // capacity 1; wakes that one
+	freed         run.Signal    // wakes that one
 }
 
 func newBudget(limit int64) *budget {
-	return &budget{limit: limit, first: run.NewSemaphore(1), freed: make(chan struct{}, 1)}
+	return &budget{limit: limit, first: run.NewSemaphore(1), freed: run.NewSignal()}
 }
 
 // try takes n bytes if they are free.
@@ -52,9 +52,6 @@ func (b *budget) take(ctx context.Context, deadline time.Time, need func() int64
 
 func (b *budget) free(n int64) {
 	if b.used.Add(-n); b.waiting.Load() > 0 {
-		select {
-		case b.freed <- struct{}{}:
-		default:
-		}
+		b.freed.Set()
 	}
 }

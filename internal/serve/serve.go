@@ -28,7 +28,7 @@ const (
 
 var (
 	errClosing = fmt.Errorf("%w: the node is closing", errs.NotReady)
-	errBusy    = fmt.Errorf("%w: the node has as many calls of clients as it takes", errs.Overloaded)
+	errBusy    = fmt.Errorf("%w: the node has as many calls of clients as it takes; try again later, with fewer calls at a time", errs.Overloaded)
 	errNoAdmin = fmt.Errorf("%w: this call is for administrators; set Options.AdminToken at the nodes, and give it as the client's Token", wire.ErrDenied)
 )
 
