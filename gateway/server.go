@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/web"
 )
 
 const (
@@ -74,9 +76,26 @@ func listen(addr string, o *Options) (net.Listener, error) {
 	if o.TLS == nil {
 		return l, nil
 	}
-	config := o.TLS.Clone()
-	config.NextProtos = []string{"http/1.1"}
-	return tls.NewListener(l, config), nil
+	return tls.NewListener(l, &tls.Config{GetConfigForClient: tlsChooser(o.TLS.Clone())}), nil
+}
+
+var errPublicClients = invalidf("TLS for HTTP would accept the client certificates of every public authority; set ClientCAs")
+
+// tlsChooser gives the configuration for each connection. What the user's own GetConfigForClient
+// returns is held to the same rules as a fixed one.
+func tlsChooser(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
+	return func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
+		if given.GetConfigForClient != nil {
+			if c, err = given.GetConfigForClient(hello); err != nil {
+				return nil, err
+			}
+		}
+		if c = cmp.Or(c, given).Clone(); web.TrustsPublic(c) {
+			return nil, errPublicClients
+		}
+		c.NextProtos = []string{"http/1.1"}
+		return c, nil
+	}
 }
 
 func (o *Options) checkListening(at *net.TCPAddr) error {
@@ -85,8 +104,8 @@ func (o *Options) checkListening(at *net.TCPAddr) error {
 	switch {
 	case fixed && len(t.Certificates) == 0 && t.GetCertificate == nil:
 		return invalidf("TLS for HTTP has no certificate")
-	case fixed && verifies && t.ClientCAs == nil:
-		return invalidf("TLS for HTTP would accept the client certificates of every public authority; set ClientCAs")
+	case fixed && web.TrustsPublic(t):
+		return errPublicClients
 	case !at.IP.IsLoopback() && o.Token == "" && !verifies && !o.Authenticated:
 		return invalidf("HTTP at %s would be open to other machines; set a token, require verified client certificates, or listen on loopback (127.0.0.1)", at)
 	}

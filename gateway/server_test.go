@@ -86,6 +86,17 @@ func TestTLS(t *testing.T) {
 	require.Equal(t, 404, res.StatusCode)
 }
 
+func TestPublicAuthoritiesAreNoCredential(t *testing.T) {
+	certified := httptest.NewTLSServer(nil)
+	defer certified.Close()
+	for _, cas := range []*x509.CertPool{nil, x509.NewCertPool()} {
+		chosen := &tls.Config{Certificates: certified.TLS.Certificates, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: cas}
+		s := serve(t, open(t, nil), &Options{TLS: &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return chosen, nil }}})
+		_, err := certified.Client().Head("https://" + s.Addr() + "/kv/k")
+		require.Equal(t, cas == nil, err != nil, "%v", err)
+	}
+}
+
 func TestSizes(t *testing.T) {
 	s := serve(t, open(t, nil), &Options{MaxBodyBytes: 3})
 	for rest, status := range map[string]int{

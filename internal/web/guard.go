@@ -4,6 +4,7 @@ package web
 import (
 	"crypto/sha256"
 	"crypto/subtle"
+	"crypto/tls"
 	"net"
 	"net/http"
 	"net/url"
@@ -38,13 +39,28 @@ func (g Guard) Check(r *http.Request) *Problem {
 	}
 	local, overTCP := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	switch {
-	case g.Authenticated, !overTCP, r.TLS != nil && len(r.TLS.VerifiedChains) > 0:
+	case g.Authenticated, !overTCP, certified(r):
 	case !local.IP.IsLoopback():
-		return forbidden("without credentials only loopback is served; give the server a token, have it verify client certificates, or set Options.Authenticated if it checks callers itself")
+		return forbidden("without credentials only loopback is served; give the server a token, have it verify client certificates against ClientCAs, or set Options.Authenticated if it checks callers itself")
 	case rebindable(r.Host):
 		return forbidden("without credentials the Host must be localhost or an IP address; use one of these, or give the server a token")
 	}
 	return nil
+}
+
+// certified reports whether r came with a certificate that is a credential.
+func certified(r *http.Request) bool {
+	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {
+		return false
+	}
+	s, _ := r.Context().Value(http.ServerContextKey).(*http.Server)
+	return s == nil || s.TLSConfig == nil || s.TLSConfig.GetConfigForClient != nil || !TrustsPublic(s.TLSConfig)
+}
+
+// TrustsPublic reports whether c verifies clients against the system's authorities, from which
+// anybody can get a certificate.
+func TrustsPublic(c *tls.Config) bool {
+	return c.ClientAuth >= tls.VerifyClientCertIfGiven && c.ClientCAs == nil
 }
 
 func (g Guard) checkToken(r *http.Request) *Problem {

@@ -16,11 +16,13 @@ import (
 func TestGuard(t *testing.T) {
 	loopback, outside := &net.TCPAddr{IP: net.IPv6loopback}, &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)}
 	token, checked := Guard{Token: "secret\n"}, Guard{Authenticated: true}
+	verified := &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{}}}
 	for name, c := range map[string]struct {
 		guard        Guard
 		local        net.Addr
 		host, header string
 		tls          *tls.ConnectionState
+		server       *tls.Config
 		want         int
 	}{
 		"no connection":       {host: "example.com", want: 200},
@@ -31,7 +33,9 @@ func TestGuard(t *testing.T) {
 		"other origin":        {local: loopback, host: "localhost", header: "Origin: http://example.com", want: 403},
 		"outside":             {local: outside, host: "localhost", want: 403},
 		"only encrypted":      {local: outside, tls: &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{}}}, want: 403},
-		"certificate":         {local: outside, tls: &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{}}}, want: 200},
+		"certificate":         {local: outside, tls: verified, want: 200},
+		"own authority":       {local: outside, tls: verified, server: &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: x509.NewCertPool()}, want: 200},
+		"public authority":    {local: outside, tls: verified, server: &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven}, want: 403},
 		"checked":             {guard: checked, local: outside, host: "kv", want: 200},
 		"checked by a cookie": {guard: checked, header: "Sec-Fetch-Site: cross-site", want: 403},
 		"token":               {guard: token, local: outside, host: "kv", header: "Authorization: bearer secret", want: 200},
@@ -39,7 +43,8 @@ func TestGuard(t *testing.T) {
 		"missing token":       {guard: token, local: loopback, want: 401},
 		"blank token":         {guard: Guard{Token: " "}, header: "Authorization: Bearer", want: 401},
 	} {
-		r := httptest.NewRequestWithContext(context.WithValue(t.Context(), http.LocalAddrContextKey, c.local), "POST", "/", nil)
+		ctx := context.WithValue(t.Context(), http.ServerContextKey, &http.Server{TLSConfig: c.server})
+		r := httptest.NewRequestWithContext(context.WithValue(ctx, http.LocalAddrContextKey, c.local), "POST", "/", nil)
 		r.Host, r.TLS = c.host, c.tls
 		if name, value, ok := strings.Cut(c.header, ": "); ok {
 			r.Header.Set(name, value)
