@@ -18,7 +18,13 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	if verdict := o.store.Take(w); verdict != store.Handled {
 		size := w.Detach()
 		w.Began = time.Time{} // the wait is not the log's
-		if !o.life.Workers.RunWaiting(size, func() { o.writeSlowly(w, verdict, deadline) }) {
+		slowly, started := func() { o.writeSlowly(w, verdict, deadline) }, false
+		if verdict == store.Shut {
+			started = o.life.Workers.RunWaiting(size, slowly)
+		} else {
+			started = o.life.Workers.Run(slowly)
+		}
+		if !started {
 			w.End(replica.Overloaded)
 		}
 	}
