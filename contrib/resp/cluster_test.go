@@ -112,7 +112,7 @@ func TestExpireUndoesNoWriteOfAnotherMember(t *testing.T) {
 			require.Regexp(t, "^:[01]$", a.reply())
 			if got := b.do("GET " + key); got != want {
 				it, _ := servers[0].db.Get(t.Context(), key, kvstore.All)
-				t.Fatalf("%s is %s, not %s: %v, version %v", key, got, want, it, opened(it.Version))
+				t.Fatalf("%s is %s, not %s: %v, version %v", key, got, want, it, it.Version.Clock())
 			}
 		}
 	}

@@ -64,5 +64,5 @@ func asCounter(v value) (crdt.State, error) {
 	if err != nil {
 		return crdt.State{}, err
 	}
-	return crdt.State{}.Apply(m, opened(v.Version).Max())
+	return crdt.State{}.Apply(m, v.Version.Clock().Max())
 }

@@ -40,7 +40,7 @@ func (s *Server) deleteRewritten(deleted value) error {
 	if err != nil || !now.Found() || !bytes.Equal(now.Value, deleted.Value) {
 		return err
 	}
-	if seen := opened(now.Version); seen.Max() == seen.Past.Floor {
+	if seen := now.Version.Clock(); seen.Max() == seen.Past.Floor {
 		return nil // a SET of the same value, after the delete
 	}
 	return s.db.Delete(s.ctx, now.Key, s.opts.Write, kvstore.Replaces(now.Version))

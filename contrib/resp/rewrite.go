@@ -74,8 +74,8 @@ func (s *Server) rewrite(key string, change func(value) ([]byte, time.Time, erro
 // overwritten reports whether a plain put or delete has come between two reads. The newest of those
 // is the floor of a version, unless that is a horizon.
 func overwritten(before, after kvstore.Item) bool {
-	floor := opened(after.Version).Past.Floor
-	return opened(before.Version).Max().Less(floor) && floor != store.HorizonDot(floor.Stamp)
+	floor := after.Version.Clock().Past.Floor
+	return before.Version.Clock().Max().Less(floor) && floor != store.HorizonDot(floor.Stamp)
 }
 
 // yield deletes what an Update wrote if its base was overwritten or deleted meanwhile.
@@ -84,7 +84,7 @@ func (s *Server) yield(base, wrote kvstore.Item) error {
 	if errors.Is(err, kvstore.ErrNotFound) {
 		return nil
 	}
-	if err != nil || !overwritten(base, now) || !opened(now.Version).Past.Floor.Less(opened(wrote.Version).Max()) {
+	if err != nil || !overwritten(base, now) || !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
 		return err
 	}
 	return s.db.Delete(s.ctx, wrote.Key, s.opts.Write, kvstore.Replaces(wrote.Version))

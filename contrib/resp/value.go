@@ -6,7 +6,6 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/vclock"
 )
 
 // A value is what a key holds, as a Redis client sees it.
@@ -24,18 +23,12 @@ func valueOf(it kvstore.Item) value {
 	// it would have had no effect. It is a string that the counter or set has not seen, or among
 	// strings the plain put.
 	for _, s := range it.Siblings() {
-		dot := opened(s.Version).Max()
-		if !crdt.Encoded(s.Value) && !v.state.Context().Contains(dot) && (v.state.Kind() != 0 || dot == opened(it.Version).Past.Floor) {
+		dot := s.Version.Clock().Max()
+		if !crdt.Encoded(s.Value) && !v.state.Context().Contains(dot) && (v.state.Kind() != 0 || dot == it.Version.Clock().Past.Floor) {
 			return value{Item: s}
 		}
 	}
 	return v
-}
-
-// opened gives the writes that v has seen.
-func opened(v kvstore.Version) (seen vclock.Version) {
-	_ = seen.UnmarshalText([]byte(v.String())) // the node wrote the text
-	return seen
 }
 
 // exists reports whether there is a value. To Redis an empty set is none.
