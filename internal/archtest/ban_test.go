@@ -91,6 +91,7 @@ var permits = map[string]permit{
 	"transport/socket_unix.go":  {[]string{"syscall"}, "a write to a socket that never waits"},
 	"transport/tcp.go":          {[]string{"net", "math/rand/v2"}, "the real network"},
 	"gateway/server.go":         {[]string{"net", "net/http"}, "the port that Listen is asked for"},
+	"internal/web/guard.go":     {[]string{"net/http"}, "it reads the TLS settings of the user's server"},
 	"kvtest/...":                {[]string{"time", "os"}, "a test kit: in its bubble the time is simulated, and the process is the test's own"},
 
 	"lsm/internal/offheap/mmap.go":       {[]string{xsys}, "memory from the operating system"},
