@@ -192,8 +192,9 @@ func (t *Tree) begin() (j *job, err error) {
 		}
 		j, err = t.beginLocked(v, shapes, room, trim)
 		t.mu.Unlock()
-		t.load.pending.Store(int64(compaction.Debt(shapes)))
-		p := compaction.Pressure(shapes, maxRuns, uint64(2*t.o.MemtableBytes))
+		slack := t.slack(room)
+		t.load.pending.Store(int64(compaction.Debt(shapes, slack)))
+		p := compaction.Pressure(shapes, maxRuns, uint64(2*t.o.MemtableBytes)+slack/2) // a flush beyond the slack
 		t.load.tables.Store(math.Float64bits(p))
 		if j != nil {
 			for _, r := range j.runs {
@@ -209,6 +210,9 @@ func (t *Tree) begin() (j *job, err error) {
 // mergeRoom is how many bytes a compaction that begins now may write: what is free,
 // but for what those that run may still need.
 func (t *Tree) mergeRoom() int64 { return t.free() - t.load.reading.Load() }
+
+// slack is compaction.Conditions.Slack: two memtables, where the volume has room to spare.
+func (t *Tree) slack(room int64) uint64 { return uint64(min(2*t.o.MemtableBytes, max(room/8, 0))) }
 
 // beginLocked: what Compact asked for comes first. The picker leaves alone the
 // slices that still wait for that. A trim, if there is one, begins when nothing else
@@ -255,7 +259,7 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, room int64, tr
 // do it gives no runs.
 func (t *Tree) pickLocked(shapes [][]compaction.Run, room int64) (compaction.Job, error) {
 	held := t.space.held.Load()
-	c := compaction.Conditions{Resting: t.rest.now.Load(), Held: t.heldLocked}
+	c := compaction.Conditions{Resting: t.rest.now.Load(), Held: t.heldLocked, Slack: t.slack(room)}
 	j, ok := t.o.pick(shapes, c)
 	if ok && j.Level == compaction.Bottom && t.mu.bottoms >= compactors()-1 && !t.short(shapes[j.Slice], j.Runs) {
 		c.NoBottoms = true

@@ -33,8 +33,7 @@ const (
 	// With active writers and no pressure, background work is spread out to avoid
 	// latency spikes. A compaction may read the debt, and at least minPaced bytes, in
 	// three quarters of the time in which a memtable fills, clamped to
-	// minPaceTime..maxPaceTime. A flush takes an eighth of the fill time, up to
-	// maxFlushTime.
+	// minPaceTime..maxPaceTime. A flush takes up to maxFlushTime.
 	minPaceTime  = 500 * time.Millisecond
 	maxPaceTime  = 20 * time.Second
 	minPaced     = 64 << 20
@@ -175,11 +174,21 @@ func (t *Tree) lags(m *mem, part float64) bool {
 	return next == nil || next.number > m.number+1 || float64(next.size()) > part*flushBy*float64(t.o.MemtableBytes)
 }
 
+// flushTime is the time over which a flush is spread. Writers that wait for syncs queue behind
+// its writes at the disk, so beside them it takes longer.
+func (t *Tree) flushTime() time.Duration {
+	fill := t.fillTime(t.leisure())
+	if t.o.Sync.lazy {
+		return min(fill/8, maxFlushTime)
+	}
+	return min(fill/3, maxFlushTime)
+}
+
 // spread paces the flush of m, given its start time and the fraction done, and returns
 // the length of the pause. It does not pause if a caller or another memtable is
 // waiting.
 func (t *Tree) spread(m *mem, began time.Duration, part float64) time.Duration {
-	over := min(t.fillTime(t.leisure())/8, maxFlushTime)
+	over := t.flushTime()
 	ahead := time.Duration(part*float64(over)) - (t.elapsed() - began)
 	if ahead < minPause || m.awaited.Load() || t.closing.Load() || t.newestSealed() != m {
 		return 0

@@ -90,7 +90,7 @@ func TestPacer(t *testing.T) {
 	})
 }
 
-// TestSpread: what fills slowly is flushed slowly, in an eighth of that time, unless
+// TestSpread: what fills slowly is flushed slowly, in a third of that time, unless
 // somebody waits for it.
 func TestSpread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -100,7 +100,7 @@ func TestSpread(t *testing.T) {
 		o.Events = &EventListener{Flushed: func(i FlushInfo) { took <- i.Took }}
 		tree := open(t, o)
 		defer func() { require.NoError(t, tree.Close()) }()
-		time.Sleep(8 * time.Second)
+		time.Sleep(3 * time.Second)
 		first := tree.active.Load()
 		for i := 0; tree.active.Load() == first; i++ {
 			require.NoError(t, tree.Put(key(i), nil))
@@ -214,7 +214,7 @@ func TestFlushAfterBurst(t *testing.T) {
 		o.MemtableBytes = 1 << 20
 		tree := open(t, o)
 		defer tree.Close()
-		time.Sleep(2 * time.Second) // so that the flush has a quarter of a second
+		time.Sleep(750 * time.Millisecond) // so that the flush has a quarter of a second
 		first := tree.active.Load()
 		for i := 0; tree.active.Load() == first; i++ {
 			require.NoError(t, tree.Put(key(i), nil))

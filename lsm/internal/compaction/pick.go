@@ -67,6 +67,9 @@ type Conditions struct {
 	Resting   bool                 // nobody writes
 	NoBottoms bool                 // merge no bottom: such merges are long, and small ones must not wait for them
 	Held      func(slice int) bool // slices to leave alone; nil: none
+	// Slack is how many bytes, in a few runs, may lie above the bottoms however small these are.
+	// Without it a small tree is written anew for every flush or two.
+	Slack uint64
 }
 
 // Pick gives the most urgent compaction of the slices, not ok when there is
@@ -83,7 +86,7 @@ func Pick(slices [][]Run, c Conditions) (Job, bool) {
 		if at >= 0 {
 			return whole(at, slices[at]), true
 		}
-		if s, ok := bottom(slices, c.Resting, free); ok {
+		if s, ok := bottom(slices, c, free); ok {
 			return whole(s, slices[s]), true
 		}
 	}
@@ -92,14 +95,14 @@ func Pick(slices [][]Run, c Conditions) (Job, bool) {
 
 // Debt is the sum of the bytes that the compactions would read that Pick asks
 // for now.
-func Debt(slices [][]Run) uint64 {
+func Debt(slices [][]Run, slack uint64) uint64 {
 	left := make([][]Run, len(slices))
 	for s := range slices {
 		left[s] = append([]Run(nil), slices[s]...)
 	}
 	var debt uint64
 	for {
-		j, ok := Pick(left, Conditions{})
+		j, ok := Pick(left, Conditions{Slack: slack})
 		if !ok {
 			return debt
 		}
@@ -210,14 +213,15 @@ func (s shape) ratio() float64 { return float64(s.above) / float64(max(s.bottom,
 // slices take turns, with equal intervals, each when it has collected Share of
 // its bottom, and the waste of the whole tree hardly varies: of n slices the
 // ratios are then Share/n, 2 Share/n, ... Share, Share (n+1)/2n in the mean. A
-// slice that fills faster than the others is merged at a ratio of 1 in any case.
-func bottom(slices [][]Run, resting bool, free func(int) bool) (slice int, ok bool) {
+// slice that fills faster than the others is merged at a ratio of 1, once the slack is used up.
+func bottom(slices [][]Run, c Conditions, free func(int) bool) (slice int, ok bool) {
 	var above, below, n float64
-	best, at := 0.0, -1
+	best, at, few := 0.0, -1, true
 	for s, runs := range slices {
 		f := shapeOf(runs)
 		above += float64(f.above)
 		below += float64(f.bottom)
+		few = few && f.runs < Width
 		if f.bottom > 0 {
 			n++
 		}
@@ -229,9 +233,9 @@ func bottom(slices [][]Run, resting bool, free func(int) bool) (slice int, ok bo
 		}
 	}
 	switch {
-	case at < 0:
+	case at < 0, few && above < float64(c.Slack) && !c.Resting:
 		return 0, false
-	case best >= 1 || resting && best >= RestShare:
+	case best >= 1 || c.Resting && best >= RestShare:
 		return at, true
 	}
 	return at, n > 0 && above >= Share*(n+1)/(2*n)*below && best >= Share/4

@@ -88,7 +88,7 @@ func TestPick(t *testing.T) {
 			for _, i := range c.want.Runs {
 				want += c.slices[c.want.Slice][i].Bytes
 			}
-			require.GreaterOrEqual(t, Debt(c.slices), want)
+			require.GreaterOrEqual(t, Debt(c.slices, 0), want)
 		})
 	}
 }
@@ -361,6 +361,23 @@ func TestSimulation(t *testing.T) {
 			require.Zero(t, live)
 			require.LessOrEqual(t, tables, before/100, "all is deleted and behind the horizon")
 		})
+	}
+}
+
+func TestSlack(t *testing.T) {
+	for name, c := range map[string]struct {
+		runs            []Run
+		resting, merged bool
+	}{
+		"within it":      {runs: join(runs(Bottom, 1, 50), runs(0, 2, 45))},
+		"beyond it":      {runs: join(runs(Bottom, 1, 50), runs(0, 3, 45)), merged: true},
+		"at rest":        {runs: join(runs(Bottom, 1, 50), runs(0, 2, 45)), resting: true, merged: true},
+		"many runs":      {runs: join(runs(Bottom, 1, 5), runs(0, Width, 5)), merged: true},
+		"a first bottom": {runs: runs(0, FirstRuns, 25), merged: true},
+	} {
+		j, _ := Pick([][]Run{c.runs}, Conditions{Resting: c.resting, Slack: 100})
+		require.Equal(t, c.merged, j.Level == Bottom, name)
+		require.Equal(t, c.merged && !c.resting, Debt([][]Run{c.runs}, 100) > 0, name)
 	}
 }
 
