@@ -69,7 +69,8 @@ type MemberStatus struct {
 	// and no proxy, it is at least 1.
 	Lacking int
 	// SafeToStop says that without this member every key keeps its quorum, also in each data
-	// centre; or, where there are only one or two replicas, that the other one has everything.
+	// centre. With one or two replicas no wait would bring that about, so there it says that the
+	// other one, if any, has everything; calls at Quorum fail until the member is back.
 	// A member whose disk is full or hangs belongs to no quorum.
 	SafeToStop bool
 	// Kept is what the answering node keeps for this member until it is back.
@@ -134,16 +135,28 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 
 // String is a table.
 func (s Status) String() string {
+	if s.Epoch == 0 && len(s.Members) == 0 {
+		return fmt.Sprintf("%s has not joined cluster %s\n", s.NodeID, s.Cluster)
+	}
 	var b strings.Builder
-	each, where := "", ""
+	replicas := s.replicas()
+	wanted, each, where := "", "", ""
+	if replicas < s.N {
+		wanted = " wanted"
+	}
 	if slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.DataCenter != s.Members[0].DataCenter }) {
 		each, where = " in each data centre", ", overall or in a data centre"
 	}
-	fmt.Fprintf(&b, "cluster %s, epoch %d, %d replicas%s, seen by %s\n", s.Cluster, s.Epoch, s.N, each, s.NodeID)
+	fmt.Fprintf(&b, "cluster %s, epoch %d, %d replicas%s%s, seen by %s\n", s.Cluster, s.Epoch, s.N, wanted, each, s.NodeID)
 	if s.NoQuorum > 0 {
 		fmt.Fprintf(&b, "%d partitions have no quorum%s\n", s.NoQuorum, where)
 	}
-	if s.AtRisk > s.NoQuorum {
+	switch {
+	case replicas == 1:
+		b.WriteString("each key has 1 replica, and is unavailable while its node is stopped\n")
+	case replicas == 2:
+		b.WriteString("each key has 2 replicas, and a quorum needs both\n")
+	case s.AtRisk > s.NoQuorum:
 		fmt.Fprintf(&b, "%d partitions lose their quorum if one more member goes\n", s.AtRisk-s.NoQuorum)
 	}
 	if s.Change != nil {
@@ -170,10 +183,25 @@ func (s Status) String() string {
 		safe := "no"
 		if m.SafeToStop {
 			safe = "yes"
+			if replicas <= 2 && m.Partitions > 0 {
+				safe = "yes, with downtime"
+			}
 		}
 		fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10d %8d %8d %s\n", m.ID, m.Addr, state, age, m.Partitions, m.Lacking, m.Kept.Hints, safe)
 	}
 	return b.String()
+}
+
+// replicas is how many each key has in all data centres together, those of joiners aside.
+func (s Status) replicas() (total int) {
+	in := map[string]int{}
+	for _, m := range s.Members {
+		if m.Partitions > 0 && !m.Joining && in[m.DataCenter] < s.N {
+			in[m.DataCenter]++
+			total++
+		}
+	}
+	return total
 }
 
 // Ring returns the placement of the newest epoch known; nil before the node has
