@@ -50,7 +50,7 @@ and the exit code is then 11.`,
 	})
 	connected := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if im := (importer{out: out}); *dryRun {
+		if im := (importer{out: out, ttl: *ttl, dryRun: *dryRun}); im.dryRun {
 			return im.read(cmd.Context(), cmp.Or(args...), o, im.show)
 		}
 		return connected(cmd, args)
@@ -75,6 +75,7 @@ type importer struct {
 	level   kvstore.Consistency
 	ttl     time.Duration
 	retrier retrier
+	dryRun  bool
 
 	imported, expired, refused int
 }
@@ -109,6 +110,8 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 			batch, size = nil, 0
 		}
 		switch {
+		case err == io.EOF && im.refused > 0 && im.dryRun:
+			return exitf(exitRefused, "the records named above would be refused; nothing was stored")
 		case err == io.EOF && im.refused > 0:
 			return exitf(exitRefused, "the records named above were refused; all others were taken")
 		case err == io.EOF:
@@ -128,7 +131,7 @@ func (im *importer) refuse(r *records.Refusal) {
 func (im *importer) show(_ context.Context, batch []records.Record) error {
 	w := records.NewWriter(im.out.stdout, records.JSONL)
 	for _, r := range batch {
-		if r.TTL != 0 {
+		if r.TTL = cmp.Or(r.TTL, im.ttl); r.TTL != 0 && r.Expires.IsZero() {
 			r.Expires = time.Now().Add(r.TTL)
 		}
 		if err := w.Write(r); err != nil {

@@ -70,10 +70,13 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	sample, _ := in.Peek(sampleBytes) // an error comes again when it is reached
+	sample, err := in.Peek(sampleBytes) // an error comes again when it is reached
 	r := &Reader{text: newText(in)}
 	if len(sample) == 0 {
-		r.Notes, o.Format = []string{"the file is empty"}, JSONL
+		o.Format = JSONL
+		if err == io.EOF {
+			r.Notes = []string{"the file is empty"}
+		}
 	}
 	if o.Format == JSONL || o.Format == "" && looksLikeJSON(sample) {
 		r.next = newJSONReader(r.text, sample, &o).next

@@ -111,6 +111,8 @@ func (f fields) bytes(name string) (string, error) {
 	text, isText := f[name]
 	coded, isCoded := f[name+"_base64"]
 	switch encoding := strings.TrimSpace(f["encoding"]); {
+	case !isText && !isCoded && name == "value":
+		return "", errors.New("there is no value; if it has another name, give that as --value-field, or --value-field . for a whole JSON object")
 	case !isText && !isCoded:
 		return "", fmt.Errorf("there is no %s; if it has another name, give that as --%[1]s-field", name)
 	case text != "" && coded != "":
