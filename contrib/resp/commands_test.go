@@ -39,6 +39,16 @@ func TestValuesAreThoseOfTheNode(t *testing.T) {
 	require.Contains(t, w.do("SET k "+strings.ReplaceAll(strconv.QuoteToASCII(string(it.Value)), " ", `\x20`)), "encoding of a counter")
 }
 
+func TestEmptySetPassesOnNoExpiry(t *testing.T) {
+	s := single(t, nil)
+	w := dial(t, s.Addr())
+	for _, line := range []string{"SADD k b", "INCR k"} {
+		w.pipe("DEL k", "SADD k a", "EXPIRE k 9000")
+		require.NoError(t, s.db.Set("k").Remove(t.Context(), "a"))
+		require.Equal(t, []string{":-2", ":1", ":-1"}, w.pipe("TTL k", line, "TTL k"), line)
+	}
+}
+
 func TestSetWinsOverAConcurrentRewrite(t *testing.T) {
 	s := single(t, nil)
 	w := dial(t, s.Addr())

@@ -134,6 +134,9 @@ func (s *Server) mutate(key string, m crdt.Mutation, convert func(value) (crdt.S
 			if err != nil {
 				return nil, time.Time{}, err
 			}
+			if !v.exists() {
+				v.Expires = time.Time{} // it was that of an empty set
+			}
 			return state.Append(nil), v.Expires, nil
 		}); err != nil {
 			return value{}, err

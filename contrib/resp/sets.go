@@ -16,8 +16,13 @@ func srem(rs []*request) error { return changeSet(rs, false) }
 // again, so that it survives a concurrent removal.
 func changeSet(rs []*request, add bool) error {
 	s, key := rs[0].Server, rs[0].key
-	before, err := s.loadSet(key, kvstore.Default)
-	if err != nil {
+	v, err := s.load(key, kvstore.Default)
+	before, wrong := asSet(v)
+	if err == nil && add && !v.Expires.IsZero() && !v.exists() {
+		// To clients the key is new, so it must not expire with the empty set.
+		err = s.db.Delete(s.ctx, key, s.opts.Write, kvstore.Replaces(v.Version))
+	}
+	if err = cmp.Or(err, wrong); err != nil {
 		return err
 	}
 	var named []string
@@ -63,17 +68,12 @@ func asSet(v value) (crdt.State, error) {
 	return v.state, nil
 }
 
-func (s *Server) loadSet(key string, level kvstore.Consistency) (crdt.State, error) {
-	v, err := s.load(key, level)
-	set, wrong := asSet(v)
-	return set, cmp.Or(err, wrong)
-}
-
 // onSet makes a command that reads one set.
 func onSet(answer func(*request, crdt.State) error) func(*request) error {
 	return func(r *request) error {
-		set, err := r.loadSet(r.key, r.opts.Read)
-		if err != nil {
+		v, err := r.load(r.key, r.opts.Read)
+		set, wrong := asSet(v)
+		if err = cmp.Or(err, wrong); err != nil {
 			return err
 		}
 		return answer(r, set)
