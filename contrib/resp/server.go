@@ -132,18 +132,19 @@ func (s *Server) accept() {
 		}
 		c := newConn(s, socket)
 		excess := s.admit(c)
-		if excess != c {
-			s.serving.Go(func() {
-				defer s.forget(c)
-				c.serve()
-			})
-		} else if s.opts.TLS == nil {
+		if excess == c && s.opts.TLS == nil {
 			// The buffer of a new socket is empty, so this does not block.
 			_, _ = socket.Write([]byte("-ERR max number of clients reached\r\n"))
 		}
 		if excess != nil {
 			s.rejected.Add(1)
 			excess.cut()
+		}
+		if excess != c {
+			s.serving.Go(func() {
+				defer s.forget(c)
+				c.serve()
+			})
 		}
 	}
 }
