@@ -46,11 +46,7 @@ func TestDefences(t *testing.T) {
 		{"table-sync", "TableSync", "power cuts", powerCuts},
 		{"table-dir-sync", "TableDirSync", "power cuts", powerCuts},
 		{"manifest-sync", "ManifestSync", "power cuts", powerCuts},
-		{"manifest-seal", "ManifestSeal", "failed syncs", func(t testing.TB) {
-			for range 5 { // few of the syncs tell, and whether they do depends on the order of goroutines
-				failedSyncs(t, vfs.PagesKept, 1, 2000)
-			}
-		}},
+		{"manifest-seal", "ManifestSeal", "an edit in the page cache", editOnlyInPageCache},
 		{"group-sync", "GroupSync", "power cuts", powerCuts},
 		{"group-visible", "GroupVisible", "reads during a sync", visibleWhenSynced},
 		{"failed-sync", "FailedSync", "failed syncs", func(t testing.TB) { failedSyncs(t, vfs.PagesDropped, 3, 200) }},

@@ -3,6 +3,7 @@ package lsm
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -16,7 +17,7 @@ import (
 // KVSTORE_THOROUGH=1, and for some of them torture.
 //
 //	S1   torn tail, damage in the log     wal: TestDamage (x), TestLazyTail; TestEveryBit (x), TestEveryCut (x), TestDamagedLog
-//	S2   a sync fails                     TestFailedSync (x), the ordeals (x)
+//	S2   a sync fails                     TestFailedSync (x), TestEditOnlyInPageCache, the ordeals (x)
 //	S3   full disk                        TestQuota (x), TestNoSpace, TestReserve, TestOpenWithoutRoom, TestColdFull, TestSmallVolume (a real one); manifest: TestFullVolume
 //	S4   bit rot                          TestEveryBit (x), TestRestoreRefuses (x), TestManyFlips, TestBitRot, TestScrub; table, manifest: TestEveryBit... (x)
 //	     a read fails                     TestUnreadable
@@ -86,6 +87,41 @@ func failedSyncs(t testing.TB, pages vfs.Pages, step, value int) {
 		}
 	}
 	t.Logf("%d failed syncs under a running tree, %d during Open", opened, refused)
+}
+
+// TestEditOnlyInPageCache fails the sync of a flush's edit. The kernel shows the edit all the
+// same, so the next Open deletes the log that the flush has replaced. A power cut after that
+// must not take the edit.
+func TestEditOnlyInPageCache(t *testing.T) { editOnlyInPageCache(t) }
+
+func editOnlyInPageCache(t testing.TB) {
+	disk := vfs.NewMem(1)
+	var tree *Tree
+	var armed atomic.Bool
+	put := make(chan error, 1)
+	tree = open(t, small(vfs.Faulty(disk, func(op vfs.Op) error {
+		if op.Kind.Syncs() && strings.HasPrefix(op.Name, "db/manifest") && armed.CompareAndSwap(true, false) {
+			// After a short log Open makes an edit of its own, which writes the page again.
+			put <- tree.Put(key(30), make([]byte, 2*minMemtableBytes/shortLog))
+			return &vfs.SyncError{Pages: vfs.PagesKept, Err: vfs.ErrInjected}
+		}
+		return nil
+	})))
+	for i := range 30 {
+		require.NoError(t, tree.Put(key(i), key(i)))
+	}
+	armed.Store(true)
+	require.ErrorIs(t, tree.Flush(), vfs.ErrInjected)
+	require.NoError(t, <-put)
+	require.ErrorIs(t, tree.Close(), vfs.ErrInjected)
+
+	tree = open(t, small(disk))
+	defer tree.Close()
+	afterCut := open(t, small(disk.Strict()))
+	defer afterCut.Close()
+	for i := range 30 {
+		requireGet(t, afterCut, key(i), string(key(i)))
+	}
 }
 
 // TestFailedWrite lets the i-th change fail, for a sample of i, with an error
