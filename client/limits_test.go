@@ -14,8 +14,10 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/transport"
+	"example.com/kvstore/vclock"
 )
 
 // rawPeer connects to a node without package client.
@@ -52,6 +54,37 @@ func TestRolesHaveTheirOwnOperations(t *testing.T) {
 	require.ErrorIs(t, callRaw(asClient, uint8(wire.Write), body[:3]), kvstore.ErrInvalid)
 	require.ErrorContains(t, callRaw(asNode, uint8(wire.Write), body), "unknown operation")
 	require.NoError(t, callRaw(asClient, uint8(wire.Write), body))
+}
+
+// TestOddRequestsAreAnswered: all requests have one form, so any field may come with any.
+func TestOddRequestsAreAnswered(t *testing.T) {
+	db := open(t, kvstore.Options{MaxRequest: time.Minute})
+	db.MeasureLatencies()
+	peer, random := rawPeer(t, db, transport.MuxConfig{AsClient: true}), rand.New(rand.NewPCG(1, 2))
+	pick := func(from ...string) string { return from[random.IntN(len(from))] }
+	entry := func() wire.Entry {
+		e := wire.Entry{Key: pick("", "a", "b"), Value: []byte(pick("", "v", "{}")), Delete: random.IntN(2) == 0, Sloppy: random.IntN(4) == 0}
+		if random.IntN(4) == 0 {
+			e.Level = coord.Level(random.Uint32())
+		}
+		if random.IntN(4) == 0 {
+			e.TTL = time.Duration(random.Uint64())
+		}
+		if random.IntN(4) == 0 {
+			e.Replaces = &vclock.Version{Own: vclock.Dot{Stamp: random.Uint64() >> random.IntN(64), Actor: 1}}
+		}
+		return e
+	}
+	for range 3000 {
+		q := wire.Request{Op: wire.Next + wire.Op(random.IntN(int(wire.Update-wire.Next))), Entry: entry(), Number: random.Uint64() >> random.IntN(65)}
+		for range random.IntN(3) {
+			q.Entries = append(q.Entries, entry())
+		}
+		if random.IntN(4) == 0 {
+			q.Session = &coord.Excerpt{Keys: []coord.Seen{{Key: pick("", "a", "c")}}}
+		}
+		require.NotErrorIs(t, callRaw(peer, uint8(q.Op), q.Append(nil)), transport.ErrDown, "%+v", q)
+	}
 }
 
 func TestMoreThanFitsAtOnce(t *testing.T) {

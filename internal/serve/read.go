@@ -100,7 +100,8 @@ func (c *conn) saw(size int) {
 // getMany answers for as many of the first keys as fit into a reply. It reads a window at a time.
 func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	var page wire.Page
-	for part, rest := *q, q.Entries; len(rest) > 0; rest = rest[len(part.Entries):] {
+	part := wire.Request{Op: q.Op, Entry: wire.Entry{Level: q.Level}} // without q.Key, which Keys would count
+	for rest := q.Entries; len(rest) > 0; rest = rest[len(part.Entries):] {
 		part.Entries = rest[:min(len(rest), int(max(c.reserved/c.conn.guess.Load(), 1)))]
 		largest, fits := 0, true
 		for _, r := range c.server.node.Answer(ctx, &part).Results {
