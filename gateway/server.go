@@ -31,9 +31,10 @@ const (
 type Server struct {
 	http    http.Server
 	addr    string
-	open    atomic.Int64   // connections
-	running sync.WaitGroup // the loop that accepts, and each connection
-	err     error          // why that loop ended
+	cancel  context.CancelFunc // ends the contexts of all requests
+	open    atomic.Int64       // connections
+	running sync.WaitGroup     // the loop that accepts, and each connection
+	err     error              // why that loop ended
 }
 
 // Listen serves kv at addr, "host:port", in the background. Port 0 picks one.
@@ -46,9 +47,11 @@ func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{addr: l.Addr().String()}
+	ctx, cancel := context.WithCancel(context.Background())
+	s := &Server{addr: l.Addr().String(), cancel: cancel}
 	s.http = http.Server{
 		Handler:           Handler(kv, o),
+		BaseContext:       func(net.Listener) context.Context { return ctx },
 		MaxHeaderBytes:    maxHeaderBytes,
 		ReadHeaderTimeout: min(headerTime, opts.Patience),
 		ReadTimeout:       opts.Patience,
@@ -134,10 +137,11 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return errors.Join(s.http.Shutdown(ctx), s.Close())
 }
 
-// Close breaks off all connections and waits for their handlers. It does not close the store, and
-// may be called again.
+// Close breaks off all connections, cancels their requests and waits for the handlers. It does not
+// close the store, and may be called again.
 func (s *Server) Close() error {
 	_ = s.http.Close() // it fails if Shutdown has closed the listener
+	s.cancel()         // package http does not notice the end of a connection that has unread input
 	if s.running.Wait(); s.err != http.ErrServerClosed {
 		return s.err
 	}

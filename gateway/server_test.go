@@ -153,6 +153,35 @@ func TestBuffersAndShutdown(t *testing.T) {
 	require.Equal(t, large+"!", c.get("/kv/slow"))
 }
 
+// A waiter is a store whose Get tells its context, and lasts as long as that or the test.
+type waiter struct {
+	kvstore.KV
+	began chan context.Context
+	over  <-chan struct{}
+}
+
+func (w waiter) Get(ctx context.Context, _ string, _ ...kvstore.GetOption) (kvstore.Item, error) {
+	w.began <- ctx
+	select {
+	case <-ctx.Done():
+	case <-w.over:
+	}
+	return kvstore.Item{}, context.Canceled
+}
+
+// TestCloseEndsRunningCalls: package http does not watch a connection that has unread input.
+func TestCloseEndsRunningCalls(t *testing.T) {
+	for _, rest := range []string{"\r\n", "Content-Length: 1\r\n\r\nx"} {
+		store := waiter{began: make(chan context.Context, 1), over: t.Context().Done()}
+		s := serve(t, store, nil)
+		begin(t, s, "GET /kv/k", rest)
+		ctx, closed := <-store.began, make(chan error, 1)
+		go func() { closed <- s.Close() }()
+		eventually(t, func() bool { return ctx.Err() != nil })
+		require.NoError(t, <-closed)
+	}
+}
+
 func TestFailedScanIsNotTakenForWhole(t *testing.T) {
 	for failure, want := range map[error]string{
 		kvstore.ErrUnavailable: `^{"key":"a".*\n{"error":"unavailable".*\n$`,
