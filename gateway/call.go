@@ -8,7 +8,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"slices"
 	"strconv"
 	"time"
 
@@ -83,7 +82,7 @@ func (c *call) body() ([]byte, error) {
 			if err := c.hold(more); err != nil {
 				return nil, err
 			}
-			b = slices.Grow(b, more)
+			b = append(make([]byte, 0, len(b)+more), b...) // slices.Grow would take more than is counted
 		}
 		n, err := from.Read(b[len(b):cap(b)])
 		if b = b[:len(b)+n]; err == io.EOF {

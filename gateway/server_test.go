@@ -182,6 +182,18 @@ func TestCloseEndsRunningCalls(t *testing.T) {
 	}
 }
 
+func TestBodiesCountInFull(t *testing.T) {
+	const free = 3 * freeBytes // the small steps at the beginning, and one at the end
+	for size := 100_000; size < 16<<20; size += size / 3 {
+		c := &call{handler: Handler(nil, nil).(*handler), w: httptest.NewRecorder()}
+		c.r = httptest.NewRequest("PUT", "/kv/k", strings.NewReader(strings.Repeat("v", size)))
+		body, err := c.body()
+		require.NoError(t, err)
+		require.Equal(t, size, len(body))
+		require.LessOrEqual(t, int64(cap(body)), c.buffered.Load()+free, "of %d bytes", size)
+	}
+}
+
 func TestFailedScanIsNotTakenForWhole(t *testing.T) {
 	for failure, want := range map[error]string{
 		kvstore.ErrUnavailable: `^{"key":"a".*\n{"error":"unavailable".*\n$`,
