@@ -60,7 +60,7 @@ func TestScriptsRunEveryExample(t *testing.T) {
 		require.NotEmpty(t, cmd.Example, cmd.Name())
 		for line := range strings.Lines(cmd.Example) {
 			line = strings.ReplaceAll(strings.TrimSpace(line), "127.0.0.1:700", "$PORT")
-			require.True(t, regexp.MustCompile(`(?m)^(start \w+ )?`+regexp.QuoteMeta(line)+`$`).Match(scripts), line)
+			require.True(t, regexp.MustCompile(`(?m)^(start \w+ |await )?`+regexp.QuoteMeta(line)+`$`).Match(scripts), line)
 		}
 	}
 }
