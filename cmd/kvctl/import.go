@@ -78,6 +78,8 @@ type importer struct {
 	dryRun  bool
 
 	imported, expired, refused int
+	// unsure is the line of the first record that a node may still store, whenever it wakes up.
+	unsure int
 }
 
 // read hands the records of a file to take, in batches.
@@ -110,6 +112,9 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 			batch, size = nil, 0
 		}
 		switch {
+		case err == io.EOF && im.unsure > 0:
+			return exitf(exitUnknown, "the file was imported, but from line %d on some writes went unconfirmed and were sent again; "+
+				"a node that hung may yet store those over newer values, so import the file again when all members answer", im.unsure)
 		case err == io.EOF && im.refused > 0 && im.dryRun:
 			return exitf(exitRefused, "the records named above would be refused; nothing was stored")
 		case err == io.EOF && im.refused > 0:
@@ -165,7 +170,11 @@ func (im *importer) try(ctx context.Context, batch []records.Record) (again []re
 	}
 	failed := map[string]bool{}
 	for i, err := range im.put(ctx, live) {
-		switch r := live[i]; {
+		r := live[i]
+		if kvstore.OutcomeOf(err) == kvstore.Unknown {
+			im.unsure = cmp.Or(im.unsure, r.Line)
+		}
+		switch {
 		case errors.Is(err, kvstore.ErrKeyTooLarge), errors.Is(err, kvstore.ErrValueTooLarge), errors.Is(err, kvstore.ErrTooManySiblings):
 			im.refuse(&records.Refusal{Line: r.Line, Reason: inFlagWords(err.Error())})
 		case err != nil || failed[r.Key]:

@@ -110,6 +110,20 @@ func (f *flakyKV) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq
 	}
 }
 
+// TestImportTellsOfWritesThatMayComeLate: a node that hung may yet store the first record over the last.
+func TestImportTellsOfWritesThatMayComeLate(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "a.csv")
+	require.NoError(t, os.WriteFile(file, []byte("a,first\na,last\n"), 0o600))
+	synctest.Test(t, func(t *testing.T) {
+		kv := &flakyKV{inMemory(t, kvstore.LastWriterWins), 1}
+		im := importer{kv: kv, out: quiet(), retrier: retrier{out: quiet(), patience: time.Second}}
+		err := im.read(t.Context(), file, records.Options{}, im.store)
+		require.ErrorContains(t, err, "line 1")
+		require.Equal(t, exitUnknown, exitCode(err))
+		require.Equal(t, 2, im.imported)
+	})
+}
+
 func TestRetriesLoseAndReorderNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kv := &flakyKV{inMemory(t, kvstore.LastWriterWins), 2}
