@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -74,11 +75,19 @@ func TestRollingRestartOverTCP(t *testing.T) {
 	start := func(i int) {
 		nodes[i] = open(t, kvstore.Options{FS: disks[i], GossipInterval: 100 * time.Millisecond, Seeds: []string{nodes[(i+2)%3].Addr()}})
 	}
+	// Ready needs only a majority, so the third node may not have reached the new one yet.
+	allReachAll := func() bool {
+		return !slices.ContainsFunc(nodes[:], func(db *kvstore.DB) bool {
+			s, err := db.Status(ctx)
+			return err != nil || len(s.Members) < len(nodes) || slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.Silent || m.Joining })
+		})
+	}
 	start(1)
 	start(2)
 	cl := dial(t, nodes[0].Addr(), nil)
 	underLoad(t, cl, 8, func() {
 		for i := range nodes {
+			require.Eventually(t, allReachAll, time.Minute, time.Millisecond)
 			from := cl.Metrics().Calls
 			require.Eventually(t, func() bool { return cl.Metrics().Calls > from+300 || t.Failed() }, time.Minute, time.Millisecond)
 			require.NoError(t, nodes[i].Close())
