@@ -65,6 +65,8 @@ func (db *DB) checkStanding() error {
 	switch {
 	case err != nil:
 		return err
+	case db.clients.Draining():
+		return notReadyf("this node is closing")
 	case v.Self < 0 || v.Standing(int(v.Self)).Leaving:
 		return notReadyf("this node is leaving the cluster")
 	case v.Standing(int(v.Self)).Joining && !db.opts.Proxy:

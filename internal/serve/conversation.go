@@ -122,7 +122,7 @@ func (t *conversation) lead(ctx context.Context) wire.Reply {
 	size := t.size
 	return t.inSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {
 		return t.server.node.Update(ctx, q, func(it wire.Item) ([]byte, error) {
-			if t.open == t.call && t.server.closes() { // it has waited for its key, and done nothing
+			if t.open == t.call && t.server.Draining() { // it has waited for its key, and done nothing
 				return nil, errClosing
 			}
 			t.resize(size + int64(it.Size()))

@@ -21,7 +21,7 @@ func (c *call) watch() {
 		return
 	}
 	s := c.server
-	for until := run.Now().Add(wire.Heartbeat); !s.closes(); {
+	for until := run.Now().Add(wire.Heartbeat); !s.Draining(); {
 		v := s.cluster.View()
 		layout, wait := s.node.Layout(v), until.Sub(run.Now())
 		p := wire.Reply{Number: digest(layout)}
@@ -56,8 +56,8 @@ func digest(l wire.Layout) uint64 {
 	return h.Sum64() | 1
 }
 
-// closes reports whether Drain was called.
-func (s *Server) closes() bool {
+// Draining reports whether Drain was called.
+func (s *Server) Draining() bool {
 	select {
 	case <-s.closing:
 		return true
