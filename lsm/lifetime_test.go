@@ -6,6 +6,7 @@ import (
 	"iter"
 	"math"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -47,8 +48,9 @@ func TestMemtableLifetime(t *testing.T) {
 	}
 	require.Equal(t, n, seen)
 	stop()
+	// The background may still be looking at a version with it.
+	require.Eventually(t, func() bool { return scanned.Bytes() == 0 }, time.Minute, time.Millisecond)
 	require.Zero(t, scanned.versions.Load())
-	require.Zero(t, scanned.Bytes())
 	requireGet(t, tree, key(7), "value 7")
 
 	require.NoError(t, tree.Close())
