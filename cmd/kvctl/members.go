@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -124,15 +127,17 @@ func abortCommand(out *output) *cobra.Command {
 	})
 }
 
+var errEmptyID = usagef("the node's id is empty; 'kvctl status' lists the members")
+
 func leaveCommand(out *output) *cobra.Command {
 	return withCluster(&cobra.Command{
 		Use: "leave NODE", Args: takes(1, 1), Short: "Have a running member hand its data over and go for good",
 		Example: "  kvctl leave n4",
 	}, func(ctx context.Context, r *remote, args []string) error {
 		if args[0] == "" { // which would be whichever node answered
-			return usagef("the node's id is empty; 'kvctl status' lists the members")
+			return errEmptyID
 		}
-		if err := r.Node(args[0]).Leave(ctx); err != nil {
+		if err := withProgress(ctx, out, r.Status, r.Node(args[0]).Leave); err != nil {
 			if errors.Is(err, kvstore.ErrUnavailable) {
 				err = fmt.Errorf("%w\nonly a running member can leave; if it is gone for good, use 'kvctl remove %s'", err, args[0])
 			}
@@ -145,13 +150,55 @@ func leaveCommand(out *output) *cobra.Command {
 func removeCommand(out *output) *cobra.Command {
 	return withCluster(&cobra.Command{
 		Use: "remove NODE", Args: takes(1, 1), Short: "Take a dead member out for good; what only it had is lost",
+		Long: `Take a dead member out for good; what only it had is lost.
+
+A member that answers is refused: use 'kvctl leave', or stop it first.`,
 		Example: "  kvctl remove n3",
 	}, func(ctx context.Context, r *remote, args []string) error {
-		if err := r.Remove(ctx, args[0]); err != nil {
+		if args[0] == "" {
+			return errEmptyID
+		}
+		if running, err := r.answers(ctx, args[0]); err != nil {
+			return err
+		} else if running {
+			return usagef("%s is running; use 'kvctl leave %[1]s', or stop it first if it cannot hand its data over", args[0])
+		}
+		remove := func(ctx context.Context) error { return r.Remove(ctx, args[0]) }
+		if err := withProgress(ctx, out, r.Status, remove); err != nil {
 			return ofChange(err)
 		}
 		return out.result(object{"removed": args[0]}, args[0]+" is removed")
 	})
+}
+
+// answers reports whether a member answers another one, or this command. What gossip says does
+// not count: it calls a member alive for some seconds after it was killed.
+func (r *remote) answers(ctx context.Context, id string) (bool, error) {
+	s, err := r.Node("").Status(ctx)
+	if err != nil {
+		return false, err
+	}
+	if slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.ID == id && !m.Silent }) {
+		return true, nil
+	}
+	_, err = r.Node(id).Status(ctx) // it may be merely slow, or cut off from the others
+	return err == nil, ctx.Err()
+}
+
+// withProgress runs a change that tells of no steps, and prints each second what status says of it.
+func withProgress(ctx context.Context, out *output, status func(context.Context) (kvstore.Status, error), change func(context.Context) error) error {
+	watching, stop := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer stop()
+	watcher.Go(func() {
+		for pause(watching, time.Second) {
+			if s, err := status(watching); err == nil && s.Change != nil {
+				out.notef("%v", *s.Change)
+			}
+		}
+	})
+	return change(ctx)
 }
 
 func recoverCommand(out *output) *cobra.Command {
