@@ -120,10 +120,18 @@ func abortCommand(out *output) *cobra.Command {
 		Use: "abort", Args: takes(0, 0), Short: "Give up the changes whose data has not moved yet",
 		Example: "  kvctl abort",
 	}, func(ctx context.Context, r *remote, _ []string) error {
-		if err := r.AbortChange(ctx); err != nil {
+		before, err := r.Status(ctx)
+		if err == nil {
+			err = r.AbortChange(ctx)
+		}
+		if err != nil {
 			return err
 		}
-		return out.result(object{"done": true}, "no change is under way now")
+		text := "no change was under way; nothing was aborted"
+		if before.Change != nil {
+			text = "a change was under way; it is aborted, except where its data had already moved"
+		}
+		return out.result(object{"done": true, "aborted": before.Change != nil}, text)
 	})
 }
 
