@@ -36,6 +36,9 @@ func main() {
 	code := exitCode(err)
 	if ctx.Err() != nil {
 		code = exitInterrupted
+		if strings.HasPrefix(err.Error(), context.Canceled.Error()) { // it has nothing else to tell
+			err = errors.New("interrupted")
+		}
 	}
 	out.fail(err, code)
 	os.Exit(code)

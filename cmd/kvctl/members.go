@@ -99,7 +99,7 @@ that is for joining and removing in one move.`,
 		}
 		for p, err := range r.Change(ctx, c) {
 			if err != nil {
-				return ofChange(err)
+				return ofChange(ctx, err)
 			}
 			out.progress("%v", p)
 		}
@@ -108,9 +108,13 @@ that is for joining and removing in one move.`,
 }
 
 // ofChange says of a change that was not followed to its end that it may go on.
-func ofChange(err error) error {
+func ofChange(ctx context.Context, err error) error {
+	const advice = "the change may go on: 'kvctl change' follows it, 'kvctl abort' stops it"
+	if ctx.Err() != nil {
+		return exitf(exitInterrupted, "interrupted; %s", advice)
+	}
 	if kvstore.OutcomeOf(err) == kvstore.Unknown && !errors.Is(err, kvstore.ErrAborted) {
-		return exitf(exitUnknown, "%v; the change may go on: 'kvctl change' follows it, 'kvctl abort' stops it", err)
+		return exitf(exitUnknown, "%v; %s", err, advice)
 	}
 	return err
 }
@@ -149,7 +153,7 @@ func leaveCommand(out *output) *cobra.Command {
 			if errors.Is(err, kvstore.ErrUnavailable) {
 				err = fmt.Errorf("%w\nonly a running member can leave; if it is gone for good, use 'kvctl remove %s'", err, args[0])
 			}
-			return ofChange(err)
+			return ofChange(ctx, err)
 		}
 		return out.result(object{"left": args[0]}, args[0]+" has left; stop it and delete its directory")
 	})
@@ -173,7 +177,7 @@ A member that answers is refused: use 'kvctl leave', or stop it first.`,
 		}
 		remove := func(ctx context.Context) error { return r.Remove(ctx, args[0]) }
 		if err := withProgress(ctx, out, r.Status, remove); err != nil {
-			return ofChange(err)
+			return ofChange(ctx, err)
 		}
 		return out.result(object{"removed": args[0]}, args[0]+" is removed")
 	})
