@@ -45,8 +45,7 @@ and the exit code is then 11.`,
 	withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		im := importer{kv: r, out: out, level: *level, ttl: *ttl, retrier: r.retrier(out)}
 		err := im.read(ctx, cmp.Or(args...), o, im.store)
-		summary := fmt.Sprintf("%d imported, %d expired, %d refused", im.imported, im.expired, im.refused)
-		return cmp.Or(err, out.result(object{"imported": im.imported, "expired": im.expired, "refused": im.refused}, summary))
+		return cmp.Or(err, out.result(im.summary()))
 	})
 	connected := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -78,6 +77,8 @@ type importer struct {
 	dryRun  bool
 
 	imported, expired, refused int
+	// leftOut counts the lines of malformed records, without the first of each.
+	leftOut int
 	// unsure is the line of the first record that a node may still store, whenever it wakes up.
 	unsure int
 }
@@ -115,10 +116,8 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 		case err == io.EOF && im.unsure > 0:
 			return exitf(exitUnknown, "the file was imported, but from line %d on some writes went unconfirmed and were sent again; "+
 				"a node that hung may yet store those over newer values, so import the file again when all members answer", im.unsure)
-		case err == io.EOF && im.refused > 0 && im.dryRun:
-			return exitf(exitRefused, "the records named above would be refused; nothing was stored")
 		case err == io.EOF && im.refused > 0:
-			return exitf(exitRefused, "the records named above were refused; all others were taken")
+			return im.refusedError()
 		case err == io.EOF:
 			return nil
 		case err != nil:
@@ -128,8 +127,32 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 	}
 }
 
+func (im *importer) summary() (object, string) {
+	text := fmt.Sprintf("%d imported, %d expired, %d refused", im.imported, im.expired, im.refused)
+	if im.leftOut > 0 {
+		text += fmt.Sprintf(", %d more lines left out", im.leftOut)
+	}
+	return object{"imported": im.imported, "expired": im.expired, "refused": im.refused, "lines_left_out": im.leftOut}, text
+}
+
+func (im *importer) refusedError() error {
+	were, rest := "were", "all others were taken"
+	if im.leftOut > 0 {
+		rest = fmt.Sprintf("they run on over %d more lines, which are left out and may be good records: "+
+			"look for a stray or missing quote where each begins, mend it, and import the file again", im.leftOut)
+	}
+	switch {
+	case im.dryRun && im.leftOut > 0:
+		were, rest = "would be", rest+"; nothing was stored"
+	case im.dryRun:
+		were, rest = "would be", "nothing was stored"
+	}
+	return exitf(exitRefused, "the records named above %s refused; %s", were, rest)
+}
+
 func (im *importer) refuse(r *records.Refusal) {
 	im.refused++
+	im.leftOut += r.MoreLines
 	im.out.aside(r, r.Error())
 }
 

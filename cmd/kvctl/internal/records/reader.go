@@ -102,7 +102,7 @@ func (r *Reader) Read() (Record, error) {
 			if r.text.last > rec.Line {
 				err = fmt.Errorf("%w (the record goes on to line %d)", err, r.text.last)
 			}
-			return Record{}, &Refusal{rec.Line, err.Error()}
+			return Record{}, &Refusal{Line: rec.Line, Reason: err.Error(), MoreLines: r.text.last - rec.Line}
 		}
 		return rec, nil
 	}

@@ -29,6 +29,9 @@ type Record struct {
 type Refusal struct {
 	Line   int    `json:"line"`
 	Reason string `json:"reason"`
+	// MoreLines is how many lines after Line went into a malformed record. After a quote that is
+	// never closed they are good records.
+	MoreLines int `json:"lines_left_out,omitempty"`
 }
 
 func (r *Refusal) Error() string { return fmt.Sprintf("line %d: %s", r.Line, r.Reason) }

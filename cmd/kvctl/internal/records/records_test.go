@@ -104,7 +104,7 @@ func TestLongRecordIsNotKept(t *testing.T) {
 	r, err := NewReader(strings.NewReader("key,value\na,"+strings.Repeat("x", MaxRecordBytes+100)+"\nb,2"), Options{})
 	require.NoError(t, err)
 	_, err = r.Read()
-	require.Equal(t, &Refusal{2, errTooLong.Error()}, err)
+	require.Equal(t, &Refusal{Line: 2, Reason: errTooLong.Error()}, err)
 	require.LessOrEqual(t, r.text.kept.Len(), MaxRecordBytes)
 	next, err := r.Read()
 	require.NoError(t, err)
