@@ -40,7 +40,7 @@ and the exit code is then 11.`,
 	f.BoolVar(&o.NoHeader, "no-header", false, "all rows of the CSV are data")
 	f.Var(parsedBy(&o.Delimiter, "character", parseDelimiter), "delimiter", "what separates cells (default detected: comma, semicolon, tab or bar)")
 	f.Var(parsedBy(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
-	dryRun := f.Bool("dry-run", false, "print the records as JSON lines, and store nothing")
+	dryRun := f.Bool("dry-run", false, "print the records that would be stored as JSON lines, and store nothing")
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
 	withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		im := importer{kv: r, out: out, level: *level, ttl: *ttl, retrier: r.retrier(out)}
@@ -50,7 +50,12 @@ and the exit code is then 11.`,
 	connected := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if im := (importer{out: out, ttl: *ttl, dryRun: *dryRun}); im.dryRun {
-			return im.read(cmd.Context(), cmp.Or(args...), o, im.show)
+			err := im.read(cmd.Context(), cmp.Or(args...), o, im.show)
+			if err == nil || exitCode(err) == exitRefused {
+				out.aside(im.summary())
+				out.notef("a dry run asks no node, so an import may also refuse keys and values that are too large for it")
+			}
+			return err
 		}
 		return connected(cmd, args)
 	}
@@ -128,7 +133,11 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 }
 
 func (im *importer) summary() (object, string) {
-	text := fmt.Sprintf("%d imported, %d expired, %d refused", im.imported, im.expired, im.refused)
+	imported := "imported"
+	if im.dryRun {
+		imported = "would be imported"
+	}
+	text := fmt.Sprintf("%d %s, %d expired, %d refused", im.imported, imported, im.expired, im.refused)
 	if im.leftOut > 0 {
 		text += fmt.Sprintf(", %d more lines left out", im.leftOut)
 	}
@@ -159,6 +168,11 @@ func (im *importer) refuse(r *records.Refusal) {
 func (im *importer) show(_ context.Context, batch []records.Record) error {
 	w := records.NewWriter(im.out.stdout, records.JSONL)
 	for _, r := range batch {
+		if !r.Expires.IsZero() && !r.Expires.After(time.Now()) {
+			im.expired++
+			continue
+		}
+		im.imported++
 		if r.TTL = cmp.Or(r.TTL, im.ttl); r.TTL != 0 && r.Expires.IsZero() {
 			r.Expires = time.Now().Add(r.TTL)
 		}
