@@ -82,6 +82,9 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 		r.next = newJSONReader(r.text, sample, &o).next
 		return r, nil
 	}
+	if o.ValueField == wholeObject {
+		return nil, errors.New("--value-field . stands for a whole object, and is for JSON only; for CSV give the name or number of a column")
+	}
 	l, err := detectLayout(sample, &o)
 	r.Notes, r.next = l.notes, func() (fields, error) { return l.next(r.text) }
 	return r, err
