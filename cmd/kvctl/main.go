@@ -53,7 +53,7 @@ func rootCommand(out *output) *cobra.Command {
   kvctl get greeting`,
 		SilenceErrors: true, SilenceUsage: true, Version: version(),
 	}
-	root.SetFlagErrorFunc(suggestDashes)
+	root.SetFlagErrorFunc(flagError)
 	root.PersistentFlags().VarP(parsedBy(&out.json, "table|json", parseOutput), "output", "o", "the form of results (default table)")
 	cobra.EnableCommandSorting = false
 	group := func(title string, commands ...func(*output) *cobra.Command) {
@@ -89,6 +89,16 @@ func version() string {
 		}
 	}
 	return text + ", " + info.GoVersion
+}
+
+// flagError rewords a mistake on the command line.
+func flagError(cmd *cobra.Command, err error) error {
+	if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		if want := wanted[e.GetFlag().Value.Type()]; want != "" {
+			return fmt.Errorf("--%s: %q is not %s", e.GetFlag().Name, e.GetValue(), want)
+		}
+	}
+	return suggestDashes(cmd, err)
 }
 
 // suggestDashes adds advice for an unknown flag that may be meant as an argument, such as -5.

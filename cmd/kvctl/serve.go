@@ -40,10 +40,12 @@ the --config file. Flags override variables, and those the file.`,
   kvctl serve --dir data1 --node-id n1 --listen 127.0.0.1:7001 --seeds 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
   kvctl serve --config node.yaml`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := c.load(flags); err != nil {
+			err := c.load(flags)
+			c.node.Logger = out.logger(c.logLevel)
+			warnOfUnknownVariables(flags, c.node.Logger) // one may be the cause of err
+			if err != nil {
 				return err
 			}
-			c.node.Logger = out.logger(c.logLevel)
 			s := server{config: &c, addrs: object{}}
 			return errors.Join(s.run(cmd.Context(), out), s.close())
 		},

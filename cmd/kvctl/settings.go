@@ -1,6 +1,8 @@
 package main
 
 import (
+	"fmt"
+	"log/slog"
 	"os"
 	"regexp"
 	"strings"
@@ -14,7 +16,7 @@ import (
 // fromEnvironment sets --node-id from KVSTORE_NODE_ID, and so on.
 func fromEnvironment(flags *pflag.FlagSet) (err error) {
 	flags.VisitAll(func(f *pflag.Flag) {
-		name := "KVSTORE_" + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
+		name := variableOf(f)
 		if value := os.Getenv(name); value != "" && err == nil {
 			if err = fillIn(flags, f, value); err != nil {
 				err = usagef("%s: %v", name, err)
@@ -22,6 +24,32 @@ func fromEnvironment(flags *pflag.FlagSet) (err error) {
 		}
 	})
 	return err
+}
+
+const variablePrefix = "KVSTORE_"
+
+func variableOf(f *pflag.Flag) string {
+	return variablePrefix + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
+}
+
+// notForServe matches the variables of the other commands, and those that Kubernetes sets for a
+// service whose name begins with kvstore.
+var notForServe = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT)$|_(SERVICE_HOST|PORT)(_|$)`)
+
+// warnOfUnknownVariables names those that look like settings and are none. Their values may be secrets.
+func warnOfUnknownVariables(flags *pflag.FlagSet, log *slog.Logger) {
+	for _, pair := range os.Environ() {
+		name, value, _ := strings.Cut(pair, "=")
+		rest, ours := strings.CutPrefix(name, variablePrefix)
+		if !ours || value == "" || notForServe.MatchString(name) {
+			continue
+		}
+		if f := lookUp(flags, rest); f == nil {
+			log.Warn(name + " is no setting and is ignored; the names are those of 'kvctl serve --help'")
+		} else if variableOf(f) != name {
+			log.Warn(name + " is no setting and is ignored; use " + variableOf(f))
+		}
+	}
 }
 
 // fromFile reads YAML or JSON whose keys are the names of flags.
@@ -81,7 +109,19 @@ func fillIn(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
 		return nil
 	}
 	f.Changed = true
-	return f.Value.Set(value)
+	err := f.Value.Set(value)
+	if want := wanted[f.Value.Type()]; err != nil && want != "" {
+		return fmt.Errorf("%q is not %s", value, want)
+	}
+	return err
+}
+
+// wanted says what the types of flags take whose own errors speak of Go.
+var wanted = map[string]string{
+	"int":      "a whole number",
+	"float64":  "a number",
+	"bool":     "true or false",
+	"duration": "a duration such as 500ms, 10s or 2h",
 }
 
 // otherNames are the library's options whose flags have another name.
