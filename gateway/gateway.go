@@ -13,6 +13,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"log/slog"
+	"net"
 	"net/http"
 	"sync/atomic"
 	"time"
@@ -46,7 +47,8 @@ type Options struct {
 	// TLS makes it serve HTTPS. Client certificates count as credentials with
 	// tls.RequireAndVerifyClientCert and ClientCAs of your own.
 	TLS *tls.Config
-	// MaxConnections is the number beyond which new connections are closed at once; default 2,048.
+	// MaxConnections bounds the connections; default 2,048. Beyond it the one that has longest been
+	// idle or without credentials is closed, and the new one if all are serving requests.
 	MaxConnections int
 	// Logger gets the errors of connections; nil is silent.
 	Logger *slog.Logger
@@ -66,6 +68,7 @@ type handler struct {
 	kv       kvstore.KV
 	opts     Options
 	buffered atomic.Int64 // see call.hold
+	conns    *connections // nil outside a Server
 }
 
 // Handler serves kv. Counters and sets need it to be a kvstore.Mergeable too.
@@ -78,17 +81,30 @@ func Handler(kv kvstore.KV, o *Options) http.Handler {
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	route, key := findRoute(r.URL.Path)
+	guard := web.Guard{Token: h.opts.Token, Authenticated: h.opts.Authenticated}
 	if route == nil && h.opts.Next != nil {
+		if h.conns != nil && guard.Check(r) == nil {
+			h.keepConnection(r)
+		}
 		h.opts.Next.ServeHTTP(w, r)
 		return
 	}
-	if !(web.Guard{Token: h.opts.Token, Authenticated: h.opts.Authenticated}).Admit(w, r) {
+	if !guard.Admit(w, r) {
 		return
 	}
+	h.keepConnection(r)
 	c := &call{handler: h, w: w, r: r, ctx: r.Context(), params: params{key: key}}
 	defer c.releaseAll()
 	if err := c.serve(route); err != nil {
 		c.startWriting()
 		problemOf(err).Send(w)
+	}
+}
+
+// keepConnection keeps the connection of r from giving way to a new one until r is answered.
+func (h *handler) keepConnection(r *http.Request) {
+	if h.conns != nil {
+		c, _ := r.Context().Value(connKey{}).(net.Conn)
+		h.conns.use(c)
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"example.com/kvstore"
@@ -32,9 +31,9 @@ type Server struct {
 	http    http.Server
 	addr    string
 	cancel  context.CancelFunc // ends the contexts of all requests
-	open    atomic.Int64       // connections
-	running sync.WaitGroup     // the loop that accepts, and each connection
-	err     error              // why that loop ended
+	conns   *connections
+	running sync.WaitGroup // the loop that accepts, and each connection
+	err     error          // why that loop ended
 }
 
 // Listen serves kv at addr, "host:port", in the background. Port 0 picks one.
@@ -48,9 +47,9 @@ func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &Server{addr: l.Addr().String(), cancel: cancel}
+	s := &Server{addr: l.Addr().String(), cancel: cancel, conns: newConnections(opts.MaxConnections)}
 	s.http = http.Server{
-		Handler:           Handler(kv, o),
+		Handler:           &handler{kv: kv, opts: opts, conns: s.conns},
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		MaxHeaderBytes:    maxHeaderBytes,
 		ReadHeaderTimeout: min(headerTime, opts.Patience),
@@ -58,7 +57,8 @@ func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 		WriteTimeout:      opts.Patience + answerTime,
 		IdleTimeout:       idleTime,
 		ErrorLog:          slog.NewLogLogger(opts.Logger.Handler(), slog.LevelWarn),
-		ConnState:         func(c net.Conn, state http.ConnState) { s.count(c, state, opts.MaxConnections) },
+		ConnState:         s.track,
+		ConnContext:       func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 	}
 	s.running.Go(func() { s.err = s.http.Serve(l) })
 	return s, nil
@@ -115,16 +115,18 @@ func (o *Options) checkListening(at *net.TCPAddr) error {
 	return nil
 }
 
-// count keeps the number of connections, and closes those beyond the limit.
-func (s *Server) count(c net.Conn, state http.ConnState, limit int) {
+// track follows the connections, and closes one when there are too many.
+func (s *Server) track(c net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
 		s.running.Add(1)
-		if s.open.Add(1) > int64(limit) {
-			_ = c.Close() // the server notices, and reports StateClosed
+		if excess := s.conns.add(c); excess != nil {
+			cut(excess)
 		}
+	case http.StateIdle:
+		s.conns.release(c)
 	case http.StateClosed, http.StateHijacked:
-		s.open.Add(-1)
+		s.conns.remove(c)
 		s.running.Done()
 	}
 }

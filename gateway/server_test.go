@@ -113,14 +113,42 @@ func TestSizes(t *testing.T) {
 	require.Equal(t, 400, statusOn(cut))
 }
 
-func TestConnections(t *testing.T) {
-	s := serve(t, open(t, nil), &Options{MaxConnections: 1})
-	first := begin(t, s, "GET /kv/k", "\r\n")
-	require.Equal(t, 404, statusOn(first))
-	require.Zero(t, statusOn(begin(t, s, "GET /kv/k", "\r\n")))
-	first.Close()
-	eventually(t, func() bool { return s.open.Load() == 0 })
-	require.Equal(t, 404, statusOn(begin(t, s, "GET /kv/k", "\r\n")))
+// awaitConnections waits until so many are open, and so many of those may give way.
+func awaitConnections(t *testing.T, s *Server, open, spare int) {
+	t.Helper()
+	eventually(t, func() bool {
+		s.conns.mu.Lock()
+		defer s.conns.mu.Unlock()
+		return len(s.conns.mu.open) == open && s.conns.mu.spare.Len() == spare
+	})
+}
+
+const withToken = "Authorization: Bearer secret\r\n"
+
+func TestConnectionsInUseStay(t *testing.T) {
+	s := serve(t, open(t, nil), &Options{MaxConnections: 1, Token: "secret", Patience: time.Hour})
+	first := begin(t, s, "PUT /kv/k", withToken+"Content-Length: 1\r\n\r\n")
+	awaitConnections(t, s, 1, 0)
+	require.Zero(t, statusOn(begin(t, s, "GET /kv/k", withToken+"\r\n")))
+	io.WriteString(first, "v")
+	require.Equal(t, 204, statusOn(first))
+
+	awaitConnections(t, s, 1, 1)
+	require.Equal(t, 200, statusOn(begin(t, s, "GET /kv/k", withToken+"\r\n")), "an idle one gives way")
+	_, err := first.Read(make([]byte, 1))
+	require.ErrorIs(t, err, io.EOF)
+}
+
+func TestStrangersGiveWay(t *testing.T) {
+	probe := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
+	for _, rest := range []string{"", "\r\n", "Content-Length: 1\r\n\r\n"} { // in the headers, refused, in the body
+		s := serve(t, open(t, nil), &Options{MaxConnections: 2, Token: "secret", Patience: time.Hour, Next: probe})
+		for range 5 {
+			begin(t, s, "PUT /kv/k", rest)
+		}
+		require.Equal(t, 200, statusOn(begin(t, s, "GET /readyz", "\r\n")), "%q", rest)
+		require.Equal(t, 404, statusOn(begin(t, s, "GET /kv/k", withToken+"\r\n")), "%q", rest)
+	}
 }
 
 func TestSlowCallersAreDropped(t *testing.T) {
@@ -132,7 +160,7 @@ func TestSlowCallersAreDropped(t *testing.T) {
 	s := serve(t, nil, &Options{Patience: time.Hour, Next: http.StripPrefix("/mounted", h)})
 	begin(t, s, "PUT /mounted/kv/k", "Content-Length: 2\r\n\r\na")
 	statusOn(begin(t, s, "GET /mounted/scan", "\r\n")) // now both were accepted
-	eventually(t, func() bool { return s.open.Load() == 0 })
+	awaitConnections(t, s, 0, 0)
 	require.Zero(t, h.(*handler).buffered.Load())
 }
 
