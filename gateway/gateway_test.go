@@ -241,6 +241,9 @@ func TestWrongRouteSaysWhatTheKeyHolds(t *testing.T) {
 	require.NoError(t, db.Map("m").Counter("n").Add(t.Context(), 1))
 	for key, want := range map[string]string{"a": "", "n": `counter; route="/counters/n"`, "%22%0A": `set; route="/sets/%22%0A"`, "m": "map"} {
 		require.Equal(t, want, c.want(200, "GET /kv/"+key, "").Header().Get("Value-Kind"))
+		kind, _, _ := strings.Cut(want, ";")
+		require.Equal(t, kind, c.items(200, "GET /kv/"+key+"?format=json", "")[0].Kind)
+		require.Equal(t, kind, c.items(200, "GET /scan?prefix="+key, "")[0].Kind)
 	}
 	for _, request := range []string{"GET /counters/a", "POST /counters/a", "GET /sets/a"} {
 		require.Contains(t, c.want(409, request, `{"add":1}`).Body.String(), "has a plain value")

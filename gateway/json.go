@@ -128,6 +128,7 @@ func (c *call) readJSON(into any, example string) error {
 type item struct {
 	Key      text            `json:"key,omitempty"`
 	Value    *text           `json:"value"`
+	Kind     string          `json:"kind,omitempty"` // of a Value that is an encoded state
 	Version  kvstore.Version `json:"version"`
 	Modified time.Time       `json:"modified,omitzero"`
 	Expires  time.Time       `json:"expires,omitzero"`
@@ -138,6 +139,9 @@ func itemOf(it kvstore.Item) item {
 	out := item{Key: text(it.Key), Version: it.Version}
 	if it.Found() {
 		out.Value, out.Modified, out.Expires = new(text(it.Value)), it.Modified.UTC(), it.Expires.UTC()
+	}
+	if kind, ok := kindOf(it.Value); ok {
+		out.Kind = kind.String()
 	}
 	for _, sibling := range it.Siblings() {
 		sibling.Key = ""

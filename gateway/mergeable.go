@@ -11,17 +11,26 @@ import (
 // kindRoutes are the paths that decode a state. Maps have none.
 var kindRoutes = map[crdt.Kind]string{crdt.CounterKind: "/counters/", crdt.SetKind: "/sets/"}
 
-// setKind tells a caller who gets the state of a counter, set or map what it is, and where to read it.
-func (c *call) setKind(value []byte) {
+// kindOf reports whether a value is the state of a counter, set or map, and of which.
+func kindOf(value []byte) (kind crdt.Kind, ok bool) {
 	if !crdt.Encoded(value) { // spares plain values the cost of an error
-		return
+		return kind, false
 	}
 	s, err := crdt.Decode(value)
 	if err != nil {
+		return kind, false
+	}
+	return s.Kind(), true
+}
+
+// setKind tells a caller who gets the state of a counter, set or map what it is, and where to read it.
+func (c *call) setKind(value []byte) {
+	k, ok := kindOf(value)
+	if !ok {
 		return
 	}
-	kind := s.Kind().String()
-	if path, ok := kindRoutes[s.Kind()]; ok {
+	kind := k.String()
+	if path, ok := kindRoutes[k]; ok {
 		kind += `; route="` + path + url.PathEscape(c.key) + `"`
 	}
 	c.w.Header().Set("Value-Kind", kind)
