@@ -249,3 +249,9 @@ func TestWrongRouteSaysWhatTheKeyHolds(t *testing.T) {
 		require.Contains(t, c.want(409, request, `{"add":1}`).Body.String(), "has a plain value")
 	}
 }
+
+func TestAdviceThatWorks(t *testing.T) {
+	c := caller{t, Handler(open(t, nil), nil)}
+	require.Contains(t, c.want(400, "PUT /kv/q?level=2", "v").Body.String(), "at least 2 nodes")
+	require.Contains(t, c.want(404, "GET /", "").Body.String(), "/kv/?key=") // what clients make of /kv/..
+}

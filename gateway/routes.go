@@ -61,7 +61,7 @@ func findRoute(path string) (_ *route, key string) {
 // serve answers the request, or returns an error and has sent nothing.
 func (c *call) serve(r *route) error {
 	if r == nil {
-		return web.Refusal(http.StatusNotFound, "no_route", "no such path; keys are at /kv/{key}, and /openapi.json lists the rest")
+		return web.Refusal(http.StatusNotFound, "no_route", "no such path; keys are at /kv/{key}, or at /kv/?key={key} if they have . or .. between slashes, and /openapi.json lists the rest")
 	}
 	op, ok := r.methods[c.r.Method]
 	if !ok {

@@ -138,6 +138,7 @@ func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
 	}
 	c, mux := s.config, http.NewServeMux()
 	mux.Handle("/", admin.Handler(s.db, &admin.Options{Token: c.gatewayToken(), Draining: func() bool { return ctx.Err() != nil }}))
+	mux.HandleFunc("/{$}", noRoute)
 	// This is open to all, so that kvctl need not send its token to a port that it does not know.
 	mux.HandleFunc("GET "+nodePath, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -148,6 +149,15 @@ func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
 		s.addrs["http"] = s.http.Addr()
 	}
 	return err
+}
+
+// noRoute answers at the root, which is also where most clients send a request for /kv/.. .
+func noRoute(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Outcome", kvstore.NotApplied.String())
+	w.WriteHeader(http.StatusNotFound)
+	json.NewEncoder(w).Encode(object{"error": "no_route", "outcome": kvstore.NotApplied.String(), "retryable": false,
+		"message": "no such path; keys are at /kv/{key}, or at /kv/?key={key} if they have . or .. between slashes; there are also /livez, /readyz, /status, /metrics and /openapi.json"})
 }
 
 func (s *server) openRedis(addr string) (err error) {
