@@ -73,7 +73,9 @@ func TestMembersDie(t *testing.T) {
 	require.Contains(t, dial(t, servers[2].Addr()).do("GET k"), "closed")
 	require.Regexp(t, ` 0-8191\n.* 8192-16383\n$`, w.do("CLUSTER NODES"))
 	require.Equal(t, slices.Repeat([]string{":2"}, 20), w.pipe(numbered("INCR k%d", 20)...))
+	eventually(t, func() bool { return strings.Contains(w.do("CLUSTER INFO"), "cluster_state:ok") })
 	require.NoError(t, servers[1].db.Close())
+	eventually(t, func() bool { return strings.Contains(w.do("CLUSTER INFO"), "cluster_state:fail") })
 	for _, line := range []string{"GET k", "SET k v", "INCR k", "DEL a b", "MSET a 1 b 2", "MGET a b", "EXPIRE k 1", "SCAN 0"} {
 		eventually(t, func() bool { return strings.HasPrefix(w.do(line), "-TRYAGAIN") })
 	}

@@ -43,7 +43,7 @@ type layout struct {
 	epoch   uint64 // as members.epoch gave it
 	survey  int64  // the number of the one that found it
 	self    member
-	ready   bool
+	ready   bool     // and every partition has a quorum
 	leaving bool     // or has left
 	serving []member // share the slots evenly, in this order
 }
@@ -129,7 +129,7 @@ func (m *members) survey(ctx context.Context) *layout {
 	if i := slices.IndexFunc(status.Members, func(s kvstore.MemberStatus) bool { return s.Self }); i >= 0 {
 		self = status.Members[i]
 	}
-	l.self, l.ready, l.leaving = newMember(self, m.addr), status.Ready, self.Leaving
+	l.self, l.ready, l.leaving = newMember(self, m.addr), status.Ready && status.NoQuorum == 0, self.Leaving
 	for _, s := range status.Members {
 		if _, _, valid := splitAddr(m.addrs[s.ID]); valid && !s.Leaving && !s.Joining {
 			l.serving = append(l.serving, newMember(s, m.addrs[s.ID]))
