@@ -96,7 +96,17 @@ func planned(v *cluster.View, after *ring.Ring) []PlannedMember {
 // String is a table.
 func (p Plan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "from epoch %d: %d replicas move, about %d bytes in %v\n", p.Epoch, len(p.Moves), p.Bytes, p.Duration)
+	dropped := 0
+	for _, m := range p.Moves {
+		if m.To == "" {
+			dropped++
+		}
+	}
+	fmt.Fprintf(&b, "from epoch %d: %d replicas move, about %d bytes in %v", p.Epoch, len(p.Moves)-dropped, p.Bytes, p.Duration)
+	if dropped > 0 {
+		fmt.Fprintf(&b, "; %d are given up", dropped)
+	}
+	b.WriteByte('\n')
 	for _, m := range p.Members {
 		fmt.Fprintf(&b, "  %-20s %6d partitions, then %6d", m.ID, m.Before, m.After)
 		if m.Dead {
