@@ -12,7 +12,11 @@ import (
 
 func TestRealClients(t *testing.T) {
 	const password = "secret"
-	addr := startCluster(t, 3, &Options{Password: password})[0].Addr()
+	servers := startCluster(t, 3, &Options{Password: password})
+	for _, s := range servers {
+		pin(t, s, 3)
+	}
+	addr := servers[0].Addr()
 	_, port, _ := net.SplitHostPort(addr)
 
 	t.Run("redis-cli", func(t *testing.T) {

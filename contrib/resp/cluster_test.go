@@ -2,10 +2,12 @@ package resp
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
@@ -15,6 +17,9 @@ import (
 
 func TestHops(t *testing.T) {
 	servers, keys := startCluster(t, 4, &Options{Read: kvstore.One, Write: kvstore.All}), numbered("k%d", 400)
+	for _, s := range servers {
+		pin(t, s, 4)
+	}
 	c := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{servers[0].Addr()}, ReadTimeout: long})
 	defer c.Close()
 	for _, key := range keys {
@@ -51,12 +56,16 @@ func TestHops(t *testing.T) {
 	}
 
 	require.NoError(t, servers[3].db.Leave(t.Context()))
+	for _, s := range servers {
+		unpin(s)
+		pin(t, s, 3)
+	}
 	require.Equal(t, "-MOVED 12182 "+servers[2].Addr(), dial(t, servers[3].Addr()).do("GET foo"))
 	moved, served = readAll("one has left")
 	require.Positive(t, moved)
 	require.Equal(t, len(keys), served)
-	for round := 0; moved > 0; round++ {
-		require.Less(t, round, 1000, "the client does not learn")
+	for began := time.Now(); moved > 0; {
+		require.Less(t, time.Since(began), long, "the client does not learn")
 		moved, _ = readAll("again")
 	}
 	for _, s := range servers[:3] {
@@ -71,7 +80,8 @@ func TestMembersDie(t *testing.T) {
 	require.Equal(t, slices.Repeat([]string{":1"}, 20), before)
 	require.NoError(t, servers[2].db.Close())
 	require.Contains(t, dial(t, servers[2].Addr()).do("GET k"), "closed")
-	require.Regexp(t, ` 0-8191\n.* 8192-16383\n$`, w.do("CLUSTER NODES"))
+	halves := regexp.MustCompile(` 0-8191\n.* 8192-16383\n$`)
+	eventually(t, func() bool { return halves.MatchString(w.do("CLUSTER NODES")) })
 	require.Equal(t, slices.Repeat([]string{":2"}, 20), w.pipe(numbered("INCR k%d", 20)...))
 	eventually(t, func() bool { return strings.Contains(w.do("CLUSTER INFO"), "cluster_state:ok") })
 	require.NoError(t, servers[1].db.Close())

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"os"
 	"os/exec"
@@ -59,6 +60,38 @@ func startCluster(t testing.TB, n int, o *Options) (servers []*Server) {
 		})
 	}
 	return servers
+}
+
+// pin waits for a layout in which n members serve, and has s keep it until unpin. On a busy machine
+// any later survey could miss a member, which gets only half a second to answer.
+func pin(t testing.TB, s *Server, n int) {
+	t.Helper()
+	eventually(t, func() bool {
+		s.members.survey(t.Context())
+		return changeLayout(s, func(l *layout) bool {
+			l.survey = math.MaxInt64 // newer than any that is asked for
+			return len(l.serving) == n
+		})
+	})
+}
+
+func unpin(s *Server) {
+	changeLayout(s, func(l *layout) bool {
+		l.survey = 0
+		return true
+	})
+}
+
+// changeLayout edits a copy of the layout between two surveys, and keeps it if edit says so.
+func changeLayout(s *Server, edit func(*layout) bool) bool {
+	s.members.turn <- struct{}{}
+	defer func() { <-s.members.turn }()
+	l := *s.members.latest.Load()
+	keep := edit(&l)
+	if keep {
+		s.members.latest.Store(&l)
+	}
+	return keep
 }
 
 func eventually(t testing.TB, condition func() bool) {
