@@ -45,22 +45,26 @@ func (c *Coordinator) serveForward(r cluster.Request) {
 	} else {
 		v = r.Admit(err, q.To, q.Epoch, q.Stamp)
 	}
+	r.Deadline = c.sendersDeadline(q.Stamp, r.Deadline)
 	switch {
 	case v == nil:
 	case !c.cluster.Ready():
 		r.Answer(replica.NotReady)
 	case c.cluster.CheckStamps() != nil, c.store.Clock.ObserveRecord(&q.Base) != nil:
 		r.Answer(replica.ClockSkew)
-	case c.abandoned(q.Stamp, r.Deadline), !c.forwarded.Run(func() { c.coordinateFor(r, v, &w) }):
+	case q.Stamp != 0 && c.cluster.Expired(r.Deadline), !c.forwarded.Run(func() { c.coordinateFor(r, v, &w) }):
 		r.Answer(replica.Overloaded)
 	}
 }
 
-// abandoned reports whether a call was sent longer ago than its sender waits. That happens when
-// this node was frozen, since a deadline is counted from the arrival.
-func (c *Coordinator) abandoned(sent uint64, deadline time.Time) bool {
+// sendersDeadline takes off a deadline the time that the call has surely been under way. That is
+// long if this node was frozen, since a deadline is counted from the arrival (rule: not-late).
+func (c *Coordinator) sendersDeadline(sent uint64, deadline time.Time) time.Time {
+	if sent == 0 {
+		return deadline
+	}
 	underWay := c.life.Clock().Sub(vclock.StampTime(sent))
-	return sent != 0 && c.cluster.Expired(deadline.Add(c.life.MaxClockOffset-underWay))
+	return deadline.Add(-max(underWay-c.life.MaxClockOffset, 0))
 }
 
 func (c *Coordinator) coordinateFor(r cluster.Request, v *cluster.View, w *Write) {

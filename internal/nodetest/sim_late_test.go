@@ -1,0 +1,54 @@
+package nodetest
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/ring"
+)
+
+// TestSimLateForward: a forwarded write is not stamped once its sender has given up for longer
+// than the clocks may differ, whether it arrives after that or has waited for its key until then.
+func TestSimLateForward(t *testing.T) {
+	const timeout = 2 * time.Second
+	for _, frozen := range []time.Duration{timeout + 300*time.Millisecond, 2 * timeout} {
+		t.Run(fmt.Sprint(frozen), func(t *testing.T) {
+			simulate(t, 1, &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.N = 1 }}, func(c *kvtest.Cluster) {
+				waitMembers(c, 2)
+				c.Settle()
+				r := c.Node(0).DB().Ring()
+				at := int(r.Owners(r.Partition(ring.Token("k")))[0])
+				owner, sender := c.Node(at).DB(), c.Node(1-at).DB()
+				seen, err := sender.Put(ctx, "k", []byte("first"), kvstore.Replaces(kvstore.Version{}))
+				require.NoError(c.T, err)
+
+				var wg sync.WaitGroup
+				c.SlowDisk(at, timeout+1500*time.Millisecond)
+				wg.Go(func() { // it holds the key while its sync lasts
+					_, err := owner.Put(ctx, "k", []byte("slow"), kvstore.Replaces(seen))
+					assert.NoError(c.T, err)
+				})
+				time.Sleep(time.Millisecond)
+				c.SlowDisk(at, 0)
+				c.Freeze(at, frozen)
+				soon, cancel := context.WithTimeout(ctx, timeout)
+				defer cancel()
+				_, err = sender.Put(soon, "k", []byte("late"), kvstore.Replaces(seen))
+				require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err), "%v", err)
+				wg.Wait()
+				time.Sleep(2 * timeout)
+				it, err := owner.Get(ctx, "k")
+				require.NoError(c.T, err)
+				require.Equal(c.T, "slow", string(it.Value))
+			})
+		})
+	}
+}
