@@ -119,6 +119,24 @@ func (c *Client) recycle(k *call) {
 // exchange sends q over a route and waits for the reply. The error is that of the reply, or
 // says why none came.
 func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
+	if !q.Op.Writes() {
+		return t.roundTrip(r, q, p)
+	}
+	// A write that is refused as late while the client still waits had its deadline from a poor
+	// reading. The refusal brings a fresh one.
+	for again := false; ; again = true {
+		q.Deadline = r.clock.deadline(t.deadline)
+		err := t.roundTrip(r, q, p)
+		if err == nil || p.Reading == 0 {
+			return err
+		}
+		if r.clock.note(p.Reading, clock()); again {
+			return t.failure(r, errs.Timeout, false)
+		}
+	}
+}
+
+func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	*p = wire.Reply{}
 	if !t.life.Calls.Enter() {
 		return errs.Closed

@@ -56,6 +56,14 @@ func TestRolesHaveTheirOwnOperations(t *testing.T) {
 	require.NoError(t, callRaw(asClient, uint8(wire.Write), body))
 }
 
+// TestDeadlineByAnotherClock: it means nothing to this node, however far away it is.
+func TestDeadlineByAnotherClock(t *testing.T) {
+	db := open(t, kvstore.Options{})
+	q := wire.Request{Entry: wire.Entry{Key: "k"}, Deadline: wire.Deadline{Clock: 2, At: time.Hour}} // a node's is odd
+	requireFailure(t, callRaw(rawPeer(t, db, transport.MuxConfig{AsClient: true}), uint8(wire.Write), q.Append(nil)), kvstore.ErrNotReady, kvstore.NotApplied)
+	require.ErrorIs(t, errOf(db.Get(ctx, "k")), kvstore.ErrNotFound)
+}
+
 // TestOddRequestsAreAnswered: all requests have one form, so any field may come with any.
 func TestOddRequestsAreAnswered(t *testing.T) {
 	db := open(t, kvstore.Options{MaxRequest: time.Minute})

@@ -77,11 +77,13 @@ func (l *link) watch(peer *transport.Peer) error {
 		if q.Number = a.Number; a.Body != nil || l.route == nil {
 			var layout wire.Layout
 			if err = json.Unmarshal(a.Body, &layout); err == nil {
-				l.update(func() { err = l.learnLocked(l, peer, layout) })
+				l.update(func() { err = l.learnLocked(l, peer, layout, a.Reading) })
 			}
 			if err != nil {
 				return err
 			}
+		} else {
+			l.route.clock.note(a.Reading, clock())
 		}
 		l.route.health.hear(clock())
 	}

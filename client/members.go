@@ -144,7 +144,7 @@ func (m *members) wantedLocked() (addrs []string) {
 }
 
 // learnLocked takes in what the node at the end of a link has told, unless it is a stranger.
-func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout) error {
+func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout, reading time.Duration) error {
 	switch {
 	case m.opts.Cluster != "" && layout.Cluster != m.opts.Cluster:
 		return fmt.Errorf("%w: its name is %q, and Options.Cluster is %q", transport.ErrWrongCluster, layout.Cluster, m.opts.Cluster)
@@ -164,6 +164,11 @@ func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout)
 		m.mu.first = &layout
 	}
 	r := &route{Layout: layout, peer: peer, mux: m.lanes[l.lane], lane: l.lane, health: &health{}}
+	r.clock = &nodeClock{id: layout.Clock}
+	if l.route != nil && l.route.Clock == layout.Clock {
+		r.clock = l.route.clock
+	}
+	r.clock.note(reading, clock())
 	if r.near = layout.DataCenter == m.mu.first.DataCenter; m.opts.DataCenter != "" {
 		r.near = layout.DataCenter == m.opts.DataCenter
 	}

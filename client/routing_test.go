@@ -134,7 +134,8 @@ func (s *spy) Open(cfg transport.Config) (transport.Endpoint, error) {
 	e, err := s.Transport.Open(cfg)
 	return spyEndpoint{e, func(body []byte) {
 		if _, rest, ok := strings.Cut(string(body), "key/"); ok {
-			s.used.Store("key/"+strings.TrimRight(rest, "\x00"), lane)
+			number, _, _ := strings.Cut(rest, "\x00")
+			s.used.Store("key/"+number, lane)
 		}
 	}}, err
 }

@@ -36,7 +36,8 @@ type route struct {
 	peer   *transport.Peer
 	mux    *transport.Mux // of the peer
 	lane   int
-	near   bool    // it is in the client's data centre
+	near   bool // it is in the client's data centre
+	clock  *nodeClock
 	health *health // the same for all routes to a node
 }
 

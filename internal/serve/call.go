@@ -29,7 +29,7 @@ type call struct {
 	q        wire.Request
 	size     int64
 	reserved int64     // for the values that it reads
-	deadline time.Time // the client's
+	deadline time.Time // the client's, counted from when the request was read
 	work     func(*call)
 	untimed  untimed
 }
@@ -45,7 +45,7 @@ func (u *untimed) Deadline() (time.Time, bool) { return u.deadline, true }
 
 // due is when the work has to end.
 func (c *call) due(now time.Time) time.Time {
-	left := c.deadline.Sub(now)
+	left := c.left(now)
 	return now.Add(min(left-min(left/marginShare, maxMargin), c.server.life.MaxRequest))
 }
 
@@ -61,6 +61,9 @@ func (c *call) run() {
 func (c *call) answer() wire.Reply {
 	s := c.server
 	now := run.Now()
+	if p, late := c.late(now); late {
+		return p
+	}
 	if now.After(c.deadline) {
 		s.cluster.ExpiredRequests.Add(1)
 		return failed(errBusy)

@@ -117,7 +117,11 @@ func (t *conversation) lead(ctx context.Context) wire.Reply {
 	if t.q.Op != wire.Update {
 		return t.administer(ctx)
 	}
-	ctx, cancel := context.WithDeadline(ctx, t.due(run.Now()))
+	now := run.Now()
+	if p, late := t.late(now); late {
+		return p
+	}
+	ctx, cancel := context.WithDeadline(ctx, t.due(now)) // which bounds all later steps too
 	defer cancel()
 	size := t.size
 	return t.inSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {

@@ -51,6 +51,7 @@ type Server struct {
 	life    *run.Life
 	cluster *cluster.Cluster
 	node    Node
+	clock   clock
 	calls   *run.Gate
 	workers workers
 	closing chan struct{} // closed by Drain
@@ -76,6 +77,7 @@ type conn struct {
 // New registers a server with the cluster.
 func New(life *run.Life, cl *cluster.Cluster, node Node) *Server {
 	s := &Server{life: life, cluster: cl, node: node, calls: run.NewGate(), closing: make(chan struct{})}
+	s.clock = newClock(node.Layout(nil).Node)
 	s.reading, s.unsent = newBudget(maxReading), newBudget(maxUnsent)
 	cl.ServeClients(s)
 	return s

@@ -13,7 +13,7 @@ import (
 const readyEvery = 20 * time.Millisecond
 
 // watch answers with the layout as soon as that differs from the one whose digest the client
-// has, and else with nothing after a heartbeat.
+// has, and else with nothing after a heartbeat. Each answer has a reading of the clock.
 func (c *call) watch() {
 	var known wire.Known
 	if json.Unmarshal(c.q.Value, &known) != nil {
@@ -24,6 +24,7 @@ func (c *call) watch() {
 	for until := run.Now().Add(wire.Heartbeat); !s.Draining(); {
 		v := s.cluster.View()
 		layout, wait := s.node.Layout(v), until.Sub(run.Now())
+		layout.Clock = s.clock.id
 		p := wire.Reply{Number: digest(layout)}
 		if p.Number != c.q.Number {
 			if layout.Epoch > known.Epoch {
@@ -32,6 +33,7 @@ func (c *call) watch() {
 			p.Body, p.Err = json.Marshal(layout)
 		}
 		if p.Number != c.q.Number || wait <= 0 {
+			p.Reading = s.clock.read(run.Now())
 			c.reply(p)
 			return
 		}

@@ -14,13 +14,22 @@ const maxOwn = 1 << 18
 
 // A Request has the same form for all operations, each of which uses some of the fields.
 //
-//	entry | number | count | entries | session
+//	entry | number | count | entries | session | deadline
 type Request struct {
 	Op Op // the transport carries it
 	Entry
-	Number  uint64
-	Entries []Entry
-	Session *coord.Excerpt
+	Number   uint64
+	Entries  []Entry
+	Session  *coord.Excerpt
+	Deadline Deadline
+}
+
+// A Deadline is the reading of a node's clock from which on a write must not begin.
+//
+//	clock | at, unless clock is 0
+type Deadline struct {
+	Clock uint64 // as in Layout; 0 is no deadline
+	At    time.Duration
 }
 
 // An Entry is a key with what is to be done to it.
@@ -37,7 +46,7 @@ type Entry struct {
 
 // A Reply has the same form for all operations.
 //
-//	result | more 1 | number | body | count | results | session
+//	result | more 1 | number | body | count | results | session | reading
 type Reply struct {
 	Result
 	More    bool
@@ -45,6 +54,8 @@ type Reply struct {
 	Body    []byte
 	Results []Result
 	Session *coord.Excerpt
+	// Reading is of the node's clock. Only the answer to a Watch and the refusal of a late write have one.
+	Reading time.Duration
 }
 
 // A Result is what came of a call, or of one of its keys.
@@ -85,7 +96,10 @@ func (q *Request) Append(b []byte) []byte {
 	for i := range q.Entries {
 		b = q.Entries[i].append(b)
 	}
-	return appendSession(b, q.Session)
+	if b = appendNumber(appendSession(b, q.Session), q.Deadline.Clock); q.Deadline.Clock != 0 {
+		b = appendNumber(b, q.Deadline.At)
+	}
+	return b
 }
 
 // DecodeRequest is the reverse of Append.
@@ -96,6 +110,9 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 		q.Entries = append(q.Entries, r.entry())
 	}
 	q.Session = r.session()
+	if q.Deadline.Clock = r.number(); q.Deadline.Clock != 0 {
+		q.Deadline.At = time.Duration(r.number())
+	}
 	return q, r.err
 }
 
@@ -125,7 +142,7 @@ func (p *Reply) Append(b []byte) []byte {
 	for i := range p.Results {
 		b = p.Results[i].append(b)
 	}
-	return appendSession(b, p.Session)
+	return appendNumber(appendSession(b, p.Session), p.Reading)
 }
 
 // DecodeReply is the reverse of Append.
@@ -137,7 +154,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	for n := r.count(len(b)); n > 0 && r.err == nil; n-- {
 		p.Results = append(p.Results, r.result())
 	}
-	p.Session = r.session()
+	p.Session, p.Reading = r.session(), time.Duration(r.number())
 	return p, r.err
 }
 

@@ -33,6 +33,9 @@ const (
 // Reads reports whether op may be carried out any number of times.
 func (op Op) Reads() bool { return op >= Get && op <= Plan }
 
+// Writes reports whether op begins a write, and so has a Deadline.
+func (op Op) Writes() bool { return op >= Write && op <= Update }
+
 // Administers reports whether op is long work that only administrators may ask for.
 func (op Op) Administers() bool { return op >= Change && op <= Recover }
 
@@ -54,6 +57,7 @@ type Layout struct {
 	Node, DataCenter   string
 	Ready, Degraded    bool
 	Epoch              uint64
+	Clock              uint64        // names the clock whose readings it gives; never 0
 	MaxRequest         time.Duration // the longest that it works on a call
 	Addrs              []string      // of the members
 	Ring               []byte        `json:",omitempty"` // unless the client knows the epoch
