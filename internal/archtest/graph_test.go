@@ -97,7 +97,7 @@ var graph = map[string]edges{
 
 	// Above the root.
 	"client":       {imports: part(".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/wire", "transport"), tests: []string{"gateway", "kvtest", "lsm/vfs"}},
-	"admin":        {imports: []string{".", "internal/web"}, tests: []string{"kvtest"}},
+	"admin":        {imports: []string{".", "internal/web"}, tests: []string{"client", "kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/run", "ring"}, tests: []string{"internal/check", "kvtest"}},
 	"gateway":      {imports: []string{".", "crdt", "internal/run", "internal/web"}, tests: []string{"admin", "kvtest"}},
 	"internal/web": {},

@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -137,12 +138,17 @@ func (c *Coordinator) restamp(w *Write, newer vclock.Dot) {
 	w.above, w.sent = newer, replica.Record{}
 }
 
-// stamp issues a stamp, unless other nodes would refuse it.
+// stamp issues a stamp, unless other nodes would refuse it or the deadline has passed. The time is
+// read last: the process may stand still anywhere before (rule: not-late).
 func (c *Coordinator) stamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
 	if err := c.cluster.CheckStamps(); err != nil {
 		return 0, err
 	}
-	return c.store.Clock.Next(ctx, above, deadline)
+	stamp, err := c.store.Clock.Next(ctx, above, deadline)
+	if err == nil && run.Since(deadline) > 0 {
+		return 0, errs.Timeout
+	}
+	return stamp, err
 }
 
 // expiry is the deadline of a value that is stamped now; 0 is never.

@@ -52,3 +52,48 @@ func TestSimLateForward(t *testing.T) {
 		})
 	}
 }
+
+// pausing is a context that holds its caller up once, just after the call's deadline was read.
+type pausing struct {
+	context.Context
+	pause func()
+}
+
+func (p pausing) Deadline() (time.Time, bool) {
+	p.pause()
+	return p.Context.Deadline()
+}
+
+func (pausing) Err() error { return nil } // as if it had been asked before the pause
+
+// TestSimLateStamp: a write whose coordinator stands still until after the deadline is not stamped.
+func TestSimLateStamp(t *testing.T) {
+	for name, write := range map[string]func(context.Context, *kvstore.DB) error{
+		"delete": func(ctx context.Context, db *kvstore.DB) error { return db.Delete(ctx, "k") },
+		"batch": func(ctx context.Context, db *kvstore.DB) error {
+			var b kvstore.Batch
+			b.Put("k", []byte("late"))
+			return db.Apply(ctx, &b)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, 1, &kvtest.Options{}, func(c *kvtest.Cluster) {
+				waitMembers(c, 3)
+				c.Settle()
+				soon, cancel := context.WithTimeout(ctx, time.Second)
+				defer cancel()
+				err := write(pausing{soon, sync.OnceFunc(func() {
+					time.Sleep(2 * time.Second)
+					_, err := c.Node(0).DB().Put(ctx, "k", []byte("new"), kvstore.All) // which also raises the ceiling
+					require.NoError(c.T, err)
+				})}, c.Node(0).DB())
+				time.Sleep(time.Second)
+				it, readErr := c.Node(0).DB().Get(ctx, "k", kvstore.All)
+				require.NoError(c.T, readErr)
+				require.Equal(c.T, "new", string(it.Value))
+				require.ErrorIs(c.T, err, kvstore.ErrTimeout)
+				require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
+			})
+		})
+	}
+}
