@@ -1,5 +1,7 @@
 package lsm
 
+import "example.com/kvstore/lsm/internal/prefetch"
+
 // PrefetchTokens is how many tokens are best given to one Prefetch.
 const PrefetchTokens = 32
 
@@ -9,19 +11,30 @@ const PrefetchTokens = 32
 func (t *Tree) Prefetch(tokens ...uint64) {
 	l := t.lookups.Get().(*lookup)
 	if v := t.acquire(l.slot); v != nil {
-		t.prefetch(v, tokens)
+		mems := v.mems[:1]
+		if read := v.mems[0].read.Load(); read != nil { // readers leave a mark, and look into all
+			for _, token := range tokens {
+				prefetch.Word(read.Word(v.mems[0].mark(token)))
+			}
+			mems = v.mems
+		}
+		t.prefetch(mems, tokens)
 		t.release(v, l.slot)
 	}
 	t.lookups.Put(l)
 }
 
-func (t *Tree) prefetch(v *version, tokens []uint64) {
+func (t *Tree) prefetch(mems []*mem, tokens []uint64) {
 	for _, token := range tokens {
-		v.mems[0].PrefetchSlot(token)
+		for _, m := range mems {
+			m.PrefetchSlot(token)
+		}
 		t.cache.PrefetchSlot(token)
 	}
 	for _, token := range tokens {
-		v.mems[0].PrefetchRecord(token)
+		for _, m := range mems {
+			m.PrefetchRecord(token)
+		}
 		t.cache.PrefetchRecord(token)
 	}
 }

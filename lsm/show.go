@@ -50,5 +50,5 @@ func (t *Tree) prefetchEntries(v *version, entries []wal.Entry, chosen func(*wal
 			tokens = append(tokens, e.Batch[0].Token)
 		}
 	}
-	t.prefetch(v, tokens)
+	t.prefetch(v.mems[:1], tokens)
 }

@@ -12,7 +12,8 @@ import (
 //
 //   - While all tables fit into the cache, a read of a table that is in demand brings the
 //     records around its own along.
-//   - A flush hands over the records that were read in its memtable.
+//   - A flush hands over the records that were read in its memtable; all of them, if many
+//     were read and the tables fit.
 //
 // Both are fills like any other (cached.go), and leave out a record unless memory shows that
 // it is all there is of its key.
@@ -22,6 +23,10 @@ const (
 	// of its records. Occasional reads take no more memory than they need.
 	minDemand   = 8
 	demandShare = 256
+
+	// A flush hands over all records if one in readShare was read. Readers would soon ask
+	// for the others, and bring whole stretches in for each.
+	readShare = 4
 
 	// markBytes of a memtable have one mark. Every record is larger.
 	markBytes = 32
@@ -72,7 +77,21 @@ func (m *mem) noteRead(token uint64) {
 	m.read.Load().Add(m.mark(token))
 }
 
-// handOver fills the cache with those records of a view of m that were read. m is being
+// wantsAll reports whether readers are likely to ask for all records of a view of m, and the
+// cache has room for them beside the tables.
+func (t *Tree) wantsAll(m *mem, view *memtable.View, read *base.Bits) bool {
+	n := 0
+	for i := range view.Len() {
+		if read.Has(m.mark(view.Token(i))) {
+			n++
+		}
+	}
+	v := t.acquire(0)
+	defer t.release(v, 0)
+	return n*readShare >= view.Len() && t.cache.Fits(v.records+uint64(m.Count()), v.rawBytes+uint64(m.Bytes()))
+}
+
+// handOver fills the cache with those records of a view of m that readers want. m is being
 // flushed, and still in the tree.
 func (t *Tree) handOver(m *mem, view *memtable.View) {
 	read := m.read.Load()
@@ -80,8 +99,9 @@ func (t *Tree) handOver(m *mem, view *memtable.View) {
 		return
 	}
 	var l lookup
+	all := t.wantsAll(m, view, read)
 	for i, n := 0, 0; i < view.Len(); i++ {
-		if !read.Has(m.mark(view.Token(i))) {
+		if !all && !read.Has(m.mark(view.Token(i))) {
 			continue
 		}
 		if n++; n%yieldRecords == 0 && !t.lags(m, 1) {

@@ -56,6 +56,19 @@ func TestHandOver(t *testing.T) {
 	require.Less(t, m.CacheRecords, 1100)
 }
 
+// TestHandOverAll: after many were read, no record needs a table, if all of them fit.
+func TestHandOverAll(t *testing.T) {
+	tree := warmTree(t, vfs.NewMem(1), 4<<20)
+	readWarm(t, tree, warmKeys/3)
+	require.NoError(t, tree.Flush())
+	require.Zero(t, readWarm(t, tree, warmKeys).TableReads)
+
+	tree = warmTree(t, vfs.NewMem(1), 768<<10)
+	readWarm(t, tree, warmKeys/3)
+	require.NoError(t, tree.Flush())
+	require.Less(t, tree.Metrics().CacheRecords, warmKeys/2)
+}
+
 // TestWarmBringsNothingBack removes keys before their neighbours are read, or in the middle
 // of that.
 func TestWarmBringsNothingBack(t *testing.T) {

@@ -63,7 +63,8 @@ var graph = map[string]edges{
 	"lsm/internal/compaction": {imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/table", "lsm/internal/manifest"}},
 	"lsm": {
 		imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
-			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences", "internal/run"},
+			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
+			"lsm/internal/prefetch", "internal/run"},
 		modules: []string{xxhash, xsync, xtime},
 		tests:   []string{compress}, // of the second reader of FORMAT.md
 	},

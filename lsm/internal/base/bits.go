@@ -8,6 +8,9 @@ type Bits []atomic.Uint64
 // NewBits makes an empty set for the numbers from 0 to most.
 func NewBits(most uint64) Bits { return make(Bits, most/64+1) }
 
+// Word is where i is kept.
+func (b Bits) Word(i uint64) *atomic.Uint64 { return &b[i/64] }
+
 // Has reports whether i is in the set.
 func (b Bits) Has(i uint64) bool { return b[i/64].Load()&(1<<(i%64)) != 0 }
 
