@@ -145,7 +145,7 @@ func (c *Coordinator) stamp(ctx context.Context, above uint64, deadline time.Tim
 		return 0, err
 	}
 	stamp, err := c.store.Clock.Next(ctx, above, deadline)
-	if err == nil && run.Since(deadline) > 0 {
+	if err == nil && run.Since(deadline) > 0 && defences.Expiry {
 		return 0, errs.Timeout
 	}
 	return stamp, err
