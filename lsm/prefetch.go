@@ -12,7 +12,9 @@ func (t *Tree) Prefetch(tokens ...uint64) {
 	l := t.lookups.Get().(*lookup)
 	if v := t.acquire(l.slot); v != nil {
 		mems := v.mems[:1]
-		if read := v.mems[0].read.Load(); read != nil { // readers leave a mark, and look into all
+		// A read also sets its mark (warm.go) and searches the sealed memtables. Without readers
+		// the active one is enough.
+		if read := v.mems[0].read.Load(); read != nil {
 			for _, token := range tokens {
 				prefetch.Word(read.Word(v.mems[0].mark(token)))
 			}
