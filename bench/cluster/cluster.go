@@ -24,6 +24,7 @@ const lead = 50 * time.Millisecond
 type cluster struct {
 	system system
 	nodes  []*process // first the leader, if there is one; last that of the callers, if they have their own
+	filled bool
 }
 
 // A process is one node, seen from the parent.
@@ -37,7 +38,7 @@ type process struct {
 
 func nodeID(i int) string { return fmt.Sprint("n", i+1) }
 
-// start forms a cluster for a workload, with all keys if that reads. Its processes end with ctx
+// start forms a cluster for a workload. Its processes end with ctx
 // or kill, also after an error.
 func (c *cluster) start(ctx context.Context, o options, name string, w workload, dir string) error {
 	c.system = systems[name]
@@ -79,19 +80,36 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 	} else if !c.system.ours && !c.system.released {
 		return errors.New("no node leads")
 	}
-	if w.updated {
-		_, err = tell(c.nodes[:1], "update")
-	} else if w.Gets > 0 {
-		_, err = tell(c.nodes[:1], "fill")
-	}
-	if err != nil || c.system.dial == nil {
-		return err
+	if c.system.dial == nil {
+		return nil
 	}
 	if err := add("callers", ""); err != nil {
 		return err
 	}
 	_, err = tell(c.nodes[n:], "open")
 	return err
+}
+
+// fill stores all keys, unless it has already.
+func (c *cluster) fill(w workload) error {
+	if c.filled {
+		return nil
+	}
+	c.filled = true
+	do := "fill"
+	if w.updated {
+		do = "update"
+	}
+	_, err := tell(c.nodes[:1], do)
+	return err
+}
+
+// survivors are the processes that have the callers while the first node fails.
+func (c *cluster) survivors() *cluster {
+	if c.system.dial != nil {
+		return &cluster{nodes: c.nodes[len(c.nodes)-1:]}
+	}
+	return &cluster{nodes: c.nodes[1:]}
 }
 
 func startNode(ctx context.Context, config nodeConfig) (*process, error) {

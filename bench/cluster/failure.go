@@ -29,10 +29,7 @@ func (d *ordeal) merge(o ordeal) {
 
 // failure kills or freezes the first node, which leads if any does, while callers elsewhere put.
 func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, error) {
-	victim, callers := c.nodes[0], &cluster{nodes: c.nodes[1:]}
-	if c.system.dial != nil {
-		callers.nodes = c.nodes[len(c.nodes)-1:]
-	}
+	victim, callers := c.nodes[0], c.survivors()
 	fault, before, n := time.Now().Add(lead+o.warm), o.warm*2/3, len(callers.nodes)
 	if err := callers.send(func(i int) command {
 		return command{Do: "endure", Mix: w.mix, Share: share{i, n}, Callers: portion(o.callers, i, n), From: fault.Add(-before), Fault: fault, Until: fault.Add(o.time)}

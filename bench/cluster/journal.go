@@ -58,7 +58,11 @@ func (j *journal) has(c cell) bool {
 
 func (j *journal) add(r result) error {
 	j.results = append(j.results, r)
-	return save(j.name, j.results, tabulate(j.results))
+	err := save(j.name, j.results, tabulate(j.results))
+	if err == nil && j.name != "" && r.Series != nil {
+		err = replaceFile(j.name+".svg", []byte(chart(j.results)))
+	}
+	return err
 }
 
 func readResults(file string) (results []result, err error) {

@@ -25,7 +25,11 @@ func (l load) run() (sum tally, err error) {
 		draw = func() int { return int(list[rand.IntN(len(list))]) }
 	}
 	tallies := make([]tally, l.Callers)
-	err = together(l.Callers, func(i int) error { return l.call(&tallies[i], draw) })
+	err = together(l.Callers, func(i int) error {
+		l := l
+		l.store = storeOf(l.store, i)
+		return l.call(&tallies[i], draw)
+	})
 	for i := range tallies {
 		sum.merge(&tallies[i])
 	}
@@ -55,15 +59,7 @@ func (l load) call(t *tally, draw func() int) error {
 	// Times count from start, since time.Since reads one clock where time.Now reads two.
 	start := time.Now()
 	from, until := l.From.Sub(start), l.Until.Sub(start)
-	var began, every time.Duration
-	if l.Rate > 0 { // then the latency counts from when the operation was due
-		every = time.Duration(float64(l.Callers) / l.Rate * float64(time.Second))
-		began = rand.N(every)
-	}
-	for began < until {
-		if every > 0 {
-			time.Sleep(began - time.Since(start))
-		}
+	for began := time.Duration(0); began < until; {
 		err := within(context.Background(), l.deadline, op)
 		ended := time.Since(start)
 		switch {
@@ -75,9 +71,7 @@ func (l load) call(t *tally, draw func() int) error {
 		default:
 			t.add(ended - began)
 		}
-		if began += every; every == 0 {
-			began = ended
-		}
+		began = ended
 	}
 	return nil
 }

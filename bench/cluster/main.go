@@ -18,13 +18,13 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, burst, strong, strong-failure, released"
+const suiteNames = "embedded, client, failure, burst, seconds, phases, strong, strong-failure, released"
 
 // options are the settings of a whole measurement.
 type options struct {
 	nodes, callers, keys, valueBytes, rounds int
 	watches                                  int
-	time, warm, every, outage                time.Duration
+	time, warm, every                        time.Duration
 	deadline, patience                       time.Duration
 	suite, systems, workloads                string
 	beside                                   []program
@@ -68,12 +68,11 @@ func parse(args []string) (o options) {
 	f.IntVar(&o.keys, "keys", 0, "keys; each has 16 bytes; default 100,000, or 1,000,000 with -move")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
-	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, or 3s with -outage and -move")
-	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure and burst, 1s with -outage and -move")
-	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure, none with -outage")
-	f.DurationVar(&o.patience, "patience", time.Minute, "a cell has failed after this, -warm and twice -time")
+	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 1s for seconds, 3s for phases and with -move")
+	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure and burst, 300ms for seconds, 1s for phases and with -move")
+	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases")
+	f.DurationVar(&o.patience, "patience", time.Minute, "a cell has failed after this, -warm and 8 times -time")
 	f.DurationVar(&o.every, "every", time.Second, "sync interval of the unsynced workload")
-	f.DurationVar(&o.outage, "outage", 0, "instead of the workloads: kill the third node for so long, at half load, and let it catch up")
 	f.StringVar(&o.move, "move", "", "instead of the workloads: measure moves of data; all, or some of "+strings.Join(moveParts, ","))
 	f.StringVar(&o.list, "list", "", "instead of the workloads: list groups of 50 keys among these `numbers` of keys, such as 100000,10000000")
 	f.IntVar(&o.watches, "watch", 0, "instead of the workloads: measure the delay of a watch, and the cost of this `number` of them")
@@ -83,7 +82,7 @@ func parse(args []string) (o options) {
 	f.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")
 	f.BoolVar(&o.perf, "perf", false, "count kvstore's system calls with perf stat (Linux, needs permission)")
 	out := f.String("out", "", "directory for the results, as JSON lines and as a table; default none")
-	label := f.String("label", "", "name of the result files, which a run replaces; default path for embedded, else the suite, outage or move")
+	label := f.String("label", "", "name of the result files, which a run replaces; default path for embedded, else the suite or move")
 	f.BoolVar(&o.resume, "resume", false, "keep the cells that -out has, and measure those that are missing or failed")
 	f.StringVar(&o.tables, "tables", "", "measure nothing: print the tables of a suite's .jsonl `file`")
 	if _ = f.Parse(args); f.NArg() > 0 {
@@ -95,8 +94,6 @@ func parse(args []string) (o options) {
 	switch {
 	case o.move != "":
 		name, keys, measured, s = "move", 1_000_000, 3*time.Second, suite{warm: time.Second}
-	case o.outage > 0:
-		name, measured, s = "outage", 3*time.Second, suite{warm: time.Second}
 	case o.list != "":
 		name, measured, s = "list", 2*time.Second, suite{warm: time.Second}
 	case o.watches > 0:
@@ -104,7 +101,7 @@ func parse(args []string) (o options) {
 	case name == "embedded":
 		name = "path"
 	}
-	o.keys, o.time = cmp.Or(o.keys, keys), cmp.Or(o.time, measured)
+	o.keys, o.time = cmp.Or(o.keys, keys), cmp.Or(o.time, s.time, measured)
 	given := map[string]bool{}
 	f.Visit(func(f *flag.Flag) { given[f.Name] = true })
 	if !given["warm"] {
@@ -150,13 +147,6 @@ func run(ctx context.Context, o options) (tables string, err error) {
 			return "", err
 		}
 		tables = tabulateWatches(o, lines)
-		return tables, save(o.saveAs, lines, tables)
-	case o.outage > 0:
-		lines, err := measureOutages(ctx, o)
-		if err != nil {
-			return "", err
-		}
-		tables = heading + tabulateOutages(lines)
 		return tables, save(o.saveAs, lines, tables)
 	}
 	return runSuite(ctx, o)

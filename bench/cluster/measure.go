@@ -52,13 +52,18 @@ func (t *turn) take(whole context.Context, o options, j *journal) error {
 				return outcome{}, fmt.Errorf("starting: %w", err)
 			}
 		}
+		if w.Gets > 0 {
+			if err := c.fill(w); err != nil {
+				return outcome{}, fmt.Errorf("filling: %w", err)
+			}
+		}
 		return suites[o.suite].measure(c, ctx, o, w)
 	}
 	for err == nil && len(t.workloads) > 0 {
 		w := t.workloads[0]
 		t.workloads = t.workloads[1:]
 		r := result{cell: t.cell(o, w)}
-		began, limit := time.Now(), o.warm+2*o.time+o.patience
+		began, limit := time.Now(), o.warm+8*o.time+o.patience
 		timer := time.AfterFunc(limit, cancel)
 		if r.outcome, err = run(w); !timer.Stop() {
 			err = fmt.Errorf("not done after %v: %v", limit, err)

@@ -105,7 +105,7 @@ func (n *moveNode) do(o order, r *report) (err error) {
 	case "pulling":
 		return await(ctx, func() bool { return n.db.Metrics().MovedInBytes > 0 })
 	case "joined":
-		return await(ctx, func() bool { return n.owns(o.Name) })
+		return await(ctx, func() bool { return owns(n.db, o.Name) })
 	case "remove":
 		return retry(ctx, func() error { return n.db.Remove(ctx, o.Name) })
 	case "start":
@@ -130,8 +130,8 @@ func (n *moveNode) do(o order, r *report) (err error) {
 }
 
 // owns reports whether a move to the named node has been committed.
-func (n *moveNode) owns(id string) bool {
-	r := n.db.Ring()
+func owns(db *kvstore.DB, id string) bool {
+	r := db.Ring()
 	if r == nil {
 		return false
 	}

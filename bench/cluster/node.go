@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"runtime"
 	"runtime/pprof"
@@ -30,6 +31,7 @@ type nodeConfig struct {
 	Callers         int           // of all processes
 	Keys            int
 	ValueBytes      int
+	Joins           bool // the cluster of Seeds, which has formed
 	Moves           bool // a node of -move, which the rest is for
 	Expect          int
 	MoveRate        int64
@@ -45,7 +47,8 @@ type command struct {
 	Callers     int
 	From, Until time.Time // what is counted
 	Mix         mix       // run
-	Rate        float64   // run: operations a second of all callers; 0: as many as they can
+	Rate        float64   // arrive: puts a second of all callers
+	ValueBytes  int       // run: of values from now on; 0 leaves them as they are
 	Profile     string    // run: a file for a CPU profile
 	More        bool      // run: the next follows at once, so a profile goes on
 	Share       share     // endure: the keys of this process
@@ -54,14 +57,16 @@ type command struct {
 
 // An answer is what a node measured between From and Until.
 type answer struct {
-	Error  string
-	Tally  tally
-	Before counters
-	After  counters
-	Peak   int64 // resident bytes of a node, warm-up included
-	Ordeal ordeal
-	Leads  bool
-	Hints  int // that the node keeps for others, and partitions that need an exchange
+	Error    string
+	Tally    tally
+	Before   counters
+	After    counters
+	Peak     int64 // resident bytes of a node, warm-up included
+	Ordeal   ordeal
+	Leads    bool
+	Hints    int // that the node keeps for others, and partitions that need an exchange
+	Flushing bool
+	Waits    []wait
 }
 
 // counters only grow; the difference of two snapshots belongs to a workload.
@@ -96,17 +101,19 @@ func runAsNode() bool {
 // A child is a process of a cluster, seen from within.
 type child struct {
 	load
+	id    string
 	node  node    // nil if it has only callers
 	pid   int     // of the process that holds the data
 	acked [][]int // from "endure" for "verify"
 
-	watches *watches // from "watch" to "unwatch"
+	watches  *watches  // from "watch" to "unwatch"
+	arrivals *arrivals // from "arrive" to "cease"
 }
 
 // serve opens a node or a client and does what it is told until its input ends, which it
 // also does when the parent dies. Nothing is closed, since the data is thrown away.
 func serve(config nodeConfig, in io.Reader, out io.Writer) error {
-	c := &child{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, pid: os.Getpid()}
+	c := &child{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, id: config.ID, pid: os.Getpid()}
 	if err := c.open(config); err != nil {
 		return json.NewEncoder(out).Encode(answer{Error: err.Error()})
 	}
@@ -147,9 +154,11 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 		return within(ctx, maxOrder, c.node.ready)
 	case "leads":
 		a.Leads = c.node.leads()
-	case "hints":
-		m := c.node.(kvNode).db.Metrics()
-		a.Hints = m.PendingHints + m.NeedExchange
+	case "state":
+		if n, ok := c.node.(kvNode); ok {
+			m := n.db.Metrics()
+			a.Hints, a.Flushing = m.PendingHints+m.NeedExchange, m.Engine.Memtables > 1
+		}
 	case "fill":
 		return c.fill(ctx, c.node)
 	case "update":
@@ -168,7 +177,16 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 		return c.putHot(ctx)
 	case "rest":
 		return c.rest(ctx, a)
+	case "joined":
+		return await(ctx, func() bool { return owns(c.node.(kvNode).db, c.id) })
+	case "arrive":
+		c.arrivals = c.arrive(func() int { return rand.IntN(len(c.keys)) })
+	case "cease":
+		a.Waits = c.arrivals.cease(c.Until)
 	case "run":
+		if c.ValueBytes > 0 && c.ValueBytes != c.valueBytes {
+			c.data = newData(len(c.keys), c.ValueBytes)
+		}
 		observed := make(chan error, 1)
 		go func() { observed <- c.observe(ctx, a) }()
 		a.Tally, err = c.run()

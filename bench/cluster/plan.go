@@ -23,7 +23,7 @@ func plan(o options) (groups [][]turn, err error) {
 		return nil, fmt.Errorf("no suite %q; there are %s", o.suite, suiteNames)
 	case o.valueBytes < 16 || min(o.nodes, o.callers, o.keys, o.rounds) < 1 || min(o.time, o.every, o.patience) <= 0 || o.warm < 0:
 		return nil, errors.New("-value is at least 16, -warm at least 0, and -nodes, -callers, -keys, -rounds, -time, -every and -patience are above 0")
-	case strings.HasSuffix(o.suite, "failure") && (o.nodes < 3 || o.deadline <= 0):
+	case (strings.HasSuffix(o.suite, "failure") || o.suite == "phases") && (o.nodes < 3 || o.deadline <= 0):
 		return nil, errors.New("a failure takes 3 nodes or more, and a -deadline")
 	}
 	if err := s.checkNames(o); err != nil {
@@ -87,7 +87,7 @@ func (s suite) workloadNames() (names []string) {
 func (s suite) systemsOf(o options, w workload) (able []string) {
 	names := list(o.systems)
 	if i := slices.Index(names, "default"); i >= 0 {
-		usual := slices.Clone(s.systems)
+		usual := slices.Concat(s.systems, w.systems)
 		for _, g := range s.goals {
 			if g.workload == w.name {
 				usual = append(usual, g.ours, g.peer)

@@ -26,7 +26,8 @@ type outcome struct {
 	Syscalls     float64 `json:"syscalls_per_op,omitzero"`
 	Peak         float64 `json:"peak_resident_mb,omitzero"` // sum of the nodes' peaks
 	AnError      string  `json:"an_error,omitzero"`
-	Figures      figures `json:"figures,omitzero"` // of a failure or a burst
+	Figures      figures `json:"figures,omitzero"` // of a failure, a burst or phases
+	Series       *series `json:"series,omitzero"`
 }
 
 func (r *outcome) note(name string, value float64) {
@@ -40,7 +41,7 @@ func (r *outcome) nothingDone() error {
 // steady drives one workload in all processes over the same stretch of time.
 func (c *cluster) steady(ctx context.Context, o options, w workload) (outcome, error) {
 	from := time.Now().Add(lead + o.warm)
-	if err := c.send(c.spread(o, command{Do: "run", Mix: w.mix, From: from, Until: from.Add(o.time)}, w.name)); err != nil {
+	if err := c.send(c.spread(o, command{Do: "run", Mix: w.mix, ValueBytes: w.valueBytes, From: from, Until: from.Add(o.time)}, w.name)); err != nil {
 		return outcome{}, err
 	}
 	var syscalls float64

@@ -38,7 +38,7 @@ func brief(t *testing.T, out string, args ...string) ([]result, error) {
 // A benchmark that does not run measures nothing. With the tag "peers" this covers them too.
 func TestSystems(t *testing.T) {
 	for name := range systems {
-		if slices.Contains([]string{"client-1", "client-4", "client-8", "redis-nowait", releasedSystem}, name) {
+		if slices.Contains([]string{"clients", "client-1", "client-4", "client-8", "redis-nowait", releasedSystem}, name) {
 			continue // they differ from another in one option
 		}
 		t.Run(name, func(t *testing.T) {

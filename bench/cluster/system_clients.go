@@ -19,6 +19,7 @@ func init() {
 	for name, connections := range map[string]int{"client": 0, "client-1": 1, "client-4": 4, "client-8": 8} {
 		systems[name] = system{open: openKV(nil), dial: dialClient(connections), ours: true}
 	}
+	systems["clients"] = system{open: openKV(nil), dial: dialClients, ours: true}
 	systems["http"] = system{open: openKV(listenHTTP), dial: dialHTTP, ours: true}
 	systems["resp"] = system{open: openKV(listenRESP), dial: dialRESP, ours: true, fixedLevel: true}
 }
@@ -28,6 +29,29 @@ func dialClient(connections int) func(context.Context, nodeConfig) (store, error
 		kv, err := client.Dial(ctx, c.Seeds, &client.Options{Connections: connections})
 		return kvStore{kv}, err
 	}
+}
+
+// severalClients are in one process. As a store they are the first of them.
+type severalClients struct {
+	store
+	all [3]store
+}
+
+func dialClients(ctx context.Context, c nodeConfig) (_ store, err error) {
+	s := &severalClients{}
+	for i := 0; i < len(s.all) && err == nil; i++ {
+		s.all[i], err = dialClient(0)(ctx, c)
+	}
+	s.store = s.all[0]
+	return s, err
+}
+
+// storeOf gives the store that the i-th caller uses.
+func storeOf(s store, i int) store {
+	if several, ok := s.(*severalClients); ok {
+		return several.all[i%len(several.all)]
+	}
+	return s
 }
 
 func listenRESP(c nodeConfig, db *kvstore.DB) error {

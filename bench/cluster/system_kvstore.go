@@ -46,6 +46,9 @@ type kvNode struct {
 func openKV(listen func(nodeConfig, *kvstore.DB) error) func(nodeConfig) (node, error) {
 	return func(c nodeConfig) (node, error) {
 		o := &kvstore.Options{NodeID: c.ID, Listen: c.Listen, Seeds: c.Seeds, Expect: len(c.Seeds)}
+		if c.Joins {
+			o.Expect = 0
+		}
 		if c.Every > 0 {
 			o.Sync = kvstore.SyncEvery(c.Every)
 		}

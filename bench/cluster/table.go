@@ -21,7 +21,7 @@ func (rs rounds) of(figure func(result) float64) (all []float64) {
 	return all
 }
 
-func (rs rounds) rates() []float64 { return rs.of(func(r result) float64 { return r.OpsPerSecond }) }
+func (rs rounds) rates() []float64 { return rs.of(rateOf) }
 
 // byCPU gives the same results with their calls in a second of CPU time as the rate.
 func (rs rounds) byCPU() rounds {
@@ -39,7 +39,7 @@ var costs = []struct {
 }{
 	{"p50 us", func(r result) float64 { return r.P50 }},
 	{"p99 us", func(r result) float64 { return r.P99 }},
-	{"CPU us/op", func(r result) float64 { return r.CPU }},
+	{"CPU us/op", cpuOf},
 	{"peak MB", func(r result) float64 { return r.Peak }},
 	{"allocs/op", func(r result) float64 { return r.Allocs }},
 	{"socket writes/op", func(r result) float64 { return r.SocketWrites }},
@@ -54,7 +54,8 @@ func tabulate(results []result) string {
 	for _, all := range groupBy(results, func(r result) string { return r.Setting }) {
 		fmt.Fprintf(&b, "%s Medians, with the lowest and highest round.\n\n", all[0].Setting)
 		good := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.Failure != "" })
-		var ratios, steady, events table
+		var ratios, contrasts, steady, events table
+		contrasts.addContrasts(good)
 		for _, row := range groupBy(good, func(r result) string { return r.Workload }) {
 			cells := groupBy(row, func(r result) string { return r.System })
 			for _, rs := range cells {
@@ -73,7 +74,7 @@ func tabulate(results []result) string {
 				}
 			}
 		}
-		for _, t := range []table{ratios, steady, events} {
+		for _, t := range []table{ratios, contrasts, steady, events} {
 			t.write(&b)
 		}
 		for _, r := range all {
@@ -104,15 +105,21 @@ type table struct {
 	rows [][]string
 }
 
-// addRatio divides rates of the same round only, since the machine changes between rounds.
-func (t *table) addRatio(ours, peer rounds) {
-	var ratios []float64
-	for _, r := range ours {
-		if i := slices.IndexFunc(peer, func(p result) bool { return p.Round == r.Round }); i >= 0 {
-			ratios = append(ratios, r.OpsPerSecond/peer[i].OpsPerSecond)
+// over gives the ratios of a figure, in ascending order. It divides within a round only, since the
+// machine changes between rounds.
+func (rs rounds) over(others rounds, figure func(result) float64) (ratios []float64) {
+	for _, r := range rs {
+		if i := slices.IndexFunc(others, func(p result) bool { return p.Round == r.Round }); i >= 0 {
+			ratios = append(ratios, figure(r)/figure(others[i]))
 		}
 	}
-	if slices.Sort(ratios); len(ratios) == 0 {
+	slices.Sort(ratios)
+	return ratios
+}
+
+func (t *table) addRatio(ours, peer rounds) {
+	ratios := ours.over(peer, rateOf)
+	if len(ratios) == 0 {
 		return
 	}
 	t.head = []string{"workload", "system", "ops/s", "peer", "ops/s", "ratio", "must", "aim", "reached"}
@@ -150,13 +157,19 @@ func (t *table) addCosts(rs rounds) {
 	}
 }
 
+// addEvent gives each phase a row, if there are any.
 func (t *table) addEvent(rs rounds) {
-	t.begin(rs, "ops/s before")
 	var all figures
 	for _, r := range rs {
 		all = append(all, r.Figures...)
 	}
-	for _, f := range rs[0].Figures {
+	for i, f := range rs[0].Figures {
+		if f.Of == "" && i == 0 {
+			t.begin(rs, "ops/s before")
+		} else if i == 0 || f.Of != rs[0].Figures[i-1].Of {
+			t.begin(rs, "ops/s")
+			t.extend("phase", f.Of)
+		}
 		t.extend(f.Name, ranged(all.values(f.Of, f.Name)))
 	}
 }

@@ -23,11 +23,14 @@ type workload struct {
 	restarted  bool                  // and then all nodes start again
 	valueBytes int                   // 0: as -value says
 	fault      func(*exec.Cmd) error // of the failure suite
+	phases     []string              // of the suite of that name
+	follows    bool                  // it runs on the cluster that the workload before it leaves behind
+	systems    []string              // that run it by default, beside those of the suite
 }
 
 // shares tells whether next may run on the cluster that w leaves behind.
 func (w workload) shares(next workload) bool {
-	return w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes && w.updated == next.updated
+	return next.follows && w.name != "" && w.unsynced == next.unsynced || w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes && w.updated == next.updated
 }
 
 var syncedPuts = workload{name: "put-quorum-synced"}
@@ -53,11 +56,11 @@ type goal struct {
 // A suite is a table of workloads and systems. By default it measures the cells that its goals
 // name, and its systems on every workload.
 type suite struct {
-	workloads      []workload
-	goals          []goal
-	systems        []string
-	warm, deadline time.Duration // defaults of the flags
-	measure        func(*cluster, context.Context, options, workload) (outcome, error)
+	workloads            []workload
+	goals                []goal
+	systems              []string
+	warm, time, deadline time.Duration // defaults of the flags
+	measure              func(*cluster, context.Context, options, workload) (outcome, error)
 }
 
 var suites = map[string]suite{

@@ -1,0 +1,190 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+// This file has the suite that takes a cluster at half of its rate through what may stall it.
+
+const (
+	phaseSteady, phaseFlush = "steady", "flush"
+	phaseKill, phaseReturn  = "kill", "return"
+	phaseJoin, phaseJoined  = "join", "joined"
+
+	lookEvery = 100 * time.Millisecond // at the nodes, for the end of a phase
+)
+
+func init() {
+	suites["phases"] = suite{
+		workloads: []workload{
+			{name: "all", phases: []string{phaseSteady, phaseFlush, phaseKill, phaseReturn, phaseJoin, phaseJoined}, systems: []string{"kvstore", "clients"}},
+			{name: "outage", phases: []string{phaseSteady, phaseKill, phaseReturn}, systems: []string{"kvstore", "etcd", "nats"}},
+			{name: "join", phases: []string{phaseSteady, phaseJoin, phaseJoined}, systems: []string{"kvstore"}},
+		},
+		warm: time.Second, time: 3 * time.Second, deadline: 500 * time.Millisecond, measure: (*cluster).phases,
+	}
+}
+
+// A span is the time of a phase, since the load began.
+type span struct {
+	name        string
+	from, until time.Duration
+}
+
+// phases measures the cluster's rate, and then has puts arrive at half of it. The first node, which
+// leads if any does, has no callers then: it is the one that is killed.
+func (c *cluster) phases(ctx context.Context, o options, w workload) (r outcome, err error) {
+	if !c.system.ours && (slices.Contains(w.phases, phaseFlush) || slices.Contains(w.phases, phaseJoin)) {
+		return r, errors.New("only kvstore has a flush and a join here; choose the workload outage")
+	}
+	if err := c.fill(w); err != nil {
+		return r, err
+	}
+	brief := o
+	brief.time, brief.profiles = o.time*2/3, ""
+	full, err := c.steady(ctx, brief, w)
+	if err != nil {
+		return r, err
+	}
+	r.OpsPerSecond = full.OpsPerSecond / 2
+	callers, began := c.survivors(), time.Now().Add(lead)
+	n := len(callers.nodes)
+	if _, err := callers.all(func(i int) command {
+		return command{Do: "arrive", Callers: portion(openCallers*o.callers, i, n), Rate: r.OpsPerSecond / float64(n), From: began}
+	}); err != nil {
+		return r, err
+	}
+	if err := sleepUntil(ctx, began.Add(o.warm)); err != nil {
+		return r, err
+	}
+	var spans []span
+	for _, name := range w.phases {
+		if name == phaseFlush { // it comes when a memtable is full, and until then all is steady
+			if err := c.awaitAny(ctx, func(a answer) bool { return a.Flushing }); err != nil {
+				return r, err
+			}
+			spans[len(spans)-1].until = time.Since(began) - lookEvery
+		}
+		s := span{name: name, from: o.warm}
+		if len(spans) > 0 {
+			s.from = spans[len(spans)-1].until
+		}
+		if err := c.phase(ctx, o, name); err != nil {
+			return r, err
+		}
+		s.until = time.Since(began)
+		spans = append(spans, s)
+	}
+	until := time.Now()
+	answers, err := callers.all(func(int) command { return command{Do: "cease", Until: until} })
+	if err != nil {
+		return r, err
+	}
+	var waits []wait
+	for _, a := range answers {
+		waits = append(waits, a.Waits...)
+	}
+	r.Figures, r.Series = phaseFigures(waits, spans), seriesOf(waits, spans)
+	return r, nil
+}
+
+// phase does what begins a phase, and returns at its end.
+func (c *cluster) phase(ctx context.Context, o options, name string) (err error) {
+	began := time.Now()
+	switch name {
+	case phaseFlush:
+		return c.awaitNone(ctx, func(a answer) bool { return a.Flushing })
+	case phaseKill:
+		c.nodes[0].kill()
+		return sleepUntil(ctx, began.Add(2*o.time))
+	case phaseReturn:
+		back, err := startNode(ctx, c.nodes[0].config)
+		if err != nil {
+			return err
+		}
+		c.nodes[0] = back
+		if _, err := tell(c.nodes[:1], "open"); err != nil {
+			return err
+		}
+		if err := c.awaitNone(ctx, func(a answer) bool { return a.Hints > 0 }); err != nil {
+			return err
+		}
+	case phaseJoin:
+		return c.join(ctx)
+	}
+	return sleepUntil(ctx, began.Add(o.time))
+}
+
+// join starts one more node, and returns when that owns its share.
+func (c *cluster) join(ctx context.Context) error {
+	addrs, err := freeAddrs(1)
+	if err != nil {
+		return err
+	}
+	config := c.nodes[0].config
+	config.ID, config.Listen, config.Joins = nodeID(len(config.Seeds)), addrs[0], true
+	config.Dir = filepath.Join(filepath.Dir(config.Dir), config.ID)
+	p, err := startNode(ctx, config)
+	if err != nil {
+		return err
+	}
+	c.nodes = append(c.nodes, p)
+	_, err = tell([]*process{p}, "joined")
+	return err
+}
+
+// awaitAny returns as soon as something holds for one of the nodes, and awaitNone when it holds for none.
+func (c *cluster) awaitAny(ctx context.Context, holds func(answer) bool) error {
+	return c.await(ctx, func(all []answer) bool { return slices.ContainsFunc(all, holds) })
+}
+
+func (c *cluster) awaitNone(ctx context.Context, holds func(answer) bool) error {
+	return c.await(ctx, func(all []answer) bool { return !slices.ContainsFunc(all, holds) })
+}
+
+func (c *cluster) await(ctx context.Context, done func([]answer) bool) error {
+	for {
+		answers, err := tell(c.nodes, "state")
+		if err != nil || done(answers) {
+			return err
+		}
+		if err := sleepUntil(ctx, time.Now().Add(lookEvery)); err != nil {
+			return err
+		}
+	}
+}
+
+// during sums up the puts that were due in a span.
+func during(waits []wait, s span) (t *tally, longest time.Duration) {
+	t = &tally{}
+	for _, w := range waits {
+		if w.Due >= s.from && w.Due < s.until {
+			t.add(w.Took)
+			t.Errors += uint64(w.Failed)
+			longest = max(longest, w.Took)
+		}
+	}
+	return t, longest
+}
+
+func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1e3 }
+
+// phaseFigures compares each phase with the first.
+func phaseFigures(waits []wait, spans []span) (all figures) {
+	steady, _ := during(waits, spans[0])
+	for _, s := range spans {
+		t, longest := during(waits, s)
+		all = append(all,
+			figure{s.name, "lasts, s", (s.until - s.from).Seconds()},
+			figure{s.name, "p50 ms", milliseconds(t.quantile(0.5))},
+			figure{s.name, "p99 ms", milliseconds(t.quantile(0.99))},
+			figure{s.name, "max ms", milliseconds(longest)},
+			figure{s.name, "p99 / steady", float64(t.quantile(0.99)) / float64(max(steady.quantile(0.99), 1))},
+			figure{s.name, "attempts failed", float64(t.Errors)})
+	}
+	return all
+}

@@ -1,0 +1,59 @@
+package main
+
+import (
+	"encoding/xml"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestSeconds(t *testing.T) {
+	results, err := brief(t, t.TempDir(), "-suite", "seconds", "-systems", "clients", "-workloads", "lazy-first,lazy-later")
+	require.NoError(t, err)
+	require.Contains(t, tabulate(results), contrasts[0].name)
+
+	groups, err := plan(parse([]string{"-suite", "seconds", "-systems", "kvstore"}))
+	require.NoError(t, err)
+	require.Len(t, groups, 3, "clusters")
+}
+
+func TestOutage(t *testing.T) {
+	out := t.TempDir()
+	results, err := brief(t, out, "-suite", "phases", "-systems", "kvstore", "-workloads", "outage")
+	require.NoError(t, err)
+	require.NotZero(t, results[0].Figures.values(phaseReturn, "max ms")[0])
+	svg, err := os.ReadFile(filepath.Join(out, "test.svg"))
+	require.NoError(t, err)
+	var drawn struct {
+		Lines []struct{} `xml:"polyline"`
+	}
+	require.NoError(t, xml.Unmarshal(svg, &drawn))
+	require.Len(t, drawn.Lines, 1)
+}
+
+func TestJoinUnderArrivals(t *testing.T) {
+	results, err := brief(t, t.TempDir(), "-suite", "phases", "-systems", "clients", "-workloads", "join")
+	require.NoError(t, err)
+	require.NotZero(t, results[0].Figures.values(phaseJoined, "max ms")[0])
+}
+
+// A stall of a second counts for all the puts that were due in it, not only for those in flight.
+func TestArrivalsCountFromWhenTheyWereDue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		now := time.Now()
+		l := load{data: newData(10, 100), store: &badStore{down: now.Add(time.Second), up: now.Add(2 * time.Second)},
+			command: command{Callers: 4, Rate: 100, From: now}}
+		a := l.arrive(func() int { return 2 })
+		time.Sleep(4 * time.Second)
+		waits := a.cease(time.Now())
+		require.InDelta(t, 400, len(waits), 5)
+		got := phaseFigures(waits, []span{{"before", 0, time.Second * 9 / 10}, {"down", time.Second, 2 * time.Second}})
+		require.Equal(t, []float64{10}, got.values("before", "max ms"))
+		require.InDelta(t, 630, got.values("down", "p50 ms")[0], 40)
+		require.NotZero(t, got.values("down", "attempts failed")[0])
+	})
+}
