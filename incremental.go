@@ -33,7 +33,7 @@ func (b BackupInfo) String() string {
 // by hard links, so each backup can be checked, restored, copied and deleted by itself. For Restore
 // and backup.Check, dir stands for its newest backup.
 //
-// An error or a crash harms no earlier backup. If only a removal failed, the result names the new one.
+// An error or a crash harms no earlier backup. An old one that cannot be deleted is only a warning.
 //
 // Errors: ErrInvalid for a dir that holds a node, a plain backup or the backups of another node or
 // cluster, ErrLocked while another backup is written there, ErrNotReady before the node has joined.

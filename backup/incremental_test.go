@@ -184,8 +184,9 @@ func TestCrashHarmsNoEarlierBackup(t *testing.T) {
 		after.db = after.open("node", "n")
 		require.Empty(t, after.backUp(2).Warnings)
 		require.Len(t, after.sound(disk), 2)
-		_, err := disk.Stat(nightly + "/.unfinished")
-		require.ErrorIs(t, err, fs.ErrNotExist)
+		names, err := disk.List(nightly)
+		require.NoError(t, err)
+		require.Len(t, names, 3, "the backups and the lock")
 		require.NoError(t, after.db.Close())
 	}
 }
@@ -213,6 +214,39 @@ func TestErrorHarmsNoEarlierBackup(t *testing.T) {
 			require.Greater(t, failures, 10)
 			return
 		}
+	}
+}
+
+// An old backup that cannot be deleted keeps neither new ones from being made nor others from going.
+func TestOldBackupThatStays(t *testing.T) {
+	for name, c := range map[string]struct {
+		refuses func(op vfs.Op, first string) bool
+		visible int
+	}{
+		"a file":   {func(op vfs.Op, _ string) bool { return op.Kind == vfs.OpRemove && path.Base(op.Name) == "foreign" }, 1},
+		"its name": {func(op vfs.Op, first string) bool { return op.Kind == vfs.OpRename && op.Name == first }, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t)
+			first := s.backUp(1).Dir
+			require.NoError(t, s.disk.Link(first+"/backup.json", first+"/foreign"))
+			for range 3 {
+				info, err := s.try(1, func(op vfs.Op) error {
+					if c.refuses(op, first) {
+						return fs.ErrPermission
+					}
+					return nil
+				})
+				require.NoError(t, err)
+				require.Len(t, info.Warnings, 1)
+				require.Regexp(t, `nightly/\S+ .*; delete it`, info.Warnings[0])
+				require.Len(t, s.sound(s.disk), c.visible)
+			}
+			require.Empty(t, s.backUp(1).Warnings)
+			names, err := s.disk.List(nightly)
+			require.NoError(t, err)
+			require.Len(t, names, 2, "the backup and the lock")
+		})
 	}
 }
 

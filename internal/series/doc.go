@@ -1,12 +1,13 @@
 // Package series knows the directory in which a node keeps its incremental backups:
 //
 //	.backups.lock              held while one is made
-//	.unfinished/               the one that is being made, or removed
+//	.unfinished/               the one that is being made
+//	.discarded-1/              one that is being deleted, or cannot be
 //	000006-20260101T030000Z/   a plain backup: its number, and when it began
 //	000007-20260102T030000Z/
 //
 // Rules:
-//   - A backup gets and loses its name by a rename, so one that has a name is whole.
+//   - A backup gets and loses its name by a rename, so one that has a name has all its files.
 //   - The numbers give the order, whatever the clock did.
 //   - What has another name, or was opened as a node, is not of the series.
 //

@@ -17,8 +17,9 @@ import (
 
 // The names that are no backups. They are hidden, so that a shell's * gives only backups.
 const (
-	LockName       = ".backups.lock"
-	UnfinishedName = ".unfinished"
+	LockName        = ".backups.lock"
+	UnfinishedName  = ".unfinished"
+	discardedPrefix = ".discarded-"
 )
 
 // timeLayout has no colon, which some volumes refuse.
@@ -68,6 +69,22 @@ func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string
 	}
 	backups = slices.DeleteFunc(backups, func(b Backup) bool { return opened(fsys, b.Dir) })
 	return backups, path.Join(dir, nameOf(number, now)), nil
+}
+
+// Discarded gives the directories in dir that wait to be deleted, and a name for one more.
+func Discarded(fsys vfs.FS, dir string) (all []string, next string, err error) {
+	entries, err := fsys.List(dir)
+	if err != nil {
+		return nil, "", err
+	}
+	var last uint64
+	for _, name := range entries {
+		digits, ok := strings.CutPrefix(name, discardedPrefix)
+		if number, err := strconv.ParseUint(digits, 10, 63); ok && err == nil {
+			all, last = append(all, path.Join(dir, name)), max(last, number)
+		}
+	}
+	return all, path.Join(dir, fmt.Sprint(discardedPrefix, last+1)), nil
 }
 
 // opened reports whether the backup in dir was opened as a node.

@@ -1,10 +1,10 @@
 package store
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"path"
 	"slices"
 
@@ -60,6 +60,10 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	if err != nil {
 		return inc, err
 	}
+	if err := discard(fsys, work); err != nil {
+		return inc, fmt.Errorf("kvstore: %s is left of an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
+	}
+	sweep(fsys, dir) // for the room; the sweep at the end tells what stays
 	err = s.writeBeside(ctx, work, earlier, note, &inc)
 	if err == nil {
 		err = renameDurably(fsys, work, next)
@@ -79,11 +83,13 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 		if i == best || !series.Remains(fsys, all[i].dir) { // the copy may have taken hours
 			continue
 		}
-		if err := removeBackup(fsys, all[i].dir, work); err != nil {
-			return inc, fmt.Errorf("kvstore: %s was written, but the old %s could not be removed: %w", next, all[i].dir, err)
+		if err := discard(fsys, all[i].dir); err != nil {
+			inc.warnf("the old backup %s could not be removed; delete it, or let the node's user do so: %v", all[i].dir, err)
+			continue
 		}
 		inc.Removed = append(inc.Removed, all[i].dir)
 	}
+	inc.Warnings = append(inc.Warnings, sweep(fsys, dir)...)
 	return inc, nil
 }
 
@@ -129,14 +135,7 @@ func (s *Store) writeBeside(ctx context.Context, work string, earlier []noted, n
 	if earlier != nil {
 		base = DataDir(earlier[0].dir)
 	}
-	// The rename of a removal may not be durable yet, if the process was killed after it.
-	err := fsys.SyncDir(path.Dir(work))
-	if err == nil {
-		err = RemoveAll(fsys, work)
-	}
-	if err == nil {
-		err = vfs.MakeDir(fsys, work)
-	}
+	err := vfs.MakeDir(fsys, work)
 	if err == nil {
 		err = writeNote(fsys, work, note)
 	}
@@ -154,12 +153,34 @@ func (s *Store) writeBeside(ctx context.Context, work string, earlier []noted, n
 	return err
 }
 
-// removeBackup takes the name from a backup before any of its files.
-func removeBackup(fsys vfs.FS, dir, work string) error {
-	if err := renameDurably(fsys, dir, work); err != nil {
+// discard takes the name from a directory of a series, if it is there, and leaves it to sweep. So one
+// that cannot be deleted is in nobody's way.
+func discard(fsys vfs.FS, dir string) error {
+	if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	_, next, err := series.Discarded(fsys, path.Dir(dir))
+	if err != nil {
 		return err
 	}
-	return cmp.Or(RemoveAll(fsys, work), fsys.SyncDir(path.Dir(work)))
+	return fsys.Rename(dir, next)
+}
+
+// sweep deletes what was discarded in a series, and gives a warning for each directory that stays.
+func sweep(fsys vfs.FS, dir string) (warnings []string) {
+	discarded, _, err := series.Discarded(fsys, dir)
+	if err == nil && discarded != nil {
+		err = fsys.SyncDir(dir) // else a crash could give a name back to half a backup
+	}
+	if err != nil {
+		return []string{fmt.Sprintf("old backups in %s still take room; check the volume: %v", dir, err)}
+	}
+	for _, old := range discarded {
+		if err := RemoveAll(fsys, old); err != nil {
+			warnings = append(warnings, fmt.Sprintf("%s is left of an old backup and takes room; delete it, or let the node's user do so: %v", old, err))
+		}
+	}
+	return warnings
 }
 
 // renameDurably renames within one directory.

@@ -95,7 +95,7 @@ func (s *Idle) FoundLike(old *topology.Epoch, ballots bool, ceiling uint64) erro
 	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), Number(keyCeiling, ceiling))...))
 }
 
-// RemoveAll removes a file or a directory with its contents.
+// RemoveAll removes a file or a directory with its contents, or as much of them as it can.
 func RemoveAll(fsys vfs.FS, name string) error {
 	err := fsys.Remove(name)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
@@ -105,10 +105,12 @@ func RemoveAll(fsys vfs.FS, name string) error {
 		return err
 	}
 	names, _ := fsys.List(name) // if it fails, so does the last Remove
+	var first error
 	for _, child := range names {
-		if err := RemoveAll(fsys, path.Join(name, child)); err != nil {
-			return err
-		}
+		first = cmp.Or(first, RemoveAll(fsys, path.Join(name, child)))
+	}
+	if first != nil {
+		return first
 	}
 	if err := fsys.Remove(name); !errors.Is(err, fs.ErrNotExist) {
 		return err
