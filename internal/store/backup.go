@@ -34,6 +34,8 @@ type Note struct {
 	Epoch     uint64    `json:"epoch"`
 	Members   []string  `json:"members"`
 	Taken     time.Time `json:"taken"`
+	// Starts is how often the node had started. The engine of the copy has that number until it starts.
+	Starts uint64 `json:"starts"`
 	// Ready says that a majority had told the node that its directory is no older copy.
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
@@ -91,6 +93,7 @@ func isCheckpoint(fsys vfs.FS, dir string) bool {
 // describe fills in what the store knows of a note.
 func (s *Store) describe(n Note) Note {
 	n.Node, n.UID, n.Cluster, n.Taken = s.Self.ID, s.Self.UID, s.cfg.Cluster, s.life.Clock().UTC()
+	n.Starts, _ = s.Keys.Number(keyStarts) // Open has read it
 	if place := s.Place(); place != nil {
 		n.ClusterID, n.Epoch, n.Partitions = fmt.Sprintf("%x", place.Cluster), place.Number, place.Held.Len()
 		for _, m := range place.Members {
@@ -178,6 +181,16 @@ func backupInside(fsys vfs.FS, dir string) string {
 		}
 	}
 	return ""
+}
+
+// unstartedCopy reports whether the directory has the note of a copy, and no start has been counted
+// since. That shows a copy whose first Open ended after the engine had made its checkpoint a manifest.
+// The note alone does not: version 0.2.0 leaves it there.
+func (s *Store) unstartedCopy() bool {
+	n, err := loadNote(s.cfg.FS, s.cfg.Dir)
+	starts, _ := s.Keys.Number(keyStarts) // identify tells why it cannot be read
+	uid, _ := s.Keys.Number(keyUID)
+	return err == nil && starts > 0 && n.Starts == starts && n.UID == uid
 }
 
 // resumeCopy makes a node of a checkpoint: a key takes the place of its note.

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"errors"
 	"log/slog"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm/vfs"
 )
 
 // An Open that is refused has opened the engine, which is then no checkpoint any more.
@@ -28,6 +30,39 @@ func TestCopyIsKnownAfterARefusedOpen(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, copied.Close()) }()
 	require.True(t, copied.Self.FromCopy)
+}
+
+func TestCopyIsKnownAfterACrashInOpen(t *testing.T) {
+	s := open(t)
+	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, Note{}))
+	cfg, disk := s.cfg, s.cfg.FS.(*vfs.Mem).CrashSynced()
+	var crashes []*vfs.Mem
+	cfg.Dir, cfg.FS = "/copy", vfs.Faulty(disk, vfs.CrashEach(disk, 1, func(_ vfs.Op, crashed *vfs.Mem) { crashes = append(crashes, crashed) }))
+	first, err := Open(s.life, cfg)
+	require.NoError(t, err)
+	require.NoError(t, first.Close())
+	for i, crashed := range crashes {
+		cfg.FS = crashed
+		again, err := Open(s.life, cfg)
+		require.NoError(t, err)
+		require.NoError(t, again.Close())
+		require.True(t, again.Self.FromCopy, "crash %d", i)
+	}
+}
+
+func TestNoteThatStaysMakesNoCopy(t *testing.T) {
+	s := open(t)
+	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, Note{}))
+	cfg := s.cfg
+	cfg.Dir = "/copy"
+	note, err := loadNote(cfg.FS, cfg.Dir)
+	require.NoError(t, err)
+	for _, want := range []bool{true, false} {
+		copied, err := Open(s.life, cfg)
+		require.NoError(t, err)
+		require.NoError(t, errors.Join(copied.ConfirmCopy(), copied.Close(), writeNote(cfg.FS, cfg.Dir, note)))
+		require.Equal(t, want, copied.Self.FromCopy)
+	}
 }
 
 func TestDirectoryOfBackupsIsNoNewNode(t *testing.T) {

@@ -161,6 +161,7 @@ func (s *Store) load() error {
 	if err := s.Damage.loadKeys(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
+	s.Self.FromCopy = s.Self.FromCopy || s.unstartedCopy()
 	if err := s.Damage.doubtUnsynced(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
