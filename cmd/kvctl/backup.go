@@ -74,7 +74,7 @@ but copies the others. 'kvctl check' judges the copies.
 
 'backup --keep 7' is incremental. Give it the same DIR each time: it adds a
 subdirectory that shares unchanged tables with the one before by hard links,
-and then removes all but the newest 7. Each is a whole backup by itself.`,
+and then removes all but the newest 7. Each can be restored by itself.`,
 		Example: `  kvctl checkpoint copy
   kvctl backup backup-n2 --node n2
   kvctl backup --all tonight
@@ -212,7 +212,7 @@ func copyAll(ctx context.Context, out *output, r *remote, write copier, dir stri
 		if slices.ContainsFunc(made, func(w written) bool { return w.incremental }) {
 			where = ""
 		}
-		err = fmt.Errorf("the backup is not of the whole cluster:\n%w\ntake another%s when that is mended; 'kvctl check' tells what this one is good for", err, where)
+		err = fmt.Errorf("not every member has a complete copy:\n%w\ntake another backup%s when that is mended; 'kvctl check' tells whether these copies are enough", err, where)
 	}
 	return cmp.Or(err, out.result(object{"dir": dir, "copies": copies, "complete": err == nil}, strings.Join(lines, "\n")))
 }

@@ -187,6 +187,8 @@ func judgeFiles(out *output, set backup.Set, err error) error {
 // damaged fails if the copy has files that are damaged, or had some and has not healed.
 func damaged(c backup.Copy) error {
 	switch {
+	case len(c.Files.Problems) > 0 && c.Files.Checkpoint:
+		return exitf(exitDamaged, "%q is a damaged backup; check its volume and make a new one, or restore from an earlier one or from those of the other members", c.Dir)
 	case len(c.Files.Problems) > 0:
 		return exitf(exitDamaged, `%q is damaged; see "Damaged files" in docs/operations.md`, c.Dir)
 	case len(c.Files.Damaged) > 0:

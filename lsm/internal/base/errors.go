@@ -7,7 +7,7 @@ import (
 
 var (
 	// ErrCorrupt is matched by every *CorruptError.
-	ErrCorrupt = errors.New("lsm: damaged file; restore it from a replica or a checkpoint")
+	ErrCorrupt = errors.New("lsm: damaged file; use another copy of the data")
 	// ErrUnreadable says that a file could not be read, twice in a row. The bytes may
 	// be there or not.
 	ErrUnreadable = errors.New("lsm: file cannot be read; look for errors of its device")
@@ -25,7 +25,7 @@ type CorruptError struct {
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("lsm: %s is damaged at offset %d: expected %s, found %s; restore it from a replica or a checkpoint",
+	return fmt.Sprintf("lsm: %s is damaged at offset %d: expected %s, found %s; use another copy of the data",
 		e.File, e.Offset, e.Expected, e.Found)
 }
 
