@@ -202,7 +202,7 @@ type Options struct {
 	ColdDir   string
 	ColdAfter time.Duration
 	// ColdBottom keeps the bulk of the data in ColdDir whatever its age, and about a tenth in the
-	// node's directory, also while keys are overwritten. ColdDir then gets about six bytes for each
+	// node's directory, also while keys are overwritten. ColdDir then gets six or seven bytes for each
 	// new one, and serves most uncached reads. It may change at any start.
 	ColdBottom bool
 	// Zstd has the bulk of the data, which is seldom rewritten, compressed with Zstandard instead of

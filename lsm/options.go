@@ -154,7 +154,7 @@ type Options struct {
 	ColdAfter time.Duration
 	// ColdBottom has the bottoms written straight to ColdDir, whatever their age, and merged so
 	// early that about a tenth of the tables' bytes stays in the first directory. ColdDir then gets
-	// about six bytes for each one flushed. While it is full, bottoms are written to the first
+	// six or seven bytes for each one flushed. While it is full, bottoms are written to the first
 	// directory, and move later. It may change from one Open to the next.
 	ColdBottom bool
 	// ScrubBytesPerSecond, when set, has all tables verified again and again in the

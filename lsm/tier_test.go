@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -68,6 +69,13 @@ func TestColdBottomShare(t *testing.T) {
 			requireValues(t, "", c, tree)
 		})
 	}
+}
+
+// TestColdBottomThrottles: writers are throttled most before a quarter of the data is hot, with room
+// left for the flushes that are under way.
+func TestColdBottomThrottles(t *testing.T) {
+	runs := []compaction.Run{{Bytes: 21}, {Level: compaction.Bottom, Bytes: 100}}
+	require.Equal(t, 1.0, compaction.Pressure([][]compaction.Run{runs}, maxRuns, compaction.Conditions{Cold: true}))
 }
 
 // TestColdBottomFaults tries every fault while cold bottoms and hot runs become new cold bottoms.

@@ -34,7 +34,7 @@ const (
 	Share = 0.8
 	// ColdShare replaces Share where the bottoms lie on another volume. It leaves a tenth of
 	// all bytes above them.
-	ColdShare = 0.18
+	ColdShare = 0.15
 	// PurgeShare is the part of a slice's bytes that must be droppable for
 	// that alone to be a reason to merge it.
 	PurgeShare = 0.25

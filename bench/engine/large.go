@@ -1,0 +1,149 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+)
+
+// The family "large" reads stores whose indexes and filters exceed the memory of the engine. Small
+// memory stands in for much data. These workloads run only with -large, with kvstore and Pebble.
+
+// A grower is an engine with a cheap way to a large data set.
+type grower interface {
+	// grow adds the keys with the numbers from one up to another, and leaves no work that is due.
+	grow(from, to uint64, valueBytes int) error
+}
+
+// A shaped engine tells what its tables and their metadata are like.
+type shaped interface{ shape() shape }
+
+// A shape is the state of a store after a measurement.
+type shape struct {
+	Tables     int     `json:"tables"`
+	OpenTables int     `json:"open_tables"`
+	Runs       int     `json:"runs"`           // the most that a get may have to ask
+	RawBytes   uint64  `json:"raw_bytes"`      // of keys and values in the tables
+	Upper      float64 `json:"upper_share"`    // of the records, above the bottoms
+	Metadata   int64   `json:"metadata_bytes"` // in memory
+	Outlines   int64   `json:"outline_bytes"`  // of those, what must be
+	Compacted  uint64  `json:"compacted_bytes"`
+}
+
+// largeWorkloads gives uniform gets with ample memory, with a sixteenth of it, with descriptors for a
+// tenth of the tables, and with both limits; and from the device with little and with ample memory.
+func largeWorkloads(o options) []workload {
+	var all []workload
+	add := func(variant string, memory int64, fewFiles, cold bool) {
+		w := workload{Name: "large/" + variant, Large: true, Draw: "uniform", Reads: 100, Callers: 16, Keys: o.large,
+			ValueBytes: o.largeValue, MemoryBytes: memory, FewFiles: fewFiles, Cold: cold, Time: o.time, Warm: o.warm}
+		// So few that hardly any record is read twice, and from the device hardly any block.
+		w.Ops = max(o.large/100, 1)
+		if cold {
+			w.Ops = max(o.large*uint64(keyBytes+o.largeValue)/(512<<10), 1)
+		}
+		all = append(all, w)
+	}
+	ample, little := 16*o.largeMemory, o.largeMemory
+	add("ample", ample, false, false)
+	add("little", little, false, false)
+	add("ample-files", ample, true, false)
+	add("little-files", little, true, false)
+	add("little-cold", little, false, true)
+	add("ample-cold", ample, false, true)
+	return all
+}
+
+// grow brings a large data set to its size. A file beside the store has the number of its keys.
+func (j job) grow(p peer) error {
+	w, note := j.Workload, j.Dir+".keys"
+	var have uint64
+	text, err := os.ReadFile(note)
+	if err == nil {
+		have, err = strconv.ParseUint(string(text), 10, 64)
+	}
+	switch {
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return err
+	case have > w.Keys:
+		return fmt.Errorf("%s has %d keys already", j.Dir, have)
+	case have == w.Keys:
+		return nil
+	}
+	e, err := j.open(p)
+	if err != nil {
+		return err
+	}
+	g, ok := e.(grower)
+	if !ok {
+		return errors.Join(errors.New("the engine has no large data set"), e.close())
+	}
+	if err := errors.Join(g.grow(have, w.Keys, w.ValueBytes), e.close()); err != nil {
+		return err
+	}
+	return os.WriteFile(note, strconv.AppendUint(nil, w.Keys, 10), 0o644)
+}
+
+// countTables gives the number of table files of a store.
+func countTables(dir string) (n int, err error) {
+	err = eachFile(dir, func(path string, _ fs.FileInfo) error {
+		if strings.HasSuffix(path, ".table") || strings.HasSuffix(path, ".sst") {
+			n++
+		}
+		return nil
+	})
+	return n, err
+}
+
+// tabulateLarge shows what a get of the large workloads costs, and the shape of our store.
+func tabulateLarge(b *strings.Builder, results []result) {
+	var large [][]result
+	ample := map[string]map[int]float64{} // CPU by engine and round
+	for _, g := range groups(results) {
+		if strings.HasPrefix(g[0].Workload, "large/") {
+			large = append(large, g)
+		}
+		if g[0].Workload == "large/ample" {
+			ample[g[0].Engine] = map[int]float64{}
+			for _, r := range g {
+				ample[r.Engine][r.Round] = r.CPU
+			}
+		}
+	}
+	if len(large) == 0 {
+		return
+	}
+	b.WriteString("\nA get from a large store. Reads are system calls. Upper: the share of the records above the bottoms. Resident: the outlines,\n" +
+		"scaled to 10 TB of such keys and values. Compacted: what background work wrote meanwhile, in the worst round; it should be 0.\n\n")
+	table(b, func(line func(...string)) {
+		line("workload", "engine", "CPU us", "of large/ample", "reads", "tables", "open", "runs", "upper", "metadata MiB", "resident MB", "compacted MB")
+		for _, g := range large {
+			var cpu, ratios, reads []float64
+			var s shape
+			var compacted uint64
+			for _, r := range g {
+				if r.Error != "" {
+					continue
+				}
+				cpu, reads = append(cpu, r.CPU), append(reads, r.Reads)
+				if base := ample[r.Engine][r.Round]; base > 0 {
+					ratios = append(ratios, r.CPU/base)
+				}
+				s, compacted = r.Shape, max(compacted, r.Shape.Compacted)
+			}
+			cells := []string{g[0].Workload, g[0].Engine, fmt.Sprintf("%.2f", spreadOf(cpu).median), "", fmt.Sprintf("%.2f", spreadOf(reads).median)}
+			if x := spreadOf(ratios); x.median > 0 {
+				cells[3] = fmt.Sprintf("%.2f (%.2f to %.2f)", x.median, x.low, x.high)
+			}
+			if s.Tables > 0 {
+				cells = append(cells, strconv.Itoa(s.Tables), strconv.Itoa(s.OpenTables), strconv.Itoa(s.Runs), fmt.Sprintf("%.2f", s.Upper),
+					fmt.Sprintf("%.1f", float64(s.Metadata)/(1<<20)), fmt.Sprintf("%.0f", float64(s.Outlines)/float64(s.RawBytes)*1e7),
+					fmt.Sprintf("%.0f", float64(compacted)/1e6))
+			}
+			line(cells...)
+		}
+	})
+}
