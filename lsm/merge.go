@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 
@@ -99,10 +100,17 @@ func (c *runCursor) Close() error {
 type merger struct {
 	t       *Tree
 	cursors []cursor
-	live    []cursor // those that have a record
+	live    []head   // those that have a record, the lowest one last
 	taken   []cursor // those whose record is in r; advanced by Next
 	r       Record
 	err     error
+}
+
+// A head is a cursor and its record.
+type head struct {
+	token uint64
+	r     *Record
+	c     cursor
 }
 
 func (t *Tree) newMerger(cursors []cursor) *merger {
@@ -113,48 +121,41 @@ func (m *merger) Next() bool {
 	if m.err != nil {
 		return false
 	}
-	if len(m.live) == 0 && len(m.taken) == 1 { // nothing to merge
-		c := m.taken[0]
-		if !c.Next() {
-			m.taken, m.err = nil, c.Err()
-			return false
-		}
-		m.r = *c.Record()
-		return true
-	}
 	for _, c := range m.taken {
 		if c.Next() {
-			m.live = append(m.live, c)
+			m.insert(c)
 		} else if m.err = c.Err(); m.err != nil {
 			return false
 		}
 	}
 	m.taken = m.taken[:0]
-	if len(m.live) == 0 {
+	n := len(m.live) - 1
+	if n < 0 {
 		return false
 	}
-	first := m.live[0].Record()
-	for _, c := range m.live[1:] {
-		if r := c.Record(); r.Compare(first.Token, first.Key) < 0 {
-			first = r
-		}
+	first := m.live[n]
+	m.r, m.taken = *first.r, append(m.taken, first.c)
+	for ; n > 0 && m.live[n-1].token == first.token && bytes.Equal(m.live[n-1].r.Key, first.r.Key); n-- {
+		same := m.live[n-1]
+		m.r, m.taken = m.t.join(m.r, *same.r), append(m.taken, same.c)
 	}
-	rest := m.live[:0]
-	for _, c := range m.live {
-		r := c.Record()
-		switch {
-		case r.Compare(first.Token, first.Key) != 0:
-			rest = append(rest, c)
-			continue
-		case len(m.taken) == 0:
-			m.r = *r
-		default:
-			m.r = m.t.join(m.r, *r)
-		}
-		m.taken = append(m.taken, c)
-	}
-	m.live = rest
+	m.live = m.live[:n]
 	return true
+}
+
+// insert puts a cursor that has a record in its place. That of a large run is seldom far from the end.
+func (m *merger) insert(c cursor) {
+	r := c.Record()
+	i := len(m.live)
+	m.live = append(m.live, head{})
+	for ; i > 0; i-- {
+		other := &m.live[i-1]
+		if other.token > r.Token || other.token == r.Token && bytes.Compare(other.r.Key, r.Key) >= 0 {
+			break
+		}
+		m.live[i] = *other
+	}
+	m.live[i] = head{r.Token, r, c}
 }
 
 func (m *merger) Record() *Record { return &m.r }
