@@ -20,23 +20,26 @@ import (
 func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []error) {
 	allSingly := session.Of(ctx) != nil || len(writes) == 1 || c.mustWriteElsewhere()
 	var sequences [][]int
-	sequence, last := map[string]int{}, map[string]int{} // by key
+	sequence, last := map[string]int{}, make(map[string]int, len(writes)) // by key
+	valid := 0
 	for i := range writes {
 		if w := &writes[i]; failed[i] == nil {
 			last[w.Key] = i
+			valid++
 			if _, ok := sequence[w.Key]; !ok && (w.Causal || w.Sloppy || w.HasMore() || allSingly) {
 				sequence[w.Key], sequences = len(sequences), append(sequences, nil)
 			}
 		}
 	}
-	var together, overwritten []int
+	var overwritten []int
+	together, distinct := make([]int, 0, valid), len(last) == valid
 	for i := range writes {
 		switch n, singly := sequence[writes[i].Key]; {
 		case failed[i] != nil:
 		case singly:
 			c.count(&writes[i])
 			sequences[n] = append(sequences[n], i)
-		case last[writes[i].Key] == i:
+		case distinct || last[writes[i].Key] == i:
 			c.count(&writes[i])
 			together = append(together, i)
 		default:
@@ -68,6 +71,7 @@ type keyWrite struct {
 // A batch is writes that were sent together.
 type batch struct {
 	*Coordinator
+	start       time.Time
 	keys        []keyWrite
 	answered    chan *share
 	outstanding int // shares
@@ -84,24 +88,34 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		failed[i] = err
 		c.Counts.FailedWrites.Add(1)
 	}
-	b := &batch{Coordinator: c, keys: make([]keyWrite, 0, len(todo))}
+	b := &batch{Coordinator: c, start: run.Now(), keys: make([]keyWrite, 0, len(todo))}
 	var all shares
+	// The targets and answers of all keys lie in one piece of memory each, unless a key has more.
+	owners := len(v.Holders(0))
+	targets, answers := make([]cluster.Target, owners*len(todo)), make([]Answer, owners*len(todo))
+	expected := len(todo)*owners/len(v.Nodes)
 	for _, i := range todo {
-		w := &writes[i]
-		k := keyWrite{index: i, failure: w.failure()}
+		w, n := &writes[i], len(b.keys)
+		k := &b.keys[:n+1][n]
+		k.index, k.failure, k.answers = i, w.failure(), answers[n*owners:][:0:owners]
 		var need replica.Need
-		if k.targets, need, err = choose(v, v.Partition(bytesOf(w.Key)), &k.failure, nil); err != nil {
+		k.targets, need, err = choose(v, v.Partition(bytesOf(w.Key)), &k.failure, targets[n*owners:][:0:owners])
+		if err != nil {
 			fail(i, err)
-		} else if err := c.stampPlain(ctx, w, deadline); err != nil {
-			fail(i, k.failure.Because(err))
-		} else {
-			for j, t := range k.targets {
-				all.of(t.Node).add(slot{len(b.keys), j}, w.Key, w.sent)
-			}
-			k.reset(need, len(k.targets))
-			k.heedsBallots = heedsBallots(&k.failure, k.targets)
-			b.keys = append(b.keys, k)
+			continue
 		}
+		if err := c.stampPlain(ctx, w, deadline); err != nil {
+			fail(i, k.failure.Because(err))
+			continue
+		}
+		for j := range k.targets {
+			s := all.of(k.targets[j].Node)
+			s.expect(expected)
+			s.add(slot{n, j}, w.Key, w.sent)
+		}
+		k.reset(need, len(k.targets), b.start)
+		k.heedsBallots = heedsBallots(&k.failure, k.targets)
+		b.keys = b.keys[:n+1]
 	}
 	b.answered, b.outstanding = make(chan *share, len(all)), len(all)
 	c.sendShares(v, replica.OpWriteMany, all, b.answered, deadline)
@@ -159,12 +173,13 @@ func (b *batch) countNext(ctx context.Context, until time.Time) bool {
 		return false
 	}
 	b.outstanding--
+	took := run.Since(b.start)
 	for n, at := range s.slots {
 		a := s.failed
 		if a.err == nil && defences.BatchStatus {
 			a = b.ackOf(s.reply.Answers[n].Status, s.reply.Answers[n].Dot, s.reply.Epoch)
 		}
-		b.keys[at.key].note(at.target, a)
+		b.keys[at.key].noteAfter(took, at.target, a)
 	}
 	return true
 }

@@ -40,6 +40,13 @@ func (ss *shares) of(n *cluster.Node) *share {
 	return (*ss)[len(*ss)-1]
 }
 
+// expect makes room for n keys in an empty share.
+func (s *share) expect(n int) {
+	if s.slots == nil {
+		s.slots, s.request.Records = make([]slot, 0, n), make([]replica.KeyRecord, 0, n)
+	}
+}
+
 func (s *share) add(at slot, key string, rec replica.Record) {
 	s.request.Records = append(s.request.Records, replica.KeyRecord{Key: bytesOf(key), Record: rec})
 	s.slots, s.keyBytes = append(s.slots, at), s.keyBytes+len(key)

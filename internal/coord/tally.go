@@ -80,12 +80,15 @@ func heedsBallots(f *Failure, targets []cluster.Target) bool {
 	return !f.sloppy && f.Level.Majority(bits.OnesCount64(before)) && defences.PlainOnce
 }
 
-func (t *tally) reset(need replica.Need, owners int) {
-	*t = tally{Write: replica.NewWrite(need, owners), start: run.Now(), answers: slices.Grow(t.answers[:0], owners)[:owners], pending: owners}
+func (t *tally) reset(need replica.Need, owners int, start time.Time) {
+	*t = tally{Write: replica.NewWrite(need, owners), start: start, answers: slices.Grow(t.answers[:0], owners)[:owners], pending: owners}
 	clear(t.answers)
 }
 
-func (t *tally) note(i int, a ack) {
+func (t *tally) note(i int, a ack) { t.noteAfter(run.Since(t.start), i, a) }
+
+// noteAfter counts the answer of target i, which took so long.
+func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 	if a.open && t.heedsBallots && defences.CausalVotes {
 		a.err, a.newer = errs.Superseded, paxos.Dot(0)
 	}
@@ -111,7 +114,7 @@ func (t *tally) note(i int, a ack) {
 		t.Fail(i)
 		t.unsure, t.stale, t.epoch = t.unsure || a.unsure, t.stale || a.err == errs.Stale, max(t.epoch, a.epoch)
 	}
-	t.answers[i] = Answer{true, a.err, run.Since(t.start)}
+	t.answers[i] = Answer{true, a.err, took}
 	t.pending--
 }
 

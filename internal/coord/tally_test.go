@@ -3,6 +3,7 @@ package coord
 import (
 	"math/bits"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -28,7 +29,7 @@ const earlierStamp = 1000
 func (r *race) attempt(w Write, stamp uint64, number int) {
 	r.longest = max(r.longest, number)
 	var t tally
-	t.reset(replica.Need{Count: replica.Majority(len(r.targets))}, len(r.targets))
+	t.reset(replica.Need{Count: replica.Majority(len(r.targets))}, len(r.targets), time.Now())
 	t.heard = among(r.targets, w.heard)
 	if r.forgives && number > 1 {
 		t.heard = ^uint64(0)

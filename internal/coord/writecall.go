@@ -58,7 +58,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.refs.Store(int32(1 + len(targets)))
 	c.targets, c.self, c.writeBack = append(c.targets[:0], targets...), -1, q.Repair
 	c.mu.Lock()
-	c.tally.reset(need, len(targets))
+	c.tally.reset(need, len(targets), run.Now())
 	c.tally.heard, c.heard = c.heard, 0
 	if q.Repair && (f.Op != OpGet || need.None()) { // only a read that rests on the copies minds a ballot against them
 		c.tally.heard = math.MaxUint64
