@@ -161,3 +161,8 @@ func (v *version) droppedIn(f *tableFile) uint64 {
 func (v *version) hides(f *tableFile, token uint64) bool {
 	return v.dropped != nil && v.dropped[f.ID].Contains(token)
 }
+
+// hidesAny reports whether any of the table's tokens from lo to hi were dropped.
+func (v *version) hidesAny(f *tableFile, lo, hi uint64) bool {
+	return len(v.dropped[f.ID].Meeting(base.Span{Lo: lo, Hi: hi})) > 0
+}

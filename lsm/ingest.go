@@ -2,9 +2,12 @@ package lsm
 
 import (
 	"errors"
-	"fmt"
 	"iter"
+	"math"
+	"slices"
+	"sort"
 
+	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/manifest"
 )
 
@@ -15,6 +18,19 @@ import (
 // asked for, and none is kept. ErrOverloaded says that compaction is behind: try
 // again later.
 func (t *Tree) Ingest(records iter.Seq[Record]) error {
+	return t.Import(func(in *Intake) error {
+		for r := range records {
+			if err := in.Add(r); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// Import is Ingest for all that fill gives to the Intake, which also takes the blocks of another
+// tree. If fill fails, nothing is stored.
+func (t *Tree) Import(fill func(*Intake) error) error {
 	if !t.hold() {
 		return ErrClosed
 	}
@@ -25,63 +41,86 @@ func (t *Tree) Ingest(records iter.Seq[Record]) error {
 	if t.crowded() || t.writesCold() && t.pressure() >= 1 {
 		return ErrOverloaded
 	}
-	out := output{t: t}
-	if err := t.takeIn(&out, records); err != nil {
-		return t.ingestError(out.abandon(err))
+	in := t.newIntake()
+	switch err := fill(in); {
+	case in.err != nil:
+		return t.ingestError(in.abandon(in.err))
+	case err != nil:
+		return in.abandon(err)
 	}
-	tables, err := out.finish()
+	layers, err := in.finish()
+	if err == nil && len(layers) > 0 {
+		err = t.addLayers(layers)
+	}
 	if err != nil {
-		return t.ingestError(out.abandon(err))
-	}
-	if len(tables) == 0 {
-		return nil
-	}
-	var e manifest.Edit
-	for _, f := range tables {
-		e.Add = append(e.Add, f.Table)
-		t.stats.ingestedBytes.Add(f.Bytes)
-	}
-	from := stale{lo: tables[0].MinToken, hi: tables[len(tables)-1].MaxToken}
-	err = t.changeBelow(from, func() error {
-		return t.edit(e, func(v *version) { v.replace(nil, tables) })
-	})
-	if err != nil {
-		return t.ingestError(out.abandon(err))
+		return t.ingestError(in.abandon(err))
 	}
 	kick(t.compactKick)
 	return nil
 }
 
-// lookBytes is how much is ingested between two looks at the room of the volume.
-const lookBytes = 16 << 20
-
-// takeIn writes the records to out.
-func (t *Tree) takeIn(out *output, records iter.Seq[Record]) error {
-	var last Record
-	var one [1]Record
-	unseen := 0
-	for r := range records {
-		if t.closing.Load() {
-			return ErrClosed
-		}
-		one[0] = r
-		size, err := t.check(one[:])
-		if err != nil {
-			return err
-		}
-		if unseen += size; unseen >= lookBytes {
-			kick(t.space.look)
-			unseen = 0
-		}
-		if last.Key != nil && one[0].Compare(last.Token, last.Key) <= 0 {
-			return fmt.Errorf("%w: records are not in the order of tokens and keys: token %016x after %016x", ErrInvalid, r.Token, last.Token)
-		}
-		last.Token, last.Key = r.Token, append(last.Key[:0], r.Key...)
-		if err := out.add(&one[0]); err != nil {
-			return err
+// addLayers puts the tables of an intake into the tree, in one edit.
+func (t *Tree) addLayers(layers [][]*tableFile) error {
+	t.edits <- struct{}{}
+	defer func() { <-t.edits }()
+	var (
+		e        manifest.Edit
+		extended []*run
+	)
+	for _, tables := range layers {
+		for len(tables) > 0 {
+			n := sort.Search(len(tables), func(i int) bool { return tables[i].Slice > tables[0].Slice })
+			if r := t.place(tables[:n], extended); r != nil {
+				extended = append(extended, r)
+			}
+			tables = tables[n:]
 		}
 	}
-	return nil
+	files, from := slices.Concat(layers...), stale{lo: math.MaxUint64}
+	for _, f := range files {
+		e.Add = append(e.Add, f.Table)
+		from.lo, from.hi = min(from.lo, f.MinToken), max(from.hi, f.MaxToken)
+		t.stats.ingestedBytes.Add(f.Bytes)
+	}
+	for _, r := range extended {
+		files = append(files, r.files...)
+	}
+	return t.changeBelow(from, func() error {
+		return t.editHeld(e, func(v *version) { v.replace(extended, files) })
+	})
+}
+
+// place decides the run of the new tables of one slice and layer. Those of blocks go into a run of
+// their level that has nothing in their range, which it gives: a tree that is filled piece by piece
+// then gets the runs of the other, and has nothing to merge. The caller holds t.edits.
+func (t *Tree) place(tables []*tableFile, taken []*run) *run {
+	first, last := tables[0], tables[len(tables)-1]
+	if first.Level == 0 {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var into *run
+	peers := 0
+	for _, r := range t.version.Load().slices[first.Slice] {
+		if r.level != first.Level {
+			continue
+		}
+		peers++
+		free := !t.mu.busy[r] && !slices.Contains(taken, r) && len(r.between(first.MinToken, last.MaxToken)) == 0
+		if free && (into == nil || into.bytes < r.bytes) {
+			into = r
+		}
+	}
+	for _, f := range tables {
+		switch {
+		case into != nil:
+			f.Run = into.files[0].Run
+		case f.Level == compaction.Bottom && peers > 1: // no merge of a tier would keep them few
+			f.Level = 1
+		}
+	}
+	return into
 }
 
 // ingestError ends all writing after an error of the disk, like that of a flush.

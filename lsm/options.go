@@ -194,6 +194,8 @@ type Options struct {
 	// ends, and pieceBytes that of a piece of a merge; tests have their own.
 	pick                      func(slices [][]compaction.Run, c compaction.Conditions) (compaction.Job, bool)
 	maxTableBytes, pieceBytes uint64
+	// blockBytes is set by tests that want many blocks.
+	blockBytes int
 }
 
 const (
@@ -299,7 +301,7 @@ func (o *Options) validate() error {
 }
 
 func (o *Options) tableOptions() table.WriterOptions {
-	w := table.WriterOptions{BitsPerKey: o.BitsPerKey}
+	w := table.WriterOptions{BitsPerKey: o.BitsPerKey, BlockBytes: o.blockBytes}
 	switch o.Compression {
 	case NoCompression:
 		w.Compression = table.None

@@ -81,20 +81,56 @@ func (o *output) failed(err error) error {
 }
 
 func (o *output) write(r *Record) error {
-	s := o.t.slice(r.Token)
-	if o.now != nil && (s != o.slice || r.Token != o.last && o.now.writer.EstimatedSize() >= o.t.o.maxTableBytes) {
+	if err := o.reach(r.Token, o.t.o.maxTableBytes); err != nil {
+		return err
+	}
+	o.note(r)
+	return o.now.writer.Add(r)
+}
+
+// addBlock adds the records of a block of e. A table that would have to code them anew ends early.
+func (o *output) addBlock(e *table.Excerpt, b *table.Block) error {
+	first, last := b.Records[0].Token, b.Records[len(b.Records)-1].Token
+	if o.t.slice(first) != o.t.slice(last) { // the other tree has fewer slices
+		for i := range b.Records {
+			if err := o.add(&b.Records[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	full := o.t.o.maxTableBytes
+	if o.now != nil && !o.now.writer.Adopts(e) {
+		full /= 16
+	}
+	if err := o.reach(first, full); err != nil {
+		return err
+	}
+	for i := range b.Records {
+		o.note(&b.Records[i])
+	}
+	return o.now.writer.AddBlock(b)
+}
+
+// reach makes sure that the table being written is one for the token. A table with full bytes takes
+// no further token.
+func (o *output) reach(token, full uint64) error {
+	s := o.t.slice(token)
+	if o.now != nil && (s != o.slice || token != o.last && o.now.writer.EstimatedSize() >= full) {
 		if err := o.end(); err != nil {
 			return err
 		}
 	}
-	o.last = r.Token
 	if o.now == nil {
-		if err := o.begin(s); err != nil {
-			return err
-		}
+		return o.begin(s)
 	}
+	return nil
+}
+
+// note is told of each record of the table being written.
+func (o *output) note(r *Record) {
+	o.last = r.Token
 	o.now.special = o.now.special || r.Kind == Causal || r.Token >= FirstSystemToken
-	return o.now.writer.Add(r)
 }
 
 // begin starts a table of slice s.

@@ -43,44 +43,49 @@ func (t *Tree) scan(lo, hi uint64, floor vclock.Dot, salvage bool) iter.Seq2[Rec
 			return
 		}
 		defer t.release(v, 0)
-		lost, damaged := v.firstLost(lo, hi)
-		if damaged && !salvage {
-			if lost.Lo == lo {
-				yield(Record{}, lost.err())
-				return
-			}
-			hi = lost.Lo - 1
-		}
-		var cursors []cursor
-		defer func() {
-			for _, c := range cursors {
-				c.Close()
-			}
-		}()
-		for _, m := range v.mems {
-			cursors = append(cursors, &viewCursor{view: m.View(lo, hi)})
-		}
-		for s := t.slice(lo); lo <= hi && s <= t.slice(hi); s++ {
-			for _, u := range v.slices[s] {
-				files := slices.DeleteFunc(slices.Clone(u.between(lo, hi)), func(f *tableFile) bool { return !floor.Less(f.MaxDot) })
-				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
-			}
-		}
-		m := t.newMerger(cursors)
-		for m.Next() {
-			if t.closing.Load() {
-				yield(Record{}, ErrClosed)
-				return
-			}
-			if !yield(*m.Record(), nil) {
-				return
-			}
-		}
-		switch err := m.Err(); {
-		case err != nil:
-			yield(Record{}, err)
-		case damaged && !salvage:
+		t.scanVersion(v, lo, hi, salvage, func(f *tableFile) bool { return !floor.Less(f.MaxDot) }, yield)
+	}
+}
+
+// scanVersion scans a version that the caller holds, without the tables to skip.
+func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*tableFile) bool, yield func(Record, error) bool) {
+	lost, damaged := v.firstLost(lo, hi)
+	if damaged && !salvage {
+		if lost.Lo == lo {
 			yield(Record{}, lost.err())
+			return
 		}
+		hi = lost.Lo - 1
+	}
+	var cursors []cursor
+	defer func() {
+		for _, c := range cursors {
+			c.Close()
+		}
+	}()
+	for _, m := range v.mems {
+		cursors = append(cursors, &viewCursor{view: m.View(lo, hi)})
+	}
+	for s := t.slice(lo); lo <= hi && s <= t.slice(hi); s++ {
+		for _, u := range v.slices[s] {
+			files := slices.DeleteFunc(slices.Clone(u.between(lo, hi)), skip)
+			cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
+		}
+	}
+	m := t.newMerger(cursors)
+	for m.Next() {
+		if t.closing.Load() {
+			yield(Record{}, ErrClosed)
+			return
+		}
+		if !yield(*m.Record(), nil) {
+			return
+		}
+	}
+	switch err := m.Err(); {
+	case err != nil:
+		yield(Record{}, err)
+	case damaged && !salvage:
+		yield(Record{}, lost.err())
 	}
 }

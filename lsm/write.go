@@ -277,24 +277,8 @@ func (t *Tree) leave(m *mem) {
 func (t *Tree) check(batch []Record) (size int, err error) {
 	for i := range batch {
 		r := &batch[i]
-		r.Newer = vclock.Dot{}
-		switch {
-		case len(r.Key) == 0:
-			return 0, fmt.Errorf("%w: empty key", ErrInvalid)
-		case len(r.Key) > MaxKeyBytes:
-			return 0, fmt.Errorf("%w: %d", ErrKeyTooLarge, len(r.Key))
-		case len(r.Value) > MaxValueBytes:
-			return 0, fmt.Errorf("%w: %d", ErrValueTooLarge, len(r.Value))
-		case r.Kind == Causal:
-			if err := t.normalize(r); err != nil {
-				return 0, fmt.Errorf("%w: causal record: %w", ErrInvalid, err)
-			}
-		case r.Kind != Value && r.Kind != Tombstone:
-			return 0, fmt.Errorf("%w: record of kind %d", ErrInvalid, r.Kind)
-		case r.Max.IsZero() || r.Min != r.Max:
-			return 0, fmt.Errorf("%w: a plain record has one dot, in both Min and Max", ErrInvalid)
-		case r.Kind == Tombstone && len(r.Value) != 0:
-			return 0, fmt.Errorf("%w: a tombstone with a value", ErrInvalid)
+		if err := t.checkRecord(r); err != nil {
+			return 0, err
 		}
 		size += base.EncodedLen(r)
 	}
@@ -302,4 +286,28 @@ func (t *Tree) check(batch []Record) (size int, err error) {
 		return 0, fmt.Errorf("%w: a batch of %d bytes, the limit is %d", ErrInvalid, size, MaxBatchBytes)
 	}
 	return size, t.roomFor(batch)
+}
+
+// checkRecord verifies one record, and brings it into normal form.
+func (t *Tree) checkRecord(r *Record) error {
+	r.Newer = vclock.Dot{}
+	switch {
+	case len(r.Key) == 0:
+		return fmt.Errorf("%w: empty key", ErrInvalid)
+	case len(r.Key) > MaxKeyBytes:
+		return fmt.Errorf("%w: %d", ErrKeyTooLarge, len(r.Key))
+	case len(r.Value) > MaxValueBytes:
+		return fmt.Errorf("%w: %d", ErrValueTooLarge, len(r.Value))
+	case r.Kind == Causal:
+		if err := t.normalize(r); err != nil {
+			return fmt.Errorf("%w: causal record: %w", ErrInvalid, err)
+		}
+	case r.Kind != Value && r.Kind != Tombstone:
+		return fmt.Errorf("%w: record of kind %d", ErrInvalid, r.Kind)
+	case r.Max.IsZero() || r.Min != r.Max:
+		return fmt.Errorf("%w: a plain record has one dot, in both Min and Max", ErrInvalid)
+	case r.Kind == Tombstone && len(r.Value) != 0:
+		return fmt.Errorf("%w: a tombstone with a value", ErrInvalid)
+	}
+	return nil
 }

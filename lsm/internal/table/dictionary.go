@@ -33,3 +33,13 @@ func (d *dictionary) index(actor uint64) (uint64, bool) {
 	d.byID[actor] = i
 	return i, true
 }
+
+// adopt reports whether the actors have their places in the list as numbers. It adds those that are new.
+func (d *dictionary) adopt(actors []uint64) bool {
+	for place, actor := range actors {
+		if i, ok := d.index(actor); !ok || i != uint64(place) {
+			return false
+		}
+	}
+	return true
+}

@@ -1,7 +1,6 @@
 package table
 
 import (
-	"encoding/binary"
 	"fmt"
 
 	"example.com/kvstore/lsm/internal/base"
@@ -167,7 +166,7 @@ func (r *Reader) load(x *Index, i int, s *Scratch) (block, error) {
 // unpack verifies, decompresses and parses block i.
 func (r *Reader) unpack(x *Index, i int, stored []byte, s *Scratch) (block, error) {
 	off, n := int64(x.offset[i]), len(stored)-4
-	if want, found := base.Checksum(r.meta.ID, off, stored[:n]), binary.LittleEndian.Uint32(stored[n:]); want != found && defences.BlockChecksum {
+	if want, found := checksums(r.meta.ID, x.offset[i], stored); want != found && defences.BlockChecksum {
 		return block{}, base.Corrupt(r.name, off, want, found)
 	}
 	kind := stored[n-1]

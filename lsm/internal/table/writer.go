@@ -83,6 +83,8 @@ type Writer struct {
 	first    uint64 // first token of the last block
 	index    []byte // entries
 	actors   dictionary
+	asked    *Excerpt // the last one that Adopts was asked of
+	adopted  bool     // its answer
 	finished bool
 }
 
@@ -99,6 +101,20 @@ func NewWriter(f vfs.File, id uint64, o WriterOptions) *Writer {
 // Add appends a record, which must be strictly above the last one by (token,
 // key). It copies what it needs.
 func (w *Writer) Add(r *base.Record) error {
+	if err := w.admit(r); err != nil {
+		return err
+	}
+	if w.block.len() > 0 && w.block.size()+len(r.Key)+len(r.Value)+recordExtraBytes > w.o.blockBytes() {
+		w.endBlock()
+	}
+	w.block.add(r, &w.actors)
+	w.count(r)
+	w.lastKey = append(w.lastKey[:0], r.Key...)
+	return w.err
+}
+
+// admit fails unless r may be the next record.
+func (w *Writer) admit(r *base.Record) error {
 	switch {
 	case w.err != nil:
 		return w.err
@@ -111,16 +127,15 @@ func (w *Writer) Add(r *base.Record) error {
 	case r.Kind == 0 || r.Kind > base.Causal:
 		return w.fail(fmt.Errorf("table: record of unknown kind %d", r.Kind))
 	}
-	if w.block.len() > 0 && w.block.size()+len(r.Key)+len(r.Value)+recordExtraBytes > w.o.blockBytes() {
-		w.endBlock()
-	}
-	w.block.add(r, &w.actors)
+	return nil
+}
+
+// count notes a record in the properties, and for the filter.
+func (w *Writer) count(r *base.Record) {
 	w.meta.add(r)
-	w.lastKey = append(w.lastKey[:0], r.Key...)
-	if w.o.bitsPerKey() > 0 {
+	if w.o.BitsPerKey >= 0 {
 		w.tokens.add(r.Token)
 	}
-	return w.err
 }
 
 func (w *Writer) fail(err error) error {
@@ -130,9 +145,14 @@ func (w *Writer) fail(err error) error {
 
 // endBlock stores the block.
 func (w *Writer) endBlock() {
-	first := w.block.tokens[0]
 	stored, kind, memory := w.o.Compression.compress(w.block.finish(), w.packed)
 	w.packed = memory
+	w.store(w.block.tokens[0], stored, kind)
+	w.block.reset()
+}
+
+// store appends a block that is compressed as kind says.
+func (w *Writer) store(first uint64, stored []byte, kind byte) {
 	start, off := len(w.buf), w.at()
 	w.buf = append(w.buf, stored...)
 	w.buf = append(w.buf, kind)
@@ -140,7 +160,6 @@ func (w *Writer) endBlock() {
 	w.index = appendIndexEntry(w.index, first-w.first, w.at()-off)
 	w.first = first
 	w.blocks++
-	w.block.reset()
 	w.flush(writeBytes)
 }
 
