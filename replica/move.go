@@ -2,6 +2,7 @@ package replica
 
 import (
 	"encoding/binary"
+	"math"
 	"time"
 )
 
@@ -30,13 +31,24 @@ type Pull struct {
 	Largest uint64
 	// Have lists, by ascending tokens, records to leave out. See AppendHave.
 	Have []byte
+	// Blocks says that the page may have some. It travels as a last entry of Have that names no
+	// record, which older versions pass over.
+	Blocks bool
 }
 
-const pullHead, haveSize = 9 * 8, 16
+const (
+	pullHead, haveSize = 9 * 8, 16
+	// blocksToken and blocksFormat are the entry that asks for blocks.
+	blocksToken, blocksFormat = math.MaxUint64, 1
+)
 
 // Append encodes the message.
 func (q *Pull) Append(dst []byte) []byte {
-	return append(appendWords(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes, q.Largest), q.Have...)
+	dst = append(appendWords(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes, q.Largest), q.Have...)
+	if q.Blocks {
+		dst = appendWords(dst, blocksToken, blocksFormat)
+	}
+	return dst
 }
 
 // DecodePull decodes what Append made. Have aliases b.
@@ -44,7 +56,11 @@ func DecodePull(b []byte) (Pull, error) {
 	if len(b) < pullHead || (len(b)-pullHead)%haveSize != 0 || word(b, 3) > word(b, 4) {
 		return Pull{}, ErrMalformed
 	}
-	return Pull{word(b, 0), word(b, 1), word(b, 2), word(b, 3), word(b, 4), word(b, 5), word(b, 6), word(b, 7), word(b, 8), b[pullHead:]}, nil
+	q := Pull{word(b, 0), word(b, 1), word(b, 2), word(b, 3), word(b, 4), word(b, 5), word(b, 6), word(b, 7), word(b, 8), b[pullHead:], false}
+	if n := len(q.Have) - haveSize; n >= 0 && word(q.Have[n:], 0) == blocksToken && word(q.Have[n:], 1) == blocksFormat {
+		q.Have, q.Blocks = q.Have[:n], true
+	}
+	return q, nil
 }
 
 // AppendHave adds a record to Pull.Have.
@@ -78,6 +94,7 @@ func (r *KeyRecord) sum() uint64 {
 // A Pulled is one page.
 //
 //	reply head | end 8 | promised 8 | recorded 8 | pause 8, nanoseconds | count 8 | record*, as in a Batch
+//	| [length 8 | blocks]
 type Pulled struct {
 	Reply
 	// End is the last token that the page covers.
@@ -87,6 +104,9 @@ type Pulled struct {
 	// Pause is how long the asker should wait, for the sake of the owner's clients.
 	Pause   time.Duration
 	Records []KeyRecord
+	// Blocks, if the Pull allowed some, are the encoding of an lsm.Blocks without a dot above the horizon.
+	// The owner's content is their join with the records.
+	Blocks []byte
 }
 
 // AppendHead encodes all but the records, of which count follow.
@@ -96,6 +116,9 @@ func (p *Pulled) AppendHead(dst []byte, count int) []byte {
 
 // AppendPulled encodes one record of a Pulled.
 func AppendPulled(dst []byte, r *KeyRecord) []byte { return appendKeyRecord(dst, r) }
+
+// AppendBlocksHead encodes what stands between the records and Blocks, which is not empty.
+func (p *Pulled) AppendBlocksHead(dst []byte) []byte { return appendWords(dst, uint64(len(p.Blocks))) }
 
 // DecodePulled decodes a page. Keys and values alias b.
 func DecodePulled(b []byte) (Pulled, error) { return DecodePulledInto(nil, b) }
@@ -107,7 +130,11 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 		return Pulled{}, ErrMalformed
 	}
 	p := Pulled{Reply: head, End: word(b, 0), Horizon: Horizon{word(b, 1), word(b, 2)}, Pause: time.Duration(word(b, 3))}
-	if p.Records, b, err = decodeKeyRecordsInto(records, b[5*8:], int(word(b, 4))); err != nil || len(b) > 0 {
+	p.Records, b, err = decodeKeyRecordsInto(records, b[5*8:], int(word(b, 4)))
+	if len(b) > 8 && word(b, 0) == uint64(len(b)-8) {
+		p.Blocks, b = b[8:], nil
+	}
+	if err != nil || len(b) > 0 {
 		return Pulled{}, ErrMalformed
 	}
 	return p, nil

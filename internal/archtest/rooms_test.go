@@ -15,7 +15,7 @@ var nodePackages = []string{".", "internal/errs", "internal/run", "internal/stor
 	"internal/owner", "internal/hints", "internal/repair", "internal/coord", "internal/strong", "internal/paxos", "internal/keylock", "internal/session", "internal/siblings", "internal/scan", "internal/clock", "internal/throttle", "internal/inspect", "internal/move", "internal/restore", "internal/serve", "internal/watch", "internal/wire"}
 
 // engineReads are the methods of lsm.Tree that store may offer to others.
-var engineReads = []string{"Scan", "ScanAbove", "Salvage", "SalvageAbove", "Latest", "Overwritten", "Refuses", "Spare", "Expired", "EstimatedKeys", "Metrics"}
+var engineReads = []string{"Scan", "ScanAbove", "Export", "Salvage", "SalvageAbove", "Latest", "Overwritten", "Refuses", "Spare", "Expired", "EstimatedKeys", "Metrics"}
 
 // TestOnlyStoreWrites: no other part of a node can get hold of the engine.
 func TestOnlyStoreWrites(t *testing.T) {

@@ -83,6 +83,8 @@ const (
 	// when they have said that they are done (AwaitPulls).
 	PullAll, PullDeletes, PullAgain, PullStayers = true, true, true, true
 	AwaitPulls                                   = true
+	// PullForgets: a new owner that pulls again drops what the old ones have purged meanwhile (I5).
+	PullForgets = true
 	// DropFirst: what is left of an earlier ownership is dropped before a partition is gained
 	// again. MovePause: no round runs for a moving partition (I5). CausalOwners: only old owners
 	// coordinate causal writes. Readdress: counted hints follow their keys.

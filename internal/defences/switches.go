@@ -22,7 +22,7 @@ var (
 	JointWriteBack, OldOwners, MoveFence, PullAll          = true, true, true, true
 	PullDeletes, PullAgain, PullStayers, AwaitPulls        = true, true, true, true
 	DropFirst, MovePause, CausalOwners, Readdress          = true, true, true, true
-	Disputed                                               = true
+	Disputed, PullForgets                                  = true, true
 	StrictBallots, Votes, Firm, Seal                       = true, true, true, true
 	SealVersion, Receipts, Since, PlainOnce                = true, true, true, true
 	SealExpiry, StartFloor, HealFloor, MoveFloor           = true, true, true, true
@@ -54,7 +54,7 @@ var switches = map[string]*bool{
 	"JointWriteBack": &JointWriteBack, "OldOwners": &OldOwners, "MoveFence": &MoveFence, "PullAll": &PullAll,
 	"PullDeletes": &PullDeletes, "PullAgain": &PullAgain, "PullStayers": &PullStayers, "AwaitPulls": &AwaitPulls,
 	"DropFirst": &DropFirst, "MovePause": &MovePause, "CausalOwners": &CausalOwners, "Readdress": &Readdress,
-	"Disputed":      &Disputed,
+	"Disputed": &Disputed, "PullForgets": &PullForgets,
 	"StrictBallots": &StrictBallots, "Votes": &Votes, "Firm": &Firm, "Seal": &Seal,
 	"SealVersion": &SealVersion, "Receipts": &Receipts, "Since": &Since, "PlainOnce": &PlainOnce,
 	"SealExpiry": &SealExpiry, "StartFloor": &StartFloor, "HealFloor": &HealFloor, "MoveFloor": &MoveFloor,

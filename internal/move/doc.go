@@ -11,6 +11,7 @@
 //	drive   propose the next step                          drive.go
 //	pull    copy partitions from their old owners          pull.go, feed.go, page.go, pace.go
 //	        and answer for them                            source.go
+//	fill    the same for a directory that was lost         fill.go, forget.go
 //
 // Rules:
 //   - All that a change needs is in the epoch. Any voter can carry it on after any restart.

@@ -9,11 +9,9 @@ import (
 	"slices"
 
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
-	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -21,12 +19,8 @@ import (
 // A directory that replaces a lost one gets its partitions by the pages of a move, though no
 // partition moves (rule: fill). Package repair decides which, and from whom.
 
-const (
-	// maxForgotten bounds the records that one page deletes here.
-	maxForgotten = 1 << 14
-	// maxUnproven bounds the bytes of a chunk that are kept out of its tables.
-	maxUnproven = 16 << 20
-)
+// maxUnproven bounds the bytes of a chunk that are kept out of its tables.
+const maxUnproven = 16 << 20
 
 // A Fill is a heal by pages.
 type Fill struct {
@@ -78,7 +72,7 @@ func (x *pass) fillSources(p int, at cursor) []cluster.Target {
 func (x *pass) fillChunk(f *feed) error {
 	reached, until := map[int]cursor{}, run.Now().Add(chunkTime)
 	aside := unproven{above: math.MaxUint64}
-	err := x.store.Moves.Ingest(x.view.Place, func(yield func(*replica.KeyRecord) bool) {
+	err := x.store.Moves.Ingest(x.view.Place, func(in *store.Intake) error {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more() && !CannotFill(f.failed); {
 			pg := f.next()
 			if pg == nil {
@@ -86,15 +80,15 @@ func (x *pass) fillChunk(f *feed) error {
 			}
 			began := run.Now()
 			reached[pg.partition], size = pg.after, size+pg.bytes
-			for i := range pg.records {
-				if r := &pg.records[i]; !aside.add(r, pg.after.horizon.Recorded) && !yield(r) {
-					return
-				}
+			records, err := pg.store(in, &aside)
+			if err != nil {
+				return err
 			}
-			x.fill.Stored(len(pg.records), pg.bytes)
+			x.fill.Stored(records, pg.bytes)
 			x.pause(x.yieldFor(pg, run.Since(began), fillShare))
 			pg.free()
 		}
+		return nil
 	})
 	for i := 0; err == nil && i < len(aside.batches); i++ {
 		err = x.take(aside.batches[i])
@@ -144,40 +138,4 @@ func (u *unproven) add(r *replica.KeyRecord, horizon uint64) bool {
 	kept.Key, kept.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
 	*batch, u.bytes, u.last = append(*batch, kept), u.bytes+r.Size(), u.last+r.Size()
 	return true
-}
-
-// forget adds to a page, which has the tokens from lo on, the deletes of what this node holds and
-// the page lacks behind its horizon. An older copy of a directory that was half filled holds such
-// records. If there are many, the page ends earlier.
-func (x *pass) forget(pg *page, lo uint64, horizon vclock.Dot) error {
-	if horizon.IsZero() || !defences.HealDrop {
-		return nil
-	}
-	var deletes []replica.KeyRecord
-	end, last := pg.after.next-1, lo
-	for rec, err := range x.store.Engine().Salvage(lo, end) {
-		if err != nil {
-			return errs.FromEngine(err)
-		}
-		if len(deletes) >= maxForgotten && rec.Token != last {
-			end, pg.after.next, pg.after.done = last, last+1, false
-			break
-		}
-		last = rec.Token
-		if d, ok, err := replica.Forgotten(store.Record(rec), pg.find(rec), horizon); err != nil {
-			return err
-		} else if ok {
-			deletes = append(deletes, replica.KeyRecord{Key: bytes.Clone(rec.Key), Record: d})
-		}
-	}
-	return pg.merge(deletes, end)
-}
-
-// find gives the page's record of the key of rec, or none.
-func (pg *page) find(rec lsm.Record) replica.Record {
-	i, found := slices.BinarySearchFunc(pg.records, rec.Key, func(r replica.KeyRecord, key []byte) int { return store.CompareKeys(r.Key, key) })
-	if !found {
-		return replica.Record{}
-	}
-	return pg.records[i].Record
 }

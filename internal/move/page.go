@@ -28,11 +28,12 @@ type cursor struct {
 	horizon replica.Horizon
 }
 
-// A page is what the old owners together have in a range of tokens.
+// A page is what the old owners together have in a range of tokens: the join of its records and blocks.
 type page struct {
 	partition int
 	after     cursor              // behind this page
 	records   []replica.KeyRecord // in the order of a scan, each key once
+	blocks    lsm.Blocks          // of the first source
 	bytes     int                 // of the messages
 	pause     time.Duration       // that the owners ask for
 	bulk      *memory             // of the first source's answer
@@ -103,11 +104,14 @@ func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
 			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
 		}
 	}
+	// Blocks go into tables unread, so only where this node has nothing to compare them with.
+	forgets := (x.fill != nil || x.damaged.Has(p) && defences.PullForgets) && x.holds(q.Lo, hi)
+	q.Blocks = !forgets && (x.fill != nil || !x.view.Owned.Has(p))
 	var more []replica.KeyRecord
 	for i, source := range from {
 		into := pg.bulk
 		if i > 0 {
-			into = new(memory)
+			into, q.Blocks = new(memory), false
 		}
 		got, err := x.ask(source.Node, q, pg, into)
 		if err != nil {
@@ -131,10 +135,11 @@ func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
 		}
 		if !source.Local() {
 			pg.records = got.Records
+			pg.blocks = lsm.Blocks{Lo: q.Lo, Floor: store.HorizonDot(q.Above), Encoded: got.Blocks}
 		}
 	}
-	pg.after.next, pg.after.done = q.Hi+1, q.Hi == hi
-	if err := pg.merge(more, q.Hi); err != nil || x.fill == nil {
+	pg.after.next, pg.after.done, pg.blocks.Hi = q.Hi+1, q.Hi == hi, q.Hi
+	if err := pg.merge(more, q.Hi); err != nil || !forgets {
 		return pg, err
 	}
 	return pg, x.forget(pg, q.Lo, store.HorizonDot(q.Above))
@@ -145,15 +150,15 @@ func (x *pass) ask(source *cluster.Node, q replica.Pull, pg *page, into *memory)
 	var a cluster.Answer
 	if q.To, q.Stamp = source.UID, x.store.Clock.Now(); source.Local() {
 		q.Above = x.store.Horizons.At(pg.partition).Recorded
-		head, records, err := x.readPage(x.view, &q, nil)
-		a = cluster.Answer{Body: append(head, records...), Err: err}
+		head, body, err := x.readPage(x.view, &q, new(pageBuffers))
+		a = cluster.Answer{Body: append(head, body...), Err: err}
 	} else {
 		a = x.cluster.AskInto(into.body[:0], source.UID, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
 		pg.bytes += len(a.Body)
 	}
 	got, err := cluster.Decode(a, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
 	into.body, into.records = a.Body, got.Records
-	if err == nil && (got.End < q.Lo || got.End > q.Hi) {
+	if err == nil && (got.End < q.Lo || got.End > q.Hi || len(got.Blocks) > 0 && !q.Blocks) {
 		err = replica.ErrMalformed
 	}
 	pg.pause += min(max(got.Pause, 0), time.Second)
@@ -184,4 +189,17 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 		pg.records = pg.records[:n-1]
 	}
 	return nil
+}
+
+// store gives the page to an intake, but for the records that aside takes. It counts all of them.
+func (pg *page) store(in *store.Intake, aside *unproven) (records int, err error) {
+	records, err = in.AddBlocks(pg.blocks)
+	for i := 0; i < len(pg.records) && err == nil; i++ {
+		r := &pg.records[i]
+		if aside != nil && aside.add(r, pg.after.horizon.Recorded) {
+			continue
+		}
+		err = in.Add(r)
+	}
+	return records + len(pg.records), err
 }

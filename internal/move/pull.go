@@ -116,28 +116,26 @@ func (x *pass) chunk(f *feed) error {
 	defer x.measure(func(t *meter) { t.unsaved = 0 })
 	reached, until := map[int]cursor{}, run.Now().Add(chunkTime)
 	var failed error
-	err := x.store.Moves.Ingest(x.view.Place, func(yield func(*replica.KeyRecord) bool) {
+	err := x.store.Moves.Ingest(x.view.Place, func(in *store.Intake) (err error) {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more(); {
 			pg := f.next()
 			if pg == nil {
 				continue
 			}
-			began := run.Now()
+			began, records := run.Now(), len(pg.records)
 			if x.view.Owned.Has(pg.partition) { // it has a horizon, so the records must be judged
-				if failed = x.take(pg.records); failed != nil {
-					return
-				}
+				failed = x.take(pg.records)
 			} else if defences.PullAgain || !x.damaged.Has(pg.partition) {
-				for i := range pg.records {
-					if !yield(&pg.records[i]) {
-						return
-					}
-				}
+				records, err = pg.store(in, nil)
+			}
+			if failed != nil || err != nil {
+				return err
 			}
 			reached[pg.partition], size = pg.after, size+pg.bytes
-			x.account(pg, run.Since(began))
+			x.account(pg, records, run.Since(began))
 			pg.free()
 		}
+		return nil
 	})
 	if err != nil {
 		return err
@@ -154,10 +152,10 @@ func (x *pass) take(records []replica.KeyRecord) error {
 }
 
 // account counts a page that took this node so long to store, and pauses for it.
-func (x *pass) account(pg *page, worked time.Duration) {
+func (x *pass) account(pg *page, records int, worked time.Duration) {
 	x.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.measure(func(t *meter) {
-		t.records, t.bytes = t.records+int64(len(pg.records)), t.bytes+int64(pg.bytes)
+		t.records, t.bytes = t.records+int64(records), t.bytes+int64(pg.bytes)
 		if pg.after.done {
 			t.partitions, t.unsaved = t.partitions+1, t.unsaved+1
 		}

@@ -1,6 +1,7 @@
 package move
 
 import (
+	"iter"
 	"sync"
 
 	"example.com/kvstore/internal/cluster"
@@ -8,14 +9,17 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 )
 
 // maxReading bounds the scans for pages. Each holds a record of every run.
 const maxReading = 4
 
-// pageMemory has buffers for pages that are sent; the transport copies them.
-var pageMemory = sync.Pool{New: func() any { return new([]byte) }}
+// pageBuffers hold a page while it is sent; the transport copies it.
+type pageBuffers struct{ records, blocks []byte }
+
+var pageMemory = sync.Pool{New: func() any { return new(pageBuffers) }}
 
 func (m *Mover) servePull(r cluster.Request) {
 	q, err := replica.DecodePull(r.Body)
@@ -23,25 +27,24 @@ func (m *Mover) servePull(r cluster.Request) {
 	if v == nil {
 		return
 	}
-	buf := pageMemory.Get().(*[]byte)
-	defer pageMemory.Put(buf)
-	head, records, err := m.readPage(v, &q, (*buf)[:0])
+	buf := pageMemory.Get().(*pageBuffers)
+	head, body, err := m.readPage(v, &q, buf)
+	if cap(buf.records) <= 2*pageBytes {
+		defer pageMemory.Put(buf)
+	}
 	if err != nil {
 		r.Answer(errs.Status(err))
 		return
 	}
 	if v.Moving(v.Ring.Partition(q.Lo)) {
-		m.Counts.BytesOut.Add(uint64(len(records)))
+		m.Counts.BytesOut.Add(uint64(len(buf.records) + len(buf.blocks)))
 	}
-	r.Reply(head, records)
-	if cap(records) <= 2*pageBytes {
-		*buf = records
-	}
+	r.Reply(head, body)
 }
 
 // readPage answers a Pull with the two parts of a Pulled. This node has entered the asker's epoch,
 // so the page has all that it ever acknowledged without the new owners, or with a lost directory.
-func (m *Mover) readPage(v *cluster.View, q *replica.Pull, records []byte) (head, _ []byte, err error) {
+func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (head, body []byte, err error) {
 	if err := m.reading.LockBefore(m.life.Context(), run.Forever); err != nil {
 		return nil, nil, err
 	}
@@ -50,10 +53,46 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, records []byte) (head
 	if err := m.admitPull(v, q, p); err != nil {
 		return nil, nil, err
 	}
-	page := replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}
-	began, limit := run.Now(), int(min(q.Bytes, m.pageSize()))
-	count, looks, last := 0, int(m.pageSize()/lookBytes), uint64(0)
-	for rec, err := range m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)) {
+	began := run.Now()
+	page := outgoing{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
+	page.limit, page.records, page.Blocks = int(min(q.Bytes, m.pageSize())), buf.records[:0], buf.blocks[:0]
+	if q.Blocks && q.Above == 0 {
+		// The horizon proves that all owners have what is in the blocks. Records are larger on their way.
+		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.HorizonDot(page.Horizon.Recorded), Encoded: page.Blocks}
+		err = m.store.Engine().Export(want, page.limit*2/3, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) error {
+			page.Blocks, page.End = got.Encoded, got.Hi
+			return m.readRecords(q, rest, &page)
+		})
+	} else {
+		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)), &page)
+	}
+	buf.records, buf.blocks = page.records, page.Blocks
+	if err != nil {
+		return nil, nil, err
+	}
+	if m.store.Horizons.At(p).Recorded > page.Horizon.Recorded { // it may have purged more than it tells
+		return nil, nil, errs.Overloaded
+	}
+	page.Pause = m.pauseAfter(run.Since(began))
+	head = page.AppendHead(nil, page.count)
+	if len(page.Blocks) == 0 {
+		return head, page.records, end()
+	}
+	return page.AppendBlocksHead(append(head, page.records...)), page.Blocks, end()
+}
+
+// An outgoing page is one that is being read.
+type outgoing struct {
+	replica.Pulled
+	records []byte // encoded
+	count   int
+	limit   int // for the bytes of records and blocks
+}
+
+// readRecords adds those records of a scan that the asker needs. If the page is full first, it ends earlier.
+func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoing) error {
+	looks, last := int(m.pageSize()/lookBytes), uint64(0)
+	for rec, err := range scan {
 		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
 		if err == nil && r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above { // it may have siblings in tables that were skipped
 			var whole store.Copy
@@ -61,25 +100,23 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, records []byte) (head
 			r.Record = whole.Record
 		}
 		if err != nil {
-			return nil, nil, err
+			return err
 		}
-		if rec.Token != last && (looks <= 0 || count > 0 && len(records)+r.Size() > limit) {
+		full := page.count > 0 && len(page.Blocks)+len(page.records)+r.Size() > page.limit
+		if rec.Token != last && (looks <= 0 || full) {
 			page.End = rec.Token - 1
-			break
+			return nil
 		}
 		looks, last = looks-1, rec.Token
 		if r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r) && (!r.Tombstone || defences.PullDeletes) {
 			if q.Largest > 0 && uint64(r.Size()) > q.Largest {
-				return nil, nil, errs.Overloaded
+				return errs.Overloaded
 			}
-			records, count = replica.AppendPulled(records, &r), count+1
+			page.records = replica.AppendPulled(page.records, &r)
+			page.count++
 		}
 	}
-	if m.store.Horizons.At(p).Recorded > page.Horizon.Recorded { // it may have purged more than it tells
-		return nil, nil, errs.Overloaded
-	}
-	page.Pause = m.pauseAfter(run.Since(began))
-	return page.AppendHead(nil, count), records, end()
+	return nil
 }
 
 func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {

@@ -5,7 +5,7 @@
 //	Place       the epoch in force, and what is owned  place.go, fence.go
 //	Horizons    promises and horizons by partition     horizons.go, alone.go
 //	Damage      what may be missing here               damage.go, salvage.go, older.go
-//	Moves       partitions that come and go            moves.go
+//	Moves       partitions that come and go            moves.go, intake.go
 //	Clock       stamps that never run backwards        package clock
 //	Throttle    how fast background work may go        package throttle
 //	Self, Keys  who the node is, and its own state     self.go, identity.go, keys.go

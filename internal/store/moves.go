@@ -10,7 +10,6 @@ import (
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
-	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )
@@ -176,28 +175,6 @@ func (pl *Place) spans(partitions ring.Set) iter.Seq2[uint64, uint64] {
 			}
 		}
 	}
-}
-
-// Ingest writes pulled records, in the order of a scan, directly into tables. They must be of
-// partitions that place gains, or that are filled. These have no horizon, so no record has to be
-// judged; and if they go meanwhile, they are dropped next. If it fails, some may be stored.
-func (m *Moves) Ingest(place *Place, records iter.Seq[*replica.KeyRecord]) error {
-	m.tables.Lock()
-	defer m.tables.Unlock()
-	filled := m.store.Place().Owned.Intersect(m.store.Damage.Incomplete())
-	gains, bad := place.Gains().Union(filled).Without(m.Leftover()), error(nil)
-	err := m.store.tree.Ingest(func(yield func(lsm.Record) bool) {
-		for r := range records {
-			rec, err := engineRecord(r)
-			if bad = cmp.Or(err, m.store.Clock.ObserveRecord(&r.Record)); !gains.Has(place.Ring.Partition(rec.Token)) {
-				bad = errs.NotOwner
-			}
-			if bad != nil || !yield(rec) {
-				return
-			}
-		}
-	})
-	return cmp.Or(bad, errs.FromEngine(err))
 }
 
 // Received records that the node has all that the old owners had of some partitions. It takes

@@ -107,6 +107,7 @@ type Reader interface {
 	ScanAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[lsm.Record, error]
 	Salvage(lo, hi uint64) iter.Seq2[lsm.Record, error]
 	SalvageAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[lsm.Record, error]
+	Export(want lsm.Blocks, limit int, use func(lsm.Blocks, iter.Seq2[lsm.Record, error]) error) error
 	Latest(token uint64, visit func(lsm.Record))
 	Overwritten(token uint64, d vclock.Dot) bool
 	Refuses() bool
