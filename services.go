@@ -3,8 +3,13 @@ package kvstore
 import (
 	"context"
 
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
 )
+
+func init() {
+	cluster.ViewOf = func(db any) *cluster.View { return db.(*DB).cluster.View() }
+}
 
 // Announce says at which address this node's process offers a service, such as "redis" or "http",
 // for Services at any member to find. The empty address takes that back. It lasts until Close.

@@ -11,13 +11,12 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	membership "example.com/kvstore/internal/cluster"
 )
 
 const (
-	// watchInterval is how often the node's epoch is looked at, which sends nothing.
-	watchInterval = 50 * time.Millisecond
-	// maxSurveyPause is the longest time between two surveys.
-	maxSurveyPause = time.Minute
+	// The pauses between the surveys of one epoch grow from minSurveyPause to maxSurveyPause.
+	minSurveyPause, maxSurveyPause = 50 * time.Millisecond, time.Minute
 	// surveyWait is how long clients wait for a survey. One that takes longer has met a member that
 	// hangs, and they get the layout that the last one found.
 	surveyWait = 100 * time.Millisecond
@@ -82,28 +81,40 @@ type members struct {
 // watch keeps the layout recent enough for the node to notice that it leaves, and to know where
 // its clients can go then. It looks again after growing pauses, since servers start after their nodes.
 func (m *members) watch(ctx context.Context) {
-	ticker := time.NewTicker(watchInterval)
-	defer ticker.Stop()
-	m.survey(ctx)
 	var epoch uint64
-	var due time.Time
-	for pause := watchInterval; ; {
+	var last time.Time
+	for pause := time.Duration(0); ctx.Err() == nil; {
+		v := membership.ViewOf(m.db)
+		if now := m.epoch(ctx); now != epoch {
+			epoch, pause = now, 0
+		}
+		wait := time.Until(last.Add(max(pause, m.rest(v))))
+		if wait <= 0 {
+			m.survey(ctx)
+			last, pause = time.Now(), min(max(4*pause, minSurveyPause), maxSurveyPause)
+			continue
+		}
+		if v == nil { // nothing tells of the first view
+			wait = min(wait, minSurveyPause)
+		}
 		select {
 		case <-ctx.Done():
-			return
 		case <-m.wanted:
 			m.survey(ctx)
-			continue
-		case <-ticker.C:
+		case <-v.Replaced():
+		case <-time.After(wait):
 		}
-		if now := m.epoch(ctx); now != epoch {
-			epoch, pause = now, watchInterval
-		} else if time.Now().Before(due) {
-			continue
-		}
-		m.survey(ctx)
-		due, pause = time.Now().Add(pause), min(4*pause, maxSurveyPause)
 	}
+}
+
+// rest is the least time between two surveys that no client has asked for. Every member makes them
+// and asks every other, so it grows with the square of their number. A node that leaves, or has just
+// ceased to, cannot wait.
+func (m *members) rest(v *membership.View) time.Duration {
+	if v == nil || v.Self < 0 || v.Standing(int(v.Self)).Leaving || m.latest.Load().leaving {
+		return 0
+	}
+	return time.Duration(len(v.Nodes)*len(v.Nodes)) * minSurveyPause
 }
 
 // epoch is the node's, or 0 while it is no member.

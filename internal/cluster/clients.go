@@ -27,6 +27,9 @@ func (c *Cluster) Addr() string {
 	return c.mux.Addr()
 }
 
+// ViewOf gives the View of a *kvstore.DB to the servers above it. The root package sets it.
+var ViewOf func(db any) *View
+
 // Replaced is closed when there is a newer view. v may be nil.
 func (v *View) Replaced() <-chan struct{} {
 	if v == nil {
