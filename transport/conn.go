@@ -156,7 +156,7 @@ func (c *streamConn) serve(nc net.Conn, accepted bool) error {
 	}
 	c.e.live.Go(c.out.run)
 	c.h.Opened(c)
-	r := reader{c: c, nc: nc, hold: accepted, buf: make([]byte, readBuffer)}
+	r := reader{c: c, nc: nc, hold: accepted, buf: make([]byte, firstReadBuffer)}
 	return r.run()
 }
 
@@ -171,9 +171,10 @@ func (c *streamConn) finish(err error) {
 	c.h.Closed(c, err)
 }
 
-// readBuffer is the size of a reader's buffer. Larger frames get one of their
-// own, for which they wait for their part of Limits.LargeBytes.
-const readBuffer = 64 << 10
+// A reader's buffer has firstReadBuffer bytes until that is once too little, and
+// then readBuffer. Larger frames get one of their own, for which they wait for
+// their part of Limits.LargeBytes.
+const firstReadBuffer, readBuffer = 4 << 10, 64 << 10
 
 // reader takes frames from the stream and hands them to the handler, a buffer
 // full at a time.
@@ -193,6 +194,9 @@ func (r *reader) run() error {
 		r.n += n
 		r.c.e.count.reads.Add(1)
 		r.c.e.count.bytesIn.Add(uint64(n))
+		if r.n == len(r.buf) && r.n < readBuffer {
+			r.buf = append(r.buf, make([]byte, readBuffer-r.n)...)[:readBuffer]
+		}
 		batch, size, perr := r.batch()
 		switch {
 		case perr != nil:
@@ -202,7 +206,7 @@ func (r *reader) run() error {
 		case err != nil:
 			return err
 		}
-		if size > len(r.buf) {
+		if size > readBuffer {
 			err = r.large(size)
 		} else {
 			err = r.limitTime(batch > 0)
@@ -213,7 +217,7 @@ func (r *reader) run() error {
 		if batch > 1 {
 			r.c.e.gather.yield() // whom the batch woke sends before the next read
 		}
-		if n > len(r.buf)/2 {
+		if n > readBuffer/2 {
 			runtime.Gosched() // the next read may not wait either
 		}
 	}

@@ -28,14 +28,20 @@ type Completion interface {
 //	free -> claiming -> id -> claiming -> free
 //
 // Whoever moves it from id to claiming owns the call and completes it.
+//
+// Most peers of a large cluster get few calls. So a block of slots is made when a
+// call first needs it, and while the first block is idle ids skip the missing ones.
 type pending struct {
-	slots []slot
+	size   uint64 // in slots; a power of two
+	blocks []atomic.Pointer[block]
 	// used says of each block of slots that it may hold calls. A claim sets it
 	// after the slot is filled; the sweeper clears it before it looks. So a
 	// block with a call is always marked, and an idle ring costs no scan.
 	used []atomic.Bool
 	next atomic.Uint64
 }
+
+type block [blockSlots]slot
 
 type slot struct {
 	id       atomic.Uint64
@@ -59,20 +65,45 @@ func newPending(n int) *pending {
 	for size < n {
 		size <<= 1
 	}
-	return &pending{slots: make([]slot, size), used: make([]atomic.Bool, (size+blockSlots-1)/blockSlots)}
+	blocks := (size + blockSlots - 1) / blockSlots
+	p := &pending{size: uint64(size), blocks: make([]atomic.Pointer[block], blocks), used: make([]atomic.Bool, blocks)}
+	p.blocks[0].Store(new(block))
+	return p
+}
+
+// slot gives the slot of an id, or nil if its block was never made.
+func (p *pending) slot(id uint64) *slot {
+	i := id & (p.size - 1)
+	if b := p.blocks[i/blockSlots].Load(); b != nil {
+		return &b[i%blockSlots]
+	}
+	return nil
+}
+
+// extend gives an id with a slot in place of one without.
+func (p *pending) extend(id uint64) (uint64, *slot) {
+	if !p.used[0].Load() {
+		id = p.next.Add(p.size - id%p.size)
+	}
+	if p.slot(id) == nil {
+		p.blocks[id%p.size/blockSlots].CompareAndSwap(nil, new(block))
+	}
+	return id, p.slot(id)
 }
 
 // claim stores a call and gives its id, or false when the ring is full.
 func (p *pending) claim(c Completion, tag uint64, deadline int64) (uint64, bool) {
-	mask := uint64(len(p.slots) - 1)
-	leap := max(1, uint64(len(p.slots))/maxProbes)
-	for i := range min(maxProbes, len(p.slots)) {
+	mask, leap := p.size-1, max(1, p.size/maxProbes)
+	for i := range min(maxProbes, p.size) {
 		step := leap
 		if i == 0 {
 			step = 1
 		}
 		id := p.next.Add(step)
-		s := &p.slots[id&mask]
+		s := p.slot(id)
+		if s == nil {
+			id, s = p.extend(id)
+		}
 		if !s.id.CompareAndSwap(0, claiming) {
 			continue
 		}
@@ -92,8 +123,8 @@ func (p *pending) take(id uint64) (c Completion, tag uint64, ok bool) {
 	if id == 0 || id == claiming {
 		return nil, 0, false
 	}
-	s := &p.slots[id&uint64(len(p.slots)-1)]
-	if !s.id.CompareAndSwap(id, claiming) {
+	s := p.slot(id)
+	if s == nil || !s.id.CompareAndSwap(id, claiming) {
 		return nil, 0, false
 	}
 	c, tag = s.c, s.tag
@@ -111,8 +142,9 @@ func (p *pending) expire(now int64, err error) (expired int, remain bool) {
 		}
 		p.used[b].Store(false)
 		var live bool
-		for i := b * blockSlots; i < min((b+1)*blockSlots, len(p.slots)); i++ {
-			s := &p.slots[i]
+		slots := p.blocks[b].Load()
+		for i := range slots {
+			s := &slots[i]
 			id := s.id.Load()
 			if id == 0 {
 				continue

@@ -23,6 +23,24 @@ func TestPendingFullNeverSpins(t *testing.T) {
 	require.LessOrEqual(t, p.next.Load()-before, uint64(4096), "a bounded number of probes")
 }
 
+func TestPendingStaysSmallForFewCalls(t *testing.T) {
+	p, last := newPending(4096), uint64(0)
+	for range 5000 {
+		id, ok := p.claim(nil, 0, 0)
+		require.True(t, ok)
+		require.Greater(t, id, last)
+		_, _, ok = p.take(id + blockSlots)
+		require.False(t, ok)
+		_, _, ok = p.take(id)
+		require.True(t, ok)
+		p.expire(0, nil)
+		last = id
+	}
+	for i := 1; i < len(p.blocks); i++ {
+		require.Nil(t, p.blocks[i].Load())
+	}
+}
+
 // Calls that hang, alone or side by side, are passed over.
 func TestPendingStuckSlots(t *testing.T) {
 	p := newPending(256)

@@ -77,6 +77,22 @@ func TestCallerThatDoesNotRead(t *testing.T) {
 	require.EqualValues(t, 1, srv.Metrics().Busy)
 }
 
+func TestQuietConnectionsHaveSmallBuffers(t *testing.T) {
+	const conns = 100
+	srv := openMux(t, TCP(), MuxConfig{Listen: loopback, Handle: echo})
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for range conns {
+		nc := rawDial(t, srv.Addr())
+		_, err := nc.Write(appendCallFrame(nil, 1, nil))
+		require.NoError(t, err)
+		_, err = nc.Read(make([]byte, 1))
+		require.NoError(t, err)
+	}
+	runtime.ReadMemStats(&after)
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(conns*readBuffer))
+}
+
 // A length that lies is refused before anything is allocated for it; one within
 // the limit waits for its bytes without costing more than the budget.
 func TestFramesThatLie(t *testing.T) {

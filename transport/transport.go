@@ -132,7 +132,7 @@ type Limits struct {
 	// Default 64 MiB, at least FrameBytes.
 	LargeBytes int
 	// Calls is the number of calls that may be pending at one peer, rounded up
-	// to a power of two. Default 4096; each costs 64 bytes per peer.
+	// to a power of two. Default 4096; each costs 64 bytes at a busy peer.
 	Calls int
 	// Accepted is the number of open connections accepted from others, and
 	// AcceptedPerHost how many of them from one host. Defaults 4096 and 1024.
