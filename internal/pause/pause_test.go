@@ -134,3 +134,15 @@ func TestBusyPortGetsOverAPause(t *testing.T) {
 		require.False(t, s.watch.Lately())
 	})
 }
+
+func TestWatchesBeatTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first := NewWatch()
+		defer first.Stop()
+		time.Sleep(beatEvery / 3)
+		second := NewWatch()
+		defer second.Stop()
+		time.Sleep(Longest)
+		require.Equal(t, first.last.Load().at, second.last.Load().at)
+	})
+}

@@ -60,8 +60,11 @@ func newWatch(now func() time.Time) *Watch {
 	return w
 }
 
+// keepBeating sets the timer to the next multiple of beatEvery, so that all watches of a process
+// wake it together.
 func keepBeating(ref weak.Pointer[Watch]) {
-	time.AfterFunc(beatEvery, func() {
+	now := run.Now()
+	time.AfterFunc(now.Truncate(beatEvery).Add(beatEvery).Sub(now), func() {
 		if w := ref.Value(); w != nil && !w.stopped.Load() {
 			w.look(0)
 			keepBeating(ref)
