@@ -1,7 +1,9 @@
 package nodetest
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -82,5 +84,27 @@ func TestSimIdleOutdatesCopies(t *testing.T) {
 			time.Sleep(40 * time.Second)
 			require.Greater(c.T, s.Horizons.At(0).Recorded, first)
 		}
+	})
+}
+
+// TestSimIdleRoundsTakeTurns: an idle node with many groups drives only a few rounds at a time, and
+// all that are needed as soon as there are writes.
+func TestSimIdleRoundsTakeTurns(t *testing.T) {
+	simulate(t, 1, &kvtest.Options{Nodes: 8, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 128 }}, func(c *kvtest.Cluster) {
+		c.Settle()
+		driver := slices.MinFunc(c.Running(), func(a, b *kvtest.Node) int { // it drives all rounds that it takes part in
+			return cmp.Compare(probe.Store(a.DB()).Self.UID, probe.Store(b.DB()).Self.UID)
+		}).DB()
+		require.Greater(c.T, len(probe.Cluster(driver).View().Groups()), 12)
+		time.Sleep(twoRounds)
+		before := driver.Metrics().Rounds
+		time.Sleep(30 * time.Second)
+		require.InDelta(c.T, 6, driver.Metrics().Rounds-before, 2)
+
+		for i := range 100 {
+			require.NoError(c.T, driver.Delete(ctx, fmt.Sprint("key", i)))
+		}
+		time.Sleep(twoRounds)
+		require.Zero(c.T, tombstones(c))
 	})
 }

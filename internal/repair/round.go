@@ -36,7 +36,7 @@ const (
 )
 
 func (r *Repair) roundLoop() {
-	pause := firstRound
+	pause, turn := firstRound, 0
 	if r.store.Place().Alone() {
 		pause = aloneEvery
 	}
@@ -46,7 +46,7 @@ func (r *Repair) roundLoop() {
 			r.store.Horizons.AdvanceAlone()
 		} else if r.cluster.Ready() && defences.Rounds {
 			v := r.cluster.View()
-			run.Each(roundsAtOnce, r.Driven(v), func(g cluster.Group) {
+			run.Each(roundsAtOnce, r.dueGroups(v, &turn), func(g cluster.Group) {
 				if err := r.routineRound(v, g); err != nil && !r.life.Stopped() {
 					r.Counts.FailedRounds.Add(1)
 					r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)

@@ -51,17 +51,45 @@ func (h *raised) lowest(v *cluster.View, partitions ring.Set) (last, before uint
 	return last, before
 }
 
+// idleRounds is how many rounds that only repeat a horizon a node drives in roundEvery. In a large
+// cluster it has up to a hundred groups.
+const idleRounds = 6
+
+// dueGroups are the groups for the next rounds: all whose horizon is to rise, and the idle ones
+// whose turn it is.
+func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
+	groups, first, idle := r.Driven(v), *turn, 0
+	for i := range groups {
+		at := (first + i) % len(groups)
+		switch g := groups[at]; {
+		case r.restsAt(v, g) == 0:
+			due = append(due, g)
+		case idle < idleRounds:
+			due, idle, *turn = append(due, g), idle+1, at+1
+		}
+	}
+	return due
+}
+
+// restsAt is the horizon of a group if raising it is of no use, else 0.
+func (r *Repair) restsAt(v *cluster.View, g cluster.Group) uint64 {
+	last, before := r.raised.lowest(v, g.Partitions)
+	if before > r.store.Clock.UsedUntil() && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
+		return last
+	}
+	return 0
+}
+
 // routineRound runs the round of a group that is due, and raises the horizon only if that is
 // of use.
 func (r *Repair) routineRound(v *cluster.View, g cluster.Group) error {
-	last, before := r.raised.lowest(v, g.Partitions)
-	if before > r.store.Clock.UsedUntil() && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
-		return r.round(v, g, last)
+	if horizon := r.restsAt(v, g); horizon != 0 {
+		return r.round(v, g, horizon)
 	}
 	if err := r.Round(v, g); err != nil {
 		return err
 	}
-	last, before = r.raised.lowest(v, g.Partitions)
+	last, before := r.raised.lowest(v, g.Partitions)
 	if used := r.store.Clock.UsedUntil(); before <= used && used < last && r.life.Pause(secondRaise) {
 		return r.Round(v, g)
 	}
