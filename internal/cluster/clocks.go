@@ -132,8 +132,8 @@ func (c *clocks) forget(id string) {
 func (c *clocks) expired(at time.Time) bool { return run.Since(at) > readingsKept*c.cfg.GossipInterval }
 
 func (c *clocks) expireLocked() {
-	v := c.View()
-	void := func(id string, at time.Time) bool { return c.expired(at) || !v.votes(id) }
+	v, oldest := c.View(), run.Now().Add(-readingsKept*c.cfg.GossipInterval)
+	void := func(id string, at time.Time) bool { return at.Before(oldest) || !v.votes(id) }
 	maps.DeleteFunc(c.mu.readings, func(id string, r reading) bool { return void(id, r.at) })
 	maps.DeleteFunc(c.mu.sample.turns, void)
 	maps.DeleteFunc(c.mu.sample.refusals, void)
@@ -143,10 +143,10 @@ func (c *clocks) expireLocked() {
 // as it is now.
 func (c *clocks) judgeLocked() (confirmed bool) {
 	c.expireLocked()
-	wall, bound := c.life.Clock(), c.life.MaxClockOffset
-	offsets, closeThen, closeNow := []time.Duration{0}, 1, 1 // the local clock counts too
+	wall, now, bound := c.life.Clock(), run.Now(), c.life.MaxClockOffset
+	offsets, closeThen, closeNow := make([]time.Duration, 1, len(c.mu.readings)+1), 1, 1 // the local clock counts too
 	for _, r := range c.mu.readings {
-		offset := r.wall.Add(run.Since(r.at)).Sub(wall)
+		offset := r.wall.Add(now.Sub(r.at)).Sub(wall)
 		offsets = append(offsets, offset)
 		if r.apart <= bound {
 			closeThen++
@@ -172,12 +172,15 @@ func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
 		return // what is known runs on
 	}
 	stamp, shared := c.store.Clock.Position(c.Ready())
-	own := reading{shared: shared, stamps: sharedTime(stamp, 0)}
 	byShared := map[bool][]time.Time{}
-	for _, r := range append(slices.Collect(maps.Values(c.mu.readings)), own) {
-		if r.stamps != (clock.SharedTime{}) {
-			byShared[r.shared] = append(byShared[r.shared], r.stamps.Now(wall))
+	add := func(stamps clock.SharedTime, shared bool) {
+		if stamps != (clock.SharedTime{}) {
+			byShared[shared] = append(byShared[shared], stamps.Now(wall))
 		}
+	}
+	add(sharedTime(stamp, 0), shared)
+	for _, r := range c.mu.readings {
+		add(r.stamps, r.shared)
 	}
 	times := byShared[true]
 	if times == nil {
