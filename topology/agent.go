@@ -9,17 +9,6 @@ import (
 	"time"
 )
 
-// Pace of an agent. Every wait is drawn between half and one and a half times these.
-const (
-	retryFirst   = 100 * time.Millisecond // before a message is repeated; doubles
-	retryMost    = 2 * time.Second        // up to here
-	batchDelay   = 20 * time.Millisecond  // a joiner waits this long for company
-	fenceTimeout = 2 * time.Second        // then a fenced member decides the epoch itself
-	askedTimeout = 15 * time.Second       // a joiner that stops asking is forgotten
-	fetchTries   = 8                      // then a newer epoch has to be heard of again
-	deltaTries   = 3                      // then an accept carries the whole epoch
-)
-
 // MaxJoiners bounds how many joiners a member keeps waiting. Further ones ask again.
 const MaxJoiners = 1024
 
@@ -186,8 +175,14 @@ func (a *Agent) Heard(now time.Time, addr string, epoch uint64) Effects {
 	return a.effects()
 }
 
+// Busy reports whether Tick may have something to do. Any other call may change that.
+func (a *Agent) Busy() bool {
+	wishes := len(a.joiners) > 0 || len(a.replacements) > 0 || a.proposal != nil
+	return a.Current() == nil || a.fetch.epoch != 0 || a.me >= 0 && (a.fenced || a.attempt != nil || wishes)
+}
+
 // Tick repeats what may have been lost. Call it every 50 ms or so, at least while the
-// node joins or is Fenced.
+// agent is Busy.
 func (a *Agent) Tick(now time.Time) Effects {
 	a.now = now
 	a.tickJoin()
@@ -288,7 +283,10 @@ func (a *Agent) prepare(m *message) {
 		return
 	}
 	a.yield(m.ballot)
-	a.after = later(a.after, a.now.Add(a.backoff(2))) // leave it time to finish
+	a.after = later(a.after, a.now.Add(a.backoff(2)))   // leave it time to finish
+	if a.fenced && a.acceptor.promised.less(m.ballot) { // not for a reminder: its sender may hear nobody
+		a.patience = later(a.patience, a.now.Add(a.fenceWait()))
+	}
 	a.acceptor.prepare(m.ballot)
 	a.dirty = true
 	a.reply(m, &message{kind: kindPromise, other: a.acceptor.accepted, value: a.acceptor.value})
@@ -332,7 +330,7 @@ func (a *Agent) fence() (hasData bool) {
 		return true
 	}
 	a.fenced, a.dirty = true, true
-	a.patience = a.now.Add(a.jitter(fenceTimeout))
+	a.patience = a.now.Add(a.fenceWait())
 	return false
 }
 
@@ -358,7 +356,6 @@ func (a *Agent) learn(e *Epoch) {
 			a.cfg.Unfence()
 		}
 	}
-	a.after = a.now.Add(a.jitter(batchDelay))
 	a.joiners = slices.DeleteFunc(a.joiners, func(j joiner) bool {
 		if e.index(j.Member) >= 0 {
 			a.sendChain(j.Addr, 0)
@@ -377,6 +374,11 @@ func (a *Agent) learn(e *Epoch) {
 		}
 		return !a.mayFollow(j.Member) || j.format < e.Format()
 	})
+	if len(a.joiners) > 0 {
+		a.after = a.now.Add(a.batchWait())
+	} else {
+		a.after = a.now.Add(a.jitter(batchDelay))
+	}
 }
 
 func (a *Agent) extend(e *Epoch) {
@@ -428,16 +430,6 @@ func (a *Agent) effects() Effects {
 		fx.State, a.dirty = a.state(), false
 	}
 	return fx
-}
-
-// jitter draws from d/2 to 3d/2.
-func (a *Agent) jitter(d time.Duration) time.Duration {
-	return d/2 + time.Duration(a.rng.Int64N(int64(d)))
-}
-
-// backoff draws the wait before try n.
-func (a *Agent) backoff(n int) time.Duration {
-	return a.jitter(min(retryFirst<<min(n, 10), retryMost))
 }
 
 const stateMagic = "kva1"

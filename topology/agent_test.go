@@ -256,6 +256,31 @@ func TestJoinWaitsForAll(t *testing.T) {
 	s.check()
 }
 
+// An empty cluster grows although the last promise always takes longer than a fence lasts at first.
+func TestJoinAmongSlowMembers(t *testing.T) {
+	for seed := range seeds(t, 1, 20) {
+		s := cluster(t, seed, 20)
+		s.slow = 3 * time.Second
+		for i := range 2 {
+			s.add(fmt.Sprint("late", i), "n0:1")
+			require.True(t, s.run(5*time.Minute, s.settled), "seed %d: joiner %d stays out", seed, i)
+		}
+		s.check()
+	}
+}
+
+// In a large cluster, joiners that come one shortly after the other share epochs.
+func TestJoinersShareEpochs(t *testing.T) {
+	s := cluster(t, 1, 60)
+	before := s.nodes[0].agent.Current().Number
+	for i := range 40 {
+		s.add(fmt.Sprint("late", i), "n0:1")
+		s.run(100*time.Millisecond, func() bool { return false })
+	}
+	require.True(t, s.settle())
+	require.LessOrEqual(t, s.nodes[0].agent.Current().Number-before, uint64(8))
+}
+
 // A member that never hears the proposer learns the epoch from the others.
 func TestLaggingMember(t *testing.T) {
 	s := cluster(t, 4, 3)

@@ -77,7 +77,7 @@ func (a *Agent) propose(join bool) {
 		t.promise(a.me, a.acceptor.accepted, a.acceptor.value)
 	}
 	a.attempt = t
-	a.patience = a.now.Add(a.jitter(fenceTimeout))
+	a.patience = a.now.Add(a.fenceWait())
 	a.remind()
 	a.advance()
 }
@@ -230,7 +230,7 @@ func (a *Agent) giveUp() {
 	a.failures++
 	wait := a.backoff(a.failures)
 	a.after = a.now.Add(wait)
-	a.patience = a.now.Add(a.jitter(fenceTimeout) + wait)
+	a.patience = a.now.Add(a.fenceWait() + wait)
 }
 
 // yield gives up an attempt that b outbids at this member's own acceptor.

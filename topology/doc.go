@@ -42,6 +42,8 @@
 //	  +---------------------------------------------+  itself, as joined if some member has
 //	                                                   accepted that, else without a change
 //
+// Too long is about 2 s, and up to 16 s after epochs without a change: so slow members get together too.
+//
 // # Changes while there is data
 //
 // These take epochs that are [Epoch.Movable], which begin with the first such change. Each member then

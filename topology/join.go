@@ -200,7 +200,7 @@ func (a *Agent) asked(m *message) {
 		return
 	}
 	if len(a.joiners) == 0 {
-		a.after = later(a.after, a.now.Add(a.jitter(batchDelay)))
+		a.after = later(a.after, a.now.Add(a.batchWait()))
 	}
 	a.joiners = append(a.joiners, a.greet(joiner{}, m))
 }

@@ -26,8 +26,9 @@ type sim struct {
 	byAddr map[string]*simNode
 	queue  events
 	serial int
-	loss   float64 // of messages; as many are repeated
-	crash  float64 // of steps
+	loss   float64       // of messages; as many are repeated
+	crash  float64       // of steps
+	slow   time.Duration // messages take up to so much longer
 	agreed map[uint64]*Epoch
 	writes []uint64 // for each node that accepted a first write, its epoch then
 	split  bool     // an epoch was agreed twice
@@ -195,7 +196,7 @@ func (n *simNode) apply(fx Effects) {
 		}
 		for copies := 0; to != nil && (copies == 0 || n.rng.Float64() < n.loss); copies++ {
 			if n.rng.Float64() >= n.loss {
-				n.push(time.Duration(n.rng.Int64N(int64(60*time.Millisecond))), to, m.Body)
+				n.push(time.Duration(n.rng.Int64N(int64(60*time.Millisecond+n.slow))), to, m.Body)
 			}
 		}
 	}
@@ -221,7 +222,7 @@ func (s *sim) run(limit time.Duration, done func() bool) bool {
 				n.start()
 			}
 		case e.body == nil:
-			if !n.down {
+			if !n.down && n.agent.Busy() {
 				n.apply(n.agent.Tick(s.now))
 			}
 			s.push(50*time.Millisecond, n, nil)

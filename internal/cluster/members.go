@@ -21,10 +21,8 @@ const (
 	// peerIdle is how long a connection to an address outside the cluster is
 	// kept after its last use.
 	peerIdle = time.Minute
-	// busyEvery is how often the agent runs while an epoch is being agreed, which
-	// is taken to be so for busyFor after each of its messages.
+	// busyEvery is how often the agent runs while it has something to do.
 	busyEvery = 50 * time.Millisecond
-	busyFor   = 5 * time.Second
 )
 
 // members runs the two state machines of membership: gossip for who is alive, and the
@@ -41,7 +39,6 @@ type members struct {
 	agent      *topology.Agent
 	pending    []topology.Effects // what the agent asked for and the disk has not taken
 	unfence    bool               // the agent wants the fence lowered
-	busyUntil  time.Time          // an epoch is probably being agreed until then
 	learned    time.Time          // when the last epoch was learned, or the node started
 	first      *topology.Epoch    // of the cluster that this node may form: see found
 	foundAt    time.Time          // when it stops waiting for silent seeds
@@ -150,8 +147,8 @@ func (m *members) loop() {
 			due, backlog = m.nextTick(), len(m.inbox)
 		} else if in, none := run.Wait(m.life.Context(), due, m.inbox); none != nil {
 			continue
-		} else if err = m.step(in); in.op == replica.OpTopology || in.call != nil {
-			due = m.nextTick()
+		} else if err = m.step(in); in.op != replica.OpGossip {
+			due = run.Earlier(due, m.nextTick())
 		}
 		if err != nil {
 			m.fail(err)
@@ -165,9 +162,6 @@ func (m *members) loop() {
 // step hands one message to its machine.
 func (m *members) step(in inbound) error {
 	now := run.Now()
-	if in.op == replica.OpTopology || in.call != nil {
-		m.busyUntil = now.Add(busyFor)
-	}
 	switch {
 	case in.op == replica.OpGossip:
 		if m.gossips() {
@@ -226,7 +220,7 @@ func (m *members) tick() error {
 func (m *members) nextTick() time.Time {
 	t := run.Now()
 	next := t.Add(m.cfg.GossipInterval)
-	if !m.ready.Load() || m.agent.Fenced() || m.inquiries.anyOpen() || t.Before(m.busyUntil) {
+	if !m.ready.Load() || m.agent.Busy() || m.inquiries.anyOpen() || len(m.pending) > 0 {
 		next = t.Add(busyEvery)
 	}
 	if m.gossips() && m.gossip.Next().Before(next) {
