@@ -42,7 +42,7 @@ func (r *run) many(ctx context.Context) error {
 		do     func(context.Context) (string, error)
 	}{
 		{fmt.Sprint("form ", r.nodes), false, f.form},
-		{"idle with one key", false, f.watchIdle},
+		{"idle and empty", false, f.watchIdle},
 		{"fill", false, func(ctx context.Context) (string, error) {
 			return fmt.Sprint(r.keys, " keys"), putKeys(ctx, f.client, 0, r.keys, r.value)
 		}},
@@ -124,18 +124,13 @@ func (f *fleet) start(ctx context.Context) error {
 	return nil
 }
 
-// form starts the first process, and writes a key before the others come. Without any data each
-// admission needs an answer of every member within two seconds, which many processes on few
-// cores do not give; with data a majority is enough.
+// form starts the first process, and then the others.
 func (f *fleet) form(ctx context.Context) (note string, err error) {
 	if err := f.start(ctx); err != nil {
 		return "", err
 	}
 	f.client, err = client.Dial(ctx, []string{f.members[0].Listen}, nil)
 	if err != nil {
-		return "", err
-	}
-	if err := putKeys(ctx, f.client, 0, 1, f.value); err != nil {
 		return "", err
 	}
 	return f.grow(ctx, f.nodes-1)
