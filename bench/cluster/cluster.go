@@ -159,11 +159,17 @@ func (c *cluster) spread(o options, cmd command, label string) func(int) command
 		default:
 			cmd.Callers = portion(o.callers, i, len(c.nodes))
 		}
-		if config := c.nodes[i].config; o.profiles != "" {
-			cmd.Profile = filepath.Join(o.profiles, fmt.Sprintf("%s.%s.%d.%s.prof", config.System, label, o.round, config.ID))
-		}
+		cmd.Profile = o.profileOf(c.nodes[i], label)
 		return cmd
 	}
+}
+
+// profileOf names the file for a CPU profile, or gives "" if none is wanted.
+func (o options) profileOf(p *process, label string) string {
+	if o.profiles == "" {
+		return ""
+	}
+	return filepath.Join(o.profiles, fmt.Sprintf("%s.%s.%d.%s.prof", p.config.System, label, o.round, p.config.ID))
 }
 
 // portion is what the i-th gets when the first n share a total.

@@ -32,7 +32,7 @@ func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, 
 	victim, callers := c.nodes[0], c.survivors()
 	fault, before, n := time.Now().Add(lead+o.warm), o.warm*2/3, len(callers.nodes)
 	if err := callers.send(func(i int) command {
-		return command{Do: "endure", Mix: w.mix, Share: share{i, n}, Callers: portion(o.callers, i, n), From: fault.Add(-before), Fault: fault, Until: fault.Add(o.time)}
+		return command{Do: "endure", Profile: o.profileOf(callers.nodes[i], w.name), Mix: w.mix, Share: share{i, n}, Callers: portion(o.callers, i, n), From: fault.Add(-before), Fault: fault, Until: fault.Add(o.time)}
 	}); err != nil {
 		return outcome{}, err
 	}
@@ -61,6 +61,8 @@ func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, 
 	r := outcome{OpsPerSecond: float64(sum.Before) / before.Seconds()}
 	r.note("longest unwritable, ms", sum.Longest.Seconds()*1e3)
 	r.note("rate that goes on, %", 100*float64(sum.After)/o.time.Seconds()/r.OpsPerSecond)
+	used := summarize(o.time, answers) // it has counted no calls, so its figures are sums
+	r.note("CPU us/put then, where the callers are", used.CPU/float64(max(sum.After, 1)))
 	r.note("puts failed", float64(sum.Failed))
 	r.note("acknowledged", float64(sum.Acked))
 	r.note("lost", float64(sum.Lost))

@@ -49,7 +49,7 @@ type command struct {
 	Mix         mix       // run
 	Rate        float64   // arrive: puts a second of all callers
 	ValueBytes  int       // run: of values from now on; 0 leaves them as they are
-	Profile     string    // run: a file for a CPU profile
+	Profile     string    // run, endure: a file for a CPU profile
 	More        bool      // run: the next follows at once, so a profile goes on
 	Share       share     // endure: the keys of this process
 	Fault       time.Time // endure: when another node fails
@@ -76,6 +76,7 @@ type counters struct {
 	SocketWrites uint64
 	LogWrites    uint64
 	LogSyncs     uint64
+	Hints        uint64 // kept, or turned into marks
 }
 
 // runAsNode serves as a node if the process was started as one.
@@ -188,11 +189,14 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 			c.data = newData(len(c.keys), c.ValueBytes)
 		}
 		observed := make(chan error, 1)
-		go func() { observed <- c.observe(ctx, a) }()
+		go func() { observed <- c.observe(ctx, c.From, a) }()
 		a.Tally, err = c.run()
 		return errors.Join(err, <-observed)
 	case "endure":
+		observed := make(chan error, 1)
+		go func() { observed <- c.observe(ctx, c.Fault, a) }()
 		a.Ordeal, c.acked, err = c.endure()
+		return errors.Join(err, <-observed)
 	case "verify":
 		a.Ordeal, err = c.verify(ctx, c.acked)
 	default:
@@ -201,10 +205,10 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 	return err
 }
 
-// observe notes what the process uses between From and Until.
-func (c *child) observe(ctx context.Context, a *answer) (err error) {
+// observe notes what the process uses between a time and Until.
+func (c *child) observe(ctx context.Context, from time.Time, a *answer) (err error) {
 	resetPeak(c.pid)
-	time.Sleep(time.Until(c.From))
+	time.Sleep(time.Until(from))
 	if c.Profile != "" {
 		err = profile(c.Profile)
 	}
@@ -228,6 +232,7 @@ func (c *child) count(ctx context.Context, to *counters) (err error) {
 	case kvNode:
 		m := n.db.Metrics()
 		to.SocketWrites, to.LogWrites, to.LogSyncs = m.Transport.Writes, m.Engine.Groups, m.Engine.Syncs
+		to.Hints = m.HintsKept + m.HintsYielded
 	case *redisNode:
 		to.CPU, err = n.cpuTime(ctx)
 	}

@@ -21,6 +21,8 @@ func init() {
 			{name: "lazy-first", unsynced: true, systems: []string{"clients"}},
 			{name: "lazy-one", mix: mix{Level: one}, unsynced: true, follows: true, systems: []string{"clients"}},
 			{name: "lazy-later", unsynced: true, follows: true, systems: []string{"clients"}},
+			{name: "lazy-one-inside", mix: mix{Level: one}, unsynced: true, follows: true, inside: true, systems: []string{"clients"}},
+			{name: "lazy-last", unsynced: true, follows: true, systems: []string{"clients"}},
 			{name: "frozen", fault: freeze, systems: []string{"kvstore"}},
 		},
 		warm: 300 * time.Millisecond, time: time.Second, deadline: 5 * time.Second, measure: (*cluster).second,
@@ -39,6 +41,9 @@ func (c *cluster) second(ctx context.Context, o options, w workload) (outcome, e
 		o.warm, o.time = o.warm+o.time*3/2, 3*o.time
 		return c.failure(ctx, o, w)
 	}
+	if w.inside && c.system.dial != nil {
+		c = &cluster{nodes: c.nodes[:len(c.nodes)-1]}
+	}
 	return c.steady(ctx, o, w)
 }
 
@@ -50,6 +55,7 @@ var contrasts = []struct {
 	must, aim   float64
 }{
 	{"rate of lazy puts after puts at One, against before", cell{Workload: "lazy-later", System: "clients"}, cell{Workload: "lazy-first", System: "clients"}, rateOf, 0.7, 0.9},
+	{"the same after embedded puts at One", cell{Workload: "lazy-last", System: "clients"}, cell{Workload: "lazy-first", System: "clients"}, rateOf, 0.7, 0.9},
 	{"CPU of a put through clients, against an embedded one", cell{Workload: "put-first", System: "clients"}, cell{Workload: "put-first", System: "kvstore"}, cpuOf, 1.4, 1.2},
 	{"the same after other work", cell{Workload: "put-later", System: "clients"}, cell{Workload: "put-later", System: "kvstore"}, cpuOf, 1.4, 1.2},
 }

@@ -45,6 +45,7 @@ var costs = []struct {
 	{"socket writes/op", func(r result) float64 { return r.SocketWrites }},
 	{"log writes/op", func(r result) float64 { return r.LogWrites }},
 	{"log syncs/op", func(r result) float64 { return r.LogSyncs }},
+	{"hints/op", func(r result) float64 { return r.Hints }},
 	{"syscalls/op", func(r result) float64 { return r.Syscalls }},
 }
 

@@ -87,7 +87,7 @@ func (c *child) rest(ctx context.Context, a *answer) error {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	err := c.observe(ctx, a)
+	err := c.observe(ctx, c.From, a)
 	a.Peak = int64(m.HeapAlloc + m.StackInuse)
 	return err
 }

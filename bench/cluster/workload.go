@@ -25,6 +25,7 @@ type workload struct {
 	fault      func(*exec.Cmd) error // of the failure suite
 	phases     []string              // of the suite of that name
 	follows    bool                  // it runs on the cluster that the workload before it leaves behind
+	inside     bool                  // its callers are in the nodes, whatever the system
 	systems    []string              // that run it by default, beside those of the suite
 }
 
