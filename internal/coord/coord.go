@@ -61,6 +61,7 @@ type Coordinator struct {
 	writes  *run.Pool[writeCall]
 	reads   *run.Pool[readCall]
 	sweeper sweeper
+	lead    lead
 	// forwarded has workers of its own, so that calls which wait for other nodes do not use
 	// up those that reads need.
 	forwarded *run.Workers

@@ -2,7 +2,7 @@
 // records and versions; the root package makes items of them. DESIGN.md has the reasons.
 //
 //	reads           get.go, readcall.go, dispute.go, session.go
-//	plain writes    put.go, writecall.go, tally.go
+//	plain writes    put.go, writecall.go, tally.go, ahead.go
 //	causal writes   causal*.go, update.go, mutate.go
 //	ballots         ballot.go for package strong; proposer.go for calls that meet one
 //	many keys       getmany.go, putmany.go

@@ -30,6 +30,7 @@ type writeCall struct {
 	// Guarded by mu.
 	tally  tally
 	beside replica.Record
+	ahead  bool // it counts in Coordinator.lead
 }
 
 // A writeResult is how a writeCall stood when the coordinator stopped waiting.
@@ -87,6 +88,9 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
 	c.beside = replica.Record{}
+	if mayNeedHint && !f.Level.Majority(len(targets)) {
+		c.holdBackLocked(ctx, deadline)
+	}
 	c.mu.Unlock()
 	if mayNeedHint {
 		value := append(c.hint.Value[:0], q.Record.Value...)
@@ -195,6 +199,8 @@ func (c *writeCall) localDone(logErr error) {
 func (c *writeCall) note(i int, a ack) {
 	c.mu.Lock()
 	switch c.tally.note(i, a); {
+	case c.ahead:
+		c.catchUpLocked(a)
 	case !c.waiting:
 	case c.tally.decided() && (c.writeBack || !c.tally.refusedSoFar()):
 		c.wakeLocked()
