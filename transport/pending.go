@@ -39,6 +39,9 @@ type pending struct {
 	// block with a call is always marked, and an idle ring costs no scan.
 	used []atomic.Bool
 	next atomic.Uint64
+	// full spares claims their probes while a peer is silent. It is set before a search that
+	// may fail and cleared after a slot is freed, so it stays only if no slot was.
+	full atomic.Bool
 }
 
 type block [blockSlots]slot
@@ -80,9 +83,10 @@ func (p *pending) slot(id uint64) *slot {
 	return nil
 }
 
-// extend gives an id with a slot in place of one without.
-func (p *pending) extend(id uint64) (uint64, *slot) {
-	if !p.used[0].Load() {
+// extend gives an id with a slot in place of one without. Only the first probe may skip: the
+// first block also looks idle while it is swept.
+func (p *pending) extend(id uint64, first bool) (uint64, *slot) {
+	if first && !p.used[0].Load() {
 		id = p.next.Add(p.size - id%p.size)
 	}
 	if p.slot(id) == nil {
@@ -93,6 +97,22 @@ func (p *pending) extend(id uint64) (uint64, *slot) {
 
 // claim stores a call and gives its id, or false when the ring is full.
 func (p *pending) claim(c Completion, tag uint64, deadline int64) (uint64, bool) {
+	if p.full.Load() {
+		return 0, false
+	}
+	if id, ok := p.search(c, tag, deadline); ok {
+		return id, true
+	}
+	p.full.Store(true)
+	id, ok := p.search(c, tag, deadline)
+	if ok {
+		p.full.Store(false)
+	}
+	return id, ok
+}
+
+// search is claim by a bounded number of probes.
+func (p *pending) search(c Completion, tag uint64, deadline int64) (uint64, bool) {
 	mask, leap := p.size-1, max(1, p.size/maxProbes)
 	for i := range min(maxProbes, p.size) {
 		step := leap
@@ -102,7 +122,7 @@ func (p *pending) claim(c Completion, tag uint64, deadline int64) (uint64, bool)
 		id := p.next.Add(step)
 		s := p.slot(id)
 		if s == nil {
-			id, s = p.extend(id)
+			id, s = p.extend(id, i == 0)
 		}
 		if !s.id.CompareAndSwap(0, claiming) {
 			continue
@@ -130,6 +150,9 @@ func (p *pending) take(id uint64) (c Completion, tag uint64, ok bool) {
 	c, tag = s.c, s.tag
 	s.c = nil
 	s.id.Store(0)
+	if p.full.Load() {
+		p.full.Store(false)
+	}
 	return c, tag, true
 }
 

@@ -20,7 +20,17 @@ func TestPendingFullNeverSpins(t *testing.T) {
 	before := p.next.Load()
 	_, ok := p.claim(nil, 0, 0)
 	require.False(t, ok)
-	require.LessOrEqual(t, p.next.Load()-before, uint64(4096), "a bounded number of probes")
+	require.LessOrEqual(t, p.next.Load()-before, uint64(2*4096), "a bounded number of probes")
+
+	before = p.next.Load()
+	_, ok = p.claim(nil, 0, 0)
+	require.False(t, ok)
+	require.Equal(t, before, p.next.Load(), "and none while nothing is freed")
+	for id := range uint64(blockSlots) {
+		p.take(id + 1)
+	}
+	_, ok = p.claim(nil, 0, 0)
+	require.True(t, ok)
 }
 
 func TestPendingStaysSmallForFewCalls(t *testing.T) {
@@ -38,6 +48,16 @@ func TestPendingStaysSmallForFewCalls(t *testing.T) {
 	}
 	for i := 1; i < len(p.blocks); i++ {
 		require.Nil(t, p.blocks[i].Load())
+	}
+}
+
+// The sweeper may stand still while the first block looks idle.
+func TestPendingClaimDuringSweep(t *testing.T) {
+	p := newPending(4096)
+	for range 2 * blockSlots {
+		p.used[0].Store(false)
+		_, ok := p.claim(nil, 0, 0)
+		require.True(t, ok)
 	}
 }
 
