@@ -2,6 +2,7 @@ package replica
 
 import (
 	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 	"strconv"
 	"strings"
@@ -33,7 +34,10 @@ const (
 //
 //	"hint/" | target, 16 hexadecimal digits | "/" | key
 func (h *Hint) StoreKey() []byte {
-	return append(fmt.Appendf(nil, "%s%016x/", HintPrefix, h.Target), h.Key...)
+	var target [8]byte
+	binary.BigEndian.PutUint64(target[:], h.Target)
+	b := append(make([]byte, 0, hintKeyHead+len(h.Key)), HintPrefix...)
+	return append(append(hex.AppendEncode(b, target[:]), '/'), h.Key...)
 }
 
 // StoreValue is the hint's value there.

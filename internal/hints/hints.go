@@ -1,7 +1,6 @@
 package hints
 
 import (
-	"bytes"
 	"cmp"
 	"math"
 	"slices"
@@ -180,7 +179,8 @@ func (h *Hints) serve(r cluster.Request) {
 
 // enqueue hands a write to the loop, or marks its partition if the inbox is full.
 func (h *Hints) enqueue(w missedWrite) {
-	w.epoch, w.Key, w.Value = cmp.Or(w.epoch, h.store.Place().Number), bytes.Clone(w.Key), bytes.Clone(w.Value)
+	both, n := slices.Concat(w.Key, w.Value), len(w.Key)
+	w.epoch, w.Key, w.Value = cmp.Or(w.epoch, h.store.Place().Number), both[:n:n], both[n:]
 	size, full := w.Size()+int(unsafe.Sizeof(w)), false
 	h.post(w.done != nil, func(in *inbox) {
 		if full = in.bytes+size > inboxBytes; !full {

@@ -88,7 +88,7 @@ func (h *Hints) step() {
 		h.delivered(d)
 	}
 	// Sorted, so that a simulation does not depend on the order within one instant.
-	slices.SortStableFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
+	slices.SortFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
 	h.save(slices.DeleteFunc(in.writes, h.forward), in.marks)
 	h.readdress()
 	for _, call := range in.calls { // after the hints that came in before them
@@ -105,7 +105,11 @@ func (h *Hints) forward(w *missedWrite) bool {
 		return false
 	}
 	v := h.cluster.View()
-	for _, i := range v.Fallbacks(v.Partition(w.Key)) {
+	p := v.Partition(w.Key)
+	if len(v.Ring.Owners(p)) == len(v.Nodes) {
+		return false
+	}
+	for _, i := range v.Fallbacks(p) {
 		n := &v.Nodes[i]
 		if n.Local() {
 			break

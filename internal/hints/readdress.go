@@ -82,7 +82,7 @@ func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
 		}
 		g.index[string(key)], g.entries = len(g.entries), append(g.entries, store.Entry{Key: key, Version: e.Version})
 		h.handoff.Kept(hint.Target, -1, -e.Size())
-		g.undo = append(g.undo, func() { h.handoff.Kept(hint.Target, 1, e.Size()) })
+		g.counts = append(g.counts, count{hint.Target, -1, -e.Size()})
 		for _, i := range v.Holders(v.Partition(hint.Key)) {
 			if !outdated(v.Place, &hint) {
 				break
@@ -103,9 +103,7 @@ func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
 		err = h.store.WriteOutbox(g.entries)
 	}
 	if h.recount = true; err != nil {
-		for _, undo := range g.undo {
-			undo()
-		}
+		h.uncount(&g)
 	}
 	return err
 }

@@ -21,14 +21,21 @@ const delayShare = 16
 type group struct {
 	entries []store.Entry
 	index   map[string]int // in entries, by key
-	undo    []func()       // for each hint: takes it out of the counts again
+	counts  []count        // one for each hint
 	// copies says that the hints are here already, for other owners, and so cannot be refused.
 	copies bool
 }
 
+// A count is what a hint has added to the backlog of its owner.
+type count struct {
+	owner uint64
+	hints int
+	bytes int64
+}
+
 // save stores hints, joined with those of the same key and owner, and marks.
 func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
-	g := group{index: map[string]int{}}
+	g := group{entries: make([]store.Entry, 0, len(writes)), index: make(map[string]int, len(writes)), counts: make([]count, 0, len(writes))}
 	busy, place := h.logIsBusy(), h.store.Place()
 	for i, w := range writes {
 		if i%yieldEvery == 0 {
@@ -118,7 +125,7 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 	}
 	h.lowest = min(h.lowest, stamp)
 	h.handoff.Kept(hint.Target, added, grown)
-	g.undo = append(g.undo, func() { h.handoff.Kept(hint.Target, -added, -grown) })
+	g.counts = append(g.counts, count{hint.Target, added, grown})
 	return replica.OK
 }
 
@@ -135,18 +142,23 @@ func (h *Hints) commit(g *group, marks map[replica.Mark]bool) error {
 	if err := h.store.WriteOutbox(g.entries); err != nil {
 		h.Counts.Dropped.Add(uint64(len(g.entries)))
 		h.life.Logger.Warn("kvstore: hints could not be stored; exchanges will find what they were for", "hints", len(g.entries), "err", err)
-		for _, undo := range g.undo {
-			undo()
-		}
+		h.uncount(g)
 		h.recount = true
 		return err
 	}
-	h.Counts.Kept.Add(uint64(len(g.undo)))
+	h.Counts.Kept.Add(uint64(len(g.counts)))
 	for _, m := range added {
 		h.marks[m] = 1
 		h.handoff.Marked(m.Target, 1)
 	}
 	return nil
+}
+
+// uncount takes a group that was not written out of the backlogs again.
+func (h *Hints) uncount(g *group) {
+	for _, c := range g.counts {
+		h.handoff.Kept(c.owner, -c.hints, -c.bytes)
+	}
 }
 
 // markEntry is the entry that sets or deletes a mark.

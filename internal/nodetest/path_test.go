@@ -5,6 +5,7 @@ import (
 	"math"
 	"runtime"
 	"runtime/debug"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -127,6 +128,23 @@ func TestPathCost(t *testing.T) {
 		assert.Less(t, calls, c.calls, "system calls of a %s", c.name)
 		assert.Less(t, allocs, c.allocs, "allocations of a %s", c.name)
 	}
+}
+
+// TestHintCost bounds the allocations of a put that leaves a hint.
+func TestHintCost(t *testing.T) {
+	if raceEnabled {
+		t.Skip("pools drop what they hold")
+	}
+	dbs := openThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second })
+	require.NoError(t, dbs[2].Close())
+	value := make([]byte, 100)
+	var keys atomic.Uint64
+	_, _, allocs := pathCost(t, dbs[:2], func(db *kvstore.DB, _ int) error {
+		_, err := db.Put(ctx, strconv.FormatUint(keys.Add(1), 10), value, kvstore.Quorum)
+		return err
+	})
+	t.Logf("%.2f allocations", allocs)
+	require.Less(t, allocs, 10.0)
 }
 
 func BenchmarkPutQuorum(b *testing.B) {
