@@ -77,6 +77,7 @@ type load struct {
 	tables   atomic.Uint64 // pressure of the tables, the bits of a float64
 	pending  atomic.Int64  // bytes that compactions not yet begun have to read
 	reading  atomic.Int64  // and those that run
+	drops    atomic.Int32  // calls of DropRanges that wait for a flush
 	readers  readers
 }
 
@@ -185,17 +186,29 @@ func (t *Tree) flushTime() time.Duration {
 }
 
 // spread paces the flush of m, given its start time and the fraction done, and returns
-// the length of the pause. It does not pause if a caller or another memtable is
+// the length of the pause. It does not pause if the flush is urgent, or another memtable is
 // waiting.
 func (t *Tree) spread(m *mem, began time.Duration, part float64) time.Duration {
 	over := t.flushTime()
 	ahead := time.Duration(part*float64(over)) - (t.elapsed() - began)
-	if ahead < minPause || m.awaited.Load() || t.closing.Load() || t.newestSealed() != m {
+	if ahead < minPause || t.urgent(m) || t.closing.Load() || t.newestSealed() != m {
 		return 0
 	}
 	ahead = min(ahead, maxPause)
 	t.pause(ahead)
 	return ahead
+}
+
+// urgent reports whether a caller waits for the flush of m. A drop only frees space, so it has
+// time while that is not short and others write or read.
+func (t *Tree) urgent(m *mem) bool {
+	if !m.awaited.Load() {
+		return false
+	}
+	if t.load.drops.Load() == 0 || t.space.tight.Load() {
+		return true
+	}
+	return t.active.Load().Count() == 0 && t.leisure() == 0
 }
 
 // A pacer holds back one compaction.

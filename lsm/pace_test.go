@@ -115,6 +115,46 @@ func TestSpread(t *testing.T) {
 	})
 }
 
+// TestDropIsSpread: the flush that a drop waits for takes its time, but only beside other work.
+func TestDropIsSpread(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := small(vfs.NewMem(1))
+		o.MemtableBytes = 1 << 20
+		tree := open(t, o)
+		defer func() { require.NoError(t, tree.Close()) }()
+		drop := func() time.Duration {
+			for i := range 3000 {
+				require.NoError(t, tree.Put(key(i), nil))
+			}
+			time.Sleep(time.Second)
+			began := time.Now()
+			require.NoError(t, tree.DropRange(0, 1<<60))
+			return time.Since(began)
+		}
+		require.Zero(t, drop())
+
+		var done atomic.Bool
+		var reader sync.WaitGroup
+		reader.Go(func() {
+			for ; !done.Load(); time.Sleep(100 * time.Microsecond) {
+				_, _, _ = tree.ReadToken(0, key(0))
+			}
+		})
+		took := drop()
+		done.Store(true)
+		reader.Wait()
+		require.Greater(t, took, 10*maxPause, "beside a reader")
+
+		time.Sleep(time.Minute)
+		awaited := &mem{}
+		awaited.awaited.Store(true)
+		tree.load.drops.Add(1)
+		require.True(t, tree.urgent(awaited))
+		require.NoError(t, tree.Put(key(0), nil))
+		require.False(t, tree.urgent(awaited), "beside a writer")
+	})
+}
+
 // TestCompactionPaced: while somebody writes, a compaction takes the time that it has.
 func TestCompactionPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
