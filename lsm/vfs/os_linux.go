@@ -62,6 +62,14 @@ func (f *osFile) readAhead(off, n int64) {
 	})
 }
 
+// Uncache drops the clean pages that lie wholly behind off from the system's cache. The log
+// looks for this method. What goes wrong changes nothing that the file holds.
+func (f *osFile) Uncache(off int64) {
+	_ = f.raw.Control(func(fd uintptr) {
+		_ = unix.Fadvise(int(fd), off, 0, unix.FADV_DONTNEED)
+	})
+}
+
 // freeIn gives the free bytes of a volume. They are counted in fragments; Bsize is the
 // size that is best for reading, which on network file systems is much larger.
 func freeIn(s *unix.Statfs_t) int64 {

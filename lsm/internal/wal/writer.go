@@ -14,9 +14,6 @@ import (
 // MaxGroupBytes bounds the records of one group.
 const MaxGroupBytes = 1 << 30
 
-// aheadBytes is how much a synced log is filled ahead of its groups.
-const aheadBytes = 256 << 10
-
 // The first segments have FirstRoom bytes, which tests lower. After one was filled the next
 // ones are roomFactor times as large, up to SegmentBytes.
 var FirstRoom int64 = 1 << 20
@@ -38,10 +35,8 @@ type WriterOptions struct {
 	Number func() uint64
 	// Salt draws the salt of a segment, which nobody can foresee.
 	Salt func() uint64
-	// Ahead is for a log whose groups are synced one by one, because their writers wait: blocks that were
-	// never written are filled with zeros, many at a time, before groups come to
-	// them. A sync of blocks that are allocated only has the file system note
-	// that they are written now, which costs half as much again.
+	// Ahead is for a log whose groups are synced one by one, because their writers wait:
+	// zeros are written ahead of the groups. See ahead.go.
 	Ahead bool
 	// Segments is the log's allotment: released segments are kept for recycling
 	// while there are no more than that in all. More may be in use.
@@ -69,8 +64,10 @@ type Writer struct {
 	salt    uint64   // and its salt
 	off     int64    // where its next group goes
 	room    int64    // how long it may become before the log goes on in a larger one
+	size    int64    // how long it was before its first group
 	started int64    // up to which write-back was begun
 	filled  int64    // up to which the segment's blocks were written, ever
+	zeroed  bool     // they were filled further since the last sync
 	synced  uint64   // highest sequence known to be durable
 	err     error
 
@@ -98,6 +95,7 @@ type segment struct {
 	number uint64
 	salt   uint64
 	room   int64 // as in Writer
+	size   int64
 	filled int64
 }
 
@@ -180,7 +178,7 @@ func (w *Writer) Rotate(b []byte) error {
 	}
 	before, filled := w.number, max(w.filled, w.off)
 	w.file, w.number, w.salt, w.off, w.filled = s.file, s.number, s.salt, headBytes+int64(len(b)), s.filled
-	w.room = s.room
+	w.room, w.size = s.room, s.size
 	w.at = Position{Segment: s.number, Sequence: g.sequence, End: w.off}
 	w.synced, w.started = g.sequence, w.off
 	w.free.Lock()
@@ -274,6 +272,7 @@ func (w *Writer) prepare(f vfs.File, s *segment) error {
 			return err
 		}
 	}
+	s.size = size
 	if _, err := f.WriteAt(appendHead(nil, s.number, s.salt, size), 0); err != nil {
 		return err
 	}
@@ -315,6 +314,9 @@ func (w *Writer) recycle(s *segment, name string) error {
 		w.free.Unlock()
 		return err
 	}
+	if w.o.Ahead {
+		uncache(f, 0)
+	}
 	err = errors.Join(w.cut(f, s), w.prepare(f, s), f.Close())
 	if err == nil {
 		err = w.o.FS.Rename(old, name)
@@ -344,6 +346,10 @@ func (w *Writer) Write(b []byte) error {
 		return err
 	}
 	g.seal(b, w.number, w.off)
+	if err := w.clearPage(w.off + int64(len(b))); err != nil {
+		w.err = err
+		return err
+	}
 	if _, err := w.file.WriteAt(b, w.off); err != nil {
 		err = fmt.Errorf("lsm: writing the log: %w", err)
 		if !vfs.Lacking(err) {
@@ -375,27 +381,6 @@ func (w *Writer) Fits(n int) bool {
 
 // Outgrow gives the segment more room, since there is no other one now.
 func (w *Writer) Outgrow() { w.room = max(w.room, w.off) + FirstRoom }
-
-// zeros is what a segment is filled with.
-var zeros [aheadBytes]byte
-
-// fill writes zeros behind the last group, which are synced with it, when that
-// has come to blocks that were never written.
-func (w *Writer) fill() error {
-	if !w.o.Ahead || w.off <= w.filled {
-		return nil
-	}
-	w.filled = min(w.off+aheadBytes, max(w.off, w.room))
-	if w.filled == w.off {
-		return nil
-	}
-	// Without room the groups do without.
-	_, err := w.file.WriteAt(zeros[:w.filled-w.off], w.off)
-	if err != nil && !vfs.Lacking(err) {
-		return fmt.Errorf("lsm: filling the log: %w", err)
-	}
-	return nil
-}
 
 // follow gives the header of the group that follows the last one.
 func (w *Writer) follow(b []byte, salt uint64) (group, error) {
@@ -432,6 +417,10 @@ func (w *Writer) syncWith(syncFile func(vfs.File) error) error {
 		}
 	}
 	w.synced, w.started = w.at.Sequence, w.off
+	if w.zeroed {
+		uncache(w.file, w.off)
+		w.zeroed = false
+	}
 	return nil
 }
 

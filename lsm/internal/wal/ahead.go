@@ -1,0 +1,66 @@
+package wal
+
+import (
+	"fmt"
+
+	"example.com/kvstore/lsm/vfs"
+)
+
+// A log with WriterOptions.Ahead prepares the place of its groups, so that a small one costs a
+// write of the pages that it touches and nothing else.
+//
+//   - Blocks that were never written are filled with zeros, many at a time. Otherwise each sync
+//     has the file system note that they are written now, which costs half as much again.
+//   - What lies ahead is dropped from the system's cache. Linux keeps a large read or write in
+//     large folios, and each group would make a whole one dirty.
+//   - A page is written whole before a group ends in it. Otherwise it is read from the disk first.
+//
+// Invariant: zeros go only behind the last group, and only to space that the segment has.
+
+const (
+	pageBytes  = 4 << 10
+	aheadBytes = 256 << 10 // are filled at a time
+)
+
+var zeros [aheadBytes]byte
+
+// pageOf gives the offset of the page that holds the byte at off.
+func pageOf(off int64) int64 { return off - off%pageBytes }
+
+// clearPage zeroes the last page of the next group, which ends at end, unless the last group
+// reaches into that page.
+func (w *Writer) clearPage(end int64) error {
+	page := pageOf(end - 1)
+	if !w.o.Ahead || page < w.off {
+		return nil
+	}
+	return w.zero(page, page+pageBytes)
+}
+
+// fill writes zeros behind the last group, which are synced with it, when that
+// has come to blocks that were never written.
+func (w *Writer) fill() error {
+	if !w.o.Ahead || w.off <= w.filled || w.off >= w.size {
+		return nil
+	}
+	w.filled, w.zeroed = min(pageOf(w.off+aheadBytes), w.size), true
+	return w.zero(w.off, w.filled)
+}
+
+// zero writes zeros to [from, to). Without room the groups do without.
+func (w *Writer) zero(from, to int64) error {
+	if to > w.size {
+		return nil
+	}
+	if _, err := w.file.WriteAt(zeros[:to-from], from); err != nil && !vfs.Lacking(err) {
+		return fmt.Errorf("lsm: filling the log: %w", err)
+	}
+	return nil
+}
+
+// uncache drops what is synced of f behind off from the system's cache, where that can be done.
+func uncache(f vfs.File, off int64) {
+	if cached, ok := f.(interface{ Uncache(off int64) }); ok {
+		cached.Uncache(off)
+	}
+}

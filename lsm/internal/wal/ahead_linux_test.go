@@ -1,0 +1,59 @@
+package wal
+
+import (
+	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"example.com/kvstore/lsm/vfs"
+)
+
+// deviceBytes gives what the kernel has counted for this thread.
+func deviceBytes(t *testing.T) (read, written int64) {
+	text, _ := os.ReadFile("/proc/thread-self/io")
+	_, rest, _ := strings.Cut(string(text), "\nread_bytes:")
+	if _, err := fmt.Sscanf(rest, "%d\nwrite_bytes: %d", &read, &written); err != nil {
+		t.Skip("the kernel does not count I/O")
+	}
+	return read, written
+}
+
+// TestSmallGroupsCostTheirPages: in a new segment, and in a recycled one that was read before, a
+// synced group makes few pages dirty and has none read.
+func TestSmallGroupsCostTheirPages(t *testing.T) {
+	dir := t.TempDir()
+	var volume unix.Statfs_t
+	require.NoError(t, unix.Statfs(dir, &volume))
+	if volume.Type != unix.EXT4_SUPER_MAGIC || os.Getpagesize() != pageBytes {
+		t.Skip("the bounds are those of ext4 with pages of 4 KiB")
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	w := aheadWriter(t, vfs.OS, dir, 1<<20)
+	check := func(segment string) {
+		const groups = 40
+		read, written := deviceBytes(t)
+		for range groups {
+			require.NoError(t, w.Write(group1(strings.Repeat("v", 2*pageBytes))))
+			require.NoError(t, w.Sync())
+		}
+		nowRead, nowWritten := deviceBytes(t)
+		// The zeros count too, and the file system's own blocks may.
+		require.Less(t, (nowWritten-written)/groups, int64(12*pageBytes), segment)
+		require.Less(t, (nowRead-read)/groups, int64(pageBytes/2), segment)
+	}
+	check("new")
+
+	uncache(w.file, 0)
+	_, err := w.file.ReadAt(make([]byte, 1<<20), 0)
+	require.NoError(t, err)
+	require.NoError(t, w.Rotate(group1("")))
+	require.NoError(t, w.Release(2))
+	require.NoError(t, w.Rotate(group1("")))
+	check("recycled")
+}

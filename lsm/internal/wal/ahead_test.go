@@ -1,0 +1,56 @@
+package wal
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// aheadWriter gives a synced log with segments of a size, in its first one.
+func aheadWriter(t *testing.T, fs vfs.FS, dir string, size int64) *Writer {
+	require.NoError(t, fs.MkdirAll(dir))
+	require.NoError(t, fs.SyncDir("."))
+	o := writerOptions(fs, new(uint64))
+	o.Dir, o.SegmentBytes, o.Ahead = dir, size, true
+	w := NewWriter(o, Position{}, nil, nil)
+	t.Cleanup(func() { w.Close() })
+	require.NoError(t, w.Rotate(group1("")))
+	return w
+}
+
+// TestZerosStayAhead: wherever a group ends, zeros neither touch an earlier one nor make the
+// segment longer, and a power cut leaves all that was synced.
+func TestZerosStayAhead(t *testing.T) {
+	disk := vfs.NewMem(1)
+	var w *Writer
+	w = aheadWriter(t, vfs.Faulty(disk, func(op vfs.Op) error {
+		if w != nil && op.Kind == vfs.OpWrite {
+			require.GreaterOrEqual(t, op.Off, w.Bytes())
+		}
+		return nil
+	}), "log", aheadBytes+pageBytes+100)
+	want := []string{""}
+	for i := int64(0); w.Bytes() < 2*aheadBytes; i++ {
+		end := pageOf(w.Bytes()+GroupHeaderBytes+pageBytes) + (1+i%2)*pageBytes + i%3 - 1
+		p := strings.Repeat("v", int(end-w.Bytes()-GroupHeaderBytes))
+		require.NoError(t, w.Write(group1(p)))
+		size, err := w.file.Size()
+		require.NoError(t, err)
+		require.Equal(t, max(w.o.SegmentBytes, end), size)
+
+		var got []string
+		_, err = Replay(disk.Crash(uint64(i)), "log", 1, base.LogEnd{}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
+			got = append(got, string(b))
+			return nil
+		})
+		require.NoError(t, err)
+		require.GreaterOrEqual(t, len(got), len(want))
+		require.Equal(t, want, got[:len(want)])
+		require.NoError(t, w.Sync())
+		want = append(want, p)
+	}
+}
