@@ -310,7 +310,7 @@ func (t *Tree) append(group []byte) error {
 // rotateLog begins a new segment with a group, which is durable then.
 func (t *Tree) rotateLog(group []byte) error {
 	i := LogInfo{Segment: t.log.Segment(), Bytes: t.log.Bytes()}
-	if err := t.log.Rotate(group); err != nil {
+	if err := t.beginSegment(group); err != nil {
 		return err
 	}
 	i.Next = t.log.Segment()

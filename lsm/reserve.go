@@ -21,6 +21,7 @@ import (
 type reserve struct {
 	turn   chan struct{} // capacity 1: the turn to change what follows
 	file   vfs.File      // nil: there is none
+	spent  bool          // its space was given up for a full volume, and is not back yet
 	covers atomic.Int64  // bytes of a memtable whose tables have room in it
 }
 
@@ -70,7 +71,7 @@ func (t *Tree) keepReserve() error {
 	if err := f.Allocate(0, reserveBytes(n)); err != nil {
 		return errors.Join(err, f.Close(), t.o.FS.Remove(t.reserveName()))
 	}
-	r.file = f
+	r.file, r.spent = f, false
 	r.covers.Store(n)
 	kick(t.prepareKick)
 	return nil
@@ -143,6 +144,17 @@ func (t *Tree) prepareSegment() error {
 	return t.log.Prepare()
 }
 
+// beginSegment rotates the log. A segment is nearly as large as the reserve, so none is
+// preallocated from the space that the reserve has released.
+func (t *Tree) beginSegment(group []byte) error {
+	t.reserve.turn <- struct{}{}
+	defer func() { <-t.reserve.turn }()
+	if t.reserve.spent {
+		return t.log.RotateSparing(group)
+	}
+	return t.log.Rotate(group)
+}
+
 // useReserve gives the space of the reserve to whoever comes first. It reports
 // whether there was any.
 func (t *Tree) useReserve() bool {
@@ -152,6 +164,7 @@ func (t *Tree) useReserve() bool {
 		return false
 	}
 	t.o.Logger.Warn("lsm: the volume is full; the reserve is used")
+	t.reserve.spent = true
 	return t.dropReserve()
 }
 

@@ -97,6 +97,49 @@ func TestReserveIsForFlushes(t *testing.T) {
 	}
 }
 
+// TestRotationLeavesReserve: nor does a segment that the log begins while the flush runs.
+func TestRotationLeavesReserve(t *testing.T) {
+	for name, policy := range map[string]SyncPolicy{"always": SyncAlways, "never": SyncNever} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk := vfs.NewMem(1)
+				var released atomic.Bool
+				resume := make(chan struct{})
+				o := small(vfs.Faulty(disk, func(op vfs.Op) error {
+					switch {
+					case op.Kind == vfs.OpRemove && strings.HasSuffix(op.Name, "reserve"):
+						released.Store(true)
+					case op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".table") && released.Load():
+						<-resume
+					}
+					return nil
+				}))
+				o.Sync, o.pick, o.MemtableBytes, o.maxTableBytes = policy, neverPick, 1<<20, 0
+				tree := open(t, o)
+				defer tree.Close()
+				value := make([]byte, 4000)
+				for i := range 200 {
+					rand.Read(value)
+					require.NoError(t, tree.Put(key(i), value))
+				}
+				time.Sleep(time.Second)
+				disk.SetCapacity(disk.Used())
+				flushed := make(chan error, 2)
+				go func() { flushed <- tree.Flush() }()
+				time.Sleep(time.Second)
+				deleted := tree.Delete(key(0))
+				go func() { flushed <- tree.Flush() }()
+				time.Sleep(time.Second)
+				close(resume)
+				require.True(t, released.Load())
+				require.NoError(t, deleted)
+				require.NoError(t, <-flushed)
+				require.NoError(t, <-flushed)
+			})
+		})
+	}
+}
+
 // TestFullLazily: under a lazy policy, too, a full volume refuses writes and flushes, keeps
 // what was accepted, and is over when there is room. Who closes before that is told.
 func TestFullLazily(t *testing.T) {

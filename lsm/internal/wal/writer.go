@@ -131,7 +131,13 @@ func (w *Writer) Unsynced() bool { return w.synced < w.at.Sequence }
 //
 // Invariant: a segment in use begins with a valid group, so that recovery knows
 // the sequence from there.
-func (w *Writer) Rotate(b []byte) error {
+func (w *Writer) Rotate(b []byte) error { return w.rotate(b, true) }
+
+// RotateSparing is Rotate for a volume whose free space is meant for something else. A segment
+// that it has to make takes space only as groups come.
+func (w *Writer) RotateSparing(b []byte) error { return w.rotate(b, false) }
+
+func (w *Writer) rotate(b []byte, allocate bool) error {
 	syncFile := vfs.File.SyncData
 	if !w.o.Ahead {
 		syncFile = vfs.File.Sync // hardly any writer waits for it
@@ -146,7 +152,7 @@ func (w *Writer) Rotate(b []byte) error {
 		w.free.room = max(w.free.room, min(roomFactor*w.room, w.o.SegmentBytes))
 	}
 	w.free.Unlock()
-	s, err := w.take(headBytes + int64(len(b)))
+	s, err := w.take(headBytes+int64(len(b)), allocate)
 	if err != nil {
 		if !vfs.Lacking(err) {
 			w.err = err
@@ -197,7 +203,7 @@ func (w *Writer) Prepare() error {
 	if w.next != nil {
 		return nil
 	}
-	s, err := w.create(0)
+	s, err := w.create(0, true)
 	if err == nil {
 		w.setNext(s)
 	}
@@ -205,7 +211,7 @@ func (w *Writer) Prepare() error {
 }
 
 // take gives the segment that was made ahead, or makes one, with room for some bytes.
-func (w *Writer) take(room int64) (*segment, error) {
+func (w *Writer) take(room int64, allocate bool) (*segment, error) {
 	w.making <- struct{}{}
 	defer func() { <-w.making }()
 	if s := w.next; s != nil {
@@ -216,7 +222,7 @@ func (w *Writer) take(room int64) (*segment, error) {
 		s.file.Close()
 		w.o.FS.Remove(w.name(s.number)) // it was never used, and does no harm
 	}
-	return w.create(room)
+	return w.create(room, allocate)
 }
 
 // setNext is called by who holds making.
@@ -231,16 +237,16 @@ func (w *Writer) setNext(s *segment) {
 }
 
 // create makes a segment, from a released one if there is any.
-func (w *Writer) create(room int64) (*segment, error) {
+func (w *Writer) create(room int64, allocate bool) (*segment, error) {
 	w.free.Lock()
 	room = max(room, min(max(w.free.room, FirstRoom), w.o.SegmentBytes))
 	w.free.Unlock()
 	s := &segment{number: w.o.Number(), salt: w.o.Salt(), room: room}
 	name := w.name(s.number)
-	err := w.recycle(s, name)
+	err := w.recycle(s, name, allocate)
 	if err == nil && s.file == nil {
 		if s.file, err = w.o.FS.Create(name); err == nil {
-			err = w.prepare(s.file, s)
+			err = w.prepare(s.file, s, allocate)
 		}
 	}
 	if err == nil {
@@ -257,14 +263,14 @@ func (w *Writer) create(room int64) (*segment, error) {
 	return s, nil
 }
 
-// prepare gives the file of a segment its first space and its head.
-func (w *Writer) prepare(f vfs.File, s *segment) error {
+// prepare gives the file of a segment its head and, with allocate, its room.
+func (w *Writer) prepare(f vfs.File, s *segment, allocate bool) error {
 	size, err := f.Size()
 	if err != nil {
 		return err
 	}
 	s.room = max(s.room, size)
-	if size < s.room {
+	if allocate && size < s.room {
 		switch err := f.Allocate(0, s.room); {
 		case err == nil:
 			size = s.room
@@ -293,7 +299,7 @@ func (w *Writer) name(number uint64) string { return path.Join(w.o.Dir, base.Log
 //
 // Invariant: the head is durable before the file has the name; so behind a head that
 // does not verify nothing is from an earlier use.
-func (w *Writer) recycle(s *segment, name string) error {
+func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	w.free.Lock()
 	n := len(w.free.idle)
 	if n == 0 {
@@ -317,7 +323,7 @@ func (w *Writer) recycle(s *segment, name string) error {
 	if w.o.Ahead {
 		uncache(f, 0)
 	}
-	err = errors.Join(w.cut(f, s), w.prepare(f, s), f.Close())
+	err = errors.Join(w.cut(f, s), w.prepare(f, s, allocate), f.Close())
 	if err == nil {
 		err = w.o.FS.Rename(old, name)
 	}
