@@ -66,9 +66,10 @@ func (m *Mem) Used() int64 {
 	return m.mu.used * pageBytes
 }
 
-// Free gives the bytes left of the capacity.
+// Memory is 0: the files are in no cache.
 func (m *Mem) Memory() int64 { return 0 }
 
+// Free gives the bytes left of the capacity.
 func (m *Mem) Free(dir string) (int64, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
