@@ -5,10 +5,10 @@ import (
 	"os"
 	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sys/unix"
 
 	"example.com/kvstore/lsm/vfs"
 )
@@ -23,13 +23,14 @@ func deviceBytes(t *testing.T) (read, written int64) {
 	return read, written
 }
 
-// TestSmallGroupsCostTheirPages: in a new segment, and in a recycled one that was read before, a
+// TestSmallGroupsCostTheirPages: in a new segment, and in a recycled one that had a large write, a
 // synced group makes few pages dirty and has none read.
 func TestSmallGroupsCostTheirPages(t *testing.T) {
+	const ext4 = 0xef53
 	dir := t.TempDir()
-	var volume unix.Statfs_t
-	require.NoError(t, unix.Statfs(dir, &volume))
-	if volume.Type != unix.EXT4_SUPER_MAGIC || os.Getpagesize() != pageBytes {
+	var volume syscall.Statfs_t
+	require.NoError(t, syscall.Statfs(dir, &volume))
+	if volume.Type != ext4 || os.Getpagesize() != pageBytes {
 		t.Skip("the bounds are those of ext4 with pages of 4 KiB")
 	}
 	runtime.LockOSThread()
@@ -50,8 +51,9 @@ func TestSmallGroupsCostTheirPages(t *testing.T) {
 	check("new")
 
 	uncache(w.file, 0)
-	_, err := w.file.ReadAt(make([]byte, 1<<20), 0)
+	_, err := w.file.WriteAt(make([]byte, 1<<20), 0)
 	require.NoError(t, err)
+	require.NoError(t, w.file.Sync())
 	require.NoError(t, w.Rotate(group1("")))
 	require.NoError(t, w.Release(2))
 	require.NoError(t, w.Rotate(group1("")))
