@@ -45,6 +45,8 @@ type result struct {
 	CPU          float64 `json:"cpu_us_per_op"` // of the process, background work and garbage collection included
 	Allocs       float64 `json:"allocs_per_op"`
 	DeviceReads  float64 `json:"device_read_bytes_per_op"`
+	Reads        float64 `json:"reads_per_op,omitempty"` // system calls
+	Shape        shape   `json:"shape,omitzero"`
 
 	// After the background work was done, for workloads that wait for it:
 	Drained  float64 `json:"drained_ops_per_second,omitempty"`
@@ -108,6 +110,8 @@ func (j job) run() (result, error) {
 		return result{}, err
 	}
 	switch {
+	case j.Load && j.Workload.Large:
+		return result{}, j.grow(p)
 	case j.Load:
 		return result{}, j.load(p)
 	case j.Write:
@@ -119,8 +123,17 @@ func (j job) run() (result, error) {
 }
 
 func (j job) open(p peer) (engine, error) {
-	return p.open(config{dir: j.Dir, synced: j.Workload.Synced, callers: j.Workload.Callers,
-		cacheBytes: j.CacheBytes, memtableBytes: j.MemtableBytes})
+	w := j.Workload
+	c := config{dir: j.Dir, synced: w.Synced, callers: w.Callers, cacheBytes: j.CacheBytes, memtableBytes: j.MemtableBytes,
+		memoryBytes: w.MemoryBytes, smallMachine: w.SmallMachine}
+	if w.FewFiles {
+		tables, err := countTables(j.Dir)
+		if err != nil {
+			return nil, err
+		}
+		c.openFiles = max(tables/10, 1)
+	}
+	return p.open(c)
 }
 
 // load makes a data set and leaves no background work to do.
@@ -171,11 +184,6 @@ func (j job) measure(p peer) (r result, err error) {
 		}
 	}()
 	r.OpenSeconds = time.Since(began).Seconds()
-	if w.Cold { // now, as some engines read much when they open
-		if err := dropPages(j.Dir); err != nil {
-			return r, err
-		}
-	}
 	if w.Warm > 0 {
 		warm := w
 		warm.Time = w.Warm
@@ -186,6 +194,11 @@ func (j job) measure(p peer) (r result, err error) {
 		}
 		d.inserted = dry.inserted
 		d.seed++
+	}
+	if w.Cold { // now, as some engines read much when they open
+		if err := dropPages(j.Dir); err != nil {
+			return r, err
+		}
 	}
 	if j.Profile != "" {
 		f, err := os.Create(j.Profile)
@@ -216,6 +229,7 @@ func (j job) measure(p peer) (r result, err error) {
 	r.CPU = micros(after.cpu-before.cpu) / ops
 	r.Allocs = float64(after.mallocs-before.mallocs) / ops
 	r.DeviceReads = float64(after.read-before.read) / ops
+	r.Reads = float64(after.reads-before.reads) / ops
 	r.Capped = w.Fill && w.Ops > 0 && r.Ops < w.Ops
 	if w.Samples && len(s.rates) > 0 {
 		r.Samples = s.rates
@@ -244,6 +258,9 @@ func (j job) measure(p peer) (r result, err error) {
 	r.Space, r.Tables, r.TablesWorst = float64(all)/liveBytes, float64(tables)/liveBytes, float64(s.worst)/liveBytes
 	peak, _ := resident()
 	r.PeakRSS, r.AnonymousRSS = float64(peak)-float64(base), float64(s.anonymous)
+	if s, ok := e.(shaped); ok && w.Large {
+		r.Shape = s.shape()
+	}
 	if b, ok := e.(budgeted); ok {
 		r.MemoryBudget = float64(b.memoryBudget())
 	}
@@ -329,13 +346,14 @@ func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 type counters struct {
 	cpu           time.Duration
 	mallocs       uint64
+	reads         uint64 // system calls
 	read, written uint64
 }
 
 func snapshot() counters {
 	var mem runtime.MemStats
 	runtime.ReadMemStats(&mem)
-	c := counters{cpu: cpuTime(), mallocs: mem.Mallocs}
+	c := counters{cpu: cpuTime(), mallocs: mem.Mallocs, reads: readCalls()}
 	c.read, c.written = deviceBytes()
 	return c
 }

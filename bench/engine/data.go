@@ -4,10 +4,12 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"math/rand/v2"
+	"slices"
 )
 
 const (
 	keyBytes    = 16
+	keyOffset   = 0x9e3779b97f4a7c15
 	headerBytes = 16      // of a value: its seed, and a check of seed and key
 	absentKeys  = 1 << 62 // numbers from here on are of keys that nobody writes
 	poolBytes   = 1 << 20 // random bytes that values are cut from
@@ -30,11 +32,33 @@ func mix(x uint64) uint64 {
 	return x ^ x>>33
 }
 
+// unmix is the inverse of mix.
+func unmix(x uint64) uint64 {
+	x ^= x >> 33
+	x *= 0x9cb4b2f8129337db
+	x ^= x >> 33
+	x *= 0x4f74430c22a54005
+	return x ^ x>>33
+}
+
+// inKeyOrder gives the numbers below n in the order of their keys.
+func inKeyOrder(n uint64) []uint64 {
+	all := make([]uint64, n)
+	for i := range all {
+		all[i] = mix(uint64(i) + keyOffset)
+	}
+	slices.Sort(all)
+	for i := range all {
+		all[i] = unmix(all[i]) - keyOffset
+	}
+	return all
+}
+
 // putKey writes the key of a number: 16 hexadecimal digits. Consecutive numbers
 // are far apart in the order of keys, different numbers have different keys.
 func putKey(key []byte, number uint64) {
 	var b [8]byte
-	binary.BigEndian.PutUint64(b[:], mix(number+0x9e3779b97f4a7c15))
+	binary.BigEndian.PutUint64(b[:], mix(number+keyOffset))
 	hex.Encode(key, b[:])
 }
 

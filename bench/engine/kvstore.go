@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"example.com/kvstore/lsm"
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/vclock"
 )
 
 // kvstoreEngine is package lsm of this repository, with its defaults. Without
@@ -13,6 +15,13 @@ type kvstoreEngine struct{ t *lsm.Tree }
 
 func openKvstore(c config) (engine, error) {
 	o := &lsm.Options{MemtableBytes: c.memtableBytes, CacheBytes: c.cacheBytes}
+	if c.memoryBytes > 0 {
+		o = &lsm.Options{MemoryBytes: c.memoryBytes}
+	}
+	o.MaxOpenFiles = c.openFiles
+	if c.smallMachine {
+		o.FS = smallMachine{vfs.OS, c.memoryBytes}
+	}
 	if !c.synced {
 		o.Sync = lsm.SyncEvery(time.Second)
 	}
@@ -23,9 +32,65 @@ func openKvstore(c config) (engine, error) {
 	return kvstoreEngine{t}, nil
 }
 
+// smallMachine is a file system that tells of less memory than there is.
+type smallMachine struct {
+	vfs.FS
+	memory int64
+}
+
+func (m smallMachine) Memory() int64 { return m.memory }
+
 func (e kvstoreEngine) get(dst, key []byte) ([]byte, bool, error) { return e.t.AppendGet(dst, key) }
 func (e kvstoreEngine) put(key, value []byte) error               { return e.t.Put(key, value) }
 func (e kvstoreEngine) delete(key []byte) error                   { return e.t.Delete(key) }
 func (e kvstoreEngine) flush() error                              { return e.t.Flush() }
 func (e kvstoreEngine) memoryBudget() int64                       { return e.t.Metrics().MemoryBudget }
 func (e kvstoreEngine) close() error                              { return e.t.Close() }
+
+// grow writes batches in no order of tokens, and leaves the tree as writers do: with its upper runs.
+func (e kvstoreEngine) grow(from, to uint64, valueBytes int) error {
+	batch := make([]lsm.Record, 256)
+	for i := range batch {
+		batch[i] = lsm.Record{Kind: lsm.Value, Key: make([]byte, keyBytes), Value: make([]byte, valueBytes)}
+	}
+	clock := vclock.NewClock(time.Now, time.Minute, 0)
+	for from < to {
+		batch = batch[:min(uint64(len(batch)), to-from)]
+		for i := range batch {
+			r := &batch[i]
+			putKey(r.Key, from)
+			putValue(r.Value, from, 0)
+			stamp, err := clock.Next(0)
+			if err != nil {
+				return err
+			}
+			r.Token, r.Max = lsm.Token(r.Key), vclock.Dot{Stamp: stamp, Actor: lsm.LocalActor}
+			r.Min = r.Max
+			from++
+		}
+		if err := e.t.Apply(batch); err != nil {
+			return err
+		}
+	}
+	if err := e.t.Flush(); err != nil {
+		return err
+	}
+	for range time.Tick(50 * time.Millisecond) {
+		if e.t.Metrics().DebtBytes == 0 {
+			break
+		}
+	}
+	return nil
+}
+
+func (e kvstoreEngine) shape() shape {
+	m := e.t.Metrics()
+	s := shape{Tables: m.Tables, OpenTables: m.OpenTables, Runs: m.MaxRuns, RawBytes: m.TableRawBytes,
+		Metadata: m.MetadataBytes, Outlines: m.OutlineBytes, Compacted: m.CompactedBytes}
+	for _, l := range m.Levels {
+		if l.Level != lsm.MaxLevel {
+			s.Upper += float64(l.Records) / float64(m.Records)
+		}
+	}
+	return s
+}

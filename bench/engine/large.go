@@ -34,26 +34,31 @@ type shape struct {
 }
 
 // largeWorkloads gives uniform gets with ample memory, with a sixteenth of it, with descriptors for a
-// tenth of the tables, and with both limits; and from the device with little and with ample memory.
+// tenth of the tables, and with both limits. Two more read from the device, with little memory. In
+// "cold" kvstore sees that the page cache could hold the store, and so reads 512 KiB around each block
+// until all is there. In "beyond" it is told of a machine that is too small for that, as any would be
+// for the data that the store stands for.
 func largeWorkloads(o options) []workload {
-	var all []workload
-	add := func(variant string, memory int64, fewFiles, cold bool) {
-		w := workload{Name: "large/" + variant, Large: true, Draw: "uniform", Reads: 100, Callers: 16, Keys: o.large,
-			ValueBytes: o.largeValue, MemoryBytes: memory, FewFiles: fewFiles, Cold: cold, Time: o.time, Warm: o.warm}
-		// So few that hardly any record is read twice, and from the device hardly any block.
-		w.Ops = max(o.large/100, 1)
-		if cold {
-			w.Ops = max(o.large*uint64(keyBytes+o.largeValue)/(512<<10), 1)
-		}
-		all = append(all, w)
-	}
 	ample, little := 16*o.largeMemory, o.largeMemory
-	add("ample", ample, false, false)
-	add("little", little, false, false)
-	add("ample-files", ample, true, false)
-	add("little-files", little, true, false)
-	add("little-cold", little, false, true)
-	add("ample-cold", ample, false, true)
+	all := []workload{
+		{Name: "large/ample", MemoryBytes: ample},
+		{Name: "large/little", MemoryBytes: little},
+		{Name: "large/ample-files", MemoryBytes: ample, FewFiles: true},
+		{Name: "large/little-files", MemoryBytes: little, FewFiles: true},
+		{Name: "large/cold", MemoryBytes: little, Cold: true},
+		{Name: "large/beyond", MemoryBytes: little, Cold: true, SmallMachine: true},
+	}
+	raw := o.large * uint64(keyBytes+o.largeValue)
+	for i := range all {
+		w := &all[i]
+		w.Large, w.Keys, w.ValueBytes = true, o.large, o.largeValue
+		w.Reads, w.Draw, w.Callers, w.Time, w.Warm = 100, "uniform", 16, o.time, o.warm
+		// So few that hardly any record is read twice, and from the device hardly any block.
+		w.Ops = max(raw/(128<<10), 1)
+		if w.Cold {
+			w.Ops = max(w.Ops/4, 1)
+		}
+	}
 	return all
 }
 

@@ -8,6 +8,7 @@
 //	go run . -from results/a.jsonl,results/b.jsonl -out results -label both
 //	go run . -engines kvstore,pebble -workloads 'fill,read-uniform/*'
 //	go run . -verify -quick                     # every read is compared with what was written
+//	go run . -large 50000000 -keep /big         # gets from a store whose indexes exceed the memory
 //
 // Every measurement runs in a process of its own that opens one store. A round
 // runs every workload with its engines, one right after the other and in another
@@ -16,6 +17,10 @@
 // Keys have 16 bytes, values are half compressible. A workload that reads starts
 // from a data set that was loaded, and had its background work done, before the
 // first round; one that writes too gets a copy of it.
+//
+// With -large, kvstore and Pebble get 64 MiB for everything, and 1 GiB to compare. kvstore keeps
+// the upper runs that its fill leaves. Pebble gets one sorted run, its best shape for gets. With
+// -keep the stores stay, and a later run grows them to its -large; delete them afterwards.
 package main
 
 import (
@@ -60,6 +65,12 @@ type options struct {
 	dir, profiles, out string // out: the results' files without their endings, or ""
 	verify             bool
 
+	// Of the family "large", which runs instead of all others if large is set.
+	large       uint64 // keys
+	largeValue  int
+	largeMemory int64
+	keep        string // where its data sets stay, or ""
+
 	// Limits; 0 is none.
 	deadline time.Duration // of the whole run
 	timeout  time.Duration // of one process
@@ -97,6 +108,10 @@ func main() {
 	flag.Int64Var(&o.bigBytes, "big", o.bigBytes, "bytes of the data set with values of 1 KiB; four times the cache")
 	flag.Int64Var(&o.cacheBytes, "cache", o.cacheBytes, "bytes of each engine's cache")
 	flag.Int64Var(&o.memtableBytes, "memtable", o.memtableBytes, "bytes of each engine's memtable")
+	flag.Uint64Var(&o.large, "large", 0, "keys of a data set whose indexes exceed -memory: run the family large instead of all others")
+	flag.IntVar(&o.largeValue, "value", 100, "bytes of a value with -large")
+	flag.Int64Var(&o.largeMemory, "memory", 64<<20, "bytes of all the memory of an engine with -large; ample is 16 times that")
+	flag.StringVar(&o.keep, "keep", "", "directory in which the data sets of -large stay, to be used again or grown; -rounds 0 only fills them")
 	flag.StringVar(&o.workloads, "workloads", "", "comma-separated names, patterns or families; default the main ones, with -long or -quick all")
 	flag.StringVar(&o.engines, "engines", "", "comma-separated engines; default all but pebble-blobs and nothing, in the main workloads fewer")
 	flag.StringVar(&o.dir, "dir", "", "where the stores are, default a temporary directory; use a real disk")

@@ -182,6 +182,26 @@ func TestRound(t *testing.T) {
 	require.FileExists(t, out+"-overwrite-over-time.svg")
 }
 
+// The large workloads find every key, also in stores that were kept and grown.
+func TestLarge(t *testing.T) {
+	o := options{profile: tiny, dir: t.TempDir(), keep: t.TempDir(), verify: true, large: 1000, largeValue: 100, largeMemory: 4 << 20}
+	o.rounds = 0
+	_, err := measure(t.Context(), o)
+	require.NoError(t, err)
+	o.large, o.rounds = 2000, 1
+	results, err := measure(t.Context(), o)
+	require.NoError(t, err)
+	require.Len(t, results, 2*len(largeWorkloads(o)))
+	for _, r := range results {
+		require.NotZero(t, r.Ops, r.Workload)
+		require.Equal(t, r.Engine == ours, r.Shape.Outlines > 0, r.Workload)
+	}
+	require.Contains(t, tabulate(results), "| resident MB ")
+	o.large = 1000
+	_, err = measure(t.Context(), o)
+	require.ErrorContains(t, err, "has 2000 keys already")
+}
+
 // The default is the main rows; flags reach all others.
 func TestPlan(t *testing.T) {
 	engines := func(o options) map[string]int {

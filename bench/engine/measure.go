@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -38,8 +39,11 @@ func measure(ctx context.Context, o options) ([]result, error) {
 		ctx, cancel = context.WithTimeoutCause(ctx, o.deadline, fmt.Errorf("the run reached -deadline %v", o.deadline))
 		defer cancel()
 	}
-	if o.rounds < 1 || o.keys < 1 || o.many < 1 || o.most < 1 || o.fillBytes < 1<<20 || o.bigBytes < 1<<20 {
+	if o.rounds < 1 && o.keep == "" || o.keys < 1 || o.many < 1 || o.most < 1 || o.fillBytes < 1<<20 || o.bigBytes < 1<<20 {
 		return nil, errors.New("at least one round, one key, and 1 MiB of data")
+	}
+	if o.large > 0 && (o.largeValue < 2*headerBytes || o.largeValue > poolBytes || o.largeMemory < 1<<20) {
+		return nil, fmt.Errorf("-value must be %d to %d, and -memory at least 1 MiB", 2*headerBytes, poolBytes)
 	}
 	if o.profiles != "" {
 		if err := os.MkdirAll(o.profiles, 0o755); err != nil {
@@ -66,14 +70,8 @@ func measure(ctx context.Context, o options) ([]result, error) {
 		return nil, err
 	}
 	for round := range o.rounds {
-		floors, err := measureFloor(m.dir, o.time, min(floorRead, o.fillBytes))
-		if err != nil {
+		if err := m.floor(round); err != nil {
 			return m.results, err
-		}
-		for _, r := range floors {
-			if err := m.add(round, r); err != nil {
-				return m.results, err
-			}
 		}
 		for i, s := range steps {
 			for k := range s.engines {
@@ -91,7 +89,22 @@ func measure(ctx context.Context, o options) ([]result, error) {
 			}
 		}
 	}
+	if o.rounds < 1 {
+		return nil, errors.Join(slices.Collect(maps.Values(m.dropped))...)
+	}
 	return m.results, failures(m.results)
+}
+
+// floor measures the machine. Synced writes and sequential reads say nothing of the family "large".
+func (m *measurement) floor(round int) error {
+	if m.large > 0 {
+		return nil
+	}
+	floors, err := measureFloor(m.dir, m.time, min(floorRead, m.fillBytes))
+	for _, r := range floors {
+		err = errors.Join(err, m.add(round, r))
+	}
+	return err
 }
 
 func (m *measurement) add(round int, r result) error {
@@ -110,7 +123,7 @@ func (m *measurement) add(round int, r result) error {
 func (m *measurement) load(steps []step) error {
 	var made []string
 	for _, s := range steps {
-		w := workload{Name: "load", Keys: s.Keys, ValueBytes: s.ValueBytes, Callers: 16}
+		w := workload{Name: "load", Keys: s.Keys, ValueBytes: s.ValueBytes, Callers: 16, Large: s.Large}
 		for _, p := range s.engines {
 			home := m.home(p, w)
 			if s.Fill || slices.Contains(made, home) || m.dropped[p.name] != nil {
@@ -134,6 +147,9 @@ func (m *measurement) load(steps []step) error {
 
 // home is where an engine's data set is.
 func (m *measurement) home(p peer, w workload) string {
+	if w.Large && m.keep != "" {
+		return filepath.Join(m.keep, p.name+"-"+sizeName(w.ValueBytes))
+	}
 	return filepath.Join(m.dir, p.name, w.dataSet())
 }
 

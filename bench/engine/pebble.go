@@ -1,12 +1,17 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"path/filepath"
 	"runtime"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
+	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // pebbleEngine is Pebble with the settings of its authors' own benchmark
@@ -18,6 +23,8 @@ import (
 type pebbleEngine struct {
 	db    *pebble.DB
 	write *pebble.WriteOptions
+	dir   string
+	o     *pebble.Options
 }
 
 func openPebble(c config) (engine, error) { return openPebbleWith(c, false) }
@@ -39,6 +46,12 @@ func openPebbleWith(c config, blobs bool) (engine, error) {
 		CompactionConcurrencyRange:  func() (int, int) { return 1, max(2, runtime.NumCPU()) },
 		Logger:                      silentPebble{},
 	}
+	if c.memoryBytes > 0 { // Pebble takes its memtables out of the cache
+		o.CacheSize, o.MemTableSize = c.memoryBytes, uint64(c.memoryBytes/16)
+	}
+	if c.openFiles > 0 {
+		o.MaxOpenFiles = c.openFiles
+	}
 	for i := range o.Levels {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
@@ -52,7 +65,7 @@ func openPebbleWith(c config, blobs bool) (engine, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := &pebbleEngine{db, pebble.NoSync}
+	e := &pebbleEngine{db, pebble.NoSync, c.dir, o}
 	if c.synced {
 		e.write = pebble.Sync
 	}
@@ -89,6 +102,42 @@ func (e *pebbleEngine) scan(from []byte, n int, visit func(key, value []byte)) e
 		visit(it.Key(), value)
 	}
 	return it.Close()
+}
+
+// pebbleTableBytes is the size that Pebble gives the tables of its last level at some gigabytes.
+const pebbleTableBytes = 16 << 20
+
+// grow replaces all by one sorted run in the last level, as a full compaction leaves it. That is
+// the best shape for gets, and better than any that Pebble has while it is written to.
+func (e *pebbleEngine) grow(from, to uint64, valueBytes int) error {
+	if from > 0 {
+		if err := e.db.Excise(context.Background(), pebble.KeyRange{Start: []byte("0"), End: []byte("g")}); err != nil {
+			return err
+		}
+	}
+	o := e.o.Clone()
+	o.EnsureDefaults()
+	path := filepath.Join(e.dir, "next")
+	key, value := make([]byte, keyBytes), make([]byte, valueBytes)
+	for numbers := inKeyOrder(to); len(numbers) > 0; {
+		f, err := vfs.Default.Create(path, vfs.WriteCategoryUnspecified)
+		if err != nil {
+			return err
+		}
+		w := sstable.NewWriter(objstorageprovider.NewFileWritable(f), o.MakeWriterOptions(len(o.Levels)-1, e.db.TableFormat()))
+		for ; err == nil && len(numbers) > 0 && w.Raw().EstimatedSize() < pebbleTableBytes; numbers = numbers[1:] {
+			putKey(key, numbers[0])
+			putValue(value, numbers[0], 0)
+			err = w.Set(key, value)
+		}
+		if err := errors.Join(err, w.Close()); err != nil {
+			return err
+		}
+		if err := e.db.Ingest(context.Background(), []string{path}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // silentPebble drops what Pebble tells while it runs, except what ends it.

@@ -1,6 +1,9 @@
 package main
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // A step is a workload and the engines that run it in every round.
 type step struct {
@@ -42,7 +45,11 @@ func mainRows(p profile) map[string][]string {
 // plan gives the steps of a round. A workload or an engine that a flag names is
 // never left out.
 func plan(o options) ([]step, error) {
-	some, err := chosenWorkloads(workloads(o.profile), o.workloads)
+	all := workloads(o.profile)
+	if o.large > 0 {
+		all, o.mainOnly, o.engines = largeWorkloads(o), false, cmp.Or(o.engines, ours+",pebble")
+	}
+	some, err := chosenWorkloads(all, o.workloads)
 	if err != nil {
 		return nil, err
 	}

@@ -131,6 +131,7 @@ func tabulate(results []result) string {
 			figures(line, g)
 		}
 	})
+	tabulateLarge(&b, results)
 	return b.String()
 }
 

@@ -47,6 +47,9 @@ func deviceBytes() (read, written uint64) {
 	return field("io", "read_bytes"), field("io", "write_bytes")
 }
 
+// readCalls gives the number of system calls by which this process has read.
+func readCalls() uint64 { return field("io", "syscr") }
+
 // resident gives the resident memory: the highest so far, mapped files included,
 // and the present one without files, in bytes.
 func resident() (peak, anonymous uint64) {

@@ -14,6 +14,7 @@ import (
 
 func cpuTime() time.Duration              { return 0 }
 func deviceBytes() (read, written uint64) { return 0, 0 }
+func readCalls() uint64                   { return 0 }
 func resident() (peak, anonymous uint64)  { return 0, 0 }
 func dropFile(string) error               { return errors.ErrUnsupported }
 func unmapPages(string) error             { return errors.ErrUnsupported }

@@ -33,6 +33,12 @@ type workload struct {
 	Reopen bool // measure opening, not what comes after
 	Killed bool // the process that had it open was killed while it wrote
 
+	// Of the family "large":
+	Large        bool
+	MemoryBytes  int64 // for all of the engine, instead of a cache and memtables
+	FewFiles     bool  // descriptors for a tenth of the tables
+	SmallMachine bool  // the engine is told that the machine has no more than MemoryBytes
+
 	Cold    bool // the page cache has forgotten the data set
 	Drain   bool // the background work that it leaves is waited for
 	Samples bool // the rate of every half second is kept
