@@ -19,8 +19,8 @@ import (
 // taken of DefaultMemory.
 //
 // In tables, indexes and filters come first, since each saves reads for all records of
-// its table; up to 3/4. The cache has what they leave, and gives way
-// when they need more. Without a cache they have all.
+// its table; up to 3/4, and the filters of upper runs, which save the most, up to 15/16. The
+// cache has what they leave, and gives way when they need more. Without a cache they have all.
 //
 // The process takes a few MiB more, for Go itself, and for what readers hold on
 // to: a memtable that was flushed, as long as a read or scan of before is in it,
@@ -34,6 +34,7 @@ const (
 	logShare        = 64 // of M, for each half
 	workShare       = 16 // of M
 	metadataShare   = 4  // what is not for metadata, of tables
+	cacheShare      = 16 // what is not for the filters of upper runs, of tables
 	metadataNoCache = 64 << 20
 
 	// defaultMemoryBytes is what the defaults come to.
@@ -93,6 +94,7 @@ func (o *Options) divide(room int64) error {
 	o.metadataBytes = o.tableMemory
 	if o.CacheBytes > 0 {
 		o.metadataBytes -= o.tableMemory / metadataShare
+		o.extraFilterBytes = o.tableMemory - o.tableMemory/cacheShare - o.metadataBytes
 	}
 	return nil
 }

@@ -88,6 +88,7 @@ func (p *part) release() error {
 // tables more, and maxGoing parts that wait for the grace.
 type metadata struct {
 	limit  int64 // bytes
+	extra  int64 // bytes beyond limit, only for the filters of upper runs
 	files  int
 	grace  grace
 	shared table.Shared
@@ -163,8 +164,11 @@ func (m *metadata) unlock() (free []*part) {
 
 // trimLocked takes out filters and indexes until the rest is within the limit, and sets room.
 func (m *metadata) trimLocked() {
-	left := max(m.limit-m.mu.outlines, 0)
+	left := max(m.limit+m.extra-m.mu.outlines, 0)
 	for r := range fileRank {
+		if r == indexRank {
+			left = max(left-m.extra, 0)
+		}
 		for n := len(m.mu.parts[r]); n > 0 && m.mu.bytes[r] > left; n-- {
 			m.evictLocked(m.mu.parts[r][n-1])
 		}

@@ -97,7 +97,8 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 		t.cache.Inherit(t.memory)
 		t.balance.capacity = opts.CacheBytes
 	}
-	t.metadata.limit, t.metadata.files = opts.metadataBytes, openFiles(opts.MaxOpenFiles, vfs.MaxFiles())
+	t.metadata.limit, t.metadata.extra = opts.metadataBytes, opts.extraFilterBytes
+	t.metadata.files = openFiles(opts.MaxOpenFiles, vfs.MaxFiles())
 	t.metadata.shared.Around, t.metadata.shared.Large = t.fits, make(chan struct{}, largeReads)
 	r := recovery{t: t}
 	if err := r.run(); err != nil {

@@ -12,6 +12,30 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
+// TestUpperFiltersOutrankTheCache: they may take what indexes must leave to the cache.
+func TestUpperFiltersOutrankTheCache(t *testing.T) {
+	const share = 64 << 10
+	o := &Options{FS: vfs.NewMem(1), Sync: SyncNever, Slices: 1, CacheBytes: share, pick: neverPick}
+	tree := open(t, o)
+	for i := range 18 * 3000 {
+		require.NoError(t, tree.Put(key(i), nil))
+		if i%3000 == 2999 {
+			require.NoError(t, tree.Flush())
+		}
+	}
+	require.NoError(t, tree.Close())
+	tree = open(t, o)
+	defer tree.Close()
+	for i := range 18 {
+		_, ok, err := tree.Get(key(i * 3000))
+		require.True(t, ok && err == nil, "%v", err)
+	}
+	m := tree.Metrics()
+	require.Greater(t, m.MetadataBytes, int64(share*3/4))
+	require.LessOrEqual(t, m.MetadataBytes, int64(share*15/16))
+	require.LessOrEqual(t, m.MetadataBytes+m.CacheCapacity, int64(share))
+}
+
 // TestGetWithLittle: what a get reads stays small when indexes and filters do not fit into memory,
 // or tables have no descriptor. The filters of upper runs are the last to go.
 func TestGetWithLittle(t *testing.T) {

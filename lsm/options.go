@@ -186,9 +186,9 @@ type Options struct {
 	// full says that nothing can be written while the tree is opened: see makeRoom.
 	full bool
 
-	// tableMemory is for indexes and filters, bounded by metadataBytes, and for
-	// the cache.
-	tableMemory, metadataBytes int64
+	// tableMemory is for indexes and filters, bounded by metadataBytes and extraFilterBytes,
+	// and for the cache.
+	tableMemory, metadataBytes, extraFilterBytes int64
 
 	// pick chooses compactions, maxTableBytes is the size at which a table
 	// ends, and pieceBytes that of a piece of a merge; tests have their own.
