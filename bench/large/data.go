@@ -14,15 +14,18 @@ import (
 
 // This file has the keys and values, and the calls that are made with them.
 
-const batchBytes = 256 << 10
+const batchBytes, keyBytes = 256 << 10, 16
 
-// key gives 16 bytes for each number.
-func key(i int) string {
-	b := []byte("key/000000000000")
+// key gives a key for each number.
+func key(i int) string { return string(spell(i, make([]byte, keyBytes))) }
+
+// spell is key into b.
+func spell(i int, b []byte) []byte {
+	copy(b, "key/000000000000")
 	for at := len(b) - 1; i > 0; at, i = at-1, i/10 {
 		b[at] = '0' + byte(i%10)
 	}
-	return string(b)
+	return b
 }
 
 // value gives the value of a key, in buf. The first half, and at least 8 bytes, is random.

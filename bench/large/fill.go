@@ -21,10 +21,13 @@ const (
 // A progress is how far the fills of a directory have come, and what they cost together.
 type progress struct {
 	Nodes, Value, Keys int
-	Wall, CPU          time.Duration
+	// Bulk are those of the keys that were not put, and are not in the costs.
+	Bulk      int
+	Wall, CPU time.Duration
 	// Flushed and Compacted are the bytes of tables that the first node wrote.
 	Flushed, Compacted uint64
 	PeakMB             float64
+	Ended              time.Time // the last put
 }
 
 func (r *run) progressFile() string { return filepath.Join(r.dir, "progress.json") }
@@ -76,7 +79,7 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 		p.Keys, p.Wall, p.CPU = to, p.Wall+time.Since(start), p.CPU+cpuOf(nodes...)-cpu
 		p.Flushed += n.last.Engine.FlushedBytes - before.FlushedBytes
 		p.Compacted += n.last.Engine.CompactedBytes - before.CompactedBytes
-		p.PeakMB = max(p.PeakMB, n.usage().peak)
+		p.PeakMB, p.Ended = max(p.PeakMB, n.usage().peak), time.Now()
 		if err := r.note(p); err != nil {
 			return err
 		}
@@ -88,13 +91,13 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 	if p.Keys == 0 {
 		return errors.New("no key was written; make room, or lower -spare")
 	}
-	r.keys = p.Keys
+	r.keys, r.filled = p.Keys, p.Ended
 	r.fillRow("fill", p, n)
 	return nil
 }
 
 func (r *run) fillRow(name string, p progress, n *node) {
 	e := n.last.Engine
-	r.row(name, p.Wall, p.CPU, "%d keys, %.1f µs each; %d MB in %d tables, each byte written %.1f times; memory at most %.0f MB",
-		p.Keys, p.CPU.Seconds()*1e6/float64(p.Keys), e.TableBytes/1e6, e.Tables, 1+float64(p.Compacted)/float64(max(p.Flushed, 1)), p.PeakMB)
+	r.row(name, p.Wall, p.CPU, "%d keys, %d of them put, %.1f µs each; %d MB in %d tables, each byte written %.1f times; memory at most %.0f MB",
+		p.Keys, p.Keys-p.Bulk, p.CPU.Seconds()*1e6/float64(max(p.Keys-p.Bulk, 1)), e.TableBytes/1e6, e.Tables, 1+float64(p.Compacted)/float64(max(p.Flushed, 1)), p.PeakMB)
 }

@@ -24,6 +24,7 @@ import (
 type run struct {
 	dir      string
 	keys     int
+	bulk     int
 	value    int
 	gets     int
 	rate     int
@@ -36,7 +37,8 @@ type run struct {
 	memory string
 	idle   time.Duration
 
-	out io.Writer
+	filled time.Time // when the fill ended
+	out    io.Writer
 }
 
 func main() {
@@ -61,6 +63,7 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	f := flag.NewFlagSet(args[0], flag.ContinueOnError)
 	f.StringVar(&r.dir, "dir", "", "the `directory` for the data, which stays (required)")
 	keys := f.Float64("keys", 1e6, "keys to fill in")
+	bulk := f.Float64("bulk", 0, "one: so many of the keys are written straight into tables, not put")
 	f.IntVar(&r.value, "value", 8, "bytes of a value, at least 8; beyond those, half of them compress")
 	f.IntVar(&r.gets, "gets", 20_000, "gets for each row that measures them")
 	f.IntVar(&r.rate, "rate", 200, "three, many: calls a second while data moves")
@@ -74,7 +77,7 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	if err := f.Parse(args[1:]); err != nil {
 		return err
 	}
-	r.keys = int(*keys)
+	r.keys, r.bulk = int(*keys), int(*bulk)
 	if r.dir == "" || f.NArg() > 0 || r.keys < 1 || r.value < 8 || r.gets < 1 || r.rate < 1 || r.nodes < 3 || r.idle <= 0 {
 		return errors.New("give -dir and no argument; -value is at least 8, -nodes at least 3, and other numbers are positive")
 	}

@@ -40,9 +40,9 @@ func TestOneResumesItsFill(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, out, "the fill ends at 1000 keys")
 
-	out, err = small(t, "one", dir, "-keys", "3000")
+	out, err = small(t, "one", dir, "-keys", "3000", "-bulk", "2500")
 	require.NoError(t, err)
-	require.Contains(t, out, " 3000 keys")
+	require.Contains(t, out, " 3000 keys, 1500 of them put")
 
 	_, err = small(t, "one", dir, "-value", "100")
 	require.ErrorContains(t, err, "name another directory")

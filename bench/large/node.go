@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/lsm"
@@ -40,6 +41,8 @@ type answer struct {
 	Status kvstore.Status
 	Backup kvstore.BackupInfo
 	Engine lsm.Metrics
+	// Horizon is the lowest of some keys.
+	Horizon time.Time
 }
 
 type server struct {
@@ -79,6 +82,8 @@ func (s *server) obey(ctx context.Context, o order, a *answer) (err error) {
 		err = s.db.Ready(ctx)
 	case "status":
 		a.Status, err = s.db.Status(ctx)
+	case "horizon":
+		a.Horizon, err = s.horizon(ctx)
 	case "put":
 		var writing sync.WaitGroup
 		failed, keys := make([]error, writers), int64(o.To-o.From)
@@ -103,4 +108,18 @@ func (s *server) obey(ctx context.Context, o order, a *answer) (err error) {
 		err = fmt.Errorf("no order %q", o.Op)
 	}
 	return err
+}
+
+func (s *server) horizon(ctx context.Context) (time.Time, error) {
+	lowest := time.Now()
+	for i := range 64 {
+		e, err := s.db.Explain(ctx, key(i))
+		if err != nil {
+			return time.Time{}, err
+		}
+		if e.Horizon.Before(lowest) {
+			lowest = e.Horizon
+		}
+	}
+	return lowest, nil
 }

@@ -17,6 +17,10 @@ func (r *run) one(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	p, err = r.bulkFill(ctx, p)
+	if err != nil {
+		return err
+	}
 	n, err := r.open(ctx, "n1", false)
 	if err != nil {
 		return err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -40,7 +41,14 @@ func (r *run) three(ctx context.Context) error {
 	if err := r.awaitWhole(ctx, nodes[0]); err != nil {
 		return err
 	}
+	if err := r.restRow(ctx, nodes); err != nil {
+		return err
+	}
 	if err := r.getRow("gets", nodes[0]); err != nil {
+		return err
+	}
+	copied, err := r.copyRow("n3")
+	if err != nil {
 		return err
 	}
 	if err := nodes[0].do(order{Op: "begin load", To: r.keys, Value: r.value, Count: r.rate}); err != nil {
@@ -50,11 +58,32 @@ func (r *run) three(ctx context.Context) error {
 	if err := os.RemoveAll(filepath.Join(r.dir, "n3")); err != nil {
 		return err
 	}
-	return r.replace(ctx, nodes[0], nodes[1])
+	return r.replace(ctx, nodes[0], nodes[1], copied)
+}
+
+// restRow waits until the rounds have passed all keys and nothing is left to merge.
+func (r *run) restRow(ctx context.Context, nodes []*node) error {
+	began, cpu := time.Now(), cpuOf(nodes...)
+	for _, n := range nodes {
+		err := r.await(ctx, time.Second, func() error {
+			if err := n.do(order{Op: "horizon"}); err != nil {
+				return err
+			}
+			if n.last.Engine.DebtBytes > 0 || n.last.Horizon.Before(r.filled) {
+				return errors.New("a node is not at rest")
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	r.row("rounds, and rest", time.Since(began), cpuOf(nodes...)-cpu, "")
+	return nil
 }
 
 // replace starts the third node with an empty directory, while the first is under load.
-func (r *run) replace(ctx context.Context, first, second *node) error {
+func (r *run) replace(ctx context.Context, first, second *node, copied time.Duration) error {
 	began, cpu := time.Now(), cpuOf(first, second)
 	third, err := r.open(ctx, "n3", true, first.last.Addr, second.last.Addr)
 	if err != nil {
@@ -76,12 +105,22 @@ func (r *run) replace(ctx context.Context, first, second *node) error {
 	if err := r.awaitWhole(ctx, third); err != nil {
 		return err
 	}
-	took, spent := time.Since(began), cpuOf(first, second, third)-cpu
+	took := time.Since(began)
+	err = r.await(ctx, 100*time.Millisecond, func() error {
+		if err := third.do(order{Op: "status"}); err != nil || third.last.Engine.DebtBytes == 0 {
+			return err
+		}
+		return errors.New("the third node has merges to do")
+	})
+	if err != nil {
+		return err
+	}
+	spent := cpuOf(first, second, third) - cpu
 	if err := first.do(order{Op: "end load"}); err != nil {
 		return err
 	}
-	r.row("it has everything", took, spent, "%.1f µs a key; %d MB of tables; its memory at most %.0f MB; the load: %v",
-		spent.Seconds()*1e6/float64(r.keys), third.last.Engine.TableBytes/1e6, third.usage().peak, first.last.Calls)
+	r.row("it has everything", took, spent, "with its merges %.2f µs a key, or %.1f copies; %d MB of tables; its memory at most %.0f MB; the load: %v",
+		spent.Seconds()*1e6/float64(r.keys), float64(spent)/float64(copied), third.last.Engine.TableBytes/1e6, third.usage().peak, first.last.Calls)
 	second.kill() // so that every quorum needs the third
 	return r.getRow("gets at n3 without n2", third)
 }

@@ -3,6 +3,7 @@ package table
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 	"unsafe"
 
 	"github.com/bits-and-blooms/bloom/v3"
@@ -57,14 +58,20 @@ func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 	f := Filter{k: min(max(int(math.Round(bitsPerKey*math.Ln2)), 1), maxLocations)}
 	f.bloom = bloom.New(uint(m), uint(f.k))
 	words := f.bloom.BitSet().Words()
-	var memory [maxLocations]uint64
-	l := memory[:f.k]
-	for _, tokens := range lists {
-		for _, t := range tokens {
-			locations(t, l)
-			for _, v := range l {
-				v %= m
-				words[v/64] |= 1 << (v % 64)
+	// A large filter is in no cache. With the divisions out of the way, many of its words are fetched at once.
+	const atOnce = 64
+	var memory [atOnce * maxLocations]uint64
+	for _, list := range lists {
+		for tokens := range slices.Chunk(list, atOnce) {
+			bits := memory[:len(tokens)*f.k]
+			for i, t := range tokens {
+				locations(t, bits[i*f.k:(i+1)*f.k])
+			}
+			for i := range bits {
+				bits[i] %= m
+			}
+			for _, bit := range bits {
+				words[bit/64] |= 1 << (bit % 64)
 			}
 		}
 	}

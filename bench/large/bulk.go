@@ -1,0 +1,97 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/vclock"
+)
+
+// This file writes keys straight into the tables of a closed node, for a tenth of the cost of puts.
+
+// bucketBits cuts the tokens into ranges that are sorted one at a time.
+const bucketBits = 12
+
+// bulkFill adds the keys that are missing below r.bulk.
+func (r *run) bulkFill(ctx context.Context, p progress) (progress, error) {
+	to := min(r.bulk, r.keys)
+	if p.Keys >= to {
+		return p, nil
+	}
+	if int64(to) > math.MaxUint32 {
+		return p, fmt.Errorf("-bulk is at most %d", uint32(math.MaxUint32))
+	}
+	n, err := r.open(ctx, "n1", false) // which makes the directory
+	if err != nil {
+		return p, err
+	}
+	err = n.do(order{Op: "close"})
+	n.kill()
+	if err != nil {
+		return p, err
+	}
+
+	began := time.Now()
+	before, _ := usageOf(os.Getpid())
+	tree, err := lsm.Open(filepath.Join(r.dir, "n1", "data"), &lsm.Options{Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }})
+	if err != nil {
+		return p, err
+	}
+	err = tree.Ingest(inOrder(ctx, p.Keys, to, r.value))
+	if err := errors.Join(err, tree.Close(), ctx.Err()); err != nil {
+		return p, err
+	}
+	after, _ := usageOf(os.Getpid())
+	r.row("bulk", time.Since(began), after.cpu-before.cpu, "%d keys, written straight into tables", to-p.Keys)
+	p.Bulk, p.Keys = p.Bulk+to-p.Keys, to
+	return p, r.note(p)
+}
+
+// inOrder gives the records of the keys from from up to to, in the order of a table. It takes 4 bytes of
+// memory for each. Their stamps are an hour old.
+func inOrder(ctx context.Context, from, to, size int) iter.Seq[lsm.Record] {
+	type entry struct {
+		token  uint64
+		number int
+	}
+	return func(yield func(lsm.Record) bool) {
+		var buckets [1 << bucketBits][]uint32
+		for b := range buckets {
+			buckets[b] = make([]uint32, 0, (to-from)>>bucketBits*33/32)
+		}
+		name, buf := make([]byte, keyBytes), make([]byte, size)
+		for i := from; i < to; i++ {
+			b := lsm.Token(spell(i, name)) >> (64 - bucketBits)
+			buckets[b] = append(buckets[b], uint32(i))
+		}
+		var entries []entry
+		written := vclock.NewStamp(time.Now().Add(-time.Hour))
+		for b := 0; b < len(buckets) && ctx.Err() == nil; b++ {
+			entries = entries[:0]
+			for _, i := range buckets[b] {
+				entries = append(entries, entry{lsm.Token(spell(int(i), name)), int(i)})
+			}
+			slices.SortFunc(entries, func(x, y entry) int {
+				if x.token != y.token {
+					return cmp.Compare(x.token, y.token)
+				}
+				return cmp.Compare(x.number, y.number) // as their keys do
+			})
+			for _, e := range entries {
+				dot := vclock.Dot{Stamp: written - uint64(e.number), Actor: 1 << 40}
+				if !yield(lsm.Record{Token: e.token, Key: spell(e.number, name), Min: dot, Max: dot, Kind: lsm.Value, Value: value(e.number, buf)}) {
+					return
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,101 @@
+package main
+
+import (
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// This file is the measure for a lost disk: a plain copy of a node's tables.
+
+const pieceBytes = 256 << 10
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// copyRow sends the tables of a node at rest over loopback, with a checksum for each piece, and syncs
+// them. It gives the CPU time of both ends.
+func (r *run) copyRow(id string) (time.Duration, error) {
+	tables, err := filepath.Glob(filepath.Join(r.dir, id, "data", "*.table"))
+	if err != nil {
+		return 0, err
+	}
+	to, err := os.Create(filepath.Join(r.dir, "copy"))
+	if err != nil {
+		return 0, err
+	}
+	defer os.Remove(to.Name())
+	defer to.Close()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return 0, err
+	}
+	defer l.Close()
+	out, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		return 0, err
+	}
+	defer out.Close()
+	in, err := l.Accept()
+	if err != nil {
+		return 0, err
+	}
+
+	began, sent := time.Now(), make(chan error, 1)
+	before, _ := usageOf(os.Getpid())
+	go func() { sent <- errors.Join(sendFiles(out, tables), out.Close()) }()
+	bytes, err := receivePieces(to, in)
+	if err := errors.Join(err, in.Close(), <-sent, to.Sync()); err != nil {
+		return 0, err
+	}
+	after, _ := usageOf(os.Getpid())
+	r.row("a copy of the tables", time.Since(began), after.cpu-before.cpu, "%d MB over loopback, with checksums", bytes/1e6)
+	return after.cpu - before.cpu, nil
+}
+
+// sendFiles sends pieces: length u32 | checksum u32 | bytes.
+func sendFiles(to io.Writer, names []string) error {
+	buf := make([]byte, 8+pieceBytes)
+	for _, name := range names {
+		f, err := os.Open(name)
+		for err == nil {
+			var n int
+			if n, err = f.Read(buf[8:]); err == nil {
+				binary.LittleEndian.PutUint32(buf, uint32(n))
+				binary.LittleEndian.PutUint32(buf[4:], crc32.Checksum(buf[8:8+n], castagnoli))
+				_, err = to.Write(buf[:8+n])
+			}
+		}
+		f.Close()
+		if err != io.EOF {
+			return err
+		}
+	}
+	return nil
+}
+
+func receivePieces(to io.Writer, from io.Reader) (bytes int64, err error) {
+	head, buf := make([]byte, 8), make([]byte, pieceBytes)
+	for {
+		if _, err := io.ReadFull(from, head); err == io.EOF {
+			return bytes, nil
+		} else if err != nil {
+			return bytes, err
+		}
+		piece := buf[:min(binary.LittleEndian.Uint32(head), pieceBytes)]
+		if _, err := io.ReadFull(from, piece); err != nil {
+			return bytes, err
+		}
+		if crc32.Checksum(piece, castagnoli) != binary.LittleEndian.Uint32(head[4:]) {
+			return bytes, errors.New("a piece of the copy has a wrong checksum")
+		}
+		if _, err := to.Write(piece); err != nil {
+			return bytes, err
+		}
+		bytes += int64(len(piece))
+	}
+}
