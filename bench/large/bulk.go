@@ -21,34 +21,29 @@ import (
 // bucketBits cuts the tokens into ranges that are sorted one at a time.
 const bucketBits = 12
 
-// bulkFill adds the keys that are missing below r.bulk.
-func (r *run) bulkFill(ctx context.Context, p progress) (progress, error) {
+// bulkFill gives each of the nodes the keys that are missing below r.bulk. It closes the nodes. Their
+// horizons must have passed, or they would compare all of it.
+func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progress, error) {
 	to := min(r.bulk, r.keys)
-	if p.Keys >= to {
-		return p, nil
-	}
 	if int64(to) > math.MaxUint32 {
 		return p, fmt.Errorf("-bulk is at most %d", uint32(math.MaxUint32))
 	}
-	n, err := r.open(ctx, "n1", false) // which makes the directory
-	if err != nil {
-		return p, err
+	for _, n := range nodes {
+		if err := n.do(order{Op: "close"}); err != nil {
+			return p, err
+		}
 	}
-	err = n.do(order{Op: "close"})
-	n.kill()
-	if err != nil {
-		return p, err
-	}
-
-	began := time.Now()
+	began, written := time.Now(), vclock.NewStamp(time.Now().Add(-time.Hour))
 	before, _ := usageOf(os.Getpid())
-	tree, err := lsm.Open(filepath.Join(r.dir, "n1", "data"), &lsm.Options{Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }})
-	if err != nil {
-		return p, err
-	}
-	err = tree.Ingest(inOrder(ctx, p.Keys, to, r.value))
-	if err := errors.Join(err, tree.Close(), ctx.Err()); err != nil {
-		return p, err
+	for _, n := range nodes {
+		tree, err := lsm.Open(filepath.Join(n.dir, "data"), &lsm.Options{Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }})
+		if err != nil {
+			return p, err
+		}
+		err = tree.Ingest(inOrder(ctx, p.Keys, to, r.value, written))
+		if err := errors.Join(err, tree.Close(), ctx.Err()); err != nil {
+			return p, err
+		}
 	}
 	after, _ := usageOf(os.Getpid())
 	r.row("bulk", time.Since(began), after.cpu-before.cpu, "%d keys, written straight into tables", to-p.Keys)
@@ -57,8 +52,8 @@ func (r *run) bulkFill(ctx context.Context, p progress) (progress, error) {
 }
 
 // inOrder gives the records of the keys from from up to to, in the order of a table. It takes 4 bytes of
-// memory for each. Their stamps are an hour old.
-func inOrder(ctx context.Context, from, to, size int) iter.Seq[lsm.Record] {
+// memory for each. Their stamps are just below written.
+func inOrder(ctx context.Context, from, to, size int, written uint64) iter.Seq[lsm.Record] {
 	type entry struct {
 		token  uint64
 		number int
@@ -74,7 +69,6 @@ func inOrder(ctx context.Context, from, to, size int) iter.Seq[lsm.Record] {
 			buckets[b] = append(buckets[b], uint32(i))
 		}
 		var entries []entry
-		written := vclock.NewStamp(time.Now().Add(-time.Hour))
 		for b := 0; b < len(buckets) && ctx.Err() == nil; b++ {
 			entries = entries[:0]
 			for _, i := range buckets[b] {

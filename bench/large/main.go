@@ -63,7 +63,7 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	f := flag.NewFlagSet(args[0], flag.ContinueOnError)
 	f.StringVar(&r.dir, "dir", "", "the `directory` for the data, which stays (required)")
 	keys := f.Float64("keys", 1e6, "keys to fill in")
-	bulk := f.Float64("bulk", 0, "one: so many of the keys are written straight into tables, not put")
+	bulk := f.Float64("bulk", 0, "one, three: so many of the keys are written straight into tables, not put")
 	f.IntVar(&r.value, "value", 8, "bytes of a value, at least 8; beyond those, half of them compress")
 	f.IntVar(&r.gets, "gets", 20_000, "gets for each row that measures them")
 	f.IntVar(&r.rate, "rate", 200, "three, many: calls a second while data moves")

@@ -17,15 +17,17 @@ func (r *run) one(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p, err = r.bulkFill(ctx, p)
-	if err != nil {
-		return err
-	}
 	n, err := r.open(ctx, "n1", false)
 	if err != nil {
 		return err
 	}
 	defer n.kill()
+	if p.Keys < min(r.bulk, r.keys) {
+		if _, err := r.bulkFill(ctx, p, n); err != nil {
+			return err
+		}
+		return r.one(ctx)
+	}
 	if err := r.fill(ctx, p, n); err != nil {
 		return err
 	}

@@ -55,6 +55,7 @@ func (p *process) usage() usage {
 // A node is an embedded one in a process of its own, with default options.
 type node struct {
 	*process
+	dir  string
 	last answer
 }
 
@@ -68,7 +69,8 @@ func (r *run) open(ctx context.Context, id string, listen bool, seeds ...string)
 	if err != nil {
 		return nil, err
 	}
-	n, o := &node{process: p}, order{Op: "open", Dir: filepath.Join(r.dir, id), ID: id, Seeds: seeds}
+	n := &node{process: p, dir: filepath.Join(r.dir, id)}
+	o := order{Op: "open", Dir: n.dir, ID: id, Seeds: seeds}
 	if listen {
 		o.Listen = "127.0.0.1:0"
 	}

@@ -35,6 +35,19 @@ func (r *run) three(ctx context.Context) error {
 	if err := r.awaitWhole(ctx, nodes[0]); err != nil {
 		return err
 	}
+	if p.Keys < min(r.bulk, r.keys) {
+		r.filled = time.Now()
+		if err := nodes[0].do(order{Op: "put", To: 1, Value: r.value}); err != nil { // which raises the horizon
+			return err
+		}
+		if err := r.restRow(ctx, nodes); err != nil {
+			return err
+		}
+		if _, err := r.bulkFill(ctx, p, nodes...); err != nil {
+			return err
+		}
+		return r.three(ctx)
+	}
 	if err := r.fill(ctx, p, nodes...); err != nil {
 		return err
 	}
