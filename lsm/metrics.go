@@ -62,6 +62,7 @@ type Metrics struct {
 	OpenTables     int    // tables that have a descriptor
 	MetadataBytes  int64  // of indexes, filters and outlines in memory
 	OutlineBytes   int64  // of those, what stays however little memory there is
+	LeftOutBytes   int64  // of indexes and filters for which there is no room
 	PageReads      uint64 // pages that were read of indexes for which there is no memory
 	Opens, Evicted uint64 // times that a table was opened; that one gave up a descriptor, filter or index
 	JoinLimits     uint64 // joins that a limit of vclock cut short
@@ -120,6 +121,7 @@ func (t *Tree) Metrics() Metrics {
 	}
 	for f := range v.tables() {
 		m.Tables++
+		m.LeftOutBytes += f.leftOut()
 		m.TableBytes += f.Bytes
 		if f.Cold {
 			m.ColdTables++

@@ -120,6 +120,21 @@ func (f *tableFile) lacks() bool {
 	return o == nil || f.lacksFilter(o) || f.lacksIndex(o)
 }
 
+// leftOut is the size of the table's filter and index, as far as there is no room for them.
+func (f *tableFile) leftOut() (bytes int64) {
+	o := f.outline.Load()
+	if o == nil {
+		return 0
+	}
+	if f.filter.Load() == nil && !f.t.metadata.fits(f.filterRank(), o.FilterBytes()) {
+		bytes += o.FilterBytes()
+	}
+	if f.index.Load() == nil && !f.t.metadata.fits(indexRank, o.IndexBytes()) {
+		bytes += o.IndexBytes()
+	}
+	return bytes
+}
+
 // load reads what the table lacks. Nobody waits for another's read: whoever finds no outline reads
 // it, and goes on without filter and index while another caller loads those.
 func (f *tableFile) load(file vfs.File) error {

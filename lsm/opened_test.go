@@ -100,6 +100,7 @@ func TestGetWithLittle(t *testing.T) {
 				require.LessOrEqual(t, float64(bytes.Load())/gets, c.reads*4200)
 				m := tree.Metrics()
 				require.LessOrEqual(t, m.MetadataBytes, max(c.memory, m.OutlineBytes))
+				require.Equal(t, c.memory < 1<<20, m.LeftOutBytes > 0)
 				require.Equal(t, m.Opens-before.Opens, m.Evicted-before.Evicted, "nothing but descriptors changes hands")
 			})
 		})

@@ -48,11 +48,7 @@ func (g Gauges) read() (all []Reading) {
 		add("cold disk", cold+mergeRoom(hot+cold), g.volume(g.ColdDir, cold), coldAdvice)
 	}
 	// The cache has what indexes and filters leave. Beyond 3/4 only some filters get room.
-	indexes, share := e.MetadataBytes, (e.MetadataBytes+e.CacheCapacity)/4*3
-	if e.PageReads > 0 { // some were too large for what was left
-		indexes = max(indexes, share)
-	}
-	add("indexes", indexes, share, indexAdvice)
+	add("indexes", e.MetadataBytes+e.LeftOutBytes, (e.MetadataBytes+e.CacheCapacity)/4*3, indexAdvice)
 	add("watches", g.Watched(), g.WatchBytes, watchAdvice)
 	if g.System == nil {
 		return all

@@ -3,6 +3,7 @@ package limits
 import (
 	"log/slog"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -54,4 +55,15 @@ func TestProcess(t *testing.T) {
 	none := read(vfs.Faulty(vfs.OS, func(vfs.Op) error { return vfs.ErrExhausted }))
 	require.EqualValues(t, vfs.MaxFiles(), none["descriptors"].Used, "there is none left to count them with")
 	require.NotContains(t, read(vfs.NewMem(1)), "descriptors")
+}
+
+// A page is also read while another caller loads the index. That says nothing about memory.
+func TestIndexes(t *testing.T) {
+	read := func(m lsm.Metrics) Reading {
+		all := Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m }, Watched: func() int64 { return 0 }}.read()
+		return all[slices.IndexFunc(all, func(r Reading) bool { return r.Resource == "indexes" })]
+	}
+	ample := read(lsm.Metrics{MetadataBytes: 100, CacheCapacity: 900, PageReads: 1})
+	require.Equal(t, []int64{100, 750}, []int64{ample.Used, ample.Most})
+	require.EqualValues(t, 2100, read(lsm.Metrics{MetadataBytes: 100, CacheCapacity: 900, LeftOutBytes: 2000}).Used)
 }
