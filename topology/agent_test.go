@@ -269,6 +269,16 @@ func TestJoinAmongSlowMembers(t *testing.T) {
 	}
 }
 
+// A large cluster gives its slowest member more time from the start.
+func TestJoinAmongManyMembers(t *testing.T) {
+	s := cluster(t, 1, 48)
+	s.slow = 2 * time.Second
+	before := s.nodes[0].agent.Current().Number
+	s.add("late", "n0:1")
+	require.True(t, s.run(time.Minute, s.settled))
+	require.Equal(t, before+1, s.nodes[0].agent.Current().Number)
+}
+
 // In a large cluster, joiners that come one shortly after the other share epochs.
 func TestJoinersShareEpochs(t *testing.T) {
 	s := cluster(t, 1, 60)

@@ -12,7 +12,7 @@ const (
 	batchDelay   = 20 * time.Millisecond  // a joiner waits this long for company
 	batchMost    = time.Second            // or up to here in a large cluster
 	fenceTimeout = 2 * time.Second        // then a fenced member decides the epoch itself
-	fenceMost    = 16 * time.Second       // or up to here after joins that failed
+	fenceMost    = 16 * time.Second       // or up to here in a large or slow cluster
 	askedTimeout = 15 * time.Second       // a joiner that stops asking is forgotten
 	fetchTries   = 8                      // then a newer epoch has to be heard of again
 	deltaTries   = 3                      // then an accept carries the whole epoch
@@ -34,17 +34,26 @@ func (a *Agent) backoff(n int) time.Duration {
 // batchWait draws how long joiners wait for company. It grows with the members, each of which has to
 // store the epoch.
 func (a *Agent) batchWait() time.Duration {
-	return a.jitter(min(batchDelay*time.Duration(max(len(a.Current().Members)/3, 1)), batchMost))
+	return a.jitter(min(batchDelay*time.Duration(max(a.size()/3, 1)), batchMost))
 }
 
-// fenceWait draws how long a fenced member waits for the epoch. Each own attempt that was outbid doubles
-// that. So does each join that took too long: all members know it by the epoch without a change that it left.
+// fenceWait draws how long a fenced member waits for the epoch. That grows with the members, since the
+// slowest must promise before the first gives up. Each own attempt that was outbid doubles it. So does
+// each join that took too long, which all members know by the epoch without a change that it left.
 func (a *Agent) fenceWait() time.Duration {
-	wait := fenceTimeout << min(a.failures, 3)
+	wait := fenceTimeout * time.Duration(max(a.size()/8, 1)) << min(a.failures, 3)
 	for i := max(len(a.chain)-failuresKept, 1); i < len(a.chain); i++ {
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {
 			wait *= 2
 		}
 	}
 	return a.jitter(min(wait, fenceMost))
+}
+
+// size is the number of members, 0 before the first epoch.
+func (a *Agent) size() int {
+	if cur := a.Current(); cur != nil {
+		return len(cur.Members)
+	}
+	return 0
 }
