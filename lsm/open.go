@@ -77,7 +77,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 		ending:      make(chan struct{}),
 		closeDone:   make(chan struct{}),
 		reserve:     reserve{turn: make(chan struct{}, 1)},
-		pageCache:   uint64(opts.FS.Memory() / 2),
+		readWhole:   readWhole(opts.FS.Memory()),
 	}
 	t.mu.busy = map[*run]bool{}
 	t.mu.refused = make(chan struct{})

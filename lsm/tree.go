@@ -34,7 +34,7 @@ type Tree struct {
 
 	o          Options
 	dir        string
-	pageCache  uint64 // bytes of tables that the system may keep in memory, about
+	readWhole  uint64 // see fits
 	cold       string // where cold tables are; empty without Options.ColdDir
 	clock      *vclock.Clock
 	lock       io.Closer

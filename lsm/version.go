@@ -127,11 +127,15 @@ type version struct {
 	dropped map[uint64]base.Spans
 }
 
-// fits reports whether the page cache may hold all tables beside what else the
-// machine does.
+// readWhole gives the bytes of tables up to which reads bring all of them into the page cache. That has
+// to hold them beside what else the machine does, and it must take only a second or two: meanwhile
+// each get waits for a hundred times what it needs.
+func readWhole(memory int64) uint64 { return uint64(min(memory/2, 1<<30)) }
+
+// fits reports whether the tables are small enough for that.
 func (t *Tree) fits() bool {
 	v := t.version.Load()
-	return v != nil && v.bytes <= t.pageCache
+	return v != nil && v.bytes <= t.readWhole
 }
 
 // slice gives the index of a token's slice.

@@ -125,7 +125,7 @@ func (j job) run() (result, error) {
 func (j job) open(p peer) (engine, error) {
 	w := j.Workload
 	c := config{dir: j.Dir, synced: w.Synced, callers: w.Callers, cacheBytes: j.CacheBytes, memtableBytes: j.MemtableBytes,
-		memoryBytes: w.MemoryBytes, smallMachine: w.SmallMachine}
+		memoryBytes: w.MemoryBytes}
 	if w.FewFiles {
 		tables, err := countTables(j.Dir)
 		if err != nil {

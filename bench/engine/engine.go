@@ -43,7 +43,6 @@ type config struct {
 	cacheBytes    int64 // for blocks or records, where the engine has a cache
 	memtableBytes int64 // where it has memtables
 	memoryBytes   int64 // if set, for everything, instead of these two
-	smallMachine  bool  // the engine is not to count on the page cache
 	openFiles     int   // if set, bounds the open tables
 	callers       int   // goroutines that will write at once
 }

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"example.com/kvstore/lsm"
-	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )
 
@@ -19,9 +18,6 @@ func openKvstore(c config) (engine, error) {
 		o = &lsm.Options{MemoryBytes: c.memoryBytes}
 	}
 	o.MaxOpenFiles = c.openFiles
-	if c.smallMachine {
-		o.FS = smallMachine{vfs.OS, c.memoryBytes}
-	}
 	if !c.synced {
 		o.Sync = lsm.SyncEvery(time.Second)
 	}
@@ -31,14 +27,6 @@ func openKvstore(c config) (engine, error) {
 	}
 	return kvstoreEngine{t}, nil
 }
-
-// smallMachine is a file system that tells of less memory than there is.
-type smallMachine struct {
-	vfs.FS
-	memory int64
-}
-
-func (m smallMachine) Memory() int64 { return m.memory }
 
 func (e kvstoreEngine) get(dst, key []byte) ([]byte, bool, error) { return e.t.AppendGet(dst, key) }
 func (e kvstoreEngine) put(key, value []byte) error               { return e.t.Put(key, value) }

@@ -34,10 +34,7 @@ type shape struct {
 }
 
 // largeWorkloads gives uniform gets with ample memory, with a sixteenth of it, with descriptors for a
-// tenth of the tables, and with both limits. Two more read from the device, with little memory. In
-// "cold" kvstore sees that the page cache could hold the store, and so reads 512 KiB around each block
-// until all is there. In "beyond" it is told of a machine that is too small for that, as any would be
-// for the data that the store stands for.
+// tenth of the tables, and with both limits. One more reads from the device, with little memory.
 func largeWorkloads(o options) []workload {
 	ample, little := 16*o.largeMemory, o.largeMemory
 	all := []workload{
@@ -46,7 +43,6 @@ func largeWorkloads(o options) []workload {
 		{Name: "large/ample-files", MemoryBytes: ample, FewFiles: true},
 		{Name: "large/little-files", MemoryBytes: little, FewFiles: true},
 		{Name: "large/cold", MemoryBytes: little, Cold: true},
-		{Name: "large/beyond", MemoryBytes: little, Cold: true, SmallMachine: true},
 	}
 	raw := o.large * uint64(keyBytes+o.largeValue)
 	for i := range all {

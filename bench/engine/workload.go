@@ -34,10 +34,9 @@ type workload struct {
 	Killed bool // the process that had it open was killed while it wrote
 
 	// Of the family "large":
-	Large        bool
-	MemoryBytes  int64 // for all of the engine, instead of a cache and memtables
-	FewFiles     bool  // descriptors for a tenth of the tables
-	SmallMachine bool  // the engine is told that the machine has no more than MemoryBytes
+	Large       bool
+	MemoryBytes int64 // for all of the engine, instead of a cache and memtables
+	FewFiles    bool  // descriptors for a tenth of the tables
 
 	Cold    bool // the page cache has forgotten the data set
 	Drain   bool // the background work that it leaves is waited for
