@@ -71,7 +71,7 @@ func parse(args []string) (o options) {
 	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 1s for seconds, 3s for phases and with -move")
 	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure and burst, 300ms for seconds, 1s for phases and with -move")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases")
-	f.DurationVar(&o.patience, "patience", time.Minute, "a cell has failed after this, -warm and 8 times -time")
+	f.DurationVar(&o.patience, "patience", 0, "a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases")
 	f.DurationVar(&o.every, "every", time.Second, "sync interval of the unsynced workload")
 	f.StringVar(&o.move, "move", "", "instead of the workloads: measure moves of data; all, or some of "+strings.Join(moveParts, ","))
 	f.StringVar(&o.list, "list", "", "instead of the workloads: list groups of 50 keys among these `numbers` of keys, such as 100000,10000000")
@@ -110,6 +110,7 @@ func parse(args []string) (o options) {
 	if !given["deadline"] {
 		o.deadline = s.deadline
 	}
+	o.patience = cmp.Or(o.patience, s.patience, time.Minute)
 	if *out != "" {
 		o.saveAs = filepath.Join(*out, cmp.Or(*label, name))
 	}

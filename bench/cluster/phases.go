@@ -25,7 +25,7 @@ func init() {
 			{name: "outage", phases: []string{phaseSteady, phaseKill, phaseReturn}, systems: []string{"kvstore", "etcd", "nats"}},
 			{name: "join", phases: []string{phaseSteady, phaseJoin, phaseJoined}, systems: []string{"kvstore"}},
 		},
-		warm: time.Second, time: 3 * time.Second, deadline: 500 * time.Millisecond, measure: (*cluster).phases,
+		warm: time.Second, time: 3 * time.Second, deadline: 500 * time.Millisecond, patience: 5 * time.Minute, measure: (*cluster).phases,
 	}
 }
 

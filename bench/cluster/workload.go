@@ -57,11 +57,11 @@ type goal struct {
 // A suite is a table of workloads and systems. By default it measures the cells that its goals
 // name, and its systems on every workload.
 type suite struct {
-	workloads            []workload
-	goals                []goal
-	systems              []string
-	warm, time, deadline time.Duration // defaults of the flags
-	measure              func(*cluster, context.Context, options, workload) (outcome, error)
+	workloads                      []workload
+	goals                          []goal
+	systems                        []string
+	warm, time, deadline, patience time.Duration // defaults of the flags
+	measure                        func(*cluster, context.Context, options, workload) (outcome, error)
 }
 
 var suites = map[string]suite{
