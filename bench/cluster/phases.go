@@ -88,6 +88,7 @@ func (c *cluster) phases(ctx context.Context, o options, w workload) (r outcome,
 	for _, a := range answers {
 		waits = append(waits, a.Waits...)
 	}
+	blameKill(waits, spans)
 	r.Figures, r.Series = phaseFigures(waits, spans), seriesOf(waits, spans)
 	return r, nil
 }
@@ -154,6 +155,17 @@ func (c *cluster) await(ctx context.Context, done func([]answer) bool) error {
 		}
 		if err := sleepUntil(ctx, time.Now().Add(lookEvery)); err != nil {
 			return err
+		}
+	}
+}
+
+// blameKill lets the puts that a kill has caught in flight count as due at its beginning.
+func blameKill(waits []wait, spans []span) {
+	for _, s := range spans {
+		for i, w := range waits {
+			if s.name == phaseKill && w.Due < s.from && w.Due+w.Took > s.from {
+				waits[i].Due = s.from
+			}
 		}
 	}
 }

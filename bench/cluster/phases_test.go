@@ -45,15 +45,17 @@ func TestJoinUnderArrivals(t *testing.T) {
 func TestArrivalsCountFromWhenTheyWereDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := time.Now()
-		l := load{data: newData(10, 100), store: &badStore{down: now.Add(time.Second), up: now.Add(2 * time.Second)},
+		l := load{data: newData(10, 100), store: &badStore{down: now.Add(time.Second + time.Millisecond), up: now.Add(2 * time.Second)},
 			command: command{Callers: 4, Rate: 100, From: now}}
 		a := l.arrive(func() int { return 2 })
 		time.Sleep(4 * time.Second)
 		waits := a.cease(time.Now())
 		require.InDelta(t, 400, len(waits), 5)
-		got := phaseFigures(waits, []span{{"before", 0, time.Second * 9 / 10}, {"down", time.Second, 2 * time.Second}})
-		require.Equal(t, []float64{10}, got.values("before", "max ms"))
-		require.InDelta(t, 630, got.values("down", "p50 ms")[0], 40)
-		require.NotZero(t, got.values("down", "attempts failed")[0])
+		spans := []span{{phaseSteady, 0, time.Second + time.Millisecond}, {phaseKill, time.Second + time.Millisecond, 2 * time.Second}}
+		blameKill(waits, spans)
+		got := phaseFigures(waits, spans)
+		require.Equal(t, []float64{10}, got.values(phaseSteady, "max ms"))
+		require.InDelta(t, 630, got.values(phaseKill, "p50 ms")[0], 40)
+		require.NotZero(t, got.values(phaseKill, "attempts failed")[0])
 	})
 }
