@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"slices"
 	"time"
@@ -65,7 +66,7 @@ func (c *cluster) phases(ctx context.Context, o options, w workload) (r outcome,
 	for _, name := range w.phases {
 		if name == phaseFlush { // it comes when a memtable is full, and until then all is steady
 			if err := c.awaitAny(ctx, func(a answer) bool { return a.Flushing }); err != nil {
-				return r, err
+				return r, fmt.Errorf("waiting for a flush: %w", err)
 			}
 			spans[len(spans)-1].until = time.Since(began) - lookEvery
 		}
@@ -74,7 +75,7 @@ func (c *cluster) phases(ctx context.Context, o options, w workload) (r outcome,
 			s.from = spans[len(spans)-1].until
 		}
 		if err := c.phase(ctx, o, name); err != nil {
-			return r, err
+			return r, fmt.Errorf("phase %s: %w", name, err)
 		}
 		s.until = time.Since(began)
 		spans = append(spans, s)
