@@ -3,10 +3,8 @@ package table
 import (
 	"encoding/binary"
 	"math"
-	"slices"
+	"math/bits"
 	"unsafe"
-
-	"github.com/bits-and-blooms/bloom/v3"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/offheap"
@@ -20,16 +18,14 @@ const (
 	maxLocations    = 16
 )
 
-// A Filter is a Bloom filter over tokens. It keeps its bits in a
-// bits-and-blooms filter but computes the locations itself, by double hashing
-// (Kirsch and Mitzenmacher, "Less Hashing, Same Performance", 2006): tokens are
-// hashes already. Such a filter would answer wrongly to that package's own Test
-// of a key, so only tokens go in and out here. The zero filter admits every
-// token.
+// A Filter is a Bloom filter over tokens. They are hashes already, so their bits are found by double
+// hashing (Kirsch and Mitzenmacher, "Less Hashing, Same Performance", 2006). The zero filter admits
+// every token.
 type Filter struct {
-	bloom  *bloom.BloomFilter
+	words  []uint64
 	k      int
-	memory []byte // off the Go heap, where the bits are; nil while the filter is built
+	size   modulus // the number of bits
+	memory []byte  // off the Go heap, where the bits are; nil while the filter is built
 }
 
 // Free gives the memory of the bits back.
@@ -47,6 +43,20 @@ func locations(token uint64, l []uint64) {
 	}
 }
 
+// A modulus gives remainders by multiplying (Barrett). On some processors the divisions would be
+// nearly all the cost of a filter.
+type modulus struct{ m, inverse uint64 }
+
+// newModulus takes m from 1 to 2^63.
+func newModulus(m uint64) modulus { return modulus{m, math.MaxUint64 / m} }
+
+// reduce is v % m.
+func (x modulus) reduce(v uint64) uint64 {
+	quotient, _ := bits.Mul64(v, x.inverse) // or one less
+	rest := v - quotient*x.m
+	return min(rest, rest-x.m) // which wraps around unless rest is m or more
+}
+
 // newFilter builds the filter of the tokens, which come in several lists. With b bits a
 // token the rate of false positives is about 0.62^b.
 func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
@@ -55,23 +65,16 @@ func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 		n += len(tokens)
 	}
 	m := max(uint64(math.Ceil(float64(n)*bitsPerKey)), 64)
-	f := Filter{k: min(max(int(math.Round(bitsPerKey*math.Ln2)), 1), maxLocations)}
-	f.bloom = bloom.New(uint(m), uint(f.k))
-	words := f.bloom.BitSet().Words()
-	// A large filter is in no cache. With the divisions out of the way, many of its words are fetched at once.
-	const atOnce = 64
-	var memory [atOnce * maxLocations]uint64
-	for _, list := range lists {
-		for tokens := range slices.Chunk(list, atOnce) {
-			bits := memory[:len(tokens)*f.k]
-			for i, t := range tokens {
-				locations(t, bits[i*f.k:(i+1)*f.k])
-			}
-			for i := range bits {
-				bits[i] %= m
-			}
-			for _, bit := range bits {
-				words[bit/64] |= 1 << (bit % 64)
+	f := Filter{k: min(max(int(math.Round(bitsPerKey*math.Ln2)), 1), maxLocations), size: newModulus(m)}
+	f.words = make([]uint64, (m+63)/64)
+	var memory [maxLocations]uint64
+	l := memory[:f.k]
+	for _, tokens := range lists {
+		for _, t := range tokens {
+			locations(t, l)
+			for _, v := range l {
+				bit := f.size.reduce(v)
+				f.words[bit/64] |= 1 << (bit % 64)
 			}
 		}
 	}
@@ -81,25 +84,30 @@ func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 // MayContain is false only for a token that was not put in. It does not
 // allocate.
 func (f *Filter) MayContain(token uint64) bool {
-	if f.bloom == nil {
+	if f.words == nil {
 		return true
 	}
 	var memory [maxLocations]uint64
 	l := memory[:f.k]
 	locations(token, l)
-	return f.bloom.TestLocations(l)
+	for _, v := range l {
+		if bit := f.size.reduce(v); f.words[bit/64]>>(bit%64)&1 == 0 {
+			return false
+		}
+	}
+	return true
 }
 
 // appendFilter appends
 //
 //	scheme u8 | k u8 | 0 u16 | 0 u32 | m u64 | words u64[]
 func appendFilter(dst []byte, f Filter) []byte {
-	if f.bloom == nil {
+	if f.words == nil {
 		return append(dst, make([]byte, filterHeadBytes)...)
 	}
 	dst = append(dst, filterBloom, uint8(f.k), 0, 0, 0, 0, 0, 0)
-	dst = binary.LittleEndian.AppendUint64(dst, uint64(f.bloom.Cap()))
-	for _, w := range f.bloom.BitSet().Words() {
+	dst = binary.LittleEndian.AppendUint64(dst, f.size.m)
+	for _, w := range f.words {
 		dst = binary.LittleEndian.AppendUint64(dst, w)
 	}
 	return dst
@@ -126,9 +134,9 @@ func decodeFilter(b []byte) (f Filter, known, ok bool) {
 		return Filter{}, true, false
 	}
 	memory := offheap.Alloc(8 * int(words))
-	bits := unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(memory))), words)
-	for i := range bits {
-		bits[i] = binary.LittleEndian.Uint64(b[8*i:])
+	set := unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(memory))), words)
+	for i := range set {
+		set[i] = binary.LittleEndian.Uint64(b[8*i:])
 	}
-	return Filter{bloom: bloom.FromWithM(bits, uint(m), uint(k)), k: k, memory: memory}, true, true
+	return Filter{words: set, k: k, size: newModulus(m), memory: memory}, true, true
 }
