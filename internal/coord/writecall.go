@@ -87,10 +87,10 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 		c.tally.report(f, targets)
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
-	c.beside = replica.Record{}
 	if mayNeedHint && !f.Level.Majority(len(targets)) {
 		c.holdBackLocked(ctx, deadline)
 	}
+	c.beside = replica.Record{} // after the last wait: the next write of this call has another key
 	c.mu.Unlock()
 	if mayNeedHint {
 		value := append(c.hint.Value[:0], q.Record.Value...)
