@@ -108,13 +108,13 @@ func (m *members) watch(ctx context.Context) {
 }
 
 // rest is the least time between two surveys that no client has asked for. Every member makes them
-// and asks every other, so it grows with the square of their number. A node that leaves, or has just
-// ceased to, cannot wait.
+// and asks every other, so it grows with the square of their number, up to a minute. A node that
+// leaves, or has just ceased to, cannot wait.
 func (m *members) rest(v *membership.View) time.Duration {
 	if v == nil || v.Self < 0 || v.Standing(int(v.Self)).Leaving || m.latest.Load().leaving {
 		return 0
 	}
-	return time.Duration(len(v.Nodes)*len(v.Nodes)) * minSurveyPause
+	return min(time.Duration(len(v.Nodes)*len(v.Nodes))*minSurveyPause, time.Minute)
 }
 
 // epoch is the node's, or 0 while it is no member.
