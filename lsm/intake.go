@@ -110,6 +110,9 @@ func (in *Intake) addExcerpt(l *layer, e *table.Excerpt, of *Blocks) (records in
 		if err != nil {
 			return records, fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
+		if b.Records[0].Token > of.Hi {
+			break
+		}
 		for len(b.Records) > 0 && b.Records[0].Token < of.Lo {
 			b.Records = b.Records[1:]
 		}

@@ -56,14 +56,17 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (he
 	began := run.Now()
 	page := outgoing{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
 	page.limit, page.records, page.Blocks = int(min(q.Bytes, m.pageSize())), buf.records[:0], buf.blocks[:0]
-	if q.Blocks && q.Above == 0 {
+	withBlocks := q.Blocks && q.Above == 0
+	if withBlocks {
 		// The horizon proves that all owners have what is in the blocks. Records are larger on their way.
 		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.HorizonDot(page.Horizon.Recorded), Encoded: page.Blocks}
 		err = m.store.Engine().Export(want, page.limit*2/3, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) error {
 			page.Blocks, page.End = got.Encoded, got.Hi
 			return m.readRecords(q, rest, &page)
 		})
-	} else {
+	}
+	if !withBlocks || len(page.Blocks) > 0 && len(page.Blocks)+len(page.records) > store.MaxRecordBytes { // the largest record needs a whole frame
+		page.End, page.Blocks, page.records, page.count = q.Hi, page.Blocks[:0], page.records[:0], 0
 		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)), &page)
 	}
 	buf.records, buf.blocks = page.records, page.Blocks

@@ -45,7 +45,7 @@ const (
 	// collected early, when it costs nobody anything.
 	RestShare = 0.1
 
-	// Bottom is the level of the lowest run. A slice has at most one.
+	// Bottom is the level of the lowest run. A slice has one, or two after an Import.
 	Bottom = manifest.MaxLevel
 )
 
