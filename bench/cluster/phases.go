@@ -51,7 +51,7 @@ func (c *cluster) phases(ctx context.Context, o options, w workload) (r outcome,
 	if err != nil {
 		return r, err
 	}
-	r.OpsPerSecond = full.OpsPerSecond / 2
+	r.OpsPerSecond = max(full.OpsPerSecond/2, 100) // so that every phase has calls
 	callers, began := c.survivors(), time.Now().Add(lead)
 	n := len(callers.nodes)
 	if _, err := callers.all(func(i int) command {

@@ -135,6 +135,7 @@ func TestHintCost(t *testing.T) {
 	if raceEnabled {
 		t.Skip("pools drop what they hold")
 	}
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	dbs := openThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second })
 	require.NoError(t, dbs[2].Close())
 	value := make([]byte, 100)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -38,15 +39,19 @@ func TestSmallGroupsCostTheirPages(t *testing.T) {
 	w := aheadWriter(t, vfs.OS, dir, 1<<20)
 	check := func(segment string) {
 		const groups = 40
-		read, written := deviceBytes(t)
+		var reads, writes []int64
 		for range groups {
+			read, written := deviceBytes(t)
 			require.NoError(t, w.Write(group1(strings.Repeat("v", 2*pageBytes))))
 			require.NoError(t, w.Sync())
+			nowRead, nowWritten := deviceBytes(t)
+			reads, writes = append(reads, nowRead-read), append(writes, nowWritten-written)
 		}
-		nowRead, nowWritten := deviceBytes(t)
-		// The zeros count too, and the file system's own blocks may.
-		require.Less(t, (nowWritten-written)/groups, int64(12*pageBytes), segment)
-		require.Less(t, (nowRead-read)/groups, int64(pageBytes/2), segment)
+		// Some groups also pay for zeros, for the file system's own blocks, or for a page of the program.
+		slices.Sort(reads)
+		slices.Sort(writes)
+		require.Less(t, writes[groups/2], int64(12*pageBytes), segment)
+		require.Zero(t, reads[groups/2], segment)
 	}
 	check("new")
 
