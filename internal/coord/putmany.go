@@ -93,7 +93,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 	// The targets and answers of all keys lie in one piece of memory each, unless a key has more.
 	owners := len(v.Holders(0))
 	targets, answers := make([]cluster.Target, owners*len(todo)), make([]Answer, owners*len(todo))
-	expected := len(todo)*owners/len(v.Nodes)
+	expected := len(todo) * owners / len(v.Nodes)
 	for _, i := range todo {
 		w, n := &writes[i], len(b.keys)
 		k := &b.keys[:n+1][n]
