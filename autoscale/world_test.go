@@ -26,6 +26,7 @@ type world struct {
 	policy  Policy
 	running sync.WaitGroup
 	busy    atomic.Bool
+	ended   atomic.Bool // a node that a provisioner starts after that gets no scaler
 	cancels [maxNodes]shared[context.CancelFunc]
 	orders  shared[[]Order] // that the spares got, the last spare first
 	tune    shared[func(*kvstore.Options)]
@@ -103,6 +104,7 @@ func (w *world) calls() []call { return w.made.get() }
 
 func (w *world) end() {
 	w.busy.Store(false)
+	w.ended.Store(true)
 	for i := range w.cancels {
 		w.endRun(i)
 	}
@@ -121,6 +123,9 @@ func (w *world) check() {
 func (w *world) scale(i int) {
 	ctx, cancel := context.WithCancel(ctx)
 	w.cancels[i].set(cancel)
+	if w.ended.Load() {
+		return
+	}
 	db, policy := w.Node(i).DB(), w.policy
 	policy.Logger = policy.Logger.With("at", i)
 	w.running.Go(func() { assert.NoError(w.T, Run(ctx, db, policy, provisioner{w, i})) })
