@@ -44,8 +44,8 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 			continue
 		}
 		waiting, err := s.checkRecovery(gone)
+		loss = s.loss(gone) // also if this call waits: one at another member may do all the rest meanwhile
 		if err == nil && waiting == nil {
-			loss = s.loss(gone)
 			if err = m.expel(ctx, s, gone); err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
 				waiting, err = fmt.Errorf("%w: %w", errs.NotReady, err), nil
 			}
@@ -84,16 +84,16 @@ func (s *survey) withoutReplacements(gone []string) []string {
 	})
 }
 
-// checkGone fails unless gone names other members, and reports whether all are expelled. Once that
-// has been proposed, they may be dismissed already.
-func checkGone(v *cluster.View, gone []string, proposed bool) (expelled bool, err error) {
+// checkGone fails unless gone names other members, and reports whether all are expelled. Once a
+// survey has seen them, they may be dismissed already.
+func checkGone(v *cluster.View, gone []string, surveyed bool) (expelled bool, err error) {
 	if len(gone) == 0 {
 		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
 	}
 	expelled = true
 	for _, id := range gone {
 		switch i := v.Ring.Index(id); {
-		case proposed && (i < 0 || v.Standing(i).Joining && v.Standing(i).Leaving):
+		case surveyed && (i < 0 || v.Standing(i).Joining && v.Standing(i).Leaving):
 		case i < 0 || int32(i) == v.Self:
 			return false, errs.Invalidf("%q is no other member; {Status|'kvctl status'} lists them", id)
 		default:
