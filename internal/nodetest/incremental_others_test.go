@@ -62,6 +62,6 @@ func TestIncrementalFollowsNoLink(t *testing.T) {
 		t.Skip(err)
 	}
 	_, err = db.BackupIncremental(ctx, dir+"/nightly", 1)
-	require.ErrorIs(t, err, fs.ErrPermission)
+	require.NoError(t, err, "what cannot be deleted is a warning")
 	require.FileExists(t, elsewhere+"/file")
 }

@@ -226,7 +226,7 @@ func TestSimTooManySiblings(t *testing.T) {
 		require.NotZero(c.T, refused)
 		it, err := c.Node(0).Get(ctx, "k")
 		require.NoError(c.T, err)
-		_, err = c.Node(1).Put(ctx, "k", check.Value("k", 1000, 80), kvstore.Replaces(it.Version))
+		_, err = c.Node(1).Put(ctx, "k", check.Value("k", 1000, 80), kvstore.Replaces(it.Version), kvstore.All) // the next owner judges by its own copy
 		require.NoError(c.T, err)
 		_, err = c.Node(2).Put(ctx, "k", check.Value("k", 1001, 80))
 		require.NoError(c.T, err)
