@@ -7,7 +7,9 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -220,4 +222,25 @@ func TestExportDamaged(t *testing.T) {
 	content{}.exactly(t, "", to)
 	require.NoError(t, to.Close())
 	_ = from.Close()
+}
+
+// TestIngestBulk: the flushes after a large Ingest are merged without it.
+func TestIngestBulk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := small(vfs.NewMem(1))
+		o.Slices, o.Compression, o.maxTableBytes = 1, NoCompression, 1<<20
+		tree, c := open(t, o), content{}
+		for i := range 2000 {
+			c[string(key(i))] = strings.Repeat("v", 500)
+		}
+		require.NoError(t, tree.Ingest(slices.Values(c.ordered(1))))
+		for i := range 2 * compaction.Width {
+			c = c.plus(fill(t, tree, 5000+i, 1))
+			require.NoError(t, tree.Flush())
+		}
+		synctest.Wait()
+		require.Less(t, tree.Metrics().CompactedBytes, tree.Metrics().IngestedBytes/10)
+		c.exactly(t, "", tree)
+		require.NoError(t, tree.Close())
+	})
 }

@@ -90,13 +90,19 @@ func (t *Tree) addLayers(layers [][]*tableFile) error {
 	})
 }
 
-// place decides the run of the new tables of one slice and layer. Those of blocks go into a run of
-// their level that has nothing in their range, which it gives: a tree that is filled piece by piece
-// then gets the runs of the other, and has nothing to merge. The caller holds t.edits.
+// place decides the run of the new tables of one slice and layer. A few records stand like a flush.
+// Everything else goes into a run of its level that has nothing in its range, which place gives: a tree
+// that is filled piece by piece then gets the runs of the other, and has nothing to merge. The caller
+// holds t.edits.
 func (t *Tree) place(tables []*tableFile, taken []*run) *run {
 	first, last := tables[0], tables[len(tables)-1]
-	if first.Level == 0 {
+	if first.Level == 0 && !t.bulky(tables) {
 		return nil
+	}
+	if first.Level == 0 {
+		for _, f := range tables {
+			f.Level = compaction.Bottom
+		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -121,6 +127,16 @@ func (t *Tree) place(tables []*tableFile, taken []*run) *run {
 		}
 	}
 	return into
+}
+
+// bulky reports whether tables are too large to stand among flushes. These would be merged with them,
+// and writers would wait until all of it was written anew.
+func (t *Tree) bulky(tables []*tableFile) bool {
+	var bytes uint64
+	for _, f := range tables {
+		bytes += f.Bytes
+	}
+	return bytes > 4*uint64(t.o.MemtableBytes) && !t.writesCold()
 }
 
 // ingestError ends all writing after an error of the disk, like that of a flush.
