@@ -21,7 +21,7 @@ import (
 type reserve struct {
 	turn   chan struct{} // capacity 1: the turn to change what follows
 	file   vfs.File      // nil: there is none
-	spent  bool          // its space was given up for a full volume, and is not back yet
+	spent  atomic.Bool   // its space was given up for a full volume, and is not back yet
 	covers atomic.Int64  // bytes of a memtable whose tables have room in it
 }
 
@@ -71,7 +71,8 @@ func (t *Tree) keepReserve() error {
 	if err := f.Allocate(0, reserveBytes(n)); err != nil {
 		return errors.Join(err, f.Close(), t.o.FS.Remove(t.reserveName()))
 	}
-	r.file, r.spent = f, false
+	r.file = f
+	r.spent.Store(false)
 	r.covers.Store(n)
 	kick(t.prepareKick)
 	return nil
@@ -145,11 +146,10 @@ func (t *Tree) prepareSegment() error {
 }
 
 // beginSegment rotates the log. A segment is nearly as large as the reserve, so none is
-// preallocated from the space that the reserve has released.
+// preallocated from the space that the reserve has released. It does not take the turn, or the
+// log would wait for the reserve's file.
 func (t *Tree) beginSegment(group []byte) error {
-	t.reserve.turn <- struct{}{}
-	defer func() { <-t.reserve.turn }()
-	if t.reserve.spent {
+	if t.reserve.spent.Load() {
 		return t.log.RotateSparing(group)
 	}
 	return t.log.Rotate(group)
@@ -164,7 +164,7 @@ func (t *Tree) useReserve() bool {
 		return false
 	}
 	t.o.Logger.Warn("lsm: the volume is full; the reserve is used")
-	t.reserve.spent = true
+	t.reserve.spent.Store(true)
 	return t.dropReserve()
 }
 
