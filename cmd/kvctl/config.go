@@ -80,7 +80,7 @@ func (c *config) flags() *pflag.FlagSet {
 	f.Var(sizeFlag(&o.MaxValueBytes), "max-value-bytes", "the longest value (default 1MiB)")
 	f.StringVar(&o.ColdDir, "cold-dir", "", "a second `directory`, for old tables")
 	f.DurationVar(&o.ColdAfter, "cold-after", 0, "the age at which tables go there (default 168h)")
-	f.BoolVar(&o.ColdBottom, "cold-bottom", false, "keep about nine tenths of the data in --cold-dir, whatever their age")
+	f.BoolVar(&o.ColdBottom, "cold-bottom", false, "keep over three quarters of the data in --cold-dir, whatever their age")
 	f.BoolVar(&o.Zstd, "zstd", false, "compress the bulk of the data with Zstandard: less disk, more CPU")
 	f.DurationVar(&o.MaxClockOffset, "max-clock-offset", 0, "how far clocks may differ (default 500ms)")
 	f.DurationVar(&o.MaxRequest, "max-request", 0, "the longest time for a request (default 10s)")
