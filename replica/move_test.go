@@ -26,7 +26,17 @@ func appendPage(p *replica.Pulled, dst []byte) []byte {
 	for i := range p.Records {
 		dst = replica.AppendPulled(dst, &p.Records[i])
 	}
+	if len(p.Blocks) > 0 {
+		dst = append(p.AppendBlocksHead(dst), p.Blocks...)
+	}
 	return dst
+}
+
+// pageWithBlocks is somePage with something for blocks, which this package does not look into.
+func pageWithBlocks() *replica.Pulled {
+	p := somePage
+	p.Blocks = []byte("some blocks")
+	return &p
 }
 
 // checkMessage decodes the encoding of m, and none that is cut short.
@@ -62,6 +72,17 @@ func TestPullEncoding(t *testing.T) {
 	require.ErrorIs(t, err, replica.ErrMalformed)
 }
 
+func TestPageWithBlocksEncoding(t *testing.T) {
+	b := appendPage(pageWithBlocks(), nil)
+	got, err := replica.DecodePulled(b)
+	require.NoError(t, err)
+	require.Equal(t, *pageWithBlocks(), got)
+	for cut := len(appendPage(&somePage, nil)) + 1; cut < len(b); cut++ {
+		_, err := replica.DecodePulled(b[:cut])
+		require.ErrorIs(t, err, replica.ErrMalformed, "cut at %d", cut)
+	}
+}
+
 // checkStable requires that what b decodes to, if anything, survives another trip.
 func checkStable[M any](t *testing.T, b []byte, encode func(*M, []byte) []byte, decode func([]byte) (M, error)) {
 	if m, err := decode(b); err == nil {
@@ -75,6 +96,7 @@ func FuzzDecodeMove(f *testing.F) {
 	f.Add(someReport.Append(nil))
 	f.Add(somePull.Append(nil))
 	f.Add(appendPage(&somePage, nil))
+	f.Add(appendPage(pageWithBlocks(), nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		checkStable(t, b, (*replica.Report).Append, replica.DecodeReport)
 		checkStable(t, b, (*replica.Pull).Append, replica.DecodePull)
