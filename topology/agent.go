@@ -32,6 +32,8 @@ type Config struct {
 	// restart.
 	Fence   func() (hasData bool)
 	Unfence func()
+	// Awaited reports whether a read or write waits for the fence to end. Nil: none does.
+	Awaited func() bool
 
 	// Address gives where a member answers now: it may have moved since the epoch, and so may
 	// all others. Empty, or nil: where it was last heard, or what the epoch says.

@@ -243,6 +243,19 @@ func TestFencedRecover(t *testing.T) {
 	}
 }
 
+// The members of a large cluster are patient with a join, but not while a call waits at one of them.
+func TestCallCutsFenceShort(t *testing.T) {
+	for seed := range seeds(t, 3, 50) {
+		s := cluster(t, seed, 64)
+		s.add("late", "n1:1")
+		asked := s.nodes[2]
+		require.True(t, s.run(20*time.Second, func() bool { return asked.fenced }))
+		s.nodes[1].down, asked.awaited = true, true
+		require.True(t, s.run(5*time.Second, func() bool { return !asked.fenced }), "seed %d stays fenced", seed)
+		s.check()
+	}
+}
+
 // A join waits for a dead member, and costs neither fence nor epoch meanwhile.
 func TestJoinWaitsForAll(t *testing.T) {
 	s := cluster(t, 3, 3)

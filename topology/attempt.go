@@ -34,6 +34,7 @@ func (a *Agent) tickAttempt() {
 	if a.now.Sub(a.proposed) > proposalFor {
 		a.proposal = nil
 	}
+	a.hurry()
 	wanted := a.proposal != nil || len(members(a.replacements)) > 0 || a.hasData && len(members(a.joiners)) > 0
 	t := a.attempt
 	switch {

@@ -42,7 +42,7 @@
 //	  +---------------------------------------------+  itself, as joined if some member has
 //	                                                   accepted that, else without a change
 //
-// Too long is about 2 s, and up to 16 s in a large cluster or after joins that failed.
+// Too long is about 2 s. While no call waits, it is up to 16 s in a large cluster or after joins that failed.
 //
 // # Changes while there is data
 //

@@ -50,6 +50,13 @@ func (a *Agent) fenceWait() time.Duration {
 	return a.jitter(min(wait, fenceMost))
 }
 
+// hurry takes back a long wait for the epoch while a call waits too. The call goes before the joiners.
+func (a *Agent) hurry() {
+	if a.fenced && a.patience.Sub(a.now) > 2*fenceTimeout && a.cfg.Awaited != nil && a.cfg.Awaited() {
+		a.patience = a.now.Add(a.jitter(fenceTimeout))
+	}
+}
+
 // size is the number of members, 0 before the first epoch.
 func (a *Agent) size() int {
 	if cur := a.Current(); cur != nil {

@@ -52,6 +52,7 @@ type simNode struct {
 	state []byte
 
 	data, fenced bool
+	awaited      bool            // a call waits for the fence to end
 	cut          map[string]bool // nodes that do not hear this one
 	refused      error
 	joined       bool
@@ -117,6 +118,7 @@ func (n *simNode) start() {
 		Seeds:   func() []string { return n.seeds },
 		Fence:   func() bool { n.fenced = true; return n.data },
 		Unfence: func() { n.fenced = false },
+		Awaited: func() bool { return n.awaited },
 		Gone:    n.gone, Whole: func(Member) bool { return !n.empty }, TakenFor: 3 * time.Second,
 		Terms: n.terms, Survey: func() Survey { return Survey{Addrs: n.seeds} },
 	})

@@ -20,7 +20,7 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 	config := topology.Config{
 		Self: self, Name: m.cfg.Cluster, State: state, Chain: chain, Seed: m.seed(),
 		Seeds: m.answering, Outside: m.outside, TakenFor: 2 * m.cfg.deadAfter(),
-		Fence: m.store.Fence.Raise, Unfence: func() { m.unfence = true },
+		Fence: m.store.Fence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.store.Fence.Awaited,
 		Address: m.address, Gone: m.gone, Whole: m.whole, Upgraded: m.announces(flagFormat2),
 		Terms: m.terms(), Survey: m.survey,
 	}

@@ -177,11 +177,17 @@ func TestFencedReads(t *testing.T) {
 		_, err = c.Node(1).Get(own, "k", kvstore.One)
 		require.ErrorIs(c.T, err, kvstore.ErrTimeout)
 
-		time.AfterFunc(time.Second, lower)
+		fence, awaited := &probe.Store(c.Node(1).DB()).Fence, make(chan bool, 1)
+		time.AfterFunc(time.Second, func() {
+			awaited <- fence.Awaited()
+			lower()
+		})
 		for i := range 2 {
 			_, err = c.Node(i).Get(ctx, "k", kvstore.All)
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 		}
+		require.True(c.T, <-awaited, "the member knows that a call waits")
+		require.False(c.T, fence.Awaited())
 	})
 }
 

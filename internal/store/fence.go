@@ -17,6 +17,7 @@ import (
 // write their own flag before they read the other's.
 type Fence struct {
 	data, raised atomic.Bool
+	waiting      atomic.Int32 // calls of Await
 	// lowered is closed when the fence that is up, or was last, is lowered.
 	lowered atomic.Pointer[chan struct{}]
 }
@@ -64,7 +65,12 @@ func (f *Fence) Lower() {
 // Await waits until the fence is down.
 func (f *Fence) Await(ctx context.Context, deadline time.Time) (err error) {
 	if f.Raised() {
+		f.waiting.Add(1)
+		defer f.waiting.Add(-1)
 		_, err = run.Wait(ctx, deadline, *f.lowered.Load())
 	}
 	return err
 }
+
+// Awaited reports whether somebody waits for that.
+func (f *Fence) Awaited() bool { return f.waiting.Load() > 0 }
