@@ -9,6 +9,8 @@ const (
 	// pageBytes is the size of a page, and busyPageBytes that while clients are at work: a call
 	// may have to wait for one page, on a core or on a connection.
 	pageBytes, busyPageBytes = 768 << 10, 64 << 10
+	// busyFillBytes is the latter in a fill, which clients cannot be spared so much.
+	busyFillBytes = 256 << 10
 	// aheadBytes bounds a page, and a record, of a partition that is fetched before its turn. All
 	// pages on their way must fit into an owner's send queue, or it closes the connection.
 	aheadBytes = 256 << 10
@@ -25,11 +27,14 @@ const (
 )
 
 // pageSize is the most that this node wants to send or get at once.
-func (m *Mover) pageSize() uint64 {
-	if m.store.Throttle.Busy() {
-		return busyPageBytes
+func (m *Mover) pageSize(fill bool) uint64 {
+	switch {
+	case !m.store.Throttle.Busy():
+		return pageBytes
+	case fill:
+		return busyFillBytes
 	}
-	return pageBytes
+	return busyPageBytes
 }
 
 // pauseAfter is how long a move should rest after it took a core of this node for worked.

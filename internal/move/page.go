@@ -82,7 +82,7 @@ func sources(v *cluster.View, p int) []cluster.Target {
 // and the first has not. An early page is one of a partition whose turn has not come.
 func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
 	_, hi := x.view.Tokens(p)
-	q := replica.Pull{Epoch: x.view.Number, Lo: at.next, Hi: hi, Bytes: x.pageSize()}
+	q := replica.Pull{Epoch: x.view.Number, Lo: at.next, Hi: hi, Bytes: x.pageSize(x.fill != nil)}
 	if early {
 		q.Bytes, q.Largest = min(q.Bytes, aheadBytes), aheadBytes
 	}

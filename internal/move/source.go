@@ -55,7 +55,9 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (he
 	}
 	began := run.Now()
 	page := outgoing{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
-	page.limit, page.records, page.Blocks = int(min(q.Bytes, m.pageSize())), buf.records[:0], buf.blocks[:0]
+	size := m.pageSize(!v.Moving(p))
+	page.limit, page.looks = int(min(q.Bytes, size)), int(size/lookBytes)
+	page.records, page.Blocks = buf.records[:0], buf.blocks[:0]
 	withBlocks := q.Blocks && q.Above == 0
 	if withBlocks {
 		// The horizon proves that all owners have what is in the blocks. Records are larger on their way.
@@ -90,11 +92,12 @@ type outgoing struct {
 	records []byte // encoded
 	count   int
 	limit   int // for the bytes of records and blocks
+	looks   int // how many records its scan may pass
 }
 
 // readRecords adds those records of a scan that the asker needs. If the page is full first, it ends earlier.
 func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoing) error {
-	looks, last := int(m.pageSize()/lookBytes), uint64(0)
+	looks, last := page.looks, uint64(0)
 	for rec, err := range scan {
 		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
 		if err == nil && r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above { // it may have siblings in tables that were skipped
