@@ -1,8 +1,6 @@
 package table
 
 import (
-	"sync"
-
 	"github.com/klauspost/compress/s2"
 	"github.com/klauspost/compress/zstd"
 )
@@ -30,47 +28,56 @@ const (
 // maxZstdWindow is a power of two above maxBlockBytes: a block is one segment.
 const maxZstdWindow = 128 << 20
 
-// The coders are shared by all tables. They start no goroutine, and keep the
-// memory of as many calls as run at once.
-var (
-	zstdEncoder = sync.OnceValue(func() *zstd.Encoder {
-		// A single segment declares its size, however small.
-		e, err := zstd.NewWriter(nil, zstd.WithEncoderCRC(false), zstd.WithSingleSegment(true),
-			zstd.WithWindowSize(largestBlockBytes), zstd.WithLowerEncoderMem(true))
-		if err != nil {
-			panic(err) // the options are constants
-		}
-		return e
-	})
-	zstdDecoder = sync.OnceValue(func() *zstd.Decoder {
-		// What is decoded goes to memory of the declared size and no other.
-		d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderLowmem(true), zstd.WithDecodeAllCapLimit(true),
-			zstd.WithDecoderMaxMemory(maxBlockBytes), zstd.WithDecoderMaxWindow(maxZstdWindow))
-		if err != nil {
-			panic(err)
-		}
-		return d
-	})
-)
+// zstdDecoder is shared by all tables. It starts no goroutine, and keeps the memory of as many calls as
+// run at once. It is not made at its first use: it has a channel, which would then belong to the
+// bubble of a test in virtual time, and end the process in the next one.
+var zstdDecoder = func() *zstd.Decoder {
+	// What is decoded goes to memory of the declared size and no other.
+	d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderLowmem(true), zstd.WithDecodeAllCapLimit(true),
+		zstd.WithDecoderMaxMemory(maxBlockBytes), zstd.WithDecoderMaxWindow(maxZstdWindow))
+	if err != nil {
+		panic(err) // the options are constants
+	}
+	return d
+}()
 
-// compress gives what is stored of a block, which may be the content itself or lie
-// in memory, and the memory for the next call.
-func (c Compression) compress(content, memory []byte) (stored []byte, kind byte, next []byte) {
+func newZstdEncoder() *zstd.Encoder {
+	// A single segment declares its size, however small.
+	e, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithSingleSegment(true),
+		zstd.WithWindowSize(largestBlockBytes), zstd.WithLowerEncoderMem(true))
+	if err != nil {
+		panic(err) // the options are constants
+	}
+	return e
+}
+
+// A compressor compresses the blocks of one table. The zero value is ready.
+type compressor struct {
+	memory []byte
+	zstd   *zstd.Encoder // not shared, since it has a channel too
+}
+
+// compress gives what is stored of a block. That may be the content itself, and is valid until the
+// next call.
+func (p *compressor) compress(c Compression, content []byte) (stored []byte, kind byte) {
 	stored, kind = content, storedRaw
 	switch c {
 	case S2:
-		if n := s2.MaxEncodedLen(len(content)); n > len(memory) {
-			memory = make([]byte, n)
+		if n := s2.MaxEncodedLen(len(content)); n > len(p.memory) {
+			p.memory = make([]byte, n)
 		}
-		stored, kind = s2.Encode(memory, content), storedS2
+		stored, kind = s2.Encode(p.memory, content), storedS2
 	case Zstd:
-		stored, kind = zstdEncoder().EncodeAll(content, memory[:0]), storedZstd
-		memory = stored[:cap(stored)]
+		if p.zstd == nil {
+			p.zstd = newZstdEncoder()
+		}
+		stored, kind = p.zstd.EncodeAll(content, p.memory[:0]), storedZstd
+		p.memory = stored[:cap(stored)]
 	}
 	if len(stored) > len(content)-len(content)/16 {
-		return content, storedRaw, memory
+		return content, storedRaw
 	}
-	return stored, kind, memory
+	return stored, kind
 }
 
 // decompress undoes compress; what it gives may be stored itself or lie in memory.
@@ -101,7 +108,7 @@ func decompress(stored []byte, kind byte, memory []byte) (content, next []byte, 
 	if kind == storedS2 {
 		content, err = s2.Decode(memory, stored)
 	} else {
-		content, err = zstdDecoder().DecodeAll(stored, memory[:0:size])
+		content, err = zstdDecoder.DecodeAll(stored, memory[:0:size])
 	}
 	return content, memory, true, err == nil && len(content) == size
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"math/rand/v2"
 	"testing"
+	"testing/synctest"
 
 	"github.com/klauspost/compress/s2"
 	"github.com/klauspost/compress/zstd"
@@ -67,7 +68,7 @@ func TestZstdFlips(t *testing.T) {
 	for i := range content {
 		content[i] = "abcdefgh"[rng.IntN(8)]
 	}
-	stored, kind, _ := Zstd.compress(content, nil)
+	stored, kind := new(compressor).compress(Zstd, content)
 	require.Equal(t, byte(storedZstd), kind)
 	var memory []byte
 	for bit := range 8 * len(stored) {
@@ -80,10 +81,23 @@ func TestZstdFlips(t *testing.T) {
 	}
 }
 
+// Users test in virtual time, where a channel that one test has made ends the process in the next.
+func TestZstdInBubbles(t *testing.T) {
+	text := bytes.Repeat([]byte("some text "), 100)
+	for range 2 {
+		synctest.Test(t, func(t *testing.T) {
+			stored, kind := new(compressor).compress(Zstd, text)
+			require.Equal(t, byte(storedZstd), kind)
+			got, _, _, _ := decompress(stored, kind, nil)
+			require.Equal(t, text, got)
+		})
+	}
+}
+
 func FuzzDecompress(f *testing.F) {
 	text := bytes.Repeat([]byte("some text "), 100)
 	for _, c := range []Compression{S2, None, Zstd} {
-		stored, kind, _ := c.compress(text, nil)
+		stored, kind := new(compressor).compress(c, text)
 		f.Add(stored, kind)
 	}
 	f.Fuzz(func(t *testing.T, stored []byte, kind byte) {

@@ -76,7 +76,7 @@ type Writer struct {
 	hash    *xxhash.Digest
 
 	block    blockWriter
-	packed   []byte // memory for compression
+	packer   compressor
 	lastKey  []byte // of the last record; its token is meta.MaxToken
 	tokens   tokens
 	blocks   uint64
@@ -145,8 +145,7 @@ func (w *Writer) fail(err error) error {
 
 // endBlock stores the block.
 func (w *Writer) endBlock() {
-	stored, kind, memory := w.o.Compression.compress(w.block.finish(), w.packed)
-	w.packed = memory
+	stored, kind := w.packer.compress(w.o.Compression, w.block.finish())
 	w.store(w.block.tokens[0], stored, kind)
 	w.block.reset()
 }
