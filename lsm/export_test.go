@@ -244,3 +244,17 @@ func TestIngestBulk(t *testing.T) {
 		require.NoError(t, tree.Close())
 	})
 }
+
+// TestIngestZstd: the bottom that a large Ingest becomes is compressed like any other.
+func TestIngestZstd(t *testing.T) {
+	o := small(vfs.NewMem(1))
+	o.Slices, o.Compression, o.ZstdBottom, o.pick = 1, NoCompression, true, neverPick
+	tree, c := open(t, o), content{}
+	for i := range 2000 {
+		c[string(key(i))] = strings.Repeat("v", 500)
+	}
+	require.NoError(t, tree.Ingest(slices.Values(c.ordered(1))))
+	require.Less(t, tree.Metrics().TableBytes, uint64(2000*500/4))
+	c.exactly(t, "", tree)
+	require.NoError(t, tree.Close())
+}

@@ -40,7 +40,7 @@ func (t *Tree) newIntake() *Intake {
 	for i := range in.blocks {
 		in.blocks[i].level = 1
 	}
-	in.blocks[0].level = compaction.Bottom
+	in.blocks[0].level, in.records.intake = compaction.Bottom, true
 	return in
 }
 

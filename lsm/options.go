@@ -106,7 +106,8 @@ type Options struct {
 	// Compression of table blocks. Default S2.
 	Compression Compression
 	// ZstdBottom has the bottoms, which hold most of the data and are written least often,
-	// compressed with Zstd whatever Compression says. It may change from one Open to the next.
+	// compressed with Zstd whatever Compression says, also those that Ingest makes. It may change from
+	// one Open to the next.
 	ZstdBottom bool
 	// BitsPerKey is the mean size of the tables' Bloom filters: 10 bits let 0.8 %
 	// of absent keys through. Large tables get somewhat less and small ones more.

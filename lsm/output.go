@@ -28,6 +28,7 @@ type output struct {
 	t      *Tree
 	level  uint8
 	cold   bool   // the tables go to the cold directory
+	intake bool   // the tables may become a bottom, whatever their level is now: see place
 	bytes  uint64 // of the run of one slice, as far as is known; 0: unknown
 	slice  int
 	run    uint64    // the number of its first table
@@ -161,7 +162,7 @@ func (o *output) begin(s int) error {
 func (o *output) tableOptions() table.WriterOptions {
 	w := o.t.o.tableOptions()
 	w.Memory = o.t.memory
-	if o.level == compaction.Bottom && o.t.o.ZstdBottom {
+	if (o.level == compaction.Bottom || o.intake) && o.t.o.ZstdBottom {
 		w.Compression = table.Zstd
 	}
 	if o.bytes > 0 {
