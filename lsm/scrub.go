@@ -16,7 +16,7 @@ const scrubPause = time.Hour
 // Scrub reads all tables once and verifies every byte, at most at
 // Options.ScrubBytesPerSecond if that is set. Damage is treated as if a read had
 // met it; the error then is an ErrCorrupt for each damaged table, and names those that
-// cannot be read. Tables that are
+// cannot be read, and the first that cannot be opened. None of these ends it. Tables that are
 // made meanwhile are left to the next scrub. It fills no cache.
 func (t *Tree) Scrub(ctx context.Context) error {
 	return t.scrub(ctx, t.wholeScrub(), func(uint64) {})
@@ -37,7 +37,10 @@ func (t *Tree) scrub(ctx context.Context, left scrubPlace, done func(id uint64))
 	}
 	slices.Sort(ids)
 	t.release(v, 0)
-	var damage []error
+	var (
+		damage []error
+		unread error // of the first table that was passed over; a whole volume may be away
+	)
 	for _, id := range ids {
 		if t.closing.Load() {
 			return errors.Join(append(damage, ErrClosed)...)
@@ -49,10 +52,13 @@ func (t *Tree) scrub(ctx context.Context, left scrubPlace, done func(id uint64))
 		err := f.scrub(ctx)
 		t.unpin(f)
 		switch {
-		case errors.Is(err, ErrCorrupt), errors.Is(err, base.ErrUnreadable):
+		case err == nil:
+		case errors.Is(err, ErrCorrupt), errors.Is(err, base.ErrUnreadable) && !errors.Is(err, errColdGone):
 			damage = append(damage, err)
-		case err != nil:
+		case errors.Is(err, ErrClosed), errors.Is(err, ErrExhausted), ctx.Err() != nil:
 			return errors.Join(append(damage, err)...)
+		case unread == nil:
+			unread = err
 		}
 		done(id)
 	}
@@ -62,7 +68,7 @@ func (t *Tree) scrub(ctx context.Context, left scrubPlace, done func(id uint64))
 		}
 	}
 	t.stats.scrubs.Add(1)
-	return errors.Join(damage...)
+	return errors.Join(append(damage, unread)...)
 }
 
 func (f *tableFile) scrub(ctx context.Context) error {
@@ -130,8 +136,10 @@ func (t *Tree) scrubLoop() {
 			return
 		case errors.Is(err, ErrExhausted):
 			t.o.Logger.Warn("lsm: a scrub ended early; it will go on later", "error", err)
-		case err != nil:
+		case errors.Is(err, ErrCorrupt):
 			t.o.Logger.Error("lsm: scrub found damage", "error", err)
+		case err != nil:
+			t.o.Logger.Error("lsm: scrub could not read all tables", "error", err)
 		default:
 			t.o.Logger.Info("lsm: scrub found no damage", "bytes", t.stats.scrubbedBytes.Load()-before)
 		}

@@ -3,6 +3,7 @@ package lsm
 import (
 	"context"
 	"io/fs"
+	"log/slog"
 	"math"
 	"slices"
 	"strings"
@@ -164,6 +165,57 @@ func TestScrubResumes(t *testing.T) {
 			require.Greater(t, all, uint64(3*rate*life.Seconds()))
 			_, err := disk.Stat("db/scrub")
 			require.ErrorIs(t, err, fs.ErrNotExist)
+		})
+	}
+}
+
+// TestScrubPassesOver: tables that cannot be opened are no damage, and do not keep the scrub from
+// those after them.
+func TestScrubPassesOver(t *testing.T) {
+	for name, x := range map[string]struct {
+		hits func(vfs.Op) bool
+		err  error
+	}{
+		"the cold volume is gone": {func(op vfs.Op) bool { return op.Kind == vfs.OpOpen || op.Kind == vfs.OpList }, fs.ErrNotExist},
+		"no permission":           {func(op vfs.Op) bool { return op.Kind == vfs.OpOpen }, fs.ErrPermission},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk, _ := bottomDisk(t)
+				o := cooling(disk)
+				o.pick = neverPick
+				tree := open(t, o)
+				require.NoError(t, tree.moveCold())
+				require.NoError(t, tree.Flush())
+				require.NoError(t, tree.Close())
+
+				var (
+					out atomic.Bool
+					log strings.Builder
+				)
+				o.FS = vfs.Faulty(disk, func(op vfs.Op) error {
+					if out.Load() && strings.HasPrefix(op.Name, "cold/") && x.hits(op) {
+						return x.err
+					}
+					return nil
+				})
+				o.MaxOpenFiles, o.ScrubBytesPerSecond, o.Logger = 1, 1<<20, slog.New(slog.NewTextHandler(&log, nil))
+				tree = open(t, o)
+				time.Sleep(scrubPause / 2)
+				out.Store(true)
+				time.Sleep(scrubPause)
+				require.EqualValues(t, 2, tree.Metrics().Scrubs)
+
+				hot := filesOf(t, disk, "db", ".table")
+				require.NoError(t, disk.Corrupt(hot[0], 100, 1))
+				err := tree.Scrub(t.Context())
+				require.ErrorIs(t, err, ErrCorrupt)
+				require.ErrorIs(t, err, x.err)
+				require.Len(t, tree.Damaged(), 1)
+				require.NoError(t, tree.Close())
+				require.Contains(t, log.String(), "scrub could not read all tables")
+				require.NotContains(t, log.String(), "scrub found damage")
+			})
 		})
 	}
 }
