@@ -3,8 +3,10 @@ package lsm
 import (
 	"context"
 	"io/fs"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -67,4 +69,41 @@ func TestRestoreOfReadOnlyTables(t *testing.T) {
 	require.NoError(t, err)
 	c.exactly(t, "read-only tables", tree)
 	require.NoError(t, tree.Close())
+}
+
+// TestBackupLetsGo: a backup that takes long does not keep the tables that it has copied, when merges
+// have replaced them.
+func TestBackupLetsGo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk, goOn := vfs.NewMem(1), make(chan struct{})
+		var tables []string
+		copies := 0
+		o := small(vfs.Faulty(disk, func(op vfs.Op) error {
+			if op.Kind == vfs.OpCreate && strings.HasPrefix(op.Name, "copy/") && strings.HasSuffix(op.Name, ".table") {
+				if copies++; copies == len(tables) {
+					<-goOn
+				}
+			}
+			return nil
+		}))
+		o.pick = neverPick
+		tree := open(t, o)
+		c := content{}
+		for i := range 3 {
+			c = c.plus(fill(t, tree, 100*i, 100))
+			require.NoError(t, tree.Flush())
+		}
+		tables = filesOf(t, disk, "db", ".table")
+		done := make(chan error)
+		go func() { done <- tree.Backup(t.Context(), "copy") }()
+		synctest.Wait()
+		require.NoError(t, tree.Compact(t.Context()))
+		synctest.Wait()
+		kept := slices.DeleteFunc(filesOf(t, disk, "db", ".table"), func(name string) bool { return !slices.Contains(tables, name) })
+		close(goOn)
+		require.NoError(t, <-done)
+		require.NoError(t, tree.Close())
+		require.Len(t, kept, 1)
+		c.restored(t, "", disk, "copy")
+	})
 }

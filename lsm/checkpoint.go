@@ -65,8 +65,13 @@ func (t *Tree) checkpoint(ctx context.Context, dir string, bring bring) error {
 		return err
 	}
 	state, files := t.snapshot()
-	err = t.copyTo(ctx, dir, state, files, bring)
-	for _, f := range files {
+	brought := 0
+	err = t.copyTo(ctx, dir, state, files, func(ctx context.Context, f *tableFile, name string) error {
+		defer t.unpin(f) // the rest may take hours, in which a table that was merged would take room
+		brought++
+		return bring(ctx, f, name)
+	})
+	for _, f := range files[brought:] {
 		t.unpin(f)
 	}
 	return errors.Join(err, lock.Close())
