@@ -369,3 +369,26 @@ func TestIncrementalRefusals(t *testing.T) {
 	require.ErrorContains(t, err, "no backup from before")
 	require.Equal(t, []string{first.Dir}, s.sound(s.disk))
 }
+
+// A file that cannot be opened for want of descriptors is neither damaged nor nobody's.
+func TestBackupWithoutDescriptors(t *testing.T) {
+	s := newSite(t)
+	first := s.backUp(1)
+	lacks := func(name string) vfs.Hook {
+		return func(op vfs.Op) error {
+			if op.Kind == vfs.OpOpen && op.Name == name {
+				return vfs.ErrExhausted
+			}
+			return nil
+		}
+	}
+	note := first.Dir + "/backup.json"
+	for _, name := range []string{note, first.Dir + "/data/checkpoint", s.tables(first.Dir)[0]} {
+		_, err := s.try(1, lacks(name))
+		require.ErrorIs(t, err, kvstore.ErrOverloaded, name)
+	}
+	s.db = s.open("other", "m")
+	_, err := s.try(1, lacks(note))
+	require.ErrorIs(t, err, kvstore.ErrOverloaded)
+	require.Equal(t, []string{first.Dir}, s.sound(s.disk))
+}

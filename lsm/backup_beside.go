@@ -27,6 +27,9 @@ func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, 
 	b := beside{t: t, dir: earlier, has: map[table.Meta]bool{}}
 	if earlier != "" {
 		state, err := manifest.ReadCheckpoint(t.o.FS, earlier)
+		if errors.Is(err, ErrExhausted) {
+			return Sharing{}, err
+		}
 		b.Damage = err
 		for i := 0; err == nil && i < len(state.Tables); i++ {
 			b.has[state.Tables[i].Meta] = true
@@ -50,7 +53,11 @@ func (b *beside) bring(ctx context.Context, f *tableFile, name string) error {
 	if err := b.t.goesOn(ctx); err != nil {
 		return err
 	}
-	if b.has[f.Meta] && b.sound(f.Meta) {
+	sound, err := b.sound(f.Meta)
+	if err != nil {
+		return err
+	}
+	if sound {
 		linked, err := b.t.link(path.Join(b.dir, base.TableName(f.ID)), name)
 		if err != nil {
 			return err
@@ -66,14 +73,21 @@ func (b *beside) bring(ctx context.Context, f *tableFile, name string) error {
 	return b.t.copyTable(ctx, f, name)
 }
 
-// sound reads all of a table of the earlier backup, and notes what is wrong with it.
-func (b *beside) sound(m table.Meta) bool {
+// sound reports whether the earlier backup has a table. It reads all of it, and notes what is wrong
+// with it. An error says nothing about the table.
+func (b *beside) sound(m table.Meta) (bool, error) {
+	if !b.has[m] {
+		return false, nil
+	}
 	f, err := b.t.o.FS.Open(path.Join(b.dir, base.TableName(m.ID)))
 	if err == nil {
 		err = errors.Join(verifyTable(f, m), f.Close())
 	}
+	if errors.Is(err, ErrExhausted) {
+		return false, err
+	}
 	if b.Damage == nil {
 		b.Damage = err
 	}
-	return err == nil
+	return err == nil, nil
 }

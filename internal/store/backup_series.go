@@ -117,6 +117,8 @@ func ownBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increment) (e
 	for _, b := range found {
 		n, err := loadNote(fsys, b.Dir)
 		switch {
+		case errors.Is(err, vfs.ErrExhausted):
+			return nil, fmt.Errorf("kvstore: reading the %s of %s: %w", noteName, b.Dir, errs.FromEngine(err))
 		case err != nil:
 			inc.warnf("%s is neither used nor removed, since its %s cannot be read: %v", b.Dir, noteName, err)
 		case n.Node != own.Node || n.ClusterID != own.ClusterID:
