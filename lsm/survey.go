@@ -209,6 +209,7 @@ type findings struct {
 
 func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 	f.slices = make([]waste, len(v.slices))
+	balance, added := v.balance(), 0.0
 	for s, runs := range v.slices {
 		least, worth := float64(leastWaste), t.worth()
 		if !calm {
@@ -218,6 +219,7 @@ func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 		if err != nil {
 			return f, err
 		}
+		added += all.added
 		f.read += all.read
 		f.vain += all.vain()
 		f.above += all.vain() - tables.vain()
@@ -227,6 +229,9 @@ func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 			f.slices[s] = waste{largest, tables.vain() / tables.read}
 			f.strayed = f.strayed || calm && slices.ContainsFunc(runs, (*run).strayed)
 		}
+	}
+	if calm {
+		v.recount(balance, added)
 	}
 	return f, nil
 }
@@ -249,6 +254,7 @@ type measure struct {
 	pending       []pending // of what it writes
 	// records were read, not scaled. They are of so many users' keys that are alive.
 	records, alive int
+	added          float64 // the keys that memtables add to those of the tables, in the whole slice
 }
 
 func (m *measure) vain() float64 { return m.read - m.written }
@@ -291,9 +297,10 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 		return tables, tables, nil
 	}
 	var views []cursor
+	inViews := 0
 	for _, m := range v.mems {
 		if view := m.View(lo, hi); view.Len() > 0 {
-			views = append(views, &viewCursor{view: view})
+			views, inViews = append(views, &viewCursor{view: view}), inViews+view.Len()
 		} else {
 			view.Close()
 		}
@@ -302,6 +309,11 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 		return tables, tables, nil
 	}
 	all, err = t.measure(append(views, runs()...), scale, t.dead)
+	below := float64(all.records - inViews) // of a tidy run each is a key
+	if tables.records > 0 {
+		below = float64(tables.alive)
+	}
+	all.added = scale * (float64(all.alive) - below)
 	return all, tables, err
 }
 

@@ -37,6 +37,7 @@ type mem struct {
 	top      atomic.Pointer[vclock.Dot] // its highest dot; nil while it may change
 	read     atomic.Pointer[base.Bits]  // marks of the tokens that were read; nil: none
 	marks    uint64                     // how many there are
+	miscount atomic.Int64               // of the Balance of it and all newer ones: see recount
 }
 
 // above reports whether the memtable, which is sealed, may hold a dot above d.

@@ -1,0 +1,43 @@
+package lsm
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/vfs"
+)
+
+// TestEstimateWithoutFlush: writes that are too few for a flush do not mislead the estimate for long.
+func TestEstimateWithoutFlush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := small(vfs.NewMem(1))
+		o.MemtableBytes = 1 << 20
+		tree := open(t, o)
+		defer tree.Close()
+		settles := func(want int, what string) {
+			time.Sleep(2 * surveyEvery)
+			require.EqualValues(t, want, tree.EstimatedKeys(), what)
+		}
+		remove := func(from, n int) {
+			for i := range n {
+				require.NoError(t, tree.Delete(key(from+i)))
+			}
+		}
+		fill(t, tree, 0, 200)
+		require.NoError(t, tree.Flush())
+		remove(5000, 200)
+		settles(200, "deletes of absent keys")
+		fill(t, tree, 0, 100)
+		settles(200, "overwrites")
+		remove(150, 50)
+		fill(t, tree, 1000, 10)
+		require.EqualValues(t, 160, tree.EstimatedKeys(), "deletes and new keys count at once")
+		settles(160, "deletes and new keys")
+		require.EqualValues(t, 1, tree.Metrics().Flushes)
+		require.NoError(t, tree.Flush())
+		settles(160, "after a flush")
+	})
+}
