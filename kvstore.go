@@ -55,10 +55,10 @@ type DB struct {
 // keeps everything in memory. It returns as soon as the node runs; Ready waits
 // until it can serve.
 //
-// Errors: ErrInvalid for options that cannot work or a directory that only has backups
-// in it, ErrLocked for one in use, ErrIncompatible for one of a newer format or of
-// another cluster or node, ErrCorrupt for a damaged file, ErrListen for an address that
-// cannot be used.
+// Errors: ErrInvalid for options that cannot work, or a directory that only has backups
+// in it or is one level off a node's, ErrLocked for one in use, ErrIncompatible for one of
+// a newer format or of another cluster or node, ErrCorrupt for a damaged file, ErrListen
+// for an address that cannot be used.
 func Open(dir string, o *Options) (*DB, error) {
 	db, err := start(dir, o)
 	if err != nil {

@@ -201,9 +201,9 @@ type Options struct {
 	// needs it at every start; several nodes may share one. Default none.
 	ColdDir   string
 	ColdAfter time.Duration
-	// ColdBottom keeps the bulk of the data in ColdDir whatever its age, and about a tenth in the
-	// node's directory, also while keys are overwritten. ColdDir then gets six or seven bytes for each
-	// new one, and serves most uncached reads. It may change at any start.
+	// ColdBottom keeps the bulk of the data in ColdDir whatever its age, and less than a quarter in
+	// the node's directory, also while keys are overwritten. ColdDir then gets six or seven bytes for
+	// each new one, and serves most uncached reads. It may change at any start.
 	ColdBottom bool
 	// Zstd has the bulk of the data, which is seldom rewritten, compressed with Zstandard instead of
 	// S2. Text and JSON take less disk, and merges and uncached reads more CPU. It may change at any

@@ -170,8 +170,8 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 }
 
 // EstimatedKeys is about how many keys of the cluster have a value, judged by this node's share;
-// 0 if it has none. It reads nothing. Keys that were lately overwritten, deleted by a causal write or
-// have expired may count until the node has next sampled its tables. To count keys, Scan them.
+// 0 if it has none. It reads nothing. Until the node has next sampled its data, expired keys still count,
+// and so does each overwrite and each causal or conditional delete. To count keys, Scan them.
 func (db *DB) EstimatedKeys() int64 {
 	v := db.cluster.View()
 	if v == nil || v.Owned.Len() == 0 {

@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 
+	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/table"
@@ -133,7 +134,7 @@ func (c *checker) listCold(state *manifest.State) error {
 	needed := slices.ContainsFunc(state.Tables, func(m manifest.Table) bool { return m.Cold })
 	if c.home == "" {
 		if needed {
-			return fmt.Errorf("%w: the tree has tables in a cold directory; name it to check them", ErrInvalid)
+			return wording.Errorf("%w: the tree has tables in a cold directory; name it{| with --cold-dir} to check them", ErrInvalid)
 		}
 		return nil
 	}

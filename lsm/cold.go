@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"example.com/kvstore/internal/wording"
@@ -206,6 +207,7 @@ func (r *recovery) listCold() error {
 	case errors.Is(err, fs.ErrNotExist) && needed > 0:
 		return fmt.Errorf("%w: %d tables are in the cold directory %s, which does not exist; is its volume mounted?", ErrInvalid, needed, t.cold)
 	case errors.Is(err, fs.ErrNotExist):
+		t.tellOfOthersCold()
 		return nil
 	case err != nil:
 		return fmt.Errorf("lsm: listing the cold directory: %w", err)
@@ -217,6 +219,21 @@ func (r *recovery) listCold() error {
 	}
 	slices.Sort(r.cold)
 	return t.lockCold()
+}
+
+// tellOfOthersCold names the cold tables of other directories, to a tree that has none yet. It may have
+// taken the place of a lost one, whose tables nobody else deletes.
+func (t *Tree) tellOfOthersCold() {
+	names, _ := t.o.FS.List(t.o.ColdDir) // the first move tells what is wrong with it
+	names = slices.DeleteFunc(names, func(name string) bool {
+		id, err := hex.DecodeString(name)
+		return err != nil || len(id) != len(t.o.Identity)
+	})
+	if len(names) > 0 {
+		slices.Sort(names)
+		t.o.Logger.Warn("lsm: the cold directory has tables of other directories; delete those of one that is lost for good",
+			"in", t.o.ColdDir, "others", strings.Join(names, " "), "own", path.Base(t.cold))
+	}
 }
 
 // has reports whether the file of a live table is in its place.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"path"
 	"runtime"
@@ -207,7 +208,8 @@ func TestColdSharing(t *testing.T) {
 	first := open(t, cooling(disk))
 	require.NoError(t, first.moveCold())
 	o := cooling(disk)
-	o.Identity = [16]byte{9}
+	var log strings.Builder
+	o.Identity, o.Logger = [16]byte{9}, slog.New(slog.NewTextHandler(&log, nil))
 	second, err := Open("second", o)
 	require.NoError(t, err)
 	d := content{}
@@ -219,6 +221,7 @@ func TestColdSharing(t *testing.T) {
 	require.NoError(t, second.moveCold())
 	require.NoError(t, first.Close())
 	require.NoError(t, second.Close())
+	require.Contains(t, log.String(), "others="+path.Base(coldHome)+" own=09", "the first may be lost, and its tables garbage")
 	names, err := disk.List("cold")
 	require.NoError(t, err)
 	require.Len(t, names, 2, fmt.Sprint(names))

@@ -97,8 +97,10 @@ and then removes all but the newest 7. Each can be restored by itself.`,
 		}
 		write := plainCopier(client.Node.Checkpoint)
 		switch incremental := cmd.Flags().Changed("keep"); {
-		case incremental && (keep < 1 || cmd.CalledAs() != "backup"):
-			return usagef("--keep is for 'kvctl backup', and is at least 1")
+		case incremental && cmd.CalledAs() != "backup":
+			return usagef("--keep is for 'kvctl backup'")
+		case incremental && keep < 1:
+			return usagef("--keep is %d, but a backup keeps at least itself; give 1 or more", keep)
 		case incremental:
 			write = incrementalCopier(keep)
 		case cmd.CalledAs() == "backup":

@@ -78,6 +78,7 @@ func TestNoSettingIsDroppedInSilence(t *testing.T) {
 		{args: "--token-file two", doubt: "--second-token"},
 		{args: "--hint-bytes 0", doubt: "stands for the default"},
 		{args: "--proxy --weight 2", doubt: "--weight is ignored"},
+		{args: "--cold-dir cold --cold-bottom --cold-after 1h", doubt: "--cold-after is ignored"},
 		{variables: "KVSTORE_HTTP_PORT=80", doubt: "KVSTORE_HTTP_PORT is no setting"},
 		{variables: "KVSTORE_PORT=80", doubt: "KVSTORE_PORT is no setting"},
 		{variables: "kvstore_zone=a", doubt: "use KVSTORE_ZONE"},

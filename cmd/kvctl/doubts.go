@@ -70,6 +70,9 @@ func (c *config) doubtValues(flags *pflag.FlagSet) {
 	if o.Proxy && o.Weight != 0 {
 		c.doubt("--weight is ignored, since a --proxy holds no data")
 	}
+	if o.ColdBottom && o.ColdAfter != 0 {
+		c.doubt("--cold-after is ignored, since --cold-bottom moves tables whatever their age")
+	}
 	if c.redis == off && c.redisAdvertise != "" {
 		c.doubt("--redis-advertise is ignored, since --redis is off")
 	}

@@ -28,7 +28,7 @@ type Gauges struct {
 const (
 	diskAdvice        = "puts are refused when the volume is full; enlarge it, delete keys, add nodes, or set {Options.ColdDir or Zstd|--cold-dir or --zstd}"
 	coldAdvice        = "tables stay on the first volume when that of {Options.ColdDir|--cold-dir} is full; enlarge it, delete keys or add nodes"
-	indexAdvice       = "gets take more reads when indexes and filters do not fit; raise {Options.MemoryBytes|--memory-bytes}, or add nodes"
+	indexAdvice       = "gets take more reads when indexes and filters do not fit; raise {Options.MemoryBytes|--memory-bytes} to about three times what they need, or add nodes"
 	watchAdvice       = "watches end when they need more; raise {Options.WatchBytes|--watch-bytes}, or watch fewer keys"
 	memoryAdvice      = "the system ends a process that takes too much; lower {Options.MemoryBytes|--memory-bytes}, or give the machine or container more"
 	descriptorsAdvice = "no connection or file can be opened at the limit; raise it (ulimit -n, LimitNOFILE of a systemd unit), or {close connections and files|lower --max-connections}"

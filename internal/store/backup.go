@@ -79,8 +79,11 @@ func copyError(ctx context.Context, err error) error {
 }
 
 // hasEngine reports whether dir holds the data of a node, or a finished checkpoint.
-func hasEngine(fsys vfs.FS, dir string) bool {
-	names, _ := fsys.List(DataDir(dir)) // the engine tells why it cannot be listed
+func hasEngine(fsys vfs.FS, dir string) bool { return isEngine(fsys, DataDir(dir)) }
+
+// isEngine reports whether dir itself has the files of an engine.
+func isEngine(fsys vfs.FS, dir string) bool {
+	names, _ := fsys.List(dir) // the engine tells why it cannot be listed
 	return slices.Contains(names, "manifest") || slices.Contains(names, "checkpoint")
 }
 
@@ -167,6 +170,21 @@ func (s *Store) checkNoSet() error {
 	if inside := backupInside(fsys, dir); inside != "" {
 		return errs.Invalidf("%s holds no node, but backups such as %s; to put a node back into its cluster, {open|give as --dir} a copy of its subdirectory; "+
 			"for a cluster of its own, {call Restore with the subdirectories of |run 'kvctl restore --dir NEW }%s{|'}", dir, inside, dir)
+	}
+	return nil
+}
+
+// checkLevel refuses a directory that is one level off that of a node. It would open as a new node,
+// and might take the place of the one that was meant.
+func checkLevel(fsys vfs.FS, dir string) error {
+	above, below := path.Join(dir, ".."), DataDir(dir)
+	switch {
+	case hasEngine(fsys, dir):
+		return nil
+	case isEngine(fsys, dir) && hasEngine(fsys, above):
+		return errs.Invalidf("%s is only a part of the node in %s; {open|give as --dir} that directory", dir, above)
+	case hasEngine(fsys, below):
+		return errs.Invalidf("%s holds no node, but %s does; {open|give as --dir} that directory", dir, below)
 	}
 	return nil
 }

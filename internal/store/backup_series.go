@@ -102,7 +102,7 @@ func checkSeries(fsys vfs.FS, dir string) error {
 		return errs.Invalidf("%s lies among the incremental backups of one node; name a directory outside of %s", dir, parent)
 	}
 	names, _ := fsys.List(dir) // if it cannot be listed it cannot be used
-	if hasEngine(fsys, dir) || slices.Contains(names, noteName) {
+	if hasEngine(fsys, dir) || isEngine(fsys, dir) || slices.Contains(names, noteName) {
 		return errs.Invalidf("%s holds a node or a plain backup; incremental backups need a directory of their own", dir)
 	}
 	if inside := backupInside(fsys, dir); inside != "" {

@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"log/slog"
+	"path"
 	"testing"
 	"time"
 
@@ -81,4 +82,25 @@ func TestDirectoryOfBackupsIsNoNewNode(t *testing.T) {
 
 	require.NoError(t, s.Checkpoint(t.Context(), s.cfg.Dir+"/monday", false, Note{}))
 	require.NoError(t, s.checkNoSet(), "a node may keep backups in its directory")
+}
+
+func TestDirectoryOneLevelOffIsNoNewNode(t *testing.T) {
+	cfg := open(t).cfg
+	cfg.Dir = "/service/data"
+	life := open(t).life
+	s, err := Open(life, cfg)
+	require.NoError(t, err)
+	_, err = s.BackupIncremental(t.Context(), "/service/data/data", 1, Note{})
+	require.ErrorContains(t, err, "a directory of their own")
+	require.NoError(t, s.Close())
+	for _, dir := range []string{"/service", "/service/data/data", "/service/data/data/"} {
+		before, err := cfg.FS.List(DataDir(path.Clean(dir)))
+		off := cfg
+		off.Dir = dir
+		_, refusal := Open(life, off)
+		require.ErrorIs(t, refusal, errs.Invalid)
+		require.Regexp(t, `/service/data( does)?; open that directory`, refusal.Error())
+		after, errAfter := cfg.FS.List(DataDir(path.Clean(dir)))
+		require.Equal(t, []any{before, err}, []any{after, errAfter}, "nothing is written")
+	}
 }

@@ -113,6 +113,9 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	if err := s.checkNoSet(); err != nil {
 		return nil, err
 	}
+	if err := checkLevel(cfg.FS, cfg.Dir); err != nil {
+		return nil, err
+	}
 	s.Self.FromCopy = isCheckpoint(cfg.FS, cfg.Dir)
 	if err := s.checkWiped(); err != nil {
 		return nil, err
