@@ -93,7 +93,7 @@ func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, 
 	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
 		var r repair.Result
 		err := db.background(ctx, func(ctx context.Context) (err error) {
-			r, err = db.repair.Exchange(ctx, n.UID, piece)
+			r, err = db.repair.ExchangeAcrossRounds(ctx, n.UID, piece)
 			return err
 		})
 		if p.Differed, p.Sent, p.Received, p.Bytes = r.Tokens, r.Sent, r.Received, r.Bytes; err != nil {

@@ -1,6 +1,7 @@
 package nodetest
 
 import (
+	"errors"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -62,6 +63,40 @@ func TestSimRoundsOfLargeStore(t *testing.T) {
 		long(t)
 		off(t, "ShortRounds")
 		largeStore(t, partitions, restarting(0))
+	})
+}
+
+// TestSimRepairAcrossRound: a Repair of a large store goes on although a round ends during one of its steps.
+func TestSimRepairAcrossRound(t *testing.T) {
+	const keys, missing = 3000, 10
+	var delay atomic.Int64
+	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { slowReads(o, &delay) }}
+	simulate(t, 1, o, func(c *kvtest.Cluster) {
+		waitMembers(c, 2)
+		c.Settle()
+		put(c, 0, "key", 1)
+		time.Sleep(twoRounds)
+		old := time.Now().Add(-time.Minute)
+		for i, n := range c.Nodes() {
+			require.NoError(c.T, probe.Fill(n.DB(), old, keys, 500, func(k int, stamp uint64) uint64 {
+				if i == 1 && k%(keys/missing) == 0 {
+					return 0
+				}
+				return stamp
+			}))
+			require.NoError(c.T, probe.Compact(n.DB()))
+		}
+		delay.Store(int64(50 * time.Millisecond))
+		defer delay.Store(0)
+		driven := make(chan error, 1)
+		time.AfterFunc(100*time.Millisecond, func() {
+			driven <- errors.Join(append(probe.DriveRounds(c.Node(0).DB()), probe.DriveRounds(c.Node(1).DB())...)...)
+		})
+		for _, err := range c.Node(1).DB().Repair(ctx) {
+			require.NoError(c.T, err)
+		}
+		require.NoError(c.T, <-driven)
+		same(c, 0, 1)
 	})
 }
 

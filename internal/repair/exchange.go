@@ -132,6 +132,17 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 	return x.result, err
 }
 
+// ExchangeAcrossRounds is Exchange that begins again when a round has raised the horizon meanwhile,
+// for which the records that it got were refused.
+func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, piece Piece) (Result, error) {
+	for tries := 1; ; tries++ {
+		result, err := r.Exchange(ctx, uid, piece)
+		if !errs.Is(err, errs.Behind) || tries == stepTries {
+			return result, err
+		}
+	}
+}
+
 // exchangeAll goes through all pieces, trying each up to tries times. after sees the outcome
 // of every try, and ends the whole by returning an error.
 func (r *Repair) exchangeAll(uid uint64, piece Piece, tries int, after func(Result, error) error) error {
