@@ -95,6 +95,7 @@ type Agent struct {
 	dirty    bool      // acceptor or fenced changed and are not in fx yet
 	fenced   bool      // promised for a join; durable
 	patience time.Time // when a fenced member decides the epoch itself
+	hurried  bool      // a call has waited for that
 	attempt  *attempt  // nil: not proposing
 	round    uint64    // highest heard of
 	failures int       // attempts given up since the newest epoch
@@ -351,7 +352,7 @@ func (a *Agent) learn(e *Epoch) {
 	a.extend(e)
 	a.fx.Learned = append(a.fx.Learned, e)
 	a.acceptor, a.attempt, a.dirty = acceptor{}, nil, false
-	a.round, a.failures, a.proposal = 0, 0, nil
+	a.round, a.failures, a.proposal, a.hurried = 0, 0, nil, false
 	if a.fenced {
 		a.fenced = false
 		if a.cfg.Unfence != nil {

@@ -256,6 +256,22 @@ func TestCallCutsFenceShort(t *testing.T) {
 	}
 }
 
+// Calls that wait at all of some slow members do not keep these outbidding each other.
+func TestCallsAtAllSlowMembers(t *testing.T) {
+	for seed := range seeds(t, 3, 50) {
+		s := cluster(t, seed, 20)
+		s.slow = 3 * time.Second
+		for _, n := range s.nodes {
+			n.awaited = true
+		}
+		s.add("late", "n0:1")
+		first := s.nodes[0].agent.Current().Number
+		next := func() bool { return s.nodes[0].agent.Current().Number > first }
+		require.True(t, s.run(3*time.Minute, next), "seed %d agrees nothing", seed)
+		s.check()
+	}
+}
+
 // A join waits for a dead member, and costs neither fence nor epoch meanwhile.
 func TestJoinWaitsForAll(t *testing.T) {
 	s := cluster(t, 3, 3)

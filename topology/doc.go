@@ -42,7 +42,8 @@
 //	  +---------------------------------------------+  itself, as joined if some member has
 //	                                                   accepted that, else without a change
 //
-// Too long is about 2 s. While no call waits, it is up to 16 s in a large cluster or after joins that failed.
+// Too long is about 2 s. In a large cluster or after joins that failed it is up to 16 s, or 5 s while a
+// call waits.
 //
 // # Changes while there is data
 //

@@ -13,6 +13,7 @@ const (
 	batchMost    = time.Second            // or up to here in a large cluster
 	fenceTimeout = 2 * time.Second        // then a fenced member decides the epoch itself
 	fenceMost    = 16 * time.Second       // or up to here in a large or slow cluster
+	hurriedMost  = 5 * time.Second        // and up to here while a call waits
 	askedTimeout = 15 * time.Second       // a joiner that stops asking is forgotten
 	fetchTries   = 8                      // then a newer epoch has to be heard of again
 	deltaTries   = 3                      // then an accept carries the whole epoch
@@ -38,22 +39,29 @@ func (a *Agent) batchWait() time.Duration {
 }
 
 // fenceWait draws how long a fenced member waits for the epoch. That grows with the members, since the
-// slowest must promise before the first gives up. Each own attempt that was outbid doubles it. So does
-// each join that took too long, which all members know by the epoch without a change that it left.
+// slowest must promise before the first gives up. Each join that took too long doubles it, which all
+// members know by the epoch without a change that it left. So does each own attempt that was outbid.
 func (a *Agent) fenceWait() time.Duration {
-	wait := fenceTimeout * time.Duration(max(a.size()/8, 1)) << min(a.failures, 3)
+	wait, most := fenceTimeout*time.Duration(max(a.size()/8, 1)), fenceMost
+	if a.hurried {
+		wait, most = fenceTimeout, hurriedMost
+	}
 	for i := max(len(a.chain)-failuresKept, 1); i < len(a.chain); i++ {
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {
 			wait *= 2
 		}
 	}
-	return a.jitter(min(wait, fenceMost))
+	return a.jitter(min(min(wait, most)<<min(a.failures, 3), fenceMost))
 }
 
-// hurry takes back a long wait for the epoch while a call waits too. The call goes before the joiners.
+// hurry shortens the wait for the epoch when a call begins to wait too. The call goes before the joiners.
 func (a *Agent) hurry() {
-	if a.fenced && a.patience.Sub(a.now) > 2*fenceTimeout && a.cfg.Awaited != nil && a.cfg.Awaited() {
-		a.patience = a.now.Add(a.jitter(fenceTimeout))
+	if !a.fenced || a.hurried || a.cfg.Awaited == nil || !a.cfg.Awaited() {
+		return
+	}
+	a.hurried = true
+	if soon := a.now.Add(a.fenceWait()); soon.Before(a.patience) {
+		a.patience = soon
 	}
 }
 
