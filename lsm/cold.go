@@ -202,12 +202,15 @@ func (r *recovery) listCold() error {
 		return nil
 	}
 	t.cold = coldDir(t.o.ColdDir, state.Directory)
+	t.o.Logger.Info("lsm: cold tables have their own subdirectory", "directory", t.cold)
+	if len(state.Tables) == 0 {
+		t.tellOfOthersCold()
+	}
 	names, err := t.o.FS.List(t.cold)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && needed > 0:
 		return fmt.Errorf("%w: %d tables are in the cold directory %s, which does not exist; is its volume mounted?", ErrInvalid, needed, t.cold)
 	case errors.Is(err, fs.ErrNotExist):
-		t.tellOfOthersCold()
 		return nil
 	case err != nil:
 		return fmt.Errorf("lsm: listing the cold directory: %w", err)
@@ -221,18 +224,18 @@ func (r *recovery) listCold() error {
 	return t.lockCold()
 }
 
-// tellOfOthersCold names the cold tables of other directories, to a tree that has none yet. It may have
+// tellOfOthersCold names the cold tables of other directories, to a tree without tables. It may have
 // taken the place of a lost one, whose tables nobody else deletes.
 func (t *Tree) tellOfOthersCold() {
 	names, _ := t.o.FS.List(t.o.ColdDir) // the first move tells what is wrong with it
 	names = slices.DeleteFunc(names, func(name string) bool {
 		id, err := hex.DecodeString(name)
-		return err != nil || len(id) != len(t.o.Identity)
+		return err != nil || len(id) != len(t.o.Identity) || name == path.Base(t.cold)
 	})
 	if len(names) > 0 {
 		slices.Sort(names)
-		t.o.Logger.Warn("lsm: the cold directory has tables of other directories; delete those of one that is lost for good",
-			"in", t.o.ColdDir, "others", strings.Join(names, " "), "own", path.Base(t.cold))
+		t.o.Logger.Warn("lsm: the cold directory has other subdirectories; one that no tree or node names in its log at its start is garbage",
+			"in", t.o.ColdDir, "others", strings.Join(names, " "))
 	}
 }
 

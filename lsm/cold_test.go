@@ -221,7 +221,7 @@ func TestColdSharing(t *testing.T) {
 	require.NoError(t, second.moveCold())
 	require.NoError(t, first.Close())
 	require.NoError(t, second.Close())
-	require.Contains(t, log.String(), "others="+path.Base(coldHome)+" own=09", "the first may be lost, and its tables garbage")
+	require.Contains(t, log.String(), "others="+path.Base(coldHome)+"\n", "the first may be lost, and its tables garbage")
 	names, err := disk.List("cold")
 	require.NoError(t, err)
 	require.Len(t, names, 2, fmt.Sprint(names))

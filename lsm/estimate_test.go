@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"math"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/vclock"
 )
 
 // TestEstimateWithoutFlush: writes that are too few for a flush do not mislead the estimate for long.
@@ -39,5 +41,25 @@ func TestEstimateWithoutFlush(t *testing.T) {
 		require.EqualValues(t, 1, tree.Metrics().Flushes)
 		require.NoError(t, tree.Flush())
 		settles(160, "after a flush")
+	})
+}
+
+// TestEstimateBesideSystemKeys: those in a run that needs no more samples are not taken for lost keys.
+func TestEstimateBesideSystemKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := small(vfs.NewMem(1))
+		o.MemtableBytes, o.Slices = 1<<20, 1
+		tree := open(t, o)
+		defer tree.Close()
+		fill(t, tree, 0, 200)
+		dot := vclock.Dot{Stamp: 1, Actor: 1}
+		for i := range 50 {
+			require.NoError(t, tree.Apply([]Record{{Token: math.MaxUint64, Key: key(i), Min: dot, Max: dot, Kind: Value}}))
+		}
+		require.NoError(t, tree.Compact(t.Context()))
+		time.Sleep(2 * samples * surveyEvery)
+		fill(t, tree, 200, 1)
+		time.Sleep(2 * surveyEvery)
+		require.EqualValues(t, 201, tree.EstimatedKeys())
 	})
 }

@@ -245,7 +245,7 @@ func TestIngestBulk(t *testing.T) {
 	})
 }
 
-// TestIngestZstd: the bottom that a large Ingest becomes is compressed like any other.
+// TestIngestZstd: what an Ingest writes may become a bottom, and is compressed like one.
 func TestIngestZstd(t *testing.T) {
 	o := small(vfs.NewMem(1))
 	o.Slices, o.Compression, o.ZstdBottom, o.pick = 1, NoCompression, true, neverPick

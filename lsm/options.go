@@ -106,8 +106,8 @@ type Options struct {
 	// Compression of table blocks. Default S2.
 	Compression Compression
 	// ZstdBottom has the bottoms, which hold most of the data and are written least often,
-	// compressed with Zstd whatever Compression says, also those that Ingest makes. It may change from
-	// one Open to the next.
+	// compressed with Zstd whatever Compression says, and so the records of each Ingest, which may become
+	// one. It may change from one Open to the next.
 	ZstdBottom bool
 	// BitsPerKey is the mean size of the tables' Bloom filters: 10 bits let 0.8 %
 	// of absent keys through. Large tables get somewhat less and small ones more.
@@ -154,7 +154,7 @@ type Options struct {
 	// ColdAfter is how old a table gets before it moves to ColdDir. Default 7 days.
 	ColdAfter time.Duration
 	// ColdBottom has the bottoms written straight to ColdDir, whatever their age, and merged so
-	// early that about a tenth of the tables' bytes stays in the first directory. ColdDir then gets
+	// early that less than a quarter of the tables' bytes stays in the first directory. ColdDir then gets
 	// six or seven bytes for each one flushed. While it is full, bottoms are written to the first
 	// directory, and move later. It may change from one Open to the next.
 	ColdBottom bool

@@ -254,6 +254,7 @@ type measure struct {
 	pending       []pending // of what it writes
 	// records were read, not scaled. They are of so many users' keys that are alive.
 	records, alive int
+	stored         int     // of the records, those of users in tables
 	added          float64 // the keys that memtables add to those of the tables, in the whole slice
 }
 
@@ -297,10 +298,9 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 		return tables, tables, nil
 	}
 	var views []cursor
-	inViews := 0
 	for _, m := range v.mems {
 		if view := m.View(lo, hi); view.Len() > 0 {
-			views, inViews = append(views, &viewCursor{view: view}), inViews+view.Len()
+			views = append(views, &viewCursor{view: view})
 		} else {
 			view.Close()
 		}
@@ -309,7 +309,7 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 		return tables, tables, nil
 	}
 	all, err = t.measure(append(views, runs()...), scale, t.dead)
-	below := float64(all.records - inViews) // of a tidy run each is a key
+	below := float64(all.stored) // of a tidy run each is a key
 	if tables.records > 0 {
 		below = float64(tables.alive)
 	}
@@ -345,7 +345,8 @@ func (t *Tree) sampleRange(s int, part float64) (lo, hi uint64, scale float64) {
 func (t *Tree) measure(cursors []cursor, scale float64, purgeable func(*Record) bool) (m measure, err error) {
 	read := 0
 	for i, c := range cursors {
-		cursors[i] = &countedCursor{c, &read, &m.records}
+		_, ofTables := c.(*runCursor)
+		cursors[i] = &countedCursor{c, ofTables, &read, &m}
 	}
 	merged, written, now := t.newMerger(cursors), 0, t.o.Now().UnixMilli()
 	for n := 1; merged.Next() && !t.stopped.Load(); n++ {
@@ -374,7 +375,9 @@ func (t *Tree) measure(cursors []cursor, scale float64, purgeable func(*Record) 
 // A countedCursor adds up the records that it gives, and their bytes.
 type countedCursor struct {
 	cursor
-	bytes, records *int
+	ofTables bool
+	bytes    *int
+	sum      *measure
 }
 
 func (c *countedCursor) Next() bool {
@@ -382,7 +385,10 @@ func (c *countedCursor) Next() bool {
 		return false
 	}
 	r := c.cursor.Record()
-	*c.records++
+	c.sum.records++
+	if c.ofTables && r.Token < FirstSystemToken {
+		c.sum.stored++
+	}
 	*c.bytes += recordWeight + len(r.Key) + len(r.Value)
 	return true
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -177,7 +178,7 @@ func (s *Store) checkNoSet() error {
 // checkLevel refuses a directory that is one level off that of a node. It would open as a new node,
 // and might take the place of the one that was meant.
 func checkLevel(fsys vfs.FS, dir string) error {
-	above, below := path.Join(dir, ".."), DataDir(dir)
+	above, below := path.Join(filepath.ToSlash(dir), ".."), DataDir(dir)
 	switch {
 	case hasEngine(fsys, dir):
 		return nil
