@@ -37,13 +37,9 @@ func (l Limit) String() string {
 
 func (db *DB) watchLimits() {
 	g := limits.Gauges{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
-		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes}
+		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes}
 	if db.opts.Seed == 0 { // a repeatable run does not depend on its process
 		g.System, g.MaxFiles = vfs.OS, vfs.MaxFiles
-		if there := vfs.OS.Memory(); there > 0 && db.opts.MemoryBytes > there {
-			db.life.Logger.Warn(wording.Of("kvstore: {Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"),
-				"budget", db.opts.MemoryBytes, "memory", there)
-		}
 	}
 	db.limits.Start(db.life, g)
 }

@@ -23,6 +23,8 @@ type Gauges struct {
 	// the process is not measured.
 	System   vfs.FS
 	MaxFiles func() int
+	// MemoryBytes is the node's budget.
+	MemoryBytes int64
 }
 
 const (

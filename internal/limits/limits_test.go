@@ -67,3 +67,18 @@ func TestIndexes(t *testing.T) {
 	require.Equal(t, []int64{100, 750}, []int64{ample.Used, ample.Most})
 	require.EqualValues(t, 2100, read(lsm.Metrics{MetadataBytes: 100, CacheCapacity: 900, LeftOutBytes: 2000}).Used)
 }
+
+func TestBudgetBeyondTheMachine(t *testing.T) {
+	there := vfs.OS.Memory()
+	if there == 0 {
+		t.Skip("this system does not tell its memory")
+	}
+	for budget, warned := range map[int64]bool{there + 1: true, there: false} {
+		var log strings.Builder
+		life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		new(Monitor).Start(life, Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
+			System: vfs.OS, MaxFiles: vfs.MaxFiles, MemoryBytes: budget})
+		life.Stop()
+		require.Equal(t, warned, strings.Contains(log.String(), "Options.MemoryBytes is more than the machine"), log.String())
+	}
+}

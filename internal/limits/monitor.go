@@ -30,11 +30,22 @@ type Monitor struct{ latest atomic.Pointer[[]Reading] }
 
 // Start looks at the gauges until life ends.
 func (m *Monitor) Start(life *run.Life, g Gauges) {
+	if g.System != nil {
+		warnOfBudget(life, g.MemoryBytes, g.System.Memory())
+	}
 	life.Go(func() {
 		for wait := firstLook; life.Pause(wait); wait = lookEvery {
 			m.note(life, g.read())
 		}
 	})
+}
+
+// warnOfBudget logs a budget beyond the memory that there is, which is 0 if it is not known.
+func warnOfBudget(life *run.Life, budget, there int64) {
+	if there > 0 && budget > there {
+		life.Logger.Warn(wording.Of("kvstore: {Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"),
+			"budget", budget, "memory", there)
+	}
 }
 
 // Readings are those of the last look. They must not be changed.

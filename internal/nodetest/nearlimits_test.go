@@ -95,17 +95,3 @@ func TestIndexesAreNearUntilMemoryIsRaised(t *testing.T) {
 		require.NoError(t, db.Close())
 	})
 }
-
-func TestBudgetBeyondTheMachineIsWarnedOf(t *testing.T) {
-	there := vfs.OS.Memory()
-	if there == 0 {
-		t.Skip("this system does not tell its memory")
-	}
-	for budget, warned := range map[int64]bool{there + 1: true, 64 << 20: false} {
-		var log strings.Builder
-		db, err := kvstore.Open("", &kvstore.Options{MemoryBytes: budget, Logger: slog.New(slog.NewTextHandler(&log, nil))})
-		require.NoError(t, err)
-		require.NoError(t, db.Close())
-		require.Equal(t, warned, strings.Contains(log.String(), "Options.MemoryBytes is more than the machine"), log.String())
-	}
-}
