@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file writes keys straight into the tables of a closed node, for a quarter of the cost of puts.
+// This file writes keys straight into the tables of a closed node, for a fraction of the cost of puts.
 
 // bucketBits cuts the tokens into ranges that are sorted one at a time.
 const bucketBits = 12
