@@ -250,7 +250,8 @@ func TestCacheShowsSynced(t *testing.T) {
 	reached, verdict := make(chan struct{}), make(chan error)
 	var armed atomic.Bool
 	o := small(vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
-		if op.Kind.Syncs() && strings.HasSuffix(op.Name, ".log") && armed.Load() {
+		// The next segment, which is made meanwhile, gets an OpSync.
+		if op.Kind == vfs.OpSyncData && strings.HasSuffix(op.Name, ".log") && armed.Load() {
 			reached <- struct{}{}
 			return <-verdict
 		}
