@@ -144,40 +144,58 @@ func (r *Ring) Index(id string) int {
 // follow, those in zones not yet on the list first. Every node with a weight is
 // on it once. It does not allocate when dst has room.
 func (r *Ring) AppendPreference(dst []int32, p int) []int32 {
-	var listed, zones [MaxNodes / 64]uint64
-	add := func(x int32) {
-		listed[x/64] |= 1 << (x % 64)
-		z := r.zone[x]
-		zones[z/64] |= 1 << (z % 64)
-		dst = append(dst, x)
+	var nodes, zones indexSet // that are not on the list yet
+	for x := range r.nodes {
+		if r.nodes[x].Weight > 0 {
+			nodes.add(int32(x))
+			zones.add(r.zone[x])
+		}
+	}
+	list := func(x int32) {
+		if nodes.has(x) {
+			nodes.remove(x)
+			zones.remove(r.zone[x])
+			dst = append(dst, x)
+		}
 	}
 	for _, x := range r.Owners(p) {
-		add(x)
+		list(x)
 	}
-	missing := -r.r
-	for i := range r.nodes {
-		if r.nodes[i].Weight > 0 {
-			missing++
+	from, end := (p+1)*r.r, p*r.r+len(r.owners)
+	for i := from; i < end && zones.len > 0; i++ {
+		if x := r.owners[i%len(r.owners)]; zones.has(r.zone[x]) {
+			list(x)
 		}
 	}
-	visit := func(x int32, anyZone bool) {
-		z := r.zone[x]
-		if listed[x/64]>>(x%64)&1 == 0 && (anyZone || zones[z/64]>>(z%64)&1 == 0) {
-			add(x)
-			missing--
-		}
+	for i := from; i < end && nodes.len > 0; i++ {
+		list(r.owners[i%len(r.owners)])
 	}
-	for _, anyZone := range [...]bool{false, true} {
-		for i := (p + 1) * r.r; i < p*r.r+len(r.owners) && missing > 0; i++ {
-			visit(r.owners[i%len(r.owners)], anyZone)
-		}
-	}
-	for x := 0; x < len(r.nodes) && missing > 0; x++ { // nodes without a partition
-		if r.nodes[x].Weight > 0 {
-			visit(int32(x), true)
-		}
+	for x := 0; nodes.len > 0; x++ { // those without a partition
+		list(int32(x))
 	}
 	return dst
+}
+
+// An indexSet holds indexes of nodes or of zones.
+type indexSet struct {
+	bits [MaxNodes / 64]uint64
+	len  int
+}
+
+func (s *indexSet) has(i int32) bool { return s.bits[i/64]>>(i%64)&1 != 0 }
+
+func (s *indexSet) add(i int32) {
+	if !s.has(i) {
+		s.bits[i/64] |= 1 << (i % 64)
+		s.len++
+	}
+}
+
+func (s *indexSet) remove(i int32) {
+	if s.has(i) {
+		s.bits[i/64] &^= 1 << (i % 64)
+		s.len--
+	}
 }
 
 // evenFirsts orders the owners of the partitions that have changed in this epoch so that

@@ -220,11 +220,15 @@ func BenchmarkRebalance(b *testing.B) {
 }
 
 func BenchmarkPreference(b *testing.B) {
-	r, err := New(4096, 3, named(500, 3))
-	require.NoError(b, err)
-	var buf []int32
-	for p := 0; b.Loop(); p++ {
-		buf = r.AppendPreference(buf[:0], p&4095)
+	for _, nodes := range []int{4, 500} {
+		b.Run(fmt.Sprint(nodes, "-nodes"), func(b *testing.B) {
+			r, err := New(4096, 3, named(nodes, 3))
+			require.NoError(b, err)
+			var buf []int32
+			for p := 0; b.Loop(); p++ {
+				buf = r.AppendPreference(buf[:0], p&4095)
+			}
+		})
 	}
 }
 
