@@ -6,8 +6,6 @@ import (
 	"math"
 	"runtime"
 	"slices"
-	"sync/atomic"
-	"time"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
@@ -24,22 +22,11 @@ const (
 	// yieldRecords is how often the background lets others run: much more often
 	// than the scheduler would see to it, which is every 10 ms.
 	yieldRecords = 64
-	// restAfter is how long after the last flush the tree is at rest, so that
-	// compactions may tidy up what is not worth it under load; restAfterOpen is how long
-	// after Open, for what the last process left.
-	restAfter     = 5 * time.Second
-	restAfterOpen = time.Second
 )
 
 // compactors is how many compactions run at one time. There are two at least,
 // since a bottom takes long and may not hold up the others.
 func compactors() int { return min(max(runtime.GOMAXPROCS(0), 2), maxCompactors) }
-
-// rest says whether writers have gone quiet.
-type rest struct {
-	timer *time.Timer // restarted by each flush
-	now   atomic.Bool
-}
 
 // HorizonMoved says that Options.Horizon has risen: tables that now hold mostly
 // what may be purged are merged.

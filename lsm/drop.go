@@ -38,10 +38,7 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 	}
 	// What is in memory and in the log goes to tables first: then recovery has
 	// nothing left that could bring it back.
-	t.load.drops.Add(1)
-	err = t.flushStrays()
-	t.load.drops.Add(-1)
-	if err != nil {
+	if err := t.forSpace(t.flushStrays); err != nil {
 		return err
 	}
 	t.edits <- struct{}{}

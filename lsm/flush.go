@@ -2,7 +2,6 @@ package lsm
 
 import (
 	"errors"
-	"math"
 	"time"
 
 	"example.com/kvstore/lsm/internal/defences"
@@ -173,9 +172,7 @@ func (t *Tree) flush(m, next *mem) error {
 	t.drained(raw, i.Took-out.spread())
 	tell(t.o.Events.Flushed, i)
 	t.stats.flushes.Add(1)
-	t.rest.now.Store(false)
-	t.memory.Keep(math.MaxInt64)
-	t.rest.timer.Reset(restAfter)
+	t.putOffRest()
 	close(m.flushed)
 	return t.log.Release(next.first)
 }

@@ -84,11 +84,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t.space.look, t.space.shrunk = make(chan struct{}, 1), make(chan struct{}, 1)
 	t.opened = systemNow()
 	t.waiters.New = newWaiter
-	t.rest.timer = stoppedTimer(func() {
-		t.rest.now.Store(true)
-		t.memory.Keep(opts.MemtableBytes)
-		kick(t.compactKick)
-	})
+	t.rest.timer = stoppedTimer(t.beginRest)
 	var lookups atomic.Uint32
 	t.lookups.New = func() any { return &lookup{slot: int(lookups.Add(1) % readSlots)} }
 	t.memory = offheap.NewPool(opts.MemtableBytes/poolPieces, int64(opts.MaxMemtables)*opts.MemtableBytes)

@@ -251,7 +251,7 @@ func (o *output) writeView(m *mem, view *memtable.View, size int64) ([]*tableFil
 			return nil, err
 		}
 	}
-	o.t.handOver(m, view)
+	o.spread += o.t.handOver(m, view)
 	return o.finish()
 }
 

@@ -40,6 +40,9 @@ const (
 	maxFlushTime = 2 * time.Second
 	paceBytes    = 512 << 10 // between looks at the clock
 
+	// Beside busy callers a survey gets one part in surveyShare of a core.
+	surveyShare = 16
+
 	// A flush is to be done when the next memtable is filled so far.
 	flushBy = 0.5
 	// maxTurn bounds how long a compaction keeps a processor that it had to wait for.
@@ -70,6 +73,7 @@ type load struct {
 	writers  throttle
 	unpaced  atomic.Int64  // bytes of Submit, which the log's goroutine waits for
 	logged   uint64        // bytes of the log at the last look; owned by logLoop
+	looked   time.Duration // when that was; likewise
 	flushing atomic.Int64  // bytes of the memtable that is being flushed which have been
 	rotated  time.Duration // when the active memtable began; owned by logLoop
 	filled   atomic.Int64  // how long the last one took to fill, nanoseconds
@@ -77,7 +81,7 @@ type load struct {
 	tables   atomic.Uint64 // pressure of the tables, the bits of a float64
 	pending  atomic.Int64  // bytes that compactions not yet begun have to read
 	reading  atomic.Int64  // and those that run
-	drops    atomic.Int32  // calls of DropRanges that wait for a flush
+	patient  atomic.Int32  // calls of forSpace
 	readers  readers
 }
 
@@ -117,7 +121,11 @@ func (t *Tree) regulate() {
 	if logged-t.load.logged < regulateBytes {
 		return
 	}
-	t.load.logged = logged
+	now := t.elapsed()
+	if now-t.load.looked < busyWithin*time.Duration((logged-t.load.logged)/regulateBytes) {
+		t.putOffRest()
+	}
+	t.load.logged, t.load.looked = logged, now
 	v := t.acquire(0)
 	n := -t.load.flushing.Load()
 	for _, m := range v.mems {
@@ -199,16 +207,32 @@ func (t *Tree) spread(m *mem, began time.Duration, part float64) time.Duration {
 	return ahead
 }
 
-// urgent reports whether a caller waits for the flush of m. A drop only frees space, so it has
+// forSpace calls flush for someone who only wants to free space, as a drop or a survey does.
+func (t *Tree) forSpace(flush func() error) error {
+	t.load.patient.Add(1)
+	defer t.load.patient.Add(-1)
+	return flush()
+}
+
+// urgent reports whether a caller waits for the flush of m. One that only frees space has
 // time while that is not short and others write or read.
 func (t *Tree) urgent(m *mem) bool {
 	if !m.awaited.Load() {
 		return false
 	}
-	if t.load.drops.Load() == 0 || t.space.tight.Load() {
+	if t.load.patient.Load() == 0 || t.space.tight.Load() {
 		return true
 	}
 	return t.active.Load().Count() == 0 && t.leisure() == 0
+}
+
+// breathe pauses a survey of v that has worked for some time, while writers or readers are busy.
+// It does not once a memtable of v is sealed, since v keeps that from being freed.
+func (t *Tree) breathe(v *version, worked time.Duration) {
+	busy := !t.rest.now.Load() || t.leisure() > 0
+	if busy && !t.space.tight.Load() && v.mems[len(v.mems)-1] == t.active.Load() && worked >= minPause {
+		t.pause(min((surveyShare-1)*worked, 10*maxPause))
+	}
 }
 
 // A pacer holds back one compaction.

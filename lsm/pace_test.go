@@ -148,7 +148,7 @@ func TestDropIsSpread(t *testing.T) {
 		time.Sleep(time.Minute)
 		awaited := &mem{}
 		awaited.awaited.Store(true)
-		tree.load.drops.Add(1)
+		tree.load.patient.Add(1)
 		require.True(t, tree.urgent(awaited))
 		require.NoError(t, tree.Put(key(0), nil))
 		require.False(t, tree.urgent(awaited), "beside a writer")

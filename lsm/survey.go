@@ -178,9 +178,9 @@ func (t *Tree) surveyOnce() (again bool) {
 	w.expiries = append(w.expiries, steps(found.pending, max(leastWaste, found.read/expirySteps))...)
 	switch {
 	case found.strayed: // the log may still hold what a merge would drop
-		again = t.flushStrays() == nil
+		again = t.forSpace(t.flushStrays) == nil
 	case found.above >= leastWaste && found.vain >= t.worth()*found.read:
-		again = t.Flush() == nil
+		again = t.forSpace(t.Flush) == nil
 	}
 	t.mu.Lock()
 	t.mu.waste, t.mu.expiries = found.slices, w.expiries
@@ -215,10 +215,12 @@ func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 		if !calm {
 			least, worth = t.tolerated(runs, len(v.slices))
 		}
+		began := t.elapsed()
 		all, tables, err := t.sample(v, s, calm)
 		if err != nil {
 			return f, err
 		}
+		t.breathe(v, t.elapsed()-began)
 		added += all.added
 		f.read += all.read
 		f.vain += all.vain()

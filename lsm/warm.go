@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"runtime"
+	"time"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/memtable"
@@ -92,13 +93,15 @@ func (t *Tree) wantsAll(m *mem, view *memtable.View, read *base.Bits) bool {
 }
 
 // handOver fills the cache with those records of a view of m that readers want. m is being
-// flushed, and still in the tree.
-func (t *Tree) handOver(m *mem, view *memtable.View) {
+// flushed, and still in the tree. That is spread over half the time of the flush; handOver
+// returns how long it has paused.
+func (t *Tree) handOver(m *mem, view *memtable.View) (paused time.Duration) {
 	read := m.read.Load()
 	if read == nil || t.cache == nil {
-		return
+		return 0
 	}
 	var l lookup
+	began := t.elapsed()
 	all := t.wantsAll(m, view, read)
 	for i, n := 0, 0; i < view.Len(); i++ {
 		if !all && !read.Has(m.mark(view.Token(i))) {
@@ -106,6 +109,7 @@ func (t *Tree) handOver(m *mem, view *memtable.View) {
 		}
 		if n++; n%yieldRecords == 0 && !t.lags(m, 1) {
 			runtime.Gosched()
+			paused += t.spread(m, began, float64(i)/float64(view.Len())/2)
 		}
 		r := view.At(i)
 		ticket := t.beginRead(r.Token)
@@ -115,4 +119,5 @@ func (t *Tree) handOver(m *mem, view *memtable.View) {
 		}
 		t.release(v, 0)
 	}
+	return paused
 }
