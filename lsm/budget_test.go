@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -139,8 +140,8 @@ func TestCacheGivesWay(t *testing.T) {
 	require.Less(t, m.CacheCapacity, int64(4<<20))
 	require.Contains(t, m.String(), fmt.Sprintf("cache %d of %d", m.CacheBytes, m.CacheCapacity))
 	require.NoError(t, tree.Compact(context.Background()))
-	require.NoError(t, tree.sweep())
-	require.Greater(t, tree.Metrics().CacheCapacity, m.CacheCapacity)
+	// Whoever looks for a compaction may still hold a version with the old tables.
+	require.Eventually(t, func() bool { return tree.Metrics().CacheCapacity > m.CacheCapacity }, time.Minute, time.Millisecond)
 	require.NoError(t, tree.Close())
 }
 

@@ -69,8 +69,12 @@ func TestCold(t *testing.T) {
 	disk, c := bottomDisk(t)
 	x := ordeal{
 		disk: disk, options: cooling,
-		act: func(tree *Tree) error { return tree.moveCold() },
+		act: func(tree *Tree) error {
+			tree.rest.timer.Stop() // at rest the table with the dropped range is trimmed, and hot again
+			return tree.moveCold()
+		},
 		check: func(t testing.TB, at string, tree *Tree, done bool) {
+			tree.rest.timer.Stop()
 			c.exactly(t, at, tree)
 			m := tree.Metrics()
 			require.Equal(t, m.TableBytes, m.HotBytes+m.ColdBytes)

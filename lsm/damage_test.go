@@ -251,6 +251,7 @@ func TestAside(t *testing.T) {
 		require.Contains(t, tree.Damaged(), <-told)
 	}
 	require.Equal(t, uint64(maxAside+3), tree.Metrics().SetAside)
+	require.NoError(t, tree.sweep()) // waits for one that has renamed the last file, and not yet removed the oldest
 	require.Len(t, filesOf(t, disk, "db", base.DamagedSuffix), maxAside)
 }
 

@@ -51,7 +51,10 @@ func writeUntilKilled(dir string) error {
 	}
 	o := killOptions(dir)
 	if place := os.Getenv(panicIn); place != "" {
-		o.ScrubBytesPerSecond, o.ColdAfter = 1<<20, 1 // there is something to do for all
+		o.ScrubBytesPerSecond = 1 << 20
+		if place == "(*Tree).tendLoop" {
+			o.ColdAfter = 1 // no child before it may move the tables, or it has nothing to do
+		}
 		o.FS = vfs.Faulty(vfs.OS, func(vfs.Op) error {
 			if bytes.Contains(debug.Stack(), []byte("lsm."+place+"(")) {
 				panic("hung in")

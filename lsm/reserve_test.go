@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -328,6 +329,17 @@ func TestMergePutOff(t *testing.T) {
 	})
 }
 
+// awaitLook returns when roomLoop has begun and ended a look at the volume. The third request
+// finds room only when the second was taken, and so the first was served.
+func awaitLook(tree *Tree) {
+	for range 3 {
+		select {
+		case tree.space.look <- struct{}{}:
+		case <-tree.failed:
+		}
+	}
+}
+
 // TestQuota fills the volume at each operation of a workload that does everything
 // there is: row S3. What is refused is refused with ErrNoSpace and did not happen;
 // with room everything goes on.
@@ -339,10 +351,13 @@ func TestQuota(t *testing.T) {
 		disk := vfs.NewMem(1)
 		var n atomic.Int64
 		var begun, hit atomic.Bool
+		var filling sync.Once
 		o := cooling(vfs.Faulty(disk, func(op vfs.Op) error {
 			if begun.Load() && op.Kind.Changes() && n.Add(1) == int64(i) {
-				hit.Store(true)
-				disk.SetCapacity(disk.Used())
+				filling.Do(func() {
+					hit.Store(true)
+					disk.SetCapacity(disk.Used())
+				})
 			}
 			return nil
 		}))
@@ -350,7 +365,7 @@ func TestQuota(t *testing.T) {
 		tree := open(t, o)
 		begun.Store(true)
 		c, refused := everything(t, at, tree)
-		begun.Store(false)
+		filling.Do(func() {}) // the background may be in the hook, and must not fill the volume later
 		c.exactly(t, at, tree)
 		disk.SetCapacity(1 << 30)
 		for {
@@ -363,6 +378,7 @@ func TestQuota(t *testing.T) {
 		for tree.space.tight.Load() { // each write that is refused has the volume looked at
 			_ = tree.Put(key(7000), nil)
 		}
+		awaitLook(tree) // one that saw the full volume may still be under way
 		c = c.plus(fill(t, tree, 7000, 3))
 		require.NoError(t, tree.Compact(context.Background()), at)
 		require.NoError(t, tree.moveCold(), at)
@@ -456,18 +472,21 @@ func TestSyncEveryWhileFull(t *testing.T) {
 		return nil
 	}))
 	o.Sync = SyncEvery(time.Hour) // not by the timer
-	tree := open(t, o)
+	var tree *Tree
+	var waits atomic.Bool // the log refuses writes a moment before it does
+	o.GroupDone = func() { waits.Store(full.Load() && tree.refusing.Load()) }
+	tree = open(t, o)
 	before := tree.Metrics()
 	require.NoError(t, tree.Put([]byte("a"), []byte("v")))
 	require.Eventually(t, func() bool { return tree.Metrics().Groups > before.Groups }, 10*time.Second, time.Millisecond)
 	full.Store(true) // a is in the log, and not synced yet
 	require.NoError(t, tree.Put([]byte("b"), []byte("v")))
-	require.Eventually(t, func() bool { return tree.refusing.Load() }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, waits.Load, 10*time.Second, time.Millisecond)
 	require.ErrorIs(t, tree.Put([]byte("c"), []byte("v")), ErrNoSpace)
 	cut := disk.Strict() // the power goes
 	full.Store(false)
 	require.NoError(t, tree.Close())
-	tree = open(t, small(cut))
-	defer tree.Close()
-	requireGet(t, tree, []byte("a"), "v")
+	again := open(t, small(cut))
+	defer again.Close()
+	requireGet(t, again, []byte("a"), "v")
 }
