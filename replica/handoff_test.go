@@ -166,6 +166,25 @@ func TestThrottle(t *testing.T) {
 	require.EqualValues(t, full, a.Rate(now), "the disk is what it is")
 }
 
+// TestThrottleShare: beside requests that stay slow, background work keeps an eighth of their bytes.
+func TestThrottleShare(t *testing.T) {
+	const full = 1 << 20
+	now := time.Unix(1000, 0)
+	r := replica.NewThrottle(full, full)
+	rateBeside := func(bytesPerSecond int64) int64 {
+		for range 200 {
+			r.Began(now)
+			r.Served(now, 20*time.Millisecond)
+			r.Wrote(bytesPerSecond / 100)
+			now = now.Add(10 * time.Millisecond)
+		}
+		return r.Rate(now)
+	}
+	require.EqualValues(t, 100_000, rateBeside(800_000))
+	require.EqualValues(t, full/256, rateBeside(8000))
+	require.EqualValues(t, full, rateBeside(100*full))
+}
+
 // TestThrottleStandsStill: while requests are under way and none ends, that counts as their
 // delay, and what has failed says nothing.
 func TestThrottleStandsStill(t *testing.T) {

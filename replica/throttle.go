@@ -9,11 +9,13 @@ const (
 	throttleIdle   = 20
 	// The rate halves after a window whose latency exceeds throttleFactor times the
 	// baseline plus throttleSlack. Otherwise it doubles, by at most 1/throttleStep of
-	// the full rate. It never falls below 1/throttleLeast of the full rate.
+	// the full rate. It never falls below 1/throttleLeast of the full rate, nor below
+	// 1/throttleShare of what the requests wrote in the window.
 	throttleFactor = 2
 	throttleSlack  = time.Millisecond
 	throttleStep   = 16
 	throttleLeast  = 256
+	throttleShare  = 8
 	// The baseline latency grows by 1/throttleDrift in each slower window, so that a
 	// permanently slower disk becomes the baseline within a minute.
 	throttleDrift = 256
@@ -38,6 +40,7 @@ type Throttle struct {
 		index int64 // its beginning, in windows since 1970; 0: none yet
 		sum   time.Duration
 		n     int
+		bytes int64
 		idle  int64 // windows without a request before it
 	}
 }
@@ -64,6 +67,10 @@ func (t *Throttle) Served(now time.Time, took time.Duration) {
 	t.window.sum += took
 	t.window.n++
 }
+
+// Wrote adds n to the bytes of the requests that were served. However slow these are,
+// background work may write an eighth as much, so that it ends under a lasting load.
+func (t *Throttle) Wrote(n int64) { t.window.bytes += n }
 
 // Failed records that a request ended without a usable latency.
 func (t *Throttle) Failed(now time.Time) {
@@ -123,8 +130,9 @@ func (t *Throttle) advance(now time.Time) {
 	if w.idle >= throttleIdle {
 		rate, t.last = t.most, 0
 	}
-	t.bucket.setRate(now, min(max(rate, t.most/throttleLeast), t.most))
-	w.index, w.sum, w.n = index, 0, 0
+	share := w.bytes * int64(time.Second/throttleWindow) / windows / throttleShare
+	t.bucket.setRate(now, min(max(rate, share, t.most/throttleLeast), t.most))
+	w.index, w.sum, w.n, w.bytes = index, 0, 0, 0
 }
 
 // slow reports whether the window's latency was high, and updates the baseline. The

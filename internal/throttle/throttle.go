@@ -132,6 +132,9 @@ func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
 		t.mu.state.Failed(now)
 	} else {
 		t.mu.state.Served(now, took)
+		for i := range batch {
+			t.mu.state.Wrote(int64(len(batch[i].Key) + len(batch[i].Value)))
+		}
 	}
 	var waiting []func(error)
 	for i := 0; i < len(batch) && len(t.mu.inLog) > 0; i++ {
