@@ -147,6 +147,7 @@ func TestColdFull(t *testing.T) {
 func TestColdMissing(t *testing.T) {
 	disk, c := bottomDisk(t)
 	tree := open(t, cooling(disk))
+	tree.rest.timer.Stop() // at rest the table with the dropped range is trimmed
 	require.NoError(t, tree.moveCold())
 	dropped := slices.Collect(maps.Keys(tree.manifest.State().Dropped))
 	require.Len(t, dropped, 1)

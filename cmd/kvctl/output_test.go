@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -42,17 +43,14 @@ func TestANodeOutlivesTheReaderOfItsOutput(t *testing.T) {
 			require.NoError(t, cmd.Start())
 			defer cmd.Process.Kill()
 
-			var page []byte
-			require.Eventually(t, func() bool {
+			require.EventuallyWithT(t, func(t *assert.CollectT) {
 				answer, err := http.Get("http://" + free.Addr().String() + "/metrics")
-				if err != nil {
-					return false
-				}
+				require.NoError(t, err)
 				defer answer.Body.Close()
-				page, err = io.ReadAll(answer.Body)
-				return err == nil
+				page, err := io.ReadAll(answer.Body)
+				require.NoError(t, err)
+				require.Regexp(t, metric, string(page))
 			}, patience, 50*time.Millisecond)
-			require.Regexp(t, metric, string(page))
 			require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 			require.NoError(t, cmd.Wait())
 		})

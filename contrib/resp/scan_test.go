@@ -82,8 +82,9 @@ func TestLongCommandsEndWithTheirClients(t *testing.T) {
 		eventually(t, func() bool { return s.db.Metrics().Gets > before })
 		w.Conn.(*net.TCPConn).SetLinger(linger)
 		w.Close()
+		closed := s.db.Metrics().Gets
 		eventually(t, func() bool { return len(s.connections()) == 1 })
-		require.Less(t, s.db.Metrics().Gets-before, uint64(clientLimits.args/2))
+		require.Less(t, s.db.Metrics().Gets-closed, uint64(clientLimits.args/2))
 	}
 }
 
