@@ -326,7 +326,7 @@ func (t *Tree) rotateIfDue() error {
 	forced := slices.ContainsFunc(t.mu.rotations, func(r *rotation) bool { return r.force })
 	t.mu.Unlock()
 	m := t.active.Load()
-	over := m.Full() || m.logged+t.log.Bytes() >= t.o.MemtableBytes || m.segments > maxSegments || t.log.Segment() == 0
+	over := max(m.Bytes(), m.logged+t.log.Bytes()) >= t.load.limit || m.segments > maxSegments || t.log.Segment() == 0
 	if !asked && !over {
 		return nil
 	}
@@ -338,6 +338,10 @@ func (t *Tree) rotateIfDue() error {
 	if err == nil && !t.closing.Load() {
 		if err = t.rotate(); t.log.Err() != nil {
 			err = t.fail(err)
+		}
+		t.load.limit = t.load.firstLimit
+		if over {
+			t.load.limit = t.o.MemtableBytes
 		}
 	}
 	if asked {

@@ -119,6 +119,7 @@ func (t *Tree) start() {
 			t.queue.Kick()
 		})
 	}
+	t.stagger()
 	t.background.Add(1)
 	go t.logLoop()
 	t.workers.Add(5 + compactors())

@@ -85,6 +85,10 @@ type Options struct {
 	// volume is full, grow with what is written, the reserve up to MemtableBytes and a
 	// quarter.
 	MemtableBytes int64
+	// Stagger has the first memtable after Open, or after a Flush, flushed at a random size from half
+	// of MemtableBytes on. Replicas that get the same writes then flush at different times.
+	// Memtables below 16 MiB are flushed too quickly for that to matter, and are not staggered.
+	Stagger bool
 	// MaxMemtables bounds the memtables in memory, the active one and those
 	// waiting to be flushed. Beyond it writers wait. Default 4, at least 2.
 	MaxMemtables int
@@ -171,9 +175,9 @@ type Options struct {
 	// Zero: drawn at random.
 	Identity [16]byte
 
-	// Random draws the salts of log segments, and the Identity. Who writes to the tree
-	// must not be able to foresee them. It is called by one goroutine at a time. Default:
-	// crypto/rand.
+	// Random draws the salts of log segments, the Identity, and the size for Stagger. Who writes
+	// to the tree must not be able to foresee them. It is called by one goroutine at a time.
+	// Default: crypto/rand.
 	Random func() uint64
 	// FS is where the files are. Default vfs.OS.
 	FS vfs.FS

@@ -40,6 +40,8 @@ const (
 	maxFlushTime = 2 * time.Second
 	paceBytes    = 512 << 10 // between looks at the clock
 
+	minStaggered = 16 << 20 // see Options.Stagger
+
 	// Beside busy callers a survey gets one part in surveyShare of a core.
 	surveyShare = 16
 
@@ -76,6 +78,7 @@ type load struct {
 	looked   time.Duration // when that was; likewise
 	flushing atomic.Int64  // bytes of the memtable that is being flushed which have been
 	rotated  time.Duration // when the active memtable began; owned by logLoop
+	limit    int64         // the size at which it is full; likewise
 	filled   atomic.Int64  // how long the last one took to fill, nanoseconds
 	drain    atomic.Uint64 // bytes a second that flushes manage
 	tables   atomic.Uint64 // pressure of the tables, the bits of a float64
@@ -83,6 +86,8 @@ type load struct {
 	reading  atomic.Int64  // and those that run
 	patient  atomic.Int32  // calls of forSpace
 	readers  readers
+	// firstLimit is the limit after Open and after a rotation that was asked for.
+	firstLimit int64
 }
 
 // elapsed is the monotonic time since Open.
@@ -147,6 +152,15 @@ func admitted(p float64, drain uint64) uint64 {
 		return 0
 	}
 	return uint64(float64(drain) * (throttleFrom - min(p, 1)*(throttleFrom-throttleTo)))
+}
+
+// stagger draws the limit of the memtables that may begin together with those of other replicas.
+func (t *Tree) stagger() {
+	t.load.firstLimit = t.o.MemtableBytes
+	if t.o.Stagger && t.o.MemtableBytes >= minStaggered {
+		t.load.firstLimit -= int64(t.o.Random() % uint64(t.o.MemtableBytes/2))
+	}
+	t.load.limit = t.load.firstLimit
 }
 
 // drained notes how long a flush of n bytes took.

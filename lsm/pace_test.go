@@ -115,6 +115,25 @@ func TestSpread(t *testing.T) {
 	})
 }
 
+// TestStagger: the first memtable, and the one after a Flush, end early; the others are whole.
+func TestStagger(t *testing.T) {
+	const whole, early = 16 << 20, 12 << 20
+	tree := open(t, &Options{FS: vfs.NewMem(1), MemtableBytes: whole, Stagger: true, Random: func() uint64 { return whole - early }})
+	defer func() { require.NoError(t, tree.Close()) }()
+	value := make([]byte, 256<<10)
+	fill := func() (bytes int64) {
+		for i, m := 0, tree.active.Load(); tree.active.Load() == m; i++ {
+			bytes = m.Bytes()
+			require.NoError(t, tree.Put(key(i), value))
+		}
+		return bytes
+	}
+	require.InDelta(t, early, fill(), 1<<20)
+	require.InDelta(t, whole, fill(), 1<<20)
+	require.NoError(t, tree.Flush())
+	require.InDelta(t, early, fill(), 1<<20)
+}
+
 // TestDropIsSpread: the flush that a drop waits for takes its time, but only beside other work.
 func TestDropIsSpread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

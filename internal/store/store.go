@@ -143,6 +143,7 @@ func (s *Store) openEngine() (err error) {
 		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
 		Horizon:             s.Horizons.purgeable,
 		Vital:               vital,
+		Stagger:             s.Damage.replicated,
 		Isolate:             s.Damage.replicated,
 		OnDamage:            s.Damage.Found,
 		ScrubBytesPerSecond: scrubRate,

@@ -148,7 +148,7 @@ func (v *View) Close() {
 }
 
 // linkCost is how many slots in a row are read in the time that it takes to follow a link.
-const linkCost = 32
+const linkCost = 12
 
 func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p ref)) {
 	if s.mu.count == 0 || lo > hi {
