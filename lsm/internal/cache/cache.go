@@ -197,16 +197,22 @@ func (c *Cache) Forget(token uint64) {
 // included. It visits every copy. The caller holds.
 func (c *Cache) ForgetRange(lo, hi uint64) { c.ForgetSpans(base.Spans{{Lo: lo, Hi: hi}}) }
 
-// ForgetSpans is ForgetRange for many ranges, in one pass.
+// forgetTags is how many tags ForgetSpans looks through in one hold of a lock.
+const forgetTags = 1 << tagBits / 64
+
+// ForgetSpans is ForgetRange for many ranges, in one pass. Writers need the locks too, so it
+// goes round the shards in small steps. Words may move between these, but keep their tags.
 func (c *Cache) ForgetSpans(spans base.Spans) {
 	if c == nil {
 		return
 	}
-	for i := range c.shards {
-		s := &c.shards[i]
-		s.mu.Lock()
-		s.forgetSpansLocked(spans)
-		s.mu.Unlock()
+	for lo := uint64(0); lo < 1<<tagBits; lo += forgetTags {
+		for i := range c.shards {
+			s := &c.shards[i]
+			s.mu.Lock()
+			s.forgetSpansLocked(spans, lo, lo+forgetTags-1)
+			s.mu.Unlock()
+		}
 	}
 }
 

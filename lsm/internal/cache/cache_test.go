@@ -263,6 +263,38 @@ func numbered(i uint64, size int) base.Record {
 	return r
 }
 
+// TestForgetBesideWriters: no copy of the range is left, although writers move the words of
+// the index between the steps.
+func TestForgetBesideWriters(t *testing.T) {
+	const keys, half = 5000, math.MaxUint64 / 2
+	for round := range uint64(20) {
+		c := New(8 << 20)
+		first := round * keys
+		for i := range uint64(keys) {
+			r := numbered(first+i, 0)
+			c.Fill(c.Begin(r.Token), &r)
+		}
+		var writer sync.WaitGroup
+		writer.Go(func() {
+			for i := range uint64(keys) {
+				r := numbered(first+i, 64) // too large for the place of its copy
+				r.Min.Stamp, r.Max.Stamp = 2, 2
+				c.Update(&r)
+			}
+		})
+		c.Hold()
+		c.ForgetRange(0, half)
+		c.Release()
+		writer.Wait()
+		for i := range uint64(keys) {
+			r := numbered(first+i, 0)
+			_, held := c.Get(r.Token, r.Key, nil)
+			require.Equal(t, r.Token > half, held, "key %d", first+i)
+		}
+		c.Close()
+	}
+}
+
 // TestFill says which fills are dropped.
 func TestFill(t *testing.T) {
 	r := numbered(1, 100)

@@ -234,18 +234,19 @@ func (s *shard) forgetLocked(hash, token uint64) {
 	}
 }
 
-func (s *shard) forgetSpansLocked(spans base.Spans) {
+// forgetSpansLocked removes the records within spans whose tags are from lo to hi, and perhaps
+// others within spans. Their words lie between the home of lo and the first free one from that of hi on.
+func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 	x := &s.mu.index
-	for i := 0; i < len(x.words); {
-		w := x.words[i]
-		if w == 0 {
-			i++
-			continue
-		}
-		if spans.Contains(tokenOf(s.mu.segments.at(ref(w)))) {
-			x.remove(i) // what is at i now comes from behind it, or was seen
+	if x.used == 0 {
+		return
+	}
+	i := x.home(lo)
+	for left := x.home(hi) - i; left > 0 || x.words[i] != 0; {
+		if w := x.words[i]; w != 0 && spans.Contains(tokenOf(s.mu.segments.at(ref(w)))) {
+			x.remove(i) // another word is at i now
 		} else {
-			i++
+			i, left = x.after(i), left-1
 		}
 	}
 }
