@@ -234,7 +234,7 @@ func (t *Tree) tellOfOthersCold() {
 	})
 	if len(names) > 0 {
 		slices.Sort(names)
-		t.o.Logger.Warn("lsm: the cold directory has other subdirectories; one that no tree or node names in its log at its start is garbage",
+		t.o.Logger.Warn("lsm: the cold directory has other subdirectories; delete one only if the directory that it belonged to is lost for good",
 			"in", t.o.ColdDir, "others", strings.Join(names, " "))
 	}
 }
