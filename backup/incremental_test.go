@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"path"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -167,11 +168,17 @@ func TestCrashHarmsNoEarlierBackup(t *testing.T) {
 	s.write(50, 52)
 	kept := s.backUp(2).Dir
 	s.write(52, 54)
-	var crashes []*vfs.Mem
+	var mu sync.Mutex
+	var seen []*vfs.Mem
 	_, err := s.try(2, vfs.CrashEach(s.disk, 1, func(_ vfs.Op, disk *vfs.Mem) {
-		crashes = append(crashes, disk, s.disk.Strict(), s.disk.CrashSynced())
+		mu.Lock()
+		defer mu.Unlock()
+		seen = append(seen, disk, s.disk.Strict(), s.disk.CrashSynced())
 	}))
 	require.NoError(t, err)
+	mu.Lock()
+	crashes := seen
+	mu.Unlock()
 	require.Greater(t, len(crashes), 100)
 	for i, disk := range crashes {
 		dirs := s.sound(disk)

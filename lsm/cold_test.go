@@ -86,6 +86,7 @@ func TestCold(t *testing.T) {
 			disk = disk.CrashSynced()
 			tree, err := Open("db", cooling(disk))
 			require.NoError(t, err, at)
+			tree.rest.timer.Stop()
 			require.NoError(t, tree.moveCold(), at)
 			require.Len(t, filesOf(t, disk, coldHome, ".table"), 2, at)
 			require.NoError(t, tree.Checkpoint("copy"), at)

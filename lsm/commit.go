@@ -23,10 +23,11 @@ const lingerFor = 2*time.Millisecond + 13*time.Nanosecond
 
 // A rotation asks logLoop to seal the active memtable.
 type rotation struct {
-	force bool          // also if the memtable is empty
-	m     *mem          // the newest sealed one; nil when everything is in tables
-	err   error         // set before ready is closed, like m
-	ready chan struct{} // closed by logLoop
+	force   bool          // also if the memtable is empty, to have its log released
+	patient bool          // it only frees space: see urgent
+	m       *mem          // the newest sealed one; nil when everything is in tables
+	err     error         // set before ready is closed, like m
+	ready   chan struct{} // closed by logLoop
 }
 
 // A syncTimer tells logLoop when SyncEvery asks for a sync.
@@ -338,10 +339,8 @@ func (t *Tree) rotateIfDue() error {
 	if err == nil && !t.closing.Load() {
 		if err = t.rotate(); t.log.Err() != nil {
 			err = t.fail(err)
-		}
-		t.load.limit = t.load.firstLimit
-		if over {
-			t.load.limit = t.o.MemtableBytes
+		} else if err == nil {
+			t.limitNext(over)
 		}
 	}
 	if asked {
@@ -404,7 +403,7 @@ func (t *Tree) rotate() error {
 	}
 	old, now := t.active.Load(), t.elapsed()
 	t.load.filled.Store(int64(now - t.load.rotated))
-	t.load.rotated = now
+	t.load.rotated, t.rest.busySince = now, 0
 	m := t.newMem(t.log.Segment(), old.Count())
 	t.applyTail(m)
 	t.change(func(v *version) { v.mems = slices.Insert(v.mems, 0, m) })
@@ -445,10 +444,12 @@ func (t *Tree) answerRotations(m *mem, err error) {
 	rotations := t.mu.rotations
 	t.mu.rotations = nil
 	t.mu.Unlock()
-	if m != nil {
-		m.awaited.Store(true)
-	}
 	for _, r := range rotations {
+		if m != nil && r.patient {
+			m.wanted.Store(true)
+		} else if m != nil {
+			m.awaited.Store(true)
+		}
 		r.m, r.err = m, err
 		close(r.ready)
 	}

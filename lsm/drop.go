@@ -38,7 +38,7 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 	}
 	// What is in memory and in the log goes to tables first: then recovery has
 	// nothing left that could bring it back.
-	if err := t.forSpace(t.flushStrays); err != nil {
+	if err := t.flushStrays(); err != nil {
 		return err
 	}
 	t.edits <- struct{}{}

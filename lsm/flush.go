@@ -14,12 +14,11 @@ const retryAfter = time.Second
 
 // Flush writes all that is in memory to tables and waits for that. After an
 // ErrNoSpace it is all in memory and in the log still.
-func (t *Tree) Flush() error { return t.flushAll(false) }
+func (t *Tree) Flush() error { return t.flushAll(&rotation{}) }
 
-// flushAll is Flush; with force a memtable is flushed also if it is empty, to have
-// its log released.
-func (t *Tree) flushAll(force bool) error {
-	r := &rotation{force: force, ready: make(chan struct{})}
+// flushAll is Flush, in the way that r asks for.
+func (t *Tree) flushAll(r *rotation) error {
+	r.ready = make(chan struct{})
 	t.mu.Lock()
 	err, refused := t.mu.err, t.mu.refused
 	switch {

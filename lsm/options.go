@@ -85,8 +85,8 @@ type Options struct {
 	// volume is full, grow with what is written, the reserve up to MemtableBytes and a
 	// quarter.
 	MemtableBytes int64
-	// Stagger has the first memtable after Open, or after a Flush, flushed at a random size from half
-	// of MemtableBytes on. Replicas that get the same writes then flush at different times.
+	// Stagger makes replicas that get the same writes flush at different times: the first memtable
+	// after Open or a Flush ends at a random size between half and all of MemtableBytes.
 	// Memtables below 16 MiB are flushed too quickly for that to matter, and are not staggered.
 	Stagger bool
 	// MaxMemtables bounds the memtables in memory, the active one and those

@@ -75,7 +75,6 @@ type load struct {
 	writers  throttle
 	unpaced  atomic.Int64  // bytes of Submit, which the log's goroutine waits for
 	logged   uint64        // bytes of the log at the last look; owned by logLoop
-	looked   time.Duration // when that was; likewise
 	flushing atomic.Int64  // bytes of the memtable that is being flushed which have been
 	rotated  time.Duration // when the active memtable began; owned by logLoop
 	limit    int64         // the size at which it is full; likewise
@@ -84,9 +83,8 @@ type load struct {
 	tables   atomic.Uint64 // pressure of the tables, the bits of a float64
 	pending  atomic.Int64  // bytes that compactions not yet begun have to read
 	reading  atomic.Int64  // and those that run
-	patient  atomic.Int32  // calls of forSpace
 	readers  readers
-	// firstLimit is the limit after Open and after a rotation that was asked for.
+	// firstLimit is the limit after Open and after a rotation that was asked for: see stagger.
 	firstLimit int64
 }
 
@@ -126,11 +124,8 @@ func (t *Tree) regulate() {
 	if logged-t.load.logged < regulateBytes {
 		return
 	}
-	now := t.elapsed()
-	if now-t.load.looked < busyWithin*time.Duration((logged-t.load.logged)/regulateBytes) {
-		t.putOffRest()
-	}
-	t.load.logged, t.load.looked = logged, now
+	t.noteLogged(logged - t.load.logged)
+	t.load.logged = logged
 	v := t.acquire(0)
 	n := -t.load.flushing.Load()
 	for _, m := range v.mems {
@@ -161,6 +156,15 @@ func (t *Tree) stagger() {
 		t.load.firstLimit -= int64(t.o.Random() % uint64(t.o.MemtableBytes/2))
 	}
 	t.load.limit = t.load.firstLimit
+}
+
+// limitNext sets the limit of a memtable that has just begun. Other replicas may have begun one
+// too, unless the last was filled by writes since Open.
+func (t *Tree) limitNext(full bool) {
+	t.load.limit = t.load.firstLimit
+	if full && t.stats.groups.Load() > 0 {
+		t.load.limit = t.o.MemtableBytes
+	}
 }
 
 // drained notes how long a flush of n bytes took.
@@ -221,23 +225,13 @@ func (t *Tree) spread(m *mem, began time.Duration, part float64) time.Duration {
 	return ahead
 }
 
-// forSpace calls flush for someone who only wants to free space, as a drop or a survey does.
-func (t *Tree) forSpace(flush func() error) error {
-	t.load.patient.Add(1)
-	defer t.load.patient.Add(-1)
-	return flush()
-}
-
-// urgent reports whether a caller waits for the flush of m. One that only frees space has
-// time while that is not short and others write or read.
+// urgent reports whether a caller waits for the flush of m. A drop or a survey only frees space,
+// so it has time while that is not short and others write or read.
 func (t *Tree) urgent(m *mem) bool {
-	if !m.awaited.Load() {
-		return false
-	}
-	if t.load.patient.Load() == 0 || t.space.tight.Load() {
+	if m.awaited.Load() {
 		return true
 	}
-	return t.active.Load().Count() == 0 && t.leisure() == 0
+	return m.wanted.Load() && (t.space.tight.Load() || t.active.Load().Count() == 0 && t.leisure() == 0)
 }
 
 // breathe pauses a survey of v that has worked for some time, while writers or readers are busy.

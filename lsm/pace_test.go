@@ -165,12 +165,13 @@ func TestDropIsSpread(t *testing.T) {
 		require.Greater(t, took, 10*maxPause, "beside a reader")
 
 		time.Sleep(time.Minute)
-		awaited := &mem{}
-		awaited.awaited.Store(true)
-		tree.load.patient.Add(1)
-		require.True(t, tree.urgent(awaited))
+		m := &mem{}
+		m.wanted.Store(true)
+		require.True(t, tree.urgent(m))
 		require.NoError(t, tree.Put(key(0), nil))
-		require.False(t, tree.urgent(awaited), "beside a writer")
+		require.False(t, tree.urgent(m), "beside a writer")
+		m.awaited.Store(true)
+		require.True(t, tree.urgent(m), "a Flush waits too")
 	})
 }
 

@@ -10,28 +10,32 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// TestNoRestBesideWriters: writers who take long to fill a memtable are busy all the same, and the garbage that
-// they make is not flushed and merged under their hands. A trickle does not keep the tree from it.
+// TestNoRestBesideWriters: writers who take long to fill a memtable are busy all the same. Their
+// garbage is flushed only after half a minute, and at the usual pace.
 func TestNoRestBesideWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := small(vfs.NewMem(1))
-		o.MemtableBytes = 32 << 20
+		o.MemtableBytes = 64 << 20
 		tree := open(t, o)
 		defer func() { require.NoError(t, tree.Close()) }()
-		overwrite := func(d, every time.Duration) {
+		overwrite := func(d time.Duration) {
+			const every = 10 * time.Millisecond
 			for i := range int(d / every) {
-				require.NoError(t, tree.Put(key(i%100), make([]byte, 10<<10)))
+				require.NoError(t, tree.Put(key(i%200), make([]byte, 5<<10)))
 				time.Sleep(every)
 			}
 		}
-		overwrite(2*time.Second, 20*time.Millisecond)
+		overwrite(2 * time.Second)
 		require.NoError(t, tree.Flush())
-		overwrite(25*time.Second, 20*time.Millisecond)
+		overwrite(25 * time.Second)
 		require.False(t, tree.calm())
 		require.EqualValues(t, 1, tree.Metrics().Flushes)
 
-		overwrite(25*time.Second, time.Second)
-		require.Greater(t, int(tree.Metrics().Flushes), 1)
+		m := tree.active.Load()
+		overwrite(25 * time.Second)
+		require.EqualValues(t, 2, tree.Metrics().Flushes)
+		require.True(t, m.wanted.Load())
+		require.False(t, m.awaited.Load())
 	})
 }
 

@@ -41,10 +41,11 @@ func strays(runs []*run) (last uint64) {
 }
 
 // flushStrays is like Flush, but also clears the log of strays written before the call.
+// It is for those who only free space.
 func (t *Tree) flushStrays() error {
-	err := t.Flush()
+	err := t.flushAll(&rotation{patient: true})
 	for last := t.strays(); err == nil && t.flushed.Load() < last; {
-		err = t.flushAll(true)
+		err = t.flushAll(&rotation{patient: true, force: true})
 	}
 	return err
 }

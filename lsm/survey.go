@@ -178,9 +178,9 @@ func (t *Tree) surveyOnce() (again bool) {
 	w.expiries = append(w.expiries, steps(found.pending, max(leastWaste, found.read/expirySteps))...)
 	switch {
 	case found.strayed: // the log may still hold what a merge would drop
-		again = t.forSpace(t.flushStrays) == nil
+		again = t.flushStrays() == nil
 	case found.above >= leastWaste && found.vain >= t.worth()*found.read:
-		again = t.forSpace(t.Flush) == nil
+		again = t.flushAll(&rotation{patient: true}) == nil
 	}
 	t.mu.Lock()
 	t.mu.waste, t.mu.expiries = found.slices, w.expiries
@@ -263,7 +263,7 @@ type measure struct {
 func (m *measure) vain() float64 { return m.read - m.written }
 
 // sample measures a part of a slice: with the memtables, and the tables alone. A tree that is
-// not calm will soon flush by itself, and its memtables are left out.
+// not calm will soon flush by itself or come to rest, and its memtables are left out.
 func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err error) {
 	var bytes, records uint64
 	for _, r := range v.slices[s] {

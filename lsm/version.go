@@ -34,6 +34,7 @@ type mem struct {
 	raw      atomic.Int64               // bytes of all its records in the log, about
 	flushed  chan struct{}              // closed when its records are in tables
 	awaited  atomic.Bool                // somebody waits for that
+	wanted   atomic.Bool                // somebody patient does
 	top      atomic.Pointer[vclock.Dot] // its highest dot; nil while it may change
 	read     atomic.Pointer[base.Bits]  // marks of the tokens that were read; nil: none
 	marks    uint64                     // how many there are

@@ -7,6 +7,7 @@ import (
 	"path"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -229,9 +230,12 @@ func TestRestoreInterrupted(t *testing.T) {
 			ready(c.T, db)
 			require.Len(c.T, scannedKeys(c.T, db), 2)
 		}
+		var mu sync.Mutex
 		var cuts []*vfs.Mem
 		clean, disk := s.disk, s.disk.CrashSynced()
 		require.NoError(c.T, restore(vfs.Faulty(disk, vfs.CrashEach(disk, 1, func(op vfs.Op, cut *vfs.Mem) {
+			mu.Lock()
+			defer mu.Unlock()
 			cuts = append(cuts, cut)
 			if op.To == "/new/data" {
 				s.disk = cut.CrashSynced()

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"path"
+	"sync"
 	"testing"
 	"time"
 
@@ -37,8 +38,13 @@ func TestCopyIsKnownAfterACrashInOpen(t *testing.T) {
 	s := open(t)
 	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, Note{}))
 	cfg, disk := s.cfg, s.cfg.FS.(*vfs.Mem).CrashSynced()
+	var mu sync.Mutex
 	var crashes []*vfs.Mem
-	cfg.Dir, cfg.FS = "/copy", vfs.Faulty(disk, vfs.CrashEach(disk, 1, func(_ vfs.Op, crashed *vfs.Mem) { crashes = append(crashes, crashed) }))
+	cfg.Dir, cfg.FS = "/copy", vfs.Faulty(disk, vfs.CrashEach(disk, 1, func(_ vfs.Op, crashed *vfs.Mem) {
+		mu.Lock()
+		defer mu.Unlock()
+		crashes = append(crashes, crashed)
+	}))
 	first, err := Open(s.life, cfg)
 	require.NoError(t, err)
 	require.NoError(t, first.Close())

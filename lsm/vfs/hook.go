@@ -1,9 +1,6 @@
 package vfs
 
-import (
-	"sync"
-	"sync/atomic"
-)
+import "sync/atomic"
 
 // Hooks asks each hook in turn; the first error is the answer.
 func Hooks(hooks ...Hook) Hook {
@@ -48,13 +45,10 @@ func CrashAt(m *Mem, seed uint64, i int, visit func(*Mem)) Hook {
 // CrashEach hands visit the disk after a power cut before each operation that
 // changes m: so one run of a workload gives all its crashes. The cut during an
 // operation is among those before the next. visit runs on the goroutine of the
-// operation, before it is done, and for one operation at a time.
+// operation, before it is done; so beside a tree, which has several, it needs a lock.
 func CrashEach(m *Mem, seed uint64, visit func(Op, *Mem)) Hook {
-	var mu sync.Mutex
 	return func(op Op) error {
 		if op.Kind.Changes() {
-			mu.Lock()
-			defer mu.Unlock()
 			visit(op, m.Crash(mix(seed, op.N)))
 		}
 		return nil
