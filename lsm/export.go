@@ -25,7 +25,7 @@ const maxLayers = 4
 
 // Export is a Scan that gives much of the tree as Blocks, for an [Intake]. It appends about limit bytes
 // of blocks to want.Encoded, of tables without a dot above want.Floor, and lowers want.Hi to where they
-// end. Then it calls use, with these and with a scan of all other sources.
+// end, or their slice does. Then it calls use, with these and with a scan of all other sources.
 //
 // Only both together are the content of the tree: the blocks may have a value whose delete is in the
 // scan, or in another block.
@@ -51,6 +51,7 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		return b, nil, nil
 	}
 	slice := t.slice(b.Lo)
+	b.Hi = min(b.Hi, t.sliceSpan(slice).Hi) // also if this slice gives no blocks: the next one may
 	runs := slices.SortedStableFunc(slices.Values(v.slices[slice]), func(x, y *run) int { return cmp.Compare(y.bytes, x.bytes) })
 	var all uint64 // what the range is a part of
 	for _, r := range runs {
@@ -60,7 +61,7 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		all += uint64(m.size()) / uint64(len(v.slices))
 	}
 	for _, r := range runs {
-		hi := min(b.Hi, t.sliceSpan(slice).Hi)
+		hi := b.Hi
 		files := r.between(b.Lo, hi)
 		if len(files) == 0 || len(sent) == maxLayers {
 			continue

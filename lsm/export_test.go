@@ -152,6 +152,16 @@ func TestImportKeepsRuns(t *testing.T) {
 	require.NoError(t, to.Close())
 }
 
+// TestExportGoesOnInBlocks: the end of a slice, which is too short for blocks, does not turn the next one into records.
+func TestExportGoesOnInBlocks(t *testing.T) {
+	from, _ := twoRuns(t, 12000)
+	to := open(t, manyBlocks(vfs.NewMem(2)))
+	inBlocks, err := copyRange(from, to, from.sliceSpan(0).Hi, math.MaxUint64, unknownDot, 64<<10)
+	require.NoError(t, err)
+	require.Greater(t, inBlocks, 7000, "of the 8,000 records in the second slice")
+	require.NoError(t, to.Close())
+}
+
 // TestImportFaults tries every fault while blocks come in. A value never comes without its delete.
 func TestImportFaults(t *testing.T) {
 	from, c := twoRuns(t, 900)
