@@ -11,8 +11,8 @@ import (
 // Records come into the cache ahead of their readers in two ways, so that not every key
 // has to be read from a table once after an Open or a flush:
 //
-//   - While all tables fit into the cache, a read of a table that is in demand brings the
-//     records around its own along.
+//   - While all tables fit into the cache, some reads of a table that is in demand bring
+//     the records around their own along.
 //   - A flush hands over the records that were read in its memtable; all of them, if many
 //     were read and the tables fit.
 //
@@ -24,6 +24,9 @@ const (
 	// of its records. Occasional reads take no more memory than they need.
 	minDemand   = 8
 	demandShare = 256
+	// One of warmEvery reads of such a table brings its neighbours along, which costs about as much
+	// as the others together. If all did, the first readers would take every core for seconds.
+	warmEvery = 16
 
 	// A flush hands over all records if one in readShare was read. Readers would soon ask
 	// for the others, and bring whole stretches in for each.
@@ -35,7 +38,11 @@ const (
 
 // inDemand counts a read of f, and reports whether it is to bring its neighbours along.
 func (t *Tree) inDemand(v *version, f *tableFile) bool {
-	return t.cache.Fits(v.records, v.rawBytes) && f.reads.Add(1) > max(minDemand, f.Count/demandShare)
+	if !t.cache.Fits(v.records, v.rawBytes) {
+		return false
+	}
+	reads := f.reads.Add(1)
+	return reads > max(minDemand, f.Count/demandShare) && reads%warmEvery == 0
 }
 
 // warmAround fills the cache with the records around a token in a table of v.

@@ -38,11 +38,21 @@ func TestWarmAround(t *testing.T) {
 	tree := warmTree(t, vfs.NewMem(1), 4<<20)
 	require.NoError(t, tree.Flush())
 	require.Equal(t, 10, readWarm(t, tree, 10).CacheRecords)
-	require.Less(t, readWarm(t, tree, warmKeys).TableReads, uint64(warmKeys/100))
+	require.Less(t, readWarm(t, tree, warmKeys).TableReads, uint64(warmKeys/10))
 
 	tree = warmTree(t, vfs.NewMem(1), 512<<10)
 	require.NoError(t, tree.Flush())
 	require.Equal(t, 500, readWarm(t, tree, 500).CacheRecords)
+}
+
+// TestWarmingIsSpread: no run of reads brings in more than a few records for each. Else callers that
+// come at a steady rate would queue behind the first.
+func TestWarmingIsSpread(t *testing.T) {
+	tree := warmTree(t, vfs.NewMem(1), 4<<20)
+	require.NoError(t, tree.Flush())
+	for _, reads := range []int{32, 64, 128} {
+		require.Less(t, readWarm(t, tree, reads).CacheRecords, 24*reads)
+	}
 }
 
 // TestHandOver: what was read before a flush needs no table after it, and nothing else takes
@@ -115,9 +125,9 @@ func TestWarmBringsNothingBack(t *testing.T) {
 	}
 }
 
-// demandAll puts all tables in demand.
+// demandAll has the next read of each table bring its neighbours along.
 func demandAll(tree *Tree) {
 	for f := range tree.version.Load().tables() {
-		f.reads.Add(minDemand + f.Count)
+		f.reads.Store(warmEvery*(minDemand+f.Count) - 1)
 	}
 }
