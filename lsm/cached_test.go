@@ -138,7 +138,7 @@ func (w *twins) step() string {
 		return ""
 	}
 	k := fmt.Appendf(nil, "%s-%03d", []string{"own", "any"}[w.r.IntN(2)], w.r.IntN(w.from.keys))
-	if w.from.stamp%8 == 0 {
+	if w.from.stamp%8 < 6 {
 		demandAll(w.tree[0])
 	}
 	before := answers(w.tree[1], k)

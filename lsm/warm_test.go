@@ -37,7 +37,7 @@ func readWarm(t *testing.T, tree *Tree, keys int) Metrics {
 func TestWarmAround(t *testing.T) {
 	tree := warmTree(t, vfs.NewMem(1), 4<<20)
 	require.NoError(t, tree.Flush())
-	require.Equal(t, 10, readWarm(t, tree, 10).CacheRecords)
+	require.Equal(t, warmEvery, readWarm(t, tree, warmEvery).CacheRecords, "not yet in demand")
 	require.Less(t, readWarm(t, tree, warmKeys).TableReads, uint64(warmKeys/10))
 
 	tree = warmTree(t, vfs.NewMem(1), 512<<10)
