@@ -21,6 +21,7 @@ func TestEstimateWithoutFlush(t *testing.T) {
 		defer tree.Close()
 		settles := func(want int, what string) {
 			time.Sleep(2 * surveyEvery)
+			synctest.Wait() // for the survey that begins at this instant
 			require.EqualValues(t, want, tree.EstimatedKeys(), what)
 		}
 		remove := func(from, n int) {
@@ -58,6 +59,7 @@ func TestEstimateBesideSystemKeys(t *testing.T) {
 		}
 		require.NoError(t, tree.Compact(t.Context()))
 		time.Sleep(2 * samples * surveyEvery)
+		synctest.Wait()
 		fill(t, tree, 200, 1)
 		time.Sleep(2 * surveyEvery)
 		require.EqualValues(t, 201, tree.EstimatedKeys())

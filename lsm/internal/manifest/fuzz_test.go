@@ -19,6 +19,8 @@ func FuzzManifest(f *testing.F) {
 		require.NoError(f, m.Apply(editOf(i)))
 	}
 	f.Add(contentOf(f, mem))
+	require.NoError(f, m.Raise(NewestVersion))
+	f.Add(contentOf(f, mem))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		b = bytes.Clone(b) // else the fuzzer saves another input than the one that failed
 		repair(b)
@@ -36,6 +38,7 @@ func FuzzManifest(f *testing.F) {
 		again := newDraft(*p)
 		require.NoError(t, again.check(e))
 		again.apply(e)
+		again.Raised = s.Raised // it is in the file's header, not in an edit
 		require.Equal(t, s, again.publish())
 	})
 }
@@ -47,6 +50,8 @@ func FuzzCheckpoint(f *testing.F) {
 	for i := range uint64(4) {
 		require.NoError(f, m.Apply(editOf(i)))
 	}
+	f.Add(AppendCheckpoint(nil, m.State()))
+	require.NoError(f, m.Raise(NewestVersion))
 	f.Add(AppendCheckpoint(nil, m.State()))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		b = bytes.Clone(b) // else the fuzzer saves another input than the one that failed
