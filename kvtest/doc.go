@@ -24,7 +24,8 @@
 // change what happens there. Every event has a virtual instant of its own, and
 // the next one comes only when all goroutines have come to rest; goroutines that
 // one event wakes take turns on one thread. So one seed has one trace, of which
-// Cluster.Trace is a hash. (Under the race detector they run side by side.)
+// Cluster.Trace is a hash. A garbage collection can change those turns, so replay a
+// rare failure with GOGC=off. (Under the race detector they run side by side.)
 //
 // Seeds runs a test for many seeds. A failure prints the command that runs the
 // seed again:

@@ -2,6 +2,7 @@ package watch_test
 
 import (
 	"fmt"
+	"runtime/debug"
 	"slices"
 	"testing"
 	"time"
@@ -352,6 +353,7 @@ func TestOneSeedOneTrace(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short is for the race detector, under which no simulation is repeatable")
 	}
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection can change the order of goroutines
 	trace := func() (hash uint64) {
 		kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 			c.Settle()
