@@ -30,8 +30,8 @@ var (
 	// was written, or read; it succeeds again once there is some. The text says which
 	// limit was met and how to raise it.
 	ErrExhausted = vfs.ErrExhausted
-	// ErrOverloaded is what Submit gives when the log cannot keep up. Nothing
-	// was written; try again later.
+	// ErrOverloaded is what Submit gives when the log cannot keep up, and Ingest when
+	// compaction cannot. Nothing was written; try again later.
 	ErrOverloaded = wal.ErrFull
 	// ErrInvalid says that a record or an option makes no sense. Nothing was written.
 	ErrInvalid = errors.New("lsm: invalid argument")

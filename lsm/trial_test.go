@@ -11,6 +11,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"path"
+	"runtime"
 	"slices"
 	"strconv"
 	"sync"
@@ -558,7 +559,13 @@ func (x *trial) ingest() {
 	for i := range b {
 		x.learn(&b[i])
 	}
-	x.must(x.tree.Ingest(slices.Values(b)))
+	err := x.tree.Ingest(slices.Values(b))
+	// Under randomPick the runs of a slice reach their limit. Compaction must get below it again.
+	for limit := time.Now().Add(time.Minute); errors.Is(err, ErrOverloaded) && time.Now().Before(limit); {
+		runtime.Gosched()
+		err = x.tree.Ingest(slices.Values(b))
+	}
+	x.must(err)
 	x.durable.Store(x.started.Load())
 	x.done.ingests++
 }

@@ -12,7 +12,7 @@ import (
 
 // ErrFull says that the buffer is at its limit: the log is slower than its
 // writers. Nothing was appended.
-var ErrFull = errors.New("lsm: too many writes are waiting for the log; try again later")
+var ErrFull = errors.New("lsm: too many writes are waiting for the log or for compaction; try again later")
 
 // An Entry is one batch on its way through the log.
 type Entry struct {
