@@ -26,7 +26,9 @@ const (
 	demandShare = 256
 	// One of warmEvery reads of such a table brings its neighbours along, which costs about as much
 	// as the others together. If all did, the first readers would take every core for seconds.
-	warmEvery = 16
+	// Records above smallRecord have fewer neighbours, which cost less: down to one of warmLargeEvery.
+	warmEvery, warmLargeEvery = 16, 4
+	smallRecord               = 128
 
 	// A flush hands over all records if one in readShare was read. Readers would soon ask
 	// for the others, and bring whole stretches in for each.
@@ -41,8 +43,9 @@ func (t *Tree) inDemand(v *version, f *tableFile) bool {
 	if !t.cache.Fits(v.records, v.rawBytes) {
 		return false
 	}
+	every := max(warmEvery*smallRecord/max(f.RawBytes/max(f.Count, 1), smallRecord), warmLargeEvery)
 	reads := f.reads.Add(1)
-	return reads > max(minDemand, f.Count/demandShare) && reads%warmEvery == 0
+	return reads > max(minDemand, f.Count/demandShare) && reads%every == 0
 }
 
 // warmAround fills the cache with the records around a token in a table of v.

@@ -45,6 +45,22 @@ func TestWarmAround(t *testing.T) {
 	require.Equal(t, 500, readWarm(t, tree, 500).CacheRecords)
 }
 
+// TestWarmLargeRecords: they have few neighbours, and still most of them need no read of their own.
+func TestWarmLargeRecords(t *testing.T) {
+	const keys = 2000
+	tree := open(t, &Options{FS: vfs.NewMem(1), Sync: SyncNever, MemtableBytes: 4 << 20, CacheBytes: 16 << 20, Slices: 1, pick: neverPick})
+	defer func() { require.NoError(t, tree.Close()) }()
+	value := strings.Repeat("v", 1<<10)
+	for i := range keys {
+		require.NoError(t, tree.Put(key(i), []byte(value)))
+	}
+	require.NoError(t, tree.Flush())
+	for i := range keys {
+		requireGet(t, tree, key(i), value)
+	}
+	require.Less(t, tree.Metrics().TableReads, uint64(keys/4))
+}
+
 // TestWarmingIsSpread: no run of reads brings in more than a few records for each. Else callers that
 // come at a steady rate would queue behind the first.
 func TestWarmingIsSpread(t *testing.T) {
