@@ -102,10 +102,9 @@ func (t *Tree) pace(ctx context.Context, n int) error {
 	}
 }
 
-// resumeScrub goes on with the scrub that was not finished, or begins one. It notes its place now
-// and then, and when it has to end early.
-func (t *Tree) resumeScrub() error {
-	left, stored := t.loadScrub()
+// resumeScrub scrubs from what loadScrub gave. It notes its place now and then, and when it has to
+// end early.
+func (t *Tree) resumeScrub(left scrubPlace, stored bool) error {
 	saved, savedAt := left, t.elapsed()
 	save := func() {
 		if left != saved {
@@ -131,7 +130,8 @@ func (t *Tree) scrubLoop() {
 	defer t.workers.Done()
 	for {
 		before := t.stats.scrubbedBytes.Load()
-		switch err := t.resumeScrub(); {
+		left, stored := t.loadScrub()
+		switch err := t.resumeScrub(left, stored); {
 		case errors.Is(err, ErrClosed):
 			return
 		case errors.Is(err, ErrExhausted):
@@ -140,6 +140,8 @@ func (t *Tree) scrubLoop() {
 			t.o.Logger.Error("lsm: scrub found damage", "error", err)
 		case err != nil:
 			t.o.Logger.Error("lsm: scrub could not read all tables", "error", err)
+		case left.next > 0: // what the earlier part found is not known here
+			t.o.Logger.Info("lsm: scrub found no damage in the tables that were left to do", "bytes", t.stats.scrubbedBytes.Load()-before)
 		default:
 			t.o.Logger.Info("lsm: scrub found no damage", "bytes", t.stats.scrubbedBytes.Load()-before)
 		}

@@ -125,8 +125,10 @@ func TestScrubResumes(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			disk := vfs.NewMem(1)
 			var read atomic.Int64
+			var log strings.Builder
 			options := func(rate int64) *Options {
 				return &Options{Compression: NoCompression, Slices: 32, pick: neverPick, ScrubBytesPerSecond: rate,
+					Logger: slog.New(slog.NewTextHandler(&log, nil)),
 					FS: vfs.Faulty(disk, func(op vfs.Op) error {
 						if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") {
 							read.Add(op.Len)
@@ -163,6 +165,7 @@ func TestScrubResumes(t *testing.T) {
 			}
 			require.Greater(t, scrubbed, all*99/100)
 			require.Greater(t, all, uint64(3*rate*life.Seconds()))
+			require.Contains(t, log.String(), "no damage in the tables that were left", "it does not vouch for the others")
 			_, err := disk.Stat("db/scrub")
 			require.ErrorIs(t, err, fs.ErrNotExist)
 		})
