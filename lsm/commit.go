@@ -30,6 +30,15 @@ type rotation struct {
 	ready   chan struct{} // closed by logLoop
 }
 
+// waitsFor notes at m that r waits for its flush.
+func (r *rotation) waitsFor(m *mem) {
+	if r.patient {
+		m.wanted.Store(true)
+	} else {
+		m.awaited.Store(true)
+	}
+}
+
 // A syncTimer tells logLoop when SyncEvery asks for a sync.
 type syncTimer struct {
 	timer *time.Timer // nil unless the policy is SyncEvery
@@ -408,6 +417,11 @@ func (t *Tree) rotate() error {
 	t.applyTail(m)
 	t.change(func(v *version) { v.mems = slices.Insert(v.mems, 0, m) })
 	t.active.Store(m)
+	t.mu.Lock()
+	for _, r := range t.mu.rotations {
+		r.waitsFor(old) // before the flush begins, which would else take its time at first
+	}
+	t.mu.Unlock()
 	old.Seal()
 	kick(t.flushKick)
 	kick(t.prepareKick)
@@ -445,10 +459,8 @@ func (t *Tree) answerRotations(m *mem, err error) {
 	t.mu.rotations = nil
 	t.mu.Unlock()
 	for _, r := range rotations {
-		if m != nil && r.patient {
-			m.wanted.Store(true)
-		} else if m != nil {
-			m.awaited.Store(true)
+		if m != nil {
+			r.waitsFor(m)
 		}
 		r.m, r.err = m, err
 		close(r.ready)
