@@ -187,6 +187,7 @@ func TestColdDamage(t *testing.T) {
 	require.NoError(t, disk.Corrupt(hot[0], 60, 1))
 	o := cooling(disk)
 	tree := open(t, o)
+	tree.rest.timer.Stop()                  // at rest the table with the dropped range is trimmed
 	if err := tree.moveCold(); err != nil { // nil when the background met it before
 		require.ErrorIs(t, err, ErrCorrupt)
 	}
@@ -255,6 +256,7 @@ func TestColdUnmounted(t *testing.T) {
 	o.pick, o.MaxOpenFiles, o.CacheBytes = neverPick, 1, -1
 	age := keepYoung(o)
 	tree := open(t, o)
+	tree.rest.timer.Stop() // at rest the table with the dropped range is trimmed
 	v := tree.acquire(0)
 	for f := range v.tables() {
 		f.strays = 7
@@ -295,6 +297,7 @@ func TestColdLocked(t *testing.T) {
 	o := cooling(disk)
 	age := keepYoung(o)
 	tree := open(t, o)
+	tree.rest.timer.Stop() // at rest the table with the dropped range is trimmed
 	o = cooling(disk)
 	ageOther := keepYoung(o)
 	other, err := Open("copy", o)

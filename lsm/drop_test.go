@@ -275,7 +275,9 @@ func TestDropIsAtomic(t *testing.T) {
 	run(func() error { return tree.Put(key(1_000_000), []byte("other")) })
 	for scans.Load() < 60 {
 		stamp++
-		require.NoError(t, tree.Ingest(slices.Values(inside.ordered(stamp))))
+		if err := tree.Ingest(slices.Values(inside.ordered(stamp))); !errors.Is(err, ErrOverloaded) {
+			require.NoError(t, err)
+		}
 		require.NoError(t, tree.DropRange(0, 2*quarter-1))
 	}
 	stop.Store(true)

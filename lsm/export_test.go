@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -110,7 +111,9 @@ func TestExport(t *testing.T) {
 
 // twoRuns gives a tree with a bottom, and above it deletes and overwrites of a third.
 func twoRuns(t testing.TB, keys int) (*Tree, content) {
-	tree := open(t, manyBlocks(vfs.NewMem(1)))
+	o := manyBlocks(vfs.NewMem(1))
+	o.Now = func() time.Time { return time.UnixMilli(1_700_000_000_000) } // stamps decide where tables end
+	tree := open(t, o)
 	c := fill(t, tree, 0, keys)
 	require.NoError(t, tree.Compact(t.Context()))
 	fill(t, tree, 0, keys/4)

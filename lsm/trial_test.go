@@ -275,6 +275,13 @@ func (x *trial) hook(op vfs.Op) error {
 	return nil
 }
 
+// cutAhead reports whether the fuse burns, or has led to a power cut that is yet to be recovered from.
+func (x *trial) cutAhead() bool {
+	x.cutting.Lock()
+	defer x.cutting.Unlock()
+	return x.fuse.Load() > 0 || x.cut.Load() != nil
+}
+
 // defuse gives the power cut that the fuse has led to, if any. None follows.
 func (x *trial) defuse() *powerCut {
 	x.fuse.Store(0)
@@ -588,8 +595,8 @@ func (x *trial) drop() {
 
 // checkpoint makes a copy of the tree and goes on in it, as a restore does.
 func (x *trial) checkpoint() {
-	if x.fuse.Load() > 0 {
-		return
+	if x.cutAhead() {
+		return // the disk that it leaves may be of before the copy
 	}
 	dir := fmt.Sprint("copy-", x.stepping)
 	x.must(x.tree.Checkpoint(dir))

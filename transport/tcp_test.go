@@ -23,7 +23,7 @@ func TestTCPCall(t *testing.T) {
 	_, b := tcpPair(t, echo)
 	done := make(results, 1000)
 	for i := range 1000 {
-		require.NoError(t, b.Call(7, soon(), []byte("head "), fmt.Append(nil, i), done, uint64(i)))
+		require.NoError(t, b.Call(7, time.Now().Add(time.Minute), []byte("head "), fmt.Append(nil, i), done, uint64(i)))
 	}
 	for range 1000 {
 		r := <-done

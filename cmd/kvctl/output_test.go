@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -32,19 +31,18 @@ func TestANodeOutlivesTheReaderOfItsOutput(t *testing.T) {
 			} else {
 				go w.Write(make([]byte, 4<<20)) // it fills the pipe, and ends when r is closed
 			}
-			free, err := net.Listen("tcp", "127.0.0.1:0")
+			addr, err := freeAddr()
 			require.NoError(t, err)
-			free.Close()
 			ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
 			defer cancel()
-			cmd := exec.CommandContext(ctx, "kvctl", "serve", "--dir", t.TempDir(), "--listen", anyPort, "--http", free.Addr().String(), "--redis", off,
+			cmd := exec.CommandContext(ctx, "kvctl", "serve", "--dir", t.TempDir(), "--listen", anyPort, "--http", addr, "--redis", off,
 				"--partitions", "16", "--memory-bytes", "16MiB")
 			cmd.Stdout, cmd.Stderr = w, w
 			require.NoError(t, cmd.Start())
 			defer cmd.Process.Kill()
 
 			require.EventuallyWithT(t, func(t *assert.CollectT) {
-				answer, err := http.Get("http://" + free.Addr().String() + "/metrics")
+				answer, err := http.Get("http://" + addr + "/metrics")
 				require.NoError(t, err)
 				defer answer.Body.Close()
 				page, err := io.ReadAll(answer.Body)

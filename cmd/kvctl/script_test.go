@@ -121,18 +121,25 @@ func await(ts *testscript.TestScript, _ bool, args []string) {
 // portsTried keeps scripts that run side by side from getting the same ports.
 var portsTried atomic.Int32
 
-// ports NAME... sets variables to addresses that are free, and below those that port 0 hands out.
-func ports(ts *testscript.TestScript, _ bool, names []string) {
-	for len(names) > 0 {
+// freeAddr gives an address that is free, and below those that port 0 hands out.
+func freeAddr() (string, error) {
+	for {
 		port := 20000 + os.Getpid()%1000*10 + int(portsTried.Add(1))
 		if port >= 32768 {
-			ts.Fatalf("no port is free")
+			return "", fmt.Errorf("no port below %d is free", port)
 		}
 		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
-			ts.Setenv(names[0], l.Addr().String())
-			names = names[1:]
-			l.Close()
+			return l.Addr().String(), l.Close()
 		}
+	}
+}
+
+// ports NAME... sets each variable to a freeAddr.
+func ports(ts *testscript.TestScript, _ bool, names []string) {
+	for _, name := range names {
+		addr, err := freeAddr()
+		ts.Check(err)
+		ts.Setenv(name, addr)
 	}
 }
 

@@ -37,6 +37,7 @@ func openNode(t testing.TB, o kvstore.Options) *kvstore.DB {
 func listen(t testing.TB, db *kvstore.DB, o *Options) *Server {
 	s, err := Listen("127.0.0.1:0", db, o)
 	require.NoError(t, err)
+	s.pauses.Stop() // a busy machine would have writes refused as late; that rule is tested in virtual time
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	return s
 }

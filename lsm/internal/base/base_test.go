@@ -197,7 +197,7 @@ func FuzzDecodeHeader(f *testing.F) {
 	f.Add(AppendHeader(nil, TableMagic, Header{Version: 1, Number: 1}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if h, err := DecodeHeader(b, TableMagic, 1, "f"); err == nil {
-			require.Equal(t, Header{Version: 1, Number: h.Number}, h)
+			require.Equal(t, Header{Version: 1, Number: h.Number, Length: h.Length}, h)
 		}
 	})
 }
