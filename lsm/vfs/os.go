@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -156,6 +157,8 @@ func (l *osLock) Close() error {
 type osFile struct {
 	file *os.File
 	raw  syscall.RawConn
+	// mustWait says that the page cache cannot be asked by itself: see readCached.
+	mustWait atomic.Bool
 }
 
 func openOS(name string, flag int) (File, error) {
@@ -168,10 +171,13 @@ func openOS(name string, flag int) (File, error) {
 		f.Close()
 		return nil, err
 	}
-	return &osFile{f, raw}, nil
+	return &osFile{file: f, raw: raw}, nil
 }
 
 func (f *osFile) ReadAt(p []byte, off int64) (int, error) {
+	if f.readCached(p, off) {
+		return len(p), nil
+	}
 	n, err := f.file.ReadAt(p, off)
 	return n, osError(err)
 }

@@ -62,11 +62,11 @@ func (f *osFile) readAhead(off, n int64) {
 	})
 }
 
-// Uncache drops the clean pages that lie wholly behind off from the system's cache. The log
-// looks for this method. What goes wrong changes nothing that the file holds.
-func (f *osFile) Uncache(off int64) {
+// Uncache drops the clean pages that lie wholly in n bytes from off, or with n = 0 behind off, from
+// the system's cache. The log looks for this method. What goes wrong changes nothing that the file holds.
+func (f *osFile) Uncache(off, n int64) {
 	_ = f.raw.Control(func(fd uintptr) {
-		_ = unix.Fadvise(int(fd), off, 0, unix.FADV_DONTNEED)
+		_ = unix.Fadvise(int(fd), off, n, unix.FADV_DONTNEED)
 	})
 }
 

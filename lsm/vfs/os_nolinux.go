@@ -24,3 +24,5 @@ func (f *osFile) readAhead(int64, int64) {}
 func memoryBytes() int64 { return 0 }
 
 func (f *osFile) allocate(off, n int64) error { return f.writeZeros(off + n) }
+
+func (f *osFile) readCached([]byte, int64) bool { return false }

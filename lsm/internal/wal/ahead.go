@@ -13,6 +13,8 @@ import (
 //     has the file system note that they are written now, which costs half as much again.
 //   - What lies ahead is dropped from the system's cache. Linux keeps a large read or write in
 //     large folios, and each group would make a whole one dirty.
+//   - So is what lies behind, a little at a time. To drop a whole segment when it is recycled would
+//     take a core for 10 ms.
 //   - A page is written whole before a group ends in it. Otherwise it is read from the disk first.
 //
 // Invariant: zeros go only behind the last group, and only to space that the segment has.
@@ -58,9 +60,21 @@ func (w *Writer) zero(from, to int64) error {
 	return nil
 }
 
-// uncache drops what is synced of f behind off from the system's cache, where that can be done.
-func uncache(f vfs.File, off int64) {
-	if cached, ok := f.(interface{ Uncache(off int64) }); ok {
-		cached.Uncache(off)
+// uncacheSynced follows a sync. It drops the zeros ahead, and groups that lie well behind.
+func (w *Writer) uncacheSynced() {
+	if w.zeroed {
+		uncache(w.file, w.off, 0)
+		w.zeroed = false
+	}
+	if behind := w.off - w.off%aheadBytes - aheadBytes; w.o.Ahead && behind > w.cached {
+		uncache(w.file, w.cached, behind-w.cached)
+		w.cached = behind
+	}
+}
+
+// uncache drops n synced bytes of f from the system's cache, where that can be done; 0 is all behind off.
+func uncache(f vfs.File, off, n int64) {
+	if cached, ok := f.(interface{ Uncache(off, n int64) }); ok {
+		cached.Uncache(off, n)
 	}
 }

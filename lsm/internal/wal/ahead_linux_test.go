@@ -55,7 +55,7 @@ func TestSmallGroupsCostTheirPages(t *testing.T) {
 	}
 	check("new")
 
-	uncache(w.file, 0)
+	uncache(w.file, 0, 0)
 	_, err := w.file.WriteAt(make([]byte, 1<<20), 0)
 	require.NoError(t, err)
 	require.NoError(t, w.file.Sync())

@@ -68,6 +68,7 @@ type Writer struct {
 	started int64    // up to which write-back was begun
 	filled  int64    // up to which the segment's blocks were written, ever
 	zeroed  bool     // they were filled further since the last sync
+	cached  int64    // from where on its groups may be in the system's cache
 	synced  uint64   // highest sequence known to be durable
 	err     error
 
@@ -184,7 +185,7 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 	}
 	before, filled := w.number, max(w.filled, w.off)
 	w.file, w.number, w.salt, w.off, w.filled = s.file, s.number, s.salt, headBytes+int64(len(b)), s.filled
-	w.room, w.size = s.room, s.size
+	w.room, w.size, w.cached = s.room, s.size, 0
 	w.at = Position{Segment: s.number, Sequence: g.sequence, End: w.off}
 	w.synced, w.started = g.sequence, w.off
 	w.free.Lock()
@@ -321,7 +322,7 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 		return err
 	}
 	if w.o.Ahead {
-		uncache(f, 0)
+		uncache(f, 0, 0)
 	}
 	err = errors.Join(w.cut(f, s), w.prepare(f, s, allocate), f.Close())
 	if err == nil {
@@ -423,10 +424,7 @@ func (w *Writer) syncWith(syncFile func(vfs.File) error) error {
 		}
 	}
 	w.synced, w.started = w.at.Sequence, w.off
-	if w.zeroed {
-		uncache(w.file, w.off)
-		w.zeroed = false
-	}
+	w.uncacheSynced()
 	return nil
 }
 
