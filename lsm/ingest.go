@@ -78,6 +78,7 @@ func (t *Tree) addLayers(layers [][]*tableFile) error {
 	}
 	files, from := slices.Concat(layers...), stale{lo: math.MaxUint64}
 	for _, f := range files {
+		t.releaseAll(t.metadata.rerank(f)...)
 		e.Add = append(e.Add, f.Table)
 		from.lo, from.hi = min(from.lo, f.MinToken), max(from.hi, f.MaxToken)
 		t.stats.ingestedBytes.Add(f.Bytes)

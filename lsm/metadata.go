@@ -35,14 +35,15 @@ type part struct {
 	filter *table.Filter
 	index  *table.Index
 
-	f     *tableFile
-	slot  *atomic.Pointer[part] // where f has it
-	rank  rank
-	bytes int64
-	pins  atomic.Int64
-	used  atomic.Bool // a file, since the clock's hand was here
-	at    int         // its place among those of its rank; guarded by metadata.mu
-	gone  uint64      // the moment of grace when it was taken out
+	f      *tableFile
+	slot   *atomic.Pointer[part] // where f has it
+	rank   rank
+	bytes  int64
+	shares int // of a filter: see shares.go
+	pins   atomic.Int64
+	used   atomic.Bool // a file, since the clock's hand was here
+	at     int         // its place among those of its rank; guarded by metadata.mu
+	gone   uint64      // the moment of grace when it was taken out
 }
 
 // pinned gives the part in a slot with a pin, or nil. The caller is in the grace.
@@ -92,8 +93,10 @@ type metadata struct {
 	files  int
 	grace  grace
 	shared table.Shared
-	// room is, for each rank, what the outlines and the parts up to that rank leave.
+	// room is, from indexRank on, what the outlines and the parts up to that rank leave.
 	room [fileRank]atomic.Int64
+	// shares is, for each level of upper runs, how much of a filter is loaded.
+	shares [indexRank]atomic.Int32
 
 	opens, evictions atomic.Uint64
 
@@ -101,9 +104,10 @@ type metadata struct {
 		sync.Mutex
 		parts    [fileRank + 1][]*part
 		bytes    [fileRank + 1]int64
-		outlines int64   // their bytes
-		hand     int     // of the clock, among the files
-		going    []*part // taken out, waiting for the grace
+		upper    [indexRank]filterSizes // of the tables whose outlines are loaded
+		outlines int64                  // their bytes
+		hand     int                    // of the clock, among the files
+		going    []*part                // taken out, waiting for the grace
 	}
 }
 
@@ -144,6 +148,8 @@ func (m *metadata) addOutline(f *tableFile, o *table.Outline) (free []*part) {
 	if f.outline.CompareAndSwap(nil, o) {
 		f.outlineBytes = o.Bytes()
 		m.mu.outlines += f.outlineBytes
+		f.counted = f.filterRank()
+		m.countFilterLocked(f.counted, o, 1)
 		m.trimLocked()
 	}
 	return m.unlock()
@@ -168,6 +174,10 @@ func (m *metadata) trimLocked() {
 	for r := range fileRank {
 		if r == indexRank {
 			left = max(left-m.extra, 0)
+		}
+		if r < indexRank {
+			left -= m.shareLocked(r, left)
+			continue
 		}
 		for n := len(m.mu.parts[r]); n > 0 && m.mu.bytes[r] > left; n-- {
 			m.evictLocked(m.mu.parts[r][n-1])
@@ -219,6 +229,9 @@ func (m *metadata) forget(f *tableFile) (free []*part) {
 			free = append(free, p)
 		}
 	}
+	if f.outlineBytes > 0 {
+		m.countFilterLocked(f.counted, f.outline.Load(), -1)
+	}
 	m.mu.outlines -= f.outlineBytes
 	f.outlineBytes = 0
 	m.trimLocked()
@@ -228,7 +241,7 @@ func (m *metadata) forget(f *tableFile) (free []*part) {
 		}
 		return p.f == f
 	})
-	return free
+	return append(free, m.passedLocked()...)
 }
 
 // close gives what was taken out and not freed yet, when all readers have ended.

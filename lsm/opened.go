@@ -106,8 +106,12 @@ func (f *tableFile) filterRank() rank {
 	return rank(f.Level)
 }
 
-func (f *tableFile) lacksFilter(o *table.Outline) bool {
-	return f.filter.Load() == nil && f.t.metadata.fits(f.filterRank(), o.FilterBytes())
+// lackedShares is how much of the filter is to be loaded now; 0 is none.
+func (f *tableFile) lackedShares(o *table.Outline) int {
+	if f.filter.Load() != nil {
+		return 0
+	}
+	return f.t.metadata.filterShares(f.filterRank(), o)
 }
 
 func (f *tableFile) lacksIndex(o *table.Outline) bool {
@@ -117,7 +121,7 @@ func (f *tableFile) lacksIndex(o *table.Outline) bool {
 // lacks reports whether the outline is not in memory, or a part for which there is room.
 func (f *tableFile) lacks() bool {
 	o := f.outline.Load()
-	return o == nil || f.lacksFilter(o) || f.lacksIndex(o)
+	return o == nil || f.lackedShares(o) > 0 || f.lacksIndex(o)
 }
 
 // leftOut is the size of the table's filter and index, as far as there is no room for them.
@@ -126,9 +130,11 @@ func (f *tableFile) leftOut() (bytes int64) {
 	if o == nil {
 		return 0
 	}
-	if f.filter.Load() == nil && !f.t.metadata.fits(f.filterRank(), o.FilterBytes()) {
-		bytes += o.FilterBytes()
+	shares := f.lackedShares(o)
+	if p := f.filter.Load(); p != nil {
+		shares = p.shares
 	}
+	bytes = o.FilterBytes(table.WholeFilter) - o.FilterBytes(shares)
 	if f.index.Load() == nil && !f.t.metadata.fits(indexRank, o.IndexBytes()) {
 		bytes += o.IndexBytes()
 	}
@@ -151,12 +157,12 @@ func (f *tableFile) load(file vfs.File) error {
 	}
 	defer f.loading.Store(false)
 	o := f.outline.Load()
-	if f.lacksFilter(o) {
-		filter, err := o.ReadFilter(file)
+	if shares := f.lackedShares(o); shares > 0 {
+		filter, err := o.ReadFilter(file, shares)
 		if err != nil {
 			return err
 		}
-		f.keep(&f.filter, &part{filter: filter, rank: f.filterRank(), bytes: o.FilterBytes()}, 0)
+		f.keep(&f.filter, &part{filter: filter, rank: f.filterRank(), shares: shares, bytes: o.FilterBytes(shares)}, 0)
 	}
 	if f.lacksIndex(o) {
 		index, err := o.ReadIndex(file)

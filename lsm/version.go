@@ -80,6 +80,7 @@ type tableFile struct {
 	outline             atomic.Pointer[table.Outline]
 	file, filter, index atomic.Pointer[part]
 	outlineBytes        int64       // as they are counted; guarded by metadata.mu
+	counted             rank        // for which its filter counts while that is not 0; guarded likewise
 	loading             atomic.Bool // somebody reads the filter or the index
 
 	versions atomic.Int64  // that it is in

@@ -302,6 +302,8 @@ func (b *block) record(p place, actors []uint64, r *base.Record) bool {
 	if len(rest) > base.MaxValueBytes {
 		return false
 	}
-	*r = base.Record{Token: token, Key: key, Min: lowest, Max: dot, Kind: kind, Deadline: deadline, Value: rest}
+	// Field by field: a literal is built on the stack first, and copying that stalls the processor.
+	r.Token, r.Key, r.Value, r.Kind, r.Deadline = token, key, rest, kind, deadline
+	r.Min, r.Max, r.Newer = lowest, dot, vclock.Dot{}
 	return true
 }

@@ -18,9 +18,18 @@ const (
 	maxLocations    = 16
 )
 
+// WholeFilter is the number of shares of a filter, of which any may be kept in memory.
+const WholeFilter = 16
+
+// keptWords is how many words are in so many shares.
+func keptWords(words, shares int) int { return int(int64(words) * int64(shares) / WholeFilter) }
+
 // A Filter is a Bloom filter over tokens. They are hashes already, so their bits are found by double
 // hashing (Kirsch and Mitzenmacher, "Less Hashing, Same Performance", 2006). The zero filter admits
 // every token.
+//
+// Only the first of its words may be in memory. The other bits then count as set, so a share s of a
+// filter with k locations has about (1 - s/2)^k false positives: with k = 8 a half has a tenth.
 type Filter struct {
 	words  []uint64
 	k      int
@@ -34,14 +43,9 @@ func (f *Filter) Free() {
 	*f = Filter{}
 }
 
-// locations fills l with where the token's bits are, before the reduction
-// modulo the size of the filter. The files depend on it: see FORMAT.md, scheme 1.
-func locations(token uint64, l []uint64) {
-	step := base.Mix(token) | 1
-	for i := range l {
-		l[i] = token + uint64(i)*step
-	}
-}
+// stride is the distance between the locations of a token's bits, of which the token itself is the
+// first, before the reduction modulo the size of the filter. The files depend on it: see FORMAT.md.
+func stride(token uint64) uint64 { return base.Mix(token) | 1 }
 
 // A modulus gives remainders by multiplying (Barrett). On some processors the divisions would be
 // nearly all the cost of a filter.
@@ -67,33 +71,32 @@ func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 	m := max(uint64(math.Ceil(float64(n)*bitsPerKey)), 64)
 	f := Filter{k: min(max(int(math.Round(bitsPerKey*math.Ln2)), 1), maxLocations), size: newModulus(m)}
 	f.words = make([]uint64, (m+63)/64)
-	var memory [maxLocations]uint64
-	l := memory[:f.k]
 	for _, tokens := range lists {
-		for _, t := range tokens {
-			locations(t, l)
-			for _, v := range l {
-				bit := f.size.reduce(v)
-				f.words[bit/64] |= 1 << (bit % 64)
-			}
-		}
+		setBits(f.words, f.size, f.k, tokens)
 	}
 	return f
+}
+
+func setBits(words []uint64, size modulus, k int, tokens []uint64) {
+	for _, at := range tokens {
+		step := stride(at)
+		for range k {
+			bit := size.reduce(at)
+			words[bit/64] |= 1 << (bit % 64)
+			at += step
+		}
+	}
 }
 
 // MayContain is false only for a token that was not put in. It does not
 // allocate.
 func (f *Filter) MayContain(token uint64) bool {
-	if f.words == nil {
-		return true
-	}
-	var memory [maxLocations]uint64
-	l := memory[:f.k]
-	locations(token, l)
-	for _, v := range l {
-		if bit := f.size.reduce(v); f.words[bit/64]>>(bit%64)&1 == 0 {
+	at, step := token, stride(token)
+	for range f.k {
+		if bit := f.size.reduce(at); bit/64 < uint64(len(f.words)) && f.words[bit/64]>>(bit%64)&1 == 0 {
 			return false
 		}
+		at += step
 	}
 	return true
 }
@@ -113,10 +116,10 @@ func appendFilter(dst []byte, f Filter) []byte {
 	return dst
 }
 
-// decodeFilter reads what appendFilter wrote. known is false for a scheme of a
+// decodeFilter reads some shares of what appendFilter wrote. known is false for a scheme of a
 // newer version, ok is false for bytes that are no filter. The filter is the
 // caller's, to be freed.
-func decodeFilter(b []byte) (f Filter, known, ok bool) {
+func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
 	if len(b) < filterHeadBytes {
 		return Filter{}, true, false
 	}
@@ -133,8 +136,12 @@ func decodeFilter(b []byte) (f Filter, known, ok bool) {
 	if len(b)%8 != 0 || k < 1 || k > maxLocations || words == 0 || m > 64*words || m <= 64*(words-1) {
 		return Filter{}, true, false
 	}
-	memory := offheap.Alloc(8 * int(words))
-	set := unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(memory))), words)
+	kept := keptWords(int(words), shares)
+	if kept == 0 {
+		return Filter{}, true, true
+	}
+	memory := offheap.Alloc(8 * kept)
+	set := unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(memory))), kept)
 	for i := range set {
 		set[i] = binary.LittleEndian.Uint64(b[8*i:])
 	}

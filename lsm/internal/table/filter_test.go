@@ -19,7 +19,9 @@ func TestFilterLocationsVector(t *testing.T) {
 		math.MaxUint64:     {0xffffffffffffffff, 0xb4d055fcf2cbbd7a, 0x69a0abf9e5977af5, 0x1e7101f6d8633870},
 	} {
 		var got [4]uint64
-		locations(token, got[:])
+		for i := range got {
+			got[i] = token + uint64(i)*stride(token)
+		}
 		require.Equal(t, want, got, "%#x", got)
 	}
 }
@@ -32,7 +34,7 @@ func TestFilterHasNoFalseNegatives(t *testing.T) {
 			tokens = append(tokens, token([]byte{byte(i)}))
 		}
 		bits := rapid.Float64Range(0.1, maxBitsPerKey).Draw(t, "bits")
-		f, known, ok := decodeFilter(appendFilter(nil, newFilter([][]uint64{tokens}, bits)))
+		f, known, ok := decodeFilter(appendFilter(nil, newFilter([][]uint64{tokens}, bits)), WholeFilter)
 		require.True(t, known && ok)
 		for _, token := range tokens {
 			require.True(t, f.MayContain(token))
@@ -63,4 +65,28 @@ func TestFilterFalsePositives(t *testing.T) {
 func TestFilterDoesNotAllocate(t *testing.T) {
 	f, token := newFilter([][]uint64{{1, 2, 3}}, 10), uint64(0)
 	require.Zero(t, testing.AllocsPerRun(1000, func() { f.MayContain(token); token++ }))
+}
+
+// TestFilterShares: any share of a filter admits all its tokens, and others at about the rate of the
+// formula, which takes the locations for independent.
+func TestFilterShares(t *testing.T) {
+	const n, bitsPerKey, k = 20_000, 11.5, 8
+	tokens := make([]uint64, n)
+	for i := range tokens {
+		tokens[i] = base.Mix(uint64(i))
+	}
+	stored := appendFilter(nil, newFilter([][]uint64{tokens}, bitsPerKey))
+	for shares := range WholeFilter + 1 {
+		f, _, ok := decodeFilter(stored, shares)
+		require.True(t, ok)
+		admitted := 0.0
+		for i, token := range tokens {
+			require.True(t, f.MayContain(token))
+			if f.MayContain(base.Mix(uint64(n + i))) {
+				admitted++
+			}
+		}
+		require.InEpsilon(t, math.Pow(1-float64(shares)/WholeFilter/2, k), admitted/n, 0.5, shares)
+		f.Free()
+	}
 }

@@ -114,16 +114,38 @@ type indexEntry struct{ first, offset, end uint64 }
 
 // next moves on to the entry at the beginning of b, and gives the rest.
 func (e *indexEntry) next(b []byte) (rest []byte, ok bool) {
-	delta, k := binary.Uvarint(b)
-	if k <= 0 || e.first+delta < e.first {
-		return nil, false
-	}
-	length, l := binary.Uvarint(b[k:])
-	if l <= 0 || length < blockTrailerBytes || length > maxStoredBytes {
+	delta, length, n := decodeEntry(b)
+	if n <= 0 || e.first+delta < e.first || length < blockTrailerBytes || length > maxStoredBytes {
 		return nil, false
 	}
 	e.first, e.offset, e.end = e.first+delta, e.end, e.end+length
-	return b[k+l:], true
+	return b[n:], true
+}
+
+// decodeEntry reads two uvarints, and gives their size, or 0 if b does not begin with two. A get without
+// its index passes a hundred entries, so the usual sizes, up to 8 bytes and 2, are read without a loop.
+func decodeEntry(b []byte) (delta, length uint64, n int) {
+	if len(b) >= 10 {
+		word := binary.LittleEndian.Uint64(b)
+		ends := ^word & 0x8080808080808080 // a bit in each byte that could be the last
+		k := bits.TrailingZeros64(ends)/8 + 1
+		if k <= 8 && b[k] >= 0x80 && b[k+1] < 0x80 {
+			word &= ends ^ (ends - 1)
+			word = word&0x007f007f007f007f | word&0x7f007f007f007f00>>1
+			word = word&0x00003fff00003fff | word&0x3fff00003fff0000>>2
+			word = word&0x000000000fffffff | word&0x0fffffff00000000>>4
+			return word, uint64(b[k]&0x7f) | uint64(b[k+1])<<7, k + 2
+		}
+	}
+	delta, k := binary.Uvarint(b)
+	if k <= 0 {
+		return 0, 0, 0
+	}
+	length, l := binary.Uvarint(b[k:])
+	if l <= 0 {
+		return 0, 0, 0
+	}
+	return delta, length, k + l
 }
 
 // decodeIndex reads the number of blocks and their entries. The blocks must

@@ -80,14 +80,14 @@ func readMeta(f vfs.File, id uint64) (Meta, []uint64, footer, error) {
 	return m, actors, foot, nil
 }
 
-// ReadFilter reads the whole filter, for the caller to free.
-func (o *Outline) ReadFilter(f vfs.File) (*Filter, error) {
+// ReadFilter reads and verifies the whole filter, and gives some shares of it, for the caller to free.
+func (o *Outline) ReadFilter(f vfs.File, shares int) (*Filter, error) {
 	b, err := readSection(f, o.meta.ID, o.foot.filter, o.foot.index)
 	if err != nil {
 		return nil, err
 	}
 	defer offheap.Free(b)
-	switch filter, known, ok := decodeFilter(b); {
+	switch filter, known, ok := decodeFilter(b, shares); {
 	case !known:
 		return nil, fmt.Errorf("%w: %s has filter scheme %d", base.ErrIncompatible, o.name, b[0])
 	case !ok:
@@ -128,8 +128,9 @@ func (o *Outline) Bytes() int64 {
 }
 
 // FilterBytes is the memory of what ReadFilter gives.
-func (o *Outline) FilterBytes() int64 {
-	return int64(offheap.Size(max(int(o.foot.index-o.foot.filter)-filterHeadBytes-4, 0)))
+func (o *Outline) FilterBytes(shares int) int64 {
+	words := max(int(o.foot.index-o.foot.filter)-filterHeadBytes-4, 0) / 8
+	return int64(offheap.Size(8 * keptWords(words, shares)))
 }
 
 // IndexBytes is the memory of what ReadIndex gives.

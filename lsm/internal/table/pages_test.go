@@ -18,7 +18,7 @@ func (r *Reader) MayContain(token uint64) bool {
 	return r.meta.MinToken <= token && token <= r.meta.MaxToken && r.filter.MayContain(token)
 }
 
-func (r *Reader) MemoryBytes() int64 { return r.Bytes() + r.FilterBytes() + r.IndexBytes() }
+func (r *Reader) MemoryBytes() int64 { return r.Bytes() + r.FilterBytes(WholeFilter) + r.IndexBytes() }
 
 // blockEach gives records that fill a block each of the smallest size, for some pages.
 func blockEach(token func(i int) uint64) (recs []base.Record) {

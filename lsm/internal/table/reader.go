@@ -31,7 +31,7 @@ func Open(f vfs.File, m Meta) (*Reader, error) {
 		return nil, err
 	}
 	r := &Reader{Outline: o, f: f}
-	if r.filter, err = o.ReadFilter(f); err != nil {
+	if r.filter, err = o.ReadFilter(f, WholeFilter); err != nil {
 		return nil, err
 	}
 	if r.index, err = o.ReadIndex(f); err != nil {
