@@ -346,7 +346,7 @@ func (t *Tree) rotateIfDue() error {
 	}
 	err := t.waitForRoom()
 	if err == nil && !t.closing.Load() {
-		if err = t.rotate(); t.log.Err() != nil {
+		if err = t.rotate(over); t.log.Err() != nil {
 			err = t.fail(err)
 		} else if err == nil {
 			t.limitNext(over)
@@ -400,8 +400,8 @@ func (t *Tree) stall() {
 }
 
 // rotate seals the active memtable and puts an empty one, with a segment of its
-// own, before it.
-func (t *Tree) rotate() error {
+// own, before it. full says that it is not sealed early.
+func (t *Tree) rotate(full bool) error {
 	first := append(make([]byte, wal.GroupHeaderBytes), t.tail...)
 	err := t.rotateLog(first)
 	if errors.Is(err, ErrNoSpace) && t.log.Err() == nil && t.lendRoom() {
@@ -411,7 +411,9 @@ func (t *Tree) rotate() error {
 		return err
 	}
 	old, now := t.active.Load(), t.elapsed()
-	t.load.filled.Store(int64(now - t.load.rotated))
+	if took := int64(now - t.load.rotated); full || took > t.load.filled.Load() {
+		t.load.filled.Store(took)
+	}
 	t.load.rotated, t.rest.busySince = now, 0
 	m := t.newMem(t.log.Segment(), old.Count())
 	t.applyTail(m)

@@ -453,7 +453,7 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, purged *stal
 		if n%yieldRecords == 0 {
 			p.yield()
 		}
-		p.read(len(m.r.Key) + len(m.r.Value))
+		p.read(m.bytes)
 		if r := m.Record(); !keep && t.purgeable(r, j.runs, false) {
 			t.stats.purged.Add(1)
 			if defences.ForgetPurged {

@@ -103,6 +103,7 @@ type merger struct {
 	live    []head   // those that have a record, the lowest one last
 	taken   []cursor // those whose record is in r; advanced by Next
 	r       Record
+	bytes   int // of the keys and values that were joined into r
 	err     error
 }
 
@@ -135,9 +136,11 @@ func (m *merger) Next() bool {
 	}
 	first := m.live[n]
 	m.r, m.taken = *first.r, append(m.taken, first.c)
+	m.bytes = len(first.r.Key) + len(first.r.Value)
 	for ; n > 0 && m.live[n-1].token == first.token && bytes.Equal(m.live[n-1].r.Key, first.r.Key); n-- {
 		same := m.live[n-1]
 		m.r, m.taken = m.t.join(m.r, *same.r), append(m.taken, same.c)
+		m.bytes += len(same.r.Key) + len(same.r.Value)
 	}
 	m.live = m.live[:n]
 	return true

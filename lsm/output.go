@@ -3,7 +3,6 @@ package lsm
 import (
 	"errors"
 	"fmt"
-	"math"
 	"path"
 	"runtime"
 	"time"
@@ -196,16 +195,17 @@ type outputs []*output
 // those of the lower half of all tokens on a goroutine of its own, since writers wait for
 // the memory. What it gives together with an error is to be abandoned.
 func (t *Tree) writeAll(m *mem, bytes uint64) (outputs, []*tableFile, error) {
-	view := m.View(0, math.MaxUint64)
+	sorting := t.sortBreather(m)
+	view := m.QuietView(sorting.Breathe)
 	defer view.Close()
 	size := m.Bytes() / int64(max(view.Len(), 1))
 	if t.sliceShift == 64 || m.Bytes() < sideBySide {
-		o := &output{t: t, bytes: bytes}
+		o := &output{t: t, bytes: bytes, spread: sorting.Paused}
 		tables, err := o.writeView(m, view, size)
 		return outputs{o}, tables, err
 	}
 	below, rest := view.Split(1 << 63) // the lower half of the slices, and the upper
-	low, high := &output{t: t, bytes: bytes}, &output{t: t, bytes: bytes}
+	low, high := &output{t: t, bytes: bytes, spread: sorting.Paused}, &output{t: t, bytes: bytes, spread: sorting.Paused}
 	var tables []*tableFile
 	var err error
 	done := make(chan struct{})

@@ -2,9 +2,10 @@ package lsm
 
 import (
 	"math"
-	"runtime"
 	"sync/atomic"
 	"time"
+
+	work "example.com/kvstore/internal/run"
 )
 
 // Writers are throttled before they would stall, and compactions are paced so that they
@@ -32,23 +33,22 @@ const (
 
 	// With active writers and no pressure, background work is spread out to avoid
 	// latency spikes. A compaction may read the debt, and at least minPaced bytes, in
-	// three quarters of the time in which a memtable fills, clamped to
-	// minPaceTime..maxPaceTime. A flush takes up to maxFlushTime.
+	// paceTime, which is from minPaceTime to maxPaceTime. A flush takes up to maxFlushTime.
 	minPaceTime  = 500 * time.Millisecond
 	maxPaceTime  = 20 * time.Second
 	minPaced     = 64 << 20
 	maxFlushTime = 2 * time.Second
-	paceBytes    = 512 << 10 // between looks at the clock
+	// A flush that has minBreathingFlush or more also pauses while it sorts.
+	minBreathingFlush = 200 * time.Millisecond
 
 	minStaggered = 16 << 20 // see Options.Stagger
 
-	// Beside busy callers a survey gets one part in surveyShare of a core.
-	surveyShare = 16
+	// Beside busy callers a survey gets one part in surveyShare of a core, and the sort of a flush one
+	// in sortShare.
+	surveyShare, sortShare = 16, 3
 
 	// A flush is to be done when the next memtable is filled so far.
 	flushBy = 0.5
-	// maxTurn bounds how long a compaction keeps a processor that it had to wait for.
-	maxTurn = 2 * time.Millisecond
 )
 
 // A throttle limits a rate in bytes by assigning each write a time slot.
@@ -179,9 +179,14 @@ func (t *Tree) drained(n int64, took time.Duration) {
 	t.load.drain.Store(now)
 }
 
-// paceTime is the time for what there is to compact.
+// paceTime is the time for what there is to compact. Writers that wait for syncs feel a compaction at
+// each of their steps, so beside them it takes longer.
 func (t *Tree) paceTime(leisure time.Duration) time.Duration {
-	return min(max(t.fillTime(leisure)*3/4, minPaceTime), maxPaceTime)
+	over := t.fillTime(leisure) * 3 / 4
+	if !t.o.Sync.lazy {
+		over *= 3
+	}
+	return min(max(over, minPaceTime), maxPaceTime)
 }
 
 // fillTime is the time in which a memtable fills: that of the last one, unless there is more
@@ -217,12 +222,17 @@ func (t *Tree) flushTime() time.Duration {
 func (t *Tree) spread(m *mem, began time.Duration, part float64) time.Duration {
 	over := t.flushTime()
 	ahead := time.Duration(part*float64(over)) - (t.elapsed() - began)
-	if ahead < minPause || t.urgent(m) || t.closing.Load() || t.newestSealed() != m {
+	if ahead < minPause || !t.unhurried(m) {
 		return 0
 	}
 	ahead = min(ahead, maxPause)
 	t.pause(ahead)
 	return ahead
+}
+
+// unhurried reports whether the flush of m may pause.
+func (t *Tree) unhurried(m *mem) bool {
+	return t.active.Load() != nil && !t.urgent(m) && !t.closing.Load() && t.newestSealed() == m
 }
 
 // urgent reports whether a caller waits for the flush of m. A drop or a survey only frees space,
@@ -234,69 +244,16 @@ func (t *Tree) urgent(m *mem) bool {
 	return m.wanted.Load() && (t.space.tight.Load() || t.active.Load().Count() == 0 && t.leisure() == 0)
 }
 
-// breathe pauses a survey of v that has worked for some time, while writers or readers are busy.
-// It does not once a memtable of v is sealed, since v keeps that from being freed.
-func (t *Tree) breathe(v *version, worked time.Duration) {
-	busy := !t.rest.now.Load() || t.leisure() > 0
-	if busy && !t.space.tight.Load() && v.mems[len(v.mems)-1] == t.active.Load() && worked >= minPause {
-		t.pause(min((surveyShare-1)*worked, 10*maxPause))
-	}
+// surveyBreather pauses a survey of v while writers or readers are busy. It does not once a memtable of
+// v is flushed, since v keeps that from being freed.
+func (t *Tree) surveyBreather(v *version) *work.Breather {
+	return work.NewBreather(surveyShare, func() bool {
+		busy := !t.rest.now.Load() || t.leisure() > 0
+		return busy && !t.space.tight.Load() && v.mems[len(v.mems)-1].number > t.flushed.Load()
+	})
 }
 
-// A pacer holds back one compaction.
-type pacer struct {
-	t      *Tree
-	bytes  int           // read since the last look
-	left   int64         // of what load.reading has of this compaction
-	raw    int64         // what is left of its keys and values, uncompressed
-	at     time.Duration // of the last look
-	logged uint64        // bytes of the log then
-	turn   time.Duration // until when it need not yield
-	// patient says that it was not asked for, and is not to make room: it yields to readers too.
-	patient bool
-}
-
-func (t *Tree) newPacer(bytes uint64) *pacer {
-	t.load.reading.Add(int64(bytes))
-	return &pacer{t: t, left: int64(bytes), at: t.elapsed(), logged: t.stats.logBytes.Load()}
-}
-
-// done ends a compaction, wherever it got to.
-func (p *pacer) done() { p.t.load.reading.Add(-p.left) }
-
-// yield lets others run, after the compaction has worked for half as long as they did last
-// time. Among lazy writers it would else starve until they have to be throttled hard.
-func (p *pacer) yield() {
-	if began := p.t.elapsed(); began >= p.turn {
-		runtime.Gosched()
-		now := p.t.elapsed()
-		p.turn = now + min((now-began)/2, maxTurn)
-	}
-}
-
-// read is called for all bytes that the compaction reads.
-func (p *pacer) read(bytes int) {
-	if p.bytes += bytes; p.bytes < paceBytes {
-		return
-	}
-	t := p.t
-	n := min(int64(p.bytes), p.left)
-	p.left -= n
-	p.raw -= int64(p.bytes)
-	debt := t.load.pending.Load() + t.load.reading.Add(-n)
-	var leisure time.Duration
-	if p.patient && !t.mergesAwaited() {
-		leisure = t.leisure()
-	}
-	if leisure > 0 {
-		debt = max(debt, p.raw) // the size of compressed tables is used up long before their end
-	}
-	rate := float64(max(debt, minPaced)) / t.paceTime(leisure).Seconds()
-	now, logged := t.elapsed(), t.stats.logBytes.Load()
-	wait := time.Duration(float64(p.bytes)/rate*float64(time.Second)) - (now - p.at)
-	if (logged != p.logged || leisure > 0) && t.pressure() <= 0 && wait >= minPause {
-		t.pause(min(wait, 10*maxPause))
-		now = t.elapsed()
-	}
-	p.bytes, p.at, p.logged = 0, now, logged
+// sortBreather pauses the sort for the flush of m, while that has time.
+func (t *Tree) sortBreather(m *mem) *work.Breather {
+	return work.NewBreather(sortShare, func() bool { return t.unhurried(m) && t.flushTime() >= minBreathingFlush })
 }

@@ -310,3 +310,24 @@ func TestCompressedDebt(t *testing.T) {
 		require.Less(t, tree.elapsed(), 10*maxPaceTime)
 	})
 }
+
+// TestPacerTakesShortSteps: beside writers a compaction pauses after each step, but for its first.
+func TestPacerTakesShortSteps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree := open(t, small(vfs.NewMem(1)))
+		defer tree.Close()
+		tree.load.filled.Store(int64(time.Second))
+		p := tree.newPacer(minPaced)
+		pauses := func(bytes int) bool {
+			began := tree.elapsed()
+			p.read(bytes)
+			return tree.elapsed() > began
+		}
+		tree.stats.logBytes.Add(1)
+		require.False(t, pauses(paceBytes-stepBytes))
+		for range paceBytes / stepBytes {
+			require.True(t, pauses(stepBytes))
+		}
+		require.False(t, pauses(stepBytes), "the writers have gone")
+	})
+}

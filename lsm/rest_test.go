@@ -39,7 +39,7 @@ func TestNoRestBesideWriters(t *testing.T) {
 	})
 }
 
-// TestSurveyBreathes: a survey pauses beside busy writers, unless it would hold a sealed memtable.
+// TestSurveyBreathes: a survey pauses beside busy writers, unless it would hold a flushed memtable.
 func TestSurveyBreathes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
@@ -47,9 +47,12 @@ func TestSurveyBreathes(t *testing.T) {
 		v := tree.acquire(0)
 		defer tree.release(v, 0)
 		pause := func() time.Duration {
-			began := time.Now()
-			tree.breathe(v, time.Millisecond)
-			return time.Since(began)
+			breather := tree.surveyBreather(v)
+			for range 2 {
+				time.Sleep(time.Millisecond / 2) // its work
+				breather.Breathe()
+			}
+			return breather.Paused
 		}
 		time.Sleep(restAfter)
 		require.Zero(t, pause(), "at rest")

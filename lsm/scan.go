@@ -69,7 +69,12 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	for s := t.slice(lo); lo <= hi && s <= t.slice(hi); s++ {
 		for _, u := range v.slices[s] {
 			files := slices.DeleteFunc(slices.Clone(u.between(lo, hi)), skip)
-			cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
+			if lo == hi {
+				files = slices.DeleteFunc(files, func(f *tableFile) bool { return !f.mayHold(0, lo) })
+			}
+			if len(files) > 0 {
+				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
+			}
 		}
 	}
 	m := t.newMerger(cursors)

@@ -215,12 +215,10 @@ func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 		if !calm {
 			least, worth = t.tolerated(runs, len(v.slices))
 		}
-		began := t.elapsed()
 		all, tables, err := t.sample(v, s, calm)
 		if err != nil {
 			return f, err
 		}
-		t.breathe(v, t.elapsed()-began)
 		added += all.added
 		f.read += all.read
 		f.vain += all.vain()
@@ -282,7 +280,7 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 	}
 	tables = measure{read: float64(bytes), written: float64(bytes)}
 	if !v.tidy(v.slices[s]) {
-		tables, err = t.measure(runs(), scale, func(r *Record) bool { return t.purgeable(r, v.slices[s], calm) })
+		tables, err = t.measure(v, runs(), scale, func(r *Record) bool { return t.purgeable(r, v.slices[s], calm) })
 		if err != nil {
 			return all, tables, err
 		}
@@ -310,7 +308,7 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 	if len(views) == 0 {
 		return tables, tables, nil
 	}
-	all, err = t.measure(append(views, runs()...), scale, t.dead)
+	all, err = t.measure(v, append(views, runs()...), scale, t.dead)
 	below := float64(all.stored) // of a tidy run each is a key
 	if tables.records > 0 {
 		below = float64(tables.alive)
@@ -343,16 +341,20 @@ func (t *Tree) sampleRange(s int, part float64) (lo, hi uint64, scale float64) {
 	return lo, min(lo+uint64(part*width), end), 1 / part
 }
 
-// measure merges the records of some cursors, and counts what is left of them.
-func (t *Tree) measure(cursors []cursor, scale float64, purgeable func(*Record) bool) (m measure, err error) {
+// measure merges the records of some cursors over v, and counts what is left of them.
+func (t *Tree) measure(v *version, cursors []cursor, scale float64, purgeable func(*Record) bool) (m measure, err error) {
 	read := 0
 	for i, c := range cursors {
 		_, ofTables := c.(*runCursor)
 		cursors[i] = &countedCursor{c, ofTables, &read, &m}
 	}
 	merged, written, now := t.newMerger(cursors), 0, t.o.Now().UnixMilli()
+	breather := t.surveyBreather(v)
 	for n := 1; merged.Next() && !t.stopped.Load(); n++ {
 		r := merged.Record()
+		if n%yieldRecords == 0 || len(r.Value) > stepBytes/yieldRecords {
+			breather.Breathe()
+		}
 		if purgeable(r) {
 			continue
 		}

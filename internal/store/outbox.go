@@ -1,6 +1,9 @@
 package store
 
 import (
+	"time"
+
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/vclock"
 )
@@ -30,10 +33,22 @@ func (s *Store) ReadOutbox(key []byte) (Entry, error) {
 	return Entry{key, rec.Value, rec.Max.Stamp, err == nil && found && rec.Kind == lsm.Value}, err
 }
 
-// ScanOutbox gives the entries that are present. Each is valid until the next.
+// ScanOutbox gives the entries that are present. Each is valid until the next. After an outage
+// it may have to pass a tombstone for each hint that was delivered; beside clients it pauses among those.
 func (s *Store) ScanOutbox(yield func(Entry, error) bool) {
+	const breatheEvery, coreShare = 256, 3
+	const maxPaused = 100 * time.Millisecond // new hints wait for the scan
+	breather, passed := run.NewBreather(coreShare, s.Throttle.Busy), 0
 	for rec, err := range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken-1) {
-		if (err != nil || rec.Kind == lsm.Value) && !yield(Entry{rec.Key, rec.Value, rec.Max.Stamp, true}, err) {
+		if err == nil && rec.Kind != lsm.Value {
+			passed++
+			if passed%breatheEvery == 0 && breather.Paused < maxPaused {
+				breather.Breathe()
+			}
+			continue
+		}
+		passed = 0
+		if !yield(Entry{rec.Key, rec.Value, rec.Max.Stamp, true}, err) {
 			return
 		}
 	}

@@ -112,6 +112,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 		if p == 0 {
 			s.setLocked(s.writeLocked(r, drafted))
 			s.mu.count++
+			s.mu.system += 1 - users(r)
 			s.mu.balance += 2*values(r) - users(r)
 			break
 		}

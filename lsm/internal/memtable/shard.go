@@ -62,6 +62,7 @@ type shard struct {
 		used    int        // slots taken
 		room    int        // bytes free in the last slab
 		count   int        // keys
+		system  int        // those of them with system tokens
 		balance int        // see Table.Balance
 		top     vclock.Dot // the highest ever applied
 	}

@@ -1,9 +1,9 @@
 package memtable
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
+	"math"
 	"slices"
 	"unsafe"
 
@@ -17,6 +17,7 @@ type View struct {
 	items []item
 	block []byte // where items are, from the pool; nil when they are on the Go heap
 	sum   byte   // of what touch reads, so that it is read
+	pause func() // see QuietView; else nil
 }
 
 // An item is a record's token and place: shard << 58 | ref.
@@ -26,6 +27,9 @@ const shardShift = 58
 
 // narrowItems is the room with which the view of a narrow range begins.
 const narrowItems = 64
+
+// wideTokens is the width of a range from which its view begins with room for all that it is likely to have.
+const wideTokens = 1 << 59
 
 // itemBytes is the size of an item.
 const itemBytes = 16
@@ -37,13 +41,19 @@ func (t *Table) View(lo, hi uint64) *View {
 	if lo == hi {
 		return t.viewOne(lo)
 	}
-	n := 0
+	v := &View{t: t}
+	if lo < hi && hi-lo >= wideTokens { // before writers have to wait
+		n := t.Count()
+		v.reserve(min(int(1.125*float64(n)*float64(hi-lo)/math.MaxUint64), n) + narrowItems)
+	}
+	system := 0
 	for i := range t.shards {
 		t.shards[i].mu.Lock()
-		n += t.shards[i].mu.count
+		system += t.shards[i].mu.system
 	}
-	v := &View{t: t}
-	if lo < hi && lo>>32 == hi>>32 {
+	if lo >= base.FirstSystemToken && system >= manyItems {
+		v.reserve(system)
+	} else if lo < hi && lo>>32 == hi>>32 {
 		v.collectNarrowLocked(lo, hi)
 		for i := range t.shards {
 			t.shards[i].mu.Unlock()
@@ -51,18 +61,42 @@ func (t *Table) View(lo, hi uint64) *View {
 		v.sort()
 		return v
 	}
-	if lo == 0 && hi == ^uint64(0) && n >= radixMin {
-		v.block, v.items = t.items(n)
-		v.items = v.items[:0]
-	}
 	for i := range t.shards {
-		t.shards[i].collectLocked(lo, hi, func(token uint64, p ref) {
-			v.items = append(v.items, item{token, uint64(i)<<shardShift | uint64(p)})
-		})
+		v.collectLocked(i, lo, hi)
 		t.shards[i].mu.Unlock()
 	}
 	v.sort()
 	return v
+}
+
+// QuietView is the View of all tokens, for a memtable that no longer changes. It locks one shard at a
+// time, and calls pause between the steps of its work.
+func (t *Table) QuietView(pause func()) *View {
+	v := &View{t: t, pause: pause}
+	v.reserve(t.Count())
+	for i := range t.shards {
+		t.shards[i].mu.Lock()
+		v.collectLocked(i, 0, math.MaxUint64)
+		t.shards[i].mu.Unlock()
+		pause()
+	}
+	v.sort()
+	return v
+}
+
+// reserve makes room for n items, if those are many.
+func (v *View) reserve(n int) {
+	if n >= manyItems {
+		v.block, v.items = v.t.items(n)
+		v.items = v.items[:0]
+	}
+}
+
+// collectLocked adds the records of one shard.
+func (v *View) collectLocked(shard int, lo, hi uint64) {
+	v.t.shards[shard].collectLocked(lo, hi, func(token uint64, p ref) {
+		v.items = append(v.items, item{token, uint64(shard)<<shardShift | uint64(p)})
+	})
 }
 
 // collectNarrowLocked collects a range that lies in one chain of each shard, as a group does. It follows
@@ -157,7 +191,11 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p ref)) {
 	x := s.index.Load()
 	x.over.between(lo, hi, func(token uint64, _ []byte, p ref) { f(token, p) })
 	slots, chains := x.slots, x.chains[x.chain(lo):x.chain(hi)+1]
-	if links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains)); links*linkCost < int64(len(slots)) {
+	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
+	if x.chain(hi) == len(x.chains)-1 { // which has all system tokens
+		links += int64(s.mu.system)
+	}
+	if links*linkCost < int64(len(slots)) {
 		for _, at := range chains {
 			for ; at != 0; at = slots[at-1].next() {
 				if token := slots[at-1].token.Load(); token-lo <= hi-lo {
@@ -245,65 +283,4 @@ func (v *View) touch(items []item) {
 
 func (v *View) place(it item) (slabs, ref) {
 	return *v.t.shards[it.at>>shardShift].slabs.Load(), ref(it.at & (1<<shardShift - 1))
-}
-
-const (
-	radixBits  = 11
-	radixSteps = 4
-	radixSize  = 1 << radixBits
-	// Below this many items a comparison sort is as fast.
-	radixMin = 512
-)
-
-// sort orders the items by token with a radix sort over the top 44 bits, and
-// then the runs of items that agree on those by comparison.
-func (v *View) sort() {
-	if len(v.items) < radixMin {
-		slices.SortFunc(v.items, v.compare)
-		return
-	}
-	block, to := v.t.items(len(v.items))
-	defer func() { v.t.o.Pool.Put(block) }()
-	from := v.items
-	for step := range radixSteps {
-		shift := 64 - radixBits*(radixSteps-step)
-		var at [radixSize]int
-		for _, it := range from {
-			at[it.token>>shift&(radixSize-1)]++
-		}
-		sum := 0
-		for i, n := range at {
-			at[i] = sum
-			sum += n
-		}
-		for _, it := range from {
-			d := it.token >> shift & (radixSize - 1)
-			to[at[d]] = it
-			at[d]++
-		}
-		from, to = to, from
-	}
-	// After an even number of steps the items are where they were.
-	const low = 64 - radixBits*radixSteps
-	for i := 0; i < len(from); {
-		j := i + 1
-		for j < len(from) && from[j].token>>low == from[i].token>>low {
-			j++
-		}
-		if j > i+1 {
-			slices.SortFunc(from[i:j], v.compare)
-		}
-		i = j
-	}
-}
-
-func (v *View) compare(a, b item) int {
-	if a.token != b.token {
-		return cmp.Compare(a.token, b.token)
-	}
-	s, p := v.place(a)
-	_, x := s.key(p)
-	s, p = v.place(b)
-	_, y := s.key(p)
-	return bytes.Compare(x, y)
 }

@@ -1,0 +1,47 @@
+package store
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// TestScanOutboxPauses: among tombstones it does so beside clients, but only so long. An idle store has no clients.
+func TestScanOutboxPauses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const entries, presentEvery = 80_000, 400
+		paused := func(s *Store, busy bool) time.Duration {
+			for from := 0; from < entries; from += presentEvery {
+				batch := make([]Entry, presentEvery)
+				for i := range batch {
+					batch[i] = Entry{Key: fmt.Append(nil, from+i), Present: i == 0}
+				}
+				require.NoError(t, s.WriteOutbox(batch))
+			}
+			began, found := time.Now(), 0
+			if busy {
+				s.Throttle.Began(began, []lsm.Record{{}})
+				s.Throttle.Ended(began, []lsm.Record{{}}, nil)
+			}
+			for _, err := range s.ScanOutbox {
+				require.NoError(t, err)
+				time.Sleep(time.Millisecond) // its work
+				found++
+			}
+			require.Equal(t, entries/presentEvery, found)
+			return time.Since(began) - time.Duration(found)*time.Millisecond
+		}
+		s := open(t)
+		require.Equal(t, 100*time.Millisecond, paused(s, true))
+		idle, err := OpenIdle(s.life, Config{FS: vfs.NewMem(1)}, "idle")
+		require.NoError(t, err)
+		defer idle.Close()
+		require.Zero(t, paused(idle.Store, false))
+	})
+}

@@ -1,0 +1,93 @@
+package memtable
+
+import (
+	"bytes"
+	"math/bits"
+	"slices"
+)
+
+const (
+	// radixBits bounds the bits of the tokens by which one step of the sort divides its items.
+	radixBits = 8
+	// Up to fewItems are sorted by insertion.
+	fewItems = 12
+	// From manyItems on, a list takes its memory from the pool, and a step is followed by a call of pause.
+	manyItems = 256
+)
+
+// sort orders the items by token and key.
+func (v *View) sort() {
+	switch n := len(v.items); {
+	case n <= fewItems:
+		v.sortFew(v.items)
+	case n < manyItems:
+		var spare [manyItems]item
+		v.sortPart(v.items, spare[:])
+	default:
+		block, spare := v.t.items(n)
+		defer v.t.o.Pool.Put(block)
+		v.sortPart(v.items, spare)
+	}
+}
+
+// sortPart is a radix sort from the highest bit in which the tokens differ. So narrow ranges, and
+// the tokens of a group, cost no more than others. spare is at least as long as items.
+func (v *View) sortPart(items, spare []item) {
+	var differing uint64
+	for _, it := range items {
+		differing |= it.token ^ items[0].token
+	}
+	if differing == 0 {
+		slices.SortFunc(items, v.compareKeys)
+		return
+	}
+	width := min(bits.Len(uint(len(items))), radixBits)
+	shift, mask := max(bits.Len64(differing)-width, 0), uint8(1<<width-1)
+	var next [1 << radixBits]int // where the next item of each bucket goes
+	for _, it := range items {
+		next[uint8(it.token>>shift)&mask]++
+	}
+	sum := 0
+	for i, n := range next[:1<<width] {
+		next[i], sum = sum, sum+n
+	}
+	for _, it := range items {
+		bucket := uint8(it.token>>shift) & mask
+		spare[next[bucket]] = it
+		next[bucket]++
+	}
+	copy(items, spare)
+	if v.pause != nil && len(items) >= manyItems {
+		v.pause()
+	}
+	from := 0
+	for _, end := range next[:1<<width] {
+		if end-from > fewItems {
+			v.sortPart(items[from:end], spare)
+		} else if end-from > 1 {
+			v.sortFew(items[from:end])
+		}
+		from = end
+	}
+}
+
+func (v *View) sortFew(items []item) {
+	for i, it := range items {
+		for ; i > 0; i-- {
+			before := items[i-1]
+			if before.token < it.token || before.token == it.token && v.compareKeys(before, it) < 0 {
+				break
+			}
+			items[i] = before
+		}
+		items[i] = it
+	}
+}
+
+func (v *View) compareKeys(a, b item) int {
+	s, p := v.place(a)
+	_, x := s.key(p)
+	s, p = v.place(b)
+	_, y := s.key(p)
+	return bytes.Compare(x, y)
+}
