@@ -1,7 +1,10 @@
 package nodetest
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -116,5 +119,59 @@ func TestSimRoundOfLargePartition(t *testing.T) {
 		for _, n := range c.Nodes() {
 			require.Zero(c.T, n.DB().Metrics().FailedRounds)
 		}
+	})
+}
+
+// TestSimMergeEndsWithItsEpoch: no work goes into a round that cannot be recorded any more.
+func TestSimMergeEndsWithItsEpoch(t *testing.T) {
+	off(t, "Exchange") // so that all exchanges are of merges
+	largeStore(t, 1, func(c *kvtest.Cluster, _ func() int) {
+		exchangesIn := func(d time.Duration) uint64 {
+			count := func() uint64 { return c.Node(0).DB().Metrics().Exchanges + c.Node(1).DB().Metrics().Exchanges }
+			before := count()
+			time.Sleep(d)
+			return count() - before
+		}
+		time.Sleep(100 * time.Second)
+		require.Positive(c.T, exchangesIn(15*time.Second))
+		for _, err := range c.Node(0).DB().Change(ctx, kvstore.Change{Weights: map[string]float64{"n0": 2}}) {
+			require.NoError(c.T, err)
+		}
+		time.Sleep(10 * time.Second)
+		require.Zero(c.T, exchangesIn(15*time.Second))
+	})
+}
+
+// TestSimRoundsWaitForHints: beside clients a round lets hints go first, but not for ever.
+func TestSimRoundsWaitForHints(t *testing.T) {
+	simulate(t, 1, &kvtest.Options{Nodes: 3}, func(c *kvtest.Cluster) {
+		waitMembers(c, 3)
+		c.Settle()
+		driver := slices.MinFunc(c.Nodes(), func(a, b *kvtest.Node) int {
+			return cmp.Compare(probe.Store(a.DB()).Self.UID, probe.Store(b.DB()).Self.UID)
+		})
+		db, away, n := driver.DB(), (driver.Index+1)%3, 0
+		write := func(bytes int) {
+			n++
+			_, err := db.Put(ctx, fmt.Sprint("key", n), make([]byte, bytes))
+			require.NoError(c.T, err)
+		}
+		promisedAfter := func(d time.Duration) uint64 {
+			for until := c.Now() + d; c.Now() < until; time.Sleep(200 * time.Millisecond) {
+				write(1)
+			}
+			require.Positive(c.T, db.Metrics().PendingHints)
+			return probe.Store(db).Horizons.At(0).Promised
+		}
+		c.Crash(away)
+		for range 300 {
+			write(32 << 10)
+		}
+		before := promisedAfter(40 * time.Second)
+		c.Restart(away)
+		c.SlowDisk(away, 100*time.Millisecond)
+		defer c.SlowDisk(away, 0)
+		require.Equal(c.T, before, promisedAfter(29*time.Second))
+		require.Greater(c.T, promisedAfter(40*time.Second), before)
 	})
 }

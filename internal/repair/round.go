@@ -45,6 +45,7 @@ func (r *Repair) roundLoop() {
 			pause = aloneEvery
 			r.store.Horizons.AdvanceAlone()
 		} else if r.cluster.Ready() && defences.Rounds {
+			r.awaitHints()
 			v := r.cluster.View()
 			run.Each(roundsAtOnce, r.dueGroups(v, &turn), func(g cluster.Group) {
 				if err := r.routineRound(v, g); err != nil && !r.life.Stopped() {
@@ -52,6 +53,17 @@ func (r *Repair) roundLoop() {
 					r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
 				}
 			})
+		}
+	}
+}
+
+// awaitHints puts rounds off, by at most roundEvery, while hints are delivered beside clients. A merge
+// would fetch the same records, at many times the cost.
+func (r *Repair) awaitHints() {
+	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hintsUnderWay(n.UID) }
+	for range roundEvery / retryPause {
+		if !slices.ContainsFunc(r.cluster.View().Nodes, getsHints) || !r.store.Throttle.Busy() || !r.life.Pause(retryPause) {
+			return
 		}
 	}
 }

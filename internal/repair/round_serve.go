@@ -197,6 +197,9 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 				failed = 0
 				x.progress.Store(progress(v, x.partitions, i, len(others), result.End))
 			}
+			if r.store.Place().Number != x.promised.Epoch { // the round can no longer be recorded
+				return errs.Stale
+			}
 			if x.expired() || failed >= mergeTries && run.Since(x.began) < mergeLimit || err != nil && !defences.AllOwners {
 				return errs.NotReady
 			}
