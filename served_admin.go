@@ -20,6 +20,7 @@ const maxChangeBytes = 256 << 10
 func (s served) Layout(v *cluster.View) wire.Layout {
 	db := s.db
 	l := wire.Layout{Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest}
+	l.Bundles = db.opts.Read == Quorum && db.opts.Write == Quorum && !db.KeepsSiblings() && !db.opts.SloppyQuorum
 	if v != nil {
 		l.ClusterID, l.Epoch = hex.EncodeToString(v.Cluster[:]), v.Number
 		l.Ready, l.Degraded = db.cluster.Ready(), v.Self >= 0 && v.Nodes[v.Self].Degraded

@@ -123,6 +123,7 @@ func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
 	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) { // it would take the request for malformed
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older", errs.NotReady, r.Node)
 	}
+	t.bundling.note(q)
 	if !q.Op.Writes() {
 		return t.roundTrip(r, q, p)
 	}

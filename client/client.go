@@ -50,6 +50,7 @@ type Client struct {
 	recording     recording // nil but in a test
 
 	retries, hedges budget
+	bundling        bundling
 	conversations   atomic.Uint64 // so far
 	random          atomic.Uint64
 	count           struct{ calls, indirect, retries, redirects, hedges atomic.Uint64 }

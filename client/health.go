@@ -39,6 +39,9 @@ type health struct {
 	latency  atomic.Int64 // of gets: a mean in which each weighs as much as the time since the last
 
 	heard, measured, tried atomic.Int64 // the last instant of each
+
+	rank   uint64       // the lowest is the first to get a bundle
+	writes atomic.Int32 // under way, of those that any owner may coordinate
 }
 
 func (h *health) open() bool          { return h.failures.Load() >= maxFailures }

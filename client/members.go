@@ -165,7 +165,7 @@ func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout,
 	if layout.Ring = nil; m.mu.first == nil {
 		m.mu.first = &layout
 	}
-	r := &route{Layout: layout, peer: peer, mux: m.lanes[l.lane], lane: l.lane, health: &health{}}
+	r := &route{Layout: layout, peer: peer, mux: m.lanes[l.lane], lane: l.lane, health: &health{rank: rankOf(layout.Node, m.opts.Seed)}}
 	r.clock = &nodeClock{id: layout.Clock}
 	if l.route != nil && l.route.Clock == layout.Clock {
 		r.clock = l.route.clock

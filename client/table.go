@@ -84,11 +84,12 @@ func (m *members) tableLocked() *table {
 
 // A wish says what kind of node a request needs.
 type wish struct {
-	token uint64
-	keyed bool     // the token is that of a key
-	local bool     // only the client's data centre will do
-	timed bool     // it is a Get, whose time says how quick a node is
-	avoid []string // nodes that have failed it, once for each time
+	token   uint64
+	keyed   bool     // the token is that of a key
+	local   bool     // only the client's data centre will do
+	timed   bool     // it is a Get, whose time says how quick a node is
+	bundled bool     // it is one of many writes: see bundle.go
+	avoid   []string // nodes that have failed it, once for each time
 }
 
 // What speaks against a route. Each outweighs all before it.
@@ -121,6 +122,12 @@ func (t *table) choose(w *wish, now instant) (best *route, least int) {
 		for _, i := range owners {
 			if r := routes[i]; r != nil && r.near && r.Ready {
 				quickest = min(quickest, r.health.mean())
+			}
+		}
+		if w.bundled {
+			fit := func(r *route) bool { return !r.Degraded && !r.health.slowerThan(quickest) && r.cost(w, now) == 0 }
+			if r := bundle(routes, owners, fit); r != nil {
+				return r, 0
 			}
 		}
 		for _, i := range owners {

@@ -70,6 +70,9 @@ func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.R
 	if t.timed = q.Op == wire.Get; t.keyed && name != "" {
 		t.addSession(q)
 	}
+	if anyOwner(q) {
+		return t.doBundled(q, p)
+	}
 	return t.try(func(r *route) error { return t.exchange(r, q, p) })
 }
 

@@ -76,6 +76,7 @@ type Layout struct {
 	Node, DataCenter   string
 	Ready, Degraded    bool
 	Watches            bool // it knows Subscribe, which 0.2.0 does not
+	Bundles            bool // its default levels are a strict Quorum, and the last write wins
 	Epoch              uint64
 	Clock              uint64        // names the clock whose readings it gives; never 0
 	MaxRequest         time.Duration // the longest that it works on a call
