@@ -12,7 +12,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// TestScanOutboxPauses: among tombstones it does so beside clients, but only so long. An idle store has no clients.
+// TestScanOutboxPauses: among tombstones it does so beside clients, but only so long.
 func TestScanOutboxPauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const entries, presentEvery = 80_000, 400
@@ -37,11 +37,10 @@ func TestScanOutboxPauses(t *testing.T) {
 			require.Equal(t, entries/presentEvery, found)
 			return time.Since(began) - time.Duration(found)*time.Millisecond
 		}
-		s := open(t)
-		require.Equal(t, 100*time.Millisecond, paused(s, true))
-		idle, err := OpenIdle(s.life, Config{FS: vfs.NewMem(1)}, "idle")
+		idle, err := OpenIdle(open(t).life, Config{FS: vfs.NewMem(1)}, "idle") // which purges nothing
 		require.NoError(t, err)
 		defer idle.Close()
 		require.Zero(t, paused(idle.Store, false))
+		require.Equal(t, 100*time.Millisecond, paused(idle.Store, true))
 	})
 }
