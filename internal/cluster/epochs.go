@@ -56,8 +56,10 @@ func (m *members) apply(effects ...topology.Effects) error {
 }
 
 // cannotWrite reports whether err is a state of the disk in which the node stays a
-// member: others can read from it.
-func cannotWrite(err error) bool { return errs.Is(err, errs.NoSpace, errs.ReadOnly, errs.Uncertain) }
+// member: others can read from it. Overloaded is also a lack of descriptors.
+func cannotWrite(err error) bool {
+	return errs.Is(err, errs.NoSpace, errs.Overloaded, errs.ReadOnly, errs.Uncertain)
+}
 
 // carryOut makes the agent's state durable, publishes what it learned, and only then sends
 // its messages (rule: epoch-durable).

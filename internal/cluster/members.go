@@ -152,6 +152,7 @@ func (m *members) loop() {
 		}
 		if err != nil {
 			m.fail(err)
+			m.ready.Store(false) // without this loop its view of the others stands still
 			return
 		}
 		m.noteChanges()
