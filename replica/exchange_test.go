@@ -387,3 +387,24 @@ func TestRotaReplaced(t *testing.T) {
 	}
 	require.ElementsMatch(t, []uint32{7, 8, 9}, settled)
 }
+
+// TestRotaHurryDoesNotRest: however much a step has read, the next follows at once, until the hurry is over.
+func TestRotaHurryDoesNotRest(t *testing.T) {
+	now, peers := time.Unix(1, 0), []uint64{7}
+	r := replica.NewRota(now, rand.New(rand.NewPCG(1, 2)))
+	restAfter := func(partition uint32) time.Duration {
+		now = r.Turn()
+		w, ok := r.Next(now, peers, func(uint64) []uint32 { return nil })
+		require.True(t, ok)
+		r.Done(now, w, []uint32{partition}, false, uint64(partition), 100_000)
+		return r.Turn().Sub(now)
+	}
+	r.Need(0, peers)
+	r.Need(1, peers)
+	r.Hurry(now, 1)
+	require.Zero(t, restAfter(0))
+	require.Zero(t, restAfter(1))
+	r.Need(2, peers)
+	r.Need(3, peers)
+	require.Equal(t, 2*time.Second, restAfter(2))
+}

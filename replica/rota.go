@@ -17,7 +17,7 @@ const (
 	// first after a start is drawn from the whole interval. The average rate then holds
 	// even if the node restarts often.
 	verifyEvery = 24 * time.Hour
-	// recordsPerSecond bounds what exchanges read, on average.
+	// recordsPerSecond bounds what exchanges read, on average, unless they are in a Hurry.
 	recordsPerSecond = 50_000
 	// retryExchange is the wait after a failure with one peer.
 	retryExchange = 10 * time.Second
@@ -225,6 +225,9 @@ func (p *rotaPeer) leave(w ExchangeWork) {
 func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool, end uint64, records int) (settled []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(records) * time.Second / recordsPerSecond
+	if r.hurry > 0 && !w.Whole {
+		reading = 0
+	}
 	p.after = time.Time{}
 	r.turn = later(r.turn, now.Add(reading))
 	if w.Routine {
