@@ -156,7 +156,7 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	if err := t.send(k, r, q.Op); err != nil {
 		return t.failure(r, err, false)
 	}
-	changes := !q.Op.Reads() && q.Op != wire.Update // which only reads until its next step
+	changes := !q.Op.Reads() && q.Op != wire.Update && q.Op != wire.Stop // an Update only reads until its Next
 	if err := t.wait(k, q.Op, changes); err != nil {
 		return t.failure(r, err, changes)
 	}

@@ -66,7 +66,7 @@ func (u *update) attempt(r *route) error {
 	err := u.exchange(r, &u.first, &p)
 	u.opening.Unlock()
 	// Once the node has had a value, only its last reply can say that nothing was stored.
-	for hadValue := false; err == nil && p.More; hadValue = true {
+	for hadValue := false; err == nil && p.More; {
 		u.item = itemOf(u.key, &p.Item)
 		next.Value, err = u.fn(u.item)
 		// 0.2.0 would take a delete for an empty value, but refuses a message with KeepTTL.
@@ -75,10 +75,9 @@ func (u *update) attempt(r *route) error {
 		if next.Delete {
 			next.Value, err = nil, nil
 		}
-		if err = cmp.Or(err, checkValue(next.Value)); err != nil {
-			last, told := u.exchange(r, &wire.Request{Op: wire.Stop, Number: next.Number}, &p).(coord.Abort)
-			u.aborted, over = coord.Abort{Err: err, Unknown: hadValue && (!told || last.Unknown)}, told
-			return nil
+		if declined := cmp.Or(err, checkValue(next.Value)); declined != nil {
+			err = u.decline(r, declined, hadValue, &p)
+			continue
 		}
 		if err := run.Ended(u.ctx); err != nil {
 			return u.failure(r, err, hadValue)
@@ -86,12 +85,32 @@ func (u *update) attempt(r *route) error {
 		if err = u.exchange(r, &next, &p); err != nil && hadValue && p.Number != next.Number {
 			return u.failure(r, err, true)
 		}
+		hadValue = true
 	}
-	if over = p.Number == next.Number; err == nil {
+	if over = p.Number == next.Number; err == nil && u.aborted == nil {
 		p.Item.Value = bytes.Clone(next.Value)
 		u.item = itemOf(u.key, &p.Item)
 	}
 	return err
+}
+
+// decline tells the node that fn has given an error in the place of a value. That error is the call's only once
+// the node has made sure of what fn saw, which may be a write that is yet to fail. Otherwise p asks for another run.
+func (u *update) decline(r *route, reason error, hadValue bool, p *wire.Reply) error {
+	q := wire.Request{Op: wire.Stop, Number: u.first.Number}
+	q.IfUnchanged = r.Watches // 0.2.0 would take it for malformed
+	err := u.exchange(r, &q, p)
+	switch last, told := err.(coord.Abort); {
+	case told:
+		u.aborted = coord.Abort{Err: reason, Unknown: hadValue && last.Unknown}
+	case err != nil && hadValue && p.Number != q.Number:
+		return u.failure(r, err, true)
+	case errors.Is(err, context.Canceled) && p.Number == q.Number: // versions up to 0.3.0 cancel the call at any Stop
+		u.aborted = coord.Abort{Err: reason, Unknown: hadValue}
+	default:
+		return err
+	}
+	return nil
 }
 
 // stop ends a conversation without waiting. A node that does not hear of it gives up by itself.

@@ -27,6 +27,9 @@ var (
 
 // A conversation is a call of several steps. The node answers each but the last with More, and
 // the client then sends Next, or Stop. One worker owns it.
+//
+// A Stop with IfUnchanged says that the function of an Update has given an error. The call goes on until
+// what the function saw is certain, and asks again if the key turns out to hold something else.
 type conversation struct {
 	*call                     // the first step
 	open   *call              // the step that is to be answered, or nil
@@ -60,7 +63,7 @@ func (c *call) continues() {
 }
 
 func (t *conversation) take(step *call) bool {
-	if step.q.Op == wire.Stop {
+	if step.q.Op == wire.Stop && !step.q.IfUnchanged {
 		defer t.cancel()
 	}
 	t.mu.Lock()

@@ -91,7 +91,8 @@ func writersOf(ops []*op) map[string]*op {
 }
 
 // onlyWrittenValues: whatever is found, at any level, was written by a call that had begun, and
-// that did not say that it was not applied.
+// that did not say that it was not applied. Only a run of an Update's function that has decided nothing
+// may have seen such a write, since calls that share a ballot decide before it is chosen.
 func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 	writers := writersOf(ops)
 	for _, o := range ops {
@@ -99,11 +100,12 @@ func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 		for _, w := range o.writes {
 			sights = append(sights, w.over)
 		}
-		for _, seen := range sights {
+		for i, seen := range sights {
 			if seen == nil || seen.value == "" {
 				continue
 			}
-			if w := writers[seen.value]; w == nil || w.start > o.end || !w.mayAct() {
+			decisive := i == 0 || o.acknowledged() && o.saw == nil && i == len(o.writes)
+			if w := writers[seen.value]; w == nil || w.start > o.end || decisive && !w.mayAct() {
 				broken(o, fmt.Sprintf("%s is of no write that can have taken effect: %v", seen.value, w))
 			}
 		}
