@@ -27,7 +27,8 @@ type clocks struct {
 	// wrong says that the wall clock is not within MaxClockOffset of more than half of all
 	// clocks, its own included. Of two that disagree both are wrong.
 	wrong atomic.Bool
-	// offset is how far the median clock is ahead of this one, in nanoseconds.
+	// offset is how far the median clock is ahead of this one, in nanoseconds. While the clocks are split
+	// the time that was last agreed stands in for the median, which may be one wrong clock of two.
 	offset atomic.Int64
 	// split says that no majority of the clocks agrees on any time.
 	split atomic.Bool
@@ -175,7 +176,11 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 	slices.Sort(offsets)
 	median, majority := offsets[len(offsets)/2], replica.Majority(len(offsets))
 	agree := slices.DeleteFunc(offsets, func(d time.Duration) bool { return (d - median).Abs() > bound })
-	c.offset.Store(int64(median))
+	offset := median
+	if agreed := c.agreed.Load(); agreed != nil && len(agree) < majority {
+		offset = agreed.Time.Add(now.Sub(agreed.At)).Sub(wall)
+	}
+	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
 	c.split.Store(len(agree) < majority)
 	// A reading that spans a pause is off by up to half of it, so the median only counts against a
