@@ -29,6 +29,7 @@ func TestSimBallotDefences(t *testing.T) {
 		{"LowSeals", traps["a strong read beside a lone write"].run},
 		{"Lapsed", traps["a failed write between strong reads"].run},
 		{"AgreedTime", traps["one clock steps"].run},
+		{"ReadOnce", traps["a put is overwritten under a read"].run},
 		{"SlowRead", slowReadAcrossAHeal},
 		{"VitalBallots", traps["a full disk"].run},
 	} {

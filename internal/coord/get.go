@@ -103,6 +103,7 @@ type reading struct {
 	recorded           uint64 // a horizon that was recorded before this attempt began
 	whole              bool   // digests will not do
 	looks              int
+	overwritten        int // how many attempts have found a write that may be made again
 	doubt              doubt
 }
 
@@ -117,7 +118,7 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 	var err error
 	r.deadline, err = c.life.DeadlineAt(ctx, start)
 	var space targetRoom
-	for attempt := 0; attempt < MaxAttempts+r.looks; attempt++ {
+	for attempt := 0; attempt < MaxAttempts+r.looks+r.overwritten; attempt++ {
 		var v *cluster.View
 		waited := attempt > 0 || c.store.Fence.Raised()
 		if err == nil {
@@ -186,6 +187,9 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 		var again bool
 		again, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
 		switch {
+		case err == errOverwritten: // no ballot ends that, since it would hold up all writers of the key
+			r.overwritten++
+			step, err = stepAgain, r.ended(ctx)
 		case err == errOutbid:
 			step = stepBallot
 		case again:
@@ -221,6 +225,15 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 		err = nil
 	}
 	return step, err
+}
+
+// ended fails if the read's time is over.
+func (r *reading) ended(ctx context.Context) error {
+	if ctx.Err() == nil && run.Now().Before(r.deadline) {
+		return nil
+	}
+	r.failure.Cause = errOverwritten
+	return WaitError(ctx, replica.Pending)
 }
 
 // pause waits before the next look. The first ones follow at once, since an accept is quick.

@@ -16,11 +16,11 @@ import (
 // a ballot itself, and so gets its turn.
 const restamps = 2
 
-// afterOutbid goes on with a plain write that has not reached its level because of a ballot. It must not
+// findFate goes on with a plain write that a ballot has outbid, or that a silent owner may have. It must not
 // simply be stamped again: a strong write may have been built on it, and a lock's release would then
 // remove the next holder too (rule: plain-once). Unless it is done, w is ready for another attempt.
-func (c *Coordinator) afterOutbid(ctx context.Context, w *Write, f *Failure, deadline time.Time) (v vclock.Version, done bool, err error) {
-	w.outbid, f.Unknown = false, true
+func (c *Coordinator) findFate(ctx context.Context, w *Write, f *Failure, deadline time.Time) (v vclock.Version, done bool, err error) {
+	w.inquires, f.Unknown = false, true
 	got, err := c.Read(ctx, w.Key, Quorum)
 	if err != nil {
 		return v, true, f.Because(kindOf(err))
@@ -44,12 +44,15 @@ func (c *Coordinator) afterOutbid(ctx context.Context, w *Write, f *Failure, dea
 }
 
 // afterTracing takes the answers to a write that was sent once more after a plain write had replaced it.
-func (c *Coordinator) afterTracing(ctx context.Context, w *Write, out *writeResult, f *Failure, deadline time.Time) (v vclock.Version, done bool, err error) {
+func (c *Coordinator) afterTracing(ctx context.Context, w *Write, out *writeResult, epoch uint64, f *Failure, deadline time.Time) (v vclock.Version, done bool, err error) {
 	set := w.tracing
 	w.tracing = vclock.Set{}
 	switch {
 	case out.usage.verdict == paxos.Used:
 		return PlainVersion(w.sent.Dot), true, c.spread(ctx, f, set, deadline)
+	case !w.metBallot && !out.outbid: // nothing was built on it
+		c.restamp(w, out.newer, out.heard, epoch)
+		return v, false, nil
 	case out.usage.verdict == paxos.Untraced:
 		return v, true, f.Because(errOvertaken)
 	}

@@ -3,6 +3,7 @@ package coord
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/session"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
@@ -38,9 +40,11 @@ type Write struct {
 	// Of a plain write.
 	sent  replica.Record // once it is stamped
 	tried bool           // owners may have it already
-	// outbid says that a ballot stands against its last attempt, and outbids how often it was made again for that.
-	outbid  bool
-	outbids int
+	// inquires says that its last attempt has failed, and that it may have been read or built on all the same.
+	inquires bool
+	// metBallot says that a ballot stood against sent, and outbids how often the write was made again for that.
+	metBallot bool
+	outbids   int
 	// usage is what the owners have told of sent. tracing is what has replaced it, while they are asked again.
 	usage   *usage
 	tracing vclock.Set
@@ -110,12 +114,12 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		v, err = c.cluster.Finishing()
 	}
 	var room targetRoom
-	for attempt := 0; attempt < MaxAttempts+len(w.heard); attempt++ {
+	for attempt := 0; attempt < MaxAttempts+2*len(w.heard); attempt++ {
 		if err != nil {
 			return none, f.Because(err)
 		}
-		if w.outbid {
-			version, done, err := c.afterOutbid(ctx, w, &f, deadline)
+		if w.inquires {
+			version, done, err := c.findFate(ctx, w, &f, deadline)
 			if done {
 				return version, err
 			}
@@ -124,7 +128,11 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		if failed != nil {
 			return none, failed
 		}
-		if err := c.stampPlain(ctx, w, heedsBallots(&f, targets), deadline); err != nil {
+		var heard uint64
+		if w.heardIn == v.Number {
+			heard = among(targets, w.heard)
+		}
+		if err := c.stampPlain(ctx, w, standingOf(heedsBallots(&f, targets), need.Met(heard)), deadline); err != nil {
 			return none, f.Because(err)
 		}
 		call := c.writes.Get()
@@ -133,23 +141,29 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		}
 		tracing := len(w.tracing.Siblings) > 0
 		call.earlier = w.usage
-		if w.heardIn == v.Number && !tracing {
-			call.heard = among(targets, w.heard)
+		if store.StandingOf(w.sent.Dot) == store.Final {
+			heard = math.MaxUint64
+		}
+		if !tracing {
+			call.heard = heard
 		}
 		switch out := call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, &f, deadline); {
 		case out.Verdict == replica.Done:
 			return PlainVersion(w.sent.Dot), nil
 		case tracing && (out.outbid || out.Verdict == replica.Restamp):
-			version, done, failed := c.afterTracing(ctx, w, &out, &f, deadline)
+			version, done, failed := c.afterTracing(ctx, w, &out, v.Number, &f, deadline)
 			if done {
 				return version, failed
 			}
 			v, err = c.cluster.Finishing()
 		case out.outbid, out.Verdict == replica.Restamp && c.hasBallotAbove(w, &f, targets):
-			w.outbid, w.usage = true, out.usage
+			w.inquire(out.usage, true)
 			v, err = c.cluster.Finishing()
 		case out.inOrder:
 			w.keepDot(out.usage, out.heard, v.Number)
+			v, err = c.cluster.Finishing()
+		case out.inDoubt:
+			w.inquire(out.usage, false)
 			v, err = c.cluster.Finishing()
 		case out.Verdict == replica.Restamp:
 			c.restamp(w, out.newer, out.heard, v.Number)
@@ -178,14 +192,26 @@ func declined(err error) bool {
 // PlainVersion is the version of a plain write, which has seen all that is stamped below it.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
+// standingOf is that of a write which is stamped now. heardEnough says that as many owners as its level needs
+// have told what it must be above.
+func standingOf(atMajority, heardEnough bool) store.Standing {
+	switch {
+	case !atMajority:
+		return store.Low
+	case heardEnough:
+		return store.Final
+	}
+	return store.Tentative
+}
+
 // stampPlain gives a plain write its dot, unless it has one (rule: one-dot).
-func (c *Coordinator) stampPlain(ctx context.Context, w *Write, atMajority bool, deadline time.Time) error {
+func (c *Coordinator) stampPlain(ctx context.Context, w *Write, standing store.Standing, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil
 	}
 	stamp, err := c.stamp(ctx, w.above.Stamp, deadline)
 	if err == nil {
-		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.PlainActor(atMajority)}
+		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.PlainActor(standing)}
 		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiry(&w.Options), Value: w.Value}
 	}
 	return err
@@ -196,7 +222,12 @@ func (c *Coordinator) stampPlain(ctx context.Context, w *Write, atMajority bool,
 func (c *Coordinator) restamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
 	c.Counts.Restamps.Add(1)
 	w.noteHeard(heard, epoch)
-	w.above, w.sent, w.usage, w.tracing = newer, replica.Record{}, nil, vclock.Set{}
+	w.above, w.sent, w.usage, w.tracing, w.metBallot = newer, replica.Record{}, nil, vclock.Set{}, false
+}
+
+// inquire has the next attempt begin by finding out what has become of the write.
+func (w *Write) inquire(told *usage, metBallot bool) {
+	w.inquires, w.usage, w.metBallot = true, told, w.metBallot || metBallot
 }
 
 // keepDot has the next attempt go under the same dot, since what the owners in heard hold is concurrent.

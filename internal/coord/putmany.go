@@ -105,7 +105,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 			continue
 		}
 		atMajority := heedsBallots(&k.failure, k.targets)
-		if err := c.stampPlain(ctx, w, atMajority, deadline); err != nil {
+		if err := c.stampPlain(ctx, w, standingOf(atMajority, false), deadline); err != nil {
 			fail(i, k.failure.Because(err))
 			continue
 		}
@@ -128,12 +128,16 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 			continue
 		}
 		k.report(&k.failure, k.targets)
+		k.noteSilent(k.targets)
 		switch w.tried = k.failure.Unknown; {
 		case k.outbid, k.Verdict() == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets):
-			w.outbid, w.usage = true, k.usage(k.targets)
+			w.inquire(k.usage(k.targets), true)
 			left = append(left, k.index)
 		case k.inOrder(k.targets):
 			w.keepDot(k.usage(k.targets), k.answered(k.targets), v.Number)
+			left = append(left, k.index)
+		case k.mayHaveBeenRead(k.targets):
+			w.inquire(k.usage(k.targets), false)
 			left = append(left, k.index)
 		case k.Verdict() == replica.Restamp:
 			c.restamp(w, k.Newer(), k.answered(k.targets), v.Number)

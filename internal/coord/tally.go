@@ -42,12 +42,16 @@ type ack struct {
 	newer  vclock.Dot // what it holds, if err is Superseded
 	epoch  uint64     // that it knows
 	open   bool       // it has a causal write, but beside an open promise
+	// overwritten says that a newer write came before a write-back, whose own call may thus make it again.
+	overwritten bool
 }
 
 // ackOf reads an owner's reply.
 func (c *Coordinator) ackOf(status replica.Status, newer vclock.Dot, epoch uint64) ack {
 	switch {
-	case status == replica.OK, status == replica.Superseded && !defences.Restamp:
+	case status == replica.OK:
+		return ack{overwritten: !newer.IsZero()}
+	case status == replica.Superseded && !defences.Restamp:
 		return ack{}
 	case status == replica.Superseded && c.store.Clock.Observe(newer.Stamp) != nil:
 		return ack{err: errs.ClockSkew, unsure: true} // it took a stamp that others refuse
@@ -70,6 +74,8 @@ type tally struct {
 	// and sets outbid. The write is not simply stamped above it: a strong write may have been built on
 	// this one already (rule: plain-once). Nothing that is sent under a ballot is stamped again.
 	heedsBallots, underBallot, outbid bool
+	// overwritten says that an owner has said so of a writeBack.
+	writeBack, overwritten bool
 	// belowLowWrite says that an owner holds a newer write which may have been acknowledged without a majority.
 	belowLowWrite bool
 	// stored has a bit for each target that has stored the write. The others have one for each that has
@@ -98,6 +104,9 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 	if a.open && t.heedsBallots && defences.CausalVotes {
 		a.err, a.newer = errs.Superseded, paxos.Dot(0)
 	}
+	if a.overwritten && t.writeBack {
+		a.err, t.overwritten = errs.Superseded, true
+	}
 	if a.err == nil || a.err == errs.Superseded {
 		t.stored |= 1 << i
 	}
@@ -121,7 +130,7 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 		t.outbid, t.unsure = true, true
 	case a.err == errs.Superseded:
 		t.Superseded(i, a.newer)
-		t.belowLowWrite = t.belowLowWrite || !store.AtMajority(a.newer)
+		t.belowLowWrite = t.belowLowWrite || store.StandingOf(a.newer) == store.Low
 	default:
 		t.Fail(i)
 		t.unsure, t.stale, t.epoch = t.unsure || a.unsure, t.stale || a.err == errs.Stale, max(t.epoch, a.epoch)
@@ -169,6 +178,12 @@ func (t *tally) inOrder(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && isMajority(targets, t.votes())
 }
 
+// mayHaveBeenRead reports whether a write that is to be stamped again has too few objections to be sure that no
+// read has shown it, and whether the owners have yet to be asked about that (rule: plain-once).
+func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
+	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && t.earlier == nil && isMajority(targets, ^t.unused)
+}
+
 // objected reports whether an owner holds, or has promised, something above the write.
 func (t *tally) objected() bool { return t.outbid || t.Verdict() == replica.Restamp }
 
@@ -183,6 +198,17 @@ func (t *tally) refusedSoFar() bool {
 func (t *tally) report(f *Failure, targets []cluster.Target) {
 	f.Received, f.Replicas = t.Acked(), ReplicaErrors(targets, t.answers, t.start)
 	f.Unknown = f.Unknown || t.Verdict() == replica.Restamp || (t.Acked() > 0 || t.unsure || t.pending > 0) && defences.Outcomes
+}
+
+// noteSilent counts a wait in vain for an owner's vote as a slow read. The next writes that meet an objection
+// then do without that owner, long before the failure detector gives it up.
+func (t *tally) noteSilent(targets []cluster.Target) {
+	waited := run.Since(t.start)
+	for i, a := range t.answers {
+		if !a.Done && t.objected() && waited >= cluster.SpareAfter {
+			targets[i].Health.NoteRead(run.Now(), waited)
+		}
+	}
 }
 
 // answered are the owners that have stored the write, and told whether they hold a newer one.

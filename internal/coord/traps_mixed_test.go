@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	local "example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
@@ -123,7 +124,7 @@ func overtakenAtAll(t *testing.T, c *kvtest.Cluster) error {
 	}
 	for key, write := range writes {
 		last := probe.Store(db(c, 2))
-		dot := vclock.Dot{Stamp: last.Clock.In(100 * time.Millisecond), Actor: last.Self.PlainActor(true)}
+		dot := vclock.Dot{Stamp: last.Clock.In(100 * time.Millisecond), Actor: last.Self.PlainActor(local.Tentative)}
 		copyTo(t, c, 2, key, replica.Record{Dot: dot, Value: []byte("concurrent")})
 		require.NoError(t, write(key))
 		if it, err := db(c, 0).Get(ctx, key, kvstore.All); string(it.Value) != "concurrent" {

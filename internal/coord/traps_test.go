@@ -41,6 +41,9 @@ var traps = map[string]trap{
 	"a failed write between strong reads":    {spring: failedWriteStaysAway},
 	"a put at All is read and overtaken":     {spring: overtakenAtAll},
 	"a put at All after one at One":          {spring: allAfterOne},
+	"a put is overwritten under a read":      {options: farApart, spring: overwrittenBeforeWriteBack},
+	"a put is built on behind an owner":      {spring: builtOnBehindAFrozenOwner},
+	"one of two clocks is wrong":             {spring: timeBesideOneWrongClock},
 	"one clock steps":                        {spring: oneClockSteps},
 	"a full disk":                            {spring: fullDisk},
 }

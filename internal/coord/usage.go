@@ -15,7 +15,7 @@ import (
 // One owner's word proves neither.
 type usage struct {
 	// used has the UIDs of the owners that have said Used once, and unused of those that have said Unused
-	// each time. An owner does not remember its votes, so one whose answer was missed is in neither.
+	// each time. An owner does not tell of its earlier votes, so one whose answer was missed is in neither.
 	used, unused []uint64
 	verdict      paxos.Use
 }

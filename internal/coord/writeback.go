@@ -2,6 +2,7 @@ package coord
 
 import (
 	"context"
+	"errors"
 	"math"
 	"math/bits"
 	"time"
@@ -13,11 +14,13 @@ import (
 	"example.com/kvstore/replica"
 )
 
+var errOverwritten = errors.New("newer writes have overtaken what was read")
+
 // writeBack waits until enough of the targets hold what a read has joined, and repairs the
 // others without waiting. Otherwise a write that reached few owners could be seen by one read
 // and not by the next (I4). If that took long the caller must read again: an owner that held
 // the record may have lost it since, and healed without it. The error is errOutbid if a ballot
-// may take the record's place.
+// may take the record's place, and errOverwritten if a newer write has come first.
 func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
 	if !read.Record.Found() || read.agreed && holders.Met(read.holders) || !defences.WriteBack {
 		return false, nil
@@ -54,6 +57,9 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 		call.heard = math.MaxUint64 // copies are enough
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
+	if out.Verdict == replica.Restamp && out.overwritten {
+		return false, errOverwritten
+	}
 	if out.Verdict == replica.Restamp {
 		return false, errOutbid
 	}

@@ -41,11 +41,13 @@ type writeResult struct {
 	heard []uint64   // the owners that hold nothing above that
 	usage *usage     // matters only for a plain write
 	// overtaken says that as many owners as it needs have said paxos.Overtaken.
-	overtaken bool
-	outbid    bool           // see tally.outbid
-	inOrder   bool           // see tally.inOrder
-	epoch     uint64         // the newest that a refusal named
-	beside    replica.Record // what owners hold that a causal write did not send, joined
+	overtaken   bool
+	outbid      bool           // see tally.outbid
+	inOrder     bool           // see tally.inOrder
+	inDoubt     bool           // see tally.mayHaveBeenRead
+	overwritten bool           // see tally.overwritten
+	epoch       uint64         // the newest that a refusal named
+	beside      replica.Record // what owners hold that a causal write did not send, joined
 }
 
 func (c *Coordinator) newWriteCall() *writeCall {
@@ -69,7 +71,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	if q.Repair && (f.Op != OpGet || need.None()) { // only a read that rests on the copies minds a ballot against them
 		c.tally.heard = math.MaxUint64
 	}
-	c.tally.heedsBallots, c.tally.underBallot = heedsBallots(f, targets), q.Record.Dot.Strong()
+	c.tally.heedsBallots, c.tally.underBallot, c.tally.writeBack = heedsBallots(f, targets), q.Record.Dot.Strong(), q.Repair
 	c.local.Began = c.tally.start
 	if c.waiting, c.deadline = true, deadline; need.None() {
 		c.wakeLocked()
@@ -87,7 +89,9 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	if out.Verdict != replica.Done {
 		out.heard, out.outbid, out.inOrder = c.tally.answered(targets), c.tally.outbid, c.tally.inOrder(targets)
 		out.usage, out.overtaken = c.tally.usage(targets), need.Met(c.tally.overtaken)
+		out.inDoubt, out.overwritten = c.tally.mayHaveBeenRead(targets), c.tally.overwritten
 		c.tally.report(f, targets)
+		c.tally.noteSilent(targets)
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
 	if mayNeedHint && !f.Level.Majority(len(targets)) {
@@ -220,7 +224,7 @@ func (c *writeCall) note(i int, a ack) {
 // not succeeded is told.
 func (c *writeCall) worthAWait() bool {
 	t := &c.tally
-	return !c.writeBack && t.refusedSoFar() || t.heedsBallots && (t.mayYetSucceed(c.targets) || t.mayYetTellUse(c.targets))
+	return !c.writeBack && t.refusedSoFar() || t.heedsBallots && !t.overwritten && (t.mayYetSucceed(c.targets) || t.mayYetTellUse(c.targets))
 }
 
 // release drops one reference. With the last one it is known which owners need a hint.

@@ -105,6 +105,8 @@ const (
 	// another one under another horizon (ShownHorizon). A read at a majority does not rest on a write
 	// that a ballot has not seen (ContestedReads).
 	SealSiblings, ShownHorizon, ContestedReads = true, true, true
+	// A read at a majority shows no plain write that its call may stamp again.
+	ReadOnce = true
 	// A read that finds nothing is made again if a round may have ended between its answers
 	// (SpannedRound). A causal delete heeds a floor, even if its key has never met a ballot (DeleteFloor).
 	SpannedRound, DeleteFloor = true, true

@@ -29,7 +29,7 @@ var (
 	LowSeals, Lapsed, Bases, AgreedTime                    = true, true, true, true
 	SpannedRound, DeleteFloor                              = true, true
 	SealSiblings, ShownHorizon, ContestedReads             = true, true, true
-	VitalBallots                                           = true
+	VitalBallots, ReadOnce                                 = true, true
 	CausalVotes, SeenSeals, SlowRead                       = true, true, true
 	WatchQuorum, WatchOpen, WatchCover, WatchListed        = true, true, true, true
 	WatchMissing, WatchRelist, WatchEpoch, WatchResend     = true, true, true, true
@@ -62,7 +62,7 @@ var switches = map[string]*bool{
 	"LowSeals": &LowSeals, "Lapsed": &Lapsed, "Bases": &Bases, "AgreedTime": &AgreedTime,
 	"SpannedRound": &SpannedRound, "DeleteFloor": &DeleteFloor,
 	"SealSiblings": &SealSiblings, "ShownHorizon": &ShownHorizon, "ContestedReads": &ContestedReads, "VitalBallots": &VitalBallots,
-	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead,
+	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce,
 	"WatchQuorum": &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
 	"WatchMissing": &WatchMissing, "WatchRelist": &WatchRelist, "WatchEpoch": &WatchEpoch, "WatchResend": &WatchResend,
 	"WatchStart": &WatchStart, "WatchRenewal": &WatchRenewal, "WatchLog": &WatchLog,

@@ -100,7 +100,7 @@ func (w *remoteWrite) answer(error) {
 	switch o, a := w.owner, &w.Answers[0]; {
 	case a.Status == replica.OK && w.request.Op == replica.OpCausal:
 		o.answerCausal(w.request, w.Records[0])
-	case w.Stored > 0:
+	case w.Stored > 0, !a.Dot.IsZero():
 		p := o.store.HeadAt(w.request.Arrived, a.Status)
 		p.Dot = a.Dot
 		w.head = p.AppendHead(w.head[:0])

@@ -112,6 +112,7 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 		promise = 0
 	}
 	if promise == 0 && newer.IsZero() || !d.Strong() && a.copies.find(token, d) == Used {
+		a.votes.note(token, d)
 		return vclock.Dot{}
 	}
 	if forgotten := a.ranges[rangeOf(token)].forgotten.Load(); forgotten > d.Stamp {
@@ -134,4 +135,11 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 		use = Untraced // the traces were lost with the promises
 	}
 	return Dot(BallotAbove(max(promise, newer.Stamp)-1, 0) + uint64(use))
+}
+
+// MayObject reports whether the plain write d, which is not the newest here, has got or will get an objection
+// that counts. With final only that of a ballot does. If the owner has forgotten, it takes the write for used.
+func (a *Acceptor) MayObject(token uint64, d vclock.Dot, final bool) bool {
+	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeOf(token)].forgotten.Load() > d.Stamp
+	return (metBallot || !final) && a.votes.find(token, d) == Unused && a.copies.find(token, d) != Used
 }

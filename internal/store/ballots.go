@@ -129,6 +129,16 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 	return b.Objection(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
+// passedBy gives newer, which this node holds above a write-back with the dot d, if the call of that write may
+// make it again because of this node. Otherwise it gives zero (rule: read-once).
+func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
+	standing := StandingOf(d)
+	if newer.IsZero() || d.Strong() || standing == Low || !defences.ReadOnce || !b.MayObject(token, d, standing == Final) {
+		return vclock.Dot{}
+	}
+	return newer
+}
+
 // Sweep forgets the promises that are closed. If the table is half full, floors take the place of
 // those that have stayed open for longer than a call can take. It waits for the disk.
 func (b *Ballots) Sweep() {

@@ -95,12 +95,16 @@ func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
 
 // holds reports whether memory shows that rec, or a newer record, is stored, and no ballot may undo that.
-func (s *Store) holds(rec *lsm.Record) (held bool) {
+// newer is the dot of that record.
+func (s *Store) holds(rec *lsm.Record) (held bool, newer vclock.Dot) {
 	r := Record(*rec)
 	s.Peek(rec.Key, func(c Copy) {
-		held = c.Found() && !c.Contested && (!c.Causal && !r.Causal && r.Dot.Less(c.Dot) && !c.Dot.Strong() || c.Same(r))
+		if !c.Causal && !r.Causal && r.Dot.Less(c.Dot) && !c.Dot.Strong() {
+			newer = c.Dot
+		}
+		held = c.Found() && !c.Contested && (!newer.IsZero() || c.Same(r))
 	})
-	return held
+	return held, newer
 }
 
 // vital reports whether a full volume takes a record of a ballot, so that reads and deletes go on.

@@ -41,18 +41,30 @@ type Self struct {
 	listen           string
 }
 
-// PlainActor is the actor of a plain write. It is even if the write's level is a majority, and odd like
-// CausalActor otherwise. So the dot tells what an owner does not store: see AtMajority.
-func (s *Self) PlainActor(atMajority bool) uint64 {
-	if atMajority {
-		return s.Actor &^ 1
-	}
-	return s.Actor | 1
-}
+// A Standing tells how firm the place of a plain write is among the other writes of its key. The lowest two
+// bits of its actor have it, so the dot tells what an owner does not store.
+type Standing uint64
 
-// AtMajority reports whether the plain write with the dot d is only acknowledged once a majority has it.
-// Of a write that version 0.3.0 or an older one has stamped, it may say either.
-func AtMajority(d vclock.Dot) bool { return d.Actor&1 == 0 }
+const (
+	// Tentative is a write at a majority that is stamped again if too many owners hold a newer one.
+	Tentative Standing = 0
+	// Low is a write that may be acknowledged without a majority. CausalActor is odd like it.
+	Low Standing = 1
+	// Final is a write at a majority that is known to be above all that was acknowledged before its call.
+	Final Standing = 2
+)
+
+// PlainActor is the actor of a plain write.
+func (s *Self) PlainActor(standing Standing) uint64 { return s.Actor&^3 | uint64(standing) }
+
+// StandingOf tells it of the plain write with the dot d. Of one that version 0.3.0 or an older one has
+// stamped, it may say anything.
+func StandingOf(d vclock.Dot) Standing {
+	if d.Actor&1 == 1 {
+		return Low
+	}
+	return Standing(d.Actor & 2)
+}
 
 // CausalActor is the actor of causal writes. It differs from Actor, because a version
 // vector claims all earlier dots of an actor, and it is replaced when data is lost.
@@ -125,7 +137,7 @@ func (s *Store) identify() error {
 		causal = cmp.Or(old, causal)
 	}
 	if !defences.CausalActors {
-		causal = self.PlainActor(true)
+		causal = self.PlainActor(Tentative)
 	}
 	self.causalActor.Store(causal)
 	return errs.FromEngine(set(Setting{keyNode, id}, Setting{keyCluster, []byte(s.cfg.Cluster)},

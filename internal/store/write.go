@@ -201,18 +201,38 @@ func (s *Store) needless(w *Write, rec *lsm.Record) bool {
 	if s.Damage.Incomplete() != nil {
 		return false
 	}
-	if w.Origin == Remote && s.holds(rec) {
-		w.Done(nil)
-		return true
-	}
 	token, dot := rec.Token, rec.Max
+	if w.Origin == Remote {
+		if held, newer := s.holds(rec); held {
+			w.Answers[0].Dot = s.Ballots.passedBy(token, dot, newer)
+			w.Done(nil)
+			return true
+		}
+	}
 	return s.Throttle.Follow(rec, func(err error) {
-		w.Answers[0].Status = errs.Status(err)
-		if err == nil && s.overtakes(token, dot, vclock.Dot{}) {
-			w.Answers[0].Status = replica.Superseded
+		if w.Answers[0].Status = errs.Status(err); err == nil {
+			w.Answers[0] = s.answerWriteBack(token, dot, s.latestAbove(token, dot))
 		}
 		w.Done(errs.FromEngine(err))
 	})
+}
+
+// latestAbove gives, from memory, the dot of what was written last of a token if that is above d.
+func (s *Store) latestAbove(token uint64, d vclock.Dot) (newer vclock.Dot) {
+	s.tree.Latest(token, func(r lsm.Record) {
+		if d.Less(r.Max) {
+			newer = r.Max
+		}
+	})
+	return newer
+}
+
+// answerWriteBack is the answer to a write-back with the dot d that is stored. newer is as in lsm.Record.
+func (s *Store) answerWriteBack(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
+	if s.overtakes(token, d, newer) {
+		return replica.ManyAnswer{Status: replica.Superseded}
+	}
+	return replica.ManyAnswer{Dot: s.Ballots.passedBy(token, d, newer)}
 }
 
 // overtakes reports whether a ballot that has not seen a write-back may take its place with an older
@@ -277,8 +297,11 @@ func (w *Write) finish(err error) {
 		if client && w.Source == replica.Fresh {
 			a.Dot = w.store.Ballots.vote(rec)
 		}
-		if !a.Dot.IsZero() || client && w.Source == replica.WrittenBack && w.store.overtakes(rec.Token, rec.Max, rec.Newer) {
+		if !a.Dot.IsZero() {
 			a.Status = replica.Superseded // rules: superseded, vote-when-visible
+		}
+		if client && w.Source == replica.WrittenBack {
+			*a = w.store.answerWriteBack(rec.Token, rec.Max, rec.Newer)
 		}
 		if w.Source != replica.Fresh && rec.Newer.IsZero() && (rec.Max.Strong() || client && rec.Kind != lsm.Causal) {
 			w.store.Ballots.NoteCopy(rec.Token, rec.Max)

@@ -1,0 +1,141 @@
+package coord_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	local "example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// This file has the traps in which a caller learns of a write that has not taken its place yet.
+
+// farApart has every message take 10 ms.
+var farApart = kvtest.Options{MinDelay: 10 * time.Millisecond, MaxDelay: 10 * time.Millisecond}
+
+// plainRecord is a write at Quorum that a node stamps so far ahead of its time.
+func plainRecord(c *kvtest.Cluster, node int, ahead time.Duration, value string) replica.Record {
+	s := probe.Store(db(c, node))
+	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.In(ahead), Actor: s.Self.PlainActor(local.Tentative)}, Value: []byte(value)}
+}
+
+// overwrittenBeforeWriteBack: a read finds a put at one owner, and another put reaches the other two before
+// the write-back. They will object to the first, which is then made again. So the read must not show it.
+func overwrittenBeforeWriteBack(t *testing.T, c *kvtest.Cluster) error {
+	put(t, db(c, 0), "key", "old", kvstore.All)
+	copyTo(t, c, 0, "key", plainRecord(c, 0, 0, "first"))
+	var it kvstore.Item
+	var err error
+	together(2, func(i int) {
+		if i == 0 {
+			it, err = db(c, 0).Get(ctx, "key")
+			return
+		}
+		time.Sleep(15 * time.Millisecond) // the read has been answered
+		second := plainRecord(c, 1, 0, "second")
+		together(2, func(i int) { copyTo(t, c, 1+i, "key", second) })
+	})
+	if string(it.Value) != "second" {
+		return fmt.Errorf("the read shows %q: %v", it.Value, err)
+	}
+	return nil
+}
+
+// builtOnBehindAFrozenOwner: one owner votes for a put, one misses it, and these two carry out an Update of it.
+// The third wakes up, knows of no ballot, and objects with another put. The first must not be made again.
+func builtOnBehindAFrozenOwner(t *testing.T, c *kvtest.Cluster) error {
+	copyTo(t, c, 2, "key", plainRecord(c, 2, 10*time.Millisecond, "rival"))
+	c.Freeze(2, time.Second)
+	c.Cut(0, 1)
+	together(2, func(i int) {
+		if i == 0 {
+			_, _ = db(c, 0).Put(ctx, "key", []byte("1")) // it may end as unknown
+			return
+		}
+		time.Sleep(50 * time.Millisecond)
+		c.Heal()
+		c.Cut(1, 2)
+		it, err := db(c, 1).Update(ctx, "key", increment)
+		require.NoError(t, err)
+		require.Equal(t, "2", string(it.Value))
+	})
+	c.Heal()
+	if it, err := db(c, 0).Get(ctx, "key"); string(it.Value) != "2" {
+		return fmt.Errorf("the key holds %q: %v", it.Value, err)
+	}
+	return nil
+}
+
+// TestSimDeclineRestsOnWhatIsChosen: a function is shown the write of an earlier call of its round, which then
+// leaves without having written. The function's error must not be the answer, through a node or a client.
+func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
+	errTaken := errors.New("taken")
+	for _, way := range []string{"node", "client"} {
+		t.Run(way, func(t *testing.T) {
+			o := farApart
+			o.Nodes = 1
+			simulate(t, &o, func(t *testing.T, c *kvtest.Cluster) {
+				var kv kvstore.KV = db(c, 0)
+				if way == "client" {
+					kv = c.Client(nil)
+				}
+				put(t, kv, "key", "free")
+				var seen []string
+				earlier, leave := context.WithCancel(ctx)
+				together(3, func(i int) {
+					time.Sleep(time.Duration(i) * time.Millisecond)
+					switch i {
+					case 0: // it has the turn while the other two line up
+						_, err := db(c, 0).Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
+							time.Sleep(50 * time.Millisecond)
+							return it.Value, nil
+						})
+						require.NoError(t, err)
+					case 1:
+						_, err := db(c, 0).Put(earlier, "key", []byte("taken"), kvstore.Strong)
+						require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
+					case 2:
+						_, err := kv.Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
+							if seen = append(seen, string(it.Value)); string(it.Value) == "free" {
+								return []byte("mine"), nil
+							}
+							leave()
+							time.Sleep(time.Millisecond)
+							return nil, errTaken
+						})
+						require.NoError(t, err)
+					}
+				})
+				leave()
+				require.Equal(t, []string{"taken", "free"}, seen)
+				get(t, kv, "key", "mine")
+			})
+		})
+	}
+}
+
+// timeBesideOneWrongClock: a node that hears of only one other clock does not follow that one.
+func timeBesideOneWrongClock(t *testing.T, c *kvtest.Cluster) error {
+	c.Stop(1)
+	time.Sleep(time.Minute) // until its reading no longer counts
+	c.Skew(2, time.Hour)
+	for range 100 {
+		time.Sleep(100 * time.Millisecond)
+		for _, node := range []int{0, 2} {
+			if off := time.Until(probe.Cluster(db(c, node)).Time()); probe.Cluster(db(c, node)).ClockWrong() && off.Abs() > time.Second {
+				return fmt.Errorf("node %d judges expiry by a time that is off by %v", node, off)
+			}
+		}
+	}
+	require.True(t, probe.Cluster(db(c, 0)).ClockWrong())
+	return nil
+}
