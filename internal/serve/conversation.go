@@ -93,6 +93,9 @@ func (t *conversation) end(last wire.Reply) {
 
 // ask answers the open step and waits for the next.
 func (t *conversation) ask(ctx context.Context, p wire.Reply) (err error) {
+	if t.open == nil { // an Update runs its function again if the key has changed, even after an error
+		return errOver
+	}
 	p.More = true
 	t.open.reply(p)
 	select {
