@@ -106,7 +106,7 @@ func (c *caller) send(ctx context.Context, o *op, w write, how kvstore.WriteOpti
 	if !refused || w.over == nil || kvstore.OutcomeOf(err) != kvstore.NotApplied {
 		return err
 	}
-	o.writes, o.ttl, o.saw = nil, 0, c.see(o, conflict.Item)
+	o.writes, o.refused, o.ttl, o.saw = nil, w.value, 0, c.see(o, conflict.Item)
 	if o.saw.value == w.over.value && !o.key.loose {
 		c.s.violates(o, "conditions", "the condition holds, and the write is refused")
 	}

@@ -59,6 +59,7 @@ type op struct {
 	lagging bool
 	// writes are what the call has tried, of which one at most takes effect: the last, if it succeeds.
 	writes  []write
+	refused string // the value of a write whose condition has not held
 	ttl     time.Duration
 	keepTTL bool
 	touch   bool

@@ -105,6 +105,9 @@ func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 				continue
 			}
 			decisive := i == 0 || o.acknowledged() && o.saw == nil && i == len(o.writes)
+			if !decisive && slices.ContainsFunc(ops, func(w *op) bool { return w.refused == seen.value && w.start <= o.end }) {
+				continue
+			}
 			if w := writers[seen.value]; w == nil || w.start > o.end || decisive && !w.mayAct() {
 				broken(o, fmt.Sprintf("%s is of no write that can have taken effect: %v", seen.value, w))
 			}
