@@ -41,7 +41,8 @@ type Write struct {
 	sent  replica.Record // once it is stamped
 	tried bool           // owners may have it already
 	// inquires says that its last attempt has failed, and that it may have been read or built on all the same.
-	inquires bool
+	// inquired says that it was so of any attempt with sent.
+	inquires, inquired bool
 	// metBallot says that a ballot stood against sent, and outbids how often the write was made again for that.
 	metBallot bool
 	outbids   int
@@ -162,13 +163,14 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		case out.inOrder:
 			w.keepDot(out.usage, out.heard, v.Number)
 			v, err = c.cluster.Finishing()
-		case out.inDoubt:
+		case out.inDoubt && !w.inquired:
 			w.inquire(out.usage, false)
 			v, err = c.cluster.Finishing()
 		case out.Verdict == replica.Restamp:
 			c.restamp(w, out.newer, out.heard, v.Number)
 			v, err = c.cluster.Finishing()
 		case out.epoch > v.Number:
+			w.usage = out.usage
 			v, err = c.catchUp(ctx, out.epoch, deadline)
 		default:
 			return none, f.Because(WaitError(ctx, out.Verdict))
@@ -222,12 +224,13 @@ func (c *Coordinator) stampPlain(ctx context.Context, w *Write, standing store.S
 func (c *Coordinator) restamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
 	c.Counts.Restamps.Add(1)
 	w.noteHeard(heard, epoch)
-	w.above, w.sent, w.usage, w.tracing, w.metBallot = newer, replica.Record{}, nil, vclock.Set{}, false
+	w.above, w.sent, w.usage, w.tracing = newer, replica.Record{}, nil, vclock.Set{}
+	w.inquired, w.metBallot = false, false
 }
 
 // inquire has the next attempt begin by finding out what has become of the write.
 func (w *Write) inquire(told *usage, metBallot bool) {
-	w.inquires, w.usage, w.metBallot = true, told, w.metBallot || metBallot
+	w.inquires, w.inquired, w.usage, w.metBallot = true, true, told, w.metBallot || metBallot
 }
 
 // keepDot has the next attempt go under the same dot, since what the owners in heard hold is concurrent.

@@ -143,6 +143,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 			c.restamp(w, k.Newer(), k.answered(k.targets), v.Number)
 			left = append(left, k.index)
 		case k.decided() && max(k.epoch, c.store.Place().Number) > v.Number:
+			w.usage = k.usage(k.targets)
 			_ = c.cluster.AwaitEpoch(ctx, k.epoch, deadline) // else the next attempt says why
 			left = append(left, k.index)
 		default:

@@ -179,9 +179,10 @@ func (t *tally) inOrder(targets []cluster.Target) bool {
 }
 
 // mayHaveBeenRead reports whether a write that is to be stamped again has too few objections to be sure that no
-// read has shown it, and whether the owners have yet to be asked about that (rule: plain-once).
+// read has shown it (rule: plain-once).
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
-	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && t.earlier == nil && isMajority(targets, ^t.unused)
+	_, unused := t.uses(targets)
+	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && isMajority(targets, ^unused)
 }
 
 // objected reports whether an owner holds, or has promised, something above the write.
