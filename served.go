@@ -73,9 +73,19 @@ func (s served) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 }
 
 func (s served) Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply {
-	it, err := s.db.Update(ctx, q.Key, func(it Item) ([]byte, error) { return fn(it.sent()) }, allOptions{&q.Options})
-	it.Value, it.siblings = nil, nil // the client has them
-	return replyOf(it, err)
+	runs := 0
+	it, err := s.db.Update(ctx, q.Key, func(it Item) ([]byte, error) {
+		runs++
+		return fn(it.sent())
+	}, allOptions{&q.Options})
+	it.siblings = nil
+	if runs == 1 || err != nil {
+		it.Value = nil // the client has it
+		return replyOf(it, err)
+	}
+	p := replyOf(it, nil)
+	p.Body = []byte{1} // the item has the value, since the client cannot tell which run's has taken effect
+	return p
 }
 
 func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {

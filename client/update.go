@@ -68,17 +68,17 @@ func (u *update) attempt(r *route) error {
 	// Once the node has had a value, only its last reply can say that nothing was stored.
 	for hadValue := false; err == nil && p.More; {
 		u.item = itemOf(u.key, &p.Item)
-		next.Value, err = u.fn(u.item)
-		// 0.2.0 would take a delete for an empty value, but refuses a message with KeepTTL.
-		next.Delete = errors.Is(err, kvstore.DeleteKey)
-		next.KeepTTL = next.Delete
-		if next.Delete {
-			next.Value, err = nil, nil
+		value, declined := u.fn(u.item)
+		deletes := errors.Is(declined, kvstore.DeleteKey)
+		if deletes {
+			value, declined = nil, nil
 		}
-		if declined := cmp.Or(err, checkValue(next.Value)); declined != nil {
+		if declined = cmp.Or(declined, checkValue(value)); declined != nil {
 			err = u.decline(r, declined, hadValue, &p)
 			continue
 		}
+		// 0.2.0 would take a delete for an empty value, but refuses a message with KeepTTL.
+		next.Value, next.Delete, next.KeepTTL = value, deletes, deletes
 		if err := run.Ended(u.ctx); err != nil {
 			return u.failure(r, err, hadValue)
 		}
@@ -88,7 +88,9 @@ func (u *update) attempt(r *route) error {
 		hadValue = true
 	}
 	if over = p.Number == next.Number; err == nil && u.aborted == nil {
-		p.Item.Value = bytes.Clone(next.Value)
+		if len(p.Body) == 0 { // else it is that of an earlier run which has taken effect
+			p.Item.Value = bytes.Clone(next.Value)
+		}
 		u.item = itemOf(u.key, &p.Item)
 	}
 	return err
@@ -101,7 +103,7 @@ func (u *update) decline(r *route, reason error, hadValue bool, p *wire.Reply) e
 	q.IfUnchanged = r.Watches // 0.2.0 would take it for malformed
 	err := u.exchange(r, &q, p)
 	switch last, told := err.(coord.Abort); {
-	case told:
+	case told && !passing(last.Err): // else the node has given the call up for a reason of its own
 		u.aborted = coord.Abort{Err: reason, Unknown: hadValue && last.Unknown}
 	case err != nil && hadValue && p.Number != q.Number:
 		return u.failure(r, err, true)
