@@ -104,6 +104,7 @@ type reading struct {
 	whole              bool   // digests will not do
 	looks              int
 	overwritten        int // how many attempts have found a write that may be made again
+	lastOverwritten    vclock.Dot
 	doubt              doubt
 }
 
@@ -188,8 +189,7 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 		again, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
 		switch {
 		case err == errOverwritten: // no ballot ends that, since it would hold up all writers of the key
-			r.overwritten++
-			step, err = stepAgain, r.ended(ctx)
+			step, err = stepAgain, r.noteOverwritten(ctx, targets, out)
 		case err == errOutbid:
 			step = stepBallot
 		case again:
@@ -227,8 +227,14 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 	return step, err
 }
 
-// ended fails if the read's time is over.
-func (r *reading) ended(ctx context.Context) error {
+// noteOverwritten prepares the attempt after one whose record was overwritten, and fails if there is no time for
+// it. If the last one found the same record, the owners that have the newer one are not among those asked first.
+func (r *reading) noteOverwritten(ctx context.Context, targets []cluster.Target, out *readResult) error {
+	if out.Dot == r.lastOverwritten {
+		r.doubt, r.doubted = askedOthers, uidsOf(targets, ^(out.holders|among(targets, out.objectors)))
+		_ = run.Pause(ctx, time.Millisecond) // the context is judged below
+	}
+	r.overwritten, r.lastOverwritten = r.overwritten+1, out.Dot
 	if ctx.Err() == nil && run.Now().Before(r.deadline) {
 		return nil
 	}

@@ -41,8 +41,7 @@ type Write struct {
 	sent  replica.Record // once it is stamped
 	tried bool           // owners may have it already
 	// inquires says that its last attempt has failed, and that it may have been read or built on all the same.
-	// inquired says that it was so of any attempt with sent.
-	inquires, inquired bool
+	inquires bool
 	// metBallot says that a ballot stood against sent, and outbids how often the write was made again for that.
 	metBallot bool
 	outbids   int
@@ -163,7 +162,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		case out.inOrder:
 			w.keepDot(out.usage, out.heard, v.Number)
 			v, err = c.cluster.Finishing()
-		case out.inDoubt && !w.inquired:
+		case out.inDoubt:
 			w.inquire(out.usage, false)
 			v, err = c.cluster.Finishing()
 		case out.Verdict == replica.Restamp:
@@ -224,13 +223,12 @@ func (c *Coordinator) stampPlain(ctx context.Context, w *Write, standing store.S
 func (c *Coordinator) restamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
 	c.Counts.Restamps.Add(1)
 	w.noteHeard(heard, epoch)
-	w.above, w.sent, w.usage, w.tracing = newer, replica.Record{}, nil, vclock.Set{}
-	w.inquired, w.metBallot = false, false
+	w.above, w.sent, w.usage, w.tracing, w.metBallot = newer, replica.Record{}, nil, vclock.Set{}, false
 }
 
 // inquire has the next attempt begin by finding out what has become of the write.
 func (w *Write) inquire(told *usage, metBallot bool) {
-	w.inquires, w.inquired, w.usage, w.metBallot = true, true, told, w.metBallot || metBallot
+	w.inquires, w.usage, w.metBallot = true, told, w.metBallot || metBallot
 }
 
 // keepDot has the next attempt go under the same dot, since what the owners in heard hold is concurrent.

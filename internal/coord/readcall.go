@@ -66,6 +66,8 @@ type readResult struct {
 	epoch    uint64
 	// unsettled says that the record is not chosen, so that the read will end with a ballot.
 	unsettled bool
+	// objectors are the owners, by UID, that have answered a write-back which was overwritten.
+	objectors []uint64
 	// lacksRoom is the size of a value for which the caller had no room. All else is then zero.
 	lacksRoom int
 }

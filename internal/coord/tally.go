@@ -179,10 +179,12 @@ func (t *tally) inOrder(targets []cluster.Target) bool {
 }
 
 // mayHaveBeenRead reports whether a write that is to be stamped again has too few objections to be sure that no
-// read has shown it (rule: plain-once).
+// read has shown it (rule: plain-once). One that needs all owners must also get above what a single one holds,
+// which no majority can rule out.
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	_, unused := t.uses(targets)
-	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && isMajority(targets, ^unused)
+	needsAll := !t.need.Possible(1, len(targets))
+	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && !needsAll && isMajority(targets, ^unused)
 }
 
 // objected reports whether an owner holds, or has promised, something above the write.

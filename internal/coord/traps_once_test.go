@@ -50,6 +50,24 @@ func overwrittenBeforeWriteBack(t *testing.T, c *kvtest.Cluster) error {
 	return nil
 }
 
+// newerAtTheLastOwner: two failed puts have each reached one owner, and the log of the third hangs. A read ends,
+// whichever of the others it asks first.
+func newerAtTheLastOwner(t *testing.T, c *kvtest.Cluster) error {
+	for _, slow := range []int{1, 2} {
+		key := fmt.Sprint("key", slow)
+		copyTo(t, c, 0, key, plainRecord(c, 0, 0, "first"))
+		copyTo(t, c, 3-slow, key, plainRecord(c, 0, time.Millisecond, "second"))
+		c.SlowDisk(slow, 5*time.Second)
+		began := time.Now()
+		if it, err := db(c, 0).Get(ctx, key); string(it.Value) != "second" || time.Since(began) > time.Second {
+			return fmt.Errorf("after %v the read shows %q: %v", time.Since(began), it.Value, err)
+		}
+		c.SlowDisk(slow, 0)
+		time.Sleep(time.Minute) // until that owner no longer counts as slow
+	}
+	return nil
+}
+
 // builtOnBehindAFrozenOwner: one owner votes for a put, one misses it, and these two carry out an Update of it.
 // The third wakes up, knows of no ballot, and objects with another put. The first must not be made again.
 func builtOnBehindAFrozenOwner(t *testing.T, c *kvtest.Cluster) error {
@@ -104,7 +122,7 @@ func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
 						_, err := db(c, 0).Put(earlier, "key", []byte("taken"), kvstore.Strong)
 						require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
 					case 2:
-						_, err := kv.Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
+						it, err := kv.Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
 							if seen = append(seen, string(it.Value)); string(it.Value) == "free" {
 								return []byte("mine"), nil
 							}
@@ -113,6 +131,7 @@ func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
 							return nil, errTaken
 						})
 						require.NoError(t, err)
+						require.Equal(t, "mine", string(it.Value))
 					}
 				})
 				leave()

@@ -42,6 +42,7 @@ var traps = map[string]trap{
 	"a put at All is read and overtaken":     {spring: overtakenAtAll},
 	"a put at All after one at One":          {spring: allAfterOne},
 	"a put is overwritten under a read":      {options: farApart, spring: overwrittenBeforeWriteBack},
+	"a newer put at the owner asked last":    {spring: newerAtTheLastOwner},
 	"a put is built on behind an owner":      {spring: builtOnBehindAFrozenOwner},
 	"one of two clocks is wrong":             {spring: timeBesideOneWrongClock},
 	"one clock steps":                        {spring: oneClockSteps},

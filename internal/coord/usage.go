@@ -2,8 +2,10 @@ package coord
 
 import (
 	"math/bits"
+	"slices"
 
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/paxos"
 )
 
@@ -15,7 +17,7 @@ import (
 // One owner's word proves neither.
 type usage struct {
 	// used has the UIDs of the owners that have said Used once, and unused of those that have said Unused
-	// each time. An owner does not tell of its earlier votes, so one whose answer was missed is in neither.
+	// or refused it each time. An owner may forget a vote, so one whose answer was missed is in neither.
 	used, unused []uint64
 	verdict      paxos.Use
 }
@@ -47,7 +49,8 @@ func (t *tally) usage(targets []cluster.Target) *usage {
 		if used>>i&1 == 1 {
 			u.used = append(u.used, targets[i].UID)
 		}
-		if unused>>i&1 == 1 {
+		refused := t.answers[i].Err == errs.Stale && (t.earlier == nil || slices.Contains(t.earlier.unused, targets[i].UID))
+		if unused>>i&1 == 1 || refused {
 			u.unused = append(u.unused, targets[i].UID)
 		}
 	}

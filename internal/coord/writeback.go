@@ -58,6 +58,7 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
 	if out.Verdict == replica.Restamp && out.overwritten {
+		read.objectors = out.heard
 		return false, errOverwritten
 	}
 	if out.Verdict == replica.Restamp {

@@ -40,9 +40,10 @@ type Acceptor struct {
 		forgotten atomic.Uint64
 	}
 	// bases and copies are the plain writes that strong ones began with, and the writes that came
-	// by repair. See Objection. votes are the writes that it has voted for.
-	bases, copies, votes traces
-	shards               [1 << lockBits]struct {
+	// by repair. See Objection.
+	bases, copies traces
+	votes         votes
+	shards        [1 << lockBits]struct {
 		sync.Mutex
 		entries map[uint64]*entry // by token
 	}

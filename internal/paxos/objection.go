@@ -46,11 +46,15 @@ type traces [1 << traceBits]atomic.Uint64
 
 const traceBits = 13
 
-func (t *traces) slots(token uint64, d vclock.Dot) (first, second *atomic.Uint64) {
+func hashOf(token uint64, d vclock.Dot) uint64 {
 	var write [16]byte
 	binary.LittleEndian.PutUint64(write[:], token^d.Actor)
 	binary.LittleEndian.PutUint64(write[8:], d.Stamp)
-	hash := xxhash.Sum64(write[:])
+	return xxhash.Sum64(write[:])
+}
+
+func (t *traces) slots(token uint64, d vclock.Dot) (first, second *atomic.Uint64) {
+	hash := hashOf(token, d)
 	return &t[hash>>(64-traceBits)], &t[hash%(1<<traceBits)]
 }
 
@@ -69,6 +73,27 @@ func (t *traces) find(token uint64, d vclock.Dot) Use {
 		return Untraced
 	}
 	return Unused
+}
+
+// votes remember recent writes in fixed memory, each by its hash in one slot. Unlike traces they cannot tell
+// what they have forgotten, but they do not take one write for another of the same stamp.
+type votes [1 << 14]atomic.Uint64
+
+func (v *votes) slot(hash uint64) *atomic.Uint64 { return &v[hash%uint64(len(v))] }
+
+func (v *votes) note(token uint64, d vclock.Dot) {
+	hash := hashOf(token, d)
+	v.slot(hash).Store(hash)
+}
+
+func (v *votes) has(token uint64, d vclock.Dot) bool {
+	hash := hashOf(token, d)
+	return v.slot(hash).Load() == hash
+}
+
+// hasVoted reports whether the owner remembers a vote for the plain write d, or a copy that stands for one.
+func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
+	return a.votes.has(token, d) || a.copies.find(token, d) == Used
 }
 
 // BaseOf gives the plain write with which a record under a ballot began, or zero.
@@ -111,7 +136,7 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	if !defences.Votes {
 		promise = 0
 	}
-	if promise == 0 && newer.IsZero() || !d.Strong() && a.copies.find(token, d) == Used {
+	if promise == 0 && newer.IsZero() || !d.Strong() && a.hasVoted(token, d) {
 		a.votes.note(token, d)
 		return vclock.Dot{}
 	}
@@ -137,9 +162,9 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	return Dot(BallotAbove(max(promise, newer.Stamp)-1, 0) + uint64(use))
 }
 
-// MayObject reports whether the plain write d, which is not the newest here, has got or will get an objection
-// that counts. With final only that of a ballot does. If the owner has forgotten, it takes the write for used.
+// MayObject reports whether the plain write d, which is not the newest here, may have got or may yet get an
+// objection that counts. With final only that of a ballot does.
 func (a *Acceptor) MayObject(token uint64, d vclock.Dot, final bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeOf(token)].forgotten.Load() > d.Stamp
-	return (metBallot || !final) && a.votes.find(token, d) == Unused && a.copies.find(token, d) != Used
+	return (metBallot || !final) && !a.hasVoted(token, d)
 }

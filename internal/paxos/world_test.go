@@ -490,6 +490,7 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 		}
 		if k.phase == accepting || !r.Causal {
 			voted = a.Objection(token, r.Dot, newer, clock).IsZero()
+			a.votes.slot(hashOf(token, r.Dot)).Store(0) // the acceptor stands for all owners, in all worlds
 			return
 		}
 		open := a.Doubts(a.Mark(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
