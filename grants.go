@@ -31,7 +31,7 @@ type Grant struct {
 //
 // From the first call on the node takes no caller without credentials, even if grants is empty. Grants
 // are not stored, and not sent to other members; Status tells if theirs differ. After an ErrInvalid the
-// earlier ones stay.
+// earlier ones stay, and Status.GrantsFault tells so until a later call succeeds.
 func (db *DB) SetGrants(grants []Grant) error {
 	if db.life.Closing.Load() {
 		return ErrClosed

@@ -54,6 +54,9 @@ type Status struct {
 	// OtherGrants names the members whose grants differ from those of the node, so that a token may
 	// work at one and not at the other. Versions up to 0.3.0 have none.
 	OtherGrants []string
+	// GrantsFault says why the node could not use the last change of its grants. The earlier ones are then
+	// still in force, with any token that the change was to revoke.
+	GrantsFault string
 	// Members are sorted by ID.
 	Members []MemberStatus
 }
@@ -129,6 +132,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	s := Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.Ready(), KeepsSiblings: db.KeepsSiblings()}
 	s.Limits = db.readLimits(wording.For(ctx), false)
+	s.GrantsFault = db.access.RefusedChange()
 	if !s.Ready {
 		s.Advice = adviceFor(ctx, db.cluster.NotReady())
 	}
@@ -199,6 +203,9 @@ func (s Status) String() string {
 	}
 	for _, l := range s.Limits {
 		advice += fmt.Sprintf("%s is near a limit: %v\n", s.NodeID, l)
+	}
+	if s.GrantsFault != "" {
+		advice += fmt.Sprintf("warning: %s keeps its earlier grants, and has revoked nothing: %s\n", s.NodeID, s.GrantsFault)
 	}
 	if len(s.OtherGrants) > 0 {
 		advice += fmt.Sprintf("warning: the grants of %s differ from those of %s; give all members the same\n", strings.Join(s.OtherGrants, ", "), s.NodeID)

@@ -54,3 +54,8 @@ func TestTheVerdictNamesMembersWithOtherGrants(t *testing.T) {
 	require.Len(t, found, 1)
 	require.Equal(t, "The grants of b, c differ from those of a.", found[0].Says)
 }
+
+func TestTheVerdictTellsOfFaultyGrants(t *testing.T) {
+	found := judge(&kvstore.Status{NodeID: "a", Ready: true, GrantsFault: "grants.yaml: line 3"}, nil, nil, time.Time{})
+	require.Equal(t, []finding{{warn, "a keeps its earlier grants, and has revoked nothing.", "Mend the new ones: grants.yaml: line 3"}}, found)
+}

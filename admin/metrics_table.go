@@ -30,6 +30,7 @@ var clusterRows = []row[*clusterReading]{
 	{"safe_to_stop", "Whether all keys keep their quorum without this node.", func(r *clusterReading) any { return r.self.SafeToStop }},
 	{"change_running", "Whether the members are being changed.", func(r *clusterReading) any { return r.Change != nil }},
 	{"change_waiting", "Whether something holds that change up.", func(r *clusterReading) any { return r.Change != nil && r.Change.Waiting != "" }},
+	{"grants_faulty", "Whether this node keeps its earlier grants, since it could not use the last change.", func(r *clusterReading) any { return r.GrantsFault != "" }},
 }
 
 var nodeRows = []row[*kvstore.Metrics]{

@@ -99,12 +99,15 @@ func judgeMembers(members []member) (all []finding) {
 	return all
 }
 
-func judgeGrants(s *kvstore.Status) []finding {
-	if len(s.OtherGrants) == 0 {
-		return nil
+func judgeGrants(s *kvstore.Status) (all []finding) {
+	if s.GrantsFault != "" {
+		all = append(all, finding{warn, s.NodeID + " keeps its earlier grants, and has revoked nothing.", "Mend the new ones: " + s.GrantsFault})
 	}
-	says := fmt.Sprintf("The grants of %s differ from those of %s.", strings.Join(s.OtherGrants, ", "), s.NodeID)
-	return []finding{{warn, says, "Give all members the same. Until then a token that one has revoked may work at another."}}
+	if len(s.OtherGrants) > 0 {
+		says := fmt.Sprintf("The grants of %s differ from those of %s.", strings.Join(s.OtherGrants, ", "), s.NodeID)
+		all = append(all, finding{warn, says, "Give all members the same. Until then a token that one has revoked may work at another."})
+	}
+	return all
 }
 
 // judgeLimits leaves the indexes out: a large node is at that limit for good, and only reads more.

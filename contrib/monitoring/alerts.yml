@@ -148,6 +148,14 @@ groups:
           summary: "{{ $labels.instance }} drops log lines"
           description: "What reads its log is gone or too slow. The node serves as before."
 
+      - alert: KvstoreGrantsFaulty
+        expr: kvstore_grants_faulty == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its new grants, so tokens that were to be revoked still work"
+          description: "kvctl status at that node names the line at fault."
+
       - alert: KvstoreCertificateExpiring
         expr: kvstore_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

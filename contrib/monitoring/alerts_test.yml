@@ -215,6 +215,15 @@ tests:
       - {eval_time: 6m, expr: 'count(ALERTS{alertname="KvstoreLogLinesDropped",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 30m, expr: 'count(ALERTS{alertname="KvstoreLogLinesDropped",alertstate="firing"})', exp_samples: []}
 
+  - name: a file of grants is faulty, and is mended
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_grants_faulty{job="db",instance="n1"}', values: 0x4 1x5 0x10}
+    promql_expr_test:
+      - {eval_time: 4m, expr: 'count(ALERTS{alertname="KvstoreGrantsFaulty",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 7m, expr: 'count(ALERTS{alertname="KvstoreGrantsFaulty",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 12m, expr: 'count(ALERTS{alertname="KvstoreGrantsFaulty",alertstate="firing"})', exp_samples: []}
+
   - name: a certificate nears its end, and is renewed
     interval: 1m
     input_series:

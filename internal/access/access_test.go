@@ -153,7 +153,10 @@ func TestFaultsKeepTheGrants(t *testing.T) {
 		require.ErrorIs(t, err, errs.Invalid)
 		require.ErrorContains(t, err, why)
 		require.Equal(t, sum, j.Sum())
+		require.Regexp(t, "^grant 2: .*"+why, j.RefusedChange())
 	}
+	require.NoError(t, j.Set([]Grant{shop}))
+	require.Empty(t, j.RefusedChange())
 	many := Grant{Name: "many"}
 	for i := range MaxTokens {
 		many.Tokens = append(many.Tokens, fmt.Sprint(i))

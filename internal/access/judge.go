@@ -4,8 +4,11 @@ import (
 	"crypto/x509"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
+
+	"example.com/kvstore/internal/errs"
 )
 
 // A Judge holds the grants of one node.
@@ -20,6 +23,7 @@ type Judge struct {
 	mu struct {
 		sync.Mutex
 		changed chan struct{} // closed and replaced by Set
+		refusal error         // of the last change, if it could not be used
 	}
 }
 
@@ -41,9 +45,11 @@ var Of func(store any) *Judge
 func (j *Judge) Set(grants []Grant) error {
 	p, err := newPolicy(grants, j.reserved)
 	if err != nil {
+		j.RefuseChange(err)
 		return err
 	}
 	j.mu.Lock()
+	j.mu.refusal = nil
 	before := j.policy.Swap(p)
 	close(j.mu.changed)
 	j.mu.changed = make(chan struct{})
@@ -52,6 +58,24 @@ func (j *Judge) Set(grants []Grant) error {
 		j.audit.grantsSet(grants)
 	}
 	return nil
+}
+
+// RefuseChange notes why a change of the grants could not be used, until the next Set succeeds. Every
+// caller may learn the reason, so it must not quote a token.
+func (j *Judge) RefuseChange(why error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.mu.refusal = why
+}
+
+// RefusedChange says why the grants in force are not the last ones that were given, or is empty.
+func (j *Judge) RefusedChange() string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.mu.refusal == nil {
+		return ""
+	}
+	return strings.TrimPrefix(j.mu.refusal.Error(), errs.Invalid.Error()+": ")
 }
 
 // Changed is closed by the next Set. Who waits for it takes it before looking at any rights, and so
