@@ -17,9 +17,9 @@ type Grant struct {
 	// Subject admits verified client certificates that have this URI, DNS name or common name. "*" is for
 	// those that no other grant names.
 	Subject string
-	// Read and Write are prefixes of keys, and of the names of groups; "" is that of all. A key in a
-	// group goes by the group alone. Neither right includes the other, and a write that tells what the
-	// key holds, such as a condition, an Update or a lock, needs both.
+	// Read and Write are prefixes of keys, and of the names of groups; "" is that of all, and one with a
+	// * is refused. A key in a group goes by the group alone. Neither right includes the other, and a write
+	// that tells what the key holds, such as a condition, an Update or a lock, needs both.
 	Read, Write []string
 	// Admin allows changes of the members, repairs and backups. It gives no right to any key.
 	Admin bool

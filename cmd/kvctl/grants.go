@@ -150,9 +150,7 @@ func listIn(text []byte) ([]*yaml.Node, error) {
 	case err == nil:
 		return nil, faultAt(second.Line, "a second document begins; put all grants into one list")
 	case err != io.EOF:
-		line := lastLine // the parser names none for a fault on the first line, or in the encoding
-		_, _ = fmt.Sscanf(lineOfError.FindString(err.Error()), " line %d:", &line)
-		return nil, faultAt(min(line, lastLine), "%s", grantsAdvice)
+		return nil, faultAt(min(lineOfSyntaxError(text), lastLine), "the syntax is wrong here, or at the end of the line before; %s", grantsAdvice)
 	case doc.Content[0].Kind != yaml.SequenceNode:
 		return nil, faultAt(doc.Content[0].Line, "the file is no list of grants; %s", grantsAdvice)
 	case doc.Content[0].Style&yaml.FlowStyle == 0 && !documentEnd.Match(text):

@@ -2,8 +2,10 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -42,7 +44,8 @@ func TestFaultyGrantsNameTheirLine(t *testing.T) {
 		"  admin: yes please\n":                     "line 7: admin: use true or false",
 		"- name: b\n":                               "line 7: the grant has neither",
 		"- name: b\n  tokens: hush-2\n":             "line 8: tokens: give a list",
-		"- name: b\n  tokens: [\"hush-2\n":          "line 8: use YAML or JSON",
+		"- name: b\n  tokens: [\"hush-2\n":          "line 8: the syntax is wrong",
+		"    - cart/*\n":                            "line 7: write: a prefix is no pattern",
 		"- name: b\n  tokens:\n  - x\n  - hush-1\n": `line 10: tokens: the grant "shop" has this token too`,
 		"- name: b\n  tokens: [hush-admin]\n":       "line 8: tokens: this is also the node's",
 		"- tokens: []\n":                            "line 7: name: give a name",
@@ -52,6 +55,28 @@ func TestFaultyGrantsNameTheirLine(t *testing.T) {
 		_, err := parseGrants([]byte(shopItem+more+"...\n"), []string{"hush-admin"})
 		require.ErrorContains(t, err, want)
 		require.NotContains(t, err.Error(), "hush")
+	}
+}
+
+func TestSyntaxErrorsNameTheirLine(t *testing.T) {
+	indented, err := json.MarshalIndent(slices.Concat(shopGrants, shopGrants), "", "  ")
+	require.NoError(t, err)
+	for _, sound := range []string{"# for the shop\n" + shopItem + shopYAML, string(indented)} {
+		lines := slices.Collect(strings.Lines(sound))
+		for i := range lines {
+			for _, faulty := range []string{"  @hush\n", "  ]]]} hush\n", "  \"hush\" \"a\"\n", "  : : :\n", "\xff\n"} {
+				text := strings.Join(slices.Insert(slices.Clone(lines), i, faulty), "")
+				if !isYAML([]byte(text)) { // some of them continue a text
+					_, err := parseGrants([]byte(text), nil)
+					require.ErrorContains(t, err, fmt.Sprintf("line %d: the syntax is wrong", i+1), text)
+					require.NotContains(t, err.Error(), "hush")
+				}
+			}
+		}
+	}
+	for _, faulty := range []string{" admin: true\n", "\tadmin: true\n", "  admin true\n", "  subject: a: b\n", "  subject: 'a\n"} {
+		_, err := parseGrants([]byte(shopItem+shopItem+faulty+shopYAML), nil)
+		require.ErrorContains(t, err, "line 13: the syntax is wrong", faulty)
 	}
 }
 

@@ -34,13 +34,9 @@ func variableOf(f *pflag.Flag) string {
 	return variablePrefix + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
 }
 
-var (
-	// notForServe matches the variables of the other commands, and those that Kubernetes sets for a
-	// service whose name begins with kvstore.
-	notForServe = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|LOCK_TOKEN)=|^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
-	// lineOfError is all that is told of an error of YAML. The rest may quote a secret.
-	lineOfError = regexp.MustCompile(` line \d+:`)
-)
+// notForServe matches the variables of the other commands, and those that Kubernetes sets for a
+// service whose name begins with kvstore.
+var notForServe = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|LOCK_TOKEN)=|^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
 
 // doubtVariables names those that look like settings and are none. Their values may be secrets.
 func (c *config) doubtVariables(flags *pflag.FlagSet) {
@@ -100,7 +96,7 @@ func readPairs(file string) (pairs []*yaml.Node, err error) {
 		case err == io.EOF:
 			return pairs, nil
 		case err != nil:
-			return nil, usagef("%s:%s %s", file, lineOfError.FindString(err.Error()), advice)
+			return nil, usagef("%s: line %d: %s", file, lineOfSyntaxError(text), advice)
 		case doc.Content[0].Kind == yaml.MappingNode:
 			pairs = append(pairs, doc.Content[0].Content...)
 		case doc.Content[0].Tag != "!!null":

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -106,14 +107,17 @@ func checkFields(g *Grant) *Fault {
 	if !isLine(g.Subject) {
 		return &Fault{Field: "subject", Why: "use printable characters, without blanks at either end"}
 	}
-	// Such a prefix would cut through the binary keys of groups.
-	binary := func(prefix string) bool { return strings.HasPrefix(prefix, "\xff") }
-	const advice = "a prefix must not begin with the byte 0xff; for a group give its name"
-	if i := slices.IndexFunc(g.Read, binary); i >= 0 {
-		return &Fault{Field: "read", Item: i, Why: advice}
-	}
-	if i := slices.IndexFunc(g.Write, binary); i >= 0 {
-		return &Fault{Field: "write", Item: i, Why: advice}
+	return cmp.Or(checkPrefixes("read", g.Read), checkPrefixes("write", g.Write))
+}
+
+func checkPrefixes(field string, given []string) *Fault {
+	for i, prefix := range given {
+		switch {
+		case strings.HasPrefix(prefix, "\xff"): // it would cut through the binary keys of groups
+			return &Fault{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
+		case strings.Contains(prefix, "*"):
+			return &Fault{Field: field, Item: i, Why: `a prefix is no pattern, and covers all that begins with it; end it before the *, as in "cart/", or give "" for all keys`}
+		}
 	}
 	return nil
 }
