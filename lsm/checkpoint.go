@@ -88,7 +88,7 @@ func (t *Tree) claim(dir string) (lock io.Closer, err error) {
 	}
 	names, err := t.o.FS.List(dir)
 	if i := slices.IndexFunc(names, func(name string) bool { return name != base.LockName && !foreign(name) }); err == nil && i >= 0 {
-		err = fmt.Errorf("%w: the directory of a checkpoint is not empty: %s has %s; name a new one", ErrInvalid, dir, names[i])
+		err = fmt.Errorf("%w: the directory of a backup or checkpoint is not empty: %s has %s; name a new one", ErrInvalid, dir, names[i])
 	}
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())

@@ -104,11 +104,21 @@ func FromEngine(err error) error {
 		case row.err == NoSpace:
 			return spaceError{err}
 		default:
-			return fmt.Errorf("%w: %w", row.err, err)
+			return fmt.Errorf("%w: %w", row.err, engineError{err})
 		}
 	}
 	return err
 }
+
+// An engineError is one of the engine that follows our own kind, which it must not say again.
+type engineError struct{ error }
+
+// Error leaves out the engine's words for Invalid.
+func (e engineError) Error() string {
+	return strings.Replace(e.error.Error(), lsm.ErrInvalid.Error()+": ", "", 1)
+}
+
+func (e engineError) Unwrap() error { return e.error }
 
 // A spaceError is the engine's ErrNoSpace, worded so that it does not say so twice.
 type spaceError struct{ error }
@@ -135,7 +145,7 @@ func FromOpen(dir string, err error) error {
 		{lsm.ErrIncompatible, Incompatible}, {lsm.ErrCorrupt, Corrupt}, {lsm.ErrInvalid, Invalid},
 	} {
 		if errors.Is(err, m.leaf) {
-			return fmt.Errorf("%w: %s: %w", m.root, dir, err)
+			return fmt.Errorf("%w: %s: %w", m.root, dir, engineError{err})
 		}
 	}
 	if errors.Is(err, fs.ErrPermission) {

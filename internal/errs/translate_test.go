@@ -42,3 +42,10 @@ func TestUnknownErrors(t *testing.T) {
 	require.Error(t, FromFault(200))
 	require.Error(t, FromCall(&transport.RemoteError{Code: uint8(replica.OK)}))
 }
+
+func TestAnInvalidArgumentIsSaidOnce(t *testing.T) {
+	refusal := fmt.Errorf("%w: it is not empty", lsm.ErrInvalid)
+	require.EqualError(t, FromEngine(refusal), "kvstore: invalid argument: it is not empty")
+	require.EqualError(t, FromOpen("dir", refusal), "kvstore: invalid argument: dir: it is not empty")
+	require.ErrorIs(t, FromEngine(refusal), lsm.ErrInvalid)
+}
