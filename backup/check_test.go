@@ -32,6 +32,18 @@ func TestCheckOfOneNode(t *testing.T) {
 	require.WithinRange(t, set.AsOf, began, time.Now())
 	require.Regexp(t, `copy +n +shop \(\w{8}\) +1 +20\S+ +8 +0\n`, set.String())
 
+	require.Regexp(t, "^kvstore: invalid argument: the directory of a backup or checkpoint is not empty", db.Backup(ctx, in("copy")))
+
+	note, err := os.ReadFile(in("copy/backup.json"))
+	require.NoError(t, err)
+	for _, damaged := range [][]byte{nil, note[:len(note)/2], []byte(`{"uid": "1"}`)} {
+		require.NoError(t, os.WriteFile(in("copy/backup.json"), damaged, 0o600))
+		_, err = backup.Check([]string{in("copy")}, nil)
+		require.ErrorIs(t, err, kvstore.ErrCorrupt)
+		require.ErrorContains(t, err, "backup.json")
+		require.ErrorIs(t, kvstore.Restore(t.TempDir(), []string{in("copy")}, nil), kvstore.ErrCorrupt)
+	}
+
 	require.NoError(t, os.Remove(in("copy/backup.json")))
 	require.NoError(t, os.Remove(in("copy/data/lock")))
 	set, err = backup.Check([]string{in("copy")}, nil)

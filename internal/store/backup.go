@@ -150,14 +150,23 @@ func loadNote(fsys vfs.FS, dir string) (n Note, err error) {
 	return n, err
 }
 
-// readNote gives the note of a checkpoint of the directory uid. There is none in those of versions
-// up to 0.2.0, and none counts in one that was opened since.
-func readNote(fsys vfs.FS, dir string, uid uint64) (n Note, found bool) {
-	n, err := loadNote(fsys, dir)
-	if err != nil || !isCheckpoint(fsys, dir) || n.UID != uid {
-		return Note{}, false
+// readNote gives the note of a checkpoint of the directory uid. It is empty for those of versions up to
+// 0.2.0, which have none, and for one that was opened since. A note is synced before the engine's files
+// are written, so one that cannot be read was damaged later.
+func readNote(fsys vfs.FS, dir string, uid uint64) (Note, error) {
+	text, err := readFile(fsys, path.Join(dir, noteName))
+	switch {
+	case errors.Is(err, fs.ErrNotExist) || !isCheckpoint(fsys, dir):
+		return Note{}, nil
+	case err != nil:
+		return Note{}, err
 	}
-	return n, true
+	var n Note
+	if json.Unmarshal(text, &n) != nil || n.UID != uid {
+		return Note{}, fmt.Errorf("%w: the %s of %s is cut off, damaged or of another node; copy it again, or delete that file to use the backup without knowing its moment",
+			errs.Corrupt, noteName, dir)
+	}
+	return n, nil
 }
 
 // CheckFinished refuses a checkpoint that has its note and not its data. It would open as a new node.

@@ -76,10 +76,13 @@ func (s *Store) contents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err err
 	if st := s.Moves.state.Load(); st != nil {
 		pending = pending.Without(st.received)
 	}
-	note, noted := readNote(fsys, c.Dir, c.UID)
+	note, err := readNote(fsys, c.Dir, c.UID)
+	if err != nil {
+		return nil, err
+	}
 	c.Lacking = max(note.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
-	case noted && note.Ready: // else the node may have run on an older copy without knowing
+	case note.Ready: // else the node may have run on an older copy without knowing
 		c.Taken, c.Estimated = note.Taken, false
 	case s.Clock.Resumed() > 0:
 		c.Taken = vclock.StampTime(s.Clock.Resumed()).UTC()
