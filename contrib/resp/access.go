@@ -17,7 +17,7 @@ const (
 	anyGrant = bridge.ClassStatus
 	reader   = bridge.ClassRead
 	writer   = bridge.ClassWrite
-	// editor is for the writes whose replies tell what the key holds.
+	// editor is for the writes whose replies tell what the key holds, or whether it exists.
 	editor = bridge.ClassReadWrite
 	// anyReader needs the right to read some keys, whichever they are.
 	anyReader = bridge.ClassList

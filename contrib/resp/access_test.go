@@ -54,11 +54,31 @@ func TestGrants(t *testing.T) {
 		require.Regexp(t, "^-NOPERM ", w.do(line), line)
 	}
 	require.Equal(t, "*4 $c $p $l $u", all.do("MGET cart/1 price/1 log/1 user/1"))
-	require.Equal(t, []string{"$p", "+OK", ":1", ":1", "$p"}, w.pipe("GET price/1", "SET log/2 x EX 9", "DEL log/2", "INCR cart/n", "EVAL return(redis.call('get','price/1')) 0"))
+	require.Equal(t, []string{"$p", "+OK", ":1", ":1", "$p"}, w.pipe("GET price/1", "SET log/2 x EX 9", "DEL cart/1", "INCR cart/n", "EVAL return(redis.call('get','price/1')) 0"))
 	require.Regexp(t, "^-ERR wrong number", w.do("EVAL return(redis.call('set')) 0"))
 	require.Regexp(t, `^\+OK -NOPERM .* -EXECABORT`, strings.Join(w.pipe("MULTI", "GET user/1", "EXEC"), " "))
 	require.Regexp(t, "^-WRONGPASS .* -NOPERM", strings.Join(w.pipe("AUTH shop all", "GET user/1"), " "))
 	require.Regexp(t, `^\+OK \$u \+OK -NOPERM`, strings.Join(w.pipe("AUTH all", "GET user/1", "AUTH shop-token", "GET user/1"), " "))
+}
+
+// The commands that a grant may use without the right to read answer alike, whatever the key holds.
+func TestAWriterLearnsNothingOfAKey(t *testing.T) {
+	_, as := granting(t)
+	all, w := as("all"), as("shop-token")
+	for name, c := range commandsByName {
+		if !c.has(writes) || !c.has(oneKey|allKeys|pairKeys) {
+			continue
+		}
+		line := name + " log/1" + strings.Repeat(" 100", max(c.arity, -c.arity)-2)
+		var replies []string
+		for _, before := range []string{"PING", "SET log/1 x", "INCR log/1", "SADD log/1 100"} {
+			all.pipe("DEL log/1", before)
+			reply := w.do(line)
+			all.pipe("DEL log/1", before)
+			replies = append(replies, reply+strings.Join(w.pipe("MULTI", line, "EXEC"), " "))
+		}
+		require.Len(t, slices.Compact(replies), 1, line)
+	}
 }
 
 func TestListingsShowOnlyGrantedKeys(t *testing.T) {

@@ -112,8 +112,8 @@ func init() {
 		{name: "sinter", arity: -2, class: reader, traits: allKeys, run: sift(true)},
 		{name: "sdiff", arity: -2, class: reader, traits: allKeys, run: sift(false)},
 
-		{name: "del", arity: -2, class: writer, traits: allKeys | writes, run: delMany, combine: del},
-		{name: "unlink", arity: -2, class: writer, traits: allKeys | writes, run: delMany, combine: del},
+		{name: "del", arity: -2, class: editor, traits: allKeys | writes, run: delMany, combine: del},
+		{name: "unlink", arity: -2, class: editor, traits: allKeys | writes, run: delMany, combine: del},
 		{name: "exists", arity: -2, class: reader, traits: allKeys, run: exists},
 		{name: "type", arity: 2, class: reader, traits: oneKey, run: typeOf},
 		{name: "scan", arity: -2, class: anyReader, run: scan},
