@@ -8,10 +8,9 @@ import (
 	"strconv"
 	"strings"
 	"time"
-)
 
-// redisVersion is the version whose replies these are. Clients choose their commands by it.
-const redisVersion = "7.0.0"
+	"example.com/kvstore/contrib/resp/internal/script"
+)
 
 func info(r *request) error {
 	wanted := func(title string) bool {
@@ -29,7 +28,7 @@ func info(r *request) error {
 		}
 	}
 	buffered, evicted := r.budget.counts()
-	add("Server", "redis_version", redisVersion, "server_name", "kvstore", "redis_mode", "cluster", "process_id", os.Getpid(),
+	add("Server", "redis_version", script.RedisVersion, "server_name", "kvstore", "redis_mode", "cluster", "process_id", os.Getpid(),
 		"tcp_port", r.listener.Addr().(*net.TCPAddr).Port, "uptime_in_seconds", int64(time.Since(r.started).Seconds()))
 	add("Clients", "connected_clients", len(r.connections()), "maxclients", r.opts.MaxConnections)
 	add("Memory", "mem_clients_normal", buffered, "maxmemory_policy", "noeviction")

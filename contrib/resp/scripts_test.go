@@ -94,6 +94,31 @@ func TestGeneratedScriptsAnswerAsInRedis(t *testing.T) {
 	require.LessOrEqual(t, failing, 1+count/4, "the grammar makes too few scripts that run to their end")
 }
 
+func TestWhatTheLibraryLacksIsNamed(t *testing.T) {
+	theirs, ours := startModelRedis(t), dial(t, single(t, nil).Addr())
+	names := theirs.do(eval(`local all = {} for name, v in pairs(_G) do
+		all[#all + 1] = name
+		for field in pairs(type(v) == 'table' and v ~= _G and v or {}) do all[#all + 1] = name .. '.' .. field end
+	end return table.concat(all, ' ')`, "0"))
+	require.Contains(t, names, "redis.setresp")
+	for name := range strings.FieldsSeq(names[1:]) {
+		line, global := eval("return select(2, pcall(function() return type("+name+") end))", "0"), strings.Split(name, ".")[0]
+		if got := ours.do(line); !strings.Contains(got, "kvstore has no global variable '"+global+"'") {
+			require.Equal(t, theirs.do(line), got, name)
+		}
+	}
+	for source, want := range map[string]string{
+		"pcall(function() return cmsgpack.pack(1) end)":    "has no global variable 'cmsgpack'",
+		"pcall(function() return struct.pack('b', 1) end)": "has no global variable 'struct'",
+		"pcall(function() return coroutine.running() end)": "has no global variable 'coroutine'",
+		"pcall(redis.setresp, 3)":                          "has no function 'redis.setresp'",
+		"pcall(cjson.encode_number_precision, 3)":          "has no function 'cjson.encode_number_precision'",
+		"#!lua flags=no-writes\nreturn 1":                  "takes no first line with #!",
+	} {
+		require.Regexp(t, "^-ERR .*kvstore "+want, ours.do(eval(source, "0")))
+	}
+}
+
 func TestAScriptThatRunsOutOfTimeIsBlamed(t *testing.T) {
 	patient := single(t, nil)
 	hasty := listen(t, patient.db, nil)

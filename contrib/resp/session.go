@@ -1,5 +1,7 @@
 package resp
 
+import "example.com/kvstore/contrib/resp/internal/script"
+
 const (
 	// maxWrongPasswords end a connection.
 	maxWrongPasswords = 10
@@ -60,7 +62,7 @@ func hello(r *request) (err error) {
 	if r.resp3 = resp3; resp3 {
 		proto = 3
 	}
-	return r.answer(pairs{"server", "redis", "version", redisVersion, "proto", proto, "id", r.id, "mode", "cluster", "role", "master", "modules", []any{}})
+	return r.answer(pairs{"server", "redis", "version", script.RedisVersion, "proto", proto, "id", r.id, "mode", "cluster", "role", "master", "modules", []any{}})
 }
 
 func (s *session) setName(name []byte) error {

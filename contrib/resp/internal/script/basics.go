@@ -20,22 +20,35 @@ var (
 	nextInList      *function
 )
 
-// lacking are the globals of Redis that scripts do not get here.
-var lacking = strings.Fields("cmsgpack collectgarbage coroutine gcinfo getfenv load loadstring newproxy os setfenv struct")
+// lackingGlobals are those of Redis that scripts do not get here.
+var lackingGlobals = strings.Fields("__redis__err__handler cmsgpack collectgarbage coroutine gcinfo getfenv load loadstring newproxy os setfenv struct")
+
+// lacking adds the functions that only Redis has in a table of the library. They stop the script, which
+// would go another way than in Redis if it found nil there, or could catch their error.
+func (n natives) lacking(table, names string) natives {
+	all := maps.Clone(n)
+	for name := range strings.FieldsSeq(names) {
+		all[name] = func(f *frame) []any {
+			f.stop(limit("kvstore has no function '" + table + "." + name + "'"))
+			return nil
+		}
+	}
+	return all
+}
 
 func init() {
 	r := &run{ctx: context.Background(), lastID: 1 << 31}
 	nextFunction, nextInList = &function{native: next, id: r.newID()}, &function{native: nextElement, id: r.newID()}
-	texts := r.library(stringFunctions, nil)
+	texts := r.library(stringFunctions.lacking("string", "dump"), nil)
 	stringMetatable = r.library(nil, map[string]any{"__index": texts})
 	sharedGlobals = r.library(basicFunctions, map[string]any{
 		"_VERSION": "Lua 5.1",
 		"bit":      r.library(bitFunctions, nil),
-		"cjson":    r.library(jsonFunctions, map[string]any{"null": null{}}),
+		"cjson":    r.library(jsonFunctions.lacking("cjson", jsonSettings), map[string]any{"null": null{}, "_NAME": "cjson", "_VERSION": "2.1.0"}),
 		"math":     r.library(mathFunctions, map[string]any{"pi": math.Pi, "huge": math.Inf(1)}),
-		"redis":    r.library(redisFunctions, map[string]any{"LOG_DEBUG": 0.0, "LOG_VERBOSE": 1.0, "LOG_NOTICE": 2.0, "LOG_WARNING": 3.0}),
+		"redis":    r.library(redisFunctions.lacking("redis", "acl_check_cmd breakpoint debug set_repl setresp"), redisConstants),
 		"string":   texts,
-		"table":    r.library(listFunctions, nil),
+		"table":    r.library(listFunctions.lacking("table", "setn"), nil),
 	})
 	sharedGlobals.meta = r.library(natives{"__index": missingGlobal}, nil)
 }
@@ -74,7 +87,7 @@ func missingGlobal(f *frame) []any {
 		f.fail("Second argument to luaProtectedTableError must be a string or number")
 	}
 	name := cString(f.textAt(2))
-	if slices.Contains(lacking, name) {
+	if slices.Contains(lackingGlobals, name) {
 		f.stop(limit("kvstore has no global variable '" + name + "'"))
 	}
 	f.fail("Script attempted to access nonexistent global variable '%s'", name)

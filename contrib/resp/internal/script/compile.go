@@ -1,6 +1,7 @@
 package script
 
 import (
+	"bytes"
 	"crypto/sha1"
 	"fmt"
 	"slices"
@@ -101,6 +102,9 @@ func compile(source []byte) (s *Script, err error) {
 	}()
 	if len(source) > maxSourceBytes {
 		panic(syntaxError(fmt.Sprintf("a script has at most %d bytes; pass data as arguments", maxSourceBytes)))
+	}
+	if bytes.HasPrefix(source, []byte("#!")) {
+		panic(syntaxError("kvstore takes no first line with #!; leave it out, and use EVAL_RO for the flag no-writes"))
 	}
 	c := compiler{lexer: lexer{string(source), 1}, scope: &scope{prototype: &prototype{variadic: true}}}
 	c.advance()

@@ -12,6 +12,9 @@ import (
 // maxNesting bounds the tables within each other in JSON, as in Redis, and in a reply.
 const maxNesting = 1000
 
+// jsonSettings are the functions of Redis that change how the others work.
+const jsonSettings = "new decode_invalid_numbers decode_max_depth encode_invalid_numbers encode_keep_buffer encode_max_depth encode_number_precision encode_sparse_array"
+
 var jsonFunctions = natives{
 	"encode": func(f *frame) []any {
 		f.check(len(f.args) == 1, 1, "expected 1 argument")

@@ -48,6 +48,15 @@ func errorReply(text string) Error {
 
 var oneLine = strings.NewReplacer("\r", " ", "\n", " ")
 
+// RedisVersion is the version whose replies the server gives. Clients and scripts choose their commands by it.
+const RedisVersion = "7.0.0"
+
+var redisConstants = map[string]any{
+	"LOG_DEBUG": 0.0, "LOG_VERBOSE": 1.0, "LOG_NOTICE": 2.0, "LOG_WARNING": 3.0,
+	"REPL_NONE": 0.0, "REPL_AOF": 1.0, "REPL_REPLICA": 2.0, "REPL_SLAVE": 2.0, "REPL_ALL": 3.0,
+	"REDIS_VERSION": RedisVersion, "REDIS_VERSION_NUM": float64(0x07_00_00),
+}
+
 var redisFunctions = natives{
 	"call": func(f *frame) []any {
 		reply, failed := ask(f)
