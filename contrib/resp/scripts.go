@@ -82,12 +82,17 @@ func runScript(r *request) error {
 }
 
 func (r *request) commandOfScript(args [][]byte) (any, error) {
-	switch c := lookUp(args[0]); {
+	asked := request{conn: r.conn, args: args, cmd: lookUp(args[0])}
+	switch c := asked.cmd; {
 	case c == nil:
+		return nil, lacking(unknown(asked.word(0)))
 	case c.has(scripted) || c.name == "unwatch":
 		return script.Error("ERR This Redis command is not allowed from script"), nil
 	case c.has(writes) && !r.cmd.has(writes):
 		return script.Error("ERR Write commands are not allowed from read-only scripts."), nil
+	}
+	if err := asked.checkNested(); err != nil {
+		return nil, lacking(err)
 	}
 	inner, err := r.within(args)
 	if err != nil {
@@ -96,6 +101,10 @@ func (r *request) commandOfScript(args [][]byte) (any, error) {
 	reply, _ := cutReply(inner.encoded())
 	return reply, nil
 }
+
+// lacking stops a script at a command that Redis may have carried out. A script that caught the error
+// would go on with another value, and one that did not would leave half of its writes.
+func lacking(why error) error { return script.Stop(strings.TrimPrefix(why.Error(), "ERR ")) }
 
 // cutReply reads a reply of this server. Scripts see those of RESP3 as those of RESP2.
 func cutReply(b []byte) (reply any, rest []byte) {

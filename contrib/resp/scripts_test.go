@@ -119,6 +119,19 @@ func TestWhatTheLibraryLacksIsNamed(t *testing.T) {
 	}
 }
 
+func TestACommandThatIsLackingStopsTheScript(t *testing.T) {
+	c := dial(t, single(t, nil).Addr())
+	for call, why := range map[string]string{
+		"redis.call('hset', KEYS[1], 'f', 'v')": "HSET is not supported",
+		"redis.pcall('bitcount', KEYS[1])":      `unknown command "BITCOUNT"`,
+		"pcall(redis.call, 'keys', '*')":        "KEYS is not allowed in a script",
+	} {
+		replies := c.pipe(eval("redis.call('set', KEYS[1], 'half') "+call+" return 1", "1 k"), "GET k")
+		require.Regexp(t, "^-ERR the script was stopped and has changed nothing: "+why+".* script: [0-9a-f]{40}", replies[0])
+		require.Equal(t, "nil", replies[1])
+	}
+}
+
 func TestAScriptThatRunsOutOfTimeIsBlamed(t *testing.T) {
 	patient := single(t, nil)
 	hasty := listen(t, patient.db, nil)

@@ -36,6 +36,9 @@ type limit string
 
 func (l limit) Error() string { return string(l) }
 
+// Stop gives the error with which a Command stops the script as a limit does.
+func Stop(why string) error { return limit(why) }
+
 var (
 	errSteps  = limit(fmt.Sprintf("it has taken %d steps", maxSteps))
 	errMemory = limit(fmt.Sprintf("it has made %d MiB of strings and tables", maxBytes>>20))
