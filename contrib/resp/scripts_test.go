@@ -52,15 +52,21 @@ var blamedVariable = regexp.MustCompile(`(?:local|global|upvalue|field|method) '
 // unnamed drops the variable that an error blames. Redis guesses that from its byte code, at times wrongly.
 func unnamed(reply string) string { return blamedVariable.ReplaceAllString(reply, "$1") }
 
+// startModelRedis starts the Redis whose answers scripts get to the last byte.
+func startModelRedis(t *testing.T) *wire {
+	theirs := startRedis(t)
+	if os.Getenv("CI") == "" && (runtime.GOARCH != "amd64" || !strings.Contains(theirs.do("INFO server"), "redis_version:7.0.")) {
+		t.Skip("scripts answer as in Redis 7.0 on x86-64; other versions word errors and round numbers differently")
+	}
+	return theirs
+}
+
 func TestGeneratedScriptsAnswerAsInRedis(t *testing.T) {
 	const (
 		malformed = "-ERR Error compiling script"
 		stopped   = "-ERR the script was stopped"
 	)
-	g, theirs, ours := readGrammar(t), startRedis(t), dial(t, single(t, nil).Addr())
-	if os.Getenv("CI") == "" && (runtime.GOARCH != "amd64" || !strings.Contains(theirs.do("INFO server"), "redis_version:7.0.")) {
-		t.Skip("scripts answer as in Redis 7.0 on x86-64; other versions word errors and round numbers differently")
-	}
+	g, theirs, ours := readGrammar(t), startModelRedis(t), dial(t, single(t, nil).Addr())
 	count, differing, refused, failing := *scriptCount, 0, 0, 0
 	if testing.Short() {
 		count /= 10
@@ -74,22 +80,23 @@ func TestGeneratedScriptsAnswerAsInRedis(t *testing.T) {
 		}
 		theirs.SetDeadline(time.Now().Add(long))
 		ours.SetDeadline(time.Now().Add(long))
-		want, got := strings.Join(theirs.pipe(lines...)[1:], "\n"), strings.Join(ours.pipe(lines...)[1:], "\n")
+		got := strings.Join(ours.pipe(lines...)[1:], "\n")
+		if strings.Contains(got, stopped) { // Redis has no limits, and may take all memory of the machine for this one
+			t.Logf("seed %d: %s", seed, got)
+			refused++
+			continue
+		}
+		want := strings.Join(theirs.pipe(lines...)[1:], "\n")
 		if strings.HasPrefix(want, "-") {
 			failing++
 		}
-		switch {
-		case unnamed(want) == unnamed(got), strings.Contains(want, malformed) && strings.Contains(got, malformed):
-		case strings.Contains(got, stopped):
-			t.Logf("seed %d: %s", seed, got)
-			refused++
-		default:
+		if unnamed(want) != unnamed(got) && !(strings.Contains(want, malformed) && strings.Contains(got, malformed)) {
 			t.Errorf("-scripts=1 -script-seed=%d\n%s\nRedis:   %q\nkvstore: %q", seed, source, want, got)
 			differing++
 			require.Less(t, differing, 20)
 		}
 	}
-	t.Logf("of %d scripts %d fail in Redis, and %d are stopped only here", count, failing, refused)
+	t.Logf("of %d scripts %d fail in Redis, and %d are stopped here", count, failing, refused)
 	require.LessOrEqual(t, refused, 1+count/1000)
 	require.LessOrEqual(t, failing, 1+count/4, "the grammar makes too few scripts that run to their end")
 }
