@@ -2,6 +2,7 @@ package watch_test
 
 import (
 	"fmt"
+	"runtime"
 	"testing"
 	"time"
 
@@ -60,6 +61,30 @@ func TestLargeFirstState(t *testing.T) {
 			require.Greater(c.T, time.Since(began), 3500*time.Millisecond, "the state is too small for this test")
 			require.Less(c.T, time.Since(began), 2*scan)
 		}
+	})
+}
+
+// TestCostOfFirstState: each owner is listed once, each key is read once, and the allocations of all three
+// nodes for a key are bounded.
+func TestCostOfFirstState(t *testing.T) {
+	const keys, allocsPerKey = 10_000, 20
+	distant(t, time.Millisecond, 0, func(c *kvtest.Cluster) {
+		fill(c, flags.Key, keys, []byte("1"))
+		db := c.Node(0).DB()
+		var before, after runtime.MemStats
+		gets := db.Metrics().Gets
+		runtime.ReadMemStats(&before)
+		f := follow(c, db, flags)
+		within(c, time.Second, "it catches up, and all owners are listed", func() bool {
+			_, asOf := f.state("")
+			return !asOf.IsZero() && db.Metrics().WatchListings >= 3
+		})
+		runtime.ReadMemStats(&after)
+		require.Len(c.T, f.told(), keys+1)
+		require.EqualValues(c.T, 3, db.Metrics().WatchListings)
+		require.LessOrEqual(c.T, db.Metrics().Gets-gets, uint64(keys))
+		c.T.Log("allocations for each key:", (after.Mallocs-before.Mallocs)/keys)
+		require.Less(c.T, after.Mallocs-before.Mallocs, uint64(keys*allocsPerKey))
 	})
 }
 
