@@ -43,6 +43,7 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transpor
 	cl.Handle(paxos.OpRelease, o.serveRelease)
 	cl.HandleLater(replica.OpReadMany, o.serveReadMany)
 	cl.HandleLater(replica.OpScan, o.serveScan)
+	cl.HandleLater(OpList, o.serveScan)
 	cl.Handle(replica.OpReadStranded, o.serveRead)
 	cl.HandleLater(replica.OpScanStranded, o.serveScan)
 	return o

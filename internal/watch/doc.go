@@ -6,7 +6,7 @@
 //	                              └─ reads at the level, by coord
 //
 // Rules:
-//   - Only reads change a feed. A report or a listing just says what to read.
+//   - Only reads change a feed, or pages on which the owners of a read agree. A report just says what to read.
 //   - A feed is as of a time if enough owners have reported all that they held then, and each
 //     reported key was read since, or has a state that covers the report.
 //   - Links and listings hold for one epoch.
@@ -14,7 +14,7 @@
 //
 // DESIGN.md has the reasons. The owner's side is reporter.go and index.go. hub.go has the feeds
 // of a node; feed.go, reads.go and proof.go one of them; link.go and listing.go their sources;
-// forecast.go foresees a feed's size.
+// load.go has the first listing, and forecast.go foresees a feed's size.
 // watcher.go gives a feed to one consumer, and teller.go makes events of that, in a client too.
 //
 // The root package, serve and client may call it.

@@ -55,6 +55,11 @@ type feed struct {
 	asOf    instant
 	awaited instant // the start of the newest watcher, while asOf is before it
 
+	// gathering says that no owner is listed until enough have confirmed the filter for a load.
+	gathering bool
+	// forgot is when a key was last forgotten that had been read. An older page may still have its value.
+	forgot instant
+
 	open     map[*entry]struct{}
 	unread   []*entry
 	taken    chan struct{} // closed when some of the unread are taken; nil unless a listing waits
@@ -191,6 +196,9 @@ func (f *feed) forgetDeadLocked(before instant) {
 		case open || e.queued || e.mentioned > before:
 			f.dead++
 			return false
+		}
+		if e.readAt != 0 {
+			f.forgot = f.hub.now()
 		}
 		delete(f.entries, e.key)
 		f.growLocked(-e.size())

@@ -6,7 +6,6 @@ import (
 
 	"example.com/kvstore/internal/group"
 	"example.com/kvstore/replica"
-	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -31,16 +30,13 @@ func newForecast(prefix string, lo, hi uint64) forecast {
 	return forecast{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 
-// add counts the live keys of a page. In a range of many groups it leaves theirs out, since they are not
-// spread evenly there.
-func (c *forecast) add(page *replica.ScanReply, now time.Time) {
-	c.reached = c.hi
-	if page.More {
-		c.reached = ring.Token(string(page.Last))
-	}
+// add counts the live keys of a page that has reached a token. In a range of many groups it leaves theirs
+// out, since they are not spread evenly there.
+func (c *forecast) add(records []replica.KeyRecord, reached uint64, now time.Time) {
+	c.reached = reached
 	stamp := vclock.NewStamp(now)
-	for i := range page.Records {
-		r := &page.Records[i]
+	for i := range records {
+		r := &records[i]
 		if !c.ofGroup && inGroup(r.Key) || r.Deleted() || r.Gone(stamp) {
 			continue
 		}

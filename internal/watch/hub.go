@@ -20,7 +20,7 @@ const (
 	tick = 500 * time.Millisecond
 	// StaleAfter is how long a watch may go without proof before it says so.
 	StaleAfter = 3 * time.Second
-	// maxReading bounds the feeds that read at a time.
+	// maxReading bounds the feeds that read at a time, and those that load.
 	maxReading = 128
 )
 
@@ -43,6 +43,7 @@ type Hub struct {
 	origin   time.Time
 	alarm    run.Signal // wakes keep
 	reading  run.Semaphore
+	loading  run.Semaphore
 
 	tasks struct {
 		sync.Mutex
@@ -73,7 +74,7 @@ type subject struct {
 // New makes the hub of a node. maxBytes bounds what all feeds hold.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
 	h := &Hub{life: life, store: st, cluster: cl, owner: ow, coord: co, maxBytes: maxBytes, origin: run.Now().Add(-time.Hour),
-		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReading)}
+		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReading), loading: run.NewSemaphore(maxReading)}
 	h.mu.feeds, h.mu.links = map[subject]*feed{}, map[uint64]*link{}
 	h.reporter = reporter{life: life, store: st, cluster: cl, start: h.start}
 	h.reporter.mu.links = map[wire.LinkID]*servedLink{}

@@ -64,10 +64,10 @@ func TestLargeFirstState(t *testing.T) {
 	})
 }
 
-// TestCostOfFirstState: each owner is listed once, each key is read once, and the allocations of all three
+// TestCostOfFirstState: each owner is listed once, no key is read beside that, and the allocations of all three
 // nodes for a key are bounded.
 func TestCostOfFirstState(t *testing.T) {
-	const keys, allocsPerKey = 10_000, 20
+	const keys, allocsPerKey = 10_000, 10
 	distant(t, time.Millisecond, 0, func(c *kvtest.Cluster) {
 		fill(c, flags.Key, keys, []byte("1"))
 		db := c.Node(0).DB()
@@ -82,9 +82,38 @@ func TestCostOfFirstState(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		require.Len(c.T, f.told(), keys+1)
 		require.EqualValues(c.T, 3, db.Metrics().WatchListings)
-		require.LessOrEqual(c.T, db.Metrics().Gets-gets, uint64(keys))
+		require.Equal(c.T, gets, db.Metrics().Gets)
 		c.T.Log("allocations for each key:", (after.Mallocs-before.Mallocs)/keys)
 		require.Less(c.T, after.Mallocs-before.Mallocs, uint64(keys*allocsPerKey))
+	})
+}
+
+// TestLoadFromOwnersThatDiffer: the watching node has missed puts and deletes, and its own pages do not count.
+func TestLoadFromOwnersThatDiffer(t *testing.T) {
+	distant(t, time.Millisecond, 0, func(c *kvtest.Cluster) {
+		fill(c, flags.Key, 3000, []byte("old"))
+		c.Partition([]int{0})
+		want := map[string]string{}
+		var b kvstore.Batch
+		for i := range 3300 {
+			switch name := fmt.Sprint(i); {
+			case i%10 == 0:
+				b.Delete(flags.Key(name))
+			case i%10 == 1 || i >= 3000:
+				b.Put(flags.Key(name), []byte("new"))
+				want[name] = "new"
+			default:
+				want[name] = "old"
+			}
+		}
+		require.NoError(c.T, c.Node(1).DB().Apply(ctx, &b))
+		c.Heal()
+		f := follow(c, c.Node(0), flags)
+		f.ends(time.Minute, "caught_up")
+		f.stop()
+		require.Equal(c.T, want, f.values)
+		require.Len(c.T, f.told(), len(want)+1)
+		require.NotZero(c.T, c.Node(0).DB().Metrics().Gets, "the owners were to differ")
 	})
 }
 
@@ -151,6 +180,32 @@ func TestTheLargeWatchYields(t *testing.T) {
 				require.ErrorIs(c.T, first.ended(), kvstore.ErrOverloaded)
 				require.NoError(c.T, small.ended())
 			})
+		})
+	}
+}
+
+// TestLoadBesideMissedDeletes: what one owner has failed to delete does not make a group too large.
+func TestLoadBesideMissedDeletes(t *testing.T) {
+	const keys, proxy = 4000, 3
+	configure := func(i int, o *kvstore.Options) { o.Proxy, o.WatchBytes, o.MemoryBytes = i == proxy, 1<<20, 64<<20 }
+	for behind := range 3 {
+		kvtest.Run(t, 1, &kvtest.Options{Nodes: 4, Stall: time.Minute, Configure: configure}, func(c *kvtest.Cluster) {
+			awaitMembers(c, 4)
+			c.Settle()
+			fill(c, flags.Key, keys, []byte("old"))
+			for _, other := range []int{(behind + 1) % 3, (behind + 2) % 3} {
+				c.Cut(behind, other)
+				c.Cut(other, behind)
+			}
+			var b kvstore.Batch
+			for i := range keys {
+				b.Delete(flags.Key(fmt.Sprint(i)))
+			}
+			require.NoError(c.T, c.Node((behind+1)%3).DB().Apply(ctx, &b))
+			f := follow(c, c.Node(proxy), flags)
+			caughtUp := func() bool { _, asOf := f.state(""); return !asOf.IsZero() || f.ended() != nil }
+			require.Eventually(c.T, caughtUp, time.Minute, 50*time.Millisecond)
+			require.NoError(c.T, f.ended())
 		})
 	}
 }

@@ -48,7 +48,10 @@ func (s *source) proven() instant {
 
 func (s *source) listIfDueLocked(now instant) {
 	l := s.link
-	if s.listed || s.listing || now < s.due || !s.confirmed && !l.older {
+	if s.feed.gathering {
+		s.feed.gatherLocked(l)
+	}
+	if s.feed.gathering || s.listed || s.listing || now < s.due || !s.confirmed && !l.older {
 		return
 	}
 	s.listing, l.unlisted = true, append(l.unlisted, s)
@@ -78,15 +81,21 @@ func (l *link) list() {
 			s.due = now + relistAfter
 			continue
 		}
-		h.Counts.Listings.Add(1)
-		s.missLocked(v, listed, now)
-		s.listedAt, s.listed = max(s.listedAt, began), confirmed && id == l.id
+		s.finishLocked(v, listed, began, confirmed && id == l.id)
 		if !s.confirmed {
 			s.due = began + max(relistAfter, relistFactor*(now-began))
 		}
 		s.feed.hurryLocked()
 	}
 	l.listers--
+}
+
+// finishLocked takes in that a listing has ended. linked says that the owner has reported all the while.
+func (s *source) finishLocked(v *cluster.View, listed []*entry, began instant, linked bool) {
+	h := s.feed.hub
+	h.Counts.Listings.Add(1)
+	s.missLocked(v, listed, h.now())
+	s.listedAt, s.listed = max(s.listedAt, began), linked
 }
 
 // list reports each key of the owner's copy to the feed, and gives their entries.
@@ -115,7 +124,11 @@ func (s *source) listRange(lo, hi uint64, listed []*entry) ([]*entry, error) {
 		if err != nil {
 			return nil, err
 		}
-		size.add(&page, h.cluster.Time())
+		reached := hi
+		if page.More {
+			reached = ring.Token(string(page.Last))
+		}
+		size.add(page.Records, reached, h.cluster.Time())
 		h.mu.Lock()
 		s.busyAt = h.now()
 		s.expectLocked(size.bytes())

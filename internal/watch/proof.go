@@ -80,7 +80,7 @@ func (f *feed) connectLocked() {
 		f.endLocked(f.plan.err)
 		return
 	}
-	f.sources = make([]source, len(f.plan.owners))
+	f.sources, f.gathering = make([]source, len(f.plan.owners)), f.Prefix && f.asOf == 0 && v.Move == nil
 	for i, uid := range f.plan.owners {
 		f.sources[i] = source{feed: f, link: h.linkLocked(uid)}
 		f.sources[i].link.addLocked(&f.sources[i])

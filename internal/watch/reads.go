@@ -181,7 +181,10 @@ func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
 
 // stateOf sums up the values that are alive in a set. It also gives the first of their deadlines.
 func stateOf(key string, set vclock.Set, r Read) (s *State[Read], expires int64) {
-	alive := siblings.Alive(set, r.At)
+	alive := set.Siblings
+	if r.Record.Causal || r.Record.Tombstone || r.Record.Deadline != 0 || r.Record.Dot.Strong() { // else that is the one value, or none
+		alive = siblings.Alive(set, r.At)
+	}
 	s = &State[Read]{Key: key, Deadline: siblings.LastDeadline(alive), Value: r}
 	for _, v := range alive {
 		s.Hash += run.Mix(run.Mix(run.Mix(ring.Token(key)^v.Dot.Stamp)^v.Dot.Actor) ^ uint64(v.Deadline))

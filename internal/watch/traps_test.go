@@ -115,6 +115,7 @@ var traps = []struct {
 	{"values that are there before", []string{"WatchListed", "WatchOpen"}, once(func(s *stage) {
 		s.put(key, "1")
 		time.Sleep(soon)
+		s.start(&consumer{option: kvstore.Key(key)}, s.Node(watching)) // a single key is read, and not loaded
 		s.watch()
 	})},
 

@@ -1,0 +1,62 @@
+package owner
+
+import (
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// OpList is a replica.ScanRequest, answered by a Listed. Older nodes have no handler for it.
+const OpList replica.Op = 31
+
+// A Listed is a page of a scan that also tells whether its records may count as answers to a read.
+//
+//	page | firm 1
+type Listed struct {
+	replica.ScanReply
+	// Firm says that no record is in doubt: see store.Copy.InDoubt.
+	Firm bool
+}
+
+// List is Page, and judges the records as a read would.
+func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
+	mark := o.store.Ballots.Mark()
+	p, err := o.Page(q, deadline)
+	var c store.Copy
+	inDoubt := func(r replica.KeyRecord) bool {
+		c.Record = r.Record
+		c.Doubts = o.store.Ballots.Doubts(mark, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
+		return c.InDoubt() || c.Swept // a page takes long enough for a ballot to end and be forgotten
+	}
+	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, inDoubt)}, err
+}
+
+// pageFor spares a scan the judging.
+func (o *Owner) pageFor(op replica.Op, q *replica.ScanRequest, deadline time.Time) (Listed, error) {
+	if op == OpList {
+		return o.List(q, deadline)
+	}
+	p, err := o.Page(q, deadline)
+	return Listed{ScanReply: p}, err
+}
+
+func (p *Listed) appendFirm(page []byte) []byte {
+	if p.Firm {
+		return append(page, 1)
+	}
+	return append(page, 0)
+}
+
+// DecodeListed reads a reply to OpList whose status is OK.
+func DecodeListed(b []byte) (Listed, error) {
+	last := len(b) - 1
+	if last < 0 || b[last] > 1 {
+		return Listed{}, replica.ErrMalformed
+	}
+	p, err := replica.DecodeScanReply(b[:last])
+	return Listed{p, b[last] == 1}, err
+}
