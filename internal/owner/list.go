@@ -35,20 +35,23 @@ func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error)
 	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, inDoubt)}, err
 }
 
-// pageFor spares a scan the judging.
-func (o *Owner) pageFor(op replica.Op, q *replica.ScanRequest, deadline time.Time) (Listed, error) {
+// answerScan gives the reply to a scan or to OpList. A scan is spared the judging.
+func (o *Owner) answerScan(op replica.Op, q *replica.ScanRequest, deadline time.Time) ([]byte, error) {
 	if op == OpList {
-		return o.List(q, deadline)
+		p, err := o.List(q, deadline)
+		return p.Append(nil), err
 	}
 	p, err := o.Page(q, deadline)
-	return Listed{ScanReply: p}, err
+	return p.Append(nil), err
 }
 
-func (p *Listed) appendFirm(page []byte) []byte {
+// Append appends the encoding of p.
+func (p *Listed) Append(b []byte) []byte {
+	b = p.ScanReply.Append(b)
 	if p.Firm {
-		return append(page, 1)
+		return append(b, 1)
 	}
-	return append(page, 0)
+	return append(b, 0)
 }
 
 // DecodeListed reads a reply to OpList whose status is OK.

@@ -33,14 +33,10 @@ func (o *Owner) serveScan(r cluster.Request) {
 		r.Answer(replica.Overloaded)
 		return
 	}
-	p, err := o.pageFor(r.Op, &q, r.Deadline)
+	page, err := o.answerScan(r.Op, &q, r.Deadline)
 	if err != nil {
 		r.Answer(errs.Status(err))
 		return
-	}
-	page := p.Append(nil)
-	if r.Op == OpList {
-		page = p.appendFirm(page)
 	}
 	claim.Keep(len(page))
 	o.insist(r, nil, page)
