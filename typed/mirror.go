@@ -33,7 +33,7 @@ const (
 // A Mirror is a group as a map in this process, which a watch keeps fresh. Each value is decoded once,
 // and shared by all who read it: do not modify what it points to. A Mirror is for concurrent use.
 type Mirror[T any] struct {
-	entries sync.Map // of *entry[T], by name; only follow changes it
+	entries atomic.Pointer[table[T]] // only follow changes it
 	began   time.Time
 	clock   *clock       // since began; soon, asOf and the ends of values are by it
 	soon    atomic.Int64 // a time that has not come yet
@@ -107,6 +107,7 @@ func newMirror[T any]() *Mirror[T] {
 	m := &Mirror[T]{began: run.Now(), whole: make(chan struct{}), ended: make(chan struct{})}
 	m.clock = newClock(m.began)
 	m.soon.Store(int64(lookAhead))
+	m.entries.Store(newTable[T]())
 	m.mu.bad = map[string]error{}
 	return m
 }
@@ -115,8 +116,7 @@ func newMirror[T any]() *Mirror[T] {
 // takes no lock. Right after the process has stood still for seconds, it may for a moment give a value
 // that has expired meanwhile.
 func (m *Mirror[T]) Get(name string) (value T, ok bool) {
-	found, _ := m.entries.Load(name)
-	if e, ok := found.(*entry[T]); ok && m.shows(e) {
+	if e := m.entries.Load().get(name); e != nil && m.shows(e) {
 		return e.value, true
 	}
 	return value, false
@@ -125,8 +125,8 @@ func (m *Mirror[T]) Get(name string) (value T, ok bool) {
 // All gives the names and their values, in no order. It is no snapshot: changes go on meanwhile.
 func (m *Mirror[T]) All() iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
-		for name, found := range m.entries.Range {
-			if e := found.(*entry[T]); m.shows(e) && !yield(name.(string), e.value) {
+		for name, e := range m.entries.Load().all {
+			if m.shows(e) && !yield(name, e.value) {
 				return
 			}
 		}
@@ -194,7 +194,9 @@ func (m *Mirror[T]) apply(events iter.Seq2[Event[T], error]) error {
 	for e, err := range events {
 		switch {
 		case e.Kind == kvstore.Stored:
-			delete(untold, e.Name())
+			if len(untold) > 0 {
+				delete(untold, e.Name())
+			}
 			m.store(&e, err)
 		case err != nil:
 			return err
@@ -222,6 +224,7 @@ func (m *Mirror[T]) prove(asOf time.Time) {
 		return
 	}
 	if m.asOf.Swap(&at) == nil {
+		m.entries.Load().shared = true
 		close(m.whole)
 	}
 }
@@ -244,14 +247,14 @@ func (m *Mirror[T]) store(e *Event[T], bad error) {
 		}
 		next.value = last
 	}
-	m.entries.Store(name, next)
+	m.entries.Load().set(name, next)
 }
 
 func (m *Mirror[T]) remove(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.mu.bad, name)
-	m.entries.Delete(name)
+	m.entries.Store(m.entries.Load().without(name))
 }
 
 func (m *Mirror[T]) setFailed(err error) {
@@ -274,8 +277,8 @@ func (m *Mirror[T]) names() map[string]bool {
 	for name := range m.mu.bad {
 		names[name] = true
 	}
-	for name := range m.entries.Range {
-		names[name.(string)] = true
+	for name := range m.entries.Load().all {
+		names[name] = true
 	}
 	return names
 }
