@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,6 +43,9 @@ func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Se
 // errEnough says that the caller has left the loop.
 var errEnough = errors.New("kvstore: the caller has ended the watch")
 
+// noItem stands for the item of a key that has left no trace.
+var noItem wire.Item
+
 // A watcher is one run of a caller's loop, at one node after the other.
 type watcher struct {
 	*Client
@@ -49,7 +53,7 @@ type watcher struct {
 	ctx    context.Context
 	yield  func(kvstore.Event, error) bool
 	begin  wire.Step
-	teller *watch.Teller[wire.Item]
+	teller *watch.Teller[*wire.Item]
 
 	asOf           time.Time
 	current, stale bool // the last that the caller was told of this is CaughtUp, or Stale
@@ -77,7 +81,7 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 	} else {
 		w.token = ring.Token(w.begin.Key) // so that a node shares its feed among all clients
 	}
-	w.teller, err = watch.NewTeller[wire.Item](w.begin.Filter, string(call.WatchCursor))
+	w.teller, err = watch.NewTeller[*wire.Item](w.begin.Filter, string(call.WatchCursor))
 	return err
 }
 
@@ -140,8 +144,9 @@ func (w *watcher) followAt(r *route) error {
 	}
 	defer s.step(wire.Step{Watch: w.begin.Watch, End: true})
 	w.trouble = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
-	var states []*watch.State[wire.Item]
-	for ; ; s.step(wire.Step{Watch: w.begin.Watch}) {
+	var states []*watch.State[*wire.Item]
+	inParts := w.teller.Blank() // then the first state is told as it arrives
+	for {
 		n, ok, err := w.wait(inbox, s.over, nil)
 		switch {
 		case err != nil:
@@ -153,24 +158,39 @@ func (w *watcher) followAt(r *route) error {
 		case n.Err != nil && !n.Stale:
 			return errorOf(w.begin.Key, n.Err)
 		}
+		if n.More { // the node prepares the next part while the caller takes this one
+			s.step(wire.Step{Watch: w.begin.Watch})
+		}
+		states = appendStates(states, n.States)
+		n.Whole, inParts = n.Whole && !inParts, inParts && !n.CaughtUp
+		if !n.Whole || !n.More {
+			if err := w.tell(w.judge(&n, states, began)); err != nil {
+				return err
+			}
+			states = nil
+		}
 		if w.asOf.IsZero() && !n.Stale { // the first state is on its way, however large it is
 			w.lost = run.Now()
 		}
-		for _, state := range n.States {
-			states = append(states, &watch.State[wire.Item]{Key: state.Item.Key, Hash: state.Hash, Deadline: state.Deadline, Value: state.Item})
-		}
-		if n.Whole && n.More {
-			continue
-		}
-		if err := w.tell(w.judge(&n, states, began)); err != nil {
-			return err
-		}
-		states = nil
 		if n.Stale && w.leaves(r) {
 			w.lose(run.Now())
 			return nil
 		}
+		if !n.More {
+			s.step(wire.Step{Watch: w.begin.Watch})
+		}
 	}
+}
+
+// appendStates appends states in the form that a teller takes. They point to the items that were received.
+func appendStates(all []*watch.State[*wire.Item], received []wire.State) []*watch.State[*wire.Item] {
+	all, made := slices.Grow(all, len(received)), make([]watch.State[*wire.Item], len(received))
+	for i := range received {
+		r := &received[i]
+		made[i] = watch.State[*wire.Item]{Key: r.Item.Key, Hash: r.Hash, Deadline: r.Deadline, Value: &r.Item}
+		all = append(all, &made[i])
+	}
+	return all
 }
 
 // leaves reports whether there is another node to try.
@@ -187,8 +207,8 @@ func (w *watcher) lose(since time.Time) {
 }
 
 // judge makes the caller's news of a node's. The first proof of a node that has taken over is none.
-func (w *watcher) judge(n *news, states []*watch.State[wire.Item], began time.Time) watch.News[wire.Item] {
-	told := watch.News[wire.Item]{States: slices.Values(states), Count: len(states), Whole: n.Whole}
+func (w *watcher) judge(n *news, states []*watch.State[*wire.Item], began time.Time) watch.News[*wire.Item] {
+	told := watch.News[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
 	if n.CaughtUp {
 		// The node got the Listen after it was sent, and proves nothing before its watch began.
 		w.asOf = later(w.asOf, later(n.asked.Add(n.AsOf), began))
@@ -214,11 +234,11 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-func (w *watcher) tell(n watch.News[wire.Item]) error {
-	more := w.teller.Tell(n, func(e watch.Event[wire.Item]) bool {
+func (w *watcher) tell(n watch.News[*wire.Item]) error {
+	more := w.teller.Tell(n, func(e watch.Event[*wire.Item]) bool {
 		event := kvstore.Event{Kind: kvstore.EventKind(e.Kind), AsOf: e.AsOf, Cause: e.Cause, Position: kvstore.WatchCursor(e.Cursor)}
 		if e.State != nil {
-			event.Item = itemOf(e.State.Key, &e.State.Value)
+			event.Item = itemOf(e.State.Key, cmp.Or(e.State.Value, &noItem))
 		}
 		return w.yield(event, nil)
 	})
@@ -251,7 +271,7 @@ func (w *watcher) wait(inbox <-chan news, over <-chan struct{}, pause <-chan tim
 			return n, false, nil
 		case <-overdue:
 			w.current, w.stale, w.hopeless = false, true, needsHelp(w.trouble)
-			err = w.tell(watch.News[wire.Item]{States: slices.Values([]*watch.State[wire.Item]{}), AsOf: w.asOf, Stale: w.trouble})
+			err = w.tell(watch.News[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.trouble})
 		case <-w.ctx.Done():
 		case <-w.life.Context().Done():
 		}

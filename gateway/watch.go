@@ -218,7 +218,7 @@ type proof struct {
 }
 
 func (s *eventStream) send(e kvstore.Event) error {
-	head := fmt.Sprintf("event: %v\nid: %s\ndata: ", e.Kind, e.Cursor())
+	head := "event: " + e.Kind.String() + "\nid: " + string(e.Cursor()) + "\ndata: "
 	if e.Kind == kvstore.Stored || e.Kind == kvstore.Deleted || e.Kind == kvstore.Expired {
 		if err := s.hold(sizeOf(e.Item)); err != nil {
 			return err

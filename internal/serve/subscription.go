@@ -244,6 +244,7 @@ func (s *subscription) newsOf(w *served, room int) (n wire.News, ok bool) {
 	if n.Err != nil || !ok {
 		return n, ok || w.asked && n.Err != nil
 	}
+	n.States = make([]wire.State, 0, min(len(w.changes), wire.UsualStates))
 	for room > 0 && len(w.changes) > 0 {
 		if state := w.changes.Pop(); state != nil {
 			it := s.server.node.Watched(state)

@@ -2,12 +2,10 @@ package watch
 
 import (
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/wording"
-	"example.com/kvstore/vclock"
 )
 
 const (
@@ -39,8 +37,7 @@ type feed struct {
 	watchers []*Watcher
 	bytes    int64
 
-	entries map[string]*entry
-	arrived []*entry // the same, in the order in which they were first reported
+	entries entries
 	dead    int      // about how many entries have no value
 	log     []*entry // the latest changes, of which logged were before
 	logged  uint64
@@ -60,47 +57,12 @@ type feed struct {
 	// forgot is when a key was last forgotten that had been read. An older page may still have its value.
 	forgot instant
 
-	open     map[*entry]struct{}
+	open     map[*entry]*gap
 	unread   []*entry
 	taken    chan struct{} // closed when some of the unread are taken; nil unless a listing waits
 	reading  bool
 	settling bool
 	failure  error // of the last read
-}
-
-// An entry is one key of a feed.
-type entry struct {
-	key       string
-	state     atomic.Pointer[State[Read]] // nil before the first read; watchers load it without the lock
-	history   vclock.History              // of state
-	readAt    instant                     // when the read began that gave state
-	mentioned instant
-
-	// While the entry is open, state may lack writes that were acknowledged after since.
-	since    instant
-	reported vclock.History // which a read has to cover
-	blind    bool           // there is a report without a history, which any later read answers
-	reports  uint64         // counts them
-	queued   bool           // it is among the unread, or being read
-	weight   int32          // what its next read counts towards readBytes
-	listedIn uint64         // the serial of a listing that had the key: see missLocked
-
-	feed      *feed
-	expires   int64 // the first deadline among its values, while it is among the deadlines
-	heapIndex int   // in Hub.expiring, plus one
-}
-
-func (e *entry) alive() bool {
-	s := e.state.Load()
-	return s != nil && s.Hash != 0
-}
-
-func (e *entry) size() int64 {
-	size := entryBytes + len(e.key)
-	if s := e.state.Load(); s != nil {
-		size += len(s.Value.Record.Value)
-	}
-	return int64(size)
 }
 
 // feedLocked gives the feed of a subject, a new one if need be.
@@ -109,7 +71,7 @@ func (h *Hub) feedLocked(s subject, now instant) *feed {
 	if f := h.mu.feeds[s]; f != nil {
 		return f
 	}
-	f := &feed{subject: s, hub: h, id: h.nextSerialLocked(), began: now, entries: map[string]*entry{}}
+	f := &feed{subject: s, hub: h, id: h.nextSerialLocked(), began: now}
 	h.mu.feeds[s], h.mu.all = f, append(h.mu.all, f)
 	if len(h.mu.all) == 1 {
 		h.alarm.Set()
@@ -130,12 +92,12 @@ func (f *feed) endLocked(err error) {
 	for i := range f.sources {
 		f.sources[i].link.removeLocked(f)
 	}
-	for _, e := range f.arrived {
-		h.mu.expiring.set(e, 0)
+	for _, e := range f.entries.all() {
+		h.mu.expiring.set(f, e, 0)
 	}
 	delete(h.mu.feeds, f.subject)
 	h.mu.bytes -= f.bytes
-	f.ended, f.entries, f.arrived, f.log, f.open, f.unread = err, nil, nil, nil, nil, nil
+	f.ended, f.entries, f.log, f.open, f.unread = err, entries{}, nil, nil, nil
 	f.resumeListingsLocked()
 	f.wakeLocked()
 }
@@ -189,18 +151,17 @@ func (f *feed) forgetDeadLocked(before instant) {
 		return
 	}
 	f.dead = 0
-	f.arrived = slices.DeleteFunc(f.arrived, func(e *entry) (forgotten bool) {
-		switch _, open := f.open[e]; {
+	f.entries.deleteFunc(func(e *entry) (forgotten bool) {
+		switch {
 		case e.alive():
 			return false
-		case open || e.queued || e.mentioned > before:
+		case f.open[e] != nil || e.queued || e.mentioned > before:
 			f.dead++
 			return false
 		}
 		if e.readAt != 0 {
 			f.forgot = f.hub.now()
 		}
-		delete(f.entries, e.key)
 		f.growLocked(-e.size())
 		return true
 	})
@@ -209,8 +170,11 @@ func (f *feed) forgetDeadLocked(before instant) {
 // logLocked notes a change for the watchers. A small feed keeps a short log, since comparing all
 // its keys costs as little.
 func (f *feed) logLocked(e *entry) {
+	if f.asOf == 0 { // no watcher has begun, and each begins with the whole state
+		return
+	}
 	f.log = append(f.log, e)
-	if keep := min(max(logKeys, len(f.entries)/logShare), 2*len(f.entries)); len(f.log) >= 2*keep {
+	if keep := min(max(logKeys, f.entries.len()/logShare), 2*f.entries.len()); len(f.log) >= 2*keep {
 		f.logged += uint64(len(f.log) - keep)
 		f.log = slices.Clone(f.log[len(f.log)-keep:])
 	}
@@ -246,7 +210,7 @@ func (f *feed) announceLocked(now instant) {
 // tickLocked repeats what has failed, and wakes the watchers that have a proof or its lack to tell.
 func (f *feed) tickLocked(now instant) {
 	f.rereadLocked()
-	if now/keepDead != (now-tick)/keepDead || len(f.entries) <= 1 {
+	if now/keepDead != (now-tick)/keepDead || f.entries.len() <= 1 {
 		f.forgetDeadLocked(now - keepDead)
 	}
 	quiet := len(f.open) == 0 && f.dead == 0

@@ -3,6 +3,7 @@ package watch_test
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"testing"
 	"time"
 
@@ -88,35 +89,6 @@ func TestCostOfFirstState(t *testing.T) {
 	})
 }
 
-// TestLoadFromOwnersThatDiffer: the watching node has missed puts and deletes, and its own pages do not count.
-func TestLoadFromOwnersThatDiffer(t *testing.T) {
-	distant(t, time.Millisecond, 0, func(c *kvtest.Cluster) {
-		fill(c, flags.Key, 3000, []byte("old"))
-		c.Partition([]int{0})
-		want := map[string]string{}
-		var b kvstore.Batch
-		for i := range 3300 {
-			switch name := fmt.Sprint(i); {
-			case i%10 == 0:
-				b.Delete(flags.Key(name))
-			case i%10 == 1 || i >= 3000:
-				b.Put(flags.Key(name), []byte("new"))
-				want[name] = "new"
-			default:
-				want[name] = "old"
-			}
-		}
-		require.NoError(c.T, c.Node(1).DB().Apply(ctx, &b))
-		c.Heal()
-		f := follow(c, c.Node(0), flags)
-		f.ends(time.Minute, "caught_up")
-		f.stop()
-		require.Equal(c.T, want, f.values)
-		require.Len(c.T, f.told(), len(want)+1)
-		require.NotZero(c.T, c.Node(0).DB().Metrics().Gets, "the owners were to differ")
-	})
-}
-
 // TestCutWhileLoading: a first state that stops coming is stale, and arrives after the cut.
 func TestCutWhileLoading(t *testing.T) {
 	distant(t, 45*time.Millisecond, 0, func(c *kvtest.Cluster) {
@@ -184,28 +156,32 @@ func TestTheLargeWatchYields(t *testing.T) {
 	}
 }
 
-// TestLoadBesideMissedDeletes: what one owner has failed to delete does not make a group too large.
-func TestLoadBesideMissedDeletes(t *testing.T) {
-	const keys, proxy = 4000, 3
-	configure := func(i int, o *kvstore.Options) { o.Proxy, o.WatchBytes, o.MemoryBytes = i == proxy, 1<<20, 64<<20 }
-	for behind := range 3 {
-		kvtest.Run(t, 1, &kvtest.Options{Nodes: 4, Stall: time.Minute, Configure: configure}, func(c *kvtest.Cluster) {
-			awaitMembers(c, 4)
-			c.Settle()
-			fill(c, flags.Key, keys, []byte("old"))
-			for _, other := range []int{(behind + 1) % 3, (behind + 2) % 3} {
-				c.Cut(behind, other)
-				c.Cut(other, behind)
+// TestSlowClientOfALargeFirstState: a client tells the parts as they arrive, and a loop that stands still
+// in one of them does not make it stale. When its node goes meanwhile, it tells what differs.
+func TestSlowClientOfALargeFirstState(t *testing.T) {
+	const keys = 4000
+	distant(t, time.Millisecond, 0, func(c *kvtest.Cluster) {
+		fill(c, flags.Key, keys, make([]byte, 1000))
+		for _, crash := range []bool{false, true} {
+			told, deleted := map[string]int{}, ""
+			for e, err := range c.Client(nil).Watch(ctx, flags) {
+				require.NoError(c.T, err)
+				if e.Kind == kvstore.CaughtUp {
+					break
+				}
+				require.True(c.T, crash || e.Kind != kvstore.Stale, e)
+				told[e.Kind.String()]++
+				if crash && deleted == "" {
+					deleted = e.Key
+					require.NoError(c.T, c.Node(0).DB().Delete(ctx, deleted, kvstore.All))
+					c.Crash(slices.IndexFunc(c.Nodes(), func(n *kvtest.Node) bool { return n.DB().Metrics().Watches > 0 }))
+				} else if !crash && told["stored"]%500 == 1 {
+					time.Sleep(4 * time.Second)
+				}
 			}
-			var b kvstore.Batch
-			for i := range keys {
-				b.Delete(flags.Key(fmt.Sprint(i)))
-			}
-			require.NoError(c.T, c.Node((behind+1)%3).DB().Apply(ctx, &b))
-			f := follow(c, c.Node(proxy), flags)
-			caughtUp := func() bool { _, asOf := f.state(""); return !asOf.IsZero() || f.ended() != nil }
-			require.Eventually(c.T, caughtUp, time.Minute, 50*time.Millisecond)
-			require.NoError(c.T, f.ended())
-		})
-	}
+			require.Equal(c.T, keys, told["stored"])
+			require.Equal(c.T, crash, told["deleted"] == 1)
+			time.Sleep(soon)
+		}
+	})
 }

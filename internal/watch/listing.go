@@ -81,7 +81,8 @@ func (l *link) list() {
 			s.due = now + relistAfter
 			continue
 		}
-		s.finishLocked(v, listed, began, confirmed && id == l.id)
+		s.missLocked(v, listed, now)
+		s.finishLocked(began, confirmed && id == l.id)
 		if !s.confirmed {
 			s.due = began + max(relistAfter, relistFactor*(now-began))
 		}
@@ -91,10 +92,8 @@ func (l *link) list() {
 }
 
 // finishLocked takes in that a listing has ended. linked says that the owner has reported all the while.
-func (s *source) finishLocked(v *cluster.View, listed []*entry, began instant, linked bool) {
-	h := s.feed.hub
-	h.Counts.Listings.Add(1)
-	s.missLocked(v, listed, h.now())
+func (s *source) finishLocked(began instant, linked bool) {
+	s.feed.hub.Counts.Listings.Add(1)
 	s.listedAt, s.listed = max(s.listedAt, began), linked
 }
 
@@ -130,12 +129,11 @@ func (s *source) listRange(lo, hi uint64, listed []*entry) ([]*entry, error) {
 		}
 		size.add(page.Records, reached, h.cluster.Time())
 		h.mu.Lock()
-		s.busyAt = h.now()
 		s.expectLocked(size.bytes())
-		s.awaitReadsLocked()
+		now := f.awaitReadsLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {
-				listed = append(listed, s.reportLocked(r, s.busyAt))
+				listed = append(listed, s.reportLocked(r, now))
 			}
 		}
 		over := f.ended != nil || s.link.closed
@@ -154,9 +152,16 @@ func (s *source) listRange(lo, hi uint64, listed []*entry) ([]*entry, error) {
 
 // awaitReadsLocked holds a page back while the reads lag, and gives up the lock meanwhile. Until a listed key
 // is read it takes memory, also one that turns out to be deleted. So the owners' pages go in one at a time.
-func (s *source) awaitReadsLocked() {
-	f, h := s.feed, s.feed.hub
-	for int64(len(f.unread)) > min(readKeys, h.maxBytes/unreadShare/entryBytes) && f.ended == nil && !h.life.Stopped() {
+// The sources that wait count as busy all the while. It gives the time at which it returns.
+func (f *feed) awaitReadsLocked(waiting ...*source) (now instant) {
+	for h := f.hub; ; {
+		now = h.now()
+		for _, s := range waiting {
+			s.busyAt = now
+		}
+		if int64(len(f.unread)) <= min(readKeys, h.maxBytes/unreadShare/entryBytes) || f.ended != nil || h.life.Stopped() {
+			return now
+		}
 		if f.taken == nil {
 			f.taken = make(chan struct{})
 		}
@@ -164,7 +169,6 @@ func (s *source) awaitReadsLocked() {
 		h.mu.Unlock()
 		_, _ = run.Wait(h.life.Context(), run.Now().Add(tick), taken) // the loop looks again in any case
 		h.mu.Lock()
-		s.busyAt = h.now()
 	}
 }
 
@@ -178,15 +182,15 @@ func (f *feed) resumeListingsLocked() {
 // reportLocked takes in a listed record, and gives its entry. One that is older than the feed's state
 // is read too: the owners may have lost that state, and the feed then follows the reads.
 func (s *source) reportLocked(r *replica.KeyRecord, now instant) *entry {
-	f, history := s.feed, historyOf(r.Record)
-	e := f.entries[string(r.Key)]
+	f, key, history := s.feed, string(r.Key), historyOf(r.Record)
+	e := f.entries.find(key)
 	if e == nil {
-		e = f.addLocked(string(r.Key))
+		e = f.addLocked(key, true)
 	}
-	e.weight = int32(min(r.Size(), maxWeight))
+	e.weight = uint16(min(r.Size(), maxWeight))
 	switch {
 	case f.ended != nil:
-	case e.history.After(history):
+	case e.history().After(history):
 		f.openLocked(e, nil, s.listedAt, now)
 	default:
 		f.openLocked(e, &history, s.listedAt, now)
@@ -206,17 +210,21 @@ func (h *Hub) page(q replica.ScanRequest) (replica.ScanReply, error) {
 	return h.owner.Page(&q, deadline)
 }
 
-// missLocked has the keys read that the feed has, or may be about to have, and that a listing
-// lacks although the owner holds their partition. Their tombstones may have been purged
-// (rule: watch-missing).
+// missLocked is that of the feed, for a listing of this owner alone.
 func (s *source) missLocked(v *cluster.View, listed []*entry, now instant) {
-	f, serial := s.feed, s.feed.hub.nextSerialLocked()
+	serial := s.feed.hub.nextSerialLocked()
 	for _, e := range listed {
 		e.listedIn = serial
 	}
-	for _, e := range f.arrived {
-		if e.listedIn != serial && (e.alive() || e.queued) && defences.WatchMissing && s.holds(v, v.Ring.Partition(ring.Token(e.key))) {
-			f.openLocked(e, nil, s.listedAt, now)
+	s.feed.missLocked(serial, s.listedAt, now, func(key string) bool { return s.holds(v, v.Ring.Partition(ring.Token(key))) })
+}
+
+// missLocked has the keys read that the feed has, or may be about to have, and that the listing with a serial
+// lacks although its owners hold their partition. Their tombstones may have been purged (rule: watch-missing).
+func (f *feed) missLocked(serial uint64, since, now instant, held func(key string) bool) {
+	for _, e := range f.entries.all() {
+		if e.listedIn != serial && (e.alive() || e.queued) && defences.WatchMissing && held(e.key) {
+			f.openLocked(e, nil, since, now)
 		}
 	}
 }

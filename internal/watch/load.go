@@ -15,9 +15,14 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// pageWait is how long a load waits for a page. The owners are then listed each by itself, so that one
-// which hangs holds up nobody.
-const pageWait = 2 * tick
+const (
+	// pageWait is how long a load waits for a page. The owners are then listed each by itself, so that one
+	// which hangs holds up nobody.
+	pageWait = 2 * tick
+	// After a load of more than manyKeys the other owners wait for a tick before they are listed. No proof needs
+	// them yet, and the watchers need the processor to take the state.
+	manyKeys = 1 << 16
+)
 
 // A load is the first listing of a feed. It lists the owners of a read in step, as a scan does, so a
 // record on which their pages agree needs no read of its own.
@@ -25,17 +30,11 @@ type load struct {
 	feed    *feed
 	view    *cluster.View
 	plan    *plan
-	sources []source // all of the feed
-	members []*member
+	serial  uint64
+	sources []source      // all of the feed
+	members []*source     // those that are listed in step
+	links   []wire.LinkID // of the members, when the load began
 	size    forecast
-}
-
-// A member is an owner that takes part in a load.
-type member struct {
-	*source
-	id      wire.LinkID // of its link when the load began
-	entries []*entry    // of the keys that it has listed
-	page    owner.Listed
 }
 
 // An answer is what came of asking for a page.
@@ -53,7 +52,7 @@ type moment struct {
 func (h *Hub) moment() moment { return moment{h.now(), h.cluster.Time()} }
 
 // gatherLocked begins the load once the owners of a read have confirmed the filter. Those are the nearest.
-// The others are listed afterwards.
+// There is no load if the link that has answered last is one to an owner which cannot confirm.
 func (f *feed) gatherLocked(latest *link) {
 	confirmed := func(s *source) bool { return s.confirmed }
 	if latest.older {
@@ -64,40 +63,46 @@ func (f *feed) gatherLocked(latest *link) {
 		return
 	}
 	lo, hi := f.tokens()
-	l := &load{feed: f, view: f.hub.mu.view, plan: f.plan, sources: f.sources, size: newForecast(f.Key, lo, hi)}
+	l := &load{feed: f, view: f.hub.mu.view, plan: f.plan, serial: f.hub.nextSerialLocked(), sources: f.sources, size: newForecast(f.Key, lo, hi)}
 	for i := range f.sources {
 		s := &f.sources[i]
 		s.listing = true
 		if s.confirmed {
-			l.members = append(l.members, &member{source: s, id: s.link.id})
+			l.members, l.links = append(l.members, s), append(l.links, s.link.id)
 		}
 	}
 	f.gathering = false
 	f.hub.start(l.run)
 }
 
+// run carries out the load, and then has the owners listed that are left: all of them if it has failed.
 func (l *load) run() {
-	h := l.feed.hub
+	f, h := l.feed, l.feed.hub
 	began := h.now()
 	err := l.list()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if l.feed.ended != nil {
+	if f.ended != nil {
 		return
 	}
-	for _, m := range l.members {
-		m.expected = 0
-		if err == nil {
-			m.finishLocked(l.view, m.entries, began, m.id == m.link.id)
+	now := h.now()
+	if err == nil {
+		f.missLocked(l.serial, 0, now, func(string) bool { return true })
+		for i, s := range l.members {
+			s.finishLocked(began, l.links[i] == s.link.id)
 		}
 	}
 	for i := range l.sources {
-		l.sources[i].listing = false
-		if !l.sources[i].link.closed {
-			l.sources[i].listIfDueLocked(h.now())
+		s := &l.sources[i]
+		s.listing, s.expected = false, 0
+		if err == nil && f.entries.len() > manyKeys && !slices.Contains(l.members, s) {
+			s.due = now + tick
+		}
+		if !s.link.closed {
+			s.listIfDueLocked(now)
 		}
 	}
-	l.feed.hurryLocked()
+	f.hurryLocked()
 }
 
 // list goes through the runs of partitions that the same members hold.
@@ -122,17 +127,17 @@ func (l *load) list() error {
 	return nil
 }
 
-func (l *load) holders(p int) []*member {
-	return slices.DeleteFunc(slices.Clone(l.members), func(m *member) bool { return !m.holds(l.view, p) })
+func (l *load) holders(p int) []*source {
+	return slices.DeleteFunc(slices.Clone(l.members), func(s *source) bool { return !s.holds(l.view, p) })
 }
 
 // listRange asks for the next pages before it takes in the last ones.
-func (l *load) listRange(holders []*member, lo, hi uint64) error {
+func (l *load) listRange(holders []*source, lo, hi uint64) error {
 	h := l.feed.hub
 	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.feed.Key)}
 	at := h.moment()
 	for asked := l.ask(holders, q); ; {
-		last, err := l.await(holders, asked, q.After)
+		pages, last, err := l.await(asked, q.After)
 		if err != nil {
 			return err
 		}
@@ -142,34 +147,19 @@ func (l *load) listRange(holders []*member, lo, hi uint64) error {
 			q.After, q.Lo = last, reached
 			asked = l.ask(holders, q)
 		}
-		l.addToForecast(holders, reached, at.time)
-		if !l.takeIn(holders, at) {
-			return errs.Stale
-		}
-		if last == nil {
-			return nil
+		l.addToForecast(pages, reached, at.time)
+		if err := l.takeIn(holders, pages, at); err != nil || last == nil {
+			return err
 		}
 		at = next
 	}
 }
 
-// addToForecast counts the smallest of the holders' pages, since the others may have missed deletes.
-func (l *load) addToForecast(holders []*member, reached uint64, now time.Time) {
-	before := l.size
-	for i, m := range holders {
-		after := before
-		after.add(m.page.Records, reached, now)
-		if i == 0 || after.size < l.size.size {
-			l.size = after
-		}
-	}
-}
-
 // ask gives a channel for each holder, on which one answer arrives unless the node closes.
-func (l *load) ask(holders []*member, q replica.ScanRequest) (asked []chan answer) {
-	for _, m := range holders {
+func (l *load) ask(holders []*source, q replica.ScanRequest) (asked []chan answer) {
+	for _, s := range holders {
 		q, done := q, make(chan answer, 1)
-		q.To, asked = m.link.uid, append(asked, done)
+		q.To, asked = s.link.uid, append(asked, done)
 		l.feed.hub.start(func() {
 			page, err := l.feed.hub.firmPage(q)
 			done <- answer{page, err}
@@ -178,86 +168,92 @@ func (l *load) ask(holders []*member, q replica.ScanRequest) (asked []chan answe
 	return asked
 }
 
-// await gives the holders their pages, cut behind the key last where the shortest ends. That is nil if
-// all are whole.
-func (l *load) await(holders []*member, asked []chan answer, after []byte) (last []byte, err error) {
+// await gives the pages, cut behind the key last where the shortest ends. That is nil if all are whole.
+func (l *load) await(asked []chan answer, after []byte) (pages []owner.Listed, last []byte, err error) {
 	until := run.Now().Add(pageWait)
-	for i, m := range holders {
-		a, err := run.Wait(l.feed.hub.life.Context(), until, asked[i])
+	for _, done := range asked {
+		a, err := run.Wait(l.feed.hub.life.Context(), until, done)
 		switch {
 		case err != nil:
-			return nil, err
+			return nil, nil, err
 		case a.err != nil:
-			return nil, a.err
+			return nil, nil, a.err
 		case a.page.More && len(after) > 0 && store.CompareKeys(a.page.Last, after) <= 0:
-			return nil, replica.ErrMalformed
+			return nil, nil, replica.ErrMalformed
 		case a.page.More && (last == nil || store.CompareKeys(a.page.Last, last) < 0):
 			last = a.page.Last
 		}
-		m.page = a.page
+		pages = append(pages, a.page)
 	}
-	for _, m := range holders {
-		for p := &m.page; last != nil && len(p.Records) > 0 && store.CompareKeys(p.Records[len(p.Records)-1].Key, last) > 0; {
+	for i := range pages {
+		for p := &pages[i]; last != nil && len(p.Records) > 0 && store.CompareKeys(p.Records[len(p.Records)-1].Key, last) > 0; {
 			p.Records = p.Records[:len(p.Records)-1]
 		}
 	}
-	return last, nil
+	return pages, last, nil
 }
 
-// takeIn gives the feed the records of pages that were asked for at a moment. It reports whether the load goes on.
-func (l *load) takeIn(holders []*member, at moment) bool {
+// addToForecast counts the smallest of the pages, since the owners of the others may have missed deletes.
+func (l *load) addToForecast(pages []owner.Listed, reached uint64, now time.Time) {
+	before := l.size
+	for i := range pages {
+		after := before
+		after.add(pages[i].Records, reached, now)
+		if i == 0 || after.size < l.size.size {
+			l.size = after
+		}
+	}
+}
+
+// takeIn gives the feed the records of the holders' pages, which were asked for at a moment. It fails when
+// the feed or the epoch is over.
+func (l *load) takeIn(holders []*source, pages []owner.Listed, at moment) error {
 	f, h := l.feed, l.feed.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	now := h.now()
-	for _, m := range l.members {
-		m.busyAt = now
-		m.expectLocked(l.size.bytes())
+	for _, s := range l.members {
+		s.expectLocked(l.size.bytes())
 	}
-	holders[0].awaitReadsLocked()
-	l.reserveLocked()
+	now := f.awaitReadsLocked(l.members...)
 	for f.ended == nil && !holders[0].link.closed {
-		first, agreed := nextOf(holders)
+		first, agreed := nextOf(pages)
 		if first == nil {
-			break
+			return nil
 		}
-		var e *entry
-		if agreed && f.forgot < at.instant && f.entries[string(first.Key)] == nil && h.store.Clock.ObserveRecord(&first.Record) == nil {
-			e = f.addLocked(string(first.Key))
-			f.adoptLocked(e, first.Record, at.time)
+		key := string(first.Key)
+		e := f.entries.find(key)
+		adopts := agreed && e == nil && f.forgot < at.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
+		if adopts {
+			e = f.adoptLocked(key, first.Record, at.time)
 		}
-		adopted := e != nil
-		for _, m := range holders {
-			if len(m.page.Records) == 0 || !bytes.Equal(m.page.Records[0].Key, first.Key) {
+		having := 0
+		for i := range pages {
+			p := &pages[i]
+			if len(p.Records) == 0 || string(p.Records[0].Key) != key {
 				continue
 			}
-			if !adopted {
-				e = m.reportLocked(&m.page.Records[0], now)
+			if !adopts {
+				e = holders[i].reportLocked(&p.Records[0], now)
 			}
-			m.entries, m.page.Records = append(m.entries, e), m.page.Records[1:]
+			having, p.Records = having+1, p.Records[1:]
+		}
+		if having == len(pages) {
+			e.listedIn = l.serial
 		}
 	}
-	return f.ended == nil && !holders[0].link.closed
+	return errs.Stale
 }
 
-// reserveLocked makes room for the keys of the forecast, since to grow a large map costs more than to fill it.
-func (l *load) reserveLocked() {
-	f, bytes := l.feed, l.size.bytes()
-	if f.ended != nil || len(f.entries) > 0 || bytes == 0 || f.hub.mu.bytes+bytes > f.hub.maxBytes {
-		return
-	}
-	f.entries = make(map[string]*entry, bytes/int64(l.size.size/l.size.keys))
-}
-
-// nextOf gives the first record of the holders' pages, and tells whether all of them have it and are firm.
-func nextOf(holders []*member) (first *replica.KeyRecord, agreed bool) {
+// nextOf gives the first record of the pages, and tells whether all of them have it and are firm.
+func nextOf(pages []owner.Listed) (first *replica.KeyRecord, agreed bool) {
 	agreed = true
-	for _, m := range holders {
-		if len(m.page.Records) == 0 {
+	for i := range pages {
+		p := &pages[i]
+		if len(p.Records) == 0 {
 			agreed = false
 			continue
 		}
-		r := &m.page.Records[0]
+		r := &p.Records[0]
 		switch {
 		case first == nil:
 			first = r
@@ -269,18 +265,19 @@ func nextOf(holders []*member) (first *replica.KeyRecord, agreed bool) {
 				first = r
 			}
 		}
-		agreed = agreed && m.page.Firm
+		agreed = agreed && p.Firm
 	}
 	return first, agreed
 }
 
-// adoptLocked makes a record that the owners of a read agree on the state of a new entry.
-func (f *feed) adoptLocked(e *entry, r replica.Record, at time.Time) {
-	if f.ended != nil {
-		return
+// adoptLocked makes the entry of a new key, whose state is a record that the owners of a read agree on.
+func (f *feed) adoptLocked(key string, r replica.Record, at time.Time) *entry {
+	e := f.addLocked(key, true)
+	if f.ended == nil {
+		r.Value = bytes.Clone(r.Value) // else it would keep its page
+		f.storeLocked(e, Read{r, at})  // no watcher has begun, so none needs waking
 	}
-	r.Value = bytes.Clone(r.Value) // else it would keep its page
-	f.storeLocked(e, Read{r, at})  // no watcher has begun, so none needs waking
+	return e
 }
 
 // firmPage is page with the owner's word on whether the records are firm.

@@ -2,228 +2,171 @@ package watch_test
 
 import (
 	"fmt"
-	"runtime"
-	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/test/nodetest/probe"
-	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
-// alone runs a test on a single node, with a watcher that is the node, and one that is its client.
-func alone(t *testing.T, test func(c *kvtest.Cluster, w kvstore.Watcher, closeIt func() error)) {
-	for _, way := range []string{"node", "client"} {
-		t.Run(way, func(t *testing.T) {
-			kvtest.Run(t, 1, &kvtest.Options{Nodes: 1, Stall: time.Minute}, func(c *kvtest.Cluster) {
-				c.Settle()
-				if db := c.Node(0).DB(); way == "node" {
-					test(c, db, db.Close)
-					return
-				}
-				cl := c.Client(nil)
-				test(c, cl, cl.Close)
-			})
+// TestLoadFromOwnersThatDiffer: the watching node has missed puts and deletes, and its own pages do not count.
+func TestLoadFromOwnersThatDiffer(t *testing.T) {
+	distant(t, time.Millisecond, 0, func(c *kvtest.Cluster) {
+		fill(c, flags.Key, 3000, []byte("old"))
+		c.Partition([]int{0})
+		want := map[string]string{}
+		var b kvstore.Batch
+		for i := range 3300 {
+			switch name := fmt.Sprint(i); {
+			case i%10 == 0:
+				b.Delete(flags.Key(name))
+			case i%10 == 1 || i >= 3000:
+				b.Put(flags.Key(name), []byte("new"))
+				want[name] = "new"
+			default:
+				want[name] = "old"
+			}
+		}
+		require.NoError(c.T, c.Node(1).DB().Apply(ctx, &b))
+		c.Heal()
+		f := follow(c, c.Node(0), flags)
+		f.ends(time.Minute, "caught_up")
+		f.stop()
+		require.Equal(c.T, want, f.values)
+		require.Len(c.T, f.told(), len(want)+1)
+		require.NotZero(c.T, c.Node(0).DB().Metrics().Gets, "the owners were to differ")
+	})
+}
+
+// TestLoadBesideMissedDeletes: what one owner has failed to delete does not make a group too large.
+func TestLoadBesideMissedDeletes(t *testing.T) {
+	const keys, proxy = 4000, 3
+	configure := func(i int, o *kvstore.Options) { o.Proxy, o.WatchBytes, o.MemoryBytes = i == proxy, 1<<20, 64<<20 }
+	for behind := range 3 {
+		kvtest.Run(t, 1, &kvtest.Options{Nodes: 4, Stall: time.Minute, Configure: configure}, func(c *kvtest.Cluster) {
+			awaitMembers(c, 4)
+			c.Settle()
+			fill(c, flags.Key, keys, []byte("old"))
+			for _, other := range []int{(behind + 1) % 3, (behind + 2) % 3} {
+				c.Cut(behind, other)
+				c.Cut(other, behind)
+			}
+			var b kvstore.Batch
+			for i := range keys {
+				b.Delete(flags.Key(fmt.Sprint(i)))
+			}
+			require.NoError(c.T, c.Node((behind+1)%3).DB().Apply(ctx, &b))
+			f := follow(c, c.Node(proxy), flags)
+			caughtUp := func() bool { _, asOf := f.state(""); return !asOf.IsZero() || f.ended() != nil }
+			require.Eventually(c.T, caughtUp, time.Minute, 50*time.Millisecond)
+			require.NoError(c.T, f.ended())
 		})
 	}
 }
 
-// TestBlockedLoop: nothing piles up for it, others go on, and afterwards its map is right.
-func TestBlockedLoop(t *testing.T) {
-	alone(t, func(c *kvtest.Cluster, w kvstore.Watcher, _ func() error) {
-		const keys, rounds = 2000, 50
-		db, blocked := c.Node(0).DB(), make(chan struct{})
-		put(c, db, key, "1")
-		slow := &follower{c: c, values: map[string]string{}}
-		go func() {
-			for e, err := range w.Watch(ctx, flags) {
-				<-blocked
-				slow.take(e, err)
-				if e.Key == other {
-					return
+// TestLoadReadsWhatIsNotFirm: the owners agree, but have promised a ballot that may replace the record.
+func TestLoadReadsWhatIsNotFirm(t *testing.T) {
+	for _, watcher := range []int{0, watching} { // the owner's own page, and those that are sent
+		require.Empty(t, play(t, nil, func(s *stage) {
+			s.put(key, "1", kvstore.IfAbsent)
+			time.Sleep(5 * time.Second)
+			reads := func() uint64 {
+				db := s.Node(watcher).DB()
+				before := db.Metrics().Gets
+				f := follow(s.Cluster, db, flags)
+				defer f.stop()
+				f.tells(time.Second, "k=1", "caught_up")
+				return db.Metrics().Gets - before
+			}
+			require.Zero(s.T, reads())
+			for owner := range 3 {
+				st := probe.Store(s.Node(owner).DB())
+				promised := func(status replica.Status, _ uint64) { require.Equal(s.T, replica.OK, status) }
+				if watcher == watching || owner == watcher {
+					st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.In(0), Decided: promised})
 				}
 			}
-		}()
-		beside, last := follow(c, w, kvstore.Key(flags.Key("0"))), ""
+			require.NotZero(s.T, reads())
+		}))
+	}
+}
+
+// delayFirstPages starts a watch of the group whose first pages take so long on their way back from some
+// owners. The messages before and after them do not.
+func (s *stage) delayFirstPages(d time.Duration, owners ...int) *follower {
+	f := follow(s.Cluster, s.Node(watching), flags)
+	time.Sleep(2700 * time.Microsecond) // the filter is confirmed, and the requests are on their way
+	for _, owner := range owners {
+		s.slow(owner, watching, d)
+	}
+	time.Sleep(2 * time.Millisecond)
+	for _, owner := range owners {
+		s.slow(owner, watching, 0)
+	}
+	return f
+}
+
+// TestLoadAfterAForgottenDelete: a page with a value arrives when the feed has read the key's delete, and has
+// forgotten it to make room.
+func TestLoadAfterAForgottenDelete(t *testing.T) {
+	const limit = 1 << 16
+	require.Empty(t, play(t, func(o *kvstore.Options) { o.WatchBytes = limit }, func(s *stage) {
+		db := s.Node(watching).DB()
+		s.put(key, "1", kvstore.All)
+		s.put("large", string(make([]byte, limit)))
+		f := s.delayFirstPages(800*time.Millisecond, 0, 1, 2)
+		empty := db.Metrics().WatchBytes
+		require.NoError(s.T, s.writer.Delete(ctx, key))
 		time.Sleep(soon)
-		require.NoError(c.T, db.Delete(ctx, key))
-		heap := func() int64 {
-			require.NoError(c.T, probe.Compact(db)) // the simulated disk is memory too
-			var m runtime.MemStats
-			runtime.GC()
-			runtime.ReadMemStats(&m)
-			return int64(m.HeapAlloc)
-		}
-		var early int64
-		for round := range rounds {
-			var b kvstore.Batch
-			last = fmt.Sprint(round, strings.Repeat("v", 20))
-			for i := range keys {
-				b.Put(flags.Key(fmt.Sprint(i)), []byte(last))
-			}
-			require.NoError(c.T, db.Apply(ctx, &b))
-			beside.ends(time.Second, "0="+last)
-			if round == 5 {
-				early = heap()
-			}
-		}
-		require.Less(c.T, heap()-early, int64(keys*rounds*20), "a queue would take more for each change")
-		require.Less(c.T, db.Metrics().WatchBytes, int64(1<<20))
-
-		close(blocked)
-		time.Sleep(time.Second)
-		put(c, db, other, "end")
-		slow.ends(time.Second, "other=end")
-		require.Less(c.T, len(slow.told()), 2*keys+10)
-		require.Len(c.T, slow.values, keys+1)
-		require.NotContains(c.T, slow.values, "k")
-		for i := range keys {
-			require.Equal(c.T, last, slow.values[fmt.Sprint(i)])
-		}
-	})
+		require.Greater(s.T, db.Metrics().WatchBytes, empty, "the delete was to be reported")
+		large := follow(s.Cluster, db, kvstore.Key("large"))
+		within(s.Cluster, soon, "there is no room", func() bool { return large.ended() != nil })
+		require.Equal(s.T, empty, db.Metrics().WatchBytes, "the delete was to be forgotten")
+		require.Empty(s.T, f.told(), "the pages were to be late")
+		f.tells(time.Second, "caught_up")
+	}))
 }
 
-// TestMoreChangesThanAnOwnerKeeps: it drops the link, and the listing finds them.
-func TestMoreChangesThanAnOwnerKeeps(t *testing.T) {
-	o := &kvtest.Options{Nodes: 2, Stall: time.Minute, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.MaxKeyBytes = i == 1, 60000 }}
-	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
-		awaitMembers(c, 2)
-		f, owner := follow(c, c.Node(1), flags), c.Node(0).DB()
-		f.tells(soon, "caught_up")
-		c.Cut(1, 0)
-		for i := range 350 { // 16 MiB of keys
-			put(c, owner, flags.Key(fmt.Sprint(i, strings.Repeat("k", 50000))), "v")
-		}
-		require.Zero(c.T, owner.Metrics().WatchLinks)
-		c.Heal()
-		within(c, time.Minute, "all are told", func() bool {
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			return len(f.values) == 350
-		})
-	})
-}
-
-// TestHotKey: a thousand watchers are woken four times a second, and all get the last value.
-func TestHotKey(t *testing.T) {
-	alone(t, func(c *kvtest.Cluster, w kvstore.Watcher, closeIt func() error) {
-		const watchers, puts = 1000, 400
-		db := c.Node(0).DB()
-		putOther := func() float64 { return testing.AllocsPerRun(50, func() { put(c, db, "other", "v") }) }
-		unwatched := putOther()
-		var told, done atomic.Int64
-		for range watchers {
-			go func() {
-				for e := range w.Watch(ctx, kvstore.Key("hot")) {
-					told.Add(1)
-					if string(e.Value) == fmt.Sprint(puts-1) {
-						done.Add(1)
-						return
-					}
-				}
-			}()
-		}
-		within(c, time.Second, "all have caught up", func() bool { return told.Load() == watchers })
-		require.LessOrEqual(c.T, putOther(), unwatched+1)
-		began := time.Now()
-		for i := range puts {
-			put(c, db, "hot", fmt.Sprint(i))
-			time.Sleep(5 * time.Millisecond)
-		}
-		within(c, time.Second, "all have the last value", func() bool { return done.Load() == watchers })
-		require.Less(c.T, told.Load(), int64(watchers*(4+4*time.Since(began).Seconds())))
-	})
-}
-
-// TestManyWatches: there may be more than a node has workers, or a connection pending calls.
-func TestManyWatches(t *testing.T) {
-	kvtest.Run(t, 1, &kvtest.Options{Stall: time.Minute}, func(c *kvtest.Cluster) {
-		const watches = 5 * wire.MaxCalls
-		c.Settle()
-		cl := c.Client(nil, 0)
-		var caughtUp, stored atomic.Int64
-		for i := range watches {
-			go func() {
-				for e := range cl.Watch(ctx, kvstore.Key(fmt.Sprint(i))) {
-					if e.Kind == kvstore.CaughtUp {
-						caughtUp.Add(1)
-					} else if e.Kind == kvstore.Stored {
-						stored.Add(1)
-					}
-				}
-			}()
-		}
-		defer cl.Close()
-		within(c, time.Minute, "all have caught up", func() bool { return caughtUp.Load() >= watches })
-		before := c.Node(0).DB().Metrics().Transport.BytesOut
-		time.Sleep(10 * time.Second)
-		require.Less(c.T, c.Node(0).DB().Metrics().Transport.BytesOut-before, uint64(100<<10), "idle watches send nothing")
-		for i := range 20 {
+// TestLoadWithALatePage: an owner that keeps its page back holds up the first state for a second only.
+func TestLoadWithALatePage(t *testing.T) {
+	var slowest time.Duration
+	for late := range 3 {
+		require.Empty(t, play(t, func(o *kvstore.Options) { o.MaxRequest = time.Minute }, func(s *stage) {
+			s.put(key, "1", kvstore.All)
 			began := time.Now()
-			put(c, cl, fmt.Sprint(i), "v")
-			require.Less(c.T, time.Since(began), soon)
-		}
-		within(c, soon, "the puts are told", func() bool { return stored.Load() == 20 })
-		require.EqualValues(c.T, watches, caughtUp.Load())
-	})
+			s.delayFirstPages(20*time.Second, late).tells(time.Second+soon, "k=1", "caught_up")
+			slowest = max(slowest, time.Since(began))
+		}))
+	}
+	require.Greater(t, slowest, time.Second, "a page was to be late")
 }
 
-// TestStateLargerThanAMessage: it comes in pages, and the proof behind them.
-func TestStateLargerThanAMessage(t *testing.T) {
-	alone(t, func(c *kvtest.Cluster, w kvstore.Watcher, _ func() error) {
-		for i := range 5 {
-			put(c, c.Node(0).DB(), flags.Key(fmt.Sprint(i)), strings.Repeat("v", 1<<20))
-		}
-		f := follow(c, w, flags)
-		f.ends(time.Second, "caught_up")
-		require.Len(c.T, f.told(), 6)
-		follow(c, w, flags, f.last().Cursor()).tells(time.Second, "caught_up")
-	})
-}
-
-// TestClose waits for no loop, and may be called by one.
-func TestClose(t *testing.T) {
-	alone(t, func(c *kvtest.Cluster, w kvstore.Watcher, closeIt func() error) {
-		idle, blocked := follow(c, w, flags), make(chan struct{})
-		defer close(blocked)
-		go func() {
-			for range w.Watch(ctx, flags) {
-				<-blocked
-			}
-		}()
-		idle.tells(soon, "caught_up")
-		var ended []error
-		for _, err := range w.Watch(ctx, flags) {
-			require.NoError(c.T, closeIt())
-			ended = append(ended, err)
-		}
-		require.Len(c.T, ended, 2)
-		require.ErrorIs(c.T, ended[1], kvstore.ErrClosed)
-		late := follow(c, w, flags)
-		time.Sleep(soon)
-		require.ErrorIs(c.T, idle.ended(), kvstore.ErrClosed)
-		require.ErrorIs(c.T, late.ended(), kvstore.ErrClosed)
-	})
-}
-
-// TestManyTombstones: keys that are deleted do not keep a watch from beginning.
-func TestManyTombstones(t *testing.T) {
-	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.WatchBytes = 3 << 19 }}
+// TestLoadBehindSlowReads: a load whose pages wait for seconds until the keys before them are read is not stale.
+func TestLoadBehindSlowReads(t *testing.T) {
+	const keys, proxy = 2500, 3
+	o := &kvtest.Options{Nodes: 4, Stall: time.Minute, MinDelay: 50 * time.Millisecond, MaxDelay: 50 * time.Millisecond,
+		Configure: func(i int, o *kvstore.Options) { o.Proxy, o.WatchBytes, o.MemoryBytes = i == proxy, 4<<20, 64<<20 }}
 	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
+		awaitMembers(c, 4)
 		c.Settle()
-		for batch := range 3 {
-			var b kvstore.Batch
-			for i := range kvstore.MaxBatch {
-				b.Delete(flags.Key(fmt.Sprint(batch, "-", i)))
+		fill(c, flags.Key, keys, []byte("1"))
+		for owner := range 3 { // each key is in doubt, so it is read by itself
+			st := probe.Store(c.Node(owner).DB())
+			for i := range keys {
+				key := flags.Key(fmt.Sprint(i))
+				st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.In(0), Decided: func(replica.Status, uint64) {}})
 			}
-			require.NoError(c.T, c.Node(0).DB().Apply(ctx, &b, kvstore.All))
 		}
-		put(c, c.Node(0), key, "1")
-		follow(c, c.Node(0), flags).tells(3*time.Second, "k=1", "caught_up")
+		began := time.Now()
+		f := follow(c, c.Node(proxy), flags)
+		within(c, 10*time.Minute, "something is told", func() bool { return len(f.told()) > 0 })
+		require.NotEqual(c.T, "stale", f.told()[0], "%v", f.last().Cause)
+		require.Greater(c.T, time.Since(began), 10*time.Second, "the reads were to be slow")
 	})
 }

@@ -122,11 +122,11 @@ func (f *feed) advanceLocked() {
 	for i := 1; i < len(f.plan.quorums); i++ {
 		proven = min(proven, f.plan.quorums[i].proven(f.sources))
 	}
-	for e := range f.open {
+	for _, g := range f.open {
 		if proven <= f.asOf || !defences.WatchOpen {
 			break
 		}
-		proven = min(proven, e.since)
+		proven = min(proven, g.since)
 	}
 	f.asOf = max(f.asOf, proven)
 }
@@ -173,12 +173,11 @@ func (h *Hub) hurryLocked() {
 func (f *feed) loadingLocked(now instant) bool {
 	busy := func(s *source) bool { return s.failure == nil && now-s.busyAt <= StaleAfter }
 	sound := func(s *source) bool { return busy(s) || now-s.proven() <= StaleAfter }
+	working := f.asOf == 0 && f.reading && len(f.open) > fewKeys // the keys of the last pages are being read
 	for i := range f.sources {
-		if busy(&f.sources[i]) {
-			return f.failure == nil && !slices.ContainsFunc(f.plan.quorums, func(q quorum) bool { return !q.met(f.sources, sound) })
-		}
+		working = working || busy(&f.sources[i])
 	}
-	return false
+	return working && len(f.sources) > 0 && f.failure == nil && !slices.ContainsFunc(f.plan.quorums, func(q quorum) bool { return !q.met(f.sources, sound) })
 }
 
 // causeLocked says why the feed has had no proof for so long.

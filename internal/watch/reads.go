@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"container/heap"
 	"context"
 	"slices"
 	"strings"
@@ -33,12 +32,19 @@ type Read struct {
 	At     time.Time
 }
 
+// A gap is what the state of an open entry may lack: writes that were acknowledged after since.
+type gap struct {
+	since    instant
+	reported vclock.History // which a read has to cover
+	blind    bool           // there is a report without a history, which any later read answers
+}
+
 // reportLocked takes in that an owner has stored the writes of a history, which it had not yet by
 // the instant since. Without a history the key is read whatever the feed has.
 func (f *feed) reportLocked(key string, history *vclock.History, since, now instant) {
-	e := f.entries[key]
+	e := f.entries.find(key)
 	if e == nil {
-		e = f.addLocked(key)
+		e = f.addLocked(key, false)
 	}
 	if f.ended == nil {
 		e.weight = maxWeight
@@ -46,11 +52,11 @@ func (f *feed) reportLocked(key string, history *vclock.History, since, now inst
 	}
 }
 
-// addLocked makes the entry of a new key. That may end the feed.
-func (f *feed) addLocked(key string) *entry {
-	e := &entry{key: key, feed: f, queued: true} // so that it is not forgotten to make room
+// addLocked makes the entry of a new key, which was listed or else reported. That may end the feed.
+func (f *feed) addLocked(key string, listed bool) *entry {
+	e := &entry{key: key, queued: true} // so that it is not forgotten to make room
 	if f.ended == nil {
-		f.entries[key], f.arrived = e, append(f.arrived, e)
+		f.entries.add(e, listed)
 		f.growLocked(e.size())
 	}
 	e.queued = false
@@ -60,20 +66,22 @@ func (f *feed) addLocked(key string) *entry {
 // openLocked is reportLocked for a key that has its entry.
 func (f *feed) openLocked(e *entry, history *vclock.History, since, now instant) {
 	e.mentioned = now
-	if history != nil && e.history.Covers(*history) {
+	if history != nil && e.history().Covers(*history) {
 		return
 	}
-	if _, open := f.open[e]; open {
-		since = min(since, e.since)
-	} else if f.open == nil {
-		f.open = map[*entry]struct{}{}
+	if f.open == nil {
+		f.open = map[*entry]*gap{}
 	}
-	f.open[e], f.quietUntil = struct{}{}, 0
-	e.since, e.reports = max(since, e.readAt), e.reports+1
+	g := f.open[e]
+	if g == nil {
+		g = &gap{since: since}
+		f.open[e] = g
+	}
+	g.since, e.reports, f.quietUntil = max(min(since, g.since), e.readAt), e.reports+1, 0
 	if history == nil {
-		e.blind = true
+		g.blind = true
 	} else {
-		e.reported = e.reported.Join(*history)
+		g.reported = g.reported.Join(*history)
 	}
 	f.queueLocked(e)
 }
@@ -140,12 +148,12 @@ func (f *feed) takeUnreadLocked() (some []*entry) {
 type batch struct {
 	entries []*entry
 	keys    []string
-	reports []uint64
+	reports []uint32
 	failed  []error
 }
 
 func batchOf(entries []*entry) batch {
-	b := batch{entries, make([]string, len(entries)), make([]uint64, len(entries)), make([]error, len(entries))}
+	b := batch{entries, make([]string, len(entries)), make([]uint32, len(entries)), make([]error, len(entries))}
 	for i, e := range entries {
 		b.keys[i], b.reports[i] = e.key, e.reports
 	}
@@ -158,14 +166,12 @@ func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
 	if old != nil && r.At.Before(old.Value.At) { // what has expired stays so if the clock is set back
 		r.At = old.Value.At
 	}
-	set, _ := r.Record.Set() // the read has decoded it
-	s, expires := stateOf(e.key, set, r)
+	s, expires := stateOf(e.key, r)
 	if s.Hash == 0 {
-		s.Deadline = expiredAt(old, set, r.At)
+		s.Deadline = expiredAt(old, r)
 	}
 	e.state.Store(s)
-	e.history = set.History
-	if f.hub.mu.expiring.set(e, expires) {
+	if f.hub.mu.expiring.set(f, e, expires) {
 		f.hub.alarm.Set()
 	}
 	if s.Hash == 0 {
@@ -179,10 +185,11 @@ func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
 	return changed
 }
 
-// stateOf sums up the values that are alive in a set. It also gives the first of their deadlines.
-func stateOf(key string, set vclock.Set, r Read) (s *State[Read], expires int64) {
-	alive := set.Siblings
-	if r.Record.Causal || r.Record.Tombstone || r.Record.Deadline != 0 || r.Record.Dot.Strong() { // else that is the one value, or none
+// stateOf sums up the values of a read that are alive. It also gives the first of their deadlines.
+func stateOf(key string, r Read) (s *State[Read], expires int64) {
+	alive := []vclock.Sibling{{Dot: r.Record.Dot}} // most records are one lasting value, and need no set
+	if rec := &r.Record; !rec.Found() || rec.Causal || rec.Tombstone || rec.Deadline != 0 || rec.Dot.Strong() {
+		set, _ := rec.Set() // the read has decoded it
 		alive = siblings.Alive(set, r.At)
 	}
 	s = &State[Read]{Key: key, Deadline: siblings.LastDeadline(alive), Value: r}
@@ -199,9 +206,10 @@ func stateOf(key string, set vclock.Set, r Read) (s *State[Read], expires int64)
 }
 
 // expiredAt gives the deadline at which a key without a value has lost it, or 0 if it was deleted. The
-// set may no longer tell: a strong call deletes a value that it finds expired, and a purge drops it.
-func expiredAt(old *State[Read], set vclock.Set, now time.Time) int64 {
-	gone := now
+// read may no longer tell: a strong call deletes a value that it finds expired, and a purge drops it.
+func expiredAt(old *State[Read], r Read) int64 {
+	set, _ := r.Record.Set()
+	gone := r.At
 	if len(set.Siblings) > 0 {
 		newest := paxos.Shown(set.Siblings[0])
 		if !newest.Tombstone {
@@ -221,12 +229,14 @@ func expiredAt(old *State[Read], set vclock.Set, now time.Time) int64 {
 // write that the read did not find may yet be acknowledged without another word from the owners
 // that can be heard, so the entry stays open and is read at each tick (rule: watch-cover).
 func (f *feed) answerLocked(e *entry, began instant, reportedMeanwhile bool) {
-	e.queued, e.readAt, e.since = false, began, max(e.since, began)
-	e.blind = e.blind && reportedMeanwhile
+	e.queued, e.readAt = false, began
+	if f.ended != nil {
+		return
+	}
+	g := f.open[e] // only this closes an entry, and only open ones are read
+	g.since, g.blind = max(g.since, began), g.blind && reportedMeanwhile
 	switch {
-	case f.ended != nil:
-	case !e.blind && (e.history.Covers(e.reported) || !defences.WatchCover && !reportedMeanwhile):
-		e.reported = vclock.History{}
+	case !g.blind && (e.history().Covers(g.reported) || !defences.WatchCover && !reportedMeanwhile):
 		delete(f.open, e)
 		if len(f.open) == 0 {
 			f.open = nil // maps do not shrink
@@ -266,8 +276,8 @@ func (f *feed) settle(entries []*entry) {
 		cancel()
 		h.mu.Lock()
 		for i, e := range some {
-			if _, open := f.open[e]; open && b.failed[i] == nil && e.reports == b.reports[i] {
-				e.reported = historyOf(got[i].Record)
+			if g := f.open[e]; g != nil && b.failed[i] == nil && e.reports == b.reports[i] {
+				g.reported = historyOf(got[i].Record)
 			}
 		}
 		over := f.ended != nil
@@ -279,58 +289,4 @@ func (f *feed) settle(entries []*entry) {
 	h.mu.Lock()
 	f.settling = false
 	h.mu.Unlock()
-}
-
-// expireLocked has the keys read whose first deadline has passed, since it may have been put off
-// (rule: watch-renewal). It tells how long the next one has, up to a tick.
-func (h *Hub) expireLocked(now instant) time.Duration {
-	for len(h.mu.expiring) > 0 {
-		e, at := h.mu.expiring[0], h.cluster.Time()
-		left := time.UnixMilli(e.expires).Sub(at)
-		if left > 0 {
-			return min(left, tick)
-		}
-		h.mu.expiring.set(e, 0)
-		if !defences.WatchRenewal && e.feed.storeLocked(e, Read{e.state.Load().Value.Record, at}) {
-			e.feed.announceLocked(now)
-		}
-		e.feed.reportLocked(e.key, nil, now+left, now)
-	}
-	return tick
-}
-
-// deadlines is a heap of the entries that will expire.
-type deadlines []*entry
-
-// set gives an entry a deadline, or none if that is 0. It reports whether that is now the first.
-func (d *deadlines) set(e *entry, expires int64) (first bool) {
-	if e.heapIndex > 0 {
-		heap.Remove(d, e.heapIndex-1)
-	}
-	e.expires = expires
-	if expires != 0 {
-		heap.Push(d, e)
-	}
-	return e.heapIndex == 1
-}
-
-func (d deadlines) Len() int           { return len(d) }
-func (d deadlines) Less(i, j int) bool { return d[i].expires < d[j].expires }
-
-func (d deadlines) Swap(i, j int) {
-	d[i], d[j] = d[j], d[i]
-	d[i].heapIndex, d[j].heapIndex = i+1, j+1
-}
-
-func (d *deadlines) Push(e any) {
-	*d = append(*d, e.(*entry))
-	e.(*entry).heapIndex = len(*d)
-}
-
-func (d *deadlines) Pop() any {
-	last := len(*d) - 1
-	e := (*d)[last]
-	e.heapIndex = 0
-	*d = slices.Delete(*d, last, last+1)
-	return e
 }

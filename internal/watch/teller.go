@@ -4,6 +4,7 @@ import (
 	"iter"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"example.com/kvstore/internal/errs"
@@ -29,7 +30,6 @@ type News[T any] struct {
 	// States are those of keys that may have changed. If they are Whole, no other key has a value.
 	States iter.Seq[*State[T]]
 	Whole  bool
-	Count  int // of the states, at most
 	// CaughtUp says that the states reflect all writes that were acknowledged before AsOf.
 	CaughtUp bool
 	AsOf     time.Time
@@ -63,7 +63,11 @@ type Event[T any] struct {
 // A Teller remembers what one consumer has been told, and tells it the differences. So states may
 // be given to it again, and all of them when it is not known which have changed.
 type Teller[T any] struct {
-	told map[string]told
+	// The keys that were told are in order or among the others. Of those in order, dead have lost their value.
+	inOrder sequence[told]
+	others  map[string]*told
+	dead    int
+	wholes  uint32 // counts the whole states
 	// sum is that of all told hashes and of empty, which stands for the filter.
 	sum, empty uint64
 	// resumed is the cursor that the consumer came with, until the first whole state.
@@ -71,9 +75,13 @@ type Teller[T any] struct {
 }
 
 type told struct {
+	key      string
 	hash     uint64
 	deadline int64
+	whole    uint32 // Teller.wholes when the key's state was last given
 }
+
+func (k told) name() string { return k.key }
 
 // NewTeller makes the teller of a watch that goes on from a cursor, unless that is "".
 func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
@@ -81,7 +89,13 @@ func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
 		return nil, errs.Invalidf("%.40q is not the cursor of a watch; give that of an event, or none", cursor)
 	}
 	empty := run.Mix(ring.Token(filter.Key))
-	return &Teller[T]{told: map[string]told{}, sum: empty, empty: empty, resumed: cursor}, nil
+	return &Teller[T]{others: map[string]*told{}, sum: empty, empty: empty, resumed: cursor}, nil
+}
+
+// Blank reports whether the consumer knows of no key, also by its cursor. A whole state then only adds keys, so
+// it may be given in parts, as changes are.
+func (t *Teller[T]) Blank() bool {
+	return t.resumed == "" && len(t.inOrder.items) == t.dead && len(t.others) == 0
 }
 
 func (t *Teller[T]) cursor() string {
@@ -97,27 +111,25 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 		e.Cursor = t.cursor()
 		return yield(e)
 	}
-	if n.Whole && len(t.told) == 0 {
-		t.told = make(map[string]told, n.Count) // to grow a large map costs more than to fill it
-	}
 	if n.Whole && t.resumed != "" && !t.resume(n.States) && !emit(Event[T]{Kind: Reset}) {
 		return false
 	}
-	var present map[string]struct{}
-	if n.Whole && len(t.told) > 0 {
-		present = make(map[string]struct{}, len(t.told))
+	mayLack := n.Whole && !t.Blank()
+	if mayLack {
+		t.wholes++
 	}
 	for s := range n.States {
-		if present != nil {
-			present[s.Key] = struct{}{}
-		}
 		if kind := t.note(s); kind != 0 && !emit(Event[T]{Kind: kind, State: s}) {
 			return false
 		}
 	}
-	for _, key := range t.missing(present) {
-		s, kind := &State[T]{Key: key}, Deleted
-		if deadline := t.told[key].deadline; deadline != 0 && deadline <= run.Now().UnixMilli() {
+	var missing []told
+	if mayLack {
+		missing = t.missing()
+	}
+	for _, k := range missing {
+		s, kind := &State[T]{Key: k.key}, Deleted
+		if k.deadline != 0 && k.deadline <= run.Now().UnixMilli() {
 			kind = Expired
 		}
 		t.note(s)
@@ -141,39 +153,75 @@ func (t *Teller[T]) resume(states iter.Seq[*State[T]]) (same bool) {
 	if t.cursor() == cursor {
 		return true
 	}
-	clear(t.told)
-	t.sum = t.empty
+	t.inOrder, t.others, t.dead, t.sum = sequence[told]{}, map[string]*told{}, 0, t.empty
 	return false
 }
 
 // note takes a state for told, and gives the kind of its event, or 0 if it is none.
 func (t *Teller[T]) note(s *State[T]) Kind {
-	before := t.told[s.Key].hash
+	k := t.inOrder.find(s.Key)
+	inOrder := k != nil
+	if !inOrder {
+		k = t.others[s.Key]
+	}
+	switch {
+	case k == nil && s.Hash == 0:
+		return 0
+	case k == nil:
+		t.add(told{s.Key, s.Hash, s.Deadline, t.wholes})
+		return Stored
+	}
+	before := k.hash
 	t.sum += s.Hash - before
+	k.hash, k.deadline, k.whole = s.Hash, s.Deadline, t.wholes
 	switch {
 	case s.Hash == before:
 		return 0
 	case s.Hash != 0:
-		t.told[s.Key] = told{s.Hash, s.Deadline}
+		if before == 0 {
+			t.dead--
+		}
 		return Stored
+	case inOrder:
+		t.countDead()
+	default:
+		delete(t.others, s.Key)
 	}
-	delete(t.told, s.Key)
 	if s.Deadline != 0 {
 		return Expired
 	}
 	return Deleted
 }
 
-// missing gives the told keys that are not present, in their order, or none if that is nil.
-func (t *Teller[T]) missing(present map[string]struct{}) (keys []string) {
-	if present == nil {
-		return nil
+func (t *Teller[T]) add(k told) {
+	t.sum += k.hash
+	appended := t.inOrder.add(k)
+	if !appended {
+		t.others[k.key] = new(k)
 	}
-	for key := range t.told {
-		if _, ok := present[key]; !ok {
-			keys = append(keys, key)
+}
+
+// countDead notes that a key in order has lost its value. Such keys are removed when they are the majority.
+func (t *Teller[T]) countDead() {
+	t.dead++
+	if t.dead > len(t.inOrder.items)/2 {
+		t.inOrder.deleteFunc(func(k told) bool { return k.hash == 0 })
+		t.dead = 0
+	}
+}
+
+// missing gives the told keys that the last whole state has lacked, in their order.
+func (t *Teller[T]) missing() (keys []told) {
+	for _, k := range t.inOrder.items {
+		if k.hash != 0 && k.whole != t.wholes {
+			keys = append(keys, k)
 		}
 	}
-	slices.Sort(keys)
+	for _, k := range t.others {
+		if k.whole != t.wholes {
+			keys = append(keys, *k)
+		}
+	}
+	slices.SortFunc(keys, func(a, b told) int { return strings.Compare(a.key, b.key) })
 	return keys
 }

@@ -85,7 +85,7 @@ func (w *Watcher) Poll() (n News[Read], changes Changes, ok bool, err error) {
 	if n.Whole && len(changes) <= sortedKeys {
 		slices.SortFunc(changes, func(a, b *entry) int { return strings.Compare(a.key, b.key) })
 	}
-	n.States, n.Count = changes.All, len(changes)
+	n.States = changes.All
 	return n, changes, ok, err
 }
 
@@ -149,7 +149,7 @@ func (w *Watcher) changesLocked() (entries []*entry, all bool) {
 	if w.begun && (from >= f.logged || !defences.WatchLog) {
 		return f.log[max(from, f.logged)-f.logged:], false // the log is only appended to
 	}
-	return slices.Clone(f.arrived), true
+	return f.entries.all(), true
 }
 
 // mayBeginLocked reports whether the feed has caught up with all that the consumer can have seen

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/coord"
@@ -13,6 +14,9 @@ import (
 
 // MaxSteps bounds the steps of one Subscribe.
 const MaxSteps = 1024
+
+// UsualStates is about how many states of small keys fill a reply. Room for so many is made at once.
+const UsualStates = 5000
 
 // A Step is what a client wants for one of its watches: to begin it, to end it, or else its next
 // news. A node sends news once for each beginning, and each wish for the next.
@@ -94,7 +98,9 @@ func DecodeNews(b []byte) (all []News, err error) {
 		r.flags(&n.Whole, &n.More, &n.CaughtUp, &n.Stale)
 		zigzag := r.number()
 		n.AsOf, n.Err = time.Duration(zigzag>>1)^-time.Duration(zigzag&1), r.error()
-		for i := r.count(len(b)); i > 0 && r.err == nil; i-- {
+		count := r.count(len(r.b))
+		n.States = slices.Grow(n.States, min(count, UsualStates))
+		for ; count > 0 && r.err == nil; count-- {
 			n.States = append(n.States, State{r.number(), int64(r.number()), r.item(vclock.MaxSiblings)})
 		}
 		all = append(all, n)
