@@ -116,7 +116,7 @@ func (e Event) String() string {
 //	}
 //
 // It follows states, and is no log: of fast changes some may be skipped, the last never. There is
-// no order between keys. Each state was returned by a read, at Quorum unless opts or Options.Read
+// no order between keys. Each state is what a read gives, at Quorum unless opts or Options.Read
 // name LocalQuorum or more. So it never goes back, and a later Get at that level shows it or a
 // newer one. Weaker levels in opts are ErrInvalid.
 //

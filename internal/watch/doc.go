@@ -14,7 +14,8 @@
 //
 // DESIGN.md has the reasons. The owner's side is reporter.go and index.go. hub.go has the feeds
 // of a node; feed.go, reads.go and proof.go one of them; link.go and listing.go their sources;
-// load.go has the first listing, and forecast.go foresees a feed's size.
+// load.go has the first listing, and forecast.go foresees a feed's size. entries.go, sequence.go and
+// deadlines.go hold the keys.
 // watcher.go gives a feed to one consumer, and teller.go makes events of that, in a client too.
 //
 // The root package, serve and client may call it.
