@@ -43,6 +43,7 @@ func TestUpgrade(t *testing.T) {
 		{"0.3.0 lone node", third, testLoneNode, false},
 		{"0.3.0 cluster", third, testGrownCluster, false},
 		{"0.3.0 checkpoints", third, testCheckpoints, false},
+		{"0.3.0 first state of a watch", third, testFirstState, false},
 		{"0.3.0 busy key", third, testBusyKey, false},
 		{"0.3.0 conditions and locks", third, testExclusion, false},
 	} {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"testing"
 	"time"
 
@@ -72,6 +73,38 @@ func TestWatchDuringUpgrade(t *testing.T) {
 	}
 	set(3)
 	shows(3, true)
+}
+
+// testFirstState: an upgraded node gets a first state of several pages from owners that have links, but cannot
+// tell whether a page is firm. It reads the keys until enough of them can.
+func testFirstState(t *testing.T, before, after build) {
+	const flags, keys = kvstore.Group("flags"), 3000
+	nodes := smallCluster(t, 3)
+	startAll(t, nodes, before)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	dial := func(n *node) *client.Client {
+		cl, err := client.Dial(ctx, []string{n.Listen}, &client.Options{SeedsOnly: true})
+		require.NoError(t, err)
+		t.Cleanup(func() { cl.Close() })
+		return cl
+	}
+	var b kvstore.Batch
+	want := map[string]int{}
+	for i := range keys {
+		b.Put(flags.Key(fmt.Sprint(i)), fmt.Append(nil, i))
+		want[fmt.Sprint(i)] = i
+	}
+	require.NoError(t, dial(nodes[0]).Apply(ctx, &b))
+	for _, next := range nodes {
+		roll(t, nodes, after, next)
+		for _, n := range []*node{nodes[0], nodes[2]} { // the first to be upgraded, and the last
+			m, err := typed.NewMirror[int](ctx, dial(n), nil, flags)
+			require.NoError(t, err)
+			require.Equal(t, want, maps.Collect(m.All()))
+			require.NoError(t, m.Close())
+		}
+	}
 }
 
 // checkGroupIsListed wants the one key of a group, whatever the versions of coordinator and owners.
