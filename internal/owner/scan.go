@@ -33,12 +33,11 @@ func (o *Owner) serveScan(r cluster.Request) {
 		r.Answer(replica.Overloaded)
 		return
 	}
-	p, err := o.Page(&q, r.Deadline)
+	page, err := o.answerScan(r.Op, &q, r.Deadline)
 	if err != nil {
 		r.Answer(errs.Status(err))
 		return
 	}
-	page := p.Append(nil)
 	claim.Keep(len(page))
 	o.insist(r, nil, page)
 }

@@ -2,6 +2,8 @@ package watch_test
 
 import (
 	"fmt"
+	"runtime"
+	"slices"
 	"testing"
 	"time"
 
@@ -60,6 +62,30 @@ func TestLargeFirstState(t *testing.T) {
 			require.Greater(c.T, time.Since(began), 3500*time.Millisecond, "the state is too small for this test")
 			require.Less(c.T, time.Since(began), 2*scan)
 		}
+	})
+}
+
+// TestCostOfFirstState: each owner is listed once, no key is read beside that, and the allocations of all three
+// nodes for a key are bounded.
+func TestCostOfFirstState(t *testing.T) {
+	const keys, allocsPerKey = 10_000, 10
+	distant(t, time.Millisecond, 0, func(c *kvtest.Cluster) {
+		fill(c, flags.Key, keys, []byte("1"))
+		db := c.Node(0).DB()
+		var before, after runtime.MemStats
+		gets := db.Metrics().Gets
+		runtime.ReadMemStats(&before)
+		f := follow(c, db, flags)
+		within(c, time.Second, "it catches up, and all owners are listed", func() bool {
+			_, asOf := f.state("")
+			return !asOf.IsZero() && db.Metrics().WatchListings >= 3
+		})
+		runtime.ReadMemStats(&after)
+		require.Len(c.T, f.told(), keys+1)
+		require.EqualValues(c.T, 3, db.Metrics().WatchListings)
+		require.Equal(c.T, gets, db.Metrics().Gets)
+		c.T.Log("allocations for each key:", (after.Mallocs-before.Mallocs)/keys)
+		require.Less(c.T, after.Mallocs-before.Mallocs, uint64(keys*allocsPerKey))
 	})
 }
 
@@ -128,4 +154,34 @@ func TestTheLargeWatchYields(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestSlowClientOfALargeFirstState: a client tells the parts as they arrive, and a loop that stands still
+// in one of them does not make it stale. When its node goes meanwhile, it tells what differs.
+func TestSlowClientOfALargeFirstState(t *testing.T) {
+	const keys = 4000
+	distant(t, time.Millisecond, 0, func(c *kvtest.Cluster) {
+		fill(c, flags.Key, keys, make([]byte, 1000))
+		for _, crash := range []bool{false, true} {
+			told, deleted := map[string]int{}, ""
+			for e, err := range c.Client(nil).Watch(ctx, flags) {
+				require.NoError(c.T, err)
+				if e.Kind == kvstore.CaughtUp {
+					break
+				}
+				require.True(c.T, crash || e.Kind != kvstore.Stale, e)
+				told[e.Kind.String()]++
+				if crash && deleted == "" {
+					deleted = e.Key
+					require.NoError(c.T, c.Node(0).DB().Delete(ctx, deleted, kvstore.All))
+					c.Crash(slices.IndexFunc(c.Nodes(), func(n *kvtest.Node) bool { return n.DB().Metrics().Watches > 0 }))
+				} else if !crash && told["stored"]%500 == 1 {
+					time.Sleep(4 * time.Second)
+				}
+			}
+			require.Equal(c.T, keys, told["stored"])
+			require.Equal(c.T, crash, told["deleted"] == 1)
+			time.Sleep(soon)
+		}
+	})
 }

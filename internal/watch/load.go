@@ -1,0 +1,293 @@
+package watch
+
+import (
+	"bytes"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/owner"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// pageWait is how long a load waits for a page. The owners are then listed each by itself, so that one
+	// which hangs holds up nobody.
+	pageWait = 2 * tick
+	// After a load of more than manyKeys the other owners wait for a tick before they are listed. No proof needs
+	// them yet, and the watchers need the processor to take the state.
+	manyKeys = 1 << 16
+)
+
+// A load is the first listing of a feed. It lists the owners of a read in step, as a scan does, so a
+// record on which their pages agree needs no read of its own.
+type load struct {
+	feed    *feed
+	view    *cluster.View
+	plan    *plan
+	serial  uint64
+	sources []source      // all of the feed
+	members []*source     // those that are listed in step
+	links   []wire.LinkID // of the members, when the load began
+	size    forecast
+}
+
+// An answer is what came of asking for a page.
+type answer struct {
+	page owner.Listed
+	err  error
+}
+
+// A moment is a reading of both clocks: that of proofs, and that of deadlines.
+type moment struct {
+	instant instant
+	time    time.Time
+}
+
+func (h *Hub) moment() moment { return moment{h.now(), h.cluster.Time()} }
+
+// gatherLocked begins the load once the owners of a read have confirmed the filter. Those are the nearest.
+// There is no load if the link that has answered last is one to an owner which cannot confirm.
+func (f *feed) gatherLocked(latest *link) {
+	confirmed := func(s *source) bool { return s.confirmed }
+	if latest.older {
+		f.gathering = false
+		return
+	}
+	if slices.ContainsFunc(f.plan.quorums, func(q quorum) bool { return !q.met(f.sources, confirmed) }) {
+		return
+	}
+	lo, hi := f.tokens()
+	l := &load{feed: f, view: f.hub.mu.view, plan: f.plan, serial: f.hub.nextSerialLocked(), sources: f.sources, size: newForecast(f.Key, lo, hi)}
+	for i := range f.sources {
+		s := &f.sources[i]
+		s.listing = true
+		if s.confirmed {
+			l.members, l.links = append(l.members, s), append(l.links, s.link.id)
+		}
+	}
+	f.gathering = false
+	f.hub.start(l.run)
+}
+
+// run carries out the load, and then has the owners listed that are left: all of them if it has failed.
+func (l *load) run() {
+	f, h := l.feed, l.feed.hub
+	began := h.now()
+	err := l.list()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if f.ended != nil {
+		return
+	}
+	now := h.now()
+	if err == nil {
+		f.missLocked(l.serial, 0, now, func(string) bool { return true })
+		for i, s := range l.members {
+			s.finishLocked(began, l.links[i] == s.link.id)
+		}
+	}
+	for i := range l.sources {
+		s := &l.sources[i]
+		s.listing, s.expected = false, 0
+		if err == nil && f.entries.len() > manyKeys && !slices.Contains(l.members, s) {
+			s.due = now + tick
+		}
+		if !s.link.closed {
+			s.listIfDueLocked(now)
+		}
+	}
+	f.hurryLocked()
+}
+
+// list goes through the runs of partitions that the same members hold.
+func (l *load) list() error {
+	h := l.feed.hub
+	if err := h.loading.LockBefore(h.life.Context(), run.Forever); err != nil {
+		return err
+	}
+	defer h.loading.Unlock()
+	lo, hi := l.feed.tokens()
+	for p := l.plan.first; p <= l.plan.last; p++ {
+		holders := l.holders(p)
+		first, _ := l.view.Ring.Range(p)
+		for p < l.plan.last && slices.Equal(holders, l.holders(p+1)) {
+			p++
+		}
+		_, last := l.view.Ring.Range(p)
+		if err := l.listRange(holders, max(lo, first), min(hi, last)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (l *load) holders(p int) []*source {
+	return slices.DeleteFunc(slices.Clone(l.members), func(s *source) bool { return !s.holds(l.view, p) })
+}
+
+// listRange asks for the next pages before it takes in the last ones.
+func (l *load) listRange(holders []*source, lo, hi uint64) error {
+	h := l.feed.hub
+	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.feed.Key)}
+	at := h.moment()
+	for asked := l.ask(holders, q); ; {
+		pages, last, err := l.await(asked, q.After)
+		if err != nil {
+			return err
+		}
+		reached, next := hi, h.moment()
+		if last != nil {
+			reached = ring.Token(string(last))
+			q.After, q.Lo = last, reached
+			asked = l.ask(holders, q)
+		}
+		l.addToForecast(pages, reached, at.time)
+		if err := l.takeIn(holders, pages, at); err != nil || last == nil {
+			return err
+		}
+		at = next
+	}
+}
+
+// ask gives a channel for each holder, on which one answer arrives unless the node closes.
+func (l *load) ask(holders []*source, q replica.ScanRequest) (asked []chan answer) {
+	for _, s := range holders {
+		q, done := q, make(chan answer, 1)
+		q.To, asked = s.link.uid, append(asked, done)
+		l.feed.hub.start(func() {
+			page, err := l.feed.hub.firmPage(q)
+			done <- answer{page, err}
+		})
+	}
+	return asked
+}
+
+// await gives the pages, cut behind the key last where the shortest ends. That is nil if all are whole.
+func (l *load) await(asked []chan answer, after []byte) (pages []owner.Listed, last []byte, err error) {
+	until := run.Now().Add(pageWait)
+	for _, done := range asked {
+		a, err := run.Wait(l.feed.hub.life.Context(), until, done)
+		switch {
+		case err != nil:
+			return nil, nil, err
+		case a.err != nil:
+			return nil, nil, a.err
+		case a.page.More && len(after) > 0 && store.CompareKeys(a.page.Last, after) <= 0:
+			return nil, nil, replica.ErrMalformed
+		case a.page.More && (last == nil || store.CompareKeys(a.page.Last, last) < 0):
+			last = a.page.Last
+		}
+		pages = append(pages, a.page)
+	}
+	for i := range pages {
+		for p := &pages[i]; last != nil && len(p.Records) > 0 && store.CompareKeys(p.Records[len(p.Records)-1].Key, last) > 0; {
+			p.Records = p.Records[:len(p.Records)-1]
+		}
+	}
+	return pages, last, nil
+}
+
+// addToForecast counts the smallest of the pages, since the owners of the others may have missed deletes.
+func (l *load) addToForecast(pages []owner.Listed, reached uint64, now time.Time) {
+	before := l.size
+	for i := range pages {
+		after := before
+		after.add(pages[i].Records, reached, now)
+		if i == 0 || after.size < l.size.size {
+			l.size = after
+		}
+	}
+}
+
+// takeIn gives the feed the records of the holders' pages, which were asked for at a moment. It fails when
+// the feed or the epoch is over.
+func (l *load) takeIn(holders []*source, pages []owner.Listed, at moment) error {
+	f, h := l.feed, l.feed.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, s := range l.members {
+		s.expectLocked(l.size.bytes())
+	}
+	now := f.awaitReadsLocked(l.members...)
+	for f.ended == nil && !holders[0].link.closed {
+		first, agreed := nextOf(pages)
+		if first == nil {
+			return nil
+		}
+		key := string(first.Key)
+		e := f.entries.find(key)
+		adopts := agreed && e == nil && f.forgot < at.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
+		if adopts {
+			e = f.adoptLocked(key, first.Record, at.time)
+		}
+		having := 0
+		for i := range pages {
+			p := &pages[i]
+			if len(p.Records) == 0 || string(p.Records[0].Key) != key {
+				continue
+			}
+			if !adopts {
+				e = holders[i].reportLocked(&p.Records[0], now)
+			}
+			having, p.Records = having+1, p.Records[1:]
+		}
+		if having == len(pages) {
+			e.listedIn = l.serial
+		}
+	}
+	return errs.Stale
+}
+
+// nextOf gives the first record of the pages, and tells whether all of them have it and are firm.
+func nextOf(pages []owner.Listed) (first *replica.KeyRecord, agreed bool) {
+	agreed = true
+	for i := range pages {
+		p := &pages[i]
+		if len(p.Records) == 0 {
+			agreed = false
+			continue
+		}
+		r := &p.Records[0]
+		switch {
+		case first == nil:
+			first = r
+		case bytes.Equal(r.Key, first.Key):
+			agreed = agreed && r.Same(first.Record)
+		default:
+			agreed = false
+			if store.CompareKeys(r.Key, first.Key) < 0 {
+				first = r
+			}
+		}
+		agreed = agreed && p.Firm
+	}
+	return first, agreed
+}
+
+// adoptLocked makes the entry of a new key, whose state is a record that the owners of a read agree on.
+func (f *feed) adoptLocked(key string, r replica.Record, at time.Time) *entry {
+	e := f.addLocked(key, true)
+	if f.ended == nil {
+		r.Value = bytes.Clone(r.Value) // else it would keep its page
+		f.storeLocked(e, Read{r, at})  // no watcher has begun, so none needs waking
+	}
+	return e
+}
+
+// firmPage is page with the owner's word on whether the records are firm.
+func (h *Hub) firmPage(q replica.ScanRequest) (owner.Listed, error) {
+	deadline := run.Now().Add(h.life.MaxRequest)
+	if q.To != h.store.Self.UID {
+		return cluster.Decode(h.cluster.AskWhileUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline), owner.DecodeListed)
+	}
+	if !h.cluster.Trusted() || h.store.Fence.Raised() {
+		return owner.Listed{}, errs.NotReady
+	}
+	return h.owner.List(&q, deadline)
+}
