@@ -125,8 +125,12 @@ func (m *Mirror[T]) Get(name string) (value T, ok bool) {
 // All gives the names and their values, in no order. It is no snapshot: changes go on meanwhile.
 func (m *Mirror[T]) All() iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
-		for name, e := range m.entries.Load().all {
-			if m.shows(e) && !yield(name, e.value) {
+		walked := m.entries.Load()
+		for name, e := range walked.all {
+			if current := m.entries.Load(); current != walked { // which no longer changes then
+				e = current.get(name)
+			}
+			if e != nil && m.shows(e) && !yield(name, e.value) {
 				return
 			}
 		}

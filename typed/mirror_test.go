@@ -87,6 +87,23 @@ func TestAMirrorFollowsAndOutlastsACut(t *testing.T) {
 	})
 }
 
+func TestALoopOverAMirrorShowsNothingThatWasDeletedBefore(t *testing.T) {
+	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+		for i := range 10 {
+			put(c.T, c.Node(0), fmt.Sprint(i), "1")
+		}
+		m, turns := mirror(c.Node(0)), 0
+		for range m.All() {
+			turns++
+			for i := range 10 {
+				require.NoError(c.T, c.Node(0).Delete(context.Background(), limits.Key(fmt.Sprint(i))))
+			}
+			require.Empty(c.T, fresh(m))
+		}
+		require.Equal(c.T, 1, turns)
+	})
+}
+
 func TestAMirrorHidesAValueAtItsDeadline(t *testing.T) {
 	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
 		t := c.T
