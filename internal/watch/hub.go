@@ -74,7 +74,7 @@ type subject struct {
 // New makes the hub of a node. maxBytes bounds what all feeds hold.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
 	h := &Hub{life: life, store: st, cluster: cl, owner: ow, coord: co, maxBytes: maxBytes, origin: run.Now().Add(-time.Hour),
-		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReading), loading: run.NewSemaphore(maxReading)}
+		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReading), loading: run.NewSemaphore(maxLoads)}
 	h.mu.feeds, h.mu.links = map[subject]*feed{}, map[uint64]*link{}
 	h.reporter = reporter{life: life, store: st, cluster: cl, start: h.start}
 	h.reporter.mu.links = map[wire.LinkID]*servedLink{}

@@ -34,6 +34,7 @@ type link struct {
 	hurried       bool                // the next request must not wait
 	proven        instant             // the owner has reported all that it stored before
 	older         bool                // it knows no links
+	lateAt        instant             // when a load last gave up waiting for its page
 	failure       error
 
 	unlisted []*source // they wait for their listing

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// maxListers bounds the listings that run at one owner.
+	// maxListers bounds the listings that run at one owner, beside the loads.
 	maxListers = 4
 	// An owner that cannot report, or whose listing has failed, is listed again at the first tick
 	// after relistAfter, or after relistFactor times as long as the listing took.

@@ -17,8 +17,10 @@ import (
 
 const (
 	// pageWait is how long a load waits for a page. The owners are then listed each by itself, so that one
-	// which hangs holds up nobody.
-	pageWait = 2 * tick
+	// which hangs holds up nobody. For lateFor no further load waits for that owner.
+	pageWait, lateFor = 2 * tick, 10 * tick
+	// maxLoads bounds the loads that run at once, each with two pages of each owner.
+	maxLoads = 8
 	// After a load of more than manyKeys the other owners wait for a tick before they are listed. No proof needs
 	// them yet, and the watchers need the processor to take the state.
 	manyKeys = 1 << 16
@@ -112,6 +114,9 @@ func (l *load) list() error {
 		return err
 	}
 	defer h.loading.Unlock()
+	if l.isVain() {
+		return errs.Stale
+	}
 	lo, hi := l.feed.tokens()
 	for p := l.plan.first; p <= l.plan.last; p++ {
 		holders := l.holders(p)
@@ -127,6 +132,22 @@ func (l *load) list() error {
 	return nil
 }
 
+// isVain reports whether the feed has ended while the load waited for its turn, or a member has lately been late.
+func (l *load) isVain() bool {
+	h := l.feed.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	late := func(s *source) bool { return h.now() < s.link.lateAt+lateFor }
+	return l.feed.ended != nil || slices.ContainsFunc(l.members, late)
+}
+
+func (l *load) noteLate(s *source) {
+	h := l.feed.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s.link.lateAt = h.now()
+}
+
 func (l *load) holders(p int) []*source {
 	return slices.DeleteFunc(slices.Clone(l.members), func(s *source) bool { return !s.holds(l.view, p) })
 }
@@ -137,7 +158,7 @@ func (l *load) listRange(holders []*source, lo, hi uint64) error {
 	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.feed.Key)}
 	at := h.moment()
 	for asked := l.ask(holders, q); ; {
-		pages, last, err := l.await(asked, q.After)
+		pages, last, err := l.await(holders, asked, q.After)
 		if err != nil {
 			return err
 		}
@@ -169,12 +190,13 @@ func (l *load) ask(holders []*source, q replica.ScanRequest) (asked []chan answe
 }
 
 // await gives the pages, cut behind the key last where the shortest ends. That is nil if all are whole.
-func (l *load) await(asked []chan answer, after []byte) (pages []owner.Listed, last []byte, err error) {
+func (l *load) await(holders []*source, asked []chan answer, after []byte) (pages []owner.Listed, last []byte, err error) {
 	until := run.Now().Add(pageWait)
-	for _, done := range asked {
+	for i, done := range asked {
 		a, err := run.Wait(l.feed.hub.life.Context(), until, done)
 		switch {
 		case err != nil:
+			l.noteLate(holders[i])
 			return nil, nil, err
 		case a.err != nil:
 			return nil, nil, a.err
@@ -225,6 +247,7 @@ func (l *load) takeIn(holders []*source, pages []owner.Listed, at moment) error 
 		adopts := agreed && e == nil && f.forgot < at.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
 		if adopts {
 			e = f.adoptLocked(key, first.Record, at.time)
+			e.mentioned = now
 		}
 		having := 0
 		for i := range pages {
