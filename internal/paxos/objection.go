@@ -136,7 +136,9 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	if !defences.Votes {
 		promise = 0
 	}
-	if promise == 0 && newer.IsZero() || !d.Strong() && a.hasVoted(token, d) {
+	// A vote is repeated unless a strong write was built on the write, which its coordinator is asking about.
+	builtOn := !d.Strong() && !newer.IsZero() && a.votes.has(token, d) && a.bases.find(token, d) != Unused
+	if promise == 0 && newer.IsZero() || !d.Strong() && !builtOn && a.hasVoted(token, d) {
 		a.votes.note(token, d)
 		return vclock.Dot{}
 	}
@@ -145,6 +147,8 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	}
 	use, metBallot := Unused, promise != 0 || newer.Strong()
 	switch {
+	case builtOn:
+		use = Used
 	case !d.Strong() && newer.IsZero():
 		use = Used // reads count it once the promise is released
 	case !d.Strong():

@@ -56,3 +56,12 @@ func TestOvertakenWriteIsLost(t *testing.T) {
 		require.Equal(t, step.want, fate, "ballot %d", i)
 	}
 }
+
+func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
+	var a Acceptor
+	write, later := vclock.Dot{Stamp: ballotOf(1) + 1, Actor: 4}, vclock.Dot{Stamp: ballotOf(3) + 1, Actor: 8}
+	require.Zero(t, a.Objection(token, write, vclock.Dot{}, clock))
+	require.Zero(t, a.Objection(token, write, later, clock))
+	a.NoteBase(token, write)
+	require.Equal(t, Used, UseOf(a.Objection(token, write, later, clock)))
+}
