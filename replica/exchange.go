@@ -34,6 +34,7 @@ const (
 	ExchangeAsk      = 2 // session 8 | merkle request
 	ExchangeVersions = 3
 	ExchangeEnd      = 4 // session 8
+	ExchangeSums     = 5 // belongs to no session: see AskSums
 )
 
 // MaxFloors bounds the runs of floors in one message.

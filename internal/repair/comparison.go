@@ -31,7 +31,8 @@ const (
 	// It looks at the clock then, and after every scanBytes: large records may come from a slow disk.
 	scanBytes = 32 << 10
 	// healCut leaves out no record, and tells the other side that the comparison is for a heal.
-	healCut = math.MaxUint64 - 1
+	// mergeCut does the same for a round.
+	healCut, mergeCut = math.MaxUint64 - 1, math.MaxUint64
 	// lookupRun is how many single tokens are read between pauses.
 	lookupRun = 32
 	// While clients are at work, a routine comparison spans at most routineTokens, and works on one
@@ -98,6 +99,12 @@ func (c *comparison) horizonUnmoved(p int) bool {
 // heals reports whether the comparison is for an owner that lost data. A replica is missing
 // until that ends, so it does not yield to clients as other exchanges do.
 func (c *comparison) heals() bool { return c.cut == healCut }
+
+// overdue reports whether the comparison is a round's merge of a partition whose horizon has fallen
+// behind. It then takes no pause: what it has to read grows for as long as it takes.
+func (c *comparison) overdue() bool {
+	return c.cut == mergeCut && c.lowestFloor().Stamp < c.store.Clock.In(-c.life.MaxRequest-c.life.MaxClockOffset-roundEvery-mergeAim)
+}
 
 // workUntil is when the work on one message ends. The rest goes into the next one.
 func (c *comparison) workUntil() time.Time {
@@ -167,7 +174,7 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 	if c.routine && c.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
 		c.Hi = c.Lo + routineTokens
 	}
-	now, unclocked := since, 0
+	now, unclocked, overdue := since, 0, c.overdue()
 	for rec, err := range c.scan(floor) {
 		if err != nil {
 			return nil, read, errs.FromEngine(err)
@@ -184,7 +191,12 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 			if n := min(c.store.Throttle.Slowdown(), maxSlowdown); n > 1 && !c.heals() {
 				pause = time.Duration(n) * scanPause
 			}
-			if err := c.yield(ctx, &since, pause); err != nil {
+			if overdue {
+				err, since = ctx.Err(), run.Now()
+			} else {
+				err = c.yield(ctx, &since, pause)
+			}
+			if err != nil {
 				return nil, read, err
 			}
 			now = since

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -100,7 +99,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 		above: piece.AboveHorizon, routine: piece.Purpose == Routine, salvage: piece.Purpose >= healFromComplete}}
 	switch piece.Purpose {
 	case merge:
-		x.cut = math.MaxUint64
+		x.cut = mergeCut
 	case afterHeal, healFromComplete, healFromDamaged:
 		x.cut = healCut
 	}

@@ -14,14 +14,22 @@ import (
 func (r *Repair) serveExchange(q cluster.Request) {
 	var reply []byte
 	var err error
-	if len(q.Body) > 0 && q.Body[0] == replica.ExchangeOpen {
+	switch {
+	case len(q.Body) > 0 && q.Body[0] == replica.ExchangeSums:
+		a, malformed := replica.DecodeAskSums(q.Body)
+		v := q.Admit(malformed, a.To, a.Epoch, a.Stamp)
+		if v == nil {
+			return
+		}
+		reply, err = r.answerSums(v, &a)
+	case len(q.Body) > 0 && q.Body[0] == replica.ExchangeOpen:
 		o, malformed := replica.DecodeOpenExchange(q.Body)
 		v := q.Admit(malformed, o.To, o.Epoch, o.Stamp)
 		if v == nil {
 			return
 		}
 		reply, err = r.openSession(v, &o, q.Deadline)
-	} else {
+	default:
 		reply, err = r.continueSession(q.Body)
 	}
 	if err != nil {

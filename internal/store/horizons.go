@@ -108,6 +108,7 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, promised Moment, ac
 		return err
 	}
 	t.purgeable.raise(partitions, stamp)
+	s.Sums.recorded(partitions, stamp, promised)
 	if actors != nil {
 		e := &endedActors{promised.Epoch, replica.Ended{Horizon: stamp, Current: actors}}
 		for p := range partitions.All() {

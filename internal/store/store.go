@@ -56,6 +56,7 @@ type Store struct {
 	Clock    clock.Clock
 	Fence    Fence
 	Horizons Horizons
+	Sums     Sums
 	Damage   Damage
 	Moves    Moves
 	Ballots  Ballots
@@ -96,7 +97,7 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
 	s.Self = Self{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
-	s.Horizons.store, s.Moves.store, s.Ballots.store = s, s, s
+	s.Horizons.store, s.Sums.store, s.Moves.store, s.Ballots.store = s, s, s, s
 	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
 	s.Throttle.Init()
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); errors.Is(err, lsm.ErrNoSpace) {
