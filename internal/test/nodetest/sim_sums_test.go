@@ -19,11 +19,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
+// calledBy reports whether a function with that in its name is among the callers.
+func calledBy(name string) bool { return bytes.Contains(debug.Stack(), []byte(name)) }
+
 // countRepairReads adds to read what the node's exchanges and rounds read of its tables. Compactions and
 // surveys read them too.
 func countRepairReads(o *kvstore.Options, read *atomic.Int64) {
 	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
-		if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") && bytes.Contains(debug.Stack(), []byte("internal/repair.")) {
+		if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") && calledBy("internal/repair.") {
 			read.Add(int64(op.Len))
 		}
 		return nil
