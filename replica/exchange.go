@@ -63,7 +63,8 @@ type OpenExchange struct {
 	Cut uint64
 	// Count is the number of records that the asker has.
 	Count uint64
-	// Floors are the asker's horizons, for all partitions from 0 on.
+	// Floors are the asker's horizons, for all partitions from 0 on. Only those of the partitions to
+	// compare have a meaning.
 	Floors []FloorRun
 	// Partitions has a bit for each partition to compare; empty: all that both own.
 	Partitions []byte

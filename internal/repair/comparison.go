@@ -46,7 +46,8 @@ type comparison struct {
 	*Repair
 	merkle.Range
 	view       *cluster.View
-	partitions ring.Set // that take part
+	asked      ring.Set // the partitions that were asked for
+	partitions ring.Set // those of them that take part
 	cut        uint64   // newer records are left out
 	above      bool     // and so are those behind the floors
 	// floors are, by partition, the lower of the two sides' horizons; ownFloors are this
@@ -72,12 +73,27 @@ func (c *comparison) begin(uid uint64, named ring.Set) error {
 			return errs.NotOwner
 		}
 	}
+	c.asked = c.partitions
 	if !c.salvage {
 		if c.partitions = c.partitions.Without(c.incomplete); named.Overlaps(c.incomplete) {
 			return errs.Damaged
 		}
 	}
 	return nil
+}
+
+// floorRuns is the form in which floors are sent. No version looks at those of partitions that were not
+// asked for, so these continue the run before them. The partitions of one round then make one run.
+func (c *comparison) floorRuns(floors []vclock.Dot) []replica.FloorRun {
+	told := make([]vclock.Dot, len(floors))
+	var floor vclock.Dot
+	for p := range told {
+		if c.asked.Has(p) {
+			floor = floors[p]
+		}
+		told[p] = floor
+	}
+	return replica.FloorRuns(told)
 }
 
 // checkOlderCopy fails if the other side has a horizon that this node never promised: then

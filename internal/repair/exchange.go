@@ -64,7 +64,7 @@ type Result struct {
 	Tokens, Sent, Received, Bytes int
 
 	read   int          // local records that were looked at
-	floors []vclock.Dot // the other side's horizons
+	floors []vclock.Dot // the other side's horizons, valid for the partitions that were asked for
 }
 
 // Covered are those of the partitions that lie at or below r.End.
@@ -205,7 +205,7 @@ func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOp
 		}
 		q := replica.OpenExchange{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), From: x.store.Self.UID,
 			Above: x.above, Rest: x.purpose == healFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cut,
-			Count: uint64(len(own)), Floors: replica.FloorRuns(x.floors), Partitions: named}
+			Count: uint64(len(own)), Floors: x.floorRuns(x.floors), Partitions: named}
 		if opened, err = cluster.Decode(x.ask(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened); err != nil {
 			return nil, opened, err
 		}

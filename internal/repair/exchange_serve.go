@@ -63,7 +63,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	if !o.Rest && s.checkOlderCopy(theirs) != nil {
 		return nil, errs.Damaged
 	}
-	p.Floors = replica.FloorRuns(s.ownFloors)
+	p.Floors = s.floorRuns(s.ownFloors)
 	replica.LowerFloors(s.floors, o.Floors)
 	for i := range s.partitions.All() {
 		if theirs[i] != s.floors[i] {

@@ -186,3 +186,34 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 		keepsUp(t)
 	})
 }
+
+// TestSimBackgroundBytes: six nodes that take ten puts a second send little to find that they agree. Nor
+// does a merge send the horizons of the partitions that it does not compare.
+func TestSimBackgroundBytes(t *testing.T) {
+	const seconds = 60
+	// rate is what all exchanges, and questions for sums, send in a second.
+	rate := func(t *testing.T) (bytes uint64) {
+		simulate(t, 1, &kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
+			o.Partitions, o.Zone = 4096, fmt.Sprint("zone", i%3)
+		}}, func(c *kvtest.Cluster) {
+			c.Ready()
+			time.Sleep(twoRounds)
+			before := exchanged(c)
+			for i := range 10 * seconds {
+				_, err := c.Node(i%6).DB().Put(ctx, fmt.Sprint("key", i), make([]byte, 100))
+				require.NoError(c.T, err)
+				time.Sleep(time.Second / 10)
+			}
+			after := exchanged(c)
+			bytes = (after.Bytes - before.Bytes) / seconds
+			c.T.Logf("%d bytes a second in %d exchanges", bytes, after.Exchanges-before.Exchanges)
+		})
+		return bytes
+	}
+	require.Less(t, rate(t), uint64(3000))
+	t.Run("merges without sums", func(t *testing.T) {
+		off(t, "Sums")
+		off(t, "Exchange")
+		require.Less(t, rate(t), uint64(5000))
+	})
+}
