@@ -49,6 +49,8 @@ type Status struct {
 	Advice string
 	// EstimatedKeys is the node's DB.EstimatedKeys. Nodes of version 0.2.0 and before do not tell.
 	EstimatedKeys int64
+	// HorizonAge is the node's Metrics.HorizonAge. Nodes of version 0.3.0 and before do not tell.
+	HorizonAge time.Duration
 	// Limits are those that the node itself is Near. Metrics has all.
 	Limits []Limit
 	// OtherGrants names the members whose grants differ from those of the node, so that a token may
@@ -114,6 +116,9 @@ type HintStatus struct {
 // unknown is the state of a member of which there is no news yet.
 const unknown = "unknown"
 
+// oldHorizon is the HorizonAge from which the table of a Status tells it.
+const oldHorizon = 30 * time.Minute
+
 // Status gives the cluster as this node sees it. It asks all members what they lack, and
 // waits half a second at most for one that does not answer, which is then Silent. Where the
 // network is known to take about that long, it waits up to two seconds more.
@@ -138,7 +143,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	held, wanted := move.Replicas(v.Ring)
 	s.Epoch, s.N, s.MissingReplicas = v.Number, v.Ring.N(), wanted-held
-	s.Format = v.Format()
+	s.Format, s.HorizonAge = v.Format(), db.store.Horizons.Age()
 	states, kept, now := db.cluster.Gossip(), db.hints.Pending(), run.Now()
 	var asking sync.WaitGroup
 	if !v.Settled() && v.Self >= 0 {
@@ -232,6 +237,9 @@ func (s Status) String() string {
 	}
 	if s.EstimatedKeys > 0 {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
+	}
+	if s.HorizonAge > oldHorizon {
+		fmt.Fprintf(&b, "the horizon is %v old: keys that were deleted or have expired since then still take space\n", s.HorizonAge.Round(time.Minute))
 	}
 	if s.Change != nil {
 		fmt.Fprintf(&b, "changing: %v\n", s.Change)

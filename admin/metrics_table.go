@@ -67,6 +67,7 @@ var nodeRows = []row[*kvstore.Metrics]{
 	{"exchange_bytes_total", "Traffic of the comparisons.", func(r *kvstore.Metrics) any { return r.ExchangeBytes }},
 	{"rounds_total", "Rounds that confirmed or raised a horizon, so that tombstones can go.", func(r *kvstore.Metrics) any { return r.Rounds }},
 	{"round_failures_total", "Rounds that came to nothing.", func(r *kvstore.Metrics) any { return r.FailedRounds }},
+	{"horizon_age_seconds", "Time since all owners of this node's partitions were last proven equal.", func(r *kvstore.Metrics) any { return r.HorizonAge.Seconds() }},
 	{"damages_total", "Times that data of this node was found to be lost.", func(r *kvstore.Metrics) any { return r.Damages }},
 	{"incomplete_partitions", "Partitions that have not healed from such a loss.", func(r *kvstore.Metrics) any { return r.Incomplete }},
 	{"log_lines_dropped_total", "Log lines whose reader was too slow, or gone.", func(r *kvstore.Metrics) any { return r.DroppedLogLines }},

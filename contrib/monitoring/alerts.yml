@@ -125,6 +125,15 @@ groups:
           summary: "{{ $labels.instance }} has lost data"
           description: "It heals from the other owners if they are up. Check its disk."
 
+      # The horizon of a partition stands still while it moves.
+      - alert: KvstoreHorizonOld
+        expr: max by (job) (kvstore_horizon_age_seconds) > 1800 unless on (job) job:kvstore:changing
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has not purged deleted and expired keys for {{ $value | humanizeDuration }}"
+          description: "Its volumes fill meanwhile. Start or remove members that are down, and look for a wrong clock."
+
       - alert: KvstoreLogStalling
         expr: rate(kvstore_log_stall_seconds_total[5m]) > 0.1
         for: 10m

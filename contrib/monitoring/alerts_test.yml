@@ -206,6 +206,24 @@ tests:
       - {eval_time: 15m, expr: 'count(ALERTS{alertname="KvstoreDataDamaged",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 80m, expr: 'count(ALERTS{alertname="KvstoreDataDamaged",alertstate="firing"})', exp_samples: []}
 
+  - name: the horizon stands still for an hour, and then catches up
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_horizon_age_seconds{job="db",instance="n1"}', values: 30+60x60 30x10}
+      - {series: 'kvstore_horizon_age_seconds{job="db",instance="n2"}', values: 30x71}
+    promql_expr_test:
+      - {eval_time: 40m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 50m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 65m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: []}
+
+  - name: the horizon stands still during a long move
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_horizon_age_seconds{job="db",instance="n1"}', values: 30+60x60}
+      - {series: 'kvstore_change_running{job="db",instance="n1"}', values: 1x60}
+    promql_expr_test:
+      - {eval_time: 55m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: []}
+
   - name: the reader of the log stalls for a moment
     interval: 1m
     input_series:

@@ -119,7 +119,7 @@ func (c *comparison) heals() bool { return c.cut == healCut }
 // overdue reports whether the comparison is a round's merge of a partition whose horizon has fallen
 // behind. It then takes no pause: what it has to read grows for as long as it takes.
 func (c *comparison) overdue() bool {
-	return c.cut == mergeCut && c.lowestFloor().Stamp < c.store.Clock.In(-c.life.MaxRequest-c.life.MaxClockOffset-roundEvery-mergeAim)
+	return c.cut == mergeCut && c.lowestFloor().Stamp < c.store.Clock.In(-c.life.MaxRequest-c.life.MaxClockOffset-overdueAfter)
 }
 
 // workUntil is when the work on one message ends. The rest goes into the next one.

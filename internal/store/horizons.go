@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
@@ -21,9 +22,10 @@ type Horizons struct {
 	// Raised counts the times that horizons were recorded, also unchanged ones.
 	Raised atomic.Uint64
 
-	store *Store
-	table atomic.Pointer[horizonTable] // nil until it is first needed
-	alone aloneState
+	store  *Store
+	table  atomic.Pointer[horizonTable] // nil until it is first needed
+	alone  aloneState
+	opened time.Time
 }
 
 // A Moment names the epoch and the losses so far. Work that spans a change of either is
@@ -103,6 +105,7 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, promised Moment, ac
 	if err := s.Unchanged(promised); err != nil {
 		return err
 	}
+	h.confirm(partitions, stamp)
 	t.recorded.raise(partitions, stamp)
 	if err := h.saveLocked(partitions); err != nil {
 		return err

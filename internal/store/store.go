@@ -99,6 +99,7 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s.Moves.tables = run.NewSemaphore(1)
 	s.Horizons.store, s.Sums.store, s.Moves.store, s.Ballots.store = s, s, s, s
 	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
+	s.Horizons.opened = run.Now()
 	s.Throttle.Init()
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); errors.Is(err, lsm.ErrNoSpace) {
 		return nil, errs.FromOpen(cfg.Dir, err)

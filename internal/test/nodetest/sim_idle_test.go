@@ -108,3 +108,33 @@ func TestSimIdleRoundsTakeTurns(t *testing.T) {
 		require.Zero(c.T, tombstones(c))
 	})
 }
+
+// TestSimHorizonAge: it is low in an idle cluster, whose horizon does not rise. It grows while an owner is
+// away, also over a restart, and the status tells of it then.
+func TestSimHorizonAge(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 30*time.Second }}
+	simulate(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		status := func() kvstore.Status {
+			s, err := c.Node(0).DB().Status(ctx)
+			require.NoError(c.T, err)
+			require.Equal(c.T, s.HorizonAge.Round(time.Minute), c.Node(0).DB().Metrics().HorizonAge.Round(time.Minute))
+			return s
+		}
+		put(c, 0, "key", 1)
+		time.Sleep(5 * time.Minute)
+		require.Less(c.T, status().HorizonAge, time.Minute)
+		require.NotContains(c.T, status().String(), "horizon")
+
+		c.Crash(2)
+		time.Sleep(31 * time.Minute)
+		require.Contains(c.T, status().String(), "the horizon is 31m0s old")
+		c.Stop(0)
+		c.Restart(0)
+		require.Greater(c.T, status().HorizonAge, 31*time.Minute)
+
+		c.Restart(2)
+		time.Sleep(twoRounds)
+		require.Less(c.T, status().HorizonAge, time.Minute)
+	})
+}

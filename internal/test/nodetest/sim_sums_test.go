@@ -16,7 +16,6 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
-	"example.com/kvstore/vclock"
 )
 
 // calledBy reports whether a function with that in its name is among the callers.
@@ -173,9 +172,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 					b.Put(fmt.Sprint("s", i, "/", j), []byte("a session"), kvstore.TTL(20*time.Second))
 				}
 				require.NoError(c.T, db.Apply(ctx, &b))
-				if i > 60*ticks {
-					require.WithinDuration(c.T, time.Now(), vclock.StampTime(probe.HorizonOf(db, "key").Recorded), 75*time.Second)
-				}
+				require.Less(c.T, db.Metrics().HorizonAge, time.Minute)
 			}
 		})
 	}

@@ -1,0 +1,40 @@
+package store
+
+import (
+	"time"
+
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+// Age is how far the oldest horizon of an owned partition lies behind the time. An idle cluster repeats
+// its horizons, and then the age counts from the last repetition. Without any horizon it counts from
+// this node's start. It is 0 for a node that is alone, which needs no rounds.
+func (h *Horizons) Age() (age time.Duration) {
+	place := h.store.Place()
+	if place == nil || place.Alone() {
+		return 0
+	}
+	t, now := h.current(), h.store.Clock.Time()
+	for p := range place.Owned.All() {
+		if stamp := max(t.recorded[p].Load(), t.confirmed[p].Load()); stamp != 0 {
+			age = max(age, now.Sub(vclock.StampTime(stamp)))
+		} else {
+			age = max(age, run.Since(h.opened))
+		}
+	}
+	return age
+}
+
+// confirm notes for Age that a round with this horizon is about to be recorded. Store.changing is held.
+func (h *Horizons) confirm(partitions ring.Set, horizon uint64) {
+	t, now := h.current(), h.store.Clock.In(0)
+	for p := range partitions.All() {
+		if t.recorded[p].Load() == horizon {
+			t.confirmed[p].Store(now)
+		} else {
+			t.confirmed[p].Store(max(t.confirmed[p].Load(), horizon))
+		}
+	}
+}
