@@ -27,6 +27,7 @@ const (
 	maxCompared = 1 << 17
 	// A scan pauses after every scanRun records. While the throttle slows background work
 	// down the pause is scanPause times the slowdown, up to maxSlowdown: scans only read.
+	// That does not apply to heals and merges, which would never end on a disk whose latency varies.
 	scanRun, scanPause, maxSlowdown = 256, 5 * time.Millisecond, 16
 	// It looks at the clock then, and after every scanBytes: large records may come from a slow disk.
 	scanBytes = 32 << 10
@@ -204,7 +205,7 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 		}
 		if read++; read%scanRun == 0 {
 			var pause time.Duration
-			if n := min(c.store.Throttle.Slowdown(), maxSlowdown); n > 1 && !c.heals() {
+			if n := min(c.store.Throttle.Slowdown(), maxSlowdown); n > 1 && c.cut < healCut {
 				pause = time.Duration(n) * scanPause
 			}
 			if overdue {

@@ -68,7 +68,7 @@ func (r *Repair) driveRounds(turn *int) bool {
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
 		case r.restsAt(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // more rounds would not raise it
-		case run.Since(began) > mergeAim || r.next(v, g).Len() < g.Partitions.Len():
+		case run.Since(began) > mergeAim || r.sizes.limited(g):
 			behind.Store(true)
 		}
 	})
