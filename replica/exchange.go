@@ -257,13 +257,15 @@ func (r *KeyRecord) Version() Version {
 
 // Digest is that of the record's logical content: equal on all replicas that hold it,
 // whatever their files look like. A dot names one write, so the value of a plain
-// record is not read.
+// record is not read, and it does not matter whether that has been stripped.
 //
 //	key length 2 | key | flags 1 | stamp 8 | actor 8 | deadline 8 | causal: the set's encoding
 func (r *KeyRecord) Digest() merkle.Digest {
 	var room [256]byte
 	b := binary.LittleEndian.AppendUint16(room[:0], uint16(len(r.Key)))
-	b = appendRecordHead(append(b, r.Key...), r.Record)
+	head := r.Record
+	head.Deadline = vclock.Expiry(head.Deadline)
+	b = appendRecordHead(append(b, r.Key...), head)
 	if r.Causal {
 		b = append(b, r.Value...)
 	}

@@ -195,6 +195,7 @@ func (m *members) tick() error {
 	if m.gossips() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
 		m.clocks.compare()
+		m.store.SetExpiredBefore(m.expiredBefore())
 		m.noteConnections(now)
 		m.closeIdle(now)
 	}

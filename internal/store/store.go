@@ -67,9 +67,10 @@ type Store struct {
 	tree    *lsm.Tree
 	readers *run.Workers
 
-	place       atomic.Pointer[Place] // nil before the first epoch is known
-	logAnswered atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
-	entering    atomic.Bool           // a new epoch is coming into force
+	place         atomic.Pointer[Place] // nil before the first epoch is known
+	logAnswered   atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
+	expiredBefore atomic.Int64          // see SetExpiredBefore
+	entering      atomic.Bool           // a new epoch is coming into force
 	// passage holds the writes that were checked and are not in the log yet.
 	passage run.Passage
 	// changing is held, across the sync, by whoever changes the place or the horizons.
@@ -144,6 +145,8 @@ func (s *Store) openEngine() (err error) {
 		// Room for a burst of large values, before calls are refused.
 		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
 		Horizon:             s.Horizons.purgeable,
+		ExpiredBefore:       s.expiredBefore.Load,
+		HeaderBytes:         headerBytes,
 		Vital:               vital,
 		Stagger:             s.Damage.replicated,
 		Isolate:             s.Damage.replicated,

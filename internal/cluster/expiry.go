@@ -1,0 +1,31 @@
+package cluster
+
+import (
+	"slices"
+	"time"
+
+	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/run"
+)
+
+// stripAfter is how long a value stays whole after the slowest clock that is still right has passed its
+// deadline. A call that has found the value alive has ended by then.
+const stripAfter = 10 * time.Second
+
+// expiredBefore is the time, in Unix milliseconds, before which deadlines have passed by this node's clock
+// and by the time that a majority of the clocks showed last (rule: deadline-stays). It is 0 until a majority
+// has agreed, and for a single node, whose horizon waits for nobody.
+//
+// It is also 0 while a member is known to run an older version. That would never show a stripped value,
+// but would not purge it either.
+func (m *members) expiredBefore() int64 {
+	v, agreed := m.View(), m.clocks.agreed.Load()
+	older := func(g gossip.Member) bool {
+		return len(g.Meta) > 0 && !meta(g.Meta).has(flagStrips) && v.Ring.Index(g.ID) >= 0
+	}
+	if agreed == nil || v.Alone() || slices.ContainsFunc(m.gossip.Members(), older) {
+		return 0
+	}
+	now := min(agreed.Time.Add(run.Since(agreed.At)).UnixMilli(), m.life.Clock().UnixMilli())
+	return now - (stripAfter + 2*m.life.MaxClockOffset).Milliseconds()
+}
