@@ -52,7 +52,7 @@ type Mover struct {
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
 	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, reading: run.NewSemaphore(maxReading)}
-	cl.HandleLater(replica.OpPull, m.servePull)
+	cl.HandleQueued(replica.OpPull, m.servePull)
 	cl.HandleAll(replica.OpReport, m.ownReport)
 	cl.HandleAll(replica.OpSizes, m.ownSizes)
 	return m

@@ -153,7 +153,7 @@ func (x *pass) ask(source *cluster.Node, q replica.Pull, pg *page, into *memory)
 		head, body, err := x.readPage(x.view, &q, new(pageBuffers))
 		a = cluster.Answer{Body: append(head, body...), Err: err}
 	} else {
-		a = x.cluster.AskInto(into.body[:0], source.UID, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
+		a = x.cluster.AskBulk(into.body[:0], source.UID, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
 		pg.bytes += len(a.Body)
 	}
 	got, err := cluster.Decode(a, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
