@@ -48,6 +48,7 @@ type Hints struct {
 	handoff        *replica.Handoff
 	marks          map[replica.Mark]uint64 // those on disk, and how often each was set
 	cursors        map[uint64]*cursor      // by owner
+	flights        map[uint64]*flight      // by owner
 	floor          uint64                  // a stamp; durable
 	lowest         uint64                  // no counted hint here is stamped below it
 	recount        bool                    // lowest may be too low by now
@@ -85,7 +86,8 @@ type Backlog struct {
 // Open counts what earlier starts left. limit bounds the bytes kept for each owner.
 func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
 	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
-		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*cursor{}, lowest: math.MaxUint64}
+		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*cursor{},
+		flights: map[uint64]*flight{}, lowest: math.MaxUint64}
 	h.mu.marks = map[replica.Mark]bool{}
 	if h.floor, err = st.Keys.Number(store.KeyHintFloor); err != nil {
 		return nil, err

@@ -11,9 +11,6 @@ const (
 	pageBytes, busyPageBytes = 768 << 10, 64 << 10
 	// busyFillBytes is the latter in a fill, which clients cannot be spared so much.
 	busyFillBytes = 256 << 10
-	// aheadBytes bounds a page, and a record, of a partition that is fetched before its turn. All
-	// pages on their way must fit into an owner's send queue, or it closes the connection.
-	aheadBytes = 256 << 10
 	// While clients are at work, a move gets one part in busyShare of the time. A fill gets
 	// one in fillShare: until it ends, a replica is missing.
 	busyShare, fillShare = 10, 2

@@ -2,9 +2,7 @@ package move
 
 import (
 	"cmp"
-	"context"
 	"errors"
-	"maps"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -17,9 +15,6 @@ import (
 )
 
 const (
-	// ahead is how many partitions are fetched at a time, and busyAhead that while clients are at
-	// work. Each holds up to two pages.
-	ahead, busyAhead = 16, 4
 	// What was pulled is made durable after chunkBytes or chunkTime. Each chunk begins a new run,
 	// which the engine has to merge later.
 	chunkBytes, chunkTime = 256 << 20, 5 * time.Second
@@ -99,10 +94,8 @@ func (x *pass) run(v *cluster.View) error {
 	if todo.Len() == 0 || !x.cluster.Trusted() {
 		return nil
 	}
-	ctx, cancel := context.WithCancel(x.life.Context())
-	f := &feed{pass: x, ctx: ctx, todo: todo.List(), from: maps.Clone(x.cursors)}
-	defer f.fetching.Wait()
-	defer cancel()
+	f := x.newFeed(todo)
+	defer f.close()
 	for f.more() {
 		if err := x.chunk(f); err != nil {
 			return err
@@ -132,8 +125,9 @@ func (x *pass) chunk(f *feed) error {
 				return err
 			}
 			reached[pg.partition], size = pg.after, size+pg.bytes
-			x.account(pg, records, run.Since(began))
-			pg.free()
+			x.account(pg, records)
+			worked := run.Since(began)
+			f.stored(pg, worked, max(x.yieldFor(pg, worked, busyShare), atRate(int64(pg.bytes), x.cfg.BytesPerSecond)))
 		}
 		return nil
 	})
@@ -151,8 +145,8 @@ func (x *pass) take(records []replica.KeyRecord) error {
 	return x.store.TakeAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
 }
 
-// account counts a page that took this node so long to store, and pauses for it.
-func (x *pass) account(pg *page, records int, worked time.Duration) {
+// account counts a page that is stored.
+func (x *pass) account(pg *page, records int) {
 	x.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.measure(func(t *meter) {
 		t.records, t.bytes = t.records+int64(records), t.bytes+int64(pg.bytes)
@@ -160,7 +154,6 @@ func (x *pass) account(pg *page, records int, worked time.Duration) {
 			t.partitions, t.unsaved = t.partitions+1, t.unsaved+1
 		}
 	})
-	x.pause(max(x.yieldFor(pg, worked, busyShare), atRate(int64(pg.bytes), x.cfg.BytesPerSecond)))
 }
 
 // yieldFor is the pause after a page that leaves the pass one part in share of the time, as far as
