@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"example.com/kvstore/internal/cluster"
@@ -24,6 +25,11 @@ func (r *Repair) serveBatch(q cluster.Request) {
 			w.Source = replica.Counted
 		}
 	} else if s := r.sessions.find(b.Session, 0); s != nil {
+		if !q.Waited() && slices.ContainsFunc(b.Records, s.proven) { // reportMissing will read the disk
+			q.Later(r.serveBatch)
+			return
+		}
+		s.reportMissing(b.Records)
 		w.Source, w.Valid = replica.Exchanged, s.horizonUnmoved
 	} else {
 		q.Answer(replica.Stale)

@@ -114,7 +114,7 @@ func (c *comparison) outdated() bool { return c.partitions.Without(c.store.Place
 // answerVersions compares what the asker holds at some tokens with what is here now.
 func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.store.Head(replica.OK)}
-	size, missing, since, until := 0, 0, run.Now(), s.workUntil()
+	size, since, until := 0, run.Now(), s.workUntil()
 	for i, t := range theirs {
 		if (i+1)%lookupRun == 0 && s.yield(s.life.Context(), &since, 0) != nil {
 			return nil, errs.NotReady
@@ -141,15 +141,9 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 		}
 		m.Wanted = append(m.Wanted, want...)
 		m.Answered++
-		for j, key := range t.Keys {
-			if s.missing(key, t.Versions[j].Dot) {
-				missing++
-			}
-		}
 	}
 	if s.outdated() {
 		return nil, errs.Stale
 	}
-	s.reportMissing(missing)
 	return m.Append(nil), nil
 }

@@ -85,13 +85,11 @@ func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
 
 // receive stores what this node lacked, and gives how long to pause before more.
 func (x *exchange) receive(records []replica.KeyRecord) (pause time.Duration, err error) {
-	size, missing := 0, 0
+	size := 0
 	for i := range records {
-		if size += records[i].Size(); x.missing(records[i].Key, records[i].Dot) {
-			missing++
-		}
+		size += records[i].Size()
 	}
-	x.reportMissing(missing)
+	x.reportMissing(records)
 	began := run.Now()
 	n, err := x.take(records)
 	switch x.result.Received += n; {

@@ -16,15 +16,19 @@ func (h *Horizons) Age() (age time.Duration) {
 	if place == nil || place.Alone() {
 		return 0
 	}
-	t, now := h.current(), h.store.Clock.Time()
+	t, now := h.current(), h.store.Clock.In(0)
+	oldest, none := now, false
 	for p := range place.Owned.All() {
 		if stamp := max(t.recorded[p].Load(), t.confirmed[p].Load()); stamp != 0 {
-			age = max(age, now.Sub(vclock.StampTime(stamp)))
+			oldest = min(oldest, stamp)
 		} else {
-			age = max(age, run.Since(h.opened))
+			none = true
 		}
 	}
-	return age
+	if none {
+		age = run.Since(h.opened)
+	}
+	return max(age, vclock.StampTime(now).Sub(vclock.StampTime(oldest)))
 }
 
 // confirm notes for Age that a round with this horizon is about to be recorded. Store.changing is held.

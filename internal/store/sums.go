@@ -112,6 +112,17 @@ func (s *Sums) recorded(partitions ring.Set, horizon uint64, promised Moment) {
 	}
 }
 
+// entered takes in a new epoch, before any write is taken in it. A node that has never had data has left
+// nothing uncounted, so the first load of a cluster needs no merge either.
+func (s *Sums) entered() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refreshLocked()
+	if !s.store.Fence.data.Load() && !s.store.Damage.Any() && defences.Fence {
+		s.mu.known = s.store.Place().Owned.Union(s.mu.known)
+	}
+}
+
 // refreshLocked empties the sums if their moment has passed. mu is held.
 func (s *Sums) refreshLocked() {
 	place := s.store.Place()

@@ -49,21 +49,43 @@ func heldAfterCompaction(c *kvtest.Cluster, node int, key string) int {
 
 // TestSimOneClockStripsNothing: a clock that leaps costs no value, whether or not its node can reach others.
 func TestSimOneClockStripsNothing(t *testing.T) {
+	off(t, "Rounds") // so that the horizon is old enough for stripping
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Settle()
 		_, err := c.Node(0).DB().Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(time.Hour), kvstore.All)
 		require.NoError(c.T, err)
+		time.Sleep(time.Minute)
 		for _, fault := range []func(){
 			func() { c.Skew(0, 2*time.Hour) },
 			func() { c.Partition([]int{0}, []int{1, 2}) },
 			func() { c.Stop(0); c.Restart(0) },
 		} {
 			fault()
-			for range 5 {
+			for range 8 {
 				require.Equal(c.T, 1000, heldAfterCompaction(c, 0, "k"))
-				time.Sleep(3 * time.Second)
+				time.Sleep(10 * time.Second)
 			}
 		}
+	})
+}
+
+// TestSimNothingStrippedWhileAllAreUp: a horizon that keeps up leaves only records that every version knows.
+func TestSimNothingStrippedWhileAllAreUp(t *testing.T) {
+	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		db := c.Node(0).DB()
+		_, err := db.Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(80*time.Second), kvstore.All)
+		require.NoError(c.T, err)
+		for range 100 {
+			time.Sleep(3 * time.Second)
+			require.NoError(c.T, db.Delete(c.T.Context(), "k2")) // an idle cluster repeats its horizon
+			size := heldAfterCompaction(c, 0, "k")
+			if _, held := holds(c, 0)["k"]; !held {
+				return
+			}
+			require.Equal(c.T, 1000, size)
+		}
+		c.T.Fatal("the key was never purged")
 	})
 }
 

@@ -32,8 +32,8 @@ func countRepairReads(o *kvstore.Options, read *atomic.Int64) {
 	})
 }
 
-// TestSimSumsReadNothing: replicas that agree prove it without reading what they have written, also
-// after a restart. Without sums they read it many times.
+// TestSimSumsReadNothing: replicas that agree prove it without reading what they have written, in a
+// new cluster and also after a restart. Without sums they read it many times.
 func TestSimSumsReadNothing(t *testing.T) {
 	const keys, valueBytes, seconds = 20, 1000, 65
 	// reread is the ratio of the bytes that a node reads for that to those that were put.
@@ -61,6 +61,7 @@ func TestSimSumsReadNothing(t *testing.T) {
 				}
 			}
 			write(20)
+			first := read.Load()
 			c.Crash(1)
 			c.Restart(1)
 			c.Ready()
@@ -68,7 +69,7 @@ func TestSimSumsReadNothing(t *testing.T) {
 			before, rounds := read.Load(), c.Node(0).DB().Metrics().Rounds
 			write(seconds)
 			require.GreaterOrEqual(c.T, c.Node(0).DB().Metrics().Rounds, rounds+2)
-			ratio = float64(read.Load()-before) / (keys * valueBytes * seconds)
+			ratio = float64(first+read.Load()-before) / (keys * valueBytes * seconds)
 			c.T.Logf("%.2f bytes read for each that was put", ratio)
 		})
 		return ratio

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/nodetest/probe"
 )
 
 // While one member is old every change fails and names it. Nothing of them stays behind: after
@@ -76,4 +78,36 @@ func testLateDowngrade(t *testing.T, before, after build) {
 	finish()
 	keys.checkShare(t, joiner)
 	keys.check(t, joiner, "new")
+}
+
+// Two members go back with a stripped value. They take it for expired, let it hide the older value of
+// a member that has missed it, and can write the key again.
+func testStrippedDowngrade(t *testing.T, before, after build) {
+	nodes := smallCluster(t, 3)
+	startAll(t, nodes, before)
+	kept := fill(t, nodes[0], "kept")
+	nodes[2].must(t, question{Do: "put", Key: "session", Value: "older"})
+	roll(t, nodes, after, nodes...)
+	nodes[2].stop(t)
+	nodes[0].must(t, question{Do: "put", Key: "kept/brief", Value: "for an hour"}) // or it would be stripped too
+	nodes[0].must(t, question{Do: "brief", Key: "session", Value: "newer"})
+	for _, n := range nodes[:2] {
+		n.stop(t)
+	}
+	for _, n := range nodes[:2] {
+		require.NoError(t, probe.StripStopped(n.Dir))
+		n.start(t, before)
+	}
+	nodes[2].start(t, after)
+	awaitAll(t, nodes)
+	for _, n := range nodes {
+		n.must(t, question{Do: "repair"})
+		require.True(t, n.must(t, question{Do: "get", Key: "session"}).NotFound, n.ID)
+		require.NotContains(t, n.must(t, question{Do: "scan"}).Values, "session", n.ID)
+	}
+	nodes[1].must(t, question{Do: "update", Key: "session", Value: "again"})
+	for _, n := range nodes {
+		require.Equal(t, []string{"again"}, n.must(t, question{Do: "get", Key: "session"}).Values, n.ID)
+		kept.check(t, n)
+	}
 }
