@@ -23,6 +23,9 @@ const (
 	windowBytes, heldBytes = 8 << 20, 12 << 20
 	// aheadBytes is the size of a record that any page may have, although it is fetched before its turn.
 	aheadBytes = 256 << 10
+	// leastFull is the smallest page for which partitions are cut. The heads of its messages could fill
+	// a smaller one, and then the pieces would shrink without end.
+	leastFull = 16 << 10
 )
 
 // A feed gives the pages of a pass in the order of their tokens, and keeps a window of them on their way.
@@ -106,7 +109,7 @@ func (f *feed) next() *page {
 		}
 		f.queue = slices.Insert(f.queue, 0, rest)
 	}
-	f.density.add(pg.after.next-head.lo, pg.bytes, short && got.rest == nil)
+	f.density.add(pg.after.next-head.lo, uint64(pg.bytes), f.requestFor(head).bytes, short && got.rest == nil)
 	if before, ok := f.given[pg.partition]; ok {
 		h := &pg.after.horizon
 		h.Promised, h.Recorded = max(h.Promised, before.horizon.Promised), min(h.Recorded, before.horizon.Recorded)
@@ -185,9 +188,11 @@ type density struct {
 	full          float64 // the size at which sources end a page, which may be below the one asked for
 }
 
-// add takes in a page. If that has left a part of its piece, the earlier ones have misled.
-func (d *density) add(tokens uint64, bytes int, short bool) {
-	const kept, recovery, leastFull = 0.75, 1.02, 16 << 10
+// add takes in a page of so many bytes. If that has left a part of its piece, the earlier ones have misled.
+// A record that is larger than the page that was asked for still takes only one, and counts as that.
+func (d *density) add(tokens, bytes, asked uint64, short bool) {
+	const kept, recovery = 0.75, 1.02
+	bytes = min(bytes, asked)
 	if short {
 		*d = density{full: float64(max(bytes, leastFull))}
 	}
@@ -198,7 +203,7 @@ func (d *density) add(tokens uint64, bytes int, short bool) {
 // cut gives the last token of the first piece from lo to hi, for pages of so many bytes. The pieces are
 // equally wide, and no wider than the last pages together.
 func (d *density) cut(lo, hi, bytes uint64) uint64 {
-	if d.tokens == 0 {
+	if d.tokens == 0 || bytes < leastFull {
 		return hi
 	}
 	// Blocks take two thirds of a page, and the rest of the margin allows for chance.
