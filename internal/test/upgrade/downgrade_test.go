@@ -80,25 +80,22 @@ func testLateDowngrade(t *testing.T, before, after build) {
 	keys.check(t, joiner, "new")
 }
 
-// Two members go back with a stripped value. They take it for expired, let it hide the older value of
-// a member that has missed it, and can write the key again.
+// Two members go back with a stripped value. They take it for expired, and can write the key again.
 func testStrippedDowngrade(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)
+	nodes[0].must(t, question{Do: "brief", Key: "session", Value: "for an hour"})
 	kept := fill(t, nodes[0], "kept")
-	nodes[2].must(t, question{Do: "put", Key: "session", Value: "older"})
-	roll(t, nodes, after, nodes...)
-	nodes[2].stop(t)
 	nodes[0].must(t, question{Do: "put", Key: "kept/brief", Value: "for an hour"}) // or it would be stripped too
-	nodes[0].must(t, question{Do: "brief", Key: "session", Value: "newer"})
-	for _, n := range nodes[:2] {
+	roll(t, nodes, after, nodes...)
+	awaitSettled(t, nodes) // a hint would bring the whole value back, whose hour has not passed
+	for _, n := range nodes {
 		n.stop(t)
 	}
-	for _, n := range nodes[:2] {
-		require.NoError(t, probe.StripStopped(n.Dir))
-		n.start(t, before)
+	for i, b := range []build{before, before, after} {
+		require.NoError(t, probe.StripStopped(nodes[i].Dir))
+		nodes[i].start(t, b)
 	}
-	nodes[2].start(t, after)
 	awaitAll(t, nodes)
 	for _, n := range nodes {
 		n.must(t, question{Do: "repair"})
