@@ -49,8 +49,9 @@ type Status struct {
 	Advice string
 	// EstimatedKeys is the node's DB.EstimatedKeys. Nodes of version 0.2.0 and before do not tell.
 	EstimatedKeys int64
-	// HorizonAge is the node's Metrics.HorizonAge. Nodes of version 0.3.0 and before do not tell.
-	HorizonAge time.Duration
+	// HorizonAge, HintAge and CatchUpAge say how far the node's background work is behind, as in its
+	// Metrics. Nodes of version 0.3.0 and before do not tell.
+	HorizonAge, HintAge, CatchUpAge time.Duration
 	// Limits are those that the node itself is Near. Metrics has all.
 	Limits []Limit
 	// OtherGrants names the members whose grants differ from those of the node, so that a token may
@@ -116,8 +117,8 @@ type HintStatus struct {
 // unknown is the state of a member of which there is no news yet.
 const unknown = "unknown"
 
-// oldHorizon is the HorizonAge from which the table of a Status tells it.
-const oldHorizon = 30 * time.Minute
+// farBehind is the age of background work from which the table of a Status tells it.
+const farBehind = 30 * time.Minute
 
 // Status gives the cluster as this node sees it. It asks all members what they lack, and
 // waits half a second at most for one that does not answer, which is then Silent. Where the
@@ -143,7 +144,8 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	held, wanted := move.Replicas(v.Ring)
 	s.Epoch, s.N, s.MissingReplicas = v.Number, v.Ring.N(), wanted-held
-	s.Format, s.HorizonAge = v.Format(), db.store.Horizons.Age()
+	s.Format = v.Format()
+	s.HorizonAge, s.HintAge, s.CatchUpAge = db.store.Horizons.Age(), db.hints.Age(), db.repair.CatchUpAge()
 	states, kept, now := db.cluster.Gossip(), db.hints.Pending(), run.Now()
 	var asking sync.WaitGroup
 	if !v.Settled() && v.Self >= 0 {
@@ -238,9 +240,7 @@ func (s Status) String() string {
 	if s.EstimatedKeys > 0 {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
 	}
-	if s.HorizonAge > oldHorizon {
-		fmt.Fprintf(&b, "the horizon is %v old: keys that were deleted or have expired since then still take space\n", s.HorizonAge.Round(time.Minute))
-	}
+	b.WriteString(s.behind())
 	if s.Change != nil {
 		fmt.Fprintf(&b, "changing: %v\n", s.Change)
 	}
@@ -277,6 +277,20 @@ func (s Status) String() string {
 		fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10d %8d %8d %s\n", m.ID, m.Addr, state, age, m.Partitions, m.Lacking, m.Kept.Hints, safe)
 	}
 	return b.String()
+}
+
+// behind has a line for each kind of background work that is farBehind.
+func (s Status) behind() (lines string) {
+	if s.HorizonAge > farBehind {
+		lines += fmt.Sprintf("the horizon is %v old: keys that were deleted or have expired since then still take space\n", s.HorizonAge.Round(time.Minute))
+	}
+	if s.HintAge > farBehind {
+		lines += fmt.Sprintf("%s has kept hints for %v\n", s.NodeID, s.HintAge.Round(time.Minute))
+	}
+	if s.CatchUpAge > farBehind {
+		lines += fmt.Sprintf("%s has been catching up for %v\n", s.NodeID, s.CatchUpAge.Round(time.Minute))
+	}
+	return lines
 }
 
 // replicas is how many each key has in all data centres together, those of joiners aside.

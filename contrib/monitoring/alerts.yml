@@ -134,6 +134,23 @@ groups:
           summary: "{{ $labels.job }} has not purged deleted and expired keys for {{ $value | humanizeDuration }}"
           description: "Its volumes fill meanwhile. Start or remove members that are down, and look for a wrong clock."
 
+      # Hints for a member that is away are KvstoreMemberDead's to tell.
+      - alert: KvstoreHintsOld
+        expr: kvstore_hint_age_seconds > 1800 unless on (job) kvstore_silent_members > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has kept hints for {{ $value | humanizeDuration }}"
+          description: "/status names the member that does not take them. Check its free space, its disk and its network."
+
+      - alert: KvstoreCatchUpSlow
+        expr: kvstore_catch_up_age_seconds > 1800
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lacked data for {{ $value | humanizeDuration }}"
+          description: "Some keys have a replica less meanwhile. Start members that are down; otherwise its log says what it waits for."
+
       - alert: KvstoreLogStalling
         expr: rate(kvstore_log_stall_seconds_total[5m]) > 0.1
         for: 10m

@@ -224,6 +224,26 @@ tests:
     promql_expr_test:
       - {eval_time: 55m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: []}
 
+  - name: a member is away for an hour, and then takes no hints
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_hint_age_seconds{job="db",instance="n1"}', values: 0+60x90 0x10}
+      - {series: 'kvstore_silent_members{job="db",instance="n1"}', values: 1x60 0x40}
+    promql_expr_test:
+      - {eval_time: 55m, expr: 'count(ALERTS{alertname="KvstoreHintsOld",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 70m, expr: 'count(ALERTS{alertname="KvstoreHintsOld",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 85m, expr: 'count(ALERTS{alertname="KvstoreHintsOld",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 95m, expr: 'count(ALERTS{alertname="KvstoreHintsOld",alertstate="firing"})', exp_samples: []}
+
+  - name: a node takes an hour to catch up
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_catch_up_age_seconds{job="db",instance="n1"}', values: 0+60x60 0x10}
+    promql_expr_test:
+      - {eval_time: 40m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 50m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 65m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
+
   - name: the reader of the log stalls for a moment
     interval: 1m
     input_series:

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -43,6 +44,7 @@ type Hints struct {
 		inbox
 	}
 	pending atomic.Pointer[map[uint64]Backlog]
+	debt    pace.Debt // of pending
 
 	// Owned by loop.
 	handoff        *replica.Handoff
@@ -147,6 +149,9 @@ func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done
 
 // Pending is what is kept for each member, by UID. It must not be modified.
 func (h *Hints) Pending() map[uint64]Backlog { return *h.pending.Load() }
+
+// Age is for how long this node has kept hints or marks without a break.
+func (h *Hints) Age() time.Duration { return h.debt.Age(run.Now()) }
 
 // Has reports whether a hint of the key, or a mark of its partition, is kept for an owner.
 func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {

@@ -94,7 +94,7 @@ var graph = map[string]edges{
 	"internal/owner":         {imports: part("internal/cluster", "internal/store", "lsm", "transport")},
 	"internal/pace":          {},
 	"internal/hints":         {imports: part("internal/pace", "internal/cluster", "internal/store", "lsm")},
-	"internal/repair":        {imports: part("internal/cluster", "internal/hints", "internal/move", "internal/store", "lsm", "merkle")},
+	"internal/repair":        {imports: part("internal/pace", "internal/cluster", "internal/hints", "internal/move", "internal/store", "lsm", "merkle")},
 	"internal/coord":         {imports: part("internal/session", "internal/siblings", "crdt", "internal/cluster", "internal/hints", "internal/coord/keylock", "internal/owner", "internal/store", "lsm"), tests: []string{".", "client", "internal/check", "internal/test/nodetest/probe", "kvtest", "lsm/vfs"}},
 	"internal/clock":         {imports: part()},
 	"internal/throttle":      {imports: part("lsm")},

@@ -138,3 +138,34 @@ func TestSimHorizonAge(t *testing.T) {
 		require.Less(c.T, status().HorizonAge, time.Minute)
 	})
 }
+
+// TestSimAgesOfHintsAndCatchingUp: each age grows while its work waits for a member, and ends with that work.
+func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
+		o.GossipInterval, o.SuspectAfter, o.HintBytes = 5*time.Second, 30*time.Second, 1 // every hint becomes a mark
+	}}
+	simulate(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		status := func(node int) kvstore.Status {
+			s, err := c.Node(node).DB().Status(ctx)
+			require.NoError(c.T, err)
+			m := c.Node(node).DB().Metrics()
+			require.InDelta(c.T, s.HintAge+s.CatchUpAge, m.HintAge+m.CatchUpAge, float64(5*time.Second))
+			return s
+		}
+		c.Stop(2)
+		put(c, 0, "key", 1)
+		time.Sleep(31 * time.Minute)
+		require.Contains(c.T, status(0).String(), "n0 has kept hints for 31m0s")
+
+		c.Stop(1) // with which n2 has to compare too
+		c.Restart(2)
+		time.Sleep(31 * time.Minute)
+		require.Zero(c.T, status(0).HintAge)
+		require.Contains(c.T, status(2).String(), "n2 has been catching up for 31m0s")
+
+		c.Restart(1)
+		time.Sleep(twoRounds)
+		require.Zero(c.T, status(2).CatchUpAge)
+	})
+}
