@@ -24,7 +24,8 @@ const (
 	// limits.
 	sampleBytes, sampleRecords, maxSampleBytes = 1 << 20, 32, 4 << 20
 	// samples is how many are taken of a slice that stays as it is: one may have missed the
-	// few large values.
+	// few large values. Under load one is taken, and none for writes that are only in memtables: the
+	// tables soon change, and much garbage is tolerated.
 	samples = 16
 	// leastWaste is what is worth a merge at all.
 	leastWaste = 64 << 10
@@ -157,17 +158,17 @@ func (t *Tree) surveyOnce() (again bool) {
 		return false
 	}
 	w, batches := &t.surveys, t.stats.batches.Load()
-	moves, cluttered := t.horizonMoves.Load(), t.weighClutter(v)
-	if cluttered || batches != w.batches || moves != w.moves && t.o.Now().UnixMilli() > w.until || t.expiredBefore() > w.stripFrom ||
+	moves, cluttered, calm := t.horizonMoves.Load(), t.weighClutter(v), t.calm()
+	if cluttered || calm && batches != w.batches || moves != w.moves && t.o.Now().UnixMilli() > w.until || t.expiredBefore() > w.stripFrom ||
 		!slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) }) {
 		w.slices, w.batches, w.moves, w.alike = v.slices, batches, moves, 0
 	}
-	if w.alike == samples {
+	if w.alike == samples || w.alike > 0 && !calm {
 		t.release(v, 0)
 		return false
 	}
 	w.n, w.alike = w.n+1, w.alike+1
-	found, err := t.survey(v, t.calm())
+	found, err := t.survey(v, calm)
 	t.markCluttered(v, found.slices)
 	t.release(v, 0)
 	if err != nil {
