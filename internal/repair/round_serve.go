@@ -108,10 +108,6 @@ func (r *Repair) promise(m *replica.RoundStep, partitions ring.Set) (actor uint6
 	if actor, err = r.store.Horizons.Promise(partitions, m.Horizon); err != nil {
 		return 0, err
 	}
-	// Writes in the promise's own group of the log may be completed, and so summed, only after it.
-	if err := r.store.Horizons.Sync(partitions); err != nil {
-		return 0, err
-	}
 	r.rounds.Lock()
 	defer r.rounds.Unlock()
 	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *round) bool { // their drivers have given up

@@ -74,7 +74,7 @@ func (h *Horizons) Floors() []vclock.Dot {
 }
 
 // Promise refuses from now on what is stamped at or below stamp. When it returns, all that
-// was accepted before is durable and in every snapshot. It gives the causal actor if the
+// was accepted before is durable, in every snapshot and in the sums. It gives the causal actor if the
 // promise covers all writes of this node's earlier actors, else 0.
 func (h *Horizons) Promise(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
