@@ -215,7 +215,9 @@ func (h *Hints) delivered(d *delivery) {
 		return
 	}
 	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseAfter(d.worked))
-	f.window.Answered(d.answer.Took, d.worked+reply.Credit.After)
+	if len(d.hints) > 0 { // marks that are known already pass no log, so their answer says nothing of room for hints
+		f.window.Answered(d.answer.Took, d.worked+reply.Credit.After)
+	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 

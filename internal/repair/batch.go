@@ -24,6 +24,11 @@ func (r *Repair) serveBatch(q cluster.Request) {
 		if r.lastHint.Store(began.UnixNano()); b.Counted {
 			w.Source = replica.Counted
 		}
+		// Hints whose answer comes too late are sent again, and would keep a log behind that could catch up.
+		if began.Add(r.store.Throttle.Delay()).After(q.Deadline) {
+			q.Answer(replica.Overloaded)
+			return
+		}
 	} else if s := r.sessions.find(b.Session, 0); s != nil {
 		if !q.Waited() && slices.ContainsFunc(b.Records, s.proven) { // reportMissing will read the disk
 			q.Later(r.serveBatch)
