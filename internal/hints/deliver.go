@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -214,7 +215,7 @@ func (h *Hints) delivered(d *delivery) {
 		h.failed(d.owner)
 		return
 	}
-	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseAfter(d.worked))
+	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.Rest(pace.CatchUp, d.worked))
 	if len(d.hints) > 0 { // marks that are known already pass no log, so their answer says nothing of room for hints
 		f.window.Answered(d.answer.Took, d.worked+reply.Credit.After)
 	}

@@ -156,7 +156,7 @@ func (f *feed) fetchAhead() {
 
 func (f *feed) requestFor(pc *piece) pageRequest {
 	r := pageRequest{partition: pc.partition, lo: pc.lo, hi: pc.hi, first: f.given[pc.partition].first}
-	r.bytes = min(f.pageSize(f.fill != nil), windowBytes/uint64(f.window.Size()))
+	r.bytes = min(f.pageSize(jobOf(f.fill != nil)), windowBytes/uint64(f.window.Size()))
 	if f.cfg.BytesPerSecond > 0 && f.fill == nil {
 		r.bytes = min(r.bytes, uint64(f.cfg.BytesPerSecond))
 	}
@@ -172,7 +172,7 @@ func (f *feed) fetchPiece(r pageRequest) fetched {
 		return fetched{err: err}
 	}
 	pg.took = run.Since(began)
-	got, used := fetched{page: pg}, max(uint64(pg.bytes), busyPageBytes)
+	got, used := fetched{page: pg}, max(uint64(pg.bytes), smallPageBytes)
 	if pg.after.next <= r.hi && used+r.bytes <= r.largest {
 		r.lo, r.largest, r.first = pg.after.next, r.largest-used, pg.after.first
 		rest := f.fetchPiece(r)

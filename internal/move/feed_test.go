@@ -11,7 +11,7 @@ import (
 // only a few times as many pages as its records need.
 func TestDensityEndsPartition(t *testing.T) {
 	const tokens, records, heads = 1 << 52, 1000, 200
-	for _, pageSize := range []uint64{1, 200, leastFull, busyPageBytes, pageBytes} {
+	for _, pageSize := range []uint64{1, 200, leastFull, smallPageBytes, pageBytes} {
 		for _, recordSize := range []int{10, 1000, 1 << 20} {
 			random, at := rand.New(rand.NewPCG(1, 2)), make([]uint64, records)
 			for i := range at {

@@ -81,7 +81,7 @@ func (x *pass) fillChunk(f *feed) error {
 			}
 			x.fill.Stored(records, pg.bytes)
 			worked := run.Since(began)
-			f.stored(pg, worked, x.yieldFor(pg, worked, fillShare))
+			f.stored(pg, worked, x.restAfter(pg, worked))
 		}
 		return nil
 	})

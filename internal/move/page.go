@@ -35,7 +35,7 @@ type page struct {
 	records   []replica.KeyRecord // in the order of a scan, each key once
 	blocks    lsm.Blocks          // of the first source
 	bytes     int                 // of the messages
-	pause     time.Duration       // that the owners ask for
+	pause     time.Duration       // the longest that an owner asks for
 	took      time.Duration       // to fetch
 	bulk      *memory             // of the first source's answer
 }
@@ -201,7 +201,7 @@ func (x *pass) ask(a *answer, q replica.Pull, p int, into *memory) {
 
 // charge notes the cost of an answer, and its source's promise.
 func (pg *page) charge(a *answer) {
-	pg.bytes, pg.pause = pg.bytes+a.bytes, pg.pause+min(max(a.Pause, 0), time.Second)
+	pg.bytes, pg.pause = pg.bytes+a.bytes, max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
 }
 

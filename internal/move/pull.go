@@ -127,7 +127,7 @@ func (x *pass) chunk(f *feed) error {
 			reached[pg.partition], size = pg.after, size+pg.bytes
 			x.account(pg, records)
 			worked := run.Since(began)
-			f.stored(pg, worked, max(x.yieldFor(pg, worked, busyShare), atRate(int64(pg.bytes), x.cfg.BytesPerSecond)))
+			f.stored(pg, worked, max(x.restAfter(pg, worked), atRate(int64(pg.bytes), x.cfg.BytesPerSecond)))
 		}
 		return nil
 	})
@@ -154,13 +154,6 @@ func (x *pass) account(pg *page, records int) {
 			t.partitions, t.unsaved = t.partitions+1, t.unsaved+1
 		}
 	})
-}
-
-// yieldFor is the pause after a page that leaves the pass one part in share of the time, as far as
-// clients are at work here and at the sources.
-func (x *pass) yieldFor(pg *page, worked, share time.Duration) time.Duration {
-	ofMove := min(pg.pause+x.pauseAfter(worked), atRate(int64(max(pg.bytes, busyPageBytes)), leastRate))
-	return ofMove * (share - 1) / (busyShare - 1)
 }
 
 // pause rests, as soon as enough is due.

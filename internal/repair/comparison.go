@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
@@ -25,10 +26,8 @@ const (
 	// maxCompared bounds the records of one snapshot, which take 24 bytes each and as much
 	// again in the tree. A range that has more is shortened.
 	maxCompared = 1 << 17
-	// A scan pauses after every scanRun records. While the throttle slows background work
-	// down the pause is scanPause times the slowdown, up to maxSlowdown: scans only read.
-	// That does not apply to heals and merges, which would never end on a disk whose latency varies.
-	scanRun, scanPause, maxSlowdown = 256, 5 * time.Millisecond, 16
+	// A scan rests after every scanRun records.
+	scanRun = 256
 	// It looks at the clock then, and after every scanBytes: large records may come from a slow disk.
 	scanBytes = 32 << 10
 	// healCut leaves out no record, and tells the other side that the comparison is for a heal.
@@ -58,9 +57,8 @@ type comparison struct {
 	// in the message) what is left of them is compared; otherwise they are left out.
 	incomplete ring.Set
 	salvage    bool
-	// routine says that nobody waits for the exchange and that others will follow. It then
-	// takes a small share of a core while clients are at work. Other exchanges take at least half,
-	// or they might fall behind the clients. It is Patient in the message.
+	// routine says that nobody waits for the exchange and that others will follow. It is Patient in
+	// the message.
 	routine bool
 }
 
@@ -113,14 +111,28 @@ func (c *comparison) horizonUnmoved(p int) bool {
 	return c.store.Horizons.Floor(p) == c.ownFloors[p] || !defences.Promise
 }
 
-// heals reports whether the comparison is for an owner that lost data. A replica is missing
-// until that ends, so it does not yield to clients as other exchanges do.
-func (c *comparison) heals() bool { return c.cut == healCut }
+// job is what the comparison is paced as. Both sides find the same.
+func (c *comparison) job() pace.Job {
+	switch {
+	case c.routine:
+		return pace.Routine
+	case c.cut == healCut:
+		return pace.Heal
+	case c.cut == mergeCut:
+		return pace.Round
+	case c.above:
+		return pace.CatchUp
+	}
+	return pace.Verify
+}
 
-// overdue reports whether the comparison is a round's merge of a partition whose horizon has fallen
-// behind. It then takes no pause: what it has to read grows for as long as it takes.
-func (c *comparison) overdue() bool {
-	return c.cut == mergeCut && c.lowestFloor().Stamp < c.store.Clock.In(-c.life.MaxRequest-c.life.MaxClockOffset-overdueAfter)
+// tellDebt tells the scheduler, for a merge, how long ago the horizon last rose. What the merge has to read
+// has been growing since.
+func (c *comparison) tellDebt() {
+	if c.job() == pace.Round {
+		due := vclock.StampTime(c.store.Clock.In(-c.life.MaxRequest - c.life.MaxClockOffset))
+		c.store.Throttle.Owes(pace.Round, due.Sub(vclock.StampTime(c.lowestFloor().Stamp)))
+	}
 }
 
 // workUntil is when the work on one message ends. The rest goes into the next one.
@@ -131,14 +143,9 @@ func (c *comparison) workUntil() time.Time {
 	return run.Now().Add(c.life.MaxRequest / 4)
 }
 
-// yield pauses, for at least the given time, after work that began at *since, and resets that.
-func (c *comparison) yield(ctx context.Context, since *time.Time, least time.Duration) error {
-	if c.routine {
-		least = max(least, c.store.Throttle.PauseAfter(run.Since(*since)))
-	} else if c.above && c.store.Throttle.Busy() {
-		least = max(least, run.Since(*since))
-	}
-	err := run.Pause(ctx, least)
+// yield rests after work that began at *since, and resets that.
+func (c *comparison) yield(ctx context.Context, since *time.Time) error {
+	err := run.Pause(ctx, c.store.Throttle.Rest(c.job(), run.Since(*since)))
 	*since = run.Now()
 	return err
 }
@@ -191,7 +198,8 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 	if c.routine && c.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
 		c.Hi = c.Lo + routineTokens
 	}
-	now, unclocked, overdue := since, 0, c.overdue()
+	c.tellDebt()
+	now, unclocked := since, 0
 	for rec, err := range c.scan(floor) {
 		if err != nil {
 			return nil, read, errs.FromEngine(err)
@@ -204,16 +212,7 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 			break
 		}
 		if read++; read%scanRun == 0 {
-			var pause time.Duration
-			if n := min(c.store.Throttle.Slowdown(), maxSlowdown); n > 1 && c.cut < healCut {
-				pause = time.Duration(n) * scanPause
-			}
-			if overdue {
-				err, since = ctx.Err(), run.Now()
-			} else {
-				err = c.yield(ctx, &since, pause)
-			}
-			if err != nil {
+			if err := c.yield(ctx, &since); err != nil {
 				return nil, read, err
 			}
 			now = since

@@ -116,7 +116,7 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 	m := replica.ExchangeMissing{Reply: s.store.Head(replica.OK)}
 	size, since, until := 0, run.Now(), s.workUntil()
 	for i, t := range theirs {
-		if (i+1)%lookupRun == 0 && s.yield(s.life.Context(), &since, 0) != nil {
+		if (i+1)%lookupRun == 0 && s.yield(s.life.Context(), &since) != nil {
 			return nil, errs.NotReady
 		}
 		if i > 0 && run.Now().After(until) {

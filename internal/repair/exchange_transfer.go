@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
@@ -62,14 +63,14 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 // versions makes the message that tells what this node holds at the first n of the tokens.
 func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
-	since, until, limit := run.Now(), x.workUntil(), versionBytes/x.store.Throttle.Slowdown()
-	if x.heals() {
-		limit = versionBytes
+	since, until, limit := run.Now(), x.workUntil(), versionBytes
+	if x.job() != pace.Heal {
+		limit = x.store.Throttle.LogStep(x.job(), versionBytes)
 	}
 	for ; n < len(tokens) && len(msg) < limit && (n == 0 || run.Now().Before(until)); n++ {
 		own, err := x.atToken(tokens[n])
 		if err == nil && (n+1)%lookupRun == 0 {
-			err = x.yield(x.ctx, &since, 0)
+			err = x.yield(x.ctx, &since)
 		}
 		if err != nil {
 			return nil, 0, err
@@ -95,12 +96,10 @@ func (x *exchange) receive(records []replica.KeyRecord) (pause time.Duration, er
 	switch x.result.Received += n; {
 	case err != nil || size == 0:
 		return 0, err
-	case x.heals() && x.store.Throttle.Busy(): // half of the log's time, however much clients want
-		return run.Since(began), nil
-	case x.heals():
-		return 0, nil
+	case x.job() == pace.Heal: // it has its share of the log's time, however slow that makes clients' writes
+		return x.store.Throttle.Rest(pace.Heal, run.Since(began)), nil
 	}
-	return x.store.Throttle.Charge(size), nil
+	return x.store.Throttle.Charge(x.job(), size), nil
 }
 
 // take joins records into the local copy and gives how many were stored.

@@ -21,8 +21,6 @@ const (
 	// for a node without others. firstRound avoids the instants of exchanges, one every 5
 	// seconds, so that one seed gives one run.
 	firstRound, roundEvery, aloneEvery = 17 * time.Second, 30 * time.Second, 11 * time.Second
-	// overdueAfter is how long after its last rise a horizon counts as behind.
-	overdueAfter = roundEvery + 10*time.Second
 	// secondRaise is the time between the two rounds that follow the last write. Their
 	// horizons must differ.
 	secondRaise = 3 * time.Millisecond

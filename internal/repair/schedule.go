@@ -14,9 +14,6 @@ import (
 // hintsOver is the time without hints after which no more are expected.
 const hintsOver = time.Second
 
-// While clients are at work, a routine exchange is followed by a rest of routineRest times its length.
-const routineRest, maxRoutineRest = 3, 2 * time.Second
-
 // exchangeLoop runs the background exchanges, one at a time, as a replica.Rota says.
 func (r *Repair) exchangeLoop() {
 	self := &r.store.Self
@@ -30,11 +27,7 @@ func (r *Repair) exchangeLoop() {
 		switch work, ok := r.nextExchange(v, rota); {
 		case !ok || !defences.Exchange:
 		case work.Routine:
-			began := run.Now()
 			r.runRoutine(v, rota, work, unequal)
-			if r.store.Throttle.Busy() {
-				r.life.Pause(min(routineRest*run.Since(began), maxRoutineRest))
-			}
 		default:
 			r.runWalk(v, rota, work)
 		}
@@ -124,6 +117,9 @@ func (r *Repair) runWalk(v *cluster.View, rota *replica.Rota, work replica.Excha
 	if err != nil {
 		r.failed(rota, work, err)
 		return
+	}
+	if !work.Whole { // the node is not ready meanwhile, so only the scheduler paces this, and the rota adds no pause
+		result.read = 0
 	}
 	settled := rota.Done(run.Now(), work, result.Covered(v, partitions).List(), result.Last, result.End, result.read)
 	r.settleNeeds(v.Ring.NewSet(settled...))

@@ -101,7 +101,11 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s.Horizons.store, s.Sums.store, s.Moves.store, s.Ballots.store = s, s, s, s
 	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
 	s.Horizons.opened = run.Now()
-	s.Throttle.Init()
+	var cores *run.IdleMeter
+	if cfg.Seed == 0 { // else the run has to be repeatable, whatever the machine does
+		cores = run.NewIdleMeter()
+	}
+	s.Throttle.Init(cores)
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); errors.Is(err, lsm.ErrNoSpace) {
 		return nil, errs.FromOpen(cfg.Dir, err)
 	} else if err != nil {

@@ -89,7 +89,7 @@ var graph = map[string]edges{
 	"internal/errs":          {imports: []string{"crdt", "internal/group", "internal/run", "lsm", "replica", "transport"}},
 	"internal/access":        {imports: []string{"internal/errs", "internal/group", "internal/run", "internal/secret"}},
 	"internal/room":          {imports: []string{"internal/errs", "internal/run"}},
-	"internal/store":         {imports: part("internal/clock", "internal/series", "internal/throttle", "lsm", "lsm/vfs", "topology")},
+	"internal/store":         {imports: part("internal/clock", "internal/pace", "internal/series", "internal/throttle", "lsm", "lsm/vfs", "topology")},
 	"internal/cluster":       {imports: part("internal/clock", "gossip", "internal/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport")},
 	"internal/owner":         {imports: part("internal/cluster", "internal/store", "lsm", "transport")},
 	"internal/pace":          {},
@@ -97,7 +97,7 @@ var graph = map[string]edges{
 	"internal/repair":        {imports: part("internal/pace", "internal/cluster", "internal/hints", "internal/move", "internal/store", "lsm", "merkle")},
 	"internal/coord":         {imports: part("internal/session", "internal/siblings", "crdt", "internal/cluster", "internal/hints", "internal/coord/keylock", "internal/owner", "internal/store", "lsm"), tests: []string{".", "client", "internal/check", "internal/test/nodetest/probe", "kvtest", "lsm/vfs"}},
 	"internal/clock":         {imports: part()},
-	"internal/throttle":      {imports: part("lsm")},
+	"internal/throttle":      {imports: part("internal/pace", "lsm")},
 	"internal/session":       {imports: part()},
 	"internal/siblings":      {imports: part("crdt")},
 	"internal/coord/keylock": {imports: part()},
@@ -141,7 +141,7 @@ var graph = map[string]edges{
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "crdt", "internal/defences", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/nodetest":       {tests: part(".", "backup", "crdt", "internal/check", "internal/test/nodetest/probe", "internal/older", "kvtest", "lsm/vfs", "topology", "transport")},
-	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
+	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
 }
 
 // everywhere is the one package that all may import, since each has messages.
