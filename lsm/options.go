@@ -174,6 +174,10 @@ type Options struct {
 	// the rate of Scrub. A round goes on after the next Open.
 	// Default 0: none in the background, Scrub at full speed.
 	ScrubBytesPerSecond int64
+	// Rest says how long a survey for what can be purged, or a scrub that has a rate, pauses at least after it has
+	// worked for so long. It lets a program pace them together with its own background work. It must not block.
+	// Default: beside busy readers or writers they get a sixteenth of the time.
+	Rest func(worked time.Duration) time.Duration
 	// GroupDone is called after the completions of a group have run, on the goroutine
 	// that committed it: the log's, or that of a lone writer. It must not block.
 	GroupDone func()

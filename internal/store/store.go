@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/clock"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/throttle"
 	"example.com/kvstore/internal/wording"
@@ -156,6 +157,7 @@ func (s *Store) openEngine() (err error) {
 		Isolate:             s.Damage.replicated,
 		OnDamage:            s.Damage.Found,
 		ScrubBytesPerSecond: scrubRate,
+		Rest:                func(worked time.Duration) time.Duration { return s.Throttle.Rest(pace.Routine, worked) },
 	}
 	if s.cfg.Seed != 0 { // else the engine draws its own
 		wall := uint64(s.life.Clock().UnixNano())

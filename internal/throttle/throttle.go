@@ -25,16 +25,15 @@ const (
 
 // A Throttle watches what clients do, and paces background work by that. Clients never wait for it.
 type Throttle struct {
-	// Reads counts the reads of clients so far. It is set before the store starts.
-	Reads func() uint64
 	cores *run.IdleMeter // nil: no core counts as idle
 	mu    struct {
 		sync.Mutex
-		state replica.Throttle
-		debts pace.Ledger
+		state      replica.Throttle
+		debts      pace.Ledger
+		countReads func() uint64
 
 		sampled   time.Time
-		reads     uint64 // Reads at the time sampled
+		reads     uint64 // counted at the time sampled
 		reading   bool   // they rose quickly before that
 		written   int64  // bytes that clients have written since
 		writeRate int64  // and in a second before
@@ -52,9 +51,16 @@ type Throttle struct {
 
 // Init must precede all other calls. A run that has to be repeatable passes no meter.
 func (t *Throttle) Init(cores *run.IdleMeter) {
-	t.Reads, t.cores, t.mu.sampled = func() uint64 { return 0 }, cores, run.Now()
+	t.cores, t.mu.countReads, t.mu.sampled = cores, func() uint64 { return 0 }, run.Now()
 	t.mu.state = replica.NewThrottle(backgroundRate, backgroundBurst)
 	t.mu.inLog = map[vclock.Dot][]func(error){}
+}
+
+// WatchReads names the function that counts the reads of clients so far. It must not block.
+func (t *Throttle) WatchReads(count func() uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.mu.countReads = count
 }
 
 // Busy reports whether clients have written in the last seconds, or are reading.
@@ -63,7 +69,7 @@ func (t *Throttle) Busy() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if passed := now.Sub(t.mu.sampled); passed >= rateWindow {
-		reads := t.Reads()
+		reads := t.mu.countReads()
 		t.mu.reading = float64(reads-t.mu.reads) >= busyReads*passed.Seconds()
 		t.mu.writeRate = int64(float64(t.mu.written) / passed.Seconds())
 		t.mu.reads, t.mu.written, t.mu.sampled = reads, 0, now

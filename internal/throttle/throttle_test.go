@@ -55,7 +55,7 @@ func TestThrottleReads(t *testing.T) {
 		var th Throttle
 		var reads uint64
 		th.Init(nil)
-		th.Reads = func() uint64 { return reads }
+		th.WatchReads(func() uint64 { return reads })
 		for _, n := range []uint64{0, busyReads, busyReads - 1} {
 			reads += n
 			require.NoError(t, run.Pause(t.Context(), time.Second))

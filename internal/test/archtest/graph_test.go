@@ -64,7 +64,7 @@ var graph = map[string]edges{
 	"lsm": {
 		imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
 			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
-			"lsm/internal/prefetch", "internal/run"},
+			"lsm/internal/prefetch", "internal/pace", "internal/run"},
 		modules: []string{xxhash, xsync, xtime},
 		tests:   []string{"internal/group", compress}, // the latter of the second reader of FORMAT.md
 	},
