@@ -49,9 +49,9 @@ type Status struct {
 	Advice string
 	// EstimatedKeys is the node's DB.EstimatedKeys. Nodes of version 0.2.0 and before do not tell.
 	EstimatedKeys int64
-	// HorizonAge, HintAge and CatchUpAge say how far the node's background work is behind, as in its
-	// Metrics. Nodes of version 0.3.0 and before do not tell.
-	HorizonAge, HintAge, CatchUpAge time.Duration
+	// These say how far the node's background work is behind, as in its Metrics, where CompactionAge
+	// is Engine.DebtAge. Nodes of version 0.3.0 and before do not tell.
+	HorizonAge, HintAge, CatchUpAge, MoveAge, CompactionAge time.Duration
 	// Limits are those that the node itself is Near. Metrics has all.
 	Limits []Limit
 	// OtherGrants names the members whose grants differ from those of the node, so that a token may
@@ -146,6 +146,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	s.Epoch, s.N, s.MissingReplicas = v.Number, v.Ring.N(), wanted-held
 	s.Format = v.Format()
 	s.HorizonAge, s.HintAge, s.CatchUpAge = db.store.Horizons.Age(), db.hints.Age(), db.repair.CatchUpAge()
+	s.MoveAge, s.CompactionAge = db.move.Age(), db.store.Engine().Metrics().DebtAge
 	states, kept, now := db.cluster.Gossip(), db.hints.Pending(), run.Now()
 	var asking sync.WaitGroup
 	if !v.Settled() && v.Self >= 0 {
@@ -289,6 +290,12 @@ func (s Status) behind() (lines string) {
 	}
 	if s.CatchUpAge > farBehind {
 		lines += fmt.Sprintf("%s has been catching up for %v\n", s.NodeID, s.CatchUpAge.Round(time.Minute))
+	}
+	if s.MoveAge > farBehind {
+		lines += fmt.Sprintf("%s has been copying partitions for %v\n", s.NodeID, s.MoveAge.Round(time.Minute))
+	}
+	if s.CompactionAge > farBehind {
+		lines += fmt.Sprintf("compactions of %s have waited for %v\n", s.NodeID, s.CompactionAge.Round(time.Minute))
 	}
 	return lines
 }

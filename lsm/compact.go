@@ -203,7 +203,9 @@ func (t *Tree) begin() (j *job, err error) {
 
 // noteBacklog sets the debt and the pressure, by which compactions and writers are paced.
 func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.Conditions) {
-	t.load.pending.Store(int64(compaction.Debt(shapes, c)))
+	due := compaction.Debt(shapes, c)
+	t.load.pending.Store(int64(due))
+	t.load.waiting.note(t.elapsed(), t.stats.readBytes.Load(), due)
 	c.Slack = uint64(2*t.o.MemtableBytes) + c.Slack/2 // a flush beyond the slack
 	if c.Cold {
 		c.Slack = uint64(t.o.MemtableBytes / 4)

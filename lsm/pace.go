@@ -83,6 +83,7 @@ type load struct {
 	tables   atomic.Uint64 // pressure of the tables, the bits of a float64
 	pending  atomic.Int64  // bytes that compactions not yet begun have to read
 	reading  atomic.Int64  // and those that run
+	waiting  debtClock     // of pending
 	readers  readers
 	// firstLimit is the limit after Open and after a rotation that was asked for: see stagger.
 	firstLimit int64

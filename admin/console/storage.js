@@ -47,10 +47,12 @@ export function showStorage(past, load) {
       memory.map(([label, n, colour]) => [label, bytes(n), colour])),
     part("Compaction", debt > 0 ? `${bytes(debt)} to do` : "nothing to do", null, [
       ["Rewritten", `${bytes(past.rate("compacted_bytes_total"))}/s`],
+      ["Waiting", behind("compaction_age_seconds")],
       ["Writes held up", `${percent(Math.min(heldUp, 1))} of the time`],
     ]),
     part("Repair", horizon > 0 ? `replicas proven equal ${duration(horizon)} ago` : "nothing to do", null, [
       ["Keeps hints", behind("hint_age_seconds")],
       ["Catching up", behind("catch_up_age_seconds")],
+      ["Copying partitions", behind("move_age_seconds")],
     ]));
 }

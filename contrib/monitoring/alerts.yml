@@ -151,6 +151,23 @@ groups:
           summary: "{{ $labels.instance }} has lacked data for {{ $value | humanizeDuration }}"
           description: "Some keys have a replica less meanwhile. Start members that are down; otherwise its log says what it waits for."
 
+      # A node of several terabytes needs hours for either of the next two.
+      - alert: KvstoreMoveSlow
+        expr: kvstore_move_age_seconds > 6 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been copying partitions for {{ $value | humanizeDuration }}"
+          description: "Their deleted keys are not purged meanwhile. /status tells the rate, the time left, and what the change waits for."
+
+      - alert: KvstoreCompactionBehind
+        expr: kvstore_compaction_age_seconds > 6 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Compactions of {{ $labels.instance }} have waited for {{ $value | humanizeDuration }}"
+          description: "Reads get slower, and in the end writers are slowed down. Check its free space; otherwise use a faster disk, or add nodes."
+
       - alert: KvstoreLogStalling
         expr: rate(kvstore_log_stall_seconds_total[5m]) > 0.1
         for: 10m

@@ -244,6 +244,24 @@ tests:
       - {eval_time: 50m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 65m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
 
+  - name: a move takes seven hours
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_move_age_seconds{job="db",instance="n1"}', values: 0+60x420 0x10}
+    promql_expr_test:
+      - {eval_time: 6h, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 6h30m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 7h5m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
+
+  - name: compactions wait for seven hours
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_compaction_age_seconds{job="db",instance="n1"}', values: 0+60x420 0x10}
+    promql_expr_test:
+      - {eval_time: 6h, expr: 'count(ALERTS{alertname="KvstoreCompactionBehind",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 6h30m, expr: 'count(ALERTS{alertname="KvstoreCompactionBehind",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 7h5m, expr: 'count(ALERTS{alertname="KvstoreCompactionBehind",alertstate="firing"})', exp_samples: []}
+
   - name: the reader of the log stalls for a moment
     interval: 1m
     input_series:

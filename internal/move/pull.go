@@ -29,6 +29,7 @@ func (m *Mover) pullLoop() {
 	x := &pass{Mover: m}
 	for {
 		v, until := m.cluster.View(), run.Forever
+		m.pulling.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.Pending(v.Place).Len() > 0)
 		if v != nil && v.Self >= 0 && v.Movable() {
 			m.life.Pause(m.store.Self.Jitter())
 			err := m.store.Moves.DropLeftover()

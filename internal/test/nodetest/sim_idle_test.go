@@ -139,6 +139,29 @@ func TestSimHorizonAge(t *testing.T) {
 	})
 }
 
+// TestSimMoveAge: it grows while a joiner copies its partitions, and ends with that.
+func TestSimMoveAge(t *testing.T) {
+	long(t)
+	o := &kvtest.Options{Spares: 1, Configure: func(_ int, o *kvstore.Options) {
+		o.GossipInterval, o.SuspectAfter, o.MoveBytesPerSecond = 5*time.Second, 30*time.Second, 1000
+	}}
+	simulate(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		fill(c.T, c.Node(0).DB(), "key", 30, 100_000)
+		c.Restart(3)
+		joiner := c.Node(3).DB()
+		time.Sleep(31 * time.Minute)
+		s, err := joiner.Status(ctx)
+		require.NoError(c.T, err)
+		require.Contains(c.T, s.String(), "n3 has been copying partitions for 31m0s")
+		require.InDelta(c.T, s.MoveAge, joiner.Metrics().MoveAge, float64(time.Second))
+		require.Zero(c.T, c.Node(0).DB().Metrics().MoveAge)
+		for began := c.Now(); joiner.Metrics().MoveAge > 0; time.Sleep(time.Minute) {
+			require.Less(c.T, c.Now()-began, time.Hour)
+		}
+	})
+}
+
 // TestSimAgesOfHintsAndCatchingUp: each age grows while its work waits for a member, and ends with that work.
 func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
