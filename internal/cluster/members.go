@@ -51,6 +51,7 @@ type members struct {
 	sentMeta   meta
 	logSpeed   logSpeed
 	reported   reported
+	elapsed    elapsed
 
 	// Read by any goroutine.
 	reach     reach

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"math"
 	"time"
 
 	"example.com/kvstore/internal/run"
@@ -29,6 +30,19 @@ func (h *Horizons) Age() (age time.Duration) {
 		age = run.Since(h.opened)
 	}
 	return max(age, vclock.StampTime(now).Sub(vclock.StampTime(oldest)))
+}
+
+// Lowest is the lowest horizon of an owned partition, or 0 if this node owns none.
+func (h *Horizons) Lowest() uint64 {
+	place := h.store.Place()
+	if place == nil || place.Owned.Len() == 0 {
+		return 0
+	}
+	t, lowest := h.current(), uint64(math.MaxUint64)
+	for p := range place.Owned.All() {
+		lowest = min(lowest, t.recorded[p].Load())
+	}
+	return lowest
 }
 
 // confirm notes for Age that a round with this horizon is about to be recorded. Store.changing is held.

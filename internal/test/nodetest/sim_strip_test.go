@@ -69,6 +69,24 @@ func TestSimOneClockStripsNothing(t *testing.T) {
 	})
 }
 
+// TestSimMostClocksStripNothing: nor do most clocks together, as long as the horizon does not follow them.
+func TestSimMostClocksStripNothing(t *testing.T) {
+	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		_, err := c.Node(0).DB().Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(time.Hour), kvstore.All)
+		require.NoError(c.T, err)
+		c.Crash(2)
+		time.Sleep(time.Minute)
+		for node := range 2 {
+			c.Skew(node, 2*time.Hour)
+		}
+		time.Sleep(2 * time.Minute)
+		require.Equal(c.T, 1000, heldAfterCompaction(c, 0, "k"))
+		time.Sleep(time.Hour)
+		require.Zero(c.T, heldAfterCompaction(c, 0, "k"))
+	})
+}
+
 // TestSimNothingStrippedWhileAllAreUp: a horizon that keeps up leaves only records that every version knows.
 func TestSimNothingStrippedWhileAllAreUp(t *testing.T) {
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
