@@ -165,9 +165,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 			db := c.Node(0).DB()
 			for i := range 150 * ticks {
 				time.Sleep(time.Second / ticks)
-				for n := range c.Nodes() {
-					c.SlowDisk(n, time.Duration(min(i/ticks%5, 1))*3*time.Millisecond)
-				}
+				makeUneven(c, i/ticks)
 				var b kvstore.Batch
 				for j := range rate / ticks {
 					b.Put(fmt.Sprint("s", i, "/", j), []byte("a session"), kvstore.TTL(20*time.Second))
