@@ -23,6 +23,8 @@ const (
 	// A sample has so many bytes of tables, or so many records if that is more, within
 	// limits.
 	sampleBytes, sampleRecords, maxSampleBytes = 1 << 20, 32, 4 << 20
+	// busySampleBytes replaces sampleBytes under load, where a rough estimate decides as well.
+	busySampleBytes = sampleBytes / 4
 	// samples is how many are taken of a slice that stays as it is: one may have missed the
 	// few large values. Under load one is taken, and none for writes that are only in memtables: the
 	// tables soon change, and much garbage is tolerated.
@@ -283,7 +285,11 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 			records += f.Count
 		}
 	}
-	most := min(max(sampleBytes, sampleRecords*bytes/max(records, 1)), maxSampleBytes)
+	least := uint64(busySampleBytes)
+	if calm {
+		least = sampleBytes
+	}
+	most := min(max(least, sampleRecords*bytes/max(records, 1)), maxSampleBytes)
 	lo, hi, scale := t.sampleRange(s, float64(most)/float64(max(bytes, 1)))
 	runs := func() (cursors []cursor) {
 		for _, r := range v.slices[s] {
