@@ -83,7 +83,9 @@ type exchange struct {
 	purpose Purpose
 	session uint64
 	credit  int // bytes that the other side takes at once
-	result  Result
+	// tokenBytes is how much each token brought in the last answer; 0 before the first.
+	tokenBytes int
+	result     Result
 }
 
 // Exchange compares a piece with the member uid and moves the records that differ. ctx must
