@@ -132,8 +132,12 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 // passedBy gives newer, which this node holds above a write-back with the dot d, if the call of that write may
 // make it again because of this node. Otherwise it gives zero (rule: read-once).
 func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
-	standing := StandingOf(d)
-	if newer.IsZero() || d.Strong() || standing == Low || !defences.ReadOnce || !b.MayObject(token, d, standing == Final) {
+	s, standing := b.store, StandingOf(d)
+	if newer.IsZero() || d.Strong() || standing == Low || !defences.ReadOnce {
+		return vclock.Dot{}
+	}
+	callIsOver := d.Stamp < s.Clock.In(-s.life.MaxRequest-2*s.life.MaxClockOffset)
+	if callIsOver || !b.MayObject(token, d, standing == Final) {
 		return vclock.Dot{}
 	}
 	return newer
