@@ -633,6 +633,9 @@ func TestSimDamageDefences(t *testing.T) {
 		{"an incomplete owner", "Incomplete", kvtest.Options{}, missedByTwo},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			if tt.defence == "LookAgain" {
+				off(t, "ReadOnce") // it has this read look again too, as long as the write is recent
+			}
 			simulate(t, 1, &tt.o, func(c *kvtest.Cluster) {
 				violations, differ := tt.run(c)
 				require.Empty(c.T, violations)
