@@ -74,7 +74,7 @@ type tally struct {
 	// and sets outbid. The write is not simply stamped above it: a strong write may have been built on
 	// this one already (rule: plain-once). Nothing that is sent under a ballot is stamped again.
 	heedsBallots, underBallot, outbid bool
-	// overwritten says that an owner has said so of a writeBack.
+	// writeBack says that the record is a read's, and overwritten that a newer write has reached an owner before it.
 	writeBack, overwritten bool
 	// belowLowWrite says that an owner holds a newer write which may have been acknowledged without a majority.
 	belowLowWrite bool

@@ -19,12 +19,11 @@ import (
 // A writeCall is one record on its way to a set of owners, under one dot and in one epoch.
 type writeCall struct {
 	call
-	local     store.Write // this node's share
-	self      int         // its index among the targets
-	writeBack bool
-	heard     uint64 // for the next send: see tally.heard
-	earlier   *usage // for the next send: see tally.earlier
-	ownOpen   bool   // for the next send of a causal write: see ack.open
+	local   store.Write // this node's share
+	self    int         // its index among the targets
+	heard   uint64      // for the next send: see tally.heard
+	earlier *usage      // for the next send: see tally.earlier
+	ownOpen bool        // for the next send of a causal write: see ack.open
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
 	hint replica.KeyRecord
 
@@ -63,7 +62,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	defer c.release()
 	c.sweeper.wake()
 	c.refs.Store(int32(1 + len(targets)))
-	c.targets, c.self, c.writeBack = append(c.targets[:0], targets...), -1, q.Repair
+	c.targets, c.self = append(c.targets[:0], targets...), -1
 	c.mu.Lock()
 	c.tally.reset(need, len(targets), run.Now())
 	c.tally.heard, c.heard = c.heard, 0
@@ -224,7 +223,7 @@ func (c *writeCall) note(i int, a ack) {
 // not succeeded is told.
 func (c *writeCall) worthAWait() bool {
 	t := &c.tally
-	return !c.writeBack && t.refusedSoFar() || t.heedsBallots && !t.overwritten && (t.mayYetSucceed(c.targets) || t.mayYetTellUse(c.targets))
+	return !t.writeBack && t.refusedSoFar() || t.heedsBallots && !t.overwritten && (t.mayYetSucceed(c.targets) || t.mayYetTellUse(c.targets))
 }
 
 // release drops one reference. With the last one it is known which owners need a hint.

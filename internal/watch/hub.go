@@ -20,7 +20,7 @@ const (
 	tick = 500 * time.Millisecond
 	// StaleAfter is how long a watch may go without proof before it says so.
 	StaleAfter = 3 * time.Second
-	// maxReading bounds the feeds that read at a time, and those that load.
+	// maxReading bounds the feeds that read at a time.
 	maxReading = 128
 )
 
