@@ -232,5 +232,5 @@ func deadlineTime(millis int64) time.Time {
 	if millis == 0 {
 		return time.Time{}
 	}
-	return time.UnixMilli(millis)
+	return time.UnixMilli(vclock.Expiry(millis))
 }

@@ -3,6 +3,7 @@ package kvstore
 import (
 	"fmt"
 	"strings"
+	"time"
 
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
@@ -62,6 +63,16 @@ type Metrics struct {
 	// driven by this node and came to nothing. Rereads were needed for records that
 	// came late.
 	Rounds, FailedRounds, Rereads uint64
+	// HorizonAge is how long ago all owners of this node's partitions were last proven to hold the same.
+	// Keys that were deleted or have expired since then cannot be purged. It stays below a minute or so
+	// while all owners are up; in a large cluster without writes, below a quarter of an hour.
+	HorizonAge time.Duration
+	// HintAge is for how long this node has kept writes for other members, and CatchUpAge for how long it
+	// has lacked data that it missed or lost. Both count from the last time that nothing was left, or from
+	// the node's start.
+	HintAge, CatchUpAge time.Duration
+	// MoveAge is, likewise, for how long it has had partitions to copy in a change of the members.
+	MoveAge time.Duration
 	// NeedExchange are partitions of which this node has to compare its copy.
 	NeedExchange int
 	// Damages is how often data of this node was found to be lost. Of Incomplete
@@ -124,6 +135,8 @@ func (db *DB) Metrics() Metrics {
 	}
 	m.Denied, _ = db.access.Refusals()
 	m.DroppedAuditLines = db.droppedAuditLines()
+	m.HorizonAge, m.HintAge, m.CatchUpAge = db.store.Horizons.Age(), db.hints.Age(), db.repair.CatchUpAge()
+	m.MoveAge = db.move.Age()
 	m.Limits = db.readLimits(wording.Own(), true)
 	m.Ballots, m.Outbid, m.Seals = c.Ballots.Load(), c.Outbid.Load(), c.Seals.Load()
 	w := db.watches.Metrics()
@@ -151,6 +164,9 @@ func (m Metrics) String() string {
 	fmt.Fprintf(&b, "  exchanges %d (%d failed), %d bytes, %d tokens differed, %d records sent, %d received, %d partitions in need\n",
 		m.Exchanges, m.FailedExchanges, m.ExchangeBytes, m.ExchangeTokens, m.ExchangedSent, m.ExchangedReceived, m.NeedExchange)
 	fmt.Fprintf(&b, "  rounds   %d (%d failed), %d re-reads\n", m.Rounds, m.FailedRounds, m.Rereads)
+	fmt.Fprintf(&b, "  behind   horizon %v, hints %v, catching up %v, move %v, compaction %v\n",
+		m.HorizonAge.Round(time.Second), m.HintAge.Round(time.Second), m.CatchUpAge.Round(time.Second),
+		m.MoveAge.Round(time.Second), m.Engine.DebtAge.Round(time.Second))
 	fmt.Fprintf(&b, "  damages  %d, %d partitions healed, %d incomplete, %d records missing\n", m.Damages, m.Healed, m.Incomplete, m.Missing)
 	fmt.Fprintf(&b, "  moved    %d bytes in, %d out\n", m.MovedInBytes, m.MovedOutBytes)
 	fmt.Fprintf(&b, "  watches  %d (%d stale) with %d bytes, %d reports, %d listings, %d links served\n",

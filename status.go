@@ -49,6 +49,9 @@ type Status struct {
 	Advice string
 	// EstimatedKeys is the node's DB.EstimatedKeys. Nodes of version 0.2.0 and before do not tell.
 	EstimatedKeys int64
+	// These say how far the node's background work is behind, as in its Metrics, where CompactionAge
+	// is Engine.DebtAge. Nodes of version 0.3.0 and before do not tell.
+	HorizonAge, HintAge, CatchUpAge, MoveAge, CompactionAge time.Duration
 	// Limits are those that the node itself is Near. Metrics has all.
 	Limits []Limit
 	// OtherGrants names the members whose grants differ from those of the node, so that a token may
@@ -117,6 +120,9 @@ type HintStatus struct {
 // unknown is the state of a member of which there is no news yet.
 const unknown = "unknown"
 
+// farBehind is the age of background work from which the table of a Status tells it.
+const farBehind = 30 * time.Minute
+
 // Status gives the cluster as this node sees it. It asks all members what they lack, and
 // waits half a second at most for one that does not answer, which is then Silent. Where the
 // network is known to take about that long, it waits up to two seconds more.
@@ -143,6 +149,8 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	held, wanted := move.Replicas(v.Ring)
 	s.Epoch, s.N, s.MissingReplicas = v.Number, v.Ring.N(), wanted-held
 	s.Format = v.Format()
+	s.HorizonAge, s.HintAge, s.CatchUpAge = db.store.Horizons.Age(), db.hints.Age(), db.repair.CatchUpAge()
+	s.MoveAge, s.CompactionAge = db.move.Age(), db.store.Engine().Metrics().DebtAge
 	states, kept, now := db.cluster.Gossip(), db.hints.Pending(), run.Now()
 	var asking sync.WaitGroup
 	if !v.Settled() && v.Self >= 0 {
@@ -240,6 +248,7 @@ func (s Status) String() string {
 	if s.EstimatedKeys > 0 {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
 	}
+	b.WriteString(s.behind())
 	if s.Change != nil {
 		fmt.Fprintf(&b, "changing: %v\n", s.Change)
 	}
@@ -276,6 +285,26 @@ func (s Status) String() string {
 		fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10d %8d %8d %s\n", m.ID, m.Addr, state, age, m.Partitions, m.Lacking, m.Kept.Hints, safe)
 	}
 	return b.String()
+}
+
+// behind has a line for each kind of background work that is farBehind.
+func (s Status) behind() (lines string) {
+	if s.HorizonAge > farBehind {
+		lines += fmt.Sprintf("the horizon is %v old: keys that were deleted or have expired since then still take space\n", s.HorizonAge.Round(time.Minute))
+	}
+	if s.HintAge > farBehind {
+		lines += fmt.Sprintf("%s has kept hints for %v\n", s.NodeID, s.HintAge.Round(time.Minute))
+	}
+	if s.CatchUpAge > farBehind {
+		lines += fmt.Sprintf("%s has been catching up for %v\n", s.NodeID, s.CatchUpAge.Round(time.Minute))
+	}
+	if s.MoveAge > farBehind {
+		lines += fmt.Sprintf("%s has been copying partitions for %v\n", s.NodeID, s.MoveAge.Round(time.Minute))
+	}
+	if s.CompactionAge > farBehind {
+		lines += fmt.Sprintf("compactions of %s have waited for %v\n", s.NodeID, s.CompactionAge.Round(time.Minute))
+	}
+	return lines
 }
 
 // replicas is how many each key has in all data centres together, those of joiners aside.

@@ -203,7 +203,9 @@ func (t *Tree) begin() (j *job, err error) {
 
 // noteBacklog sets the debt and the pressure, by which compactions and writers are paced.
 func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.Conditions) {
-	t.load.pending.Store(int64(compaction.Debt(shapes, c)))
+	due := compaction.Debt(shapes, c)
+	t.load.pending.Store(int64(due))
+	t.load.waiting.note(t.elapsed(), t.stats.readBytes.Load(), due)
 	c.Slack = uint64(2*t.o.MemtableBytes) + c.Slack/2 // a flush beyond the slack
 	if c.Cold {
 		c.Slack = uint64(t.o.MemtableBytes / 4)
@@ -443,9 +445,10 @@ func (t *Tree) horizons(runs []*run) (all []vclock.Dot) {
 	return all
 }
 
-// mergeInto writes what is left of the merged records, and notes what is not.
-// With keep nothing is purged.
-func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, purged *stale, p *pacer) error {
+// mergeInto writes what is left of the merged records, and notes those that it has purged
+// or stripped. With keep all stay as they are.
+func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, changed *stale, p *pacer) error {
+	expiredBefore := t.expiredBefore()
 	for n := 1; m.Next(); n++ {
 		if t.stopped.Load() {
 			return ErrClosed
@@ -454,12 +457,15 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, purged *stal
 			p.yield()
 		}
 		p.read(m.bytes)
-		if r := m.Record(); !keep && t.purgeable(r, j.runs, false) {
+		r := m.Record()
+		purged := !keep && t.purgeable(r, j.runs, false)
+		stripped := !keep && !purged && t.strip(r, expiredBefore)
+		if purged && defences.ForgetPurged || stripped {
+			lo, hi := t.span(r.Token)
+			changed.add(r.Token, lo, hi)
+		}
+		if purged {
 			t.stats.purged.Add(1)
-			if defences.ForgetPurged {
-				lo, hi := t.span(r.Token)
-				purged.add(r.Token, lo, hi)
-			}
 		} else if err := out.add(r); err != nil {
 			return err
 		} else if a := &out.now.awaits; a.dot.IsZero() && t.awaits(r) {

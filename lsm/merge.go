@@ -270,6 +270,7 @@ func (t *Tree) dead(r *Record) bool {
 // all replicas agree that it has expired, and behind the own clock: stamps, and the
 // horizon with them, may be ahead of the time.
 func (t *Tree) passed(deadline int64, h vclock.Dot) bool {
+	deadline = vclock.Expiry(deadline)
 	return deadline > 0 && uint64(deadline) < h.Stamp>>stampShift && deadline < t.o.Now().UnixMilli()
 }
 

@@ -40,7 +40,8 @@ type Metrics struct {
 	Records, Tombstones       uint64 // in tables; a key may be in several
 	MaxRuns                   int    // of the slice that has most
 	Levels                    []LevelMetrics
-	DebtBytes                 uint64 // that compactions must still read
+	DebtBytes                 uint64        // that compactions must still read
+	DebtAge                   time.Duration // for how long the oldest of those have waited for a compaction to begin
 
 	Flushes, FlushedBytes                            uint64
 	Compactions, CompactionReadBytes, CompactedBytes uint64
@@ -138,6 +139,7 @@ func (t *Tree) Metrics() Metrics {
 	}
 	m.Levels = v.levels()
 	m.DebtBytes = uint64(max(t.load.pending.Load()+t.load.reading.Load(), 0))
+	m.DebtAge = t.load.waiting.age(t.elapsed())
 	return m
 }
 

@@ -136,6 +136,13 @@ type Options struct {
 	// as soon as nothing older is left, and keeps those of other actors for
 	// ever. Set it when records come through Apply.
 	Horizon func(token uint64) vclock.Dot
+	// ExpiredBefore gives a time, in Unix milliseconds, before which deadlines have passed for
+	// every reader. Compactions strip such plain records without waiting for Horizon: they drop
+	// the value and negate the deadline (see vclock.Expiry). Default: values stay whole.
+	ExpiredBefore func() int64
+	// HeaderBytes tells how many of the first bytes of a value stay when it is stripped. It must
+	// not keep its argument. Default: none.
+	HeaderBytes func(r *Record) int
 	// Vital names further records that are accepted like tombstones while the volume is too full
 	// for values. It is asked only then, and must not keep its argument. Default: none.
 	Vital func(r *Record) bool
@@ -167,6 +174,10 @@ type Options struct {
 	// the rate of Scrub. A round goes on after the next Open.
 	// Default 0: none in the background, Scrub at full speed.
 	ScrubBytesPerSecond int64
+	// Rest says how long a survey for what can be purged, or a scrub that has a rate, pauses at least after it has
+	// worked for so long. It lets a program pace them together with its own background work. It must not block.
+	// Default: beside busy readers or writers they get a sixteenth of the time.
+	Rest func(worked time.Duration) time.Duration
 	// GroupDone is called after the completions of a group have run, on the goroutine
 	// that committed it: the log's, or that of a lone writer. It must not block.
 	GroupDone func()

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/pace"
 	work "example.com/kvstore/internal/run"
 )
 
@@ -43,9 +44,8 @@ const (
 
 	minStaggered = 16 << 20 // see Options.Stagger
 
-	// Beside busy callers a survey gets one part in surveyShare of a core, and the sort of a flush one
-	// in sortShare.
-	surveyShare, sortShare = 16, 3
+	// The sort of a flush that has time gets one part in sortShare of it.
+	sortShare = 3
 
 	// A flush is to be done when the next memtable is filled so far.
 	flushBy = 0.5
@@ -83,6 +83,7 @@ type load struct {
 	tables   atomic.Uint64 // pressure of the tables, the bits of a float64
 	pending  atomic.Int64  // bytes that compactions not yet begun have to read
 	reading  atomic.Int64  // and those that run
+	waiting  debtClock     // of pending
 	readers  readers
 	// firstLimit is the limit after Open and after a rotation that was asked for: see stagger.
 	firstLimit int64
@@ -244,16 +245,32 @@ func (t *Tree) urgent(m *mem) bool {
 	return m.wanted.Load() && (t.space.tight.Load() || t.active.Load().Count() == 0 && t.leisure() == 0)
 }
 
-// surveyBreather pauses a survey of v while writers or readers are busy. It does not once a memtable of
+// routineRest is how long a survey or a scrub pauses after it has worked for so long.
+func (t *Tree) routineRest(worked time.Duration) time.Duration {
+	if t.o.Rest != nil {
+		return t.o.Rest(worked)
+	}
+	load := pace.Load{Callers: !t.rest.now.Load() || t.leisure() > 0}
+	return pace.Decide(load, pace.Routine, 0).Rest(worked)
+}
+
+// surveyBreather pauses a survey of v. It does not while space is short, nor once a memtable of
 // v is flushed, since v keeps that from being freed.
 func (t *Tree) surveyBreather(v *version) *work.Breather {
-	return work.NewBreather(surveyShare, func() bool {
-		busy := !t.rest.now.Load() || t.leisure() > 0
-		return busy && !t.space.tight.Load() && v.mems[len(v.mems)-1].number > t.flushed.Load()
+	return work.NewBreather(func(worked time.Duration) time.Duration {
+		if t.space.tight.Load() || v.mems[len(v.mems)-1].number <= t.flushed.Load() {
+			return 0
+		}
+		return t.routineRest(worked)
 	})
 }
 
 // sortBreather pauses the sort for the flush of m, while that has time.
 func (t *Tree) sortBreather(m *mem) *work.Breather {
-	return work.NewBreather(sortShare, func() bool { return t.unhurried(m) && t.flushTime() >= minBreathingFlush })
+	return work.NewBreather(func(worked time.Duration) time.Duration {
+		if !t.unhurried(m) || t.flushTime() < minBreathingFlush {
+			return 0
+		}
+		return (sortShare - 1) * worked
+	})
 }

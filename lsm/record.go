@@ -9,7 +9,8 @@ import "example.com/kvstore/lsm/internal/base"
 //	Key      []byte     // at most MaxKeyBytes
 //	Min, Max vclock.Dot // lowest and highest dot inside; equal in plain records
 //	Kind     Kind       // Value, Tombstone or Causal
-//	Deadline int64      // when it expires, in Unix milliseconds; 0 is never
+//	Deadline int64      // when it expires, in Unix milliseconds; 0 is never;
+//	                    // negated once Options.ExpiredBefore had the value stripped
 //	Value    []byte     // at most MaxValueBytes; of a tombstone empty
 //	Newer    vclock.Dot // set by Apply and Submit where the tree may hold a dot
 //	                    // above Max for this key; zero otherwise, and not stored

@@ -76,12 +76,17 @@ func (f *tableFile) scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = r.Verify(func(n int) error { return f.t.pace(ctx, n) })
+	since := f.t.elapsed()
+	err = r.Verify(func(n int) error {
+		err := f.t.pace(ctx, n, f.t.elapsed()-since)
+		since = f.t.elapsed()
+		return err
+	})
 	return f.hurt(errors.Join(err, r.release()))
 }
 
-// pace waits until it is time to read n bytes more.
-func (t *Tree) pace(ctx context.Context, n int) error {
+// pace waits until it is time to read n bytes more, after the last ones took worked.
+func (t *Tree) pace(ctx context.Context, n int, worked time.Duration) error {
 	t.stats.scrubbedBytes.Add(uint64(n))
 	if t.closing.Load() {
 		return ErrClosed
@@ -90,7 +95,7 @@ func (t *Tree) pace(ctx context.Context, n int) error {
 		return ctx.Err()
 	}
 	wait := time.Duration(float64(n) / float64(t.o.ScrubBytesPerSecond) * float64(time.Second))
-	timer := time.NewTimer(wait)
+	timer := time.NewTimer(max(wait, t.routineRest(worked)))
 	defer timer.Stop()
 	select {
 	case <-timer.C:

@@ -23,8 +23,11 @@ const (
 	// A sample has so many bytes of tables, or so many records if that is more, within
 	// limits.
 	sampleBytes, sampleRecords, maxSampleBytes = 1 << 20, 32, 4 << 20
+	// busySampleBytes replaces sampleBytes under load, where a rough estimate decides as well.
+	busySampleBytes = sampleBytes / 4
 	// samples is how many are taken of a slice that stays as it is: one may have missed the
-	// few large values.
+	// few large values. Under load one is taken, and none for writes that are only in memtables: the
+	// tables soon change, and much garbage is tolerated.
 	samples = 16
 	// leastWaste is what is worth a merge at all.
 	leastWaste = 64 << 10
@@ -46,12 +49,14 @@ type surveys struct {
 	n int // so far
 	// slices and batches identify the state that the last surveys saw. While it is
 	// unchanged they need no repeating, until enough data has expired and a horizon has
-	// moved.
+	// moved, or enough values may be stripped.
 	slices  [][]*run
 	batches uint64
 	moves   uint64
 	alike   int
 	until   int64 // in milliseconds
+	// stripFrom is when enough of the values that are whole will have expired.
+	stripFrom int64
 	// expiries are the steps that all surveys of this state have found.
 	expiries []int64
 	clutter  []clutter // by slice
@@ -66,7 +71,7 @@ type pending struct {
 // endOf gives the time from which nothing is alive in a record, if that ever comes.
 func endOf(r *Record) (ms int64, ok bool) {
 	if r.Kind != Causal {
-		return r.Deadline, r.Kind == Tombstone || r.Deadline != 0
+		return vclock.Expiry(r.Deadline), r.Kind == Tombstone || r.Deadline != 0
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	for i := range s.Siblings {
@@ -74,14 +79,15 @@ func endOf(r *Record) (ms int64, ok bool) {
 			if b.Deadline == 0 {
 				return 0, false
 			}
-			ms = max(ms, b.Deadline)
+			ms = max(ms, vclock.Expiry(b.Deadline))
 		}
 	}
 	return ms, err == nil
 }
 
-// steps gives the times at which each further step of bytes is pending. all is sorted by time.
+// steps sorts all by time, and gives the times at which each further step of bytes is pending.
 func steps(all []pending, step float64) (times []int64) {
+	slices.SortFunc(all, func(a, b pending) int { return cmp.Compare(a.from, b.from) })
 	bytes := 0.0
 	for _, p := range all {
 		if bytes += p.bytes; bytes >= step {
@@ -102,8 +108,8 @@ func (t *Tree) Expired() (ms int64) {
 	defer t.release(v, 0)
 	now := t.o.Now().UnixMilli()
 	for f := range v.tables() {
-		if f.Expiring > 0 && f.MaxDeadline < now {
-			ms = max(ms, f.MaxDeadline)
+		if last := vclock.Expiry(f.MaxDeadline); f.Expiring > 0 && last < now {
+			ms = max(ms, last)
 		}
 	}
 	t.mu.Lock()
@@ -154,25 +160,27 @@ func (t *Tree) surveyOnce() (again bool) {
 		return false
 	}
 	w, batches := &t.surveys, t.stats.batches.Load()
-	moves, cluttered := t.horizonMoves.Load(), t.weighClutter(v)
-	if cluttered || batches != w.batches || moves != w.moves && t.o.Now().UnixMilli() > w.until ||
+	moves, cluttered, calm := t.horizonMoves.Load(), t.weighClutter(v), t.calm()
+	if cluttered || calm && batches != w.batches || moves != w.moves && t.o.Now().UnixMilli() > w.until || t.expiredBefore() > w.stripFrom ||
 		!slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) }) {
 		w.slices, w.batches, w.moves, w.alike = v.slices, batches, moves, 0
 	}
-	if w.alike == samples {
+	if w.alike == samples || w.alike > 0 && !calm {
 		t.release(v, 0)
 		return false
 	}
 	w.n, w.alike = w.n+1, w.alike+1
-	found, err := t.survey(v, t.calm())
+	found, err := t.survey(v, calm)
 	t.markCluttered(v, found.slices)
 	t.release(v, 0)
 	if err != nil {
 		return false // the next reader or compaction meets it too, and says so
 	}
-	slices.SortFunc(found.pending, func(a, b pending) int { return cmp.Compare(a.from, b.from) })
 	if w.alike == 1 {
-		w.until, w.expiries = math.MaxInt64, nil
+		w.until, w.stripFrom, w.expiries = math.MaxInt64, math.MaxInt64, nil
+	}
+	if times := steps(found.whole, leastWaste); times != nil {
+		w.stripFrom = min(w.stripFrom, times[0])
 	}
 	if times := steps(found.pending, leastWaste); times != nil {
 		w.until = min(w.until, times[0])
@@ -207,6 +215,7 @@ type findings struct {
 	vain    float64 // what these would drop if the memtables were tables
 	above   float64 // the part of that which they would not drop now
 	pending []pending
+	whole   []pending // see measure
 }
 
 func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
@@ -225,7 +234,7 @@ func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 		f.read += all.read
 		f.vain += all.vain()
 		f.above += all.vain() - tables.vain()
-		f.pending = append(f.pending, all.pending...)
+		f.pending, f.whole = append(f.pending, all.pending...), append(f.whole, all.whole...)
 		if tables.vain() >= max(least, worth*tables.read) {
 			f.slices[s] = waste{largestOf(runs), tables.vain() / tables.read}
 			f.strayed = f.strayed || calm && slices.ContainsFunc(runs, (*run).strayed)
@@ -257,6 +266,7 @@ func (t *Tree) tolerated(runs []*run, n int) (bytes, share float64) {
 type measure struct {
 	read, written float64
 	pending       []pending // of what it writes
+	whole         []pending // the part of that which stripping will free
 	// records were read, not scaled. They are of so many users' keys that are alive.
 	records, alive int
 	stored         int     // of the records, those of users in tables
@@ -275,7 +285,11 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 			records += f.Count
 		}
 	}
-	most := min(max(sampleBytes, sampleRecords*bytes/max(records, 1)), maxSampleBytes)
+	least := uint64(busySampleBytes)
+	if calm {
+		least = sampleBytes
+	}
+	most := min(max(least, sampleRecords*bytes/max(records, 1)), maxSampleBytes)
 	lo, hi, scale := t.sampleRange(s, float64(most)/float64(max(bytes, 1)))
 	runs := func() (cursors []cursor) {
 		for _, r := range v.slices[s] {
@@ -354,7 +368,7 @@ func (t *Tree) measure(v *version, cursors []cursor, scale float64, purgeable fu
 		cursors[i] = &countedCursor{c, ofTables, &read, &m}
 	}
 	merged, written, now := t.newMerger(cursors), 0, t.o.Now().UnixMilli()
-	breather := t.surveyBreather(v)
+	breather, expiredBefore := t.surveyBreather(v), t.expiredBefore()
 	for n := 1; merged.Next() && !t.stopped.Load(); n++ {
 		r := merged.Record()
 		if n%yieldRecords == 0 || len(r.Value) > stepBytes/yieldRecords {
@@ -362,6 +376,10 @@ func (t *Tree) measure(v *version, cursors []cursor, scale float64, purgeable fu
 		}
 		if purgeable(r) {
 			continue
+		}
+		t.strip(r, expiredBefore)
+		if n := t.strippable(r); n > 0 {
+			m.whole = append(m.whole, pending{r.Deadline, scale * float64(n)})
 		}
 		bytes := recordWeight + len(r.Key) + len(r.Value)
 		written += bytes

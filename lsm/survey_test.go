@@ -137,3 +137,26 @@ func TestClutterGoes(t *testing.T) {
 		}
 	}
 }
+
+// TestNoSurveyOfSameTablesUnderLoad: busy writers that only fill a memtable have the tables sampled once.
+func TestNoSurveyOfSameTablesUnderLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree, err := Open("d", &Options{FS: vfs.NewMem(1)})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, tree.Close()) }()
+		write := func(seconds int) {
+			for range seconds * 10 {
+				require.NoError(t, tree.Put([]byte("key"), make([]byte, busyBytes/8)))
+				time.Sleep(time.Second / 10)
+			}
+			synctest.Wait()
+		}
+		write(15)
+		require.NoError(t, tree.Flush())
+		write(6)
+		surveys, flushes := tree.surveys.n, tree.Metrics().Flushes
+		write(20)
+		require.Equal(t, flushes, tree.Metrics().Flushes)
+		require.Equal(t, surveys, tree.surveys.n)
+	})
+}

@@ -34,6 +34,7 @@ const (
 	ExchangeAsk      = 2 // session 8 | merkle request
 	ExchangeVersions = 3
 	ExchangeEnd      = 4 // session 8
+	ExchangeSums     = 5 // belongs to no session: see AskSums
 )
 
 // MaxFloors bounds the runs of floors in one message.
@@ -62,7 +63,8 @@ type OpenExchange struct {
 	Cut uint64
 	// Count is the number of records that the asker has.
 	Count uint64
-	// Floors are the asker's horizons, for all partitions from 0 on.
+	// Floors are the asker's horizons, for all partitions from 0 on. Only those of the partitions to
+	// compare have a meaning.
 	Floors []FloorRun
 	// Partitions has a bit for each partition to compare; empty: all that both own.
 	Partitions []byte
@@ -255,13 +257,15 @@ func (r *KeyRecord) Version() Version {
 
 // Digest is that of the record's logical content: equal on all replicas that hold it,
 // whatever their files look like. A dot names one write, so the value of a plain
-// record is not read.
+// record is not read, and it does not matter whether that has been stripped.
 //
 //	key length 2 | key | flags 1 | stamp 8 | actor 8 | deadline 8 | causal: the set's encoding
 func (r *KeyRecord) Digest() merkle.Digest {
 	var room [256]byte
 	b := binary.LittleEndian.AppendUint16(room[:0], uint16(len(r.Key)))
-	b = appendRecordHead(append(b, r.Key...), r.Record)
+	head := r.Record
+	head.Deadline = vclock.Expiry(head.Deadline)
+	b = appendRecordHead(append(b, r.Key...), head)
 	if r.Causal {
 		b = append(b, r.Value...)
 	}

@@ -19,8 +19,8 @@ const (
 	marksEvery = time.Second
 )
 
-// A Handoff decides which hints this node may keep and when they are sent: one
-// batch at a time to each target that is alive, as large and as soon as the
+// A Handoff decides which hints this node may keep and when they are sent: batch
+// after batch to each target that is alive, as large and as soon as the
 // target's credit allows. It holds counts only; the hints themselves are on disk.
 //
 //	Admit ── Kept ──> pending ── Due ──> busy ── Answered ──> pending, or nothing left
@@ -101,7 +101,7 @@ func (t *handoffTarget) next() (at time.Time, ok bool) {
 }
 
 // Due returns the target that has waited longest and the byte limit of its next batch;
-// zero means that marks are to be sent. The target is busy until Answered or Failed.
+// zero means that marks are to be sent. The target is busy until Sent, Answered or Failed.
 func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uint64, bytes int, ok bool) {
 	var best *handoffTarget
 	var since time.Time
@@ -123,6 +123,9 @@ func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uin
 	}
 	return target, max(best.credit, 1), true
 }
+
+// Sent notes that a batch is on its way, and that the next one need not wait for its answer.
+func (h *Handoff) Sent(target uint64) { h.target(target).busy = false }
 
 // Answered notes the target's credit, if it gives any: it does not for marks.
 func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {

@@ -70,8 +70,9 @@ func (r *Read) Answer(i int, rec Record) {
 		return
 	}
 	if !joined.Same(r.joined) {
-		r.joined, r.holders = joined, 0
+		r.holders = 0
 	}
+	r.joined = joined
 	if joined.Same(rec) {
 		r.holders |= bit
 	}
@@ -177,6 +178,8 @@ func (r *Read) Settle() bool {
 	for n := range count(r.digests) {
 		d := &r.digested[n]
 		switch {
+		case sum.strippedOf(d.Record):
+			return false
 		case d.Same(sum):
 			r.holders |= 1 << d.owner
 		case d.Causal || sum.Causal || sum.Dot.Less(d.Dot):

@@ -18,7 +18,8 @@ type Record struct {
 	// Causal says that Value is an encoded vclock.Set.
 	Causal    bool
 	Tombstone bool
-	// Deadline is when the value expires, in Unix milliseconds; 0 is never.
+	// Deadline is when the value expires, in Unix milliseconds; 0 is never. It is
+	// negative if the value has been stripped: see vclock.Expiry.
 	Deadline int64
 	Value    []byte
 	// Digest says that the value was left out: Value is the DigestSum of what a
@@ -59,14 +60,19 @@ func (r Record) Gone(horizon uint64) bool {
 	if horizon == 0 || r.Dot.Stamp > horizon {
 		return false
 	}
-	passed := vclock.StampTime(horizon).UnixMilli()
 	if !r.Causal {
-		return r.Tombstone || r.Deadline > 0 && r.Deadline < passed
+		return r.Tombstone || expiredBehind(r.Deadline, horizon)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	return err == nil && !slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool {
-		return !b.Tombstone && (b.Deadline <= 0 || b.Deadline >= passed)
+		return !b.Tombstone && !expiredBehind(b.Deadline, horizon)
 	})
+}
+
+// expiredBehind reports whether a horizon has passed a deadline.
+func expiredBehind(deadline int64, horizon uint64) bool {
+	at := vclock.Expiry(deadline)
+	return at > 0 && at < vclock.StampTime(horizon).UnixMilli()
 }
 
 // aliveBehind reports whether the record has a value that lies behind a horizon and is not Gone
@@ -75,10 +81,9 @@ func (r Record) aliveBehind(horizon uint64) bool {
 	if !r.Causal {
 		return r.Found() && r.Dot.Stamp <= horizon && !r.Gone(horizon)
 	}
-	passed := vclock.StampTime(horizon).UnixMilli()
 	s, err := vclock.DecodeSet(r.Value)
 	return err == nil && slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool {
-		return b.Dot.Stamp <= horizon && !b.Tombstone && (b.Deadline <= 0 || b.Deadline >= passed)
+		return b.Dot.Stamp <= horizon && !b.Tombstone && !expiredBehind(b.Deadline, horizon)
 	})
 }
 
@@ -97,6 +102,11 @@ func (r Record) Same(s Record) bool {
 	return r.Dot == s.Dot
 }
 
+// strippedOf reports whether r is a stripped copy of the plain write that s holds whole.
+func (r Record) strippedOf(s Record) bool {
+	return r.Deadline < 0 && s.Deadline > 0 && r.Dot == s.Dot
+}
+
 // Join merges two records of one key (I2). The result may alias either one's
 // Value.
 func Join(a, b Record) (Record, error) {
@@ -106,7 +116,7 @@ func Join(a, b Record) (Record, error) {
 	case !b.Found():
 		return a, nil
 	case !a.Causal && !b.Causal:
-		if a.Dot.Less(b.Dot) {
+		if a.Dot.Less(b.Dot) || a.strippedOf(b) {
 			return b, nil
 		}
 		return a, nil

@@ -34,9 +34,11 @@ type searchRules struct {
 	drop       bool // it loses what they have forgotten
 	again      bool // a read that may have counted it before looks again
 	floor      bool // no horizon passes a hint that was counted
+
+	sums sumRules
 }
 
-var allRules = searchRules{true, true, true, true, true, true, true, true, true, true, true, true}
+var allRules = searchRules{true, true, true, true, true, true, true, true, true, true, true, true, allSumRules}
 
 const (
 	searchOwners = 3
@@ -78,6 +80,8 @@ type searchState struct {
 	// Hints that count, at a fourth node.
 	hints, counted [searchWrites + 1]uint8 // by write: owners
 	hintFloor      uint8
+
+	sums sumState
 }
 
 // A walk looks at every state once.
@@ -126,6 +130,7 @@ type search struct {
 	reads  uint8
 	damage bool // of one owner, with anyHurt of each of them
 	hints  bool
+	sums   sumSearch
 
 	anyHurt bool
 }
@@ -151,6 +156,9 @@ func (s *search) join(n *searchState, i int, w uint8) {
 	n.holds[i] = uint8(joined.Dot.Stamp)
 	if s.damage {
 		n.had[i] |= 1 << w
+	}
+	if s.sums.kept && w > n.recorded[i] {
+		n.sums.counted[i] |= 1 << w
 	}
 }
 
@@ -244,6 +252,7 @@ func (s *search) follow(at searchState) {
 		s.heal(at)
 	}
 	s.round(at)
+	s.upset(at)
 	s.settle(at)
 }
 
@@ -285,6 +294,9 @@ func (s *search) hurt(at searchState, i int) {
 		n.had[i] &= 1<<(left+1) - 1
 		n.hurt, n.healing, n.void, n.asOf = uint8(i+1), true, n.step > 0, n.issued
 		n.low = s.writes
+		if s.sums.kept {
+			n.sums.forget(i)
+		}
 		s.add(n)
 	}
 }
@@ -520,12 +532,20 @@ func (s *search) round(at searchState) {
 		return
 	case k < searchOwners:
 		n.promised[k] = max(n.promised[k], n.horizon)
+		if !s.rules.sums.merged {
+			n.sums.unknown[k] = false
+		}
 	case k < searchOwners+merges:
 		i := (k - searchOwners) / (searchOwners - 1)
 		j := (i + 1 + (k-searchOwners)%(searchOwners-1)) % searchOwners
 		if out(i) || s.rules.incomplete && n.lacking(j) {
 			end()
 			return
+		}
+		if s.sumsEqual(&n, i, j) {
+			skipped := n
+			skipped.step++
+			s.add(skipped) // and it may merge all the same: after a duplicate, or with an older peer
 		}
 		floor := min(n.recorded[i], n.recorded[j]) // what is behind it on both sides is left out
 		compared := func(w uint8) bool { return floor < w && (w <= n.horizon || s.rules.newer) }
@@ -539,6 +559,7 @@ func (s *search) round(at searchState) {
 			return
 		}
 		n.recorded[i] = max(n.recorded[i], n.horizon)
+		s.recordSums(&n, i)
 	}
 	if n.step = (n.step + 1) % (2*searchOwners + merges + 1); n.step == 0 {
 		n.void = false

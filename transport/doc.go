@@ -9,7 +9,8 @@
 // nothing takes some seventy; package transporttest says whether it is right.
 //
 // On top, over every Transport alike, is the [Mux]: calls with replies and
-// deadlines, one-way messages, one connection per direction and pair of nodes,
+// deadlines, one-way messages, one connection per direction and pair of nodes
+// (and a second one for large messages, see Peer.Bulk),
 // redialed for as long as it is wanted.
 //
 // Throughput comes from batching. Requests are appended to a buffer that a writer

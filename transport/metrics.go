@@ -17,7 +17,7 @@ type Metrics struct {
 	Refused   uint64 // handshakes that failed, on connections that others dialed
 
 	Dials     uint64
-	Lost      uint64 // dialed connections that ended
+	Lost      uint64 // dialed connections that ended, without those of Peer.Bulk
 	Busy      uint64 // ErrBusy
 	Expired   uint64 // calls that ended with ErrDeadline
 	Late      uint64 // replies that came after that

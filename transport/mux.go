@@ -96,11 +96,25 @@ func (m *Mux) Peer(addr string) *Peer {
 	defer m.mu.Unlock()
 	p := m.mu.peers[addr]
 	if p == nil {
-		p = &Peer{m: m, addr: addr, calls: newPending(m.cfg.Limits.calls())}
-		p.mu.closed = m.mu.closed
+		p = m.newPeerLocked(addr)
 		m.mu.peers[addr] = p
-		m.mu.order = append(m.mu.order, p)
 	}
+	return p
+}
+
+// unlisted gives a further handle of the node at addr, which Peer does not return.
+func (m *Mux) unlisted(addr string) *Peer {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p := m.newPeerLocked(addr)
+	p.second = true
+	return p
+}
+
+func (m *Mux) newPeerLocked(addr string) *Peer {
+	p := &Peer{m: m, addr: addr, calls: newPending(m.cfg.Limits.calls())}
+	p.mu.closed = m.mu.closed
+	m.mu.order = append(m.mu.order, p)
 	return p
 }
 
@@ -108,10 +122,9 @@ func (m *Mux) Peer(addr string) *Peer {
 func (m *Mux) forget(p *Peer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.mu.peers[p.addr] != p {
-		return
+	if m.mu.peers[p.addr] == p {
+		delete(m.mu.peers, p.addr)
 	}
-	delete(m.mu.peers, p.addr)
 	order := make([]*Peer, 0, len(m.mu.order)) // a sweep may be reading the old one
 	for _, q := range m.mu.order {
 		if q != p {

@@ -10,11 +10,12 @@ import (
 // Peer is the handle of one other node: one connection, made at the first call
 // and made again, with growing pauses, whenever it is lost.
 type Peer struct {
-	m     *Mux
-	addr  string
-	calls *pending
-	link  atomic.Pointer[link] // nil while there is no connection
-	down  atomic.Bool          // the last connection failed, and no other is open yet
+	m      *Mux
+	addr   string
+	calls  *pending
+	second bool                 // it is the Bulk of another one
+	link   atomic.Pointer[link] // nil while there is no connection
+	down   atomic.Bool          // the last connection failed, and no other is open yet
 
 	mu struct {
 		sync.Mutex
@@ -207,6 +208,8 @@ type link struct {
 	left  atomic.Bool // the other side is leaving
 	heard atomic.Bool // something arrived since the last sweep
 
+	bulk bulk
+
 	attempts int       // that it took; owned by p.mu
 	opened   time.Time // owned by p.mu
 
@@ -304,7 +307,9 @@ func (l *link) Closed(_ Conn, err error) {
 	p := l.p
 	if l.open.Load() {
 		err = lost(err)
-		p.m.count.lost.Add(1)
+		if !p.second {
+			p.m.count.lost.Add(1)
+		}
 	} else {
 		err = down(err)
 	}
@@ -318,6 +323,7 @@ func (l *link) Closed(_ Conn, err error) {
 	p.mu.Unlock()
 
 	p.calls.fail(err)
+	l.bulk.end()
 
 	p.mu.Lock()
 	defer p.mu.Unlock()

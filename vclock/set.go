@@ -11,9 +11,14 @@ import (
 type Sibling struct {
 	Dot       Dot
 	Tombstone bool  // the write was a delete
-	Deadline  int64 // when the value expires, in Unix milliseconds; 0 is never
+	Deadline  int64 // when the value expires, in Unix milliseconds; 0 is never. See Expiry.
 	Value     []byte
 }
+
+// Expiry gives the time that a deadline stands for, in Unix milliseconds. A replica that has stripped
+// an expired value of its bytes negates the deadline. That has passed by every clock, and makes the
+// sibling lose the join with a whole copy of itself.
+func Expiry(deadline int64) int64 { return max(deadline, -deadline) }
 
 // A Set is all that a replica knows of one key: the siblings that are alive, and
 // the history that has seen them and everything they replaced. The zero Set is

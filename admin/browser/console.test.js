@@ -56,7 +56,7 @@ async function wellAndIll(t) {
     await sees(page, "#members [data-id=n2] [data-label='Safe to stop']", "yes");
     for (const call of ["getone", "getquorum", "putquorum"]) await sees(page, "#calls tbody tr", new RegExp(`^${call}[\\d.]+.* [µm]?s$`));
     await page.locator("#calls .chart path.c1[d*=L]").waitFor({ state: "attached" });
-    await sees(page, "#storage", /Log written[\d.]+ KiB\/s.*Recent writes[1-9].*Compaction/);
+    await sees(page, "#storage", /Log written[\d.]+ KiB\/s.*Recent writes[1-9].*Compaction.*Repair.*Catching up/);
     await sees(page, "#events li", "n2 is alive");
     await page.click("#metrics summary");
     await sees(page, "#metrics tr", "go_goroutines");

@@ -1,7 +1,7 @@
-// The disk, memory and compaction of this node.
+// The disk, memory, compaction and repair of this node.
 
 import { bar, find, h, show } from "./dom.js";
-import { bytes, count, percent } from "./format.js";
+import { bytes, count, duration, percent } from "./format.js";
 
 /** @typedef {[label: string, value: string, colour?: string]} Fact */
 
@@ -36,6 +36,9 @@ export function showStorage(past, load) {
   const budget = past.value("memory_budget_bytes");
   const debt = past.value("compaction_debt_bytes");
   const heldUp = past.rate("log_stall_seconds_total");
+  const horizon = past.value("horizon_age_seconds");
+  /** @param {string} name */
+  const behind = (name) => (past.value(name) > 0 ? `for ${duration(past.value(name))}` : "no");
 
   show(find("#storage .body"),
     part("Disk", free < 0 ? `${bytes(used)} used` : `${bytes(used)} used, ${bytes(free)} free`, free < 0 ? null : bar(used + free, [[used, "c0"]]), disk),
@@ -44,6 +47,12 @@ export function showStorage(past, load) {
       memory.map(([label, n, colour]) => [label, bytes(n), colour])),
     part("Compaction", debt > 0 ? `${bytes(debt)} to do` : "nothing to do", null, [
       ["Rewritten", `${bytes(past.rate("compacted_bytes_total"))}/s`],
+      ["Waiting", behind("compaction_age_seconds")],
       ["Writes held up", `${percent(Math.min(heldUp, 1))} of the time`],
+    ]),
+    part("Repair", horizon > 0 ? `replicas proven equal ${duration(horizon)} ago` : "nothing to do", null, [
+      ["Keeps hints", behind("hint_age_seconds")],
+      ["Catching up", behind("catch_up_age_seconds")],
+      ["Copying partitions", behind("move_age_seconds")],
     ]));
 }

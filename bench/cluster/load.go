@@ -61,9 +61,17 @@ func (l load) call(t *tally, draw func() int) error {
 	// Times count from start, since time.Since reads one clock where time.Now reads two.
 	start := time.Now()
 	from, until := l.From.Sub(start), l.Until.Sub(start)
-	for began := time.Duration(0); began < until; {
+	var began, every time.Duration
+	if l.Rate > 0 {
+		every = max(time.Duration(float64(l.Callers)/l.Rate*float64(time.Second)), 1)
+		began = from + rand.N(every)
+	}
+	for ended := time.Duration(0); max(began, ended) < until; {
+		if began > ended {
+			time.Sleep(began - time.Since(start))
+		}
 		err := within(context.Background(), l.deadline, op)
-		ended := time.Since(start)
+		ended = time.Since(start)
 		switch {
 		case errors.Is(err, errWrong):
 			return err
@@ -73,7 +81,11 @@ func (l load) call(t *tally, draw func() int) error {
 		default:
 			t.add(ended - began)
 		}
-		began = ended
+		if every > 0 { // the next call counts from when it is due
+			began += every
+		} else {
+			began = ended
+		}
 	}
 	return nil
 }

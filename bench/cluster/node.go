@@ -47,7 +47,7 @@ type command struct {
 	Callers     int
 	From, Until time.Time // what is counted
 	Mix         mix       // run
-	Rate        float64   // arrive: puts a second of all callers
+	Rate        float64   // arrive, run: calls a second of all callers; run takes 0 for no limit
 	ValueBytes  int       // run: of values from now on; 0 leaves them as they are
 	Profile     string    // run, endure: a file for a CPU profile
 	More        bool      // run: the next follows at once, so a profile goes on
@@ -67,6 +67,7 @@ type answer struct {
 	Hints    int // that the node keeps for others, and partitions that need an exchange
 	Flushing bool
 	Waits    []wait
+	Ledger   ledger
 }
 
 // counters only grow; the difference of two snapshots belongs to a workload.
@@ -160,6 +161,8 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 			m := n.db.Metrics()
 			a.Hints, a.Flushing = m.PendingHints+m.NeedExchange, m.Engine.Memtables > 1
 		}
+	case "ledger":
+		a.Ledger, err = c.ledger(ctx)
 	case "fill":
 		return c.fill(ctx, c.node)
 	case "update":

@@ -23,6 +23,7 @@ type workload struct {
 	restarted  bool                                                                // and then all nodes start again
 	keys       int                                                                 // 0: as -keys says
 	valueBytes int                                                                 // 0: as -value says
+	load       float64                                                             // of the suite lasting: the part of the peak rate; 0 is all
 	fault      func(*exec.Cmd) error                                               // of the failure suite
 	phases     []string                                                            // of the suite of that name
 	measure    func(*cluster, context.Context, options, workload) (outcome, error) // nil: that of the suite

@@ -125,6 +125,49 @@ groups:
           summary: "{{ $labels.instance }} has lost data"
           description: "It heals from the other owners if they are up. Check its disk."
 
+      # The horizon of a partition stands still while it moves.
+      - alert: KvstoreHorizonOld
+        expr: max by (job) (kvstore_horizon_age_seconds) > 1800 unless on (job) job:kvstore:changing
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has not purged deleted and expired keys for {{ $value | humanizeDuration }}"
+          description: "Its volumes fill meanwhile. Start or remove members that are down, and look for a wrong clock."
+
+      # Hints for a member that is away are KvstoreMemberDead's to tell.
+      - alert: KvstoreHintsOld
+        expr: kvstore_hint_age_seconds > 1800 unless on (job) kvstore_silent_members > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has kept hints for {{ $value | humanizeDuration }}"
+          description: "/status names the member that does not take them. Check its free space, its disk and its network."
+
+      - alert: KvstoreCatchUpSlow
+        expr: kvstore_catch_up_age_seconds > 1800
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lacked data for {{ $value | humanizeDuration }}"
+          description: "Some keys have a replica less meanwhile. Start members that are down; otherwise its log says what it waits for."
+
+      # A node of several terabytes needs hours for either of the next two.
+      - alert: KvstoreMoveSlow
+        expr: kvstore_move_age_seconds > 6 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been copying partitions for {{ $value | humanizeDuration }}"
+          description: "Their deleted keys are not purged meanwhile. /status tells the rate, the time left, and what the change waits for."
+
+      - alert: KvstoreCompactionBehind
+        expr: kvstore_compaction_age_seconds > 6 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Compactions of {{ $labels.instance }} have waited for {{ $value | humanizeDuration }}"
+          description: "Reads get slower, and in the end writers are slowed down. Check its free space; otherwise use a faster disk, or add nodes."
+
       - alert: KvstoreLogStalling
         expr: rate(kvstore_log_stall_seconds_total[5m]) > 0.1
         for: 10m

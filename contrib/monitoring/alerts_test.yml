@@ -206,6 +206,62 @@ tests:
       - {eval_time: 15m, expr: 'count(ALERTS{alertname="KvstoreDataDamaged",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 80m, expr: 'count(ALERTS{alertname="KvstoreDataDamaged",alertstate="firing"})', exp_samples: []}
 
+  - name: the horizon stands still for an hour, and then catches up
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_horizon_age_seconds{job="db",instance="n1"}', values: 30+60x60 30x10}
+      - {series: 'kvstore_horizon_age_seconds{job="db",instance="n2"}', values: 30x71}
+    promql_expr_test:
+      - {eval_time: 40m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 50m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 65m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: []}
+
+  - name: the horizon stands still during a long move
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_horizon_age_seconds{job="db",instance="n1"}', values: 30+60x60}
+      - {series: 'kvstore_change_running{job="db",instance="n1"}', values: 1x60}
+    promql_expr_test:
+      - {eval_time: 55m, expr: 'count(ALERTS{alertname="KvstoreHorizonOld",alertstate="firing"})', exp_samples: []}
+
+  - name: a member is away for an hour, and then takes no hints
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_hint_age_seconds{job="db",instance="n1"}', values: 0+60x90 0x10}
+      - {series: 'kvstore_silent_members{job="db",instance="n1"}', values: 1x60 0x40}
+    promql_expr_test:
+      - {eval_time: 55m, expr: 'count(ALERTS{alertname="KvstoreHintsOld",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 70m, expr: 'count(ALERTS{alertname="KvstoreHintsOld",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 85m, expr: 'count(ALERTS{alertname="KvstoreHintsOld",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 95m, expr: 'count(ALERTS{alertname="KvstoreHintsOld",alertstate="firing"})', exp_samples: []}
+
+  - name: a node takes an hour to catch up
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_catch_up_age_seconds{job="db",instance="n1"}', values: 0+60x60 0x10}
+    promql_expr_test:
+      - {eval_time: 40m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 50m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 65m, expr: 'count(ALERTS{alertname="KvstoreCatchUpSlow",alertstate="firing"})', exp_samples: []}
+
+  - name: a move takes seven hours
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_move_age_seconds{job="db",instance="n1"}', values: 0+60x420 0x10}
+    promql_expr_test:
+      - {eval_time: 6h, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 6h30m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 7h5m, expr: 'count(ALERTS{alertname="KvstoreMoveSlow",alertstate="firing"})', exp_samples: []}
+
+  - name: compactions wait for seven hours
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_compaction_age_seconds{job="db",instance="n1"}', values: 0+60x420 0x10}
+    promql_expr_test:
+      - {eval_time: 6h, expr: 'count(ALERTS{alertname="KvstoreCompactionBehind",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 6h30m, expr: 'count(ALERTS{alertname="KvstoreCompactionBehind",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 7h5m, expr: 'count(ALERTS{alertname="KvstoreCompactionBehind",alertstate="firing"})', exp_samples: []}
+
   - name: the reader of the log stalls for a moment
     interval: 1m
     input_series:

@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
 )
 
 // An Answer is what came of a request to another node.
@@ -38,12 +39,17 @@ func (f completion) Complete(_ uint64, body []byte, err error) { f(body, err) }
 // Send sends head and body to another node. Unless it fails, in which case nothing was
 // sent, done is called once, soon after the deadline at the latest. done must not block.
 func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
-	return c.sendInto(nil, to, op, head, body, deadline, done)
+	return c.sendInto(nil, to, to.Peer, op, head, body, deadline, done)
+}
+
+// SendBulk is Send on the connection for large messages, so that calls do not queue behind this one.
+func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Time, done func(Answer)) error {
+	return c.sendInto(nil, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
 }
 
 // sendInto is Send that appends the answer's body to buf.
-func (c *Cluster) sendInto(buf []byte, to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
-	err := to.Peer.Call(op, deadline, head, body, completion(func(body []byte, err error) {
+func (c *Cluster) sendInto(buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
+	err := via.Call(op, deadline, head, body, completion(func(body []byte, err error) {
 		if err != nil {
 			done(Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)})
 			return
@@ -74,12 +80,18 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 // AskWhileUp asks the member uid and waits for its answer, but only as long as the member
 // is up and the epoch lasts.
 func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
-	return c.AskInto(nil, uid, epoch, op, msg, deadline)
+	return c.whileUp(uid, epoch, func(to *Node, done func(Answer)) error { return c.Send(to, op, msg, nil, deadline, done) })
 }
 
-// AskInto is AskWhileUp that appends the answer's body to buf. After an error buf must not be used
-// again, since the answer may still come.
-func (c *Cluster) AskInto(buf []byte, uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
+// AskBulk is AskWhileUp on the connection for large messages. It appends the answer's body to buf. After
+// an error buf must not be used again, since the answer may still come.
+func (c *Cluster) AskBulk(buf []byte, uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
+	return c.whileUp(uid, epoch, func(to *Node, done func(Answer)) error {
+		return c.sendInto(buf, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
+	})
+}
+
+func (c *Cluster) whileUp(uid, epoch uint64, send func(to *Node, done func(Answer)) error) Answer {
 	var answer chan Answer
 	for {
 		v := c.View()
@@ -90,7 +102,7 @@ func (c *Cluster) AskInto(buf []byte, uid, epoch uint64, op replica.Op, msg []by
 			return Answer{Err: errs.Stale}
 		case answer == nil:
 			answer = make(chan Answer, 1)
-			if err := c.sendInto(buf, to, op, msg, nil, deadline, func(a Answer) { answer <- a }); err != nil {
+			if err := send(to, func(a Answer) { answer <- a }); err != nil {
 				return Answer{Err: err}
 			}
 		}

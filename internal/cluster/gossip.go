@@ -23,6 +23,7 @@ const (
 	flagDegraded              // see logSpeed
 	flagFormat2               // it reads epochs of that format, and can move data
 	flagFormat3               // it reads those too, and keeps ballots
+	flagStrips                // it compares and purges stripped values: see expiredBefore
 )
 
 func (b meta) has(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
@@ -37,7 +38,7 @@ func (m *members) ownMeta() meta {
 	}
 	flags := byte(flagFormat2)
 	if !m.cfg.BeforeFormat3 {
-		flags |= flagFormat3
+		flags |= flagFormat3 | flagStrips
 	}
 	if m.store.Damage.Replacing() {
 		flags |= flagReplacing

@@ -51,6 +51,7 @@ type members struct {
 	sentMeta   meta
 	logSpeed   logSpeed
 	reported   reported
+	elapsed    elapsed
 
 	// Read by any goroutine.
 	reach     reach
@@ -195,6 +196,7 @@ func (m *members) tick() error {
 	if m.gossips() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
 		m.clocks.compare()
+		m.store.SetExpiredBefore(m.expiredBefore())
 		m.noteConnections(now)
 		m.closeIdle(now)
 	}

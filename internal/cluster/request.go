@@ -36,6 +36,14 @@ func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) { r.Later(serve) })
 }
 
+// HandleQueued is HandleLater for requests that come many at once, and for which serve waits until it is their
+// turn. They do not take the workers that reads need.
+func (c *Cluster) HandleQueued(op replica.Op, serve func(Request)) {
+	c.Handle(op, func(r Request) {
+		r.later(serve, func(fn func()) bool { return c.life.Workers.RunWaiting(len(r.Body), fn) })
+	})
+}
+
 func (c *Cluster) dispatch(r *transport.Request) {
 	if !c.started.Load() || c.retired.Load() {
 		r.Fail(uint8(replica.NotReady), "not in service")

@@ -76,7 +76,8 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, 
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
 	c.lines.byKey = map[string]*line{}
 	c.writes, c.reads = run.NewPool(MaxInFlight, c.newWriteCall), run.NewPool(MaxInFlight, c.newReadCall)
-	c.sweeper.alarm, st.Throttle.Reads = run.NewSignal(), c.Reads
+	c.sweeper.alarm = run.NewSignal()
+	st.Throttle.WatchReads(c.Reads)
 	cl.Handle(replica.OpForward, c.serveForward)
 	return c
 }

@@ -98,15 +98,17 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 			continue
 		case errors.Is(tooFew, errs.DataLoss):
 			_, hi := v.Tokens(p)
-			return nil, s.skipTo(hi), tooFew
+			s.advance(hi, nil)
+			return nil, s.lo <= s.end, tooFew
 		case len(chosen) == 0:
 			return nil, false, tooFew
 		}
-		hi, start, until := s.pageEnd(v, chosen, failed), run.Now(), deadline
+		st, start, until := s.stretchAt(v, s.lo, p+s.span, chosen, failed), run.Now(), deadline
 		if spare && defences.SpareReads {
 			until = run.Earlier(deadline, start.Add(s.wait))
 		}
-		pages, answers := s.askPages(ctx, v, chosen, hi, until, deadline)
+		s.ask(v, []*stretch{st}, nil, deadline)
+		pages, answers := st.await(ctx, until)
 		if len(pages) < len(chosen) {
 			f.Received, f.Replicas = len(pages), ReplicaErrors(chosen, answers, start)
 			if ctx.Err() != nil || !run.Now().Before(deadline) {
@@ -122,25 +124,30 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 		if tooFew != nil {
 			return nil, false, tooFew
 		}
+		filled := s.shareOf(pages)
 		records, last, err := s.merge(ctx, pages)
 		if errors.Is(err, errs.DataLoss) {
 			continue // it was found just now, and the next pages will end before it
 		} else if err != nil {
 			return nil, false, err
 		}
-		if s.span = min(2*s.span, maxSpan); last == nil {
-			return records, s.skipTo(hi), nil
+		s.advance(st.hi, last)
+		if last == nil {
+			records = s.readAhead(ctx, records, st.lo, filled, start, deadline)
 		}
-		s.after, s.lo = string(last), ring.Token(string(last))
-		return records, true, nil
+		s.span = min(2*s.span, maxSpan)
+		return records, s.lo <= s.end, nil
 	}
 	return nil, false, f.Because(fmt.Errorf("%w: owners failed again and again", errs.Timeout))
 }
 
-// skipTo goes on behind the token hi, and reports whether there is anything.
-func (s *Scan) skipTo(hi uint64) (more bool) {
-	s.lo = hi + 1
-	return hi < s.end
+// advance goes on behind the key last or, if that is nil, behind the token hi.
+func (s *Scan) advance(hi uint64, last []byte) {
+	if last == nil {
+		s.lo = hi + 1
+	} else {
+		s.after, s.lo = string(last), ring.Token(string(last))
+	}
 }
 
 // blame notes who gave no page: those that failed are not asked for it again.
@@ -210,11 +217,12 @@ func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failur
 	return chosen, spare, err
 }
 
-// pageEnd is the last token of the run of partitions for which the same owners are chosen.
-func (s *Scan) pageEnd(v *cluster.View, chosen []cluster.Target, failed map[uint64]error) uint64 {
-	p := v.Ring.Partition(s.lo)
+// stretchAt gives the run of partitions for which the same owners are chosen, from the token lo and before
+// the partition end.
+func (s *Scan) stretchAt(v *cluster.View, lo uint64, end int, chosen []cluster.Target, failed map[uint64]error) *stretch {
+	p := v.Ring.Partition(lo)
 	_, hi := v.Ring.Range(p)
-	end := min(p+s.span, v.Ring.Partition(s.end)+1)
+	end = min(end, v.Ring.Partition(s.end)+1)
 	for p++; p < end; p++ {
 		f := Failure{Op: OpScan, Level: s.level}
 		other, _, err := s.choose(v, p, failed, &f)
@@ -223,7 +231,7 @@ func (s *Scan) pageEnd(v *cluster.View, chosen []cluster.Target, failed map[uint
 		}
 		_, hi = v.Ring.Range(p)
 	}
-	return min(hi, s.end)
+	return &stretch{lo: lo, hi: min(hi, s.end), owners: chosen}
 }
 
 // Position is where the next page begins: behind a key, and not before a token.

@@ -20,45 +20,99 @@ type page struct {
 	incoming bool // see cluster.Target
 }
 
-// askPages asks each of the owners for the page that ends at hi, and waits for them until the
-// given time. It gives the pages that came, and what each owner did.
-func (s *Scan) askPages(ctx context.Context, v *cluster.View, chosen []cluster.Target, hi uint64, until, deadline time.Time) (pages []page, answers []Answer) {
-	type reply struct {
-		from int
-		page replica.ScanReply
-		err  error
+// bytes is the size of the page's keys and values.
+func (p *page) bytes() (n int) {
+	for i := range p.Records {
+		n += len(p.Records[i].Key) + len(p.Records[i].Value)
 	}
+	return n
+}
+
+// A stretch is a range of tokens for which the same owners are asked.
+type stretch struct {
+	lo, hi  uint64
+	owners  []cluster.Target
+	asked   time.Time
+	replies chan pageReply // has room for all owners; never closed
+}
+
+type pageReply struct {
+	from int // among the owners
+	page page
+	err  error
+}
+
+// ask asks the owners of each stretch for its page. If budget is not nil, answers are dropped once they
+// have used up its bytes.
+func (s *Scan) ask(v *cluster.View, stretches []*stretch, budget *atomic.Int64, deadline time.Time) {
 	op := replica.OpScan
 	if s.Stranded(s.level) {
 		op = replica.OpScanStranded
 	}
-	start, replies := run.Now(), make(chan reply, len(chosen))
-	for i, t := range chosen {
-		q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: s.lo, Hi: hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
-		done := func(page replica.ScanReply, err error) {
-			if err == nil && page.More && !advances(&q, page.Last) {
-				err = replica.ErrMalformed // the same page would be asked for without end
+	spent := func() bool { return budget != nil && budget.Load() <= 0 }
+	var local []func(refused bool)
+	for _, st := range stretches {
+		st.asked, st.replies = run.Now(), make(chan pageReply, len(st.owners))
+		for i, t := range st.owners {
+			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: st.lo, Hi: st.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
+			done := func(got replica.ScanReply, err error) {
+				p := page{got, t.Incoming}
+				if err == nil && got.More && !advances(&q, got.Last) {
+					err = replica.ErrMalformed // the same page would be asked for without end
+				}
+				if budget != nil && budget.Add(-int64(p.bytes())) < 0 {
+					p, err = page{}, errs.Overloaded
+				}
+				st.replies <- pageReply{i, p, err}
 			}
-			replies <- reply{i, page, err}
-		}
-		var err error
-		if !t.Local() {
-			err = s.cluster.Send(t.Node, op, q.Append(nil), nil, deadline, func(a cluster.Answer) { done(cluster.Decode(a, replica.DecodeScanReply)) })
-		} else if !s.store.Go(func() { done(s.owner.Page(&q, deadline)) }) {
-			err = errs.Overloaded
-		}
-		if err != nil {
-			done(replica.ScanReply{}, err)
+			if !t.Local() {
+				s.send(t.Node, op, &q, deadline, done)
+				continue
+			}
+			local = append(local, func(refused bool) {
+				if refused || spent() {
+					done(replica.ScanReply{}, errs.Overloaded)
+				} else {
+					done(s.owner.Page(&q, deadline))
+				}
+			})
 		}
 	}
-	answers = make([]Answer, len(chosen))
-	for range chosen {
-		r, err := run.Wait(ctx, until, replies)
+	readAll := func(refused bool) {
+		for _, read := range local {
+			read(refused)
+		}
+	}
+	if len(local) > 0 && !s.store.Go(func() { readAll(false) }) {
+		readAll(true)
+	}
+}
+
+// send asks another node for a page. Somebody waits for the listing of a group as for any call, so only
+// a scan of all keys counts as bulk.
+func (s *Scan) send(to *cluster.Node, op replica.Op, q *replica.ScanRequest, deadline time.Time, done func(replica.ScanReply, error)) {
+	answered := func(a cluster.Answer) { done(cluster.Decode(a, replica.DecodeScanReply)) }
+	var err error
+	if s.end == store.LastToken {
+		err = s.cluster.SendBulk(to, op, q.Append(nil), deadline, answered)
+	} else {
+		err = s.cluster.Send(to, op, q.Append(nil), nil, deadline, answered)
+	}
+	if err != nil {
+		done(replica.ScanReply{}, err)
+	}
+}
+
+// await waits for the owners until the given time. It gives the pages that came, and what each owner did.
+func (st *stretch) await(ctx context.Context, until time.Time) (pages []page, answers []Answer) {
+	answers = make([]Answer, len(st.owners))
+	for range st.owners {
+		r, err := run.Wait(ctx, until, st.replies)
 		if err != nil {
 			break
 		}
-		if answers[r.from] = (Answer{Done: true, Err: r.err, Took: run.Since(start)}); r.err == nil {
-			pages = append(pages, page{r.page, chosen[r.from].Incoming})
+		if answers[r.from] = (Answer{Done: true, Err: r.err, Took: run.Since(st.asked)}); r.err == nil {
+			pages = append(pages, r.page)
 		}
 	}
 	return pages, answers

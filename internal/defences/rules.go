@@ -56,6 +56,9 @@ const (
 	Promise, Late, ForgottenBase    = true, true, true
 	// ShortRounds: a round takes as many partitions as end in time, and waits for a merge that advances.
 	ShortRounds = true
+	// Sums: owners whose sums are equal do not read their records to compare them. UnknownSums: after a
+	// start, a loss or a new epoch they prove nothing until a round has merged (I5).
+	Sums, UnknownSums = true, true
 	// SameHorizon: a node that lost unsynced writes keeps only those horizons that the others have too (I5).
 	SameHorizon = true
 	// FillHighest: the bulk of a fill comes from the source with the highest horizon (I5).

@@ -6,6 +6,7 @@ package defences
 var (
 	WriteBack, WaitBack, ReadRepair, Digests               = true, true, true, true
 	ShortRounds, FillHighest, SameHorizon                  = true, true, true
+	Sums, UnknownSums                                      = true, true
 	SpareReads, SlowLast, LookAgain, Restamp               = true, true, true, true
 	Outcomes, FreshActors, CausalActors, KeyLocks          = true, true, true, true
 	SyncFirst, KeepUnseen, SiblingLimit, NextOwner         = true, true, true, true
@@ -39,6 +40,7 @@ var (
 var switches = map[string]*bool{
 	"WriteBack": &WriteBack, "WaitBack": &WaitBack, "ReadRepair": &ReadRepair, "Digests": &Digests,
 	"ShortRounds": &ShortRounds, "FillHighest": &FillHighest, "SameHorizon": &SameHorizon,
+	"Sums": &Sums, "UnknownSums": &UnknownSums,
 	"SpareReads": &SpareReads, "SlowLast": &SlowLast, "LookAgain": &LookAgain, "Restamp": &Restamp,
 	"Outcomes": &Outcomes, "FreshActors": &FreshActors, "CausalActors": &CausalActors, "KeyLocks": &KeyLocks,
 	"SyncFirst": &SyncFirst, "KeepUnseen": &KeepUnseen, "SiblingLimit": &SiblingLimit, "NextOwner": &NextOwner,

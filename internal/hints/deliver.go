@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -22,6 +23,7 @@ type delivery struct {
 	counted bool                    // all of them are, or none
 	marks   map[replica.Mark]uint64 // and how often each had been set
 	worked  time.Duration           // to read the hints
+	bytes   int                     // of the message
 	answer  cluster.Answer
 }
 
@@ -32,7 +34,7 @@ type cursor struct {
 	ahead store.Entry // if present: read, and not yet sent
 }
 
-// deliver sends the next message to each owner that is due for one.
+// deliver sends the next messages to each owner that is due for one.
 func (h *Hints) deliver() {
 	up := func(owner uint64) bool { return h.reach(owner) != nil }
 	for !h.life.Stopped() {
@@ -60,11 +62,15 @@ func (h *Hints) reach(owner uint64) *cluster.Node {
 	return nil
 }
 
-// send sends hints up to the credit or, with a credit of 0, the owner's marks.
+// send sends hints up to the credit or, with a credit of 0, the owner's marks. It may also leave that until
+// a message that is on its way has been answered; the owner stays busy so long. It reports false after a failure.
 func (h *Hints) send(owner uint64, credit int) bool {
-	to := h.reach(owner)
-	if to == nil {
+	to, f := h.reach(owner), h.flightTo(owner)
+	switch {
+	case to == nil:
 		return false
+	case credit == 0 && f.marks, credit > 0 && !f.hasRoom(), credit > 0 && f.messages > 0 && h.cursors[owner] == nil:
+		return true
 	}
 	began, head := run.Now(), h.store.Head(replica.OK)
 	d := &delivery{owner: owner, marks: map[replica.Mark]uint64{}}
@@ -82,15 +88,29 @@ func (h *Hints) send(owner uint64, credit int) bool {
 		if !h.fill(d, &q, credit) {
 			return false
 		}
+		if len(q.Records) == 0 {
+			return true
+		}
 		msg, d.worked = q.Append(nil), run.Since(began)
 	}
-	return h.cluster.Send(to, op, msg, nil, began.Add(h.life.MaxRequest), func(a cluster.Answer) {
-		d.answer = a
+	d.bytes = len(msg)
+	sent := run.Now()
+	err := h.cluster.SendBulk(to, op, msg, began.Add(h.life.MaxRequest), func(a cluster.Answer) {
+		d.answer, d.answer.Took = a, run.Since(sent)
 		h.post(true, func(in *inbox) { in.answers = append(in.answers, d) })
-	}) == nil
+	})
+	if err != nil {
+		return false
+	}
+	f.add(d)
+	if f.hasRoom() {
+		h.handoff.Sent(owner)
+	}
+	return true
 }
 
-// fill reads at least one hint into q, and more up to the credit. It reports whether it could.
+// fill reads at least one hint into q, and more up to the credit, unless all that are left are on their way.
+// It reports whether it could.
 func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
 	c, resumed := h.cursors[d.owner]
 	if !resumed {
@@ -115,7 +135,7 @@ func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
 		d.hints = append(d.hints, store.Entry{Key: c.ahead.Key, Version: c.ahead.Version})
 	}
 	switch {
-	case len(q.Records) > 0:
+	case len(q.Records) > 0 || h.flightTo(d.owner).messages > 0:
 		return true
 	case resumed:
 		return h.fill(d, q, credit) // from the beginning
@@ -147,15 +167,23 @@ func (h *Hints) closeCursor(owner uint64) {
 	}
 }
 
-// failed has the delivery to an owner begin again after a pause.
+// failed has the delivery to an owner begin again after a pause. All messages of a flight that fail count
+// as one failure.
 func (h *Hints) failed(owner uint64) {
-	h.handoff.Failed(run.Now(), owner)
 	h.closeCursor(owner)
+	if f := h.flightTo(owner); f.messages > 0 {
+		f.failed = true
+		return
+	}
+	h.handoff.Failed(run.Now(), owner)
+	delete(h.flights, owner)
 }
 
 // delivered deletes what an owner has confirmed, unless it was written again meanwhile, and
 // notes the owner's credit.
 func (h *Hints) delivered(d *delivery) {
+	f := h.flightTo(d.owner)
+	f.remove(d)
 	reply, err := replica.BatchReply{}, d.answer.Err
 	if err == nil && len(d.hints) > 0 {
 		reply, err = replica.DecodeBatchReply(d.answer.Body, len(d.hints))
@@ -175,7 +203,7 @@ func (h *Hints) delivered(d *delivery) {
 	}
 	d.worked += run.Since(began)
 	if h.store.WriteOutbox(deletes) != nil {
-		h.handoff.Failed(run.Now(), d.owner) // they are delivered again
+		h.failed(d.owner) // they are delivered again
 		return
 	}
 	for m := range d.marks {
@@ -183,11 +211,14 @@ func (h *Hints) delivered(d *delivery) {
 	}
 	h.handoff.Kept(d.owner, -hints, -size)
 	h.handoff.Marked(d.owner, -len(d.marks))
-	if retry {
+	if retry || f.failed {
 		h.failed(d.owner)
 		return
 	}
-	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseAfter(d.worked))
+	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.Rest(pace.CatchUp, d.worked))
+	if len(d.hints) > 0 { // marks that are known already pass no log, so their answer says nothing of room for hints
+		f.window.Answered(d.answer.Took, d.worked+reply.Credit.After)
+	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 

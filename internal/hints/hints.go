@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -43,11 +44,13 @@ type Hints struct {
 		inbox
 	}
 	pending atomic.Pointer[map[uint64]Backlog]
+	debt    pace.Debt // of pending
 
 	// Owned by loop.
 	handoff        *replica.Handoff
 	marks          map[replica.Mark]uint64 // those on disk, and how often each was set
 	cursors        map[uint64]*cursor      // by owner
+	flights        map[uint64]*flight      // by owner
 	floor          uint64                  // a stamp; durable
 	lowest         uint64                  // no counted hint here is stamped below it
 	recount        bool                    // lowest may be too low by now
@@ -85,7 +88,8 @@ type Backlog struct {
 // Open counts what earlier starts left. limit bounds the bytes kept for each owner.
 func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
 	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
-		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*cursor{}, lowest: math.MaxUint64}
+		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*cursor{},
+		flights: map[uint64]*flight{}, lowest: math.MaxUint64}
 	h.mu.marks = map[replica.Mark]bool{}
 	if h.floor, err = st.Keys.Number(store.KeyHintFloor); err != nil {
 		return nil, err
@@ -145,6 +149,9 @@ func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done
 
 // Pending is what is kept for each member, by UID. It must not be modified.
 func (h *Hints) Pending() map[uint64]Backlog { return *h.pending.Load() }
+
+// Age is for how long this node has kept hints or marks without a break.
+func (h *Hints) Age() time.Duration { return h.debt.Age(run.Now()) }
 
 // Has reports whether a hint of the key, or a mark of its partition, is kept for an owner.
 func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {

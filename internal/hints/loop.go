@@ -139,4 +139,5 @@ func (h *Hints) publish() {
 		all[uid] = Backlog{Hints: s.Hints + hints, Bytes: s.Bytes + bytes, Partitions: s.Partitions + marks}
 	}
 	h.pending.Store(&all)
+	h.debt.Set(run.Now(), len(all) > 0)
 }

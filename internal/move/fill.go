@@ -3,8 +3,6 @@ package move
 import (
 	"bytes"
 	"cmp"
-	"context"
-	"maps"
 	"math"
 	"slices"
 
@@ -43,11 +41,8 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	if x.Mover, x.view, x.began, x.fill = m, v, job.Began, job; x.valid != job.Began {
 		x.cursors, x.valid = map[int]cursor{}, job.Began
 	}
-	ctx, cancel := context.WithCancel(m.life.Context())
-	todo := v.Ring.Select(func(p int) bool { return job.Sources[p] != nil })
-	f := &feed{pass: x, ctx: ctx, todo: todo.List(), from: maps.Clone(x.cursors)}
-	defer f.fetching.Wait()
-	defer cancel()
+	f := x.newFeed(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
+	defer f.close()
 	for f.more() && !CannotFill(f.failed) {
 		if err := x.fillChunk(f); errs.Is(err, errs.Overloaded) { // compactions are behind
 			m.life.Pause(pullRetry)
@@ -58,10 +53,10 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	return cmp.Or(f.failed, m.store.Unchanged(job.Began))
 }
 
-// fillSources is sources for a fill. The one that the cursor names comes first.
-func (x *pass) fillSources(p int, at cursor) []cluster.Target {
+// fillSources is sources for a fill. The one with the UID first comes first.
+func (x *pass) fillSources(p int, first uint64) []cluster.Target {
 	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.fill.Sources[p], t.UID) })
-	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == at.first }); i > 0 {
+	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == first }); i > 0 {
 		from[0], from[i] = from[i], from[0]
 	}
 	return from
@@ -85,8 +80,8 @@ func (x *pass) fillChunk(f *feed) error {
 				return err
 			}
 			x.fill.Stored(records, pg.bytes)
-			x.pause(x.yieldFor(pg, run.Since(began), fillShare))
-			pg.free()
+			worked := run.Since(began)
+			f.stored(pg, worked, x.restAfter(pg, worked))
 		}
 		return nil
 	})

@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -37,6 +38,7 @@ type Mover struct {
 	promised      atomic.Uint64 // a stamp that this node has durably promised for a Pull
 	reading       run.Semaphore // held while a page is read
 	filling       pass          // of Fill
+	pulling       pace.Debt
 
 	mu struct {
 		sync.Mutex
@@ -52,7 +54,7 @@ type Mover struct {
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
 	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, reading: run.NewSemaphore(maxReading)}
-	cl.HandleLater(replica.OpPull, m.servePull)
+	cl.HandleQueued(replica.OpPull, m.servePull)
 	cl.HandleAll(replica.OpReport, m.ownReport)
 	cl.HandleAll(replica.OpSizes, m.ownSizes)
 	return m
@@ -68,6 +70,9 @@ func (m *Mover) Start() {
 	}
 	m.life.Go(func() { m.applyOptions(last) })
 }
+
+// Age is for how long this node has had partitions to pull, without a break.
+func (m *Mover) Age() time.Duration { return m.pulling.Age(run.Now()) }
 
 // awaitNext waits for an epoch after that of v, which may be nil, or until the given time. It
 // reports false when the node stops.

@@ -3,20 +3,15 @@ package move
 import (
 	"cmp"
 	"time"
+
+	"example.com/kvstore/internal/pace"
 )
 
 const (
-	// pageBytes is the size of a page, and busyPageBytes that while clients are at work: a call
-	// may have to wait for one page, on a core or on a connection.
-	pageBytes, busyPageBytes = 768 << 10, 64 << 10
-	// busyFillBytes is the latter in a fill, which clients cannot be spared so much.
-	busyFillBytes = 256 << 10
-	// aheadBytes bounds a page, and a record, of a partition that is fetched before its turn. All
-	// pages on their way must fit into an owner's send queue, or it closes the connection.
-	aheadBytes = 256 << 10
-	// While clients are at work, a move gets one part in busyShare of the time. A fill gets
-	// one in fillShare: until it ends, a replica is missing.
-	busyShare, fillShare = 10, 2
+	// pageBytes is the size of a page at full speed.
+	pageBytes = 768 << 10
+	// smallPageBytes is the least that a page counts as, for its pause and for its memory.
+	smallPageBytes = 64 << 10
 	// A page may look at one record for every lookBytes of its size.
 	lookBytes = 16
 	// leastRate is the bytes a second below which pauses do not slow full pages. On a crowded machine
@@ -26,23 +21,23 @@ const (
 	assumedRate = 2 << 20
 )
 
-// pageSize is the most that this node wants to send or get at once.
-func (m *Mover) pageSize(fill bool) uint64 {
-	switch {
-	case !m.store.Throttle.Busy():
-		return pageBytes
-	case fill:
-		return busyFillBytes
+// jobOf is what pages are paced as.
+func jobOf(fill bool) pace.Job {
+	if fill {
+		return pace.Heal
 	}
-	return busyPageBytes
+	return pace.Move
 }
 
-// pauseAfter is how long a move should rest after it took a core of this node for worked.
-func (m *Mover) pauseAfter(worked time.Duration) time.Duration {
-	if !m.store.Throttle.Busy() {
-		return 0
-	}
-	return min(worked*(busyShare-1), time.Second)
+// pageSize is the most that this node wants to send or get at once.
+func (m *Mover) pageSize(job pace.Job) uint64 {
+	return uint64(m.store.Throttle.Grant(job).Step(pageBytes))
+}
+
+// restAfter is the pause after a page that took this node so long to store. The sources rest during it too.
+func (x *pass) restAfter(pg *page, worked time.Duration) time.Duration {
+	rest := max(pg.pause, x.store.Throttle.Rest(jobOf(x.fill != nil), worked))
+	return min(rest, atRate(int64(max(pg.bytes, smallPageBytes)), leastRate))
 }
 
 // Takes estimates how long a node takes to pull so many bytes while clients are at work.

@@ -35,7 +35,8 @@ type page struct {
 	records   []replica.KeyRecord // in the order of a scan, each key once
 	blocks    lsm.Blocks          // of the first source
 	bytes     int                 // of the messages
-	pause     time.Duration       // that the owners ask for
+	pause     time.Duration       // the longest that an owner asks for
+	took      time.Duration       // to fetch
 	bulk      *memory             // of the first source's answer
 }
 
@@ -77,27 +78,26 @@ func sources(v *cluster.View, p int) []cluster.Target {
 	return all
 }
 
-// fetch gets the page of partition p at a cursor. The first source sends all its records. Behind
-// its horizon all owners are proven to be equal, so the others send only what they have above it
-// and the first has not. An early page is one of a partition whose turn has not come.
-func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
-	_, hi := x.view.Tokens(p)
-	q := replica.Pull{Epoch: x.view.Number, Lo: at.next, Hi: hi, Bytes: x.pageSize(x.fill != nil)}
-	if early {
-		q.Bytes, q.Largest = min(q.Bytes, aheadBytes), aheadBytes
-	}
-	if x.cfg.BytesPerSecond > 0 && x.fill == nil {
-		q.Bytes = min(q.Bytes, uint64(x.cfg.BytesPerSecond))
-	}
+// A pageRequest asks for the page of a partition that begins at the token lo, and ends at hi or before.
+type pageRequest struct {
+	partition      int
+	lo, hi         uint64
+	bytes, largest uint64 // as in a replica.Pull
+	first          uint64 // as in a cursor
+}
+
+// fetch gets a page, with a cursor that has the horizons of this page alone. The first source sends all its
+// records. Behind its horizon all owners are proven to be equal, so the others send only what they have
+// above it and the first has not.
+func (x *pass) fetch(r pageRequest) (*page, error) {
+	p := r.partition
+	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
-	pg, from := &page{partition: p, after: at, bulk: memories.Get().(*memory)}, sources(x.view, p)
+	pg, from := &page{partition: p, after: cursor{first: r.first}, bulk: memories.Get().(*memory)}, sources(x.view, p)
 	if x.fill != nil {
-		from = x.fillSources(p, at)
-	}
-	if len(from) == 0 {
-		pg.after.horizon.Recorded = 0
+		from = x.fillSources(p, r.first)
 	}
 	for _, source := range from {
 		if !source.Local() && x.cluster.View().Reach(source.UID) == nil { // before the bulk is sent in vain
@@ -105,64 +105,104 @@ func (x *pass) fetch(p int, at cursor, early bool) (*page, error) {
 		}
 	}
 	// Blocks go into tables unread, so only where this node has nothing to compare them with.
-	forgets := (x.fill != nil || x.damaged.Has(p) && defences.PullForgets) && x.holds(q.Lo, hi)
+	forgets := (x.fill != nil || x.damaged.Has(p) && defences.PullForgets) && x.holds(r.lo, r.hi)
 	q.Blocks = !forgets && (x.fill != nil || !x.view.Owned.Has(p))
-	var more []replica.KeyRecord
-	for i, source := range from {
-		into := pg.bulk
-		if i > 0 {
-			into, q.Blocks = new(memory), false
-		}
-		got, err := x.ask(source.Node, q, pg, into)
-		if err != nil {
-			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, err)
-		}
-		if x.fill != nil && i > 0 && got.Horizon.Recorded > q.Above && defences.FillHighest {
-			pg.free() // the first may be an older copy, with values that this one has purged
-			at.first = source.UID
-			return x.fetch(p, at, early)
-		}
-		h := &pg.after.horizon
-		if q.Hi, h.Promised = got.End, max(h.Promised, got.Horizon.Promised); i > 0 {
-			more = append(more, got.Records...)
-			continue
-		}
-		q.Above, h.Recorded = got.Horizon.Recorded, min(h.Recorded, got.Horizon.Recorded)
-		for j := 0; j < len(got.Records) && len(from) > 1; j++ {
-			if r := &got.Records[j]; r.Dot.Stamp > q.Above {
-				q.Have = replica.AppendHave(q.Have, lsm.Token(r.Key), r)
-			}
-		}
-		if !source.Local() {
-			pg.records = got.Records
-			pg.blocks = lsm.Blocks{Lo: q.Lo, Floor: store.HorizonDot(q.Above), Encoded: got.Blocks}
+	if len(from) > 0 {
+		if err := x.askFirst(from, &q, pg); err != nil {
+			return nil, err
 		}
 	}
-	pg.after.next, pg.after.done, pg.blocks.Hi = q.Hi+1, q.Hi == hi, q.Hi
+	var more []replica.KeyRecord
+	for _, a := range x.askOthers(from, q, p) {
+		if a.err != nil {
+			return nil, a.err
+		}
+		if x.fill != nil && a.Horizon.Recorded > q.Above && defences.FillHighest {
+			pg.free() // the first may be an older copy, with values that this one has purged
+			r.first = a.source.UID
+			return x.fetch(r)
+		}
+		pg.charge(&a)
+		q.Hi, more = min(q.Hi, a.End), append(more, a.Records...)
+	}
+	_, last := x.view.Tokens(p)
+	pg.after.next, pg.after.done, pg.blocks.Hi = q.Hi+1, q.Hi == last, q.Hi
 	if err := pg.merge(more, q.Hi); err != nil || !forgets {
 		return pg, err
 	}
 	return pg, x.forget(pg, q.Lo, store.HorizonDot(q.Above))
 }
 
-// ask gets one source's answer, and charges it to the page.
-func (x *pass) ask(source *cluster.Node, q replica.Pull, pg *page, into *memory) (replica.Pulled, error) {
-	var a cluster.Answer
-	if q.To, q.Stamp = source.UID, x.store.Clock.Now(); source.Local() {
-		q.Above = x.store.Horizons.At(pg.partition).Recorded
+// askFirst gets the bulk of a page from the first of the sources, and turns q into the request for the others.
+func (x *pass) askFirst(from []cluster.Target, q *replica.Pull, pg *page) error {
+	a := answer{source: from[0].Node}
+	x.ask(&a, *q, pg.partition, pg.bulk)
+	if a.err != nil {
+		return a.err
+	}
+	pg.charge(&a)
+	pg.after.horizon.Recorded = a.Horizon.Recorded
+	q.Hi, q.Above, q.Blocks = a.End, a.Horizon.Recorded, false
+	for i := 0; i < len(a.Records) && len(from) > 1; i++ {
+		if r := &a.Records[i]; r.Dot.Stamp > q.Above {
+			q.Have = replica.AppendHave(q.Have, lsm.Token(r.Key), r)
+		}
+	}
+	if !a.source.Local() {
+		pg.records = a.Records
+		pg.blocks = lsm.Blocks{Lo: q.Lo, Floor: store.HorizonDot(q.Above), Encoded: a.Blocks}
+	}
+	return nil
+}
+
+// askOthers asks all sources but the first at once.
+func (x *pass) askOthers(from []cluster.Target, q replica.Pull, p int) []answer {
+	if len(from) < 2 {
+		return nil
+	}
+	answers := make([]answer, len(from)-1)
+	var asking sync.WaitGroup
+	for i := range answers {
+		answers[i].source = from[i+1].Node
+		asking.Go(func() { x.ask(&answers[i], q, p, new(memory)) })
+	}
+	asking.Wait()
+	return answers
+}
+
+// An answer is that of one source.
+type answer struct {
+	source *cluster.Node
+	replica.Pulled
+	bytes int // that came over the network
+	err   error
+}
+
+// ask fills in the answer of a's source for partition p.
+func (x *pass) ask(a *answer, q replica.Pull, p int, into *memory) {
+	var got cluster.Answer
+	if q.To, q.Stamp = a.source.UID, x.store.Clock.Now(); a.source.Local() {
+		q.Above = x.store.Horizons.At(p).Recorded
 		head, body, err := x.readPage(x.view, &q, new(pageBuffers))
-		a = cluster.Answer{Body: append(head, body...), Err: err}
+		got = cluster.Answer{Body: append(head, body...), Err: err}
 	} else {
-		a = x.cluster.AskInto(into.body[:0], source.UID, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
-		pg.bytes += len(a.Body)
+		got = x.cluster.AskBulk(into.body[:0], q.To, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
+		a.bytes = len(got.Body)
 	}
-	got, err := cluster.Decode(a, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
-	into.body, into.records = a.Body, got.Records
-	if err == nil && (got.End < q.Lo || got.End > q.Hi || len(got.Blocks) > 0 && !q.Blocks) {
-		err = replica.ErrMalformed
+	a.Pulled, a.err = cluster.Decode(got, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
+	into.body, into.records = got.Body, a.Records
+	if a.err == nil && (a.End < q.Lo || a.End > q.Hi || len(a.Blocks) > 0 && !q.Blocks) {
+		a.err = replica.ErrMalformed
 	}
-	pg.pause += min(max(got.Pause, 0), time.Second)
-	return got, err
+	if a.err != nil {
+		a.err = fmt.Errorf("cannot get partition %d from %s: %w", p, a.source.ID, a.err)
+	}
+}
+
+// charge notes the cost of an answer, and its source's promise.
+func (pg *page) charge(a *answer) {
+	pg.bytes, pg.pause = pg.bytes+a.bytes, max(pg.pause, a.Pause)
+	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
 }
 
 // merge joins more records into the page, and leaves out all behind the token end.

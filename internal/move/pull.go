@@ -2,9 +2,7 @@ package move
 
 import (
 	"cmp"
-	"context"
 	"errors"
-	"maps"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -17,9 +15,6 @@ import (
 )
 
 const (
-	// ahead is how many partitions are fetched at a time, and busyAhead that while clients are at
-	// work. Each holds up to two pages.
-	ahead, busyAhead = 16, 4
 	// What was pulled is made durable after chunkBytes or chunkTime. Each chunk begins a new run,
 	// which the engine has to merge later.
 	chunkBytes, chunkTime = 256 << 20, 5 * time.Second
@@ -34,6 +29,7 @@ func (m *Mover) pullLoop() {
 	x := &pass{Mover: m}
 	for {
 		v, until := m.cluster.View(), run.Forever
+		m.pulling.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.Pending(v.Place).Len() > 0)
 		if v != nil && v.Self >= 0 && v.Movable() {
 			m.life.Pause(m.store.Self.Jitter())
 			err := m.store.Moves.DropLeftover()
@@ -99,10 +95,8 @@ func (x *pass) run(v *cluster.View) error {
 	if todo.Len() == 0 || !x.cluster.Trusted() {
 		return nil
 	}
-	ctx, cancel := context.WithCancel(x.life.Context())
-	f := &feed{pass: x, ctx: ctx, todo: todo.List(), from: maps.Clone(x.cursors)}
-	defer f.fetching.Wait()
-	defer cancel()
+	f := x.newFeed(todo)
+	defer f.close()
 	for f.more() {
 		if err := x.chunk(f); err != nil {
 			return err
@@ -132,8 +126,9 @@ func (x *pass) chunk(f *feed) error {
 				return err
 			}
 			reached[pg.partition], size = pg.after, size+pg.bytes
-			x.account(pg, records, run.Since(began))
-			pg.free()
+			x.account(pg, records)
+			worked := run.Since(began)
+			f.stored(pg, worked, max(x.restAfter(pg, worked), atRate(int64(pg.bytes), x.cfg.BytesPerSecond)))
 		}
 		return nil
 	})
@@ -151,8 +146,8 @@ func (x *pass) take(records []replica.KeyRecord) error {
 	return x.store.TakeAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
 }
 
-// account counts a page that took this node so long to store, and pauses for it.
-func (x *pass) account(pg *page, records int, worked time.Duration) {
+// account counts a page that is stored.
+func (x *pass) account(pg *page, records int) {
 	x.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.measure(func(t *meter) {
 		t.records, t.bytes = t.records+int64(records), t.bytes+int64(pg.bytes)
@@ -160,14 +155,6 @@ func (x *pass) account(pg *page, records int, worked time.Duration) {
 			t.partitions, t.unsaved = t.partitions+1, t.unsaved+1
 		}
 	})
-	x.pause(max(x.yieldFor(pg, worked, busyShare), atRate(int64(pg.bytes), x.cfg.BytesPerSecond)))
-}
-
-// yieldFor is the pause after a page that leaves the pass one part in share of the time, as far as
-// clients are at work here and at the sources.
-func (x *pass) yieldFor(pg *page, worked, share time.Duration) time.Duration {
-	ofMove := min(pg.pause+x.pauseAfter(worked), atRate(int64(max(pg.bytes, busyPageBytes)), leastRate))
-	return ofMove * (share - 1) / (busyShare - 1)
 }
 
 // pause rests, as soon as enough is due.

@@ -55,7 +55,8 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (he
 	}
 	began := run.Now()
 	page := outgoing{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
-	size := m.pageSize(!v.Moving(p))
+	job := jobOf(!v.Moving(p))
+	size := m.pageSize(job)
 	page.limit, page.looks = int(min(q.Bytes, size)), int(size/lookBytes)
 	page.records, page.Blocks = buf.records[:0], buf.blocks[:0]
 	withBlocks := q.Blocks && q.Above == 0
@@ -78,7 +79,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (he
 	if m.store.Horizons.At(p).Recorded > page.Horizon.Recorded { // it may have purged more than it tells
 		return nil, nil, errs.Overloaded
 	}
-	page.Pause = m.pauseAfter(run.Since(began))
+	page.Pause = m.store.Throttle.Rest(job, run.Since(began))
 	head = page.AppendHead(nil, page.count)
 	if len(page.Blocks) == 0 {
 		return head, page.records, end()

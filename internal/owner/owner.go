@@ -42,9 +42,9 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transpor
 	cl.Handle(paxos.OpPrepare, o.servePrepare)
 	cl.Handle(paxos.OpRelease, o.serveRelease)
 	cl.HandleLater(replica.OpReadMany, o.serveReadMany)
-	cl.HandleLater(replica.OpScan, o.serveScan)
-	cl.HandleLater(OpList, o.serveScan)
+	cl.HandleQueued(OpList, o.serveScan)
+	cl.HandleQueued(replica.OpScan, o.serveScan)
 	cl.Handle(replica.OpReadStranded, o.serveRead)
-	cl.HandleLater(replica.OpScanStranded, o.serveScan)
+	cl.HandleQueued(replica.OpScanStranded, o.serveScan)
 	return o
 }

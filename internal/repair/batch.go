@@ -1,10 +1,12 @@
 package repair
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -18,13 +20,23 @@ func (r *Repair) serveBatch(q cluster.Request) {
 	if q.Admit(err, b.To, b.Epoch, b.Stamp) == nil {
 		return
 	}
-	w := &store.Write{Records: b.Records, Epoch: b.Epoch}
+	w, job := &store.Write{Records: b.Records, Epoch: b.Epoch}, pace.CatchUp
 	if !b.Exchanged {
 		if r.lastHint.Store(began.UnixNano()); b.Counted {
 			w.Source = replica.Counted
 		}
+		// Hints whose answer comes too late are sent again, and would keep a log behind that could catch up.
+		if began.Add(r.store.Throttle.Delay()).After(q.Deadline) {
+			q.Answer(replica.Overloaded)
+			return
+		}
 	} else if s := r.sessions.find(b.Session, 0); s != nil {
-		w.Source, w.Valid = replica.Exchanged, s.horizonUnmoved
+		if !q.Waited() && slices.ContainsFunc(b.Records, s.proven) { // reportMissing will read the disk
+			q.Later(r.serveBatch)
+			return
+		}
+		s.reportMissing(b.Records)
+		w.Source, w.Valid, job = replica.Exchanged, s.horizonUnmoved, s.job()
 	} else {
 		q.Answer(replica.Stale)
 		return
@@ -51,10 +63,10 @@ func (r *Repair) serveBatch(q cluster.Request) {
 		return
 	}
 	if b.Exchanged {
-		p.Credit = r.store.Throttle.Credit(len(q.Body), 0)
+		p.Credit = r.store.Throttle.Credit(job, len(q.Body), 0)
 		r.sessions.find(b.Session, p.Credit.After) // it must outlast the pause
 	} else {
-		p.Credit = r.store.Throttle.Credit(len(q.Body), run.Since(began))
+		p.Credit = r.store.Throttle.Credit(job, len(q.Body), run.Since(began))
 	}
 	reply()
 }

@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
@@ -25,13 +26,13 @@ const (
 	// maxCompared bounds the records of one snapshot, which take 24 bytes each and as much
 	// again in the tree. A range that has more is shortened.
 	maxCompared = 1 << 17
-	// A scan pauses after every scanRun records. While the throttle slows background work
-	// down the pause is scanPause times the slowdown, up to maxSlowdown: scans only read.
-	scanRun, scanPause, maxSlowdown = 256, 5 * time.Millisecond, 16
+	// A scan rests after every scanRun records.
+	scanRun = 256
 	// It looks at the clock then, and after every scanBytes: large records may come from a slow disk.
 	scanBytes = 32 << 10
 	// healCut leaves out no record, and tells the other side that the comparison is for a heal.
-	healCut = math.MaxUint64 - 1
+	// mergeCut does the same for a round.
+	healCut, mergeCut = math.MaxUint64 - 1, math.MaxUint64
 	// lookupRun is how many single tokens are read between pauses.
 	lookupRun = 32
 	// While clients are at work, a routine comparison spans at most routineTokens, and works on one
@@ -45,7 +46,8 @@ type comparison struct {
 	*Repair
 	merkle.Range
 	view       *cluster.View
-	partitions ring.Set // that take part
+	asked      ring.Set // the partitions that were asked for
+	partitions ring.Set // those of them that take part
 	cut        uint64   // newer records are left out
 	above      bool     // and so are those behind the floors
 	// floors are, by partition, the lower of the two sides' horizons; ownFloors are this
@@ -55,9 +57,8 @@ type comparison struct {
 	// in the message) what is left of them is compared; otherwise they are left out.
 	incomplete ring.Set
 	salvage    bool
-	// routine says that nobody waits for the exchange and that others will follow. It then
-	// takes a small share of a core while clients are at work. Other exchanges take at least half,
-	// or they might fall behind the clients. It is Patient in the message.
+	// routine says that nobody waits for the exchange and that others will follow. It is Patient in
+	// the message.
 	routine bool
 }
 
@@ -71,12 +72,27 @@ func (c *comparison) begin(uid uint64, named ring.Set) error {
 			return errs.NotOwner
 		}
 	}
+	c.asked = c.partitions
 	if !c.salvage {
 		if c.partitions = c.partitions.Without(c.incomplete); named.Overlaps(c.incomplete) {
 			return errs.Damaged
 		}
 	}
 	return nil
+}
+
+// floorRuns is the form in which floors are sent. No version looks at those of partitions that were not
+// asked for, so these continue the run before them. The partitions of one round then make one run.
+func (c *comparison) floorRuns(floors []vclock.Dot) []replica.FloorRun {
+	told := make([]vclock.Dot, len(floors))
+	var floor vclock.Dot
+	for p := range told {
+		if c.asked.Has(p) {
+			floor = floors[p]
+		}
+		told[p] = floor
+	}
+	return replica.FloorRuns(told)
 }
 
 // checkOlderCopy fails if the other side has a horizon that this node never promised: then
@@ -95,9 +111,29 @@ func (c *comparison) horizonUnmoved(p int) bool {
 	return c.store.Horizons.Floor(p) == c.ownFloors[p] || !defences.Promise
 }
 
-// heals reports whether the comparison is for an owner that lost data. A replica is missing
-// until that ends, so it does not yield to clients as other exchanges do.
-func (c *comparison) heals() bool { return c.cut == healCut }
+// job is what the comparison is paced as. Both sides find the same.
+func (c *comparison) job() pace.Job {
+	switch {
+	case c.routine:
+		return pace.Routine
+	case c.cut == healCut:
+		return pace.Heal
+	case c.cut == mergeCut:
+		return pace.Round
+	case c.above:
+		return pace.CatchUp
+	}
+	return pace.Verify
+}
+
+// tellDebt tells the scheduler, for a merge, how long ago the horizon last rose. What the merge has to read
+// has been growing since.
+func (c *comparison) tellDebt() {
+	if c.job() == pace.Round {
+		due := vclock.StampTime(c.store.Clock.In(-c.life.MaxRequest - c.life.MaxClockOffset))
+		c.store.Throttle.Owes(pace.Round, due.Sub(vclock.StampTime(c.lowestFloor().Stamp)))
+	}
+}
 
 // workUntil is when the work on one message ends. The rest goes into the next one.
 func (c *comparison) workUntil() time.Time {
@@ -107,14 +143,9 @@ func (c *comparison) workUntil() time.Time {
 	return run.Now().Add(c.life.MaxRequest / 4)
 }
 
-// yield pauses, for at least the given time, after work that began at *since, and resets that.
-func (c *comparison) yield(ctx context.Context, since *time.Time, least time.Duration) error {
-	if c.routine {
-		least = max(least, c.store.Throttle.PauseAfter(run.Since(*since)))
-	} else if c.above && c.store.Throttle.Busy() {
-		least = max(least, run.Since(*since))
-	}
-	err := run.Pause(ctx, least)
+// yield rests after work that began at *since, and resets that.
+func (c *comparison) yield(ctx context.Context, since *time.Time) error {
+	err := run.Pause(ctx, c.store.Throttle.Rest(c.job(), run.Since(*since)))
 	*since = run.Now()
 	return err
 }
@@ -167,6 +198,7 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 	if c.routine && c.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
 		c.Hi = c.Lo + routineTokens
 	}
+	c.tellDebt()
 	now, unclocked := since, 0
 	for rec, err := range c.scan(floor) {
 		if err != nil {
@@ -180,11 +212,7 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 			break
 		}
 		if read++; read%scanRun == 0 {
-			var pause time.Duration
-			if n := min(c.store.Throttle.Slowdown(), maxSlowdown); n > 1 && !c.heals() {
-				pause = time.Duration(n) * scanPause
-			}
-			if err := c.yield(ctx, &since, pause); err != nil {
+			if err := c.yield(ctx, &since); err != nil {
 				return nil, read, err
 			}
 			now = since

@@ -2,6 +2,7 @@
 // protocols are here; DESIGN.md has the reasons.
 //
 //	exchange  two owners compare hash trees and send what differs  exchange*.go
+//	sums      they first find out where they may differ at all     sums.go
 //	schedule  with whom to exchange what, and when                 schedule.go, needs.go
 //	round     all owners prove a horizon, so tombstones can go     round*.go
 //	heal      an owner that lost data gets it back                 heal.go
@@ -10,6 +11,7 @@
 //   - An exchange compares records up to a cut in the past, reads each one again before it
 //     sends it, and joins what arrives (rule: exchange-at-a-cut).
 //   - A round needs all owners, complete and in one epoch (rule: horizon).
+//   - Rounds and routine exchanges read nothing where sums are equal (rule: equal-sums).
 //   - A heal needs N−W+1 complete owners, which promise first (rule: incomplete-owner).
 //   - All of it yields to clients, by store.Throttle, and no request outlasts MaxRequest.
 //

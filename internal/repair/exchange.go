@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -65,7 +64,7 @@ type Result struct {
 	Tokens, Sent, Received, Bytes int
 
 	read   int          // local records that were looked at
-	floors []vclock.Dot // the other side's horizons
+	floors []vclock.Dot // the other side's horizons, valid for the partitions that were asked for
 }
 
 // Covered are those of the partitions that lie at or below r.End.
@@ -84,7 +83,9 @@ type exchange struct {
 	purpose Purpose
 	session uint64
 	credit  int // bytes that the other side takes at once
-	result  Result
+	// tokenBytes is how much each token brought in the last answer; 0 before the first.
+	tokenBytes int
+	result     Result
 }
 
 // Exchange compares a piece with the member uid and moves the records that differ. ctx must
@@ -100,7 +101,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 		above: piece.AboveHorizon, routine: piece.Purpose == Routine, salvage: piece.Purpose >= healFromComplete}}
 	switch piece.Purpose {
 	case merge:
-		x.cut = math.MaxUint64
+		x.cut = mergeCut
 	case afterHeal, healFromComplete, healFromDamaged:
 		x.cut = healCut
 	}
@@ -206,7 +207,7 @@ func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOp
 		}
 		q := replica.OpenExchange{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), From: x.store.Self.UID,
 			Above: x.above, Rest: x.purpose == healFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cut,
-			Count: uint64(len(own)), Floors: replica.FloorRuns(x.floors), Partitions: named}
+			Count: uint64(len(own)), Floors: x.floorRuns(x.floors), Partitions: named}
 		if opened, err = cluster.Decode(x.ask(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened); err != nil {
 			return nil, opened, err
 		}

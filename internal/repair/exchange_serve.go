@@ -14,14 +14,22 @@ import (
 func (r *Repair) serveExchange(q cluster.Request) {
 	var reply []byte
 	var err error
-	if len(q.Body) > 0 && q.Body[0] == replica.ExchangeOpen {
+	switch {
+	case len(q.Body) > 0 && q.Body[0] == replica.ExchangeSums:
+		a, malformed := replica.DecodeAskSums(q.Body)
+		v := q.Admit(malformed, a.To, a.Epoch, a.Stamp)
+		if v == nil {
+			return
+		}
+		reply, err = r.answerSums(v, &a)
+	case len(q.Body) > 0 && q.Body[0] == replica.ExchangeOpen:
 		o, malformed := replica.DecodeOpenExchange(q.Body)
 		v := q.Admit(malformed, o.To, o.Epoch, o.Stamp)
 		if v == nil {
 			return
 		}
 		reply, err = r.openSession(v, &o, q.Deadline)
-	} else {
+	default:
 		reply, err = r.continueSession(q.Body)
 	}
 	if err != nil {
@@ -55,7 +63,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	if !o.Rest && s.checkOlderCopy(theirs) != nil {
 		return nil, errs.Damaged
 	}
-	p.Floors = replica.FloorRuns(s.ownFloors)
+	p.Floors = s.floorRuns(s.ownFloors)
 	replica.LowerFloors(s.floors, o.Floors)
 	for i := range s.partitions.All() {
 		if theirs[i] != s.floors[i] {
@@ -106,9 +114,9 @@ func (c *comparison) outdated() bool { return c.partitions.Without(c.store.Place
 // answerVersions compares what the asker holds at some tokens with what is here now.
 func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.store.Head(replica.OK)}
-	size, missing, since, until := 0, 0, run.Now(), s.workUntil()
+	size, since, until := 0, run.Now(), s.workUntil()
 	for i, t := range theirs {
-		if (i+1)%lookupRun == 0 && s.yield(s.life.Context(), &since, 0) != nil {
+		if (i+1)%lookupRun == 0 && s.yield(s.life.Context(), &since) != nil {
 			return nil, errs.NotReady
 		}
 		if i > 0 && run.Now().After(until) {
@@ -133,15 +141,9 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 		}
 		m.Wanted = append(m.Wanted, want...)
 		m.Answered++
-		for j, key := range t.Keys {
-			if s.missing(key, t.Versions[j].Dot) {
-				missing++
-			}
-		}
 	}
 	if s.outdated() {
 		return nil, errs.Stale
 	}
-	s.reportMissing(missing)
 	return m.Append(nil), nil
 }

@@ -3,20 +3,27 @@ package repair
 import (
 	"bytes"
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 )
 
-// versionBytes bounds the versions that are sent in one message.
-const versionBytes = 64 << 10
+const (
+	// versionBytes bounds the versions that are sent in one message.
+	versionBytes = 64 << 10
+	// A token is expected to bring firstTokenBytes until an answer has shown how much, and never less
+	// than leastTokenBytes.
+	firstTokenBytes, leastTokenBytes = 4 << 10, 128
+)
 
 // transfer moves the records at the tokens that differ, for about MaxRequest. It gives how
 // many of the tokens it has finished.
@@ -34,7 +41,7 @@ func (x *exchange) transfer(tokens []uint64) (done int, err error) {
 // transferSome finishes the first of the tokens: it tells the local versions, and learns what
 // each side lacks. It pauses last, since the session may expire during a long pause.
 func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err error) {
-	msg, told, err := x.versions(tokens)
+	msg, told, err := x.versions(tokens[:min(len(tokens), x.tokensAtOnce())])
 	if err != nil {
 		return 0, err
 	}
@@ -42,7 +49,7 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 	if done = int(m.Answered); err != nil || done <= 0 || done > told {
 		return 0, cmp.Or(err, replica.ErrMalformed)
 	}
-	pause, err := x.receive(m.Records)
+	pause, err := x.receive(m.Records, done)
 	switch {
 	case err != nil, x.purpose == healFromDamaged:
 	case x.purpose == healFromComplete:
@@ -59,17 +66,24 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 	return done, run.Pause(x.ctx, pause)
 }
 
+// tokensAtOnce is about how many tokens this node may ask. What they bring goes into its log at once, and callers'
+// writes queue behind that.
+func (x *exchange) tokensAtOnce() int {
+	step := x.store.Throttle.LogStep(x.job(), replica.BatchBytes)
+	if step == replica.BatchBytes || x.job() == pace.Heal { // the other side ends its answer there
+		return math.MaxInt
+	}
+	return max(step/cmp.Or(x.tokenBytes, firstTokenBytes), 1)
+}
+
 // versions makes the message that tells what this node holds at the first n of the tokens.
 func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
-	since, until, limit := run.Now(), x.workUntil(), versionBytes/x.store.Throttle.Slowdown()
-	if x.heals() {
-		limit = versionBytes
-	}
-	for ; n < len(tokens) && len(msg) < limit && (n == 0 || run.Now().Before(until)); n++ {
+	since, until := run.Now(), x.workUntil()
+	for ; n < len(tokens) && len(msg) < versionBytes && (n == 0 || run.Now().Before(until)); n++ {
 		own, err := x.atToken(tokens[n])
 		if err == nil && (n+1)%lookupRun == 0 {
-			err = x.yield(x.ctx, &since, 0)
+			err = x.yield(x.ctx, &since)
 		}
 		if err != nil {
 			return nil, 0, err
@@ -83,26 +97,23 @@ func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
 	return msg, n, nil
 }
 
-// receive stores what this node lacked, and gives how long to pause before more.
-func (x *exchange) receive(records []replica.KeyRecord) (pause time.Duration, err error) {
-	size, missing := 0, 0
+// receive stores what this node lacked at so many tokens, and gives how long to pause before more.
+func (x *exchange) receive(records []replica.KeyRecord, tokens int) (pause time.Duration, err error) {
+	size := 0
 	for i := range records {
-		if size += records[i].Size(); x.missing(records[i].Key, records[i].Dot) {
-			missing++
-		}
+		size += records[i].Size()
 	}
-	x.reportMissing(missing)
+	x.tokenBytes = max(size/tokens, leastTokenBytes)
+	x.reportMissing(records)
 	began := run.Now()
 	n, err := x.take(records)
 	switch x.result.Received += n; {
 	case err != nil || size == 0:
 		return 0, err
-	case x.heals() && x.store.Throttle.Busy(): // half of the log's time, however much clients want
-		return run.Since(began), nil
-	case x.heals():
-		return 0, nil
+	case x.job() == pace.Heal: // it has its share of the log's time, however slow that makes clients' writes
+		return x.store.Throttle.Rest(pace.Heal, run.Since(began)), nil
 	}
-	return x.store.Throttle.Charge(size), nil
+	return x.store.Throttle.Charge(x.job(), size), nil
 }
 
 // take joins records into the local copy and gives how many were stored.

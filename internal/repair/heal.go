@@ -32,9 +32,11 @@ func (r *Repair) healLoop() {
 			return
 		}
 		next = run.Forever
+		r.healing.Set(run.Now(), r.store.Damage.Any())
 		if wait := r.heal(); wait > 0 {
 			next = run.Now().Add(wait + r.store.Self.Jitter())
 		}
+		r.healing.Set(run.Now(), r.store.Damage.Any())
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -23,6 +24,7 @@ import (
 type needs struct {
 	saving run.Semaphore // held across the sync
 	healed run.Signal    // set when all that was lost is back
+	debt   pace.Debt     // set under mu
 	mu     struct {
 		sync.Mutex
 		byPartition map[int]need
@@ -53,6 +55,7 @@ func (n *needs) note(p int, upTo uint64) {
 		next.first = old.first
 	}
 	n.mu.byPartition[p] = next
+	n.debt.Set(run.Now(), true)
 }
 
 // due gives the waiting needs that a cut covers. One that was noted again meanwhile
@@ -149,6 +152,7 @@ func (r *Repair) settleNeeds(partitions ring.Set) {
 	r.needs.mu.Lock()
 	defer r.needs.mu.Unlock()
 	maps.DeleteFunc(r.needs.mu.byPartition, func(p int, _ need) bool { return partitions.Has(p) })
+	r.needs.debt.Set(run.Now(), len(r.needs.mu.byPartition) > 0)
 }
 
 // serveNeeds takes the marks that another node has kept for this one.

@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/hints"
 	"example.com/kvstore/internal/move"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -41,6 +42,7 @@ type Repair struct {
 	asking   run.Semaphore // a place for each exchange that this node has begun
 	sessions sessions      // the exchanges that others have begun
 	needs    needs
+	healing  pace.Debt
 	rounds   rounds
 	raised   raised
 	sizes    sizes
@@ -66,6 +68,12 @@ func (r *Repair) Start() {
 	r.life.Go(r.exchangeLoop)
 	r.life.Go(r.roundLoop)
 	r.life.Go(r.healLoop)
+}
+
+// CatchUpAge is for how long this node has had partitions to heal, or in need, without a break.
+func (r *Repair) CatchUpAge() time.Duration {
+	now := run.Now()
+	return max(r.healing.Age(now), r.needs.debt.Age(now))
 }
 
 // draw gives a number that no other call on any node is likely to give.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -46,15 +47,30 @@ func (r *Repair) roundLoop() {
 			r.store.Horizons.AdvanceAlone()
 		} else if r.cluster.Ready() && defences.Rounds {
 			r.awaitHints()
-			v := r.cluster.View()
-			run.Each(roundsAtOnce, r.dueGroups(v, &turn), func(g cluster.Group) {
-				if err := r.routineRound(v, g); err != nil && !r.life.Stopped() {
-					r.Counts.FailedRounds.Add(1)
-					r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
-				}
-			})
+			if r.driveRounds(&turn) {
+				pause = retryPause
+			}
 		}
 	}
+}
+
+// driveRounds runs the rounds that are due. It reports whether a horizon that has risen is behind all
+// the same, because its round took long or left partitions out for lack of time.
+func (r *Repair) driveRounds(turn *int) bool {
+	v := r.cluster.View()
+	var behind atomic.Bool
+	run.Each(roundsAtOnce, r.dueGroups(v, turn), func(g cluster.Group) {
+		began := run.Now()
+		switch err := r.routineRound(v, g); {
+		case err != nil && !r.life.Stopped():
+			r.Counts.FailedRounds.Add(1)
+			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
+		case r.restsAt(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // more rounds would not raise it
+		case run.Since(began) > mergeAim || r.sizes.limited(g):
+			behind.Store(true)
+		}
+	})
+	return behind.Load()
 }
 
 // awaitHints puts rounds off, by at most roundEvery, while hints are delivered beside clients. A merge

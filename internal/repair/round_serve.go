@@ -3,6 +3,7 @@ package repair
 import (
 	"errors"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -184,18 +185,24 @@ func (r *Repair) awaitMerge(x *round, owners []uint64, deadline time.Time) error
 	return errs.NotReady
 }
 
-// merge fetches, durably, what each other owner has. That includes records above the new
-// horizon, which may have overwritten a delete below it. If the round expires, what was
-// fetched stays, and the next round has less to do.
+// merge fetches, durably, what each other owner has of the partitions whose sums are not equal.
+// That includes records above the new horizon, which may have overwritten a delete below it. If
+// the round expires, what was fetched stays, and the next round has less to do.
 func (r *Repair) merge(x *round, owners []uint64) error {
-	piece := Piece{Purpose: merge, Partitions: x.partitions, AboveHorizon: true}
-	v, others := r.cluster.View(), r.others(owners)
+	v, others, upTo := r.cluster.View(), r.others(owners), x.horizon
+	if r.recorded(x.partitions, x.horizon) { // a repeated round looks for what is new
+		upTo = math.MaxUint64
+	}
 	for i, uid := range others {
+		piece := Piece{Purpose: merge, Partitions: r.unequal(v, uid, x.partitions, upTo), AboveHorizon: true}
+		if piece.Partitions.Len() == 0 {
+			continue
+		}
 		failed := 0
 		after := func(result Result, err error) error {
 			if failed++; err == nil {
 				failed = 0
-				x.progress.Store(progress(v, x.partitions, i, len(others), result.End))
+				x.progress.Store(progress(v, piece.Partitions, i, len(others), result.End))
 			}
 			if r.store.Place().Number != x.promised.Epoch { // the round can no longer be recorded
 				return errs.Stale

@@ -56,6 +56,13 @@ func (r *Repair) next(v *cluster.View, g cluster.Group) ring.Set {
 	return v.Ring.NewSet(list[:size]...)
 }
 
+// limited reports whether the last round of g may have left partitions out for lack of time.
+func (s *sizes) limited(g cluster.Group) bool {
+	s.Lock()
+	defer s.Unlock()
+	return s.byOwners[ownersKey(g.Owners)] != 0
+}
+
 // fit takes in that the slowest merge of a round took, or would have taken, so long. Only a round
 // that was given up makes the next one smaller: on a slow disk even the smallest one takes long.
 func (s *sizes) fit(g cluster.Group, merge time.Duration, ended bool) {

@@ -8,29 +8,28 @@ import (
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
 // hintsOver is the time without hints after which no more are expected.
 const hintsOver = time.Second
 
-// While clients are at work, a routine exchange is followed by a rest of routineRest times its length.
-const routineRest, maxRoutineRest = 3, 2 * time.Second
-
 // exchangeLoop runs the background exchanges, one at a time, as a replica.Rota says.
 func (r *Repair) exchangeLoop() {
 	self := &r.store.Self
 	rota := replica.NewRota(run.Now().Add(self.Jitter()), self.Rand(run.Mix(self.Actor)))
+	unequal := map[uint64]ring.Set{}
 	for r.awaitTurn(rota) {
 		v := r.cluster.View()
 		if v == nil || v.Self < 0 || !r.cluster.Trusted() {
 			continue
 		}
-		if work, ok := r.nextExchange(v, rota); ok && defences.Exchange {
-			began := run.Now()
-			r.runExchange(v, rota, work)
-			if work.Routine && r.store.Throttle.Busy() {
-				r.life.Pause(min(routineRest*run.Since(began), maxRoutineRest))
-			}
+		switch work, ok := r.nextExchange(v, rota); {
+		case !ok || !defences.Exchange:
+		case work.Routine:
+			r.runRoutine(v, rota, work, unequal)
+		default:
+			r.runWalk(v, rota, work)
 		}
 	}
 }
@@ -70,30 +69,65 @@ func (r *Repair) nextExchange(v *cluster.View, rota *replica.Rota) (replica.Exch
 	return rota.Next(run.Now(), up, shared)
 }
 
-func (r *Repair) runExchange(v *cluster.View, rota *replica.Rota, work replica.ExchangeWork) {
-	piece := Piece{Purpose: Routine, From: work.From, AboveHorizon: !work.Whole}
-	partitions := v.Ring.NewSet(work.Partitions...)
-	if !work.Routine {
-		partitions = partitions.Without(r.store.Damage.Incomplete()) // these wait for their heal
-		piece.Purpose, piece.Partitions, work.Partitions = Needed, partitions, partitions.List()
-		if rota.Hurries() && !work.Whole {
-			piece.Purpose = afterHeal
-		}
-		if work.Partitions == nil {
-			rota.Failed(run.Now(), work)
-			return
-		}
-	} else if r.hintsUnderWay(work.Peer) && rota.PutOff(run.Now(), work) {
+// runRoutine compares the next piece of the partitions whose sums differ from the peer's. unequal
+// keeps them, by peer, from the first piece to the last.
+func (r *Repair) runRoutine(v *cluster.View, rota *replica.Rota, work replica.ExchangeWork, unequal map[uint64]ring.Set) {
+	if r.hintsUnderWay(work.Peer) && rota.PutOff(run.Now(), work) {
+		return
+	}
+	shared := v.Shared(work.Peer).Without(r.store.Damage.Incomplete())
+	partitions, known := unequal[work.Peer]
+	delete(unequal, work.Peer)
+	if !known {
+		partitions = r.unequal(v, work.Peer, shared, r.cutNow()-r.store.Sums.Width()) // no slot reaches beyond the cut
+	}
+	ahead := v.Ring.Select(func(p int) bool { return shared.Has(p) && partitions.Has(p) && p >= v.Ring.Partition(work.From) })
+	if ahead.Len() == 0 {
+		r.Counts.Exchanges.Add(1)
+		rota.Done(run.Now(), work, nil, true, store.LastToken, 0)
+		return
+	}
+	piece := Piece{Purpose: Routine, From: work.From, Partitions: ahead, AboveHorizon: true}
+	if shared.Without(partitions).Len() == 0 { // then the peer leaves out what it has lost, and does not refuse
+		piece.Partitions = nil
+	}
+	result, err := r.Exchange(r.life.Context(), work.Peer, piece)
+	if err != nil {
+		r.failed(rota, work, err)
+		return
+	}
+	rota.Done(run.Now(), work, nil, result.Last, result.End, result.read)
+	if !result.Last {
+		unequal[work.Peer] = partitions
+	}
+}
+
+// runWalk compares the next piece of the partitions that the rota names.
+func (r *Repair) runWalk(v *cluster.View, rota *replica.Rota, work replica.ExchangeWork) {
+	partitions := v.Ring.NewSet(work.Partitions...).Without(r.store.Damage.Incomplete()) // these wait for their heal
+	piece := Piece{Purpose: Needed, From: work.From, Partitions: partitions, AboveHorizon: !work.Whole}
+	if rota.Hurries() && !work.Whole {
+		piece.Purpose = afterHeal
+	}
+	if work.Partitions = partitions.List(); work.Partitions == nil {
+		rota.Failed(run.Now(), work)
 		return
 	}
 	result, err := r.Exchange(r.life.Context(), work.Peer, piece)
 	if err != nil {
-		rota.Failed(run.Now(), work)
-		r.life.Logger.Debug("kvstore: exchange", "peer", work.Peer, "err", err)
+		r.failed(rota, work, err)
 		return
 	}
-	settled := rota.Done(run.Now(), work, result.Covered(v, partitions).List(), result.End >= store.LastToken, result.End, result.read)
+	if !work.Whole { // the node is not ready meanwhile, so only the scheduler paces this, and the rota adds no pause
+		result.read = 0
+	}
+	settled := rota.Done(run.Now(), work, result.Covered(v, partitions).List(), result.Last, result.End, result.read)
 	r.settleNeeds(v.Ring.NewSet(settled...))
+}
+
+func (r *Repair) failed(rota *replica.Rota, work replica.ExchangeWork, err error) {
+	rota.Failed(run.Now(), work)
+	r.life.Logger.Debug("kvstore: exchange", "peer", work.Peer, "err", err)
 }
 
 // hintsUnderWay reports whether hints are going to a member, or coming here from anywhere.

@@ -9,17 +9,15 @@ const longestBreath = 250 * time.Microsecond
 // Yielding does not do that: a goroutine that yields runs again before its processor has looked at
 // the network, and its thread keeps the core.
 type Breather struct {
-	share time.Duration
-	busy  func() bool
+	rest  func(worked time.Duration) time.Duration
 	since time.Time
 	// Paused is the sum of the pauses.
 	Paused time.Duration
 }
 
-// NewBreather returns one that leaves the work one part in share of the time, while busy reports that
-// callers are at work.
-func NewBreather(share int, busy func() bool) *Breather {
-	return &Breather{share: time.Duration(share), busy: busy, since: Now()}
+// NewBreather returns one that asks rest how long to pause after each stretch of work.
+func NewBreather(rest func(worked time.Duration) time.Duration) *Breather {
+	return &Breather{rest: rest, since: Now()}
 }
 
 // Breathe pauses if the work has gone on for long enough. The caller holds no lock.
@@ -28,8 +26,8 @@ func (b *Breather) Breathe() {
 	if worked < longestBreath {
 		return
 	}
-	if b.busy() {
-		<-time.After((b.share - 1) * min(worked, 2*longestBreath)) // what took longer was waiting for something
+	if rest := b.rest(min(worked, 2*longestBreath)); rest > 0 { // what took longer was waiting for something
+		<-time.After(rest)
 		b.Paused += Since(b.since) - worked
 	}
 	b.since = Now()

@@ -10,8 +10,8 @@ import (
 
 func TestBreather(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		busy := true
-		b := NewBreather(4, func() bool { return busy })
+		factor := time.Duration(3)
+		b := NewBreather(func(worked time.Duration) time.Duration { return factor * worked })
 		pauseAfter := func(work time.Duration) time.Duration {
 			time.Sleep(work)
 			began := time.Now()
@@ -21,7 +21,7 @@ func TestBreather(t *testing.T) {
 		require.Zero(t, pauseAfter(longestBreath/2))
 		require.Equal(t, 3*longestBreath, pauseAfter(longestBreath/2), "short stretches add up")
 		require.Equal(t, 6*longestBreath, pauseAfter(time.Minute), "a wait is no work")
-		busy = false
+		factor = 0
 		require.Zero(t, pauseAfter(longestBreath))
 		require.Equal(t, 9*longestBreath, b.Paused)
 	})

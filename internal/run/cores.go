@@ -3,7 +3,7 @@ package run
 import (
 	"io/fs"
 	"math"
-	"math/bits"
+	"math/big"
 	"os"
 	"path"
 	"runtime"
@@ -12,17 +12,20 @@ import (
 	"strings"
 )
 
+// systemFiles has what Linux tells of the process and the machine.
+var systemFiles = os.DirFS("/")
+
 // Cores is how many cores the process can keep busy; it may be a fraction. GOMAXPROCS alone does
 // not tell: Go rounds a container's limit up, to two at least, and users may set any number.
 func Cores() float64 {
-	return min(float64(runtime.GOMAXPROCS(0)), coresAllowed(os.DirFS("/"), runtime.NumCPU()))
+	return min(float64(runtime.GOMAXPROCS(0)), coresAllowed(systemFiles, runtime.NumCPU()))
 }
 
 // coresAllowed is what Linux, whose files are in root, lets the process use now. atStart is the
 // number of its cores when it started, which has to do where those files are absent.
 func coresAllowed(root fs.FS, atStart int) float64 {
 	cores := float64(atStart)
-	if bound := affinity(root); bound > 0 {
+	if bound := strings.Count(affinity(root).Text(2), "1"); bound > 0 {
 		cores = float64(bound)
 	}
 	for line := range strings.Lines(readText(root, "proc/self/cgroup")) {
@@ -43,15 +46,15 @@ func coresAllowed(root fs.FS, atStart int) float64 {
 	return cores
 }
 
-// affinity counts the cores that the process is bound to, or is 0.
-func affinity(root fs.FS) (cores int) {
+// affinity has a bit for each core that the process is bound to, or none if that is unknown.
+func affinity(root fs.FS) *big.Int {
 	_, rest, _ := strings.Cut(readText(root, "proc/self/status"), "\nCpus_allowed:")
-	mask, _, _ := strings.Cut(rest, "\n")
-	for word := range strings.SplitSeq(strings.TrimSpace(mask), ",") {
-		set, _ := strconv.ParseUint(word, 16, 64)
-		cores += bits.OnesCount64(set)
+	text, _, _ := strings.Cut(rest, "\n")
+	mask, ok := new(big.Int).SetString(strings.ReplaceAll(strings.TrimSpace(text), ",", ""), 16)
+	if !ok {
+		return new(big.Int)
 	}
-	return cores
+	return mask
 }
 
 // groupLimit is the limit of one control group in cores. What cannot be read or understood is none.

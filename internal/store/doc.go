@@ -3,7 +3,8 @@
 //
 //	Take, Read  records in and out                    write.go, read.go
 //	Place       the epoch in force, and what is owned  place.go, fence.go
-//	Horizons    promises and horizons by partition     horizons.go, alone.go
+//	Horizons    promises and horizons by partition     horizons.go, alone.go, age.go
+//	Sums        what was logged above the horizons     sums.go
 //	Damage      what may be missing here               damage.go, salvage.go, older.go
 //	Moves       partitions that come and go            moves.go, intake.go
 //	Clock       stamps that never run backwards        package clock

@@ -171,6 +171,7 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 		s.tree.Isolate()
 	}
 	s.place.Store(place)
+	s.Sums.entered()
 	publish()
 	return nil
 }

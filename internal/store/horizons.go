@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
@@ -21,9 +22,10 @@ type Horizons struct {
 	// Raised counts the times that horizons were recorded, also unchanged ones.
 	Raised atomic.Uint64
 
-	store *Store
-	table atomic.Pointer[horizonTable] // nil until it is first needed
-	alone aloneState
+	store  *Store
+	table  atomic.Pointer[horizonTable] // nil until it is first needed
+	alone  aloneState
+	opened time.Time
 }
 
 // A Moment names the epoch and the losses so far. Work that spans a change of either is
@@ -72,7 +74,7 @@ func (h *Horizons) Floors() []vclock.Dot {
 }
 
 // Promise refuses from now on what is stamped at or below stamp. When it returns, all that
-// was accepted before is durable and in every snapshot. It gives the causal actor if the
+// was accepted before is durable, in every snapshot and in the sums. It gives the causal actor if the
 // promise covers all writes of this node's earlier actors, else 0.
 func (h *Horizons) Promise(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
@@ -103,11 +105,13 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, promised Moment, ac
 	if err := s.Unchanged(promised); err != nil {
 		return err
 	}
+	h.confirm(partitions, stamp)
 	t.recorded.raise(partitions, stamp)
 	if err := h.saveLocked(partitions); err != nil {
 		return err
 	}
 	t.purgeable.raise(partitions, stamp)
+	s.Sums.recorded(partitions, stamp, promised)
 	if actors != nil {
 		e := &endedActors{promised.Epoch, replica.Ended{Horizon: stamp, Current: actors}}
 		for p := range partitions.All() {

@@ -19,6 +19,7 @@ type horizonTable struct {
 	shift              int // from a token to its partition
 	promised, recorded stamps
 	purgeable          stamps // recorded, as compactions see it
+	confirmed          stamps // up to when the last round has found all owners equal: see Age
 	ended              []atomic.Pointer[endedActors]
 }
 
@@ -31,7 +32,7 @@ type endedActors struct {
 }
 
 func newHorizonTable(n int) *horizonTable {
-	return &horizonTable{64 - bits.TrailingZeros(uint(n)), make(stamps, n), make(stamps, n), make(stamps, n), make([]atomic.Pointer[endedActors], n)}
+	return &horizonTable{64 - bits.TrailingZeros(uint(n)), make(stamps, n), make(stamps, n), make(stamps, n), make(stamps, n), make([]atomic.Pointer[endedActors], n)}
 }
 
 // current gives the table. An epoch must be known.

@@ -37,7 +37,7 @@ func OpenIdle(life *run.Life, cfg Config, dir string) (_ *Idle, err error) {
 		return nil, err
 	}
 	s.Keys.tree, s.Horizons.store, s.Damage.store, s.Moves.store = s.tree, s, s, s
-	s.Throttle.Init()
+	s.Throttle.Init(nil)
 	s.Keys.flushing = run.NewSemaphore(1)
 	if err := cmp.Or(s.Keys.load(), s.openClock()); err != nil {
 		return nil, errors.Join(err, s.tree.Close())

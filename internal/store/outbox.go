@@ -3,6 +3,7 @@ package store
 import (
 	"time"
 
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/vclock"
@@ -36,13 +37,17 @@ func (s *Store) ReadOutbox(key []byte) (Entry, error) {
 // ScanOutbox gives the entries that are present. Each is valid until the next. After an outage
 // it may have to pass a tombstone for each hint that was delivered; beside clients it pauses among those.
 func (s *Store) ScanOutbox(yield func(Entry, error) bool) {
-	const breatheEvery, coreShare = 256, 3
+	const breatheEvery = 256
 	const maxPaused = 100 * time.Millisecond // new hints wait for the scan
-	breather, passed := run.NewBreather(coreShare, s.Throttle.Busy), 0
+	var breather *run.Breather
+	breather = run.NewBreather(func(worked time.Duration) time.Duration {
+		return min(s.Throttle.Rest(pace.CatchUp, worked), maxPaused-breather.Paused)
+	})
+	passed := 0
 	for rec, err := range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken-1) {
 		if err == nil && rec.Kind != lsm.Value {
 			passed++
-			if passed%breatheEvery == 0 && breather.Paused < maxPaused {
+			if passed%breatheEvery == 0 {
 				breather.Breathe()
 			}
 			continue

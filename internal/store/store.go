@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/clock"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/throttle"
 	"example.com/kvstore/internal/wording"
@@ -56,6 +57,7 @@ type Store struct {
 	Clock    clock.Clock
 	Fence    Fence
 	Horizons Horizons
+	Sums     Sums
 	Damage   Damage
 	Moves    Moves
 	Ballots  Ballots
@@ -66,9 +68,10 @@ type Store struct {
 	tree    *lsm.Tree
 	readers *run.Workers
 
-	place       atomic.Pointer[Place] // nil before the first epoch is known
-	logAnswered atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
-	entering    atomic.Bool           // a new epoch is coming into force
+	place         atomic.Pointer[Place] // nil before the first epoch is known
+	logAnswered   atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
+	expiredBefore atomic.Int64          // see SetExpiredBefore
+	entering      atomic.Bool           // a new epoch is coming into force
 	// passage holds the writes that were checked and are not in the log yet.
 	passage run.Passage
 	// changing is held, across the sync, by whoever changes the place or the horizons.
@@ -96,9 +99,14 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
 	s.Self = Self{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
-	s.Horizons.store, s.Moves.store, s.Ballots.store = s, s, s
+	s.Horizons.store, s.Sums.store, s.Moves.store, s.Ballots.store = s, s, s, s
 	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
-	s.Throttle.Init()
+	s.Horizons.opened = run.Now()
+	var cores *run.IdleMeter
+	if cfg.Seed == 0 { // else the run has to be repeatable, whatever the machine does
+		cores = run.NewIdleMeter()
+	}
+	s.Throttle.Init(cores)
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); errors.Is(err, lsm.ErrNoSpace) {
 		return nil, errs.FromOpen(cfg.Dir, err)
 	} else if err != nil {
@@ -142,11 +150,14 @@ func (s *Store) openEngine() (err error) {
 		// Room for a burst of large values, before calls are refused.
 		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
 		Horizon:             s.Horizons.purgeable,
+		ExpiredBefore:       s.expiredBefore.Load,
+		HeaderBytes:         headerBytes,
 		Vital:               vital,
 		Stagger:             s.Damage.replicated,
 		Isolate:             s.Damage.replicated,
 		OnDamage:            s.Damage.Found,
 		ScrubBytesPerSecond: scrubRate,
+		Rest:                func(worked time.Duration) time.Duration { return s.Throttle.Rest(pace.Routine, worked) },
 	}
 	if s.cfg.Seed != 0 { // else the engine draws its own
 		wall := uint64(s.life.Clock().UnixNano())

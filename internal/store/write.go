@@ -63,6 +63,7 @@ type Write struct {
 	index []int        // of each of them in Records
 	// bases has paxos.BaseOf each of them. The caller's memory may be gone when the log answers.
 	bases []vclock.Dot
+	tally tally // of batch
 
 	logged func(error) // w.finish, made once
 }
@@ -100,6 +101,7 @@ func (s *Store) Take(w *Write) Verdict {
 		return Shut
 	}
 	place := s.Place()
+	w.tally.moment = s.Moment(place.Number)
 	for i := range w.Records {
 		rec, status := s.check(place, w, &w.Records[i])
 		if w.Answers[i].Status = status; status != replica.OK {
@@ -121,6 +123,7 @@ func (s *Store) Take(w *Write) Verdict {
 				base = paxos.BaseOf(&w.Records[i].Record)
 			}
 			w.batch, w.index, w.bases = append(w.batch, rec), append(w.index, i), append(w.bases, base)
+			w.tally.note(place, &w.Records[i], &rec)
 		case j == replica.Reread && w.CanReread && len(w.Records) == 1:
 			return Reread
 		case j != replica.Ignore:
@@ -285,6 +288,9 @@ func (w *Write) finish(err error) {
 	if w.InGroup && client && w.store.Damage.lazy {
 		w.store.logAnswered.Store(w.Began.UnixNano())
 	}
+	if err == nil {
+		w.store.Sums.add(&w.tally)
+	}
 	for n, i := range w.index {
 		rec, a := &w.batch[n], &w.Answers[i]
 		if a.Status = errs.Status(err); err != nil {
@@ -335,4 +341,5 @@ func (w *Write) reset() {
 	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
 	clear(w.Answers)
 	w.batch, w.index, w.bases, w.Stored, w.InGroup = w.batch[:0], w.index[:0], w.bases[:0], 0, false
+	w.tally.terms = w.tally.terms[:0]
 }

@@ -1,3 +1,7 @@
-// Package throttle decides how fast a node's background work may go, by what its clients do and how
-// long their writes wait for the log. Package store has the one Throttle of a node.
+// Package throttle is the scheduler of a node's background work. It watches callers, their writes to the log and
+// the cores, and tells each job how long to rest, as package pace decides. Package store has the one Throttle of
+// a node.
+//
+//	what callers do, and how long their writes take  throttle.go
+//	what the jobs ask                                jobs.go
 package throttle

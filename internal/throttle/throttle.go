@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -12,31 +13,35 @@ import (
 )
 
 const (
-	// Background work may write backgroundRate bytes a second, and backgroundBurst at once,
-	// as long as clients' writes are not slowed down.
+	// Background work may write backgroundRate bytes a second as long as clients' writes are not
+	// slowed down, and backgroundBurst at once.
 	backgroundRate, backgroundBurst = 16 << 20, 1 << 20
-	// While clients are at work it gets one part in cpuShare of a core.
-	cpuShare = 16
-	// A batch holds up the log, so while clients write it is batchShrink times smaller.
-	batchShrink = 8
-	// Reads count as work from busyReads a second on, measured over readWindow or more.
-	busyReads, readWindow = 100, 250 * time.Millisecond
+	// Reads count as work from busyReads a second on. Rates are measured over rateWindow or more.
+	busyReads, rateWindow = 100, 250 * time.Millisecond
 	// trackAfter is the delay of the log from which records on their way to the disk are
 	// tracked. Below it few reads meet one.
 	trackAfter = 20 * time.Millisecond
 )
 
-// A Throttle watches clients' writes to the log, and slows hints and exchanges down when
-// those suffer. Clients never wait for it.
+// A Throttle watches what clients do, and paces background work by that. Clients never wait for it.
 type Throttle struct {
-	// Reads counts the reads of clients so far. It is set before the store starts.
-	Reads func() uint64
+	cores *run.IdleMeter // nil: no core counts as idle
 	mu    struct {
 		sync.Mutex
-		state   replica.Throttle
-		reads   uint64 // Reads at the time sampled
-		sampled time.Time
-		reading bool // they rose quickly before that
+		state      replica.Throttle
+		debts      pace.Ledger
+		countReads func() uint64
+
+		sampled   time.Time
+		reads     uint64 // counted at the time sampled
+		reading   bool   // they rose quickly before that
+		written   int64  // bytes that clients have written since
+		writeRate int64  // and in a second before
+
+		// The bucket of the log had inBucket bytes at the time charged, and loses drainRate a second.
+		charged             time.Time
+		inBucket, drainRate float64
+
 		// inLog holds the dots of plain records that await their sync, and who waits for each.
 		// Without it every read that meets one would write it back to a log that is already
 		// behind.
@@ -44,35 +49,18 @@ type Throttle struct {
 	}
 }
 
-// Init must precede all other calls.
-func (t *Throttle) Init() {
-	t.Reads, t.mu.sampled = func() uint64 { return 0 }, run.Now()
+// Init must precede all other calls. A run that has to be repeatable passes no meter.
+func (t *Throttle) Init(cores *run.IdleMeter) {
+	t.cores, t.mu.countReads, t.mu.sampled = cores, func() uint64 { return 0 }, run.Now()
 	t.mu.state = replica.NewThrottle(backgroundRate, backgroundBurst)
 	t.mu.inLog = map[vclock.Dot][]func(error){}
 }
 
-// Charge counts n bytes of background work and gives how long to wait before more.
-func (t *Throttle) Charge(n int) time.Duration {
+// WatchReads names the function that counts the reads of clients so far. It must not block.
+func (t *Throttle) WatchReads(count func() uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.mu.state.Take(run.Now(), int64(n)).Round(time.Millisecond)
-}
-
-// Credit charges a batch of n bytes that took a core for worked, and gives what its sender
-// may send next, and when.
-func (t *Throttle) Credit(n int, worked time.Duration) replica.Credit {
-	size := replica.BatchBytes / t.Slowdown()
-	if t.Busy() {
-		size = min(size, replica.BatchBytes/batchShrink)
-	}
-	return replica.Credit{Bytes: uint32(size), After: max(t.Charge(n), t.PauseAfter(worked).Round(time.Millisecond))}
-}
-
-// Slowdown is by how much background work has to be slower than its full rate, 1 or more.
-func (t *Throttle) Slowdown() int {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return int(backgroundRate / t.mu.state.Rate(run.Now()))
+	t.mu.countReads = count
 }
 
 // Busy reports whether clients have written in the last seconds, or are reading.
@@ -80,10 +68,11 @@ func (t *Throttle) Busy() bool {
 	now := run.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if passed := now.Sub(t.mu.sampled); passed >= readWindow {
-		reads := t.Reads()
+	if passed := now.Sub(t.mu.sampled); passed >= rateWindow {
+		reads := t.mu.countReads()
 		t.mu.reading = float64(reads-t.mu.reads) >= busyReads*passed.Seconds()
-		t.mu.reads, t.mu.sampled = reads, now
+		t.mu.writeRate = int64(float64(t.mu.written) / passed.Seconds())
+		t.mu.reads, t.mu.written, t.mu.sampled = reads, 0, now
 	}
 	return t.mu.state.Busy(now) || t.mu.reading
 }
@@ -94,14 +83,6 @@ func (t *Throttle) Delay() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.state.Delay(run.Now())
-}
-
-// PauseAfter is how long to pause after background work that took a core for worked.
-func (t *Throttle) PauseAfter(worked time.Duration) time.Duration {
-	if !t.Busy() {
-		return 0
-	}
-	return worked * (cpuShare - 1)
 }
 
 // Began notes that a client's records go to the log.
@@ -133,7 +114,9 @@ func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
 	} else {
 		t.mu.state.Served(now, took)
 		for i := range batch {
-			t.mu.state.Wrote(int64(len(batch[i].Key) + len(batch[i].Value)))
+			size := int64(len(batch[i].Key) + len(batch[i].Value))
+			t.mu.state.Wrote(size)
+			t.mu.written += size
 		}
 	}
 	var waiting []func(error)

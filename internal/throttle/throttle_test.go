@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/vclock"
@@ -16,13 +17,13 @@ import (
 func TestThrottlePauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
-		th.Init()
-		require.Zero(t, th.PauseAfter(time.Millisecond))
+		th.Init(nil)
+		require.Zero(t, th.Rest(pace.Routine, time.Millisecond))
 		th.Began(time.Now(), nil)
 		th.Ended(time.Now(), nil, nil)
-		require.Equal(t, (cpuShare-1)*time.Millisecond, th.PauseAfter(time.Millisecond))
+		require.Equal(t, 15*time.Millisecond, th.Rest(pace.Routine, time.Millisecond))
 		require.NoError(t, run.Pause(t.Context(), time.Minute))
-		require.Zero(t, th.PauseAfter(time.Second), "the clients are gone")
+		require.Zero(t, th.Rest(pace.Routine, time.Second), "the clients are gone")
 	})
 }
 
@@ -31,7 +32,7 @@ func TestThrottlePauses(t *testing.T) {
 func TestThrottleFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
-		th.Init()
+		th.Init(nil)
 		th.Began(time.Now(), nil)
 		batch := []lsm.Record{{Kind: lsm.Value, Max: vclock.Dot{Stamp: 1, Actor: 1}}}
 		var told []error
@@ -53,8 +54,8 @@ func TestThrottleReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
 		var reads uint64
-		th.Init()
-		th.Reads = func() uint64 { return reads }
+		th.Init(nil)
+		th.WatchReads(func() uint64 { return reads })
 		for _, n := range []uint64{0, busyReads, busyReads - 1} {
 			reads += n
 			require.NoError(t, run.Pause(t.Context(), time.Second))

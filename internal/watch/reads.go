@@ -213,7 +213,7 @@ func expiredAt(old *State[Read], r Read) int64 {
 	if len(set.Siblings) > 0 {
 		newest := paxos.Shown(set.Siblings[0])
 		if !newest.Tombstone {
-			return newest.Deadline
+			return vclock.Expiry(newest.Deadline)
 		}
 		if !newest.Dot.IsZero() && !paxos.IsExpiry(set.Siblings[0]) { // a zero dot is the seal of nothing
 			gone = vclock.StampTime(newest.Dot.Stamp)

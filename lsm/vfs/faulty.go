@@ -187,6 +187,14 @@ func (f *faultyFile) sync(k Kind, do func() error) error {
 // WriteBack is no operation of its own: it changes nothing.
 func (f *faultyFile) WriteBack(off, n int64) { f.file.WriteBack(off, n) }
 
+// Uncache is no operation of its own either. Without it, Linux would count some 90 kB as written for each
+// group of a log on a real disk.
+func (f *faultyFile) Uncache(off, n int64) {
+	if cached, ok := f.file.(interface{ Uncache(off, n int64) }); ok {
+		cached.Uncache(off, n)
+	}
+}
+
 // ReadAhead is no operation of its own: it changes nothing.
 func (f *faultyFile) ReadAhead(off, n int64) { f.file.ReadAhead(off, n) }
 

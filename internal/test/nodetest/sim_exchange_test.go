@@ -18,6 +18,7 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/vclock"
 )
 
 // off switches a rule of the product off until the test ends. In a build in which rules are
@@ -202,6 +203,8 @@ func TestSimStaleKey(t *testing.T) {
 		var writers sync.WaitGroup
 		var written atomic.Int64
 		var over atomic.Bool
+		defer writers.Wait()
+		defer over.Store(true)
 		for id := range clients {
 			writers.Go(func() {
 				for i := id; !over.Load(); i += clients {
@@ -216,9 +219,9 @@ func TestSimStaleKey(t *testing.T) {
 		start := c.Now()
 		for size := 101; c.Now()-start < twoPeriods; size++ {
 			time.Sleep(7 * time.Second)
-			now, planted := time.Now().Add(time.Minute), c.Now()
+			stamp, planted := vclock.NewStamp(time.Now()), c.Now()
 			for _, n := range c.Nodes()[:2] {
-				require.NoError(c.T, probe.Fill(n.DB(), now, 1, size, as)) // the first key, written just now
+				require.NoError(c.T, probe.Take(n.DB(), "key-000000000000", make([]byte, size), stamp))
 			}
 			for stale := true; stale; time.Sleep(100 * time.Millisecond) {
 				value, err := probe.HoldsOf(c.Node(2).DB(), "key-000000000000")

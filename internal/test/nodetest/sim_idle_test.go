@@ -108,3 +108,87 @@ func TestSimIdleRoundsTakeTurns(t *testing.T) {
 		require.Zero(c.T, tombstones(c))
 	})
 }
+
+// TestSimHorizonAge: it is low in an idle cluster, whose horizon does not rise. It grows while an owner is
+// away, also over a restart, and the status tells of it then.
+func TestSimHorizonAge(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 30*time.Second }}
+	simulate(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		status := func() kvstore.Status {
+			s, err := c.Node(0).DB().Status(ctx)
+			require.NoError(c.T, err)
+			require.Equal(c.T, s.HorizonAge.Round(time.Minute), c.Node(0).DB().Metrics().HorizonAge.Round(time.Minute))
+			return s
+		}
+		put(c, 0, "key", 1)
+		time.Sleep(5 * time.Minute)
+		require.Less(c.T, status().HorizonAge, time.Minute)
+		require.NotContains(c.T, status().String(), "horizon")
+
+		c.Crash(2)
+		time.Sleep(31 * time.Minute)
+		require.Contains(c.T, status().String(), "the horizon is 31m0s old")
+		c.Stop(0)
+		c.Restart(0)
+		require.Greater(c.T, status().HorizonAge, 31*time.Minute)
+
+		c.Restart(2)
+		time.Sleep(twoRounds)
+		require.Less(c.T, status().HorizonAge, time.Minute)
+	})
+}
+
+// TestSimMoveAge: it grows while a joiner copies its partitions, and ends with that.
+func TestSimMoveAge(t *testing.T) {
+	long(t)
+	o := &kvtest.Options{Spares: 1, Configure: func(_ int, o *kvstore.Options) {
+		o.GossipInterval, o.SuspectAfter, o.MoveBytesPerSecond = 5*time.Second, 30*time.Second, 1000
+	}}
+	simulate(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		fill(c.T, c.Node(0).DB(), "key", 30, 100_000)
+		c.Restart(3)
+		joiner := c.Node(3).DB()
+		time.Sleep(31 * time.Minute)
+		s, err := joiner.Status(ctx)
+		require.NoError(c.T, err)
+		require.Contains(c.T, s.String(), "n3 has been copying partitions for 31m0s")
+		require.InDelta(c.T, s.MoveAge, joiner.Metrics().MoveAge, float64(time.Second))
+		require.Zero(c.T, c.Node(0).DB().Metrics().MoveAge)
+		for began := c.Now(); joiner.Metrics().MoveAge > 0; time.Sleep(time.Minute) {
+			require.Less(c.T, c.Now()-began, time.Hour)
+		}
+	})
+}
+
+// TestSimAgesOfHintsAndCatchingUp: each age grows while its work waits for a member, and ends with that work.
+func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
+		o.GossipInterval, o.SuspectAfter, o.HintBytes = 5*time.Second, 30*time.Second, 1 // every hint becomes a mark
+	}}
+	simulate(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		status := func(node int) kvstore.Status {
+			s, err := c.Node(node).DB().Status(ctx)
+			require.NoError(c.T, err)
+			m := c.Node(node).DB().Metrics()
+			require.InDelta(c.T, s.HintAge+s.CatchUpAge, m.HintAge+m.CatchUpAge, float64(5*time.Second))
+			return s
+		}
+		c.Stop(2)
+		put(c, 0, "key", 1)
+		time.Sleep(31 * time.Minute)
+		require.Contains(c.T, status(0).String(), "n0 has kept hints for 31m0s")
+
+		c.Stop(1) // with which n2 has to compare too
+		c.Restart(2)
+		time.Sleep(31 * time.Minute)
+		require.Zero(c.T, status(0).HintAge)
+		require.Contains(c.T, status(2).String(), "n2 has been catching up for 31m0s")
+
+		c.Restart(1)
+		time.Sleep(twoRounds)
+		require.Zero(c.T, status(2).CatchUpAge)
+	})
+}

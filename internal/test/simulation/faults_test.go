@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -38,6 +39,7 @@ const (
 	calendar              // a clock, by far more
 	placement             // of the keys
 	tombstones
+	latency // of all disks
 )
 
 // After a pause a node answers at once. A broken connection is there again when an attempt that
@@ -52,6 +54,7 @@ var faults = []fault{
 	{"restart", 1, time.Second, redial, process, restart},
 	{"power cut", 1, time.Second, redial, process, powerCut},
 	{"slow disk", 1, 2 * time.Second, instant, process, slowDisk},
+	{"uneven disks", 1, 10 * time.Second, 0, latency, unevenDisks},
 	{"older copy", 3, time.Second, time.Hour, disk, olderCopy},
 	{"lost disk", 3, time.Second, time.Hour, disk, loseDisk},
 	{"silent node", 2, 4 * time.Second, redial, network, silence},
@@ -181,6 +184,31 @@ func powerCut(s *sim, h *harm) func() {
 func slowDisk(s *sim, h *harm) func() {
 	s.SlowDisk(h.nodes[0], s.dice.upTo(50*time.Millisecond))
 	return func() { s.SlowDisk(h.nodes[0], 0) }
+}
+
+// unevenDisks has every disk change between quick and slow syncs, as shared volumes do. Unlike one slow disk, that
+// leaves no quick quorum, and holds the background work of all nodes back. Calls must end in time all the same.
+func unevenDisks(s *sim, _ *harm) func() {
+	var changing sync.WaitGroup
+	over := make(chan struct{})
+	for i := range s.Nodes() {
+		d := s.dice.fork()
+		changing.Go(func() {
+			defer s.SlowDisk(i, 0)
+			for {
+				select {
+				case <-over:
+					return
+				case <-time.After(d.upTo(400 * time.Millisecond)):
+					s.SlowDisk(i, oneOf[time.Duration](d, 0, 3, 3, 3, 6)*time.Millisecond)
+				}
+			}
+		})
+	}
+	return func() {
+		close(over)
+		changing.Wait()
+	}
 }
 
 // calm reports whether all faults have ended.

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/nodetest/probe"
 )
 
 // While one member is old every change fails and names it. Nothing of them stays behind: after
@@ -76,4 +78,33 @@ func testLateDowngrade(t *testing.T, before, after build) {
 	finish()
 	keys.checkShare(t, joiner)
 	keys.check(t, joiner, "new")
+}
+
+// Two members go back with a stripped value. They take it for expired, and can write the key again.
+func testStrippedDowngrade(t *testing.T, before, after build) {
+	nodes := smallCluster(t, 3)
+	startAll(t, nodes, before)
+	nodes[0].must(t, question{Do: "brief", Key: "session", Value: "for an hour"})
+	kept := fill(t, nodes[0], "kept")
+	nodes[0].must(t, question{Do: "put", Key: "kept/brief", Value: "for an hour"}) // or it would be stripped too
+	roll(t, nodes, after, nodes...)
+	awaitSettled(t, nodes) // a hint would bring the whole value back, whose hour has not passed
+	for _, n := range nodes {
+		n.stop(t)
+	}
+	for i, b := range []build{before, before, after} {
+		require.NoError(t, probe.StripStopped(nodes[i].Dir))
+		nodes[i].start(t, b)
+	}
+	awaitAll(t, nodes)
+	for _, n := range nodes {
+		n.must(t, question{Do: "repair"})
+		require.True(t, n.must(t, question{Do: "get", Key: "session"}).NotFound, n.ID)
+		require.NotContains(t, n.must(t, question{Do: "scan"}).Values, "session", n.ID)
+	}
+	nodes[1].must(t, question{Do: "update", Key: "session", Value: "again"})
+	for _, n := range nodes {
+		require.Equal(t, []string{"again"}, n.must(t, question{Do: "get", Key: "session"}).Values, n.ID)
+		kept.check(t, n)
+	}
 }

@@ -33,6 +33,7 @@ func TestUpgrade(t *testing.T) {
 		{"0.1.0 frozen old member", first, testFrozenOldMember, true},
 		{"0.1.0 lost disks", first, testLostDisks, true},
 		{"0.1.0 late downgrade", first, testLateDowngrade, true},
+		{"0.1.0 stripped values", first, testStrippedDowngrade, true},
 		{"0.1.0 checkpoints", first, testCheckpoints, false},
 		{"0.2.0 lone node", second, testLoneNode, false},
 		{"0.2.0 cluster", second, testGrownCluster, false},
@@ -44,6 +45,7 @@ func TestUpgrade(t *testing.T) {
 		{"0.3.0 cluster", third, testGrownCluster, false},
 		{"0.3.0 checkpoints", third, testCheckpoints, false},
 		{"0.3.0 first state of a watch", third, testFirstState, false},
+		{"0.3.0 stripped values", third, testStrippedDowngrade, false},
 		{"0.3.0 busy key", third, testBusyKey, false},
 		{"0.3.0 conditions and locks", third, testExclusion, false},
 	} {

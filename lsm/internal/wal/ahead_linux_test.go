@@ -27,6 +27,13 @@ func deviceBytes(t *testing.T) (read, written int64) {
 // TestSmallGroupsCostTheirPages: in a new segment, and in a recycled one that had a large write, a
 // synced group makes few pages dirty and has none read.
 func TestSmallGroupsCostTheirPages(t *testing.T) {
+	t.Run("OS", func(t *testing.T) { smallGroupsCostTheirPages(t, vfs.OS) })
+	t.Run("Faulty", func(t *testing.T) {
+		smallGroupsCostTheirPages(t, vfs.Faulty(vfs.OS, func(vfs.Op) error { return nil }))
+	})
+}
+
+func smallGroupsCostTheirPages(t *testing.T, fsys vfs.FS) {
 	const ext4 = 0xef53
 	dir := t.TempDir()
 	var volume syscall.Statfs_t
@@ -36,7 +43,7 @@ func TestSmallGroupsCostTheirPages(t *testing.T) {
 	}
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	w := aheadWriter(t, vfs.OS, dir, 1<<20)
+	w := aheadWriter(t, fsys, dir, 1<<20)
 	check := func(segment string) {
 		const groups = 40
 		var reads, writes []int64

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"example.com/kvstore"
@@ -53,6 +54,7 @@ func HoldsSum(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 // Fill joins n values of size bytes into a node's own copy, as if it had taken part
 // in writing them before now. change may alter the stamp of each, or leave it out with 0.
 func Fill(db *kvstore.DB, now time.Time, n, size int, change func(i int, stamp uint64) uint64) error {
+	defer forgetSums(db)
 	stamp := vclock.NewStamp(now.Add(-time.Minute)) - uint64(n)
 	var batch []lsm.Record
 	for i := range n {
@@ -70,6 +72,22 @@ func Fill(db *kvstore.DB, now time.Time, n, size int, change func(i int, stamp u
 		}
 	}
 	return nil
+}
+
+// Take has a node log a value under a stamp, as it does for a write that has reached it.
+func Take(db *kvstore.DB, key string, value []byte, stamp uint64) error {
+	r := replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: value}}
+	return Store(db).TakeAndWait(&store.Write{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
+}
+
+// forgetSums makes a node's sums unknown, as a start does. They would vouch for a copy that holds records
+// which they have not counted.
+func forgetSums(db *kvstore.DB) {
+	sums := &Store(db).Sums
+	mu := field[sync.Mutex](sums, "mu", "Mutex")
+	mu.Lock()
+	defer mu.Unlock()
+	*field[store.Moment](sums, "mu", "moment") = store.Moment{}
 }
 
 // Compact has a node's engine purge what it may.

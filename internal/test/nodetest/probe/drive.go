@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/repair"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
@@ -52,7 +53,7 @@ func Strain(db *kvstore.DB, took time.Duration) {
 }
 
 // Charge has a node count so many bytes of background work.
-func Charge(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(bytes) }
+func Charge(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine, bytes) }
 
 // TakeRound carries a node that is alone through a round for all partitions, repeats
 // its last step, and gives what came of each.

@@ -12,6 +12,7 @@ import (
 
 // FillNoise is Fill with values that do not compress and are stamped just before now. All nodes get the same.
 func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
+	defer forgetSums(db)
 	noise := rand.NewChaCha8([32]byte{})
 	for i := range n {
 		key, value := fmt.Appendf(nil, "key-%012d", i), make([]byte, size)

@@ -1,0 +1,168 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file has the suite that keeps a load up for minutes, and counts the work that it leaves for later.
+
+const (
+	// laps is how often the nodes are looked at under the load. Thirds of them are compared.
+	laps = 18
+	// Nodes are at rest when they owe nothing, and together use less than restCores for a look.
+	restCores, restLook = 0.1, time.Second
+	// horizonProbes is how many keys stand for all partitions.
+	horizonProbes = 64
+)
+
+func init() {
+	suites["lasting"] = suite{
+		workloads: []workload{{name: "half-rate", load: 0.5}, {name: "full-rate"}},
+		systems:   []string{"kvstore"},
+		warm:      time.Second, time: 3 * time.Minute, deadline: 5 * time.Second, patience: 5 * time.Minute, measure: (*cluster).lasting,
+	}
+}
+
+// A ledger is what nodes have spent so far, and what they hold and owe now.
+type ledger struct {
+	At               time.Time
+	CPU              time.Duration
+	Read, Compacted  int64 // bytes from files, and the part of them that compactions took
+	Written          int64 // bytes to the device
+	Tables, Resident int64
+	Owes             bool      // hints, comparisons or compactions
+	Horizon          time.Time // the oldest; zero if there is none yet
+}
+
+// lasting overwrites stored keys at the workload's part of the peak rate. The cluster is at rest before and
+// after, so all that it spends in between is due to these puts.
+func (c *cluster) lasting(ctx context.Context, o options, w workload) (r outcome, err error) {
+	if !c.system.ours && !c.system.released || c.system.dial != nil {
+		return r, errors.New("this suite is for kvstore with callers in its nodes")
+	}
+	if err := c.fill(w); err != nil {
+		return r, err
+	}
+	lap, rate := o, 0.0
+	lap.time, lap.profiles = o.time/laps, ""
+	if w.load > 0 {
+		peak, err := c.steady(ctx, lap, w)
+		if err != nil {
+			return r, err
+		}
+		rate = w.load * peak.OpsPerSecond
+	}
+	before, err := c.awaitRest(ctx)
+	if err != nil {
+		return r, err
+	}
+	var all []answer
+	var looks []ledger
+	for range laps {
+		from := time.Now().Add(lead)
+		answers, err := c.all(c.spread(lap, command{Do: "run", Rate: rate / float64(len(c.nodes)), From: from, Until: from.Add(lap.time)}, w.name))
+		if err != nil {
+			return r, err
+		}
+		look, err := c.ledger()
+		if err != nil {
+			return r, err
+		}
+		all, looks = append(all, answers...), append(looks, look)
+	}
+	if r = summarize(o.time, all); r.Ops == 0 {
+		return r, r.nothingDone()
+	}
+	r.Peak = 0 // it is the sum over all laps
+	after, err := c.awaitRest(ctx)
+	r.noteLasting(before, looks, after)
+	return r, err
+}
+
+// noteLasting adds the figures of a load, from the ledgers at rest before it, after each lap, and at rest again.
+func (r *outcome) noteLasting(before ledger, looks []ledger, after ledger) {
+	last, puts := looks[len(looks)-1], float64(r.Ops)
+	highest := func(looks []ledger, of func(ledger) float64) (most float64) {
+		for _, l := range looks {
+			most = max(most, of(l))
+		}
+		return most
+	}
+	growth := func(of func(ledger) float64) float64 { // the first third is left out, since memory fills in it
+		third := len(looks) / 3
+		return highest(looks[2*third:], of) / max(highest(looks[third:2*third], of), 1)
+	}
+	r.note("p99 ms", r.P99/1e3)
+	r.note("oldest horizon, s", highest(looks, func(l ledger) float64 {
+		return min(l.At.Sub(l.Horizon), l.At.Sub(before.At)).Seconds() // nothing was unproven before the load
+	}))
+	r.note("tables, last third / middle", growth(func(l ledger) float64 { return float64(l.Tables) }))
+	r.note("memory, last third / middle", growth(func(l ledger) float64 { return float64(l.Resident) }))
+	r.note("until rest, s", after.At.Sub(last.At).Seconds())
+	r.note("CPU after / during", float64(after.CPU-last.CPU)/float64(max(last.CPU-before.CPU, 1)))
+	r.note("all CPU, us/put", float64(after.CPU-before.CPU)/1e3/puts)
+	r.note("read besides compaction, B/put", float64(max(after.Read-before.Read-after.Compacted+before.Compacted, 0))/puts)
+	r.note("written, B/put", float64(after.Written-before.Written)/puts)
+}
+
+// awaitRest waits until the horizon has passed all writes so far, nothing is owed, and the nodes are nearly idle.
+func (c *cluster) awaitRest(ctx context.Context) (ledger, error) {
+	began := time.Now()
+	for last := (ledger{}); ; {
+		now, err := c.ledger()
+		idle := !last.At.IsZero() && (now.CPU-last.CPU).Seconds() < restCores*now.At.Sub(last.At).Seconds()
+		if err != nil || idle && !now.Owes && now.Horizon.After(began) {
+			return now, err
+		}
+		if err := sleepUntil(ctx, now.At.Add(restLook)); err != nil {
+			return now, fmt.Errorf("waiting for rest: %w", err)
+		}
+		last = now
+	}
+}
+
+// ledger adds up those of the nodes.
+func (c *cluster) ledger() (ledger, error) {
+	answers, err := tell(c.nodes, "ledger")
+	sum := ledger{At: time.Now(), Horizon: time.Now()}
+	for _, a := range answers {
+		l := a.Ledger
+		sum.CPU, sum.Read, sum.Compacted, sum.Written = sum.CPU+l.CPU, sum.Read+l.Read, sum.Compacted+l.Compacted, sum.Written+l.Written
+		sum.Tables, sum.Resident, sum.Owes = sum.Tables+l.Tables, sum.Resident+l.Resident, sum.Owes || l.Owes
+		sum.Horizon = slices.MinFunc([]time.Time{sum.Horizon, l.Horizon}, time.Time.Compare)
+	}
+	return sum, err
+}
+
+// ledger is this node's. It asks Explain for the horizon, since released versions have no metric of it.
+func (c *child) ledger(ctx context.Context) (ledger, error) {
+	db := c.node.(kvNode).db
+	m := db.Metrics()
+	l := ledger{
+		CPU: cpuTime(), Read: ioBytes("rchar:") - int64(m.Transport.BytesIn), Compacted: int64(m.Engine.CompactionReadBytes),
+		Written: ioBytes("write_bytes:"), Tables: int64(m.Engine.TableBytes), Resident: memory(c.pid, "VmRSS:"),
+		Owes: m.PendingHints+m.NeedExchange > 0 || m.Engine.DebtBytes > 0, Horizon: time.Now(),
+	}
+	for i := 0; i < horizonProbes && c.id == nodeID(0); i++ { // one node learns them from all owners
+		e, err := db.Explain(ctx, fmt.Sprint("probe", i))
+		if err != nil {
+			return l, err
+		}
+		l.Horizon = slices.MinFunc([]time.Time{l.Horizon, e.Horizon}, time.Time.Compare)
+	}
+	return l, nil
+}
+
+// ioBytes gives a count of this process's input or output, or 0 on other systems than Linux.
+func ioBytes(field string) (bytes int64) {
+	counts, _ := os.ReadFile("/proc/self/io")
+	_, rest, _ := strings.Cut(string(counts), field)
+	_, _ = fmt.Sscan(rest, &bytes)
+	return bytes
+}

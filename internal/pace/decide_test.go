@@ -1,0 +1,92 @@
+package pace
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestShareOfTheTime(t *testing.T) {
+	const s, ms = time.Second, time.Millisecond
+	for _, c := range []struct {
+		name        string
+		job         Job
+		age, delay  time.Duration
+		idle        float64 // part of the cores
+		of2, ofMany float64 // the share with 2 cores, and with 64
+	}{
+		{"a put now and then", Move, 0, 0, 0.99, 1, 1},
+		{"half of the cores are idle", Move, 0, 0, 0.5, 1, 1},
+		{"a quarter", Routine, 0, 0, 0.25, 0.75, 1},
+		{"a tenth", Routine, 0, 0, 0.1, 0.15, 1},
+		{"only the reserve", Routine, 0, 0, reserve, leastShare, leastShare},
+		{"idle cores and a slow log", Move, 0, 25 * ms, 0.99, 0.5, 0.5},
+		{"idle cores and a strained log", Move, 0, s, 0.99, leastShare, leastShare},
+
+		{"routine work never presses", Routine, time.Hour, 0, 0, leastShare, leastShare},
+		{"a new move", Move, s, 0, 0, leastShare, leastShare},
+		{"a move of a minute", Move, time.Minute, 0, 0, 0.2, 0.2},
+		{"a move of a day", Move, 24 * time.Hour, 0, 0, 0.5, 0.5},
+		{"an old move takes what is idle too", Move, 24 * time.Hour, 0, 0.25, 0.75, 1},
+		{"a heal presses at once", Heal, 0, s, 0, 0.5, 0.5},
+		{"new hints", CatchUp, 0, 0, 0, leastShare, leastShare},
+		{"hints that take long", CatchUp, 15 * s, 0, 0, 0.5, 0.5},
+		{"overdue hints", CatchUp, time.Minute, 0, 0, 1, 1},
+		{"a round on time", Round, 30 * s, 0, 0, 0.75, 0.75},
+		{"an overdue round on a strained log", Round, time.Minute, s, 0, 1, 1},
+	} {
+		for cores, want := range map[float64]float64{2: c.of2, 64: c.ofMany} {
+			l := Load{Callers: true, Cores: cores, Idle: c.idle * cores, Delay: c.delay}
+			assert.InDelta(t, want, Decide(l, c.job, c.age).Share, 1e-9, "%s, %v cores", c.name, cores)
+			l.Callers = false
+			assert.EqualValues(t, 1, Decide(l, c.job, c.age).Share, "%s, without callers", c.name)
+		}
+	}
+}
+
+func TestShareOfTheLog(t *testing.T) {
+	const written, s, ms = 1000, time.Second, time.Millisecond
+	for _, c := range []struct {
+		name        string
+		job         Job
+		age, delay  time.Duration
+		spare, want int64
+	}{
+		{"a log with room", CatchUp, time.Minute, 0, 5000, 5000},
+		{"new hints yield", CatchUp, 0, 0, 100, 100},
+		{"older ones keep up with the writers", CatchUp, 15 * s, 0, 100, written},
+		{"overdue ones gain on them", CatchUp, time.Minute, 5 * ms, 100, 1800},
+		{"so does a round", Round, time.Minute, 5 * ms, 100, 1800},
+		{"but none makes them time out", CatchUp, time.Hour, strained, 100, 100},
+		{"a fixed debt takes no more than they do", Verify, time.Hour, 0, 100, written},
+		{"routine work takes only what is spare", Routine, time.Hour, 0, 100, 100},
+	} {
+		l := Load{Callers: true, Delay: c.delay, Written: written, Spare: c.spare}
+		assert.InDelta(t, c.want, Decide(l, c.job, c.age).LogRate, 1, c.name)
+	}
+}
+
+// TestJobsShareIdleCores: however many jobs run, together they take most of what callers leave, and not more.
+func TestJobsShareIdleCores(t *testing.T) {
+	for _, cores := range []float64{2, 64} {
+		for _, running := range []float64{1, 4} {
+			const left = 0.5 // cores, beyond the reserve
+			l, used := Load{Callers: true, Cores: cores}, 0.0
+			for range 200 {
+				used = running * Decide(l, Routine, 0).Share
+				l.Idle += (reserve*cores + left - used - l.Idle) / 8
+			}
+			require.Greater(t, used, 0.6*left, "%v jobs, %v cores", running, cores)
+			require.Less(t, used, left, "%v jobs, %v cores", running, cores)
+		}
+	}
+}
+
+func TestGrant(t *testing.T) {
+	require.Zero(t, Grant{Share: 1}.Rest(time.Second))
+	require.Equal(t, 15*time.Second, Grant{Share: leastShare}.Rest(time.Second))
+	require.Equal(t, 400, Grant{Share: 0.5}.Step(800))
+	require.Equal(t, 100, Grant{Share: leastShare}.Step(800))
+}

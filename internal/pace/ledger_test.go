@@ -1,0 +1,24 @@
+package pace
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestLedger(t *testing.T) {
+	var l Ledger
+	at := func(seconds int64) time.Time { return time.Unix(seconds, 0) }
+	require.Zero(t, l.Age(at(100), CatchUp))
+	require.Equal(t, 8*time.Second, l.Age(at(108), CatchUp))
+	require.Zero(t, l.Age(at(108), Move), "each job has its own debt")
+
+	l.Rests(at(140), CatchUp)
+	require.Equal(t, 45*time.Second, l.Age(at(145), CatchUp), "a rest is no break")
+	require.Zero(t, l.Age(at(1000), CatchUp), "the peer was away")
+
+	l.Owes(at(1000), Round, time.Minute)
+	l.Owes(at(1001), Round, time.Second)
+	require.Equal(t, 62*time.Second, l.Age(at(1002), Round), "the oldest debt counts")
+}

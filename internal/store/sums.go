@@ -1,0 +1,132 @@
+package store
+
+import (
+	"sync"
+
+	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+// slotsInFlight is how many slots span the time for which a write may be on its way.
+const slotsInFlight = 3
+
+// Sums add up, by partition, the records that the log has taken above the horizon. Owners with equal
+// sums have logged the same, and need not read it to know (rule: equal-sums).
+//
+// They are in memory, and belong to one Moment: a start, a loss or a new epoch empties them and
+// makes them unknown. The next round makes them known, since its merges bring every owner all
+// that was not counted. So no clock has to tell what that may be.
+type Sums struct {
+	store *Store
+	mu    struct {
+		sync.Mutex
+		moment Moment
+		slots  []replica.Slots
+		known  ring.Set
+	}
+}
+
+// A tally is what one Write adds to the sums once the log has it. It is made beforehand, because
+// keys and values do not outlast Take.
+type tally struct {
+	moment Moment
+	terms  []term
+}
+
+type term struct {
+	partition int
+	stamp     uint64
+	sum       replica.Sum
+}
+
+// note takes in a record that goes to the log; rec is the engine's form of r. A causal one counts
+// under the stamp of each sibling too, since a horizon may come to lie between them.
+func (t *tally) note(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
+	if place.Alone() {
+		return
+	}
+	x := term{place.Ring.Partition(rec.Token), rec.Max.Stamp, r.Sum(place.Cluster)}
+	if t.terms = append(t.terms, x); rec.Min == rec.Max {
+		return
+	}
+	set, _ := vclock.DecodeSet(r.Value) // the engine refuses one that does not decode
+	for _, s := range set.Siblings {
+		if x.stamp = s.Dot.Stamp; s.Dot != rec.Max {
+			t.terms = append(t.terms, x)
+		}
+	}
+}
+
+// Width is the span of stamps that share a slot.
+func (s *Sums) Width() uint64 {
+	life := s.store.life
+	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/slotsInFlight, 1)
+}
+
+// add counts what the log has taken. What was checked before a loss may have been lost.
+func (s *Sums) add(t *tally) {
+	if len(t.terms) == 0 {
+		return
+	}
+	width := s.Width()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refreshLocked()
+	if t.moment != s.mu.moment {
+		return
+	}
+	for _, x := range t.terms {
+		if at := s.store.Horizons.At(x.partition); x.stamp > at.Recorded {
+			s.mu.slots[x.partition].Add(x.stamp, x.sum, width, at.Promised)
+		}
+	}
+}
+
+// UpTo gives the sums of some partitions, from their horizons up to a stamp or a little further.
+func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []replica.PartitionSum {
+	sums, width, incomplete := make([]replica.PartitionSum, 0, partitions.Len()), s.Width(), s.store.Damage.Incomplete()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refreshLocked()
+	for p := range partitions.All() {
+		horizon, known := s.store.Horizons.At(p).Recorded, s.mu.known.Has(p) && !incomplete.Has(p) || !defences.UnknownSums
+		sums = append(sums, replica.PartitionSum{Partition: p, Known: known, Horizon: horizon, Sum: s.mu.slots[p].Between(horizon, stamp, width)})
+	}
+	return sums
+}
+
+// recorded takes in the end of a round, for which this node has promised at the given moment.
+func (s *Sums) recorded(partitions ring.Set, horizon uint64, promised Moment) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refreshLocked()
+	if promised != s.mu.moment {
+		return
+	}
+	for p := range partitions.All() {
+		s.mu.known.Add(p)
+		s.mu.slots[p].Drop(horizon)
+	}
+}
+
+// entered takes in a new epoch, before any write is taken in it. A node that has never had data has left
+// nothing uncounted, so the first load of a cluster needs no merge either.
+func (s *Sums) entered() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refreshLocked()
+	if !s.store.Fence.data.Load() && !s.store.Damage.Any() && defences.Fence {
+		s.mu.known = s.store.Place().Owned.Union(s.mu.known)
+	}
+}
+
+// refreshLocked empties the sums if their moment has passed. mu is held.
+func (s *Sums) refreshLocked() {
+	place := s.store.Place()
+	if now := s.store.Moment(place.Number); now != s.mu.moment {
+		s.mu.moment, s.mu.slots, s.mu.known = now, make([]replica.Slots, place.Ring.Partitions()), place.Ring.NewSet()
+	}
+}
