@@ -129,25 +129,26 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		}
 		k.report(&k.failure, k.targets)
 		k.noteSilent(k.targets)
-		switch w.tried = k.failure.Unknown; {
-		case k.outbid, k.Verdict() == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets):
+		w.tried = k.failure.Unknown
+		switch verdict := k.verdict(k.targets); {
+		case k.outbid, verdict == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets):
 			w.inquire(k.usage(k.targets), true)
 			left = append(left, k.index)
 		case k.inOrder(k.targets):
 			w.keepDot(k.usage(k.targets), k.answered(k.targets), v.Number)
 			left = append(left, k.index)
-		case k.mayHaveBeenRead(k.targets):
+		case verdict == replica.Restamp && k.mayHaveBeenRead(k.targets):
 			w.inquire(k.usage(k.targets), false)
 			left = append(left, k.index)
-		case k.Verdict() == replica.Restamp:
+		case verdict == replica.Restamp:
 			c.restamp(w, k.Newer(), k.answered(k.targets), v.Number)
 			left = append(left, k.index)
-		case k.decided() && max(k.epoch, c.store.Place().Number) > v.Number:
+		case k.decided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number:
 			w.usage = k.usage(k.targets)
 			_ = c.cluster.AwaitEpoch(ctx, k.epoch, deadline) // else the next attempt says why
 			left = append(left, k.index)
 		default:
-			fail(k.index, k.failure.Because(WaitError(ctx, k.Verdict())))
+			fail(k.index, k.failure.Because(WaitError(ctx, verdict)))
 		}
 	}
 	b.keepHints(deadline)
@@ -159,10 +160,10 @@ func (b *batch) awaitVerdicts(ctx context.Context, deadline time.Time) {
 	for {
 		var until time.Time
 		for n := range b.keys {
-			if k := &b.keys[n]; !k.decided() && !k.outbid {
+			if k := &b.keys[n]; !k.decided(k.targets) && !k.outbid {
 				until = deadline
 				break
-			} else if k.refusedSoFar() || !k.decided() || k.heedsBallots && (k.mayYetSucceed(k.targets) || k.mayYetTellUse(k.targets)) {
+			} else if k.refusedSoFar() || !k.decided(k.targets) || k.heedsBallots && (k.mayYetSucceed(k.targets) || k.mayYetTellUse(k.targets)) {
 				until = run.Earlier(deadline, run.Now().Add(cluster.SpareAfter))
 			}
 		}

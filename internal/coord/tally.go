@@ -141,7 +141,9 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 
 // decided reports whether more answers are of no use. An owner that knows a newer epoch decides
 // that the write goes on in it.
-func (t *tally) decided() bool { return t.Verdict() != replica.Pending || t.stale }
+func (t *tally) decided(targets []cluster.Target) bool {
+	return t.verdict(targets) != replica.Pending || t.stale
+}
 
 // mayYetSucceed reports whether a write that an owner has objected to can still get its votes, or those of
 // a majority, from owners that are not known to be slow. They are worth a short wait: the write may have
@@ -179,12 +181,28 @@ func (t *tally) inOrder(targets []cluster.Target) bool {
 }
 
 // mayHaveBeenRead reports whether a write that is to be stamped again has too few objections to be sure that no
-// read has shown it (rule: plain-once). One that needs all owners must also get above what a single one holds,
-// which no majority can rule out.
+// read has shown it (rule: plain-once).
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	_, unused := t.uses(targets)
-	needsAll := !t.need.Possible(1, len(targets))
-	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && !needsAll && isMajority(targets, ^unused)
+	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && isMajority(targets, ^unused)
+}
+
+// verdict is Verdict, but for a write that may have been read and lacks answers that its level needs in any
+// case. These tell whether it has taken effect, so it waits for them, or fails, and is not stamped again on a guess.
+func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
+	if t.Verdict() != replica.Restamp || t.outbid || t.writeBack || t.need.Met(t.stored) || t.inOrder(targets) || !t.mayHaveBeenRead(targets) {
+		return t.Verdict()
+	}
+	hopeful := t.stored
+	for i, a := range t.answers {
+		if !a.Done {
+			hopeful |= 1 << i
+		}
+	}
+	if t.need.Met(hopeful) {
+		return replica.Pending
+	}
+	return replica.Impossible
 }
 
 // objected reports whether an owner holds, or has promised, something above the write.

@@ -93,6 +93,39 @@ func builtOnBehindAFrozenOwner(t *testing.T, c *kvtest.Cluster) error {
 	return nil
 }
 
+// TestSimPutAtAllActsOnce: one owner objects to a put at All, and the answer of another is late. If that one
+// has voted, reads may have shown the put, so it must not be made again, alone or in a batch.
+func TestSimPutAtAllActsOnce(t *testing.T) {
+	for name, write := range map[string]func(*kvstore.DB) error{
+		"put": func(db *kvstore.DB) error {
+			_, err := db.Put(ctx, "key", []byte("1"), kvstore.All)
+			return err
+		},
+		"batch": func(db *kvstore.DB) error {
+			var b kvstore.Batch
+			b.Put("key", []byte("1"))
+			b.Put("other", nil)
+			return db.Apply(ctx, &b, kvstore.All)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+				copyTo(t, c, 1, "key", plainRecord(c, 1, 100*time.Millisecond, "rival"))
+				c.Freeze(2, time.Second)
+				require.NoError(t, write(db(c, 0)))
+				require.Zero(t, db(c, 0).Metrics().Restamps, "a majority had voted for it")
+
+				// If the late owner objects too, the rival may have been acknowledged before, and has to lose.
+				rival := plainRecord(c, 1, 100*time.Millisecond, "rival")
+				together(2, func(i int) { copyTo(t, c, 1+i, "key", rival) })
+				c.Freeze(2, time.Second)
+				require.NoError(t, write(db(c, 0)))
+				get(t, db(c, 1), "key", "1")
+			})
+		})
+	}
+}
+
 // TestSimDeclineRestsOnWhatIsChosen: a function is shown the write of an earlier call of its round, which then
 // leaves without having written. The function's error must not be the answer, through a node or a client.
 func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {

@@ -84,11 +84,11 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.fanOut(v, q, deadline)
 
 	c.awaitAndLock(ctx.Done())
-	out := writeResult{Verdict: c.tally.Verdict(), newer: c.tally.Newer(), epoch: c.tally.epoch, beside: c.beside}
+	out := writeResult{Verdict: c.tally.verdict(targets), newer: c.tally.Newer(), epoch: c.tally.epoch, beside: c.beside}
 	if out.Verdict != replica.Done {
 		out.heard, out.outbid, out.inOrder = c.tally.answered(targets), c.tally.outbid, c.tally.inOrder(targets)
 		out.usage, out.overtaken = c.tally.usage(targets), need.Met(c.tally.overtaken)
-		out.inDoubt, out.overwritten = c.tally.mayHaveBeenRead(targets), c.tally.overwritten
+		out.inDoubt, out.overwritten = out.Verdict == replica.Restamp && c.tally.mayHaveBeenRead(targets), c.tally.overwritten
 		c.tally.report(f, targets)
 		c.tally.noteSilent(targets)
 	}
@@ -207,10 +207,10 @@ func (c *writeCall) note(i int, a ack) {
 	switch c.tally.note(i, a); {
 	case c.ahead:
 		c.catchUpLocked(a)
-	case !c.waiting:
+	case !c.waiting, !c.tally.decided(c.targets) && !c.tally.outbid:
 	case c.worthAWait(): // but the rest may hang, and another attempt does without them
 		c.deadline = run.Earlier(c.deadline, run.Now().Add(cluster.SpareAfter))
-	case c.tally.decided() || c.tally.outbid && c.tally.need.Met(c.tally.stored):
+	case c.tally.decided(c.targets) || c.tally.outbid && c.tally.need.Met(c.tally.stored):
 		c.wakeLocked()
 	case c.tally.outbid:
 		c.deadline = run.Earlier(c.deadline, run.Now().Add(cluster.SpareAfter))
