@@ -109,3 +109,20 @@ func TestPoorReadingFailsNoWrite(t *testing.T) {
 		})
 	}
 }
+
+// TestUpdateOutlivesItsDeadline: a client's function answers too late, and the key has changed meanwhile. The node,
+// which would run the function again, has nobody left to ask, and goes on serving.
+func TestUpdateOutlivesItsDeadline(t *testing.T) {
+	onSlowLine(t, "update", func(t *testing.T, l *slowLine) {
+		cl := l.dial(t)
+		_, err := cl.Update(ctx, "k", func(kvstore.Item) ([]byte, error) {
+			require.NoError(t, errOf(l.db.Put(ctx, "k", []byte("new"), kvstore.Strong)))
+			time.Sleep(5 * time.Second)
+			return []byte("late"), nil
+		})
+		require.Error(t, err)
+		it, err := cl.Get(ctx, "k")
+		require.NoError(t, err)
+		require.Equal(t, "new", string(it.Value))
+	})
+}

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -87,5 +88,36 @@ func TestWriteEndsAboveEarlierOnes(t *testing.T) {
 			hidden += r.hidden
 		}
 		require.Equal(t, forgives, hidden > 0)
+	}
+}
+
+// TestNoGuessAtAll: in every order of votes, objections, failures and silence, a write at All is stamped again only
+// when the objections leave no majority that could have voted for it. It waits only for owners that may still answer.
+func TestNoGuessAtAll(t *testing.T) {
+	objection := ack{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.Self).PlainActor(store.Tentative)}}
+	for owners := 1; owners <= 5; owners++ {
+		targets, restamps := make([]cluster.Target, owners), 0
+		var search func(now tally, objections int)
+		search = func(now tally, objections int) {
+			if now.verdict(targets) == replica.Restamp && !now.inOrder(targets) {
+				restamps++
+				require.Less(t, owners-objections, replica.Majority(owners), "%v", now.answers)
+			}
+			require.True(t, now.decided(targets) || now.pending > 0)
+			for i := range targets {
+				for n, a := range []ack{{}, objection, {err: errs.Down, unsure: true}} {
+					if next := now; !now.answers[i].Done {
+						next.answers = append([]Answer(nil), now.answers...)
+						next.note(i, a)
+						search(next, objections+n%2)
+					}
+				}
+			}
+		}
+		var start tally
+		start.reset(replica.Need{Count: owners}, owners, time.Now())
+		start.heedsBallots = true
+		search(start, 0)
+		require.Positive(t, restamps)
 	}
 }
