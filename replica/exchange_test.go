@@ -413,26 +413,3 @@ func TestRotaHurryDoesNotRest(t *testing.T) {
 	r.Need(3, peers)
 	require.Equal(t, 2*time.Second, restAfter(2))
 }
-
-// TestRotaNeedsGoFirst: a need is settled in the middle of the daily comparison, which then goes on where
-// it was, and settles nothing itself.
-func TestRotaNeedsGoFirst(t *testing.T) {
-	now, peers := time.Unix(1, 0), []uint64{7}
-	r := replica.NewRota(now, rand.New(rand.NewPCG(1, 2)))
-	next := func(after time.Duration) replica.ExchangeWork {
-		now = r.Turn().Add(after)
-		w, ok := r.Next(now, peers, func(uint64) []uint32 { return []uint32{0, 1, 2} })
-		require.True(t, ok)
-		return w
-	}
-	r.Done(now, next(0), nil, true, math.MaxUint64, 0)
-	w := next(24 * time.Hour)
-	require.Equal(t, replica.ExchangeWork{Peer: 7, Partitions: []uint32{0, 1, 2}, Whole: true}, w)
-	require.Empty(t, r.Done(now, w, []uint32{0}, false, 1500, 10))
-
-	r.Need(2, peers)
-	w = next(0)
-	require.Equal(t, replica.ExchangeWork{Peer: 7, Partitions: []uint32{2}}, w)
-	require.Equal(t, []uint32{2}, r.Done(now, w, []uint32{2}, true, 2999, 10))
-	require.Equal(t, replica.ExchangeWork{Peer: 7, From: 1501, Partitions: []uint32{1, 2}, Whole: true}, next(0))
-}

@@ -24,9 +24,9 @@ const (
 	// retryNeed is the wait before partitions in need are retried with one peer. It
 	// leaves time for routine exchanges, which a failing need must not starve.
 	retryNeed = 20 * time.Second
-	// walksInRow limits consecutive turns that are not routine, since new needs may
+	// needsInRow limits consecutive turns for partitions in need, since new needs may
 	// keep arriving.
-	walksInRow = 4
+	needsInRow = 4
 	// maxPutOff is how often in a row a routine exchange with one peer is put off.
 	maxPutOff = 12
 )
@@ -35,7 +35,7 @@ const (
 // comparison reaches.
 type ExchangeWork struct {
 	Peer uint64
-	// Routine takes all partitions that both own; else Partitions are in need, or to be verified.
+	// Routine takes all partitions that both own; else Partitions are in need.
 	Routine    bool
 	From       uint64
 	Partitions []uint32 // ascending
@@ -45,13 +45,18 @@ type ExchangeWork struct {
 }
 
 // A Rota schedules anti-entropy: it picks the next peer and what to compare. Partitions
-// in need, which are known to have missed writes, get most turns. While there are none, the
-// daily comparison of all data gets these. The other turns compare data above the horizon with
-// the least recently visited peer. It reads no clock and holds no data.
+// in need, which are known to have missed writes, get most turns. The other turns
+// compare data above the horizon with the least recently visited peer. It reads no
+// clock and holds no data.
+//
+// Partitions in need are compared in ascending passes, called walks. A need that
+// arrives during a walk waits for the next, so every walk finishes.
+//
+// Nodes do not use it. It stays for programs that were written against earlier versions.
 type Rota struct {
 	draw  *rand.Rand
 	turn  time.Time // the next exchange is not before
-	walks int       // turns in a row that were not routine
+	needs int       // turns in a row that partitions in need took
 	hurry int       // walks that follow each other without a pause: see Hurry
 	peers map[uint64]*rotaPeer
 }
@@ -63,18 +68,14 @@ type rotaPeer struct {
 	after  time.Time // not before, after a failure
 	tried  time.Time // the last exchange of any kind
 	from   uint64    // where a routine exchange that was cut goes on
+	balked time.Time // partitions in need are not compared before
 	putOff int       // turns in a row that a routine exchange was put off
-	// The daily comparison may take days, so needs have a walk of their own.
-	needs, whole walk
-}
-
-// A walk compares partitions in ascending passes. One that is added during a pass waits for the
-// next, so every pass finishes.
-type walk struct {
-	next   map[uint32]bool // for the next pass
-	left   []uint32        // of this pass, ascending
-	from   uint64          // the token at which it goes on
-	balked time.Time       // it does not go on before
+	// needs are the partitions to be compared in the next walk, true if whole, and walk
+	// those of this one that are left, ascending, from token walked on.
+	needs  map[uint32]bool
+	walk   []uint32
+	whole  bool
+	walked uint64
 }
 
 // NewRota returns the rota of a node that starts now. draw must be seeded differently
@@ -86,7 +87,7 @@ func NewRota(now time.Time, draw *rand.Rand) *Rota {
 func (r *Rota) peer(uid uint64) *rotaPeer {
 	p := r.peers[uid]
 	if p == nil {
-		p = &rotaPeer{uid: uid, needs: walk{next: map[uint32]bool{}}, whole: walk{next: map[uint32]bool{}}}
+		p = &rotaPeer{uid: uid, needs: map[uint32]bool{}}
 		r.peers[uid] = p
 	}
 	return p
@@ -95,7 +96,9 @@ func (r *Rota) peer(uid uint64) *rotaPeer {
 // Need has a partition compared with each of these peers, its other owners.
 func (r *Rota) Need(partition uint32, peers []uint64) {
 	for _, uid := range peers {
-		r.peer(uid).needs.next[partition] = true
+		if p := r.peer(uid); !p.needs[partition] {
+			p.needs[partition] = false
+		}
 	}
 }
 
@@ -104,7 +107,7 @@ func (r *Rota) Need(partition uint32, peers []uint64) {
 func (r *Rota) Keep(owners func(peer uint64) bool) (partitions []uint32) {
 	for uid, p := range r.peers {
 		if !owners(uid) {
-			partitions = slices.AppendSeq(append(partitions, p.needs.left...), maps.Keys(p.needs.next))
+			partitions = slices.AppendSeq(append(partitions, p.walk...), maps.Keys(p.needs))
 			delete(r.peers, uid)
 		}
 	}
@@ -113,13 +116,20 @@ func (r *Rota) Keep(owners func(peer uint64) bool) (partitions []uint32) {
 }
 
 // KeepShared drops pending work on partitions that a peer no longer shares with this
-// node, and returns those of them that are in need. shared lists a peer's shared
-// partitions, ascending.
+// node, and returns those partitions. shared lists a peer's shared partitions,
+// ascending.
 func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (partitions []uint32) {
 	for uid, p := range r.peers {
 		both := shared(uid)
-		partitions = append(partitions, p.needs.keep(both)...)
-		p.whole.keep(both)
+		apart := func(partition uint32) bool {
+			if has(both, partition) {
+				return false
+			}
+			partitions = append(partitions, partition)
+			return true
+		}
+		p.walk = slices.DeleteFunc(p.walk, apart)
+		maps.DeleteFunc(p.needs, func(partition uint32, _ bool) bool { return apart(partition) })
 		if len(both) == 0 {
 			delete(r.peers, uid)
 		}
@@ -133,7 +143,7 @@ func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (partitions []uint3
 func (r *Rota) Hurry(now time.Time, peers int) {
 	r.turn, r.hurry = now, peers
 	for _, p := range r.peers {
-		p.after, p.needs.balked = time.Time{}, time.Time{}
+		p.after, p.balked = time.Time{}, time.Time{}
 	}
 }
 
@@ -152,7 +162,7 @@ func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []ui
 	}
 	r.turn = now.Add(exchangeEvery)
 	alive = slices.Sorted(slices.Values(alive))
-	var best, inNeed, toVerify *rotaPeer
+	var best, inNeed *rotaPeer
 	for _, uid := range alive {
 		p := r.peer(uid)
 		if p.verify.IsZero() {
@@ -164,84 +174,56 @@ func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []ui
 		if !now.Before(p.verify) {
 			p.verify = now.Add(verifyEvery)
 			for _, partition := range shared(uid) {
-				p.whole.next[partition] = true
+				p.needs[partition] = true
 			}
 		}
 		if best == nil || p.last.Before(best.last) {
 			best, w = p, ExchangeWork{Peer: uid, Routine: true, From: p.from}
 		}
-		if p.needs.due(now) && (inNeed == nil || p.tried.Before(inNeed.tried)) {
+		if len(p.walk)+len(p.needs) > 0 && !now.Before(p.balked) && (inNeed == nil || p.tried.Before(inNeed.tried)) {
 			inNeed = p
-		}
-		if p.whole.due(now) && (toVerify == nil || p.tried.Before(toVerify.tried)) {
-			toVerify = p
 		}
 	}
 	switch {
 	case best == nil:
 		return w, false
-	case inNeed != nil && (r.walks < walksInRow || r.hurry > 0):
-		best, w = inNeed, inNeed.needs.step(ExchangeWork{Peer: inNeed.uid})
-		r.walks++
-	case toVerify != nil && r.walks < walksInRow:
-		best, w = toVerify, toVerify.whole.step(ExchangeWork{Peer: toVerify.uid, Whole: true})
-		r.walks, r.hurry = r.walks+1, 0
+	case inNeed != nil && (r.needs < needsInRow || r.hurry > 0):
+		best, w = inNeed, inNeed.step()
+		r.needs++
 	default:
-		r.walks, r.hurry = 0, 0
+		r.needs, r.hurry = 0, 0
 	}
 	best.tried = now
 	return w, true
 }
 
-// walkOf is the walk that w is a step of.
-func (p *rotaPeer) walkOf(w ExchangeWork) *walk {
-	if w.Whole {
-		return &p.whole
+// step is the next step of the walk, or of a new one.
+func (p *rotaPeer) step() ExchangeWork {
+	if len(p.walk) == 0 {
+		p.walk, p.walked, p.whole = slices.Sorted(maps.Keys(p.needs)), 0, false
+		for _, whole := range p.needs {
+			p.whole = p.whole || whole
+		}
+		clear(p.needs)
 	}
-	return &p.needs
+	return ExchangeWork{Peer: p.uid, From: p.walked, Partitions: slices.Clone(p.walk), Whole: p.whole}
 }
 
-func (k *walk) due(now time.Time) bool { return len(k.left)+len(k.next) > 0 && !now.Before(k.balked) }
-
-// step fills in the next step of this pass, or of a new one.
-func (k *walk) step(w ExchangeWork) ExchangeWork {
-	if len(k.left) == 0 {
-		k.left, k.from = slices.Sorted(maps.Keys(k.next)), 0
-		clear(k.next)
-	}
-	w.From, w.Partitions = k.from, slices.Clone(k.left)
-	return w
-}
-
-// leave defers the partitions that were omitted from w to the next pass.
-func (k *walk) leave(w ExchangeWork) {
-	for _, partition := range k.left {
+// leave defers the partitions that were omitted from w to the next walk.
+func (p *rotaPeer) leave(w ExchangeWork) {
+	for _, partition := range p.walk {
 		if !has(w.Partitions, partition) {
-			k.next[partition] = true
+			p.needs[partition] = p.needs[partition] || w.Whole
 		}
 	}
-	k.left = slices.Clone(w.Partitions)
-}
-
-// keep drops all but the given partitions, which ascend, and returns those that it has dropped.
-func (k *walk) keep(partitions []uint32) (dropped []uint32) {
-	apart := func(partition uint32) bool {
-		if has(partitions, partition) {
-			return false
-		}
-		dropped = append(dropped, partition)
-		return true
-	}
-	k.left = slices.DeleteFunc(k.left, apart)
-	maps.DeleteFunc(k.next, func(partition uint32, _ bool) bool { return apart(partition) })
-	return dropped
+	p.walk = slices.Clone(w.Partitions)
 }
 
 // Done records that w was completed up to token end, reading that many records; last
 // says that end is the highest token. compared lists the partitions of w that lie
 // wholly at or below end, ascending; the caller may have removed some to defer them to
-// the next pass. Done returns the partitions in need that need no further comparison with
-// any peer.
+// the next walk. Done returns the partitions that need no further comparison with any
+// peer.
 func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool, end uint64, records int) (settled []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(records) * time.Second / recordsPerSecond
@@ -259,16 +241,12 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool,
 		p.last, p.from, p.putOff = now, 0, 0
 		return nil
 	}
-	k := p.walkOf(w)
-	k.leave(w)
-	k.left, k.from = slices.DeleteFunc(k.left, func(partition uint32) bool { return has(compared, partition) }), end+1
-	if len(k.left) > 0 {
+	p.leave(w)
+	p.walk = slices.DeleteFunc(p.walk, func(partition uint32) bool { return has(compared, partition) })
+	if p.walked = end + 1; len(p.walk) > 0 {
 		r.turn = now.Add(reading) // there is more
 	} else if r.hurry > 0 {
 		r.turn, r.hurry = now.Add(reading), r.hurry-1
-	}
-	if w.Whole {
-		return nil
 	}
 	for _, partition := range compared {
 		if !r.inNeed(partition) {
@@ -281,7 +259,7 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool,
 // inNeed reports whether a partition has to be compared with anybody still.
 func (r *Rota) inNeed(partition uint32) bool {
 	for _, p := range r.peers {
-		if p.needs.next[partition] || has(p.needs.left, partition) {
+		if _, next := p.needs[partition]; next || has(p.walk, partition) {
 			return true
 		}
 	}
@@ -304,13 +282,10 @@ func (r *Rota) PutOff(now time.Time, w ExchangeWork) bool {
 // from it.
 func (r *Rota) Failed(now time.Time, w ExchangeWork) {
 	p := r.peers[w.Peer]
-	if !w.Whole { // that may fail for reasons of its own, and must not hold up the needs
-		p.after = now.Add(retryExchange)
-	}
+	p.after = now.Add(retryExchange)
 	if !w.Routine {
-		k := p.walkOf(w)
-		k.leave(w)
-		k.balked = now.Add(retryNeed)
+		p.leave(w)
+		p.balked = now.Add(retryNeed)
 	}
 }
 

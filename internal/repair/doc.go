@@ -3,7 +3,8 @@
 //
 //	exchange  two owners compare hash trees and send what differs  exchange*.go
 //	sums      they first find out where they may differ at all     sums.go
-//	schedule  with whom to exchange what, and when                 schedule.go, needs.go
+//	catch-up  exchanges of what lies above the horizon             catchup.go, needs.go, pass.go
+//	verify    the daily exchange of all records                    verify.go
 //	round     all owners prove a horizon, so tombstones can go     round*.go
 //	heal      an owner that lost data gets it back                 heal.go
 //

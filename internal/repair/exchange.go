@@ -63,8 +63,9 @@ type Result struct {
 	// Tokens differed. Records were Sent and Received, in messages of so many Bytes.
 	Tokens, Sent, Received, Bytes int
 
-	read   int          // local records that were looked at
-	floors []vclock.Dot // the other side's horizons, valid for the partitions that were asked for
+	read     int          // local records that were looked at
+	differed ring.Set     // the partitions of the Tokens, and those that the other side has left out
+	floors   []vclock.Dot // the other side's horizons, valid for the partitions that were asked for
 }
 
 // Covered are those of the partitions that lie at or below r.End.
@@ -178,7 +179,10 @@ func (x *exchange) run(named ring.Set) error {
 	if x.routine { // what was overwritten since is left for the next time
 		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.store.Engine().Overwritten(t, store.HorizonDot(x.cut)) })
 	}
-	x.result.Tokens = len(tokens)
+	x.result.Tokens, x.result.differed = len(tokens), x.view.Ring.NewSet().Union(opened.Lost)
+	for _, token := range tokens {
+		x.result.differed.Add(x.view.Ring.Partition(token))
+	}
 	done, err := x.transfer(tokens)
 	if done == len(tokens) || done == 0 || err != nil && x.ctx.Err() != nil {
 		return err

@@ -31,12 +31,16 @@ type needs struct {
 	}
 }
 
-// A need is kept from the schedule until the cut of an exchange covers the writes that were
-// missed. An earlier exchange would leave out those very writes and still settle the need.
+// A need waits until the cut of an exchange covers the writes that were missed. An earlier
+// exchange would leave out those very writes.
 type need struct {
-	waiting bool
-	// first and last are at or above what was missed when it was noted first and last.
-	first, last uint64
+	upTo     uint64   // at or above the stamps that were missed
+	compared []uint64 // the UIDs of the owners with which an exchange has covered them
+}
+
+// dueWith reports whether an exchange with an owner, as of a cut, is of use to the need.
+func (n need) dueWith(uid, cut uint64) bool {
+	return n.upTo < cut && !slices.Contains(n.compared, uid) // strictly: a millisecond has many stamps
 }
 
 func (n *needs) init() {
@@ -50,43 +54,36 @@ func (n *needs) note(p int, upTo uint64) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	next := need{true, upTo, upTo}
-	if old := n.mu.byPartition[p]; old.waiting {
-		next.first = old.first
-	}
-	n.mu.byPartition[p] = next
+	n.mu.byPartition[p] = need{upTo: upTo}
 	n.debt.Set(run.Now(), true)
 }
 
-// due gives the waiting needs that a cut covers. One that was noted again meanwhile
-// will be due once more.
-func (n *needs) due(cut uint64, partitions int) (due []uint32) {
+// compared notes that partitions have been exchanged with an owner, as of a cut.
+func (n *needs) compared(partitions ring.Set, uid, cut uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for p, old := range n.mu.byPartition {
-		if p < partitions && old.waiting && old.first < cut { // strictly: a millisecond has many stamps
-			due = append(due, uint32(p))
-			n.mu.byPartition[p] = need{old.last >= cut, old.last, old.last}
+		if partitions.Has(p) && old.dueWith(uid, cut) {
+			n.mu.byPartition[p] = need{old.upTo, append(old.compared, uid)}
 		}
 	}
-	return due
 }
 
-// dueIn is how far a cut has to move on to cover all waiting needs.
+// dueIn is how far a cut has to move on to cover all needs.
 func (n *needs) dueIn(cut uint64) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	last := cut
 	for _, need := range n.mu.byPartition {
-		last = max(last, need.last)
+		last = max(last, need.upTo)
 	}
 	return vclock.StampTime(last).Sub(vclock.StampTime(cut))
 }
 
 // Needs are the partitions that this node has to exchange.
-func (r *Repair) Needs() ring.Set { return r.needsWhere(func(need) bool { return true }) }
+func (r *Repair) Needs() ring.Set { return r.needsWhere(func(int, need) bool { return true }) }
 
-func (r *Repair) needsWhere(keep func(need) bool) ring.Set {
+func (r *Repair) needsWhere(keep func(int, need) bool) ring.Set {
 	place := r.store.Place()
 	if place == nil {
 		return nil
@@ -95,7 +92,7 @@ func (r *Repair) needsWhere(keep func(need) bool) ring.Set {
 	defer r.needs.mu.Unlock()
 	return place.Ring.Select(func(p int) bool {
 		n, ok := r.needs.mu.byPartition[p]
-		return ok && keep(n)
+		return ok && keep(p, n)
 	})
 }
 
@@ -130,14 +127,16 @@ func (r *Repair) addNeeds(partitions ring.Set) error {
 	return nil
 }
 
-// settleNeeds removes needs, unless they were noted again.
-func (r *Repair) settleNeeds(partitions ring.Set) {
-	if partitions.Len() == 0 {
-		return
-	}
+// settleNeeds removes the needs that have been exchanged with all other owners, and those of partitions that
+// this node has given up. That of a partition which it is gaining waits until the move has ended.
+func (r *Repair) settleNeeds() {
 	r.needs.saving.Lock()
 	defer r.needs.saving.Unlock()
-	partitions = partitions.Intersect(r.needsWhere(func(n need) bool { return !n.waiting }))
+	v := r.cluster.View()
+	partitions := r.needsWhere(func(p int, n need) bool {
+		missing := func(uid uint64) bool { return !slices.Contains(n.compared, uid) }
+		return !v.Held.Has(p) || v.Owned.Has(p) && !slices.ContainsFunc(r.others(v.Owners(p)), missing)
+	})
 	var keys []string
 	for p := range partitions.All() {
 		keys = append(keys, needKey(p))

@@ -4,21 +4,29 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/ring"
 )
 
-// TestNeedsDue: a need waits for a cut that covers it. One that is noted again and again waits
-// no longer than that, and is due once more.
+// TestNeedsDue: only an exchange whose cut covers a need counts for it, and none from before it was noted again.
 func TestNeedsDue(t *testing.T) {
+	const partition, owner, other = 7, 1, 2
 	var n needs
 	n.init()
-	var due []uint64
-	for now := uint64(10); now <= 24; now++ {
-		if now <= 16 {
-			n.note(7, now+1)
-		}
-		if n.due(now-3, 8) != nil {
-			due = append(due, now)
-		}
-	}
-	require.Equal(t, []uint64{15, 20, 21}, due)
+	all := ring.Set{0xff}
+	due := func(uid, cut uint64) bool { return n.mu.byPartition[partition].dueWith(uid, cut) }
+
+	n.note(partition, 10)
+	require.False(t, due(owner, 10))
+	n.compared(all, owner, 10)
+	n.compared(ring.Set{0x7f}, owner, 11)
+	require.True(t, due(owner, 11))
+	n.compared(all, owner, 11)
+	require.False(t, due(owner, 12))
+	require.True(t, due(other, 12))
+
+	n.note(partition, 20)
+	n.compared(all, other, 12)
+	require.True(t, due(owner, 21))
+	require.True(t, due(other, 21))
 }

@@ -65,7 +65,8 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 
 // Start begins the background work.
 func (r *Repair) Start() {
-	r.life.Go(r.exchangeLoop)
+	r.life.Go(r.catchUpLoop)
+	r.life.Go(r.verifyLoop)
 	r.life.Go(r.roundLoop)
 	r.life.Go(r.healLoop)
 }

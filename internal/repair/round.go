@@ -42,12 +42,16 @@ func (r *Repair) roundLoop() {
 		pause = aloneEvery
 	}
 	for pause += r.store.Self.Jitter(); r.life.Pause(pause); {
-		if pause = roundEvery; r.store.Place().Alone() {
+		began := run.Now()
+		pause = roundEvery
+		if r.store.Place().Alone() {
 			pause = aloneEvery
 			r.store.Horizons.AdvanceAlone()
 		} else if r.cluster.Ready() && defences.Rounds {
 			r.awaitHints()
-			if r.driveRounds(&turn) {
+			behind := r.driveRounds(&turn)
+			pause = max(roundEvery-run.Since(began), retryPause) // the horizon has aged meanwhile
+			if behind {
 				pause = retryPause
 			}
 		}
@@ -55,18 +59,17 @@ func (r *Repair) roundLoop() {
 }
 
 // driveRounds runs the rounds that are due. It reports whether a horizon that has risen is behind all
-// the same, because its round took long or left partitions out for lack of time.
+// the same, because its round left partitions out for lack of time.
 func (r *Repair) driveRounds(turn *int) bool {
 	v := r.cluster.View()
 	var behind atomic.Bool
 	run.Each(roundsAtOnce, r.dueGroups(v, turn), func(g cluster.Group) {
-		began := run.Now()
 		switch err := r.routineRound(v, g); {
 		case err != nil && !r.life.Stopped():
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
 		case r.restsAt(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // more rounds would not raise it
-		case run.Since(began) > mergeAim || r.sizes.limited(g):
+		case r.sizes.limited(g):
 			behind.Store(true)
 		}
 	})

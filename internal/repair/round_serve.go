@@ -194,7 +194,8 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
-		piece := Piece{Purpose: merge, Partitions: r.unequal(v, uid, x.partitions, upTo), AboveHorizon: true}
+		piece := Piece{Purpose: merge, AboveHorizon: true}
+		piece.Partitions, _ = r.unequal(v, uid, x.partitions, upTo, nil)
 		if piece.Partitions.Len() == 0 {
 			continue
 		}

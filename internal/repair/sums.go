@@ -6,7 +6,8 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/merkle"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/sums"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )
@@ -15,42 +16,79 @@ import (
 // question. With 4,096 partitions there are at most three questions.
 const sumsFanout = 64
 
+// offsets have, by partition, another owner's sum minus this node's.
+type offsets map[int]sums.Sum
+
 // unequal gives those of the partitions in which the member uid may have logged other records than
 // this node, from the horizon up to a stamp (rule: equal-sums). That includes all of which a sum is
 // unknown, or for which the member gives no answer, as older versions do.
-func (r *Repair) unequal(v *cluster.View, uid uint64, partitions ring.Set, upTo uint64) ring.Set {
+//
+// Sums that differ by their offset in harmless count as equal, and offsets that no longer hold are deleted
+// there. A round takes no such proof, and passes nil. found has the offsets of the unequal sums.
+func (r *Repair) unequal(v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, harmless offsets) (_ ring.Set, found offsets) {
 	if !defences.Sums {
-		return partitions
+		return partitions, nil
 	}
-	open := slices.DeleteFunc(r.store.Sums.UpTo(partitions, upTo), func(s replica.PartitionSum) bool { return !s.Known })
-	equal := v.Ring.NewSet()
+	open := r.store.Sums.UpTo(partitions, upTo)
+	if harmless == nil {
+		open = slices.DeleteFunc(open, func(s store.PartitionSum) bool { return !s.Known })
+	}
+	equal, found := v.Ring.NewSet(), offsets{}
 	for chunk := len(open); len(open) > 0; chunk = (chunk + sumsFanout - 1) / sumsFanout {
 		theirs, err := r.askSums(v, uid, open, upTo, chunk)
 		if err != nil {
 			break
 		}
-		var differing []replica.PartitionSum
+		var differing []store.PartitionSum
 		for i, own := range slices.Collect(slices.Chunk(open, chunk)) {
-			switch {
-			case theirs[i] == replica.DigestSums(own):
-				for _, s := range own {
-					equal.Add(s.Partition)
-				}
-			case chunk > 1 && theirs[i] != merkle.Digest{}:
+			switch offset := theirs[i].Minus(total(own)); {
+			case offset == harmless.total(own):
+				addPartitions(equal, own)
+			case offset == sums.Sum{}:
+				addPartitions(equal, own)
+				harmless.forget(own)
+			case chunk > 1:
 				differing = append(differing, own...)
+			default:
+				found[own[0].Partition] = offset
+				harmless.forget(own)
 			}
 		}
 		open = differing
 	}
-	return partitions.Without(equal)
+	return partitions.Without(equal), found
 }
 
-// askSums gives the member's digest for each chunk of the partitions that own has.
-func (r *Repair) askSums(v *cluster.View, uid uint64, own []replica.PartitionSum, upTo uint64, chunk int) (digests []merkle.Digest, err error) {
-	partitions := v.Ring.NewSet()
-	for _, s := range own {
-		partitions.Add(s.Partition)
+func (o offsets) total(chunk []store.PartitionSum) (sum sums.Sum) {
+	for _, s := range chunk {
+		sum = sum.Plus(o[s.Partition])
 	}
+	return sum
+}
+
+func (o offsets) forget(chunk []store.PartitionSum) {
+	for _, s := range chunk {
+		delete(o, s.Partition)
+	}
+}
+
+func total(chunk []store.PartitionSum) (sum sums.Sum) {
+	for _, s := range chunk {
+		sum = sum.Plus(s.Sum)
+	}
+	return sum
+}
+
+func addPartitions(set ring.Set, chunk []store.PartitionSum) {
+	for _, s := range chunk {
+		set.Add(s.Partition)
+	}
+}
+
+// askSums gives the member's sum for each chunk of the partitions that own has.
+func (r *Repair) askSums(v *cluster.View, uid uint64, own []store.PartitionSum, upTo uint64, chunk int) (theirs []sums.Sum, err error) {
+	partitions := v.Ring.NewSet()
+	addPartitions(partitions, own)
 	q := replica.AskSums{To: uid, Epoch: v.Number, Stamp: r.store.Clock.Now(), UpTo: upTo, Chunk: uint32(chunk), Partitions: partitions}
 	msg := q.Append(nil)
 	a := r.cluster.AskWhileUp(uid, v.Number, replica.OpExchange, msg, r.deadline())
@@ -59,13 +97,13 @@ func (r *Repair) askSums(v *cluster.View, uid uint64, own []replica.PartitionSum
 		return nil, a.Err
 	}
 	_, body, err := replica.CutReply(a.Body)
-	if err != nil || len(body) != (len(own)+chunk-1)/chunk*merkle.DigestBytes {
+	if err != nil || len(body) != (len(own)+chunk-1)/chunk*sums.Bytes {
 		return nil, replica.ErrMalformed
 	}
-	for b := range slices.Chunk(body, merkle.DigestBytes) {
-		digests = append(digests, merkle.Digest(b))
+	for b := range slices.Chunk(body, sums.Bytes) {
+		theirs = append(theirs, sums.Decode(b))
 	}
-	return digests, nil
+	return theirs, nil
 }
 
 // answerSums is the other end of askSums.
@@ -80,9 +118,8 @@ func (r *Repair) answerSums(v *cluster.View, q *replica.AskSums) ([]byte, error)
 	}
 	head := r.store.Head(replica.OK)
 	reply := head.AppendHead(nil)
-	for sums := range slices.Chunk(r.store.Sums.UpTo(v.Ring.Select(ring.Set(q.Partitions).Has), q.UpTo), int(q.Chunk)) {
-		digest := replica.DigestSums(sums)
-		reply = append(reply, digest[:]...)
+	for chunk := range slices.Chunk(r.store.Sums.UpTo(v.Ring.Select(ring.Set(q.Partitions).Has), q.UpTo), int(q.Chunk)) {
+		reply = total(chunk).Append(reply)
 	}
 	return reply, nil
 }

@@ -38,7 +38,7 @@ func (h *Horizons) AdvanceAlone() {
 		return
 	}
 	if run.Since(h.alone.at) >= s.life.MaxRequest {
-		t.promised.raise(partitions, h.alone.stamp)
+		t.promiseAll(partitions, h.alone.stamp)
 		s.passage.Drain()
 		t.recorded.raise(partitions, h.alone.stamp)
 		s.passage.Drain()

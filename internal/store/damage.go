@@ -196,7 +196,7 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, floors []vclock.Dot, began 
 	}
 	// No lost promise of this directory is above l.UpTo; one of a predecessor may be.
 	for p := range partitions.All() {
-		t.promised[p].Store(max(t.promised[p].Load(), l.UpTo, floors[p].Stamp))
+		t.promise(p, max(l.UpTo, floors[p].Stamp))
 		t.recorded[p].Store(floors[p].Stamp)
 	}
 	err := s.Horizons.saveLocked(partitions) // also syncs what was fetched

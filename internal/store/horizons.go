@@ -81,7 +81,7 @@ func (h *Horizons) Promise(partitions ring.Set, stamp uint64) (actor uint64, err
 	s.Clock.Adopt(stamp) // or a clock that is put back would get local writes refused
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	h.current().promised.raise(partitions, stamp)
+	h.current().promiseAll(partitions, stamp)
 	if actor = s.Self.CausalActor(); stamp < s.Self.formerActorsUpTo.Load() {
 		actor = 0
 	}
@@ -153,7 +153,7 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 
 // judge decides about a record of partition p. The caller is in the passage.
 func (h *Horizons) judge(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
-	if !defences.Promise {
+	if rec.Min.Stamp > h.current().highest.Load() || !defences.Promise {
 		return replica.Take
 	}
 	at := h.At(p)

@@ -21,6 +21,8 @@ type horizonTable struct {
 	purgeable          stamps // recorded, as compactions see it
 	confirmed          stamps // up to when the last round has found all owners equal: see Age
 	ended              []atomic.Pointer[endedActors]
+	// highest is the highest promise. A write above it need not fetch the stamps of its partition from memory.
+	highest atomic.Uint64
 }
 
 type stamps []atomic.Uint64
@@ -32,7 +34,8 @@ type endedActors struct {
 }
 
 func newHorizonTable(n int) *horizonTable {
-	return &horizonTable{64 - bits.TrailingZeros(uint(n)), make(stamps, n), make(stamps, n), make(stamps, n), make(stamps, n), make([]atomic.Pointer[endedActors], n)}
+	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), promised: make(stamps, n), recorded: make(stamps, n),
+		purgeable: make(stamps, n), confirmed: make(stamps, n), ended: make([]atomic.Pointer[endedActors], n)}
 }
 
 // current gives the table. An epoch must be known.
@@ -56,7 +59,7 @@ func (h *Horizons) load(partitions int) error {
 		}
 		for p := first; len(b) > 0; p, b = p+1, b[16:] {
 			promised, recorded := binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])
-			t.promised[p].Store(promised)
+			t.promise(p, promised)
 			t.recorded[p].Store(recorded)
 			t.purgeable[p].Store(recorded)
 			h.store.Clock.Resume(promised)
@@ -87,6 +90,18 @@ func (t *horizonTable) settings(partitions, reset ring.Set) (settings []Setting)
 		settings = append(settings, Setting{horizonKey(p), b})
 	}
 	return settings
+}
+
+// promise raises the promise of partition p. Nothing else may write one.
+func (t *horizonTable) promise(p int, stamp uint64) {
+	t.highest.Store(max(t.highest.Load(), stamp))
+	t.promised[p].Store(max(t.promised[p].Load(), stamp))
+}
+
+func (t *horizonTable) promiseAll(partitions ring.Set, stamp uint64) {
+	for p := range partitions.All() {
+		t.promise(p, stamp)
+	}
 }
 
 // forget sets horizons back to 0. Promises stay.

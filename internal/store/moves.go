@@ -91,7 +91,7 @@ func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err err
 		}
 	}
 	if gains.Len() > 0 {
-		s.Horizons.table.Load().promised.raise(gains, place.Move.Stamp)
+		s.Horizons.table.Load().promiseAll(gains, place.Move.Stamp)
 	}
 	s.Fence.HasData()
 	return st, gains, nil
@@ -194,7 +194,7 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 	done := place.Ring.NewSet()
 	for p, h := range horizons {
 		if done.Add(p); !place.Owned.Has(p) {
-			t.promised[p].Store(max(t.promised[p].Load(), h.Promised))
+			t.promise(p, h.Promised)
 			t.recorded[p].Store(min(h.Recorded, place.Move.Stamp))
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/sums"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -26,11 +27,13 @@ type Place struct {
 	InMove ring.Set
 	// successors maps the UID of a lost directory to that of the member in its place.
 	successors map[uint64]uint64
+	sumKey     sums.Key
 }
 
 // newPlace is the place of the directory uid in the last epoch of chain.
 func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 	pl := &Place{Epoch: chain[len(chain)-1], successors: map[uint64]uint64{}}
+	pl.sumKey = sums.NewKey(pl.Cluster)
 	pl.Self = int32(slices.IndexFunc(pl.Members, func(m topology.Member) bool { return m.UID == uid }))
 	if pl.Self >= 0 && pl.Standing(int(pl.Self)).Expelled {
 		pl.Self = -1

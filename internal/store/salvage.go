@@ -79,7 +79,7 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(promised uint64) error) err
 	if err == nil && d.KeysLost() {
 		all := s.Place().Ring.Select(func(int) bool { return true })
 		s.changing.Lock()
-		s.Horizons.current().promised.raise(all, l.UpTo)
+		s.Horizons.current().promiseAll(all, l.UpTo)
 		promised, err = l.UpTo, s.Horizons.saveLocked(all)
 		s.changing.Unlock()
 	}

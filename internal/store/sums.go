@@ -4,6 +4,8 @@ import (
 	"sync"
 
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/sums"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -24,8 +26,10 @@ type Sums struct {
 	mu    struct {
 		sync.Mutex
 		moment Moment
-		slots  []replica.Slots
+		table  *sums.Table
 		known  ring.Set
+		// uncountedUpTo is what the fastest clock showed when the sums were emptied.
+		uncountedUpTo uint64
 	}
 }
 
@@ -33,13 +37,8 @@ type Sums struct {
 // keys and values do not outlast Take.
 type tally struct {
 	moment Moment
-	terms  []term
-}
-
-type term struct {
-	partition int
-	stamp     uint64
-	sum       replica.Sum
+	terms  []sums.Term
+	state  [sums.Bytes]byte
 }
 
 // note takes in a record that goes to the log; rec is the engine's form of r. A causal one counts
@@ -48,13 +47,15 @@ func (t *tally) note(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
 	if place.Alone() {
 		return
 	}
-	x := term{place.Ring.Partition(rec.Token), rec.Max.Stamp, r.Sum(place.Cluster)}
-	if t.terms = append(t.terms, x); rec.Min == rec.Max {
+	x := sums.Term{Partition: place.Ring.Partition(rec.Token), Stamp: rec.Max.Stamp, Sum: place.sumKey.Sum(r, &t.state)}
+	t.terms = append(t.terms, x)
+	if rec.Min == rec.Max {
 		return
 	}
 	set, _ := vclock.DecodeSet(r.Value) // the engine refuses one that does not decode
 	for _, s := range set.Siblings {
-		if x.stamp = s.Dot.Stamp; s.Dot != rec.Max {
+		if s.Dot != rec.Max {
+			x.Stamp = s.Dot.Stamp
 			t.terms = append(t.terms, x)
 		}
 	}
@@ -71,31 +72,44 @@ func (s *Sums) add(t *tally) {
 	if len(t.terms) == 0 {
 		return
 	}
-	width := s.Width()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
-	if t.moment != s.mu.moment {
-		return
-	}
-	for _, x := range t.terms {
-		if at := s.store.Horizons.At(x.partition); x.stamp > at.Recorded {
-			s.mu.slots[x.partition].Add(x.stamp, x.sum, width, at.Promised)
-		}
+	if t.moment == s.mu.moment {
+		s.mu.table.Add(t.terms)
 	}
 }
 
+// A PartitionSum is what this node has logged of a partition above its horizon.
+type PartitionSum struct {
+	Partition int
+	// Known is false if records may be missing from the Sum. It then equals that of no other owner.
+	Known bool
+	Sum   sums.Sum
+}
+
 // UpTo gives the sums of some partitions, from their horizons up to a stamp or a little further.
-func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []replica.PartitionSum {
-	sums, width, incomplete := make([]replica.PartitionSum, 0, partitions.Len()), s.Width(), s.store.Damage.Incomplete()
+func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
+	all, horizons := make([]PartitionSum, 0, partitions.Len()), make([]uint64, 0, partitions.Len())
+	width, incomplete := s.Width(), s.store.Damage.Incomplete()
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.refreshLocked()
 	for p := range partitions.All() {
 		horizon, known := s.store.Horizons.At(p).Recorded, s.mu.known.Has(p) && !incomplete.Has(p) || !defences.UnknownSums
-		sums = append(sums, replica.PartitionSum{Partition: p, Known: known, Horizon: horizon, Sum: s.mu.slots[p].Between(horizon, stamp, width)})
+		all, horizons = append(all, PartitionSum{p, known, s.mu.table.Slots(p).Between(horizon, stamp, width)}), append(horizons, horizon)
 	}
-	return sums
+	// An unknown sum changes with the stamp for as long as that takes in more uncounted records.
+	unknown := run.Mix(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
+	s.mu.Unlock()
+
+	for i := range all { // the log would wait for these hashes if the lock were held
+		var nonce uint64
+		if !all[i].Known {
+			nonce = unknown
+		}
+		all[i].Sum = all[i].Sum.Plus(sums.Base(all[i].Partition, horizons[i], nonce))
+	}
+	return all
 }
 
 // recorded takes in the end of a round, for which this node has promised at the given moment.
@@ -108,7 +122,7 @@ func (s *Sums) recorded(partitions ring.Set, horizon uint64, promised Moment) {
 	}
 	for p := range partitions.All() {
 		s.mu.known.Add(p)
-		s.mu.slots[p].Drop(horizon)
+		s.mu.table.Slots(p).Drop(horizon)
 	}
 }
 
@@ -127,6 +141,7 @@ func (s *Sums) entered() {
 func (s *Sums) refreshLocked() {
 	place := s.store.Place()
 	if now := s.store.Moment(place.Number); now != s.mu.moment {
-		s.mu.moment, s.mu.slots, s.mu.known = now, make([]replica.Slots, place.Ring.Partitions()), place.Ring.NewSet()
+		s.mu.moment, s.mu.table, s.mu.known = now, sums.NewTable(place.Ring.Partitions(), s.Width(), s.store.Horizons.At), place.Ring.NewSet()
+		s.mu.uncountedUpTo = s.store.Clock.In(s.store.life.MaxClockOffset)
 	}
 }

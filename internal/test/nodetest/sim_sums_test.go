@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/vclock"
 )
 
 // calledBy reports whether a function with that in its name is among the callers.
@@ -78,6 +79,38 @@ func TestSimSumsReadNothing(t *testing.T) {
 	t.Run("the rule is needed", func(t *testing.T) {
 		off(t, "Sums")
 		require.Greater(t, reread(t), 4.0)
+	})
+}
+
+// TestSimSumsOfTwo: while the third owner is away, no round makes sums known or equal again. The other two
+// stop reading all the same once they have found their records equal, and still notice the next write that one misses.
+func TestSimSumsOfTwo(t *testing.T) {
+	var read atomic.Int64
+	simulate(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { countRepairReads(o, &read) }}, func(c *kvtest.Cluster) {
+		c.Ready()
+		c.Crash(2)
+		db, round := c.Node(0).DB(), 0
+		write := func() (reread int64) {
+			before := read.Load()
+			for range 6 {
+				round++
+				fill(c.T, db, fmt.Sprint("key", round, "/"), 20, 100)
+				require.NoError(c.T, probe.Flush(db))
+				time.Sleep(5 * time.Second)
+			}
+			return read.Load() - before
+		}
+		require.Zero(c.T, write())
+		c.Stop(1)
+		c.Restart(1)
+		require.NoError(c.T, c.Node(1).DB().Ready(ctx))
+		require.Positive(c.T, write())
+		require.Zero(c.T, write())
+
+		require.NoError(c.T, probe.Take(db, "missed", []byte("value"), vclock.NewStamp(time.Now())))
+		write()
+		require.Contains(c.T, holds(c, 1), "missed")
+		require.Zero(c.T, write())
 	})
 }
 

@@ -21,7 +21,7 @@ func TestSimReadyBesideVerification(t *testing.T) {
 	o := &kvtest.Options{Stall: time.Minute, Configure: func(i int, o *kvstore.Options) {
 		o.HintBytes = 1000
 		o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
-			if op.Kind == vfs.OpRead && delay.Load() > 0 && calledBy("internal/repair.(*Repair).runWalk") {
+			if op.Kind == vfs.OpRead && delay.Load() > 0 && calledBy("internal/repair.(*Repair).verifyLoop") {
 				verifier.Store(int64(i + 1))
 			}
 			return nil
