@@ -42,27 +42,22 @@ func (r *Repair) roundLoop() {
 		pause = aloneEvery
 	}
 	for pause += r.store.Self.Jitter(); r.life.Pause(pause); {
-		began := run.Now()
 		pause = roundEvery
 		if r.store.Place().Alone() {
 			pause = aloneEvery
 			r.store.Horizons.AdvanceAlone()
 		} else if r.cluster.Ready() && defences.Rounds {
 			r.awaitHints()
-			behind := r.driveRounds(&turn)
-			pause = max(roundEvery-run.Since(began), retryPause) // the horizon has aged meanwhile
-			if behind {
-				pause = retryPause
-			}
+			pause = r.driveRounds(&turn)
 		}
 	}
 }
 
-// driveRounds runs the rounds that are due. It reports whether a horizon that has risen is behind all
-// the same, because its round left partitions out for lack of time.
-func (r *Repair) driveRounds(turn *int) bool {
-	v := r.cluster.View()
-	var behind atomic.Bool
+// driveRounds runs the rounds that are due, and gives the pause before the next ones. That is shorter by the time
+// that a horizon has aged in its round, and as short as can be if partitions were left out for lack of time.
+func (r *Repair) driveRounds(turn *int) time.Duration {
+	v, began := r.cluster.View(), run.Now()
+	var rose, leftOut atomic.Bool
 	run.Each(roundsAtOnce, r.dueGroups(v, turn), func(g cluster.Group) {
 		switch err := r.routineRound(v, g); {
 		case err != nil && !r.life.Stopped():
@@ -70,10 +65,18 @@ func (r *Repair) driveRounds(turn *int) bool {
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
 		case r.restsAt(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // more rounds would not raise it
 		case r.sizes.limited(g):
-			behind.Store(true)
+			leftOut.Store(true)
+		default:
+			rose.Store(true)
 		}
 	})
-	return behind.Load()
+	switch {
+	case leftOut.Load():
+		return retryPause
+	case rose.Load():
+		return max(roundEvery-run.Since(began), retryPause)
+	}
+	return roundEvery
 }
 
 // awaitHints puts rounds off, by at most roundEvery, while hints are delivered beside clients. A merge
