@@ -21,6 +21,7 @@ import (
 // can be made integral.
 func (l *layout) balance() {
 	l.fill()
+	l.stagger()
 	f := &flow{layout: l, dist: make([]int64, len(l.nodes)), next: make([]int, len(l.nodes)), cands: make([][]int32, len(l.domains.dc))}
 	held := func(x int32) int { return len(l.held[x]) }
 	// To new nodes, and for what has to move anyway, until shares are met when rounded.
@@ -31,6 +32,30 @@ func (l *layout) balance() {
 	least := func(x int32) int { return int(math.Ceil(l.share[x] - 1 - roundingSlip)) }
 	f.run(unreached, func(x int32) bool { return held(x) > most(x) }, func(x int32) bool { return held(x) < l.hi[x] })
 	f.run(unreached, func(x int32) bool { return held(x) > l.lo[x] }, func(x int32) bool { return held(x) < least(x) })
+}
+
+// stagger has each old node begin at another place of the ring with what it gives away, if several
+// nodes join. Otherwise all would give the same partitions, and the joiners would get every replica of those.
+// A shuffle would do that too, but neighbouring partitions are cheaper to move and to scan.
+func (l *layout) stagger() {
+	var old [][]int32
+	joiners := 0
+	for x, n := range l.nodes {
+		switch {
+		case n.Weight == 0:
+		case l.gain[x] == moveCostOld:
+			old = append(old, l.held[x])
+		default:
+			joiners++
+		}
+	}
+	if joiners < 2 {
+		return
+	}
+	for i, held := range old {
+		first := i * len(held) / len(old)
+		copy(held, slices.Concat(held[first:], held[:first]))
+	}
 }
 
 type flow struct {
