@@ -38,8 +38,8 @@ kind: StatefulSet
 metadata:
   name: kvstore
 spec:
-  # Before you lower this, have the last pods leave. Otherwise they stay members that are down.
-  replicas: 3
+  # The number of pods is left to 'kubectl scale'. With one here, each 'kubectl apply' would go back to it,
+  # and end members that have not left.
   serviceName: kvstore-nodes
   # No node is ready alone, so they start together. An update still takes one pod at a time.
   podManagementPolicy: Parallel

@@ -167,7 +167,8 @@ func (k *cluster) apply(text string) {
 	require.Equal(k.t, "None", headless.ClusterIP)
 	require.True(k.t, headless.PublishNotReadyAddresses)
 	require.Equal(k.t, "Parallel", k.set.Spec.PodManagementPolicy)
-	k.scale(k.set.Spec.Replicas)
+	require.Zero(k.t, k.set.Spec.Replicas, "applying the file again would undo 'kubectl scale'")
+	k.scale(max(len(k.pods), 1))
 }
 
 func (k *cluster) scale(replicas int) {
