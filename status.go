@@ -341,7 +341,7 @@ func (db *DB) AwaitSafeToStop(ctx context.Context) error {
 }
 
 // CheckSafeToStop returns nil if a node is SafeToStop and no other member is Lacking anything, or
-// if it is no member. Otherwise it says why not, with ErrNotReady.
+// if it is no member. A silent member without partitions does not count. Otherwise it says why not, with ErrNotReady.
 func (s Status) CheckSafeToStop(nodeID string) error {
 	i := slices.IndexFunc(s.Members, func(m MemberStatus) bool { return m.ID == nodeID })
 	if i < 0 {
@@ -356,6 +356,7 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 	for _, m := range s.Members {
 		switch {
 		case m.ID == nodeID || m.Lacking == 0:
+		case m.Silent && m.Partitions == 0: // a joiner that has died belongs to no quorum
 		case m.Silent:
 			return notYet("%s does not answer", m.ID)
 		default:

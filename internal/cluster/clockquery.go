@@ -20,7 +20,8 @@ import (
 //	request: UID | actor | stamp reached [| form]
 //	reply:   wall time | highest stamp reached by the asker's other starts [| stamp | shared | epoch]
 //
-// With the form withHorizons the reply goes on as oldercopy.go says, unless it is from 0.2.0.
+// With the form withHorizons the reply goes on as oldercopy.go says, unless it is from 0.2.0. A node that
+// is starting ends a long reply with one more byte, which versions up to 0.3.0 neither send nor read.
 
 const longForm, withHorizons = 1, 2
 
@@ -58,7 +59,7 @@ func (c *clocks) ask(n *Node, long bool) {
 
 func (c *clocks) answered(id string, body []byte, took time.Duration) {
 	theirs := time.Unix(0, int64(word(body, 0)))
-	r := reading{at: run.Now(), wall: theirs.Add(took / 2), within: took / 2, epoch: word(body, 4)}
+	r := reading{at: run.Now(), wall: theirs.Add(took / 2), within: took / 2, epoch: word(body, 4), starting: len(body)%8 == 1}
 	r.apart = max(r.wall.Sub(c.life.Clock()).Abs()-r.within, 0)
 	// Stamps must not follow a time that no member has reached. If either node was frozen the
 	// round trip was long, and nobody knows in which direction.
@@ -95,6 +96,9 @@ func (c *clocks) answer(request []byte) []byte {
 	reply := words(wall, reached, stamp, bit(shared), c.store.Head(replica.OK).Epoch)
 	if word(request, 3) == withHorizons {
 		reply = c.appendHorizons(reply, word(request, 0))
+	}
+	if !c.Trusted() || c.store.Clock.StartsIn() > 0 {
+		reply = append(reply, 1)
 	}
 	return reply
 }

@@ -52,6 +52,9 @@ type reading struct {
 	stamps clock.SharedTime // what its stamps follow; zero if it does not know
 	shared bool             // it shares that time with others
 	epoch  uint64           // the newest that it knew; 0 from an older version
+	// starting says that the member refuses reads or ballots so far: it is not Trusted, or the time has not
+	// passed the stamps of its last run.
+	starting bool
 
 	horizons []replica.FloorRun // nil unless they were asked for, and told
 	fromCopy bool               // told with them: it runs on a backup
@@ -125,6 +128,31 @@ func (c *clocks) compare() {
 		}
 		if connected := n.Peer.Remote().Node != ""; connected && (due == nil || due[i]) || !connected && !n.Dead {
 			c.ask(n, true)
+		}
+	}
+}
+
+// answering gives the voters that have lately told their time, by whether they are starting.
+func (c *clocks) answering() (serving, starting []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for id, r := range c.mu.readings {
+		if r.starting {
+			starting = append(starting, id)
+		} else {
+			serving = append(serving, id)
+		}
+	}
+	return serving, starting
+}
+
+// askStarters asks the voters out of turn that were starting at their last answer.
+func (c *clocks) askStarters() {
+	_, starting := c.answering()
+	v := c.View()
+	for i := range v.Nodes {
+		if slices.Contains(starting, v.Nodes[i].ID) {
+			c.ask(&v.Nodes[i], true)
 		}
 	}
 }

@@ -127,7 +127,7 @@ func (m *members) checkMembership() {
 		if !v.Standing(int(v.Self)).Lost {
 			m.departed.Store(new(run.Now()))
 		}
-	case m.cfg.Rejoin && m.mux != nil && m.settledAt.IsZero() && !m.Trusted(): // one that has just left stays out
+	case m.cfg.Rejoin && m.mux != nil && m.comesBack():
 		m.fail(fmt.Errorf("%w: this node is no member any more; %w", errs.JoinRefused, ErrReopen))
 	case v.Successor(uid) != uid:
 		m.fail(wording.Errorf("%w: %w; it has taken this one's place while this node was away, and has its data: this directory is not needed any more; if that node is gone too, start this one with {Options.Rejoin|--rejoin}", errs.JoinRefused, topology.ErrNameTaken))
@@ -136,6 +136,10 @@ func (m *members) checkMembership() {
 	}
 	m.ready.Store(false)
 }
+
+// comesBack reports whether a node with Rejoin that finds itself dismissed is to join again. One that
+// was told to leave while this process ran stays out.
+func (m *members) comesBack() bool { return m.wasLeaving || m.settledAt.IsZero() && !m.Trusted() }
 
 var errDismissed = wording.Errorf("%w: this node has left the cluster or was removed; to join again as an empty node, start it with {Options.Rejoin|--rejoin}, which sets its old data aside, or with an empty directory", errs.JoinRefused)
 

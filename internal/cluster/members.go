@@ -44,6 +44,8 @@ type members struct {
 	foundAt    time.Time          // when it stops waiting for silent seeds
 	askUntil   time.Time          // see mayHaveGrown; zero if there is nobody to ask
 	askedGrown bool
+	wasLeaving bool // an earlier process of this node was on its way out
+	trustedAt  time.Time
 	meeting    meeting
 	claim      error                // see standingClaim
 	lastUse    map[string]time.Time // of connections, by address
@@ -109,6 +111,8 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 	}
 	m.askIfGrown(chain[len(chain)-1])
 	m.publish()
+	v := m.View()
+	m.wasLeaving = v.Self >= 0 && v.Standing(int(v.Self)).Leaving
 	if m.claim = m.standingClaim(); m.claim != nil {
 		m.fail(m.claim)
 		return nil
@@ -199,6 +203,9 @@ func (m *members) tick() error {
 		m.store.SetExpiredBefore(m.expiredBefore())
 		m.noteConnections(now)
 		m.closeIdle(now)
+	}
+	if m.awaitsStarters() {
+		m.clocks.askStarters()
 	}
 	if err := m.checkRival(); err != nil {
 		return err

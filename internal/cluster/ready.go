@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -97,6 +98,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 
 // checkReady declares the node ready once it is a member, hears from a majority of the
 // voters, has compared clocks, epochs and horizons with them, and the time has passed its earlier stamps.
+// Voters that are still starting do not count, since they would refuse the first calls.
 func (m *members) checkReady() {
 	m.clocks.compareHorizons() // also those of members that answer later
 	v := m.View()
@@ -107,8 +109,17 @@ func (m *members) checkReady() {
 	if m.clocks.known() < majority || m.clocks.uncompared() != nil || !m.undisputed() { // in this order: readings arrive meanwhile
 		return
 	}
-	if was := m.trusted.Swap(true); !was && m.store.Self.FromCopy {
-		_ = m.store.ConfirmCopy() // else the next start doubts its data without need
+	if !m.Trusted() {
+		m.trusted.Store(true)
+		m.trustedAt = run.Now()
+		if m.store.Self.FromCopy {
+			_ = m.store.ConfirmCopy() // else the next start doubts its data without need
+		}
+	}
+	serving, starting := m.clocks.answering()
+	// In a larger cluster a majority of the voters need not be one of each key's owners.
+	if len(starting) > 0 && m.awaitsStarters() && m.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
+		return
 	}
 	alive := 0
 	if v.votes(m.store.Self.ID) {
@@ -116,7 +127,7 @@ func (m *members) checkReady() {
 	}
 	if len(v.Nodes) > 1 && m.store.Clock.StartsIn() == 0 {
 		for _, g := range m.gossip.Members() {
-			if g.ID != m.store.Self.ID && v.votes(g.ID) && g.State == gossip.Alive && m.mux.Peer(g.Addr).Up() {
+			if slices.Contains(serving, g.ID) && g.State == gossip.Alive && m.mux.Peer(g.Addr).Up() {
 				alive++
 			}
 		}
@@ -128,6 +139,11 @@ func (m *members) checkReady() {
 			close(m.settled)
 		})
 	}
+}
+
+// awaitsStarters reports whether this node expects voters that have started along with it in a moment.
+func (m *members) awaitsStarters() bool {
+	return !m.Ready() && m.Trusted() && run.Since(m.trustedAt) < m.cfg.SuspectAfter
 }
 
 // fail notes the first reason why this node can't take its place.
