@@ -77,6 +77,11 @@ func Open(dir string, o *Options) (*DB, error) {
 func start(dir string, o *Options) (*DB, error) {
 	given := *cmp.Or(o, &Options{})
 	db := &DB{opts: given.withDefaults(dir), closed: make(chan error, 1)}
+	advertise, err := cluster.Advertised(given.Advertise, given.Listen)
+	if err != nil {
+		return nil, err
+	}
+	db.opts.Advertise = advertise
 	if err := db.opts.validate(); err != nil {
 		return nil, err
 	}

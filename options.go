@@ -59,7 +59,8 @@ type Options struct {
 	Listen string
 	// Advertise is the address that peers are told to use; default: the
 	// address listened on. Port 0 stands for the port listened on. A node that the
-	// others cannot reach there does not become a member.
+	// others cannot reach there does not become a member. "auto" takes the machine's address that is neither
+	// loopback nor link-local, IPv4 first; Open fails if there are several.
 	Advertise string
 	// Seeds are nodes to join through: "host:port", "dns://name:port" or
 	// "srv://name". They are retried for ever; the own address may be among them. A node

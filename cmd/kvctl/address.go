@@ -5,9 +5,9 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/settings"
 )
 
 const (
@@ -42,18 +42,10 @@ func gatewayChoices(asked, usual, listen string) []string {
 
 // expected is the default of --expect: all seeds if this node is one of them, else none.
 func expected(o *kvstore.Options) int {
-	seeds := slices.Compact(slices.Sorted(slices.Values(o.Seeds)))
-	isName := func(s string) bool { return strings.Contains(s, "://") }
-	isSelf := func(s string) bool { return sameAddress(s, o.Listen) || sameAddress(s, o.Advertise) }
-	if o.Bootstrap || slices.ContainsFunc(seeds, isName) || !slices.ContainsFunc(seeds, isSelf) {
+	if o.Bootstrap {
 		return 0
 	}
-	return len(seeds)
-}
-
-func sameAddress(a, b string) bool {
-	plain := strings.NewReplacer("localhost:", "127.0.0.1:")
-	return strings.EqualFold(plain.Replace(a), plain.Replace(b))
+	return settings.Expect(o.Seeds, o.Listen, o.Advertise)
 }
 
 func isAddress(addr string) bool {

@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/secret"
+	"example.com/kvstore/internal/settings"
 )
 
 // A config is the settings of kvctl serve.
@@ -49,7 +50,7 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Rejoin, "rejoin", false, "join again if the node has left or was removed, and set its old data aside")
 	f.StringVar(&o.NodeID, "node-id", "", "the node's `name` (default random, kept in the directory)")
 	f.StringVar(&o.Cluster, "cluster", "", "the cluster's `name` (default kvstore)")
-	f.StringVar(&o.Advertise, "advertise", "", "the `address` at which others reach --listen")
+	f.StringVar(&o.Advertise, "advertise", "", "the `address` at which others reach --listen, or auto for that of this machine")
 	f.StringVar(&c.redisAdvertise, "redis-advertise", "", "the `address` at which clients reach --redis")
 
 	secretFlags(f, &c.clusterKey, "cluster-key", "the `secret` that nodes share, at least 16 bytes")
@@ -71,8 +72,8 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Proxy, "proxy", false, "hold no data, only coordinate")
 	f.Var(levelFlag(&o.Read), "read", "the level of reads that name none (default quorum)")
 	f.Var(levelFlag(&o.Write), "write", "the level of writes that name none (default quorum)")
-	f.Var(parsedBy(&o.Conflicts, "rule", parseConflicts), "conflicts", "last-writer-wins (the default) or keep-siblings")
-	f.Var(parsedBy(&o.Sync, "when", parseSync), "sync", "sync the log always (the default), never, or at an interval such as 1s")
+	f.Var(parsedBy(&o.Conflicts, "rule", settings.OneOf(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts", "last-writer-wins (the default) or keep-siblings")
+	f.Var(parsedBy(&o.Sync, "when", settings.Sync), "sync", "sync the log always (the default), never, or at an interval such as 1s")
 
 	f.Var(sizeFlag(&o.MemoryBytes), "memory-bytes", "the budget for caches and buffers (default a quarter of memory, at most 1GiB)")
 	f.Var(sizeFlag(&o.WatchBytes), "watch-bytes", "memory for the keys and values that are watched at this node (default 64MiB)")

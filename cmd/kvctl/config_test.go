@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
@@ -120,4 +121,26 @@ func TestConnectionsFitTheLimitOfOpenFiles(t *testing.T) {
 	require.Equal(t, usualConnections, fitted("", 0))
 	require.Equal(t, usualConnections, fitted("", 16384))
 	require.Equal(t, 50000, fitted("--max-connections 50000", 1<<20))
+}
+
+// A new flag that sets an option fails here until Options.FromEnv knows its variable.
+func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
+	samples := map[string]string{"string": "127.0.0.1:1", "list": "a:1,b:1", "int": "7", "float64": "2.5", "bool": "true",
+		"duration": "3s", "size": "2MiB", "level": "all", "rule": "keep-siblings", "when": "never"}
+	new(config).flags().VisitAll(func(f *pflag.Flag) {
+		if samples[f.Value.Type()] == "" || strings.Contains(f.Usage, "`file`") {
+			return
+		}
+		t.Run(f.Name, func(t *testing.T) {
+			t.Setenv(variableOf(f), samples[f.Value.Type()])
+			var c config
+			require.NoError(t, fromEnvironment(c.flags()))
+			var o kvstore.Options
+			_, err := o.FromEnv()
+			require.NoError(t, err)
+			require.Equal(t, c.clusterKey, string(o.ClusterKey))
+			o.ClusterKey = nil
+			require.Equal(t, c.node, o)
+		})
+	})
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
+
+	"example.com/kvstore/internal/settings"
 )
 
 // This file fills in the flags that the command line left out.
@@ -149,9 +151,9 @@ var otherNames = map[string]string{"n": "replicas", "clienttoken": "token", "sec
 
 // lookUp finds a flag by any spelling of its name, or by that of its option.
 func lookUp(flags *pflag.FlagSet, name string) (found *pflag.Flag) {
-	name = fold(name)
+	name = settings.Fold(name)
 	flags.VisitAll(func(f *pflag.Flag) {
-		if n := fold(f.Name); n == name || n == otherNames[name] {
+		if n := settings.Fold(f.Name); n == name || n == otherNames[name] {
 			found = f
 		}
 	})

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/names"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/transport"
 )
@@ -17,6 +18,21 @@ import (
 // Validate refuses addresses and protection that cannot work.
 func (c *Config) Validate() error {
 	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised(), c.validateExpect(), c.validateClients())
+}
+
+// Advertised gives the address that the option Advertise stands for.
+func Advertised(advertise, listen string) (string, error) {
+	switch {
+	case advertise != "auto":
+		return advertise, nil
+	case !unspecified(listen):
+		return "", nil
+	}
+	host, err := names.Own()
+	if err != nil {
+		return "", errs.Invalidf("{Options.Advertise|--advertise} is auto, but %v; set it to the address that peers can reach", err)
+	}
+	return net.JoinHostPort(host, "0"), nil
 }
 
 // validateExpect refuses an Expect that could form two clusters, or none. What names stand

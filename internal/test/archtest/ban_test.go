@@ -74,6 +74,7 @@ var permits = map[string]permit{
 	"internal/run/wait.go":      {[]string{"time"}, "the default of Options.Clock"},
 	"internal/run/random.go":    {[]string{"math/rand/v2"}, "the default of Options.Seed"},
 	"internal/names/names.go":   {[]string{"net"}, "the DNS"},
+	"internal/names/own.go":     {[]string{"net"}, "the addresses of this machine"},
 	"lsm/clock.go":              {[]string{"time"}, "the default clock of a tree that is used alone"},
 	"lsm/random.go":             {[]string{"crypto/rand"}, "the default source of what nobody may foresee"},
 	"lsm/vfs/memory_linux.go":   {[]string{"os", xsys}, "how much memory there is"},
@@ -102,6 +103,8 @@ var permits = map[string]permit{
 	"internal/run/cores.go":       {[]string{"os"}, "how many cores the process may use"},
 	"internal/run/cpu_unix.go":    {[]string{"syscall"}, "the CPU time of the process"},
 	"internal/run/cpu_windows.go": {[]string{"syscall"}, "the CPU time of the process"},
+
+	"internal/settings/environment.go": {[]string{"os"}, "the variables of Options.FromEnv, and the files that they name"},
 
 	"examples/...": {[]string{"*"}, "programs: they own their process"},
 	"cmd/...":      {[]string{"*"}, "programs: they own their process"},

@@ -108,6 +108,7 @@ var graph = map[string]edges{
 	"internal/move":          {imports: part("internal/pace", "internal/cluster", "internal/hints", "internal/store", "lsm", "topology")},
 	"internal/inspect":       {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store")},
 	"internal/limits":        {imports: part("lsm", "lsm/vfs")},
+	"internal/settings":      {imports: []string{"lsm"}},
 	"internal/series":        {imports: part("lsm/vfs")},
 	"internal/restore":       {imports: part("internal/series", "internal/store", "lsm", "lsm/vfs", "topology")},
 	"internal/wire":          {imports: part("internal/access", "internal/session", "internal/coord")},
@@ -115,7 +116,7 @@ var graph = map[string]edges{
 	"internal/serve":         {imports: part("internal/access", "internal/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
-	".": {imports: part("internal/access", "internal/limits", "internal/journal", "internal/bridge", "internal/session", "internal/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/restore", "internal/hints", "internal/inspect", "internal/move", "internal/older", "internal/outlet", "internal/owner",
+	".": {imports: part("internal/settings", "internal/access", "internal/limits", "internal/journal", "internal/bridge", "internal/session", "internal/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/restore", "internal/hints", "internal/inspect", "internal/move", "internal/older", "internal/outlet", "internal/owner",
 		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.

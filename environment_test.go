@@ -1,0 +1,34 @@
+package kvstore
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestFromEnv(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "key")
+	require.NoError(t, os.WriteFile(file, []byte("\ufeffsecret\r\n"), 0o600))
+	for name, value := range map[string]string{"DIR": "here", "ZONE": "a", "LISTEN": "a:1", "SEEDS": "a:1, b:1", "CLUSTER_KEY_FILE": file} {
+		t.Setenv("KVSTORE_"+name, value)
+	}
+	o := Options{Zone: "given"}
+	dir, err := o.FromEnv()
+	require.NoError(t, err)
+	require.Equal(t, "here", dir)
+	require.Equal(t, Options{Zone: "given", Listen: "a:1", Seeds: []string{"a:1", "b:1"}, Expect: 2, ClusterKey: []byte("secret")}, o)
+}
+
+func TestFromEnvNamesWhatIsWrong(t *testing.T) {
+	for name, value := range map[string]string{"REPLICAS": "three", "REJOIN": "yes", "MAX_REQUEST": "5", "MEMORY_BYTES": "much", "READ": "most",
+		"CONFLICTS": "merge", "WEIGHT": "0", "TOKEN": " ", "TOKEN_FILE": "missing", "TLS_CERT": "alone", "CLIENT_CA": "missing", "GRANTS": "g", "CONFIG": "c"} {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv("KVSTORE_"+name, value)
+			_, err := new(Options).FromEnv()
+			require.ErrorIs(t, err, ErrInvalid)
+			require.ErrorContains(t, err, "KVSTORE_"+name)
+		})
+	}
+}

@@ -1,0 +1,94 @@
+package settings
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+)
+
+// Certificates gives a function that tells what the files of a certificate and its key hold now.
+// Messages name the setting.
+func Certificates(log *slog.Logger, setting, cert, key string) (func() []tls.Certificate, error) {
+	return renewing(log, setting, parseCertificate, cert, key)
+}
+
+// Authorities is Certificates for a file of authorities.
+func Authorities(log *slog.Logger, setting, file string) (func() *x509.CertPool, error) {
+	return renewing(log, setting, parseAuthorities, file)
+}
+
+func parseCertificate(pems [][]byte) ([]tls.Certificate, error) {
+	cert, err := tls.X509KeyPair(pems[0], pems[1])
+	return []tls.Certificate{cert}, err
+}
+
+func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM(pems[0]) {
+		return nil, errors.New("the file holds no certificate in PEM")
+	}
+	return pool, nil
+}
+
+// renewing gives a function that tells what some PEM files hold now, or nothing if they have no
+// names. While they are missing, half written or do not fit, it tells what they held before.
+func renewing[T any](log *slog.Logger, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
+	r := &renewal[T]{files: files, parse: parse}
+	if files[0] == "" {
+		return func() (none T) { return none }, nil
+	}
+	if err := r.read(); err != nil {
+		return nil, fmt.Errorf("%s: %w", setting, err)
+	}
+	var mu sync.Mutex
+	failing := false
+	return func() T {
+		mu.Lock()
+		defer mu.Unlock()
+		err := r.read()
+		if err != nil && !failing {
+			log.Warn(setting+": what is there now cannot be used; the node goes on with what it has read before", "err", err)
+		}
+		failing = err != nil
+		return r.value
+	}, nil
+}
+
+// A renewal has the last content of its files that could be used.
+type renewal[T any] struct {
+	files []string
+	parse func([][]byte) (T, error)
+	pems  [][]byte
+	value T
+}
+
+func (r *renewal[T]) read() (err error) {
+	pems := make([][]byte, len(r.files))
+	for i, file := range r.files {
+		if pems[i], err = readFile(file); err != nil {
+			return err
+		}
+	}
+	if slices.EqualFunc(pems, r.pems, bytes.Equal) {
+		return nil
+	}
+	// The parsers take what is whole of a chain or a bundle that is cut off.
+	if i := slices.IndexFunc(pems, isCutOff); i >= 0 && r.pems != nil {
+		return fmt.Errorf("%s is cut off", r.files[i])
+	}
+	value, err := r.parse(pems)
+	if err != nil {
+		return fmt.Errorf("%s: %w", r.files[0], err)
+	}
+	r.pems, r.value = pems, value
+	return nil
+}
+
+func isCutOff(pem []byte) bool {
+	return bytes.Count(pem, []byte("-----BEGIN")) > bytes.Count(pem, []byte("-----END"))
+}

@@ -1,0 +1,101 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"example.com/kvstore/lsm"
+)
+
+// List splits addresses that commas or blanks separate.
+func List(s string) []string {
+	return strings.FieldsFunc(s, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+}
+
+// Secret reads a file, without the white space and the byte order mark that editors add.
+func Secret(file string) (string, error) {
+	b, err := readFile(file)
+	secret := strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff"))
+	if err == nil && secret == "" {
+		err = errors.New("the file is empty")
+	}
+	return secret, err
+}
+
+var (
+	sizeSyntax = regexp.MustCompile(`^([0-9.]+)\s*(?:([kmgtpe])(i?))?b?\s*$`)
+	errSize    = errors.New("use a size such as 4096, 64MiB or 1.5GB")
+)
+
+// Size parses a number of bytes, with or without a decimal or binary unit.
+func Size[T int | int64](s string) (T, error) {
+	parts := sizeSyntax.FindStringSubmatch(strings.ToLower(s))
+	if parts == nil {
+		return 0, errSize
+	}
+	base := 1000.0
+	if parts[3] != "" {
+		base = 1024
+	}
+	n, err := strconv.ParseFloat(parts[1], 64)
+	n *= math.Pow(base, float64(strings.Index(" kmgtpe", parts[2])))
+	if err != nil || n >= math.MaxInt {
+		return 0, errSize
+	}
+	return T(n), nil
+}
+
+// Sync parses a policy of syncing.
+func Sync(s string) (lsm.SyncPolicy, error) {
+	switch d, err := time.ParseDuration(s); {
+	case s == "always":
+		return lsm.SyncAlways, nil
+	case s == "never":
+		return lsm.SyncNever, nil
+	case err == nil && d > 0:
+		return lsm.SyncEvery(d), nil
+	}
+	return lsm.SyncAlways, errors.New("use always, never, or an interval such as 1s")
+}
+
+// OneOf gives a parser that finds a choice by any spelling of its name.
+func OneOf[T fmt.Stringer](choices ...T) func(string) (T, error) {
+	return func(s string) (none T, err error) {
+		var names []string
+		for _, c := range choices {
+			if Fold(s) == Fold(c.String()) {
+				return c, nil
+			}
+			names = append(names, strings.ReplaceAll(c.String(), " ", "-"))
+		}
+		return none, fmt.Errorf("use %s", strings.Join(names, " or "))
+	}
+}
+
+// Fold makes node-id, NODE_ID and NodeID one name.
+func Fold(name string) string {
+	return strings.ToLower(strings.NewReplacer("-", "", "_", "", " ", "").Replace(name))
+}
+
+// Expect is the default of that setting: all seeds if they are fixed and this node is one of them, else none.
+func Expect(seeds []string, listen, advertise string) int {
+	seeds = slices.Compact(slices.Sorted(slices.Values(seeds)))
+	isName := func(s string) bool { return strings.Contains(s, "://") }
+	isSelf := func(s string) bool { return sameAddress(s, listen) || sameAddress(s, advertise) }
+	if slices.ContainsFunc(seeds, isName) || !slices.ContainsFunc(seeds, isSelf) {
+		return 0
+	}
+	return len(seeds)
+}
+
+func sameAddress(a, b string) bool {
+	plain := strings.NewReplacer("localhost:", "127.0.0.1:")
+	return strings.EqualFold(plain.Replace(a), plain.Replace(b))
+}
