@@ -12,7 +12,7 @@ func (t *Tree) Format() int { return int(t.manifest.State().Version()) }
 // RaiseFormat is RaiseFormatTo(2).
 func (t *Tree) RaiseFormat() error { return t.RaiseFormatTo(2) }
 
-// RaiseFormatTo gives the directory a format version up to 3, for good: releases that know
+// RaiseFormatTo gives the directory a format version up to 4, for good: releases that know
 // only lower ones refuse it, and its later checkpoints and backups, with ErrIncompatible. The
 // change is atomic, and durable on return; after an error the directory has either version.
 // If it has that version already, or a higher one, there is no I/O.

@@ -47,7 +47,7 @@ func TestRaiseFormatTo(t *testing.T) {
 		tree := open(t, small(disk))
 		require.NoError(t, tree.RaiseFormatTo(from))
 		require.Equal(t, from, tree.Format())
-		require.ErrorIs(t, tree.RaiseFormatTo(4), ErrInvalid)
+		require.ErrorIs(t, tree.RaiseFormatTo(5), ErrInvalid)
 		require.NoError(t, tree.RaiseFormatTo(3))
 		require.NoError(t, tree.RaiseFormat())
 		crashed := open(t, small(disk.CrashSynced()))

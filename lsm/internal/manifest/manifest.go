@@ -23,7 +23,7 @@ var MinRewriteBytes int64 = 256 << 10
 
 const (
 	// A manifest has firstVersion until Raise gives it another, up to formatVersion.
-	firstVersion, formatVersion = 1, 3
+	firstVersion, formatVersion = 1, 4
 
 	rewriteFactor = 4
 
