@@ -146,14 +146,14 @@ func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r R
 	return r, err
 }
 
-// Upgrade begins format 3 in a cluster, or on a single node, that versions up to 0.2.0 have formed.
-// It is for good: those versions can then neither join nor open the directories and their later
-// backups. In a cluster that has the format, as all have that newer versions formed, it does nothing.
+// Upgrade begins the newest format that all members know, in a cluster or on a single node that an
+// older version has formed: 4, or 3 while some run version 0.3.0. It is for good: older versions can then
+// neither join nor open the directories and their later backups. Status.Format tells the result.
 //
-// Conditions, Touch and the level Strong need the format, so the first such call begins it too. Until
-// then Update works as in 0.2.0, where it can undo a concurrent Delete. See Status.Format.
+// Conditions, Touch and the level Strong need format 3, so the first such call begins that too. Until
+// then Update works as in 0.2.0, where it can undo a concurrent Delete. In format 4 proxies have no vote.
 //
-// Most members must be up, and all be known to run a newer version, or else the error is ErrNotReady
+// Most members must be up, and all be known to run a version later than 0.2.0, or else the error is ErrNotReady
 // and names the others. No data is rewritten, and calls go on meanwhile.
 func (db *DB) Upgrade(ctx context.Context) error { return db.background(ctx, db.move.Upgrade) }
 

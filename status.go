@@ -26,7 +26,7 @@ type Status struct {
 	KeepsSiblings bool
 	// Epoch is the newest one the node knows; 0 before it joined.
 	Epoch uint64
-	// Format is that of the cluster, up to 3: see DB.Upgrade. It is 0 before the node joined, and from
+	// Format is that of the cluster, up to 4: see DB.Upgrade. It is 0 before the node joined, and from
 	// nodes of version 0.2.0 and before.
 	Format int
 	// N is the wanted number of replicas of each key in each data centre; fewer nodes
@@ -89,6 +89,8 @@ type MemberStatus struct {
 	Self                bool
 	// Joining says that it has not got its data yet, Leaving that it is on its way out.
 	Joining, Leaving bool
+	// Standby says that it only coordinates calls: it owns nothing so far, and has no vote. In format 4 every proxy is one.
+	Standby bool
 	// Lacking is the number of partitions whose data this member should have and has not
 	// yet: it lost its disk, missed writes while it was away, or gains them in a change. Each
 	// pending hint counts as a partition, so the true number may be lower. Of a member that does
@@ -165,6 +167,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		seen[i] = move.Sighting{Answers: !c.Silent(), Replacement: c.Replacement, Incomplete: c.Incomplete()}
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: unknown,
 			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop, Silent: c.Silent(), RefusesWrites: c.Refuses(),
+			Standby: v.Standing(i).Standby,
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
 			m.State, m.Incarnation, m.Degraded = g.State.String(), g.Incarnation, v.Nodes[i].Degraded
@@ -254,7 +257,7 @@ func (s Status) String() string {
 	}
 	if s.Format == 1 || s.Format == 2 {
 		fmt.Fprintf(&b, "format %d: updates, EXPIRE and DEL work as in version 0.2.0, and the way back to it is open; "+
-			"'kvctl upgrade', or the first condition, lock or strong call, begins format 3 for good\n", s.Format)
+			"'kvctl upgrade', or the first condition, lock or strong call, ends that for good\n", s.Format)
 	}
 	b.WriteString(advice)
 	fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10s %8s %8s %s\n", "node", "address", "state", "heartbeat", "partitions", "lacking", "hints", "safe to stop")
@@ -274,6 +277,8 @@ func (s Status) String() string {
 			state = "joining"
 		case m.Degraded:
 			state = "degraded"
+		case m.Standby:
+			state = "standby"
 		}
 		safe := "no"
 		if m.SafeToStop {

@@ -106,7 +106,7 @@ func (c *Client) AbortChange(ctx context.Context) error {
 	return c.anyBut().finish(ctx, wire.AbortChange, "")
 }
 
-// Upgrade begins format 3, for good: see [kvstore.DB.Upgrade]. It is for administrators.
+// Upgrade begins the newest format that all members know, for good: see [kvstore.DB.Upgrade]. It is for administrators.
 func (c *Client) Upgrade(ctx context.Context) error {
 	n := c.anyBut()
 	s, err := n.Status(ctx)

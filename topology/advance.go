@@ -58,6 +58,8 @@ func (e *Epoch) Advance(reports []Report, stamp uint64) (next *Epoch, waiting st
 // maxWaits bounds the reasons that are told.
 const maxWaits = 8
 
+const tooFewStay = "too few of the members that stay answer: start the others, or remove them"
+
 // A situation is the input of one Advance, and the reasons to wait that were found so far.
 type situation struct {
 	*Epoch
@@ -86,7 +88,7 @@ func (s *situation) able(i int, takes bool) bool {
 	return false
 }
 
-// reseat makes the changes that move nothing: departing members go, and proxies get their vote.
+// reseat makes the changes that move nothing: departing members go, and proxies end their join.
 func (s *situation) reseat() (*Epoch, error) {
 	for _, h := range s.Holds {
 		if s.Ring.Index(h.ID) < 0 {
@@ -104,7 +106,7 @@ func (s *situation) reseat() (*Epoch, error) {
 			continue
 		}
 		if st.Joining && !st.Leaving && st.Goal == m.Node && s.Target().Nodes()[i] == m.Node && !s.OnHold(m.ID) && s.able(i, true) {
-			st.Joining, changed = false, true
+			st.Joining, st.Standby, changed = false, s.Roles, true
 		}
 		if seats, keeps = append(seats, seat{m, st}), keeps || r.Keeps; st.Votes() {
 			if voters++; r.Answered {
@@ -115,15 +117,12 @@ func (s *situation) reseat() (*Epoch, error) {
 	switch {
 	case !changed:
 	case answering <= voters/2:
-		s.wait("too few of the members that stay answer: start the others, or remove them")
+		s.wait(tooFewStay)
 	case len(seats) == 1 && keeps: // a node that is alone takes no care of hints
 		s.wait("%s has hints to deliver", seats[0].ID)
 	default:
 		d := s.draft()
-		d.seats = seats
-		d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {
-			return !slices.ContainsFunc(seats, func(s seat) bool { return s.UID == h.By })
-		})
+		d.keep(seats)
 		return d.finish()
 	}
 	return nil, nil
@@ -189,6 +188,10 @@ func (s *situation) tryBegin(stamp uint64) (*Epoch, error) {
 	if s.reaches(s.Ring, goals) {
 		return nil, nil
 	}
+	if s.lacksSuccessor(goals) {
+		s.wait("no standby can take the place of an owner that goes: start another instance")
+		return nil, nil
+	}
 	next, _, err := s.begin(goals, stamp)
 	if absent && (err != nil || s.fallsShort(next.Move.To)) {
 		return nil, nil // rather than go on with fewer replicas than are planned
@@ -225,7 +228,7 @@ func (e *Epoch) involved(role func(p int) []int32) (members set) {
 }
 
 // mustCancel reports whether the move had better be planned anew: it makes keys unavailable,
-// would leave them to lost members, gives data to a member that leaves, or waits for a dead joiner
+// would leave them to lost members, gives data to a member that leaves or is no successor any more, or waits for a dead joiner
 // too long or at others' cost.
 func (s *situation) mustCancel() bool {
 	if s.rescues() {
@@ -234,7 +237,8 @@ func (s *situation) mustCancel() bool {
 	gainers := s.involved(s.gainers)
 	othersWait := !s.reaches(s.Move.To, s.goals(func(i int) bool { return gainers.has(i) || s.reports[i].Fit() }))
 	for i, st := range s.Standings {
-		if r := s.reports[i]; gainers.has(i) && (st.Leaving || st.Joining && (r.Overdue || othersWait && (r.Dead || r.Unfit != ""))) {
+		revoked := s.Policy.Owners > 0 && s.Members[i].Weight == 0 && st.Goal.Weight == 0
+		if r := s.reports[i]; gainers.has(i) && (st.Leaving || revoked || st.Joining && (r.Overdue || othersWait && (r.Dead || r.Unfit != ""))) {
 			return true
 		}
 	}
@@ -278,8 +282,21 @@ func (s *situation) tryCommit() (*Epoch, error) {
 	}
 	d := s.draft()
 	d.endMove(s.Move.To)
+	voters, answering := 0, 0
 	for i, n := range s.Move.To.Nodes() {
-		d.seats[i].Joining = d.seats[i].Joining && n.Weight == 0
+		st := &d.seats[i]
+		st.Joining = st.Joining && n.Weight == 0
+		st.Standby = s.Roles && n.Weight == 0 && (st.Standby || !st.Joining)
+		if st.Votes() {
+			voters++
+		}
+		if st.Votes() && s.reports[i].Answered {
+			answering++
+		}
+	}
+	if s.Roles && answering <= voters/2 { // the former owners' votes end here
+		s.wait(tooFewStay)
+		return nil, nil
 	}
 	return d.finish()
 }

@@ -49,6 +49,8 @@ type Config struct {
 	Upgraded func(Member) bool
 	// ReadsBallots is the same for format 3. If it is nil, or Upgraded is, this node does not say so itself.
 	ReadsBallots func(Member) bool
+	// ReadsRoles is the same for format 4.
+	ReadsRoles func(Member) bool
 	// TakenFor is how long a node that is to join asks on while it is told that its id is
 	// taken: the member that has it may be found to be gone.
 	TakenFor time.Duration
@@ -103,7 +105,7 @@ type Agent struct {
 
 	joiners      []joiner // waiting to become members, through this one, if they are reached
 	replacements []joiner // waiting to take the places of members that are gone
-	hasData      bool     // some member has data
+	hasData      bool     // some member has data, or a standby joins: either takes a Movable epoch
 	proposal     *Epoch   // see Propose; nil if there is none
 	proposed     time.Time
 	addr         map[uint64]string
@@ -402,7 +404,7 @@ func (a *Agent) send(addr string, m *message) {
 	if cur := a.Current(); cur != nil {
 		m.cluster, m.epoch = cur.Cluster, max(m.epoch, cur.Number)
 	}
-	m.format2, m.format3 = m.tellsFormat() && a.reads() >= 2, m.tellsFormat() && a.reads() >= 3
+	m.setFormat(a.reads())
 	a.fx.Send = append(a.fx.Send, Message{Addr: addr, Body: m.encode()})
 }
 

@@ -163,7 +163,7 @@ func (a *Agent) wish(join bool) []byte {
 	cur, joiners := a.Current(), members(a.joiners)
 	switch {
 	case join:
-		e, err = cur.next(joiners)
+		e, err = cur.next(slices.DeleteFunc(joiners, cur.standsBy))
 	case len(replacements) > 0:
 		e, _ = cur.succeeded(replacements)
 	case a.hasData && len(joiners) > 0:

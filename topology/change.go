@@ -19,10 +19,15 @@ const MaxIntentBytes = 4 << 10
 var ErrMajorityLost = errors.New("topology: most owners of some partitions would be lost")
 
 // Admit returns the epoch after e with more members, which are Joining and own nothing yet.
+// Under a Policy they are standbys at once.
 func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
 	d := e.draft()
 	for _, m := range joiners {
-		d.seats = append(d.seats, seat{m, Standing{Goal: m.Node, Joining: true}})
+		s := Standing{Goal: m.Node, Joining: true, Standby: e.standsBy(m)}
+		if e.Policy.Owners > 0 {
+			s.Goal.Weight, s.Joining = 0, false
+		}
+		d.seats = append(d.seats, seat{m, s})
 	}
 	return d.finish()
 }
@@ -52,7 +57,7 @@ func (e *Epoch) WithChange(c Change) (*Epoch, error) {
 		switch {
 		case s == nil || s.Leaving:
 			return nil, fmt.Errorf("topology: %q is no member that stays", goal.ID)
-		case goal.DataCenter != s.Goal.DataCenter && (s.Joining || e.Voters() > 1):
+		case goal.DataCenter != s.Goal.DataCenter && (!s.Votes() || e.Voters() > 1):
 			return nil, fmt.Errorf("topology: %q is in data centre %q, which cannot change; add a new node in the other one", goal.ID, s.DataCenter)
 		}
 		s.Goal = goal
@@ -169,6 +174,7 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 		if s := &d.seats[i]; s.Lost {
 			s.Expelled = true
 		} else if s.Joining, s.Leaving = s.Joining && !forced, false; s.Goal.Weight > 0 {
+			s.Standby = s.Standby && !forced // it may be all that is left
 			holders++
 		}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // encodeDelta tells a node that has base how to rebuild whole, the encoding of a later epoch. It
-// gives nil unless both are Movable, of one format, and that is shorter. Deltas are sent, never stored.
+// gives nil unless both are Movable, of one format and policy, and that is shorter. Deltas are sent, never stored.
 //
 //	hash 32 | prev 32 | ring | moving 1 [| since 8 | stamp 8 | ring] | goal N 1
 //	| new intent 1 [| intent blob] | (1, held id string, by 8)* 0 | (id string, seat)*
@@ -21,7 +21,7 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 		return nil
 	}
 	e, err := DecodeEpoch(whole)
-	if err != nil || !e.Movable() || e.Ring.Partitions() != base.Ring.Partitions() {
+	if err != nil || !e.Movable() || e.Policy != base.Policy || e.Ring.Partitions() != base.Ring.Partitions() {
 		return nil
 	}
 	hash := sha256.Sum256(whole)
@@ -53,7 +53,7 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 // applyDelta gives the encoding that delta was made of, or nil if it is damaged or does not
 // fit base. The result is to be decoded and checked like one that came whole.
 func applyDelta(base *Epoch, delta []byte) []byte {
-	r, e := &reader{rest: delta}, &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Ballots: base.Ballots, Intent: base.Intent}
+	r, e := &reader{rest: delta}, &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Ballots: base.Ballots, Roles: base.Roles, Policy: base.Policy, Intent: base.Intent}
 	hash := r.bytes(sha256.Size)
 	copy(e.Prev[:], r.bytes(sha256.Size))
 	if e.Ring = r.ringDelta(base); r.flag() {
@@ -73,7 +73,7 @@ func applyDelta(base *Epoch, delta []byte) []byte {
 		var s seat
 		var listed bool
 		if r.rest, listed = bytes.CutPrefix(r.rest, appendString(nil, n.ID)); listed {
-			s = r.seat()
+			s = r.seat(e.Roles)
 		} else if old := base.Ring.Index(n.ID); old >= 0 {
 			s = seat{base.Members[old], base.Standings[old]}
 		}
@@ -107,10 +107,10 @@ func (r *reader) ringDelta(base *Epoch) *ring.Ring {
 // encodeSeat gives the fields that AppendBinary has for member i outside the rings.
 func (e *Epoch) encodeSeat(i int) []byte {
 	m := e.Members[i]
-	return appendStanding(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])
+	return e.appendStanding(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])
 }
 
-func (r *reader) seat() (s seat) {
-	s.Addr, s.UID, s.Standing = r.string(), r.uint64(), r.standing("")
+func (r *reader) seat(roles bool) (s seat) {
+	s.Addr, s.UID, s.Standing = r.string(), r.uint64(), r.standing("", roles)
 	return s
 }

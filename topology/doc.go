@@ -61,9 +61,11 @@
 //
 // # Formats
 //
-// [Epoch.Format] says which versions can read an epoch. The first Movable one begins format 2, and
-// [Epoch.WithBallots] format 3; either is proposed only when all members have said that they read it.
-// Founders that all read format 3 begin with it, in an epoch that is not Movable.
+// [Epoch.Format] says which versions can read an epoch. The first Movable one begins format 2,
+// [Epoch.WithBallots] format 3, and [Epoch.WithRoles] format 4. Each is proposed only when all members have
+// said that they read it. Founders that all read format 3 or 4 begin with it, in an epoch that is not Movable.
+//
+// From format 4 on a member without data is a standby and has no vote, and an epoch may have a [Policy].
 //
 // # A lost directory
 //

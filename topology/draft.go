@@ -40,6 +40,14 @@ func (d *draft) seat(id string) *seat {
 	return nil
 }
 
+// keep dismisses all members but these, and ends their holds.
+func (d *draft) keep(seats []seat) {
+	d.seats = seats
+	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {
+		return !slices.ContainsFunc(seats, func(s seat) bool { return s.UID == h.By })
+	})
+}
+
 // endMove leaves the data with the owners of r, the old or the new ones.
 func (d *draft) endMove(r *ring.Ring) {
 	d.Ring, d.Move, d.fenced = r, nil, r.Select(d.prev.Moving)

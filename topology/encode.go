@@ -7,13 +7,14 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/ring"
 )
 
 // epochMagics are by format.
-var epochMagics = [...]string{1: "kve1", 2: "kve2", 3: "kve3"}
+var epochMagics = [...]string{1: "kve1", 2: "kve2", 3: "kve3", 4: "kve4"}
 
 // maxEpochBytes leaves room in a message for all but the epoch.
 const maxEpochBytes = MaxMessageBytes - 4<<10
@@ -31,6 +32,9 @@ const maxEpochBytes = MaxMessageBytes - 4<<10
 //	| goal N 1 | intent blob | moving 1 [| since 8 | stamp 8 | ring blob] | (held id string, by 8)*
 //
 // Format 3 has "kve3", and before the checksum: movable 1 [| what format 2 has there].
+//
+// Format 4 has "kve4", and a policy before movable: owners 8 | persistent 1 | replace after 8, in nanoseconds.
+// Each node's former UIDs are followed by: standby 1 | stop 8 | turn 1.
 func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
 	start := len(b)
 	b = append(append(b, epochMagics[e.Format()]...), e.Cluster[:]...)
@@ -41,6 +45,9 @@ func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
 	for _, m := range e.Members {
 		b = appendString(b, m.Addr)
 		b = binary.LittleEndian.AppendUint64(b, m.UID)
+	}
+	if e.Roles {
+		b = appendPolicy(b, e.Policy)
 	}
 	if e.Ballots {
 		b = appendFlag(b, e.Movable())
@@ -58,7 +65,7 @@ func appendRing(b []byte, r *ring.Ring) []byte {
 
 func (e *Epoch) appendFormat2(b []byte) []byte {
 	for _, s := range e.Standings {
-		b = appendStanding(b, s)
+		b = e.appendStanding(b, s)
 	}
 	b = appendBlob(append(b, byte(e.GoalN)), e.Intent)
 	if b = appendFlag(b, e.Move != nil); e.Move != nil {
@@ -72,7 +79,18 @@ func (e *Epoch) appendFormat2(b []byte) []byte {
 	return b
 }
 
-func appendStanding(b []byte, s Standing) []byte {
+func appendPolicy(b []byte, p Policy) []byte {
+	b = appendFlag(binary.LittleEndian.AppendUint64(b, uint64(p.Owners)), p.Persistent)
+	return binary.LittleEndian.AppendUint64(b, uint64(p.ReplaceAfter))
+}
+
+func (r *reader) policy() Policy {
+	p := Policy{Owners: int(r.uint64()), Persistent: r.flag(), ReplaceAfter: time.Duration(r.uint64())}
+	r.bad = r.bad || p.Owners < 0 || p.ReplaceAfter < 0
+	return p
+}
+
+func (e *Epoch) appendStanding(b []byte, s Standing) []byte {
 	b = appendString(appendString(b, s.Goal.Zone), s.Goal.DataCenter)
 	b = binary.LittleEndian.AppendUint64(b, math.Float64bits(s.Goal.Weight))
 	for _, f := range []bool{s.Joining, s.Leaving, s.Lost, s.Expelled} {
@@ -82,14 +100,20 @@ func appendStanding(b []byte, s Standing) []byte {
 	for _, uid := range s.Former {
 		b = binary.LittleEndian.AppendUint64(b, uid)
 	}
+	if e.Roles {
+		b = appendFlag(binary.LittleEndian.AppendUint64(appendFlag(b, s.Standby), s.Stop), s.Turn)
+	}
 	return b
 }
 
-func (r *reader) standing(id string) Standing {
+func (r *reader) standing(id string, roles bool) Standing {
 	s := Standing{Goal: ring.Node{ID: id, Zone: r.string(), DataCenter: r.string(), Weight: math.Float64frombits(r.uint64())},
 		Joining: r.flag(), Leaving: r.flag(), Lost: r.flag(), Expelled: r.flag()}
 	for n := r.byte(); n > 0 && !r.bad; n-- {
 		s.Former = append(s.Former, r.uint64())
+	}
+	if roles {
+		s.Standby, s.Stop, s.Turn = r.flag(), r.uint64(), r.flag()
 	}
 	return s
 }
@@ -111,7 +135,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := &Epoch{Ballots: format == 3}
+	e := &Epoch{Ballots: format >= 3, Roles: format >= 4}
 	copy(e.Cluster[:], r.bytes(16))
 	e.Number = r.uint64()
 	copy(e.Prev[:], r.bytes(32))
@@ -126,7 +150,10 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 		}
 		e.Members = append(e.Members, m)
 	}
-	if format == 2 || format == 3 && r.flag() {
+	if e.Roles {
+		e.Policy = r.policy()
+	}
+	if format == 2 || e.Ballots && r.flag() {
 		if err := e.decodeFormat2(r); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 		}
@@ -140,7 +167,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 
 func (e *Epoch) decodeFormat2(r *reader) (err error) {
 	for _, m := range e.Members {
-		e.Standings = append(e.Standings, r.standing(m.ID))
+		e.Standings = append(e.Standings, r.standing(m.ID, e.Roles))
 	}
 	e.GoalN, e.Intent = int(r.byte()), append([]byte(nil), r.blob()...)
 	if r.flag() {

@@ -33,6 +33,8 @@ type Epoch struct {
 	Members []Member   // sorted by ID; Members[i].Node is Ring.Nodes()[i]
 	Sloppy  bool       // hints may count towards a write's level
 	Ballots bool       // owners keep promises for single keys. That is format 3, and stays
+	Roles   bool       // only members with data vote. That is format 4, needs Ballots, and stays
+	Policy  Policy     // zero without Roles
 	Ring    *ring.Ring // who has the data; during a Move, the old owners
 
 	// The rest is zero until the epochs are Movable.
@@ -46,7 +48,7 @@ type Epoch struct {
 
 // Bootstrap returns the first epoch of a new cluster with one member. q and n are as
 // in ring.New. self must have a weight above 0. It is of format 1, unless the caller sets
-// Ballots before it uses it.
+// Ballots, and perhaps Roles, before it uses it.
 func Bootstrap(cluster [16]byte, name string, self Member, q, n int, sloppy bool) (*Epoch, error) {
 	if cluster == [16]byte{} {
 		return nil, fmt.Errorf("topology: the cluster id is zero, draw a random one")
@@ -93,7 +95,7 @@ func (e *Epoch) next(more []Member) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Ring: r}, nil
+	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Ring: r}, nil
 }
 
 // succeeded returns the epoch after e in which other directories have taken the places of
@@ -119,7 +121,7 @@ func (e *Epoch) succeeded(replacements []Member) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Ring: r}, nil
+	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Ring: r}, nil
 }
 
 // Member returns the member of that id.

@@ -24,13 +24,16 @@ var (
 // ErrOlderMembers refuses the first epoch of a format. Its text is followed by their ids.
 var ErrOlderMembers = errors.New("topology: members can change only when all run a version later than 0.1.0; upgrade, start or remove these")
 
-// errNoBallots is ErrOlderMembers in the words of format 3.
-type errNoBallots struct{}
+// An olderMembersError is ErrOlderMembers in the words of a later format.
+type olderMembersError string
 
-func (errNoBallots) Is(target error) bool { return target == ErrOlderMembers }
-func (errNoBallots) Error() string {
-	return "conditions, locks and the level strong need format 3, which can begin only when all members are known to run a version later than 0.2.0; upgrade, start or remove these"
-}
+func (olderMembersError) Is(target error) bool { return target == ErrOlderMembers }
+func (e olderMembersError) Error() string      { return string(e) }
+
+const (
+	errNoBallots olderMembersError = "conditions, locks and the level strong need format 3, which can begin only when all members are known to run a version later than 0.2.0; upgrade, start or remove these"
+	errNoRoles   olderMembersError = "standbys need format 4, which can begin only when all members are known to run a version later than 0.3.0; upgrade, start or remove these"
+)
 
 // refusals by their code on the wire. Append only.
 var refusals = [...]error{1: ErrHasData, 2: ErrNameTaken, 3: ErrWrongCluster, 4: ErrIncompatible, 5: ErrTooManyLost}

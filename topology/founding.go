@@ -24,6 +24,7 @@ type Terms struct {
 	Expect        int // votes that it takes; 0: this node only joins
 	Partitions, N int // as in ring.New
 	Sloppy        bool
+	Policy        Policy
 }
 
 // A Survey is what the owner of an Agent knows about the seeds.
@@ -135,11 +136,15 @@ func (a *Agent) stepFounding(m *message) {
 	}
 }
 
-// proposeFirst starts phase 1. Expect is the majority of 2·Expect−1, and electorate has
+// proposeFirst starts phase 1. A quorum of q is the majority of 2q−1, and electorate has
 // seen to it that there are no more seeds than that.
 func (a *Agent) proposeFirst() {
 	a.round = max(a.round, a.acceptor.promised.round) + 1
-	t := &attempt{proposer: proposer{ballot: ballot{a.round, a.cfg.Self.UID}, n: 2*a.cfg.Terms.Expect - 1}}
+	quorum := a.cfg.Terms.Expect
+	if a.cfg.Terms.Policy.Owners > 0 {
+		quorum = len(a.founding.voters)
+	}
+	t := &attempt{proposer: proposer{ballot: ballot{a.round, a.cfg.Self.UID}, n: 2*quorum - 1}}
 	a.acceptor.prepare(t.ballot)
 	a.attempt, a.dirty = t, true
 	t.promise(slices.IndexFunc(a.founding.voters, a.cfg.Self.Is), a.acceptor.accepted, a.acceptor.value)
@@ -173,7 +178,13 @@ func (a *Agent) advanceFirst() {
 func (a *Agent) firstEpoch() (_ []byte, err error) {
 	f, terms := &a.founding, a.cfg.Terms
 	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.everyone(f.voters)}
-	e.Ballots = f.allRead(e.Members, 3)
+	if terms.Policy.Owners > 0 { // only the voters are known to have the same terms
+		e.Members = f.voters
+	}
+	e.Ballots, e.Roles = f.allRead(e.Members, 3), f.allRead(e.Members, 4)
+	if e.Roles {
+		e.Policy, e.Members = terms.Policy, terms.Policy.firstOwners(e.Members)
+	}
 	binary.LittleEndian.PutUint64(e.Cluster[:], a.rng.Uint64())
 	binary.LittleEndian.PutUint64(e.Cluster[8:], a.cfg.Self.UID) // never zero
 	var nodes []ring.Node

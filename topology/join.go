@@ -162,6 +162,10 @@ func (a *Agent) asked(m *message) {
 		a.refuse(m.from.Addr, ErrWrongCluster, "it is named "+cur.Name)
 		return
 	}
+	if cur.Roles && !m.format4 {
+		a.refuse(m.from.Addr, ErrIncompatible, "it is in format 4, which versions up to 0.3.0 cannot read; upgrade this node")
+		return
+	}
 	if cur.Ballots && !m.format3 {
 		a.refuse(m.from.Addr, ErrIncompatible, "it is in format 3, which versions up to 0.2.0 cannot read; upgrade this node")
 		return
@@ -189,6 +193,7 @@ func (a *Agent) asked(m *message) {
 		a.joiners[i] = a.greet(a.joiners[i], m)
 		return
 	}
+	a.hasData = a.hasData || cur.standsBy(m.from)
 	if a.hasData && a.refusesWithData(joiner{Member: m.from, format: m.format()}) {
 		return
 	}

@@ -47,7 +47,7 @@ const (
 //	present: as join; address called string, Expect 8, partitions 8, N 8, sloppy 1, knows of a cluster 1
 //
 // A join, a prepare and a present may go on with a byte 1 if the sender reads epochs of format 2,
-// and with a second one for format 3.
+// with a second one for format 3, and a third for format 4. A present then ends with a policy, as in an epoch.
 // Bytes beyond these are left to later versions.
 type message struct {
 	kind    byte
@@ -66,16 +66,25 @@ type message struct {
 	value  []byte   // promise, accept, deltas
 	terms  Terms    // present
 
-	format2, format3 bool // see tellsFormat
+	format2, format3, format4 bool // see tellsFormat
 }
 
 func (m *message) tellsFormat() bool {
 	return m.kind == kindJoin || m.kind == kindPrepare || m.kind == kindPresent
 }
 
+// setFormat has the message say that its sender reads a format, if it is of a kind that tells.
+func (m *message) setFormat(format int) {
+	if m.tellsFormat() {
+		m.format2, m.format3, m.format4 = format >= 2, format >= 3, format >= 4
+	}
+}
+
 // format is the highest that the sender says it reads.
 func (m *message) format() int {
 	switch {
+	case m.format4:
+		return 4
 	case m.format3:
 		return 3
 	case m.format2:
@@ -122,11 +131,11 @@ func (m *message) encode() []byte {
 	case kindAccept, kindAcceptDelta, kindChainDelta:
 		b = appendBlob(b, m.value)
 	}
-	if m.format2 {
+	for range m.format() - 1 {
 		b = append(b, 1)
 	}
-	if m.format3 {
-		b = append(b, 1)
+	if m.format4 && m.kind == kindPresent {
+		b = appendPolicy(b, m.terms.Policy)
 	}
 	return b
 }
@@ -187,6 +196,10 @@ func decodeMessage(b []byte) (*message, error) {
 	}
 	m.format2 = m.tellsFormat() && len(r.rest) > 0 && r.byte() == 1
 	m.format3 = m.format2 && len(r.rest) > 0 && r.byte() == 1
+	m.format4 = m.format3 && len(r.rest) > 0 && r.byte() == 1
+	if m.format4 && m.kind == kindPresent {
+		m.terms.Policy = r.policy()
+	}
 	if r.bad || m.from.ID == "" || m.from.UID == 0 {
 		return nil, errMessage
 	}

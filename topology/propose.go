@@ -58,8 +58,10 @@ func (a *Agent) reads() int {
 		return 1
 	case a.cfg.ReadsBallots == nil:
 		return 2
+	case a.cfg.ReadsRoles == nil:
+		return 3
 	}
-	return 3
+	return 4
 }
 
 // checkUpgraded fails if a member that e does not declare lost may not read its format.
@@ -67,8 +69,10 @@ func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
 	older, why := a.older(e, e.Format(), despite...), ErrOlderMembers
 	if older == nil {
 		return nil
+	} else if e.Roles {
+		why = errNoRoles
 	} else if e.Ballots {
-		why = errNoBallots{}
+		why = errNoBallots
 	}
 	return fmt.Errorf("%w: %s", why, strings.Join(older, ", "))
 }
@@ -78,10 +82,7 @@ func (a *Agent) older(e *Epoch, format int, despite ...string) (older []string) 
 	if a.Current().Format() >= format {
 		return nil
 	}
-	reads := a.cfg.Upgraded
-	if format == 3 {
-		reads = a.cfg.ReadsBallots
-	}
+	reads := []func(Member) bool{2: a.cfg.Upgraded, 3: a.cfg.ReadsBallots, 4: a.cfg.ReadsRoles}[format]
 	for i, m := range e.Members {
 		counts := !e.Standing(i).Lost && !slices.Contains(despite, m.ID) && !m.Is(a.cfg.Self)
 		if counts && (reads == nil || !reads(m)) {

@@ -64,7 +64,7 @@ func (a *Agent) answerCall(m *message) {
 	switch cur := a.Current(); {
 	case m.name != a.cfg.Name:
 	case m.from.Is(a.cfg.Self):
-		answer.format2, answer.format3 = a.reads() >= 2, a.reads() >= 3
+		answer.setFormat(a.reads())
 		a.noteCaller(answer)
 	case cur != nil && cur.index(m.from) >= 0: // a founder that missed the end
 		a.sendChain(m.from.Addr, 0)
@@ -92,6 +92,7 @@ func (a *Agent) noteCaller(m *message) {
 
 // electorate gives the seeds that answer, each node once, or why this node may not take
 // part in a vote. Any two sets of Expect of them have a node in common (rule: one-founding).
+// Under a Policy the number of instances is not known beforehand, so all seeds must vote.
 func (a *Agent) electorate() (voters []Member, err error) {
 	r, terms := &a.founding.roll, a.cfg.Terms
 	if r.survey.Wait != nil {
@@ -115,7 +116,9 @@ func (a *Agent) electorate() (voters []Member, err error) {
 	}
 	absent := r.absent()
 	switch most := len(voters) + len(absent); {
-	case terms.Expect <= most/2:
+	case terms.Policy.Owners > 0 && len(absent) > 0:
+		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; start them, or take them out of the seeds", strings.Join(absent, ", "))
+	case terms.Policy.Owners == 0 && terms.Expect <= most/2:
 		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name up to %d nodes, which could form two clusters; set it to at least %d, or name fewer seeds", terms.Expect, most, most/2+1)
 	case !slices.ContainsFunc(voters, a.cfg.Self.Is):
 		return nil, fmt.Errorf("topology: this node, at %s, is not among the seeds and does not count; it waits for %d of them to form the cluster", a.cfg.Self.Addr, terms.Expect)

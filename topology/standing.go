@@ -20,12 +20,21 @@ type Standing struct {
 	Expelled bool
 	// Former are the UIDs of the last directories that had its place, at most maxFormer.
 	Former []uint64
+
+	// The rest is zero before format 4.
+
+	// Standby says that it owns nothing and has no vote. The end of a move changes both at once.
+	Standby bool
+	// Stop names the process of the member that is shutting down, or is 0.
+	Stop uint64
+	// Turn says that this process may close although the member holds data.
+	Turn bool
 }
 
 const maxFormer = 4
 
 // Votes reports whether the member counts in majorities of members.
-func (s Standing) Votes() bool { return !s.Joining && !s.Expelled }
+func (s Standing) Votes() bool { return !s.Joining && !s.Expelled && !s.Standby }
 
 // A Move is data on its way from the owners of Epoch.Ring to new ones. While it lasts, calls
 // need their level among both.
@@ -45,9 +54,11 @@ type Hold struct {
 	By uint64
 }
 
-// Format is 1 for an epoch that version 0.1.0 can read, 2 if it takes 0.2.0, and 3 with Ballots.
+// Format is 1 for an epoch that version 0.1.0 can read, 2 if it takes 0.2.0, 3 with Ballots, and 4 with Roles.
 func (e *Epoch) Format() int {
 	switch {
+	case e.Roles:
+		return 4
 	case e.Ballots:
 		return 3
 	case e.Movable():
@@ -57,7 +68,7 @@ func (e *Epoch) Format() int {
 }
 
 // Movable reports whether the members have Standings, and so change by moving data. They have in
-// format 2, and in format 3 unless the cluster was founded in it and has had no such change.
+// format 2, and in a later one unless the cluster was founded in it and has had no such change.
 func (e *Epoch) Movable() bool { return e.Standings != nil }
 
 // Standing is that of member i, in any format.

@@ -25,7 +25,7 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 		Terms: m.terms(), Survey: m.survey,
 	}
 	if !m.cfg.BeforeFormat3 {
-		config.ReadsBallots = m.announces(flagFormat3)
+		config.ReadsBallots, config.ReadsRoles = m.announces(flagFormat3), m.announces(flagFormat4)
 	}
 	m.agent, err = topology.NewAgent(config)
 	if m.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) { // the state is of a lost epoch

@@ -40,7 +40,7 @@ func (m *members) prepareFounding(self topology.Member) ([]*topology.Epoch, erro
 	if err != nil {
 		return nil, errs.Invalidf("%w", err)
 	}
-	first.Ballots = !m.cfg.BeforeFormat3
+	first.Ballots, first.Roles = !m.cfg.BeforeFormat3, !m.cfg.BeforeFormat3
 	if m.seeds.others() {
 		m.first = first
 		return nil, nil

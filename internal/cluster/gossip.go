@@ -24,6 +24,7 @@ const (
 	flagFormat2               // it reads epochs of that format, and can move data
 	flagFormat3               // it reads those too, and keeps ballots
 	flagStrips                // it compares and purges stripped values: see expiredBefore
+	flagFormat4               // it reads those too, and knows standbys
 )
 
 func (b meta) has(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
@@ -38,7 +39,7 @@ func (m *members) ownMeta() meta {
 	}
 	flags := byte(flagFormat2)
 	if !m.cfg.BeforeFormat3 {
-		flags |= flagFormat3 | flagStrips
+		flags |= flagFormat3 | flagStrips | flagFormat4
 	}
 	if m.store.Damage.Replacing() {
 		flags |= flagReplacing

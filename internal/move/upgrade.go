@@ -17,12 +17,23 @@ import (
 // callPatience is upgradeWithin for a call, which a client may repeat at one node after the other.
 const callPatience = time.Second
 
-// Upgrade begins format 3, and gives the members that are up a moment to learn of it.
+// Upgrade begins the newest format that all members read, at least 3, and gives the members that are up a moment to learn of it.
 func (m *Mover) Upgrade(ctx context.Context) error {
 	if err := m.agree(ctx, upgradeWithin, withBallots); err != nil {
 		return err
 	}
+	if err := m.agree(ctx, callPatience, withRoles); err != nil && !errors.Is(err, topology.ErrOlderMembers) {
+		return err
+	}
 	return m.spread(ctx)
+}
+
+// withRoles is the step to format 4.
+func withRoles(v *cluster.View) (*topology.Epoch, error) {
+	if v.Roles {
+		return nil, nil
+	}
+	return refusal(v.WithRoles())
 }
 
 // withBallots is the step to format 3. A member that is down is not needed for it: whichever version

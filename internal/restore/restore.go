@@ -135,14 +135,17 @@ func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies stri
 			return err
 		}
 	}
+	format := 1
+	for _, src := range sources {
+		format = max(format, src.store.Format())
+	}
 	// A fencing token is a stamp, and may have been given out for a record that no source has.
-	ballots := slices.ContainsFunc(sources, func(src *source) bool { return src.store.Format() >= 3 })
-	if ballots {
+	if format >= 3 {
 		for _, src := range sources {
 			ceiling = max(ceiling, src.store.Ceiling())
 		}
 	}
-	return s.FoundLike(old, ballots, ceiling)
+	return s.FoundLike(old, format, ceiling)
 }
 
 // joinSources yields one record for each key with a token from lo to hi, in the engine's order.

@@ -77,7 +77,7 @@ func (s *Idle) Ingest(records iter.Seq[lsm.Record]) error {
 
 // FoundLike makes the store the only member of a new cluster with the settings of old.
 // If that were left to Open, a node with Seeds would ask to join the old cluster.
-func (s *Idle) FoundLike(old *topology.Epoch, ballots bool, ceiling uint64) error {
+func (s *Idle) FoundLike(old *topology.Epoch, format int, ceiling uint64) error {
 	if err := s.identify(); err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (s *Idle) FoundLike(old *topology.Epoch, ballots bool, ceiling uint64) erro
 	if err != nil {
 		return errs.Invalidf("%w", err)
 	}
-	first.Ballots = ballots
+	first.Ballots, first.Roles = format >= 3, format >= 4
 	if err := s.RaiseFormat(first.Format()); err != nil {
 		return err
 	}

@@ -89,11 +89,11 @@ func checkKey(c *kvtest.Cluster, i int, key string) {
 	require.Equal(c.T, key, string(it.Value))
 }
 
-// A new cluster has format 3 at once, forms without a move, and keeps the format when it grows.
-func TestNewClusterHasFormat3(t *testing.T) {
+// A new cluster has format 4 at once, forms without a move, and keeps the format when it grows.
+func TestNewClusterHasNewestFormat(t *testing.T) {
 	kvtest.Run(t, 1, &kvtest.Options{Spares: 1, Configure: versions{}.configure}, func(c *kvtest.Cluster) {
 		c.Settle()
-		checkFormat(c, 3, 0, 1, 2)
+		checkFormat(c, 4, 0, 1, 2)
 		formed := statusOf(c, 0)
 		require.LessOrEqual(c.T, formed.Epoch, uint64(3), "one epoch for each node")
 		require.NotContains(c.T, formed.String(), "format")
@@ -104,12 +104,12 @@ func TestNewClusterHasFormat3(t *testing.T) {
 		c.Restart(3)
 		c.Settle()
 		await(c, "the end of the move", func() bool { return statusOf(c, 3).Change == nil })
-		checkFormat(c, 3, 0, 1, 2, 3)
+		checkFormat(c, 4, 0, 1, 2, 3)
 		checkKey(c, 3, "before")
 	})
 }
 
-// Founders that vote begin with format 3 only if all of them read it.
+// Founders that vote begin with format 4 only if all of them read it.
 func TestFormatOfFounders(t *testing.T) {
 	for _, old := range []versions{{}, {0: true}, {2: true}} {
 		kvtest.Run(t, 1, &kvtest.Options{Stopped: true, Configure: func(i int, o *kvstore.Options) {
@@ -120,7 +120,7 @@ func TestFormatOfFounders(t *testing.T) {
 				c.Restart(i)
 			}
 			c.Settle()
-			checkFormat(c, 3-2*len(old), 0, 1, 2)
+			checkFormat(c, 4-3*len(old), 0, 1, 2)
 		})
 	}
 }
@@ -148,7 +148,7 @@ func TestUpgradeOnlyByCommand(t *testing.T) {
 		checkFormat(c, 2, 0, 1, 2, 3)
 
 		require.NoError(t, c.Node(2).DB().Upgrade(ctx))
-		checkFormat(c, 3, 0, 1, 2, 3)
+		checkFormat(c, 4, 0, 1, 2, 3)
 		checkKey(c, 3, "before")
 		checkKey(c, 0, "updated")
 
@@ -181,7 +181,7 @@ func TestUpgradeWithMembersDown(t *testing.T) {
 		putKey(c, 1, "meanwhile")
 		c.Restart(2)
 		c.Settle()
-		checkFormat(c, 3, 0, 1, 2)
+		checkFormat(c, 4, 0, 1, 2)
 		checkKey(c, 2, "meanwhile")
 	})
 }
@@ -203,7 +203,7 @@ func TestUpgradeDuringMove(t *testing.T) {
 		require.NoError(c.T, c.Client(&client.Options{Token: "the administrator's token"}).Upgrade(c.T.Context()))
 		require.NotNil(c.T, statusOf(c, 3).Change)
 		await(c, "the end of the move", func() bool { return statusOf(c, 3).Change == nil })
-		checkFormat(c, 3, 0, 1, 2, 3)
+		checkFormat(c, 4, 0, 1, 2, 3)
 		for i := range 100 {
 			checkKey(c, 3, fmt.Sprint("key ", i))
 		}
@@ -232,14 +232,14 @@ func TestUpgradeCrash(t *testing.T) {
 				c.Heal()
 				c.Settle()
 				require.NoError(c.T, c.Node(0).DB().Upgrade(c.T.Context()))
-				checkFormat(c, 3, slices.Sorted(maps.Keys(old))...)
+				checkFormat(c, 4, slices.Sorted(maps.Keys(old))...)
 				checkKey(c, victim, "before")
 			})
 		}
 	}
 }
 
-// Restore gives format 3 if a source has it, and otherwise leaves the way back open.
+// Restore gives format 4 if a source has it, and otherwise leaves the way back open.
 func TestRestoreKeepsFormat(t *testing.T) {
 	ctx, disk := t.Context(), vfs.NewMem(1)
 	options := &kvstore.Options{FS: disk, MemoryBytes: 8 << 20, Partitions: 16}
@@ -256,7 +256,7 @@ func TestRestoreKeepsFormat(t *testing.T) {
 	for i, c := range []struct {
 		from   []string
 		format int
-	}{{[]string{"/before"}, 1}, {[]string{"/after"}, 3}} {
+	}{{[]string{"/before"}, 1}, {[]string{"/after"}, 4}} {
 		dir := fmt.Sprint("/restored", i)
 		require.NoError(t, kvstore.Restore(dir, c.from, &kvstore.RestoreOptions{FS: disk}))
 		require.Equal(t, c.format, directoryFormat(t, disk, dir))
@@ -325,4 +325,33 @@ func TestFirstStrongCalls(t *testing.T) {
 			checkKey(c, 0, "59")
 		})
 	}
+}
+
+// Proxies vote until format 4 begins. That moves no data, and afterwards the owners need none of them.
+func TestProxiesLoseTheirVotes(t *testing.T) {
+	old := allOld(6)
+	kvtest.Run(t, 1, &kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
+		old.configure(i, o)
+		o.Proxy = i >= 3
+	}}, func(c *kvtest.Cluster) {
+		c.Settle()
+		old.upgrade(c, 0, 1, 2, 3, 4, 5)
+		db := c.Node(0).DB()
+		_, err := db.Put(c.T.Context(), "key", []byte("key"), kvstore.IfAbsent)
+		require.NoError(c.T, err)
+		before := probe.Store(db).Place()
+		require.Equal(c.T, 6, before.Voters())
+
+		require.NoError(c.T, db.Upgrade(c.T.Context()))
+		require.Nil(c.T, statusOf(c, 0).Change)
+		for p := range before.Ring.Partitions() {
+			require.Equal(c.T, before.Ring.Owners(p), db.Ring().Owners(p))
+		}
+		for i := 2; i < 6; i++ {
+			c.Stop(i)
+		}
+		c.Restart(2)
+		c.Ready()
+		checkKey(c, 2, "key")
+	})
 }

@@ -1,0 +1,108 @@
+package topology
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"example.com/kvstore/ring"
+)
+
+// A Policy has the members choose their owners by themselves. Under one, nodes join as standbys, and no move
+// but a recovery's leaves a data centre short of replicas. The caller makes the choices, by WithStandings.
+type Policy struct {
+	// Owners is the least number of members with data in each data centre. With 0 there is no policy.
+	Owners int
+	// Persistent says that directories outlive their processes.
+	Persistent bool
+	// ReplaceAfter is how long a dead member keeps its place.
+	ReplaceAfter time.Duration
+}
+
+// WithRoles returns the epoch after e, which begins format 4 and takes the proxies' votes. As in
+// WithBallots, all partitions count as changed.
+func (e *Epoch) WithRoles() (*Epoch, error) {
+	d := e.draft()
+	d.Ballots, d.Roles, d.fenced = true, true, e.Ring.Select(func(int) bool { return true })
+	for i := range d.seats {
+		s := &d.seats[i]
+		s.Standby = s.Weight == 0 && (s.Goal.Weight == 0 || !s.Joining)
+	}
+	return d.finish()
+}
+
+// WithStandings returns the epoch after e with this policy, and a new standing for each member. It
+// dismisses the Lost ones that have neither data nor a vote.
+func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, error) {
+	if !e.Roles || len(standings) != len(e.Members) {
+		return nil, errors.New("topology: new standings need format 4, and one for each member")
+	}
+	var seats []seat
+	for i, s := range standings {
+		if !s.Lost || s.Votes() || e.HoldsData(i) {
+			seats = append(seats, seat{e.Members[i], s})
+		}
+	}
+	d := e.draft()
+	d.Policy = policy
+	d.keep(seats)
+	next, err := d.finish()
+	if err == nil && next.Unsure().Len() > e.Unsure().Len() {
+		return nil, ErrMajorityLost
+	}
+	return next, err
+}
+
+// HoldsData reports whether member i is an old or a new owner.
+func (e *Epoch) HoldsData(i int) bool {
+	return e.Members[i].Weight > 0 || e.Target().Nodes()[i].Weight > 0
+}
+
+// standsBy reports whether a node joins as a standby. Only a Movable epoch can say that of it.
+func (e *Epoch) standsBy(m Member) bool { return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0) }
+
+// lacksSuccessor reports whether the policy forbids a move to these goals (rule: successor).
+func (e *Epoch) lacksSuccessor(goals []ring.Node) bool {
+	if e.Policy.Owners == 0 || slices.ContainsFunc(e.Standings, func(s Standing) bool { return s.Expelled }) {
+		return false
+	}
+	before := ownersByCentre(e.Ring.Nodes())
+	for centre, after := range ownersByCentre(goals) {
+		if after < min(before[centre], e.GoalN) {
+			return true
+		}
+	}
+	return false
+}
+
+func ownersByCentre(nodes []ring.Node) map[string]int {
+	owners := map[string]int{}
+	for _, n := range nodes {
+		if n.Weight > 0 {
+			owners[n.DataCenter]++
+		}
+	}
+	return owners
+}
+
+// firstOwners are those founders that begin with data: under a policy the lowest ordinals, spread over
+// the zones. The others join afterwards, as standbys.
+func (p Policy) firstOwners(founders []Member) (owners []Member) {
+	rest := slices.DeleteFunc(slices.Clone(founders), func(m Member) bool { return m.Weight == 0 })
+	inCentre, inZone := map[string]int{}, map[[2]string]int{}
+	zone := func(m Member) [2]string { return [2]string{m.DataCenter, m.Zone} }
+	for len(rest) > 0 {
+		best := slices.MinFunc(rest, func(a, b Member) int {
+			return cmp.Or(inZone[zone(a)]-inZone[zone(b)], len(a.ID)-len(b.ID), cmp.Compare(a.ID, b.ID))
+		})
+		rest = slices.DeleteFunc(rest, best.Is)
+		if p.Owners == 0 || inCentre[best.DataCenter] < p.Owners {
+			owners = append(owners, best)
+		}
+		inCentre[best.DataCenter]++
+		inZone[zone(best)]++
+	}
+	slices.SortFunc(owners, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
+	return owners
+}
