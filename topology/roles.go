@@ -33,18 +33,22 @@ func (e *Epoch) WithRoles() (*Epoch, error) {
 }
 
 // WithStandings returns the epoch after e with this policy, and a new standing for each member. It
-// dismisses the Lost ones that have neither data nor a vote.
+// dismisses the Lost ones that have neither data nor a vote. If a member is Lost no more, a move
+// is cancelled: its sources must not change back while it copies.
 func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, error) {
 	if !e.Roles || len(standings) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")
 	}
 	var seats []seat
+	d := e.draft()
 	for i, s := range standings {
+		if e.Standing(i).Lost && !s.Lost {
+			d.endMove(e.Ring)
+		}
 		if !s.Lost || s.Votes() || e.HoldsData(i) {
 			seats = append(seats, seat{e.Members[i], s})
 		}
 	}
-	d := e.draft()
 	d.Policy = policy
 	d.keep(seats)
 	next, err := d.finish()

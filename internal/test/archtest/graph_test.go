@@ -90,7 +90,7 @@ var graph = map[string]edges{
 	"internal/access":        {imports: []string{"internal/errs", "internal/group", "internal/run", "internal/secret"}},
 	"internal/room":          {imports: []string{"internal/errs", "internal/run"}},
 	"internal/store":         {imports: part("internal/clock", "internal/pace", "internal/series", "internal/sums", "internal/throttle", "lsm", "lsm/vfs", "topology")},
-	"internal/cluster":       {imports: part("internal/clock", "gossip", "internal/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport")},
+	"internal/cluster":       {imports: part("internal/fleet", "internal/clock", "gossip", "internal/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport")},
 	"internal/owner":         {imports: part("internal/cluster", "internal/store", "lsm", "transport")},
 	"internal/pace":          {},
 	"internal/sums":          {imports: []string{"replica"}},
@@ -105,10 +105,11 @@ var graph = map[string]edges{
 	"internal/paxos":         {imports: []string{"internal/defences", "replica", "ring", "vclock"}, modules: []string{xxhash}},
 	"internal/strong":        {imports: []string{"internal/coord"}},
 	"internal/bridge":        {imports: part("internal/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
-	"internal/move":          {imports: part("internal/pace", "internal/cluster", "internal/hints", "internal/store", "lsm", "topology")},
+	"internal/move":          {imports: part("gossip", "internal/fleet", "internal/pace", "internal/cluster", "internal/hints", "internal/store", "lsm", "topology")},
 	"internal/inspect":       {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store")},
 	"internal/limits":        {imports: part("lsm", "lsm/vfs")},
 	"internal/settings":      {imports: []string{"lsm"}},
+	"internal/fleet":         {imports: []string{"topology"}, tests: []string{"ring"}},
 	"internal/series":        {imports: part("lsm/vfs")},
 	"internal/restore":       {imports: part("internal/series", "internal/store", "lsm", "lsm/vfs", "topology")},
 	"internal/wire":          {imports: part("internal/access", "internal/session", "internal/coord")},
@@ -116,7 +117,7 @@ var graph = map[string]edges{
 	"internal/serve":         {imports: part("internal/access", "internal/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
-	".": {imports: part("internal/settings", "internal/access", "internal/limits", "internal/journal", "internal/bridge", "internal/session", "internal/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/restore", "internal/hints", "internal/inspect", "internal/move", "internal/older", "internal/outlet", "internal/owner",
+	".": {imports: part("internal/fleet", "internal/settings", "topology", "internal/access", "internal/limits", "internal/journal", "internal/bridge", "internal/session", "internal/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/restore", "internal/hints", "internal/inspect", "internal/move", "internal/older", "internal/outlet", "internal/owner",
 		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.

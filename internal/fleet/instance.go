@@ -1,0 +1,66 @@
+package fleet
+
+import (
+	"time"
+
+	"example.com/kvstore/topology"
+)
+
+// An Instance is what a member says of its process. It travels as JSON, so the names of its fields are fixed.
+type Instance struct {
+	// Policy and Weight are what its options ask for. The weight of a proxy is 0.
+	Policy topology.Policy
+	Weight float64
+	// Stop names the process if that is shutting down, and is 0 otherwise.
+	Stop   uint64
+	Ready  bool
+	Uptime time.Duration
+	// UsedBytes is what its data takes. FreeBytes is the room on its volume, or −1 if that is not known.
+	UsedBytes, FreeBytes int64
+	// Missed says for how long it has not reached other members.
+	Missed Absences
+}
+
+// A Member is what one survey has found out about a member. Its Instance is zero unless it has Answered.
+type Member struct {
+	topology.Report
+	Instance
+	// Silent says that it has not answered at all, not even from another epoch.
+	Silent bool
+}
+
+// Absences are durations by UID. They are sums of ticks, so that a node which was frozen holds that time against nobody.
+type Absences map[uint64]time.Duration
+
+// After gives the absences one tick later, when the members of e with these indexes are away. Those of voters
+// begin again whenever a voter goes or returns, since a network that is still changing proves nothing.
+func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) bool) Absences {
+	next, stable := Absences{}, true
+	for i, m := range e.Members {
+		if away(i) {
+			next[m.UID] = a[m.UID] + tick
+		}
+		stable = stable && (!e.Standing(i).Votes() || (a[m.UID] > 0) == (next[m.UID] > 0))
+	}
+	for i, m := range e.Members {
+		if !stable && e.Standing(i).Votes() && next[m.UID] > 0 {
+			next[m.UID] = tick
+		}
+	}
+	return next
+}
+
+// Announced gives the policy that all live members ask for, or that of e if they differ.
+func Announced(e *topology.Epoch, members []Member) topology.Policy {
+	policy, first := e.Policy, true
+	for _, m := range members {
+		switch {
+		case m.Dead:
+		case !m.Answered, !first && m.Policy != policy:
+			return e.Policy
+		default:
+			policy, first = m.Policy, false
+		}
+	}
+	return policy
+}
