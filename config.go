@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"math"
 	"math/bits"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/topology"
 )
 
 // This file checks the options and hands each part of the node its share of them.
@@ -76,7 +78,33 @@ func (o *Options) validate() error {
 		return errs.Invalidf("{Options.Write|--write}: %v", bare(err))
 	}
 	config := o.clusterConfig(nil)
-	return config.Validate()
+	return cmp.Or(o.validateOwners(), config.Validate())
+}
+
+func (o *Options) validateOwners() error {
+	switch _, volatile := o.FS.(ownMemory); {
+	case o.ReplaceAfter < time.Millisecond || o.StopWithin < time.Millisecond:
+		return errs.Invalidf("{Options.ReplaceAfter|--replace-after} is %v and {StopWithin|--stop-within} %v; use durations such as 5m and 30s", o.ReplaceAfter, o.StopWithin)
+	case o.Owners == 0:
+	case o.N < 3:
+		return errs.Invalidf("{Options.Owners|--owners} needs 3 replicas or more, so that most outlive a dead owner; {N|--replicas} is %d", o.N)
+	case o.Owners < o.N:
+		return errs.Invalidf("{Options.Owners|--owners} is %d; use at least %d, the number of replicas", o.Owners, o.N)
+	case o.Bootstrap:
+		return errs.Invalidf("{Options.Owners|--owners} excludes {Bootstrap|--bootstrap}, by which each instance could form a cluster; use {Expect|--expect}")
+	case o.SloppyQuorum:
+		return errs.Invalidf("{Options.Owners|--owners} excludes {SloppyQuorum|--sloppy-quorum}, since writes would be lost with standbys; leave one of them out")
+	case o.Persistent && volatile:
+		return errs.Invalidf("{Options.Persistent|--persistent} is set, but the data is in memory; name a directory")
+	}
+	return nil
+}
+
+func (o *Options) policy() topology.Policy {
+	if o.Owners == 0 {
+		return topology.Policy{}
+	}
+	return topology.Policy{Owners: o.Owners, Persistent: o.Persistent, ReplaceAfter: o.ReplaceAfter}
 }
 
 const (
@@ -102,6 +130,8 @@ func (db *DB) checkFormed(v *cluster.View, given *Options) error {
 	switch o := &db.opts; {
 	case o.SloppyQuorum && !v.Sloppy:
 		return errs.Invalidf("{Options.SloppyQuorum|--sloppy-quorum} is set, but the cluster was formed without it, which cannot change; leave {SloppyQuorum|--sloppy-quorum} out")
+	case o.Owners > 0 && v.Sloppy:
+		return errs.Invalidf("{Options.Owners|--owners} is set, but the cluster was formed with {SloppyQuorum|--sloppy-quorum}, which excludes it; leave {Owners|--owners} out")
 	case given.Partitions != 0 && o.Partitions != v.Ring.Partitions():
 		return errs.Invalidf("{Options.Partitions|--partitions} is %d, but the cluster was formed with %d, which cannot change; leave {Partitions|--partitions} out", o.Partitions, v.Ring.Partitions())
 	}
@@ -121,7 +151,7 @@ func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config 
 	return cluster.Config{
 		Cluster: o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect, Rejoin: o.Rejoin,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
-		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum,
+		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.policy(),
 		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,
 		ClusterKey: o.ClusterKey, TLS: o.TLS, Transport: o.Transport,
 		ClientToken: o.ClientToken, AdminToken: o.AdminToken, ClientCAs: o.ClientCAs, GetClientCAs: o.GetClientCAs,
@@ -146,10 +176,12 @@ func (o *Options) coordConfig() coord.Config {
 	return coord.Config{Read: coord.Level(o.Read), Write: coord.Level(o.Write), MaxValueBytes: o.MaxValueBytes}
 }
 
-func (o *Options) moveConfig(given *Options) move.Config {
+func (o *Options) moveConfig(dir string, given *Options) move.Config {
 	return move.Config{
 		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: given.N},
 		BytesPerSecond: o.MoveBytesPerSecond,
+		Policy:         o.policy(),
+		FreeBytes:      func() (int64, error) { return o.FS.Free(dir) },
 		Moved:          func(p move.Progress) { emit(o.Events.Moved, progressOf(p)) },
 	}
 }

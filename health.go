@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/fleet"
 	"example.com/kvstore/internal/limits"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wording"
@@ -32,7 +33,7 @@ const (
 // Health returns nil if this node should be sent calls now, and else the reason. It is what
 // /readyz of package admin answers, and takes less than a second. A node is not healthy while
 //
-//   - it is not Ready, is joining or leaving, or Close was called;
+//   - it is not Ready, is joining or leaving, or Shutdown or Close was called;
 //   - its volume is full, or its log does not sync a record that Health writes;
 //   - it lacks data: it lost some, or has missed writes that other members keep for it;
 //   - it reaches fewer than half of the members that hold data. Only those of its data centre
@@ -42,12 +43,23 @@ const (
 // answer for it, and all members may gain at once. Nor do missed writes while all others have
 // missed some too. Nor does a slow log while half of the others have one, up to half of MaxRequest.
 //
+// A standby is healthy also while it gets an owner's data. But a new one waits while an owner is
+// handing over, so that a deploy goes no faster than the data.
+//
 // Calls within 100 ms share one sync, and one question to the other members.
 func (db *DB) Health(ctx context.Context) error {
 	if err := db.enter(ctx); err != nil {
 		return err
 	}
 	defer db.life.Calls.Leave()
+	err := db.checkHealth(ctx)
+	if err == nil {
+		db.wasHealthy.Store(true)
+	}
+	return err
+}
+
+func (db *DB) checkHealth(ctx context.Context) error {
 	if err := db.checkStanding(); err != nil {
 		return err
 	}
@@ -69,7 +81,7 @@ func (db *DB) checkStanding() error {
 	switch {
 	case err != nil:
 		return err
-	case db.clients.Draining():
+	case db.clients.Draining() || db.move.Stopping():
 		return notReadyf("this node is closing")
 	case v.Self < 0 || v.Standing(int(v.Self)).Leaving:
 		return notReadyf("this node is leaving the cluster")
@@ -78,7 +90,11 @@ func (db *DB) checkStanding() error {
 	case db.store.Engine().Refuses():
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
-	if n := v.Held.Intersect(db.repair.Needs().Union(db.store.Damage.Incomplete())).Len(); n > 0 {
+	standby := v.Standing(int(v.Self)).Standby
+	if owner := fleet.Stopping(v.Epoch); owner != "" && standby && !db.wasHealthy.Load() {
+		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
+	}
+	if n := v.Held.Intersect(db.repair.Needs().Union(db.store.Damage.Incomplete())).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice", n)
 	}
 	return cmp.Or(checkReach(v, db.opts.Read), checkReach(v, db.opts.Write))
@@ -139,14 +155,7 @@ func (db *DB) prove() *proof {
 	if last := db.proofs.latest; last != nil {
 		p.before = last.took
 	}
-	v := db.cluster.View()
-	answers := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, p.began.Add(proofAskWait))
-	p.missed = sync.OnceValue(func() error {
-		if keeper := db.inspect.KeeperOfMissed(v, answers(db.life.Context())); keeper != "" {
-			return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
-		}
-		return nil
-	})
+	p.missed = db.askIfMissed(p.began.Add(proofAskWait))
 	db.proofs.latest = p
 	db.life.Go(func() {
 		defer close(p.done)
@@ -160,6 +169,22 @@ func (db *DB) prove() *proof {
 		p.err, p.ended = cmp.Or(p.err, p.missed()), run.Now()
 	})
 	return p
+}
+
+// askIfMissed asks the other members whether they keep writes for this node, and gives a function that waits
+// for their answers. Standbys may be many, and need not ask.
+func (db *DB) askIfMissed(deadline time.Time) func() error {
+	v := db.cluster.View()
+	if v.Self >= 0 && v.Standing(int(v.Self)).Standby {
+		return func() error { return nil }
+	}
+	answers := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, deadline)
+	return sync.OnceValue(func() error {
+		if keeper := db.inspect.KeeperOfMissed(v, answers(db.life.Context())); keeper != "" {
+			return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
+		}
+		return nil
+	})
 }
 
 // checkPace judges a log that has had the proof's record for so long, and has made ownSyncs for
@@ -182,6 +207,7 @@ type Limit struct {
 	//	"cold disk"    the same for Options.ColdDir
 	//	"indexes"      indexes and filters, out of their share of Options.MemoryBytes
 	//	"watches"      out of Options.WatchBytes
+	//	"handover"     its data, out of what it can hand over within Options.StopWithin; with Owners, unless Persistent
 	//	"memory"       of the whole process, out of the machine's or container's; on Linux
 	//	"descriptors"  of the whole process; on Linux
 	Resource string
@@ -203,7 +229,8 @@ func (l Limit) String() string {
 
 func (db *DB) watchLimits() {
 	g := limits.Gauges{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
-		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes}
+		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
+		HandoverBytes: db.opts.handoverBytes()}
 	if db.opts.Seed == 0 { // a repeatable run does not depend on its process
 		g.System, g.MaxFiles = vfs.OS, vfs.MaxFiles
 	}

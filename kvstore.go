@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync/atomic"
+	"time"
 
 	"example.com/kvstore/internal/access"
 	"example.com/kvstore/internal/cluster"
@@ -47,8 +49,9 @@ type DB struct {
 	journal    journal.Journal
 	events     outlet.Outlet
 
-	proofs    proofs
-	latencies latencySwitch
+	proofs     proofs
+	wasHealthy atomic.Bool
+	latencies  latencySwitch
 }
 
 // Open opens the node whose data is in dir, creating it if there is none; dir ""
@@ -106,6 +109,9 @@ func start(dir string, o *Options) (*DB, error) {
 	db.move.Start()
 	db.watches.Start()
 	db.watchLimits()
+	if given.Owners > 0 && !given.Persistent && given.Listen != "" {
+		db.opts.Logger.Warn(wording.Of("kvstore: without {Options.Persistent|--persistent} the data lasts only while instances run; make backups"))
+	}
 	return db, nil
 }
 
@@ -120,7 +126,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	if db.hints, err = hints.Open(life, db.store, db.cluster, o.HintBytes); err != nil {
 		return errs.FromOpen(dir, err)
 	}
-	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(given))
+	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), given))
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	db.watches = watch.New(life, db.store, db.cluster, ow, db.coord, o.WatchBytes)
@@ -165,7 +171,7 @@ func (db *DB) Ready(ctx context.Context) error {
 func (db *DB) Addr() string { return db.cluster.Addr() }
 
 // Close stops the node, which keeps its place in the cluster and is expected back. It finishes
-// its clients' calls and sends them to other nodes.
+// its clients' calls and sends them to other nodes. Shutdown first waits until that is safe.
 //
 // It then gives connected members a second to collect their answers, waits for running calls
 // (each at most MaxRequest), syncs, and leaves no goroutine, lock or open file behind. If
@@ -174,9 +180,15 @@ func (db *DB) Addr() string { return db.cluster.Addr() }
 //
 // The function of an Update and the body of a loop over Scan may call Close, which does
 // not wait for them. A merge function and an EventListener must not.
-func (db *DB) Close() error {
+func (db *DB) Close() error { return db.closeAfter(0) }
+
+// closeAfter first gives running calls so long to end. After its goodbye the node learns no epoch that they may need.
+func (db *DB) closeAfter(patience time.Duration) error {
 	db.await("calls of clients", db.clients.Drain)
 	if db.life.Calls.Shut() {
+		if patience > 0 {
+			_, _ = run.Wait(db.life.Context(), run.Now().Add(patience), db.life.Calls.Drained)
+		}
 		db.cluster.Goodbye()
 		db.life.Closing.Store(true)
 		db.await("calls that are running", func() { <-db.life.Calls.Drained })

@@ -82,6 +82,26 @@ type Options struct {
 	// and those beyond 4,096 are dropped and counted in Metrics.DroppedLogLines.
 	Logger *slog.Logger
 
+	// Instances that come and go: see docs/service.md. Owners, Persistent and ReplaceAfter take effect
+	// once all live members have the same. In an older cluster that begins format 4, for good.
+
+	// Owners is how many instances of each data centre keep data and vote, at least N. The others are
+	// standbys, which only coordinate calls. One of them takes over when an owner calls Shutdown or
+	// stays dead. It implies Rejoin, needs an N of 3 or more, and excludes Bootstrap and SloppyQuorum.
+	// With Expect, all seeds must answer before a cluster is formed, however many they are.
+	//
+	// Default 0: all members but proxies keep data, and none is removed unless you ask for it.
+	Owners int
+	// Persistent promises that directories outlive their instances, so that an owner keeps its data
+	// when it stops. Without Owners that is taken for granted.
+	Persistent bool
+	// ReplaceAfter is how long a dead member keeps its place if Owners is set; default 5 minutes. Keys
+	// have one replica less for that long. Too short a time copies an owner's data at each reboot.
+	ReplaceAfter time.Duration
+	// StopWithin is the platform's grace period, from asking an instance to stop to killing it; default
+	// 30 s. The Limit "handover" warns when an owner has too much data for it.
+	StopWithin time.Duration
+
 	// Security. A Listen address beyond loopback needs ClusterKey or TLS.
 
 	// ClusterKey is a secret that all nodes share, at least 16 bytes; it
@@ -275,6 +295,9 @@ func (o *Options) withDefaults(dir string) Options {
 	if e.Proxy {
 		e.Weight = 0
 	}
+	e.Rejoin = e.Rejoin || e.Owners > 0
+	setDefault(&e.ReplaceAfter, 5*time.Minute)
+	setDefault(&e.StopWithin, 30*time.Second)
 	setDefault(&e.MemoryBytes, lsm.DefaultMemory())
 	setDefault(&e.HintBytes, 64<<20)
 	setDefault(&e.WatchBytes, 64<<20)
@@ -324,6 +347,7 @@ func (o Options) String() string {
 	}{
 		{"NodeID", e.NodeID}, {"Cluster", e.Cluster}, {"Listen", e.Listen}, {"Advertise", e.Advertise},
 		{"Zone", e.Zone}, {"DataCenter", e.DataCenter}, {"Seeds", e.Seeds}, {"Expect", e.Expect}, {"Bootstrap", e.Bootstrap}, {"Rejoin", e.Rejoin},
+		{"Owners", e.Owners}, {"Persistent", e.Persistent}, {"ReplaceAfter", e.ReplaceAfter}, {"StopWithin", e.StopWithin},
 		{"N", e.N}, {"SloppyQuorum", e.SloppyQuorum}, {"Read", e.Read}, {"Write", e.Write}, {"Conflicts", e.Conflicts}, {"Partitions", e.Partitions}, {"Weight", e.Weight}, {"Proxy", e.Proxy},
 		{"Sync", e.Sync}, {"MemoryBytes", e.MemoryBytes}, {"HintBytes", e.HintBytes}, {"WatchBytes", e.WatchBytes}, {"MoveBytesPerSecond", e.MoveBytesPerSecond}, {"ColdDir", e.ColdDir}, {"ColdAfter", e.ColdAfter}, {"ColdBottom", e.ColdBottom}, {"Zstd", e.Zstd}, {"MaxKeyBytes", e.MaxKeyBytes}, {"MaxValueBytes", e.MaxValueBytes},
 		{"MaxClockOffset", e.MaxClockOffset}, {"MaxRequest", e.MaxRequest}, {"GossipInterval", e.GossipInterval},
@@ -344,11 +368,13 @@ type ownMemory struct{ vfs.FS }
 type Settings struct {
 	Read, Write Consistency
 	MaxRequest  time.Duration
+	Owners      int
+	StopWithin  time.Duration
 }
 
 // Settings gives those of this node.
 func (db *DB) Settings() Settings {
-	return Settings{Read: db.opts.Read, Write: db.opts.Write, MaxRequest: db.opts.MaxRequest}
+	return Settings{Read: db.opts.Read, Write: db.opts.Write, MaxRequest: db.opts.MaxRequest, Owners: db.opts.Owners, StopWithin: db.opts.StopWithin}
 }
 
 // Time is the time by which this node judges expiries: that of its clock, or that of the other

@@ -91,6 +91,8 @@ type MemberStatus struct {
 	Joining, Leaving bool
 	// Standby says that it only coordinates calls: it owns nothing so far, and has no vote. In format 4 every proxy is one.
 	Standby bool
+	// Stopping says that it has called Shutdown, and has not started again since.
+	Stopping bool
 	// Lacking is the number of partitions whose data this member should have and has not
 	// yet: it lost its disk, missed writes while it was away, or gains them in a change. Each
 	// pending hint counts as a partition, so the true number may be lower. Of a member that does
@@ -167,7 +169,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		seen[i] = move.Sighting{Answers: !c.Silent(), Replacement: c.Replacement, Incomplete: c.Incomplete()}
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: unknown,
 			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop, Silent: c.Silent(), RefusesWrites: c.Refuses(),
-			Standby: v.Standing(i).Standby,
+			Standby: v.Standing(i).Standby, Stopping: v.Standing(i).Stop != 0,
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
 			m.State, m.Incarnation, m.Degraded = g.State.String(), g.Incarnation, v.Nodes[i].Degraded
@@ -273,6 +275,8 @@ func (s Status) String() string {
 			state = "silent"
 		case m.Leaving:
 			state = "leaving"
+		case m.Stopping:
+			state = "stopping"
 		case m.Joining:
 			state = "joining"
 		case m.Degraded:
@@ -335,7 +339,7 @@ func (db *DB) Ring() *ring.Ring {
 
 // AwaitSafeToStop returns nil when this node may be stopped, even if it comes back with an empty
 // disk: see [Status.CheckSafeToStop]. If ctx ends first, the error says what it was waiting for.
-// It reserves nothing, so stop one node at a time.
+// It reserves nothing, so stop one node at a time, or use Shutdown.
 func (db *DB) AwaitSafeToStop(ctx context.Context) error {
 	return db.background(ctx, func(ctx context.Context) error {
 		return run.Poll(ctx, func() (waiting, failed error) {

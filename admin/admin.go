@@ -18,6 +18,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -180,9 +181,16 @@ func send(w http.ResponseWriter, mediaType string, body []byte) {
 
 const plainText = "text/plain; charset=utf-8"
 
-// livez asks the node nothing: a restart cures neither a full disk nor a lost majority.
-func (h *handler) livez(w http.ResponseWriter, _ *http.Request) {
+// livez fails only for a node that has to be opened again. A restart cures neither a full disk nor a lost majority.
+func (h *handler) livez(w http.ResponseWriter, r *http.Request) {
 	web.SetType(w, plainText)
+	now, cancel := context.WithCancel(r.Context())
+	cancel() // so that Ready does not wait
+	if errors.Is(h.db.Ready(now), kvstore.ErrReopen) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+		fmt.Fprintln(w, "this node is no member any more; restart it, and it joins again")
+		return
+	}
 	fmt.Fprintln(w, "ok")
 }
 

@@ -74,6 +74,8 @@ func standsOut(d time.Duration, all []time.Duration) bool {
 
 func (m *member) describe() (string, tone) {
 	switch {
+	case m.Silent && m.Standby:
+		return "standby away", busy
 	case m.Silent && m.State == "dead":
 		return "dead", bad
 	case m.Silent:
@@ -86,6 +88,12 @@ func (m *member) describe() (string, tone) {
 		return "low on disk", warn
 	case m.Leaving:
 		return "leaving", busy
+	case m.Stopping:
+		return "stopping", busy
+	case m.Standby && m.Partitions > 0:
+		return "taking over", busy
+	case m.Standby:
+		return "standby", good
 	case m.Joining:
 		return "joining", busy
 	case m.Lacking > 0:

@@ -71,6 +71,8 @@ func judgeQuorums(s *kvstore.Status, members []member) []finding {
 		return []finding{{bad, "Some keys have no quorum: too many of their owners lack data or take no writes.", cmp.Or(advice, "Look for disks that are full or hang.")}}
 	case len(away) > 0 && s.AtRisk > 0:
 		return []finding{{warn, silence + "; calls go on, but one more failure could stop them.", bringBack + " Until then, stop only members that are safe to stop."}}
+	case len(away) > 0 && advice == "" && !slices.ContainsFunc(members, func(m member) bool { return m.Silent && !m.Standby }):
+		return []finding{{busy, silence + "; calls go on.", "Standbys hold no data, and are dropped when they stay away."}}
 	case len(away) > 0:
 		return []finding{{warn, silence + "; calls go on.", bringBack}}
 	case advice != "":

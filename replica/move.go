@@ -143,7 +143,7 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 // A Report is a member's word on its part in a change, in the epoch that its head names.
 //
 //	reply head | flags 8 | pulls 8 | pending 8 | lacking 8 | records 8 | bytes 8 | rate 8 | left 8 | move 8
-//	| (length 4 | bytes) of unfit, stuck and incomplete
+//	| (length 4 | bytes) of unfit, stuck and incomplete [| length 4 | instance]
 //
 // Later versions may append to it.
 type Report struct {
@@ -164,6 +164,8 @@ type Report struct {
 	Stuck string
 	// Incomplete has a bit for each partition of which it lost data.
 	Incomplete []byte
+	// Instance is JSON about its process, by which roles are chosen. Versions up to 0.3.0 tell none.
+	Instance string
 }
 
 // Append encodes the message.
@@ -177,6 +179,9 @@ func (r *Report) Append(dst []byte) []byte {
 	dst = appendWords(r.AppendHead(dst), flags, r.Pulls, r.Pending, r.Lacking, r.Records, r.Bytes, r.Rate, uint64(r.Left), r.Move)
 	for _, s := range []string{r.Unfit, r.Stuck, string(r.Incomplete)} {
 		dst = append(binary.LittleEndian.AppendUint32(dst, uint32(len(s))), s...)
+	}
+	if r.Instance != "" {
+		dst = append(binary.LittleEndian.AppendUint32(dst, uint32(len(r.Instance))), r.Instance...)
 	}
 	return dst
 }
@@ -199,6 +204,9 @@ func DecodeReport(b []byte) (Report, error) {
 		parts[i], b = b[4:end], b[end:]
 	}
 	r.Unfit, r.Stuck, r.Incomplete = string(parts[0]), string(parts[1]), parts[2]
+	if len(b) >= 4 && uint64(binary.LittleEndian.Uint32(b)) <= uint64(len(b)-4) {
+		r.Instance = string(b[4:][:binary.LittleEndian.Uint32(b)])
+	}
 	return r, nil
 }
 

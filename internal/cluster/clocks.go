@@ -175,6 +175,16 @@ func (c *clocks) forget(id string) {
 	}
 }
 
+// dismiss drops what is known of a directory that is no member any more.
+func (c *clocks) dismiss(n *Node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.mu.starts, n.UID)
+	if c.View().Ring.Index(n.ID) < 0 {
+		delete(c.mu.compared, n.ID)
+	}
+}
+
 func (c *clocks) expired(at time.Time) bool { return run.Since(at) > readingsKept*c.cfg.GossipInterval }
 
 func (c *clocks) expireLocked() {

@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
 
@@ -42,6 +43,8 @@ type Config struct {
 	GetClientCAs                 func() *x509.CertPool
 	Transport                    transport.Transport
 
+	// Policy is that of a cluster which this node forms.
+	Policy topology.Policy
 	// BeforeFormat3 is for tests: see package older.
 	BeforeFormat3 bool
 	// CheckOptions fails if the options contradict how the cluster was formed.
@@ -121,7 +124,7 @@ func (c *Cluster) openMux() (err error) {
 		Listen: c.cfg.Listen, Advertise: c.cfg.Advertise, ClusterKey: c.cfg.ClusterKey, TLS: c.cfg.TLS,
 		Identity: c.identity, Handle: c.dispatch, Preview: c.preview, Refused: m.rejected.note, Seed: c.seed(),
 		Clients: c.cfg.admission(c.clients.Keeper()), GetClientCAs: c.cfg.GetClientCAs, Departed: c.clients.Departed, Arrived: m.arrived, Incognito: m.incognito,
-		NameOf: func(addr string) string { return m.seeds.nameOf(addr) },
+		NameOf: func(addr string) string { return m.seeds.nameOf(addr, c.cfg.Policy.Owners > 0) },
 		Limits: transport.Limits{
 			FrameBytes: FrameBytes,
 			Handshakes: min(256, max(cmp.Or(vfs.MaxFiles(), 4096)/16, 16)), // strangers must not take the descriptors

@@ -94,12 +94,15 @@ func (m *members) carryOut(e topology.Effects) (err error) {
 
 // learn puts new epochs in force.
 func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
-	joined, chain := m.View() == nil, m.agent.Chain(0)
+	old := m.View()
+	joined, chain := old == nil, m.agent.Chain(0)
 	if err := m.store.Enter(chain, state, m.publish); err != nil {
 		return err
 	}
 	m.learned = run.Now()
-	if joined && m.mux != nil {
+	if !joined {
+		m.forgetDismissed(old)
+	} else if m.mux != nil {
 		m.seeds.home.Store(nil)
 		m.seeds.fresh.Store(true)
 		m.inquiries.reset()
@@ -138,8 +141,33 @@ func (m *members) checkMembership() {
 }
 
 // comesBack reports whether a node with Rejoin that finds itself dismissed is to join again. One that
-// was told to leave while this process ran stays out.
-func (m *members) comesBack() bool { return m.wasLeaving || m.settledAt.IsZero() && !m.Trusted() }
+// was told to leave while this process ran stays out, unless a policy chooses the members.
+func (m *members) comesBack() bool {
+	return m.cfg.Policy.Owners > 0 || m.wasLeaving || m.settledAt.IsZero() && !m.Trusted()
+}
+
+// askSeedForEpoch has a member that hears from too few voters ask one of its seeds for a newer epoch. All
+// the members that it knows may have been replaced while it was away.
+func (m *members) askSeedForEpoch() {
+	v, seeds := m.View(), m.seeds.addrs()
+	if v.Policy.Owners == 0 || len(seeds) == 0 || m.clocks.known() >= replica.Majority(v.Voters()) {
+		return
+	}
+	self := v.Members[v.Self]
+	self.Addr = m.mux.Addr()
+	m.seedTurn++
+	m.send(seeds[m.seedTurn%len(seeds)], replica.OpTopology, topology.Inquiry(self, v.Number))
+}
+
+// forgetDismissed drops what is kept about the members of an earlier view that are none any more.
+func (m *members) forgetDismissed(old *View) {
+	for _, n := range old.Nodes {
+		if m.View().Node(n.UID) == nil && !n.Local() {
+			m.lastUse[n.Addr] = run.Now() // so that closeIdle ends the dialing
+			m.clocks.dismiss(&n)
+		}
+	}
+}
 
 var errDismissed = wording.Errorf("%w: this node has left the cluster or was removed; to join again as an empty node, start it with {Options.Rejoin|--rejoin}, which sets its old data aside, or with an empty directory", errs.JoinRefused)
 

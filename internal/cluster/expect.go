@@ -13,7 +13,7 @@ func (m *members) terms() topology.Terms {
 	if m.store.Self.Former != nil {
 		return topology.Terms{}
 	}
-	return topology.Terms{Expect: m.cfg.Expect, Partitions: m.cfg.Partitions, N: m.cfg.N, Sloppy: m.cfg.SloppyQuorum}
+	return topology.Terms{Expect: m.cfg.Expect, Partitions: m.cfg.Partitions, N: m.cfg.N, Sloppy: m.cfg.SloppyQuorum, Policy: m.cfg.Policy}
 }
 
 // survey tells the agent what names and handshakes say about the seeds.

@@ -41,6 +41,7 @@ func (m *members) prepareFounding(self topology.Member) ([]*topology.Epoch, erro
 		return nil, errs.Invalidf("%w", err)
 	}
 	first.Ballots, first.Roles = !m.cfg.BeforeFormat3, !m.cfg.BeforeFormat3
+	first.Policy = m.cfg.Policy
 	if m.seeds.others() {
 		m.first = first
 		return nil, nil

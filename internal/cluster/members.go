@@ -46,6 +46,7 @@ type members struct {
 	askedGrown bool
 	wasLeaving bool // an earlier process of this node was on its way out
 	trustedAt  time.Time
+	seedTurn   int // see askSeedForEpoch
 	meeting    meeting
 	claim      error                // see standingClaim
 	lastUse    map[string]time.Time // of connections, by address
@@ -200,6 +201,7 @@ func (m *members) tick() error {
 	if m.gossips() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
 		m.clocks.compare()
+		m.askSeedForEpoch()
 		m.store.SetExpiredBefore(m.expiredBefore())
 		m.noteConnections(now)
 		m.closeIdle(now)

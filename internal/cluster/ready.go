@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore/gossip"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/fleet"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
@@ -67,11 +68,17 @@ const joinWithin = 5 * time.Second
 // awaitJoined waits a little for the end of this node's join, so that a cluster with little
 // data is complete when all its nodes are ready.
 func (c *Cluster) awaitJoined(ctx context.Context) {
-	for v := c.View(); c.Ready() && v.Self >= 0 && v.Standing(int(v.Self)).Joining && !v.OnHold(c.store.Self.ID); v = c.View() {
+	for v := c.View(); c.Ready() && v.Self >= 0 && c.awaitsData(v) && !v.OnHold(c.store.Self.ID); v = c.View() {
 		if c.AwaitEpoch(ctx, v.Number+1, c.members.settledAt.Add(joinWithin)) != nil {
 			return
 		}
 	}
+}
+
+// awaitsData reports whether this member is joining, or is a standby for which an owner's place is free.
+func (c *Cluster) awaitsData(v *View) bool {
+	s := v.Standing(int(v.Self))
+	return s.Joining || s.Standby && c.cfg.Weight > 0 && fleet.Vacant(v.Epoch, c.cfg.DataCenter)
 }
 
 // AwaitReady waits until the node is ready, or never will be, or ctx ends.

@@ -123,15 +123,20 @@ func (s *seeds) watch(life *run.Life) {
 }
 
 // nameOf gives the name of the seed behind which the DNS has addr, or "". The certificate
-// of the node there may be for either.
-func (s *seeds) nameOf(addr string) string {
+// of the node there may be for either. Where instances come and go, the last look-up may lack a newcomer:
+// with newcomers, the first such seed stands for all other addresses.
+func (s *seeds) nameOf(addr string, newcomers bool) (fallback string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")
-		if host, _, err := net.SplitHostPort(name); ok && err == nil && slices.Contains(n.known(), addr) {
+		switch host, _, err := net.SplitHostPort(name); {
+		case !ok || err != nil:
+		case slices.Contains(n.known(), addr):
 			return host
+		case newcomers && fallback == "":
+			fallback = host
 		}
 	}
-	return ""
+	return fallback
 }
 
 // trouble tells which names have no address, and why.

@@ -45,7 +45,7 @@ func (c *Config) validateExpect() error {
 		return errs.Invalidf("{Options.Expect|--expect} is %d; use the number of nodes that form the cluster, or leave it out", c.Expect)
 	case c.Bootstrap:
 		return errs.Invalidf("{Options.Expect|--expect} and {Bootstrap|--bootstrap} are two ways to form a cluster; leave {Bootstrap|--bootstrap} out")
-	case c.Expect <= fixed/2:
+	case c.Expect <= fixed/2 && c.Policy.Owners == 0:
 		return errs.Invalidf("{Options.Expect|--expect} is %d and {Seeds|--seeds} has %d addresses, which could form two clusters; use %d to %d, or leave {Expect|--expect} out if the cluster exists", c.Expect, fixed, fixed/2+1, fixed)
 	case c.Expect > max(fixed, 1) && !slices.ContainsFunc(c.Seeds, isName):
 		return errs.Invalidf("{Options.Expect|--expect} is %d, but only {Seeds|--seeds} count and there are %d; list all nodes, this one too, or use dns://name:port for a name of several", c.Expect, fixed)

@@ -25,6 +25,8 @@ type Gauges struct {
 	MaxFiles func() int
 	// MemoryBytes is the node's budget.
 	MemoryBytes int64
+	// HandoverBytes is how much data the node can hand over when it stops, or 0 if it need not.
+	HandoverBytes int64
 }
 
 const (
@@ -32,6 +34,7 @@ const (
 	coldAdvice        = "tables stay on the first volume when that of {Options.ColdDir|--cold-dir} is full; enlarge it, delete keys or add nodes"
 	indexAdvice       = "gets take more reads when indexes and filters do not fit; raise {Options.MemoryBytes|--memory-bytes} to about three times what they need, or add nodes"
 	watchAdvice       = "watches end when they need more; raise {Options.WatchBytes|--watch-bytes}, or watch fewer keys"
+	handoverAdvice    = "an owner with more data may be killed before it has handed over; lengthen the grace period and {Options.StopWithin|--stop-within}, raise {Owners|--owners}, or use volumes and {Persistent|--persistent}"
 	memoryAdvice      = "the system ends a process that takes too much; lower {Options.MemoryBytes|--memory-bytes}, or give the machine or container more"
 	descriptorsAdvice = "no connection or file can be opened at the limit; raise it (ulimit -n, LimitNOFILE of a systemd unit), or {close connections and files|lower --max-connections}"
 )
@@ -52,6 +55,7 @@ func (g Gauges) read() (all []Reading) {
 	// The cache has what indexes and filters leave. Beyond 3/4 only some filters get room.
 	add("indexes", e.MetadataBytes+e.LeftOutBytes, (e.MetadataBytes+e.CacheCapacity)/4*3, indexAdvice)
 	add("watches", g.Watched(), g.WatchBytes, watchAdvice)
+	add("handover", hot+cold+e.MemtableBytes, g.HandoverBytes, handoverAdvice)
 	if g.System == nil {
 		return all
 	}

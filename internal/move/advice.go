@@ -35,7 +35,13 @@ func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting) er
 			s.replaced = append(s.replaced, v.Nodes[i].ID)
 		}
 	}
-	return cmp.Or(m.adviseRestore(ctx, s), s.adviseRecovery(), s.adviseRemoval())
+	switch advice := cmp.Or(m.adviseRestore(ctx, s), s.adviseRecovery()); {
+	case advice != nil:
+		return advice
+	case v.Policy.Owners > 0:
+		return m.adviseRoles(ctx, v)
+	}
+	return cmp.Or(s.adviseRemoval(), m.advisePolicy(v))
 }
 
 // missing are the members that do not answer and that the others still count on.

@@ -9,6 +9,7 @@
 //	advise  what helps when members are missing            advice.go
 //	survey  what each member says of its part              survey.go, progress.go
 //	drive   propose the next step                          drive.go
+//	roles   the facts for package fleet; shutting down     roles.go, stop.go
 //	pull    copy partitions from their old owners          pull.go, feed.go, page.go, pace.go
 //	        and answer for them                            source.go
 //	fill    the same for a directory that was lost         fill.go, forget.go

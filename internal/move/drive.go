@@ -24,13 +24,13 @@ const (
 // pollAfter is the time to the next survey of an epoch of that age.
 func pollAfter(age time.Duration) time.Duration { return min(max(age/8, pollSoon), pollLate) }
 
-// driveLoop brings the members to their goals. It sleeps while they are there.
+// driveLoop brings the members to their goals. It sleeps while they are there, unless roles may have to change.
 func (m *Mover) driveLoop() {
 	var epoch uint64
 	var learned time.Time
 	for {
 		v, until := m.cluster.View(), run.Forever
-		if v != nil && v.Self >= 0 && !v.Settled() {
+		if v != nil && v.Self >= 0 && (!v.Settled() || m.steers(v)) {
 			if v.Number != epoch {
 				epoch, learned = v.Number, run.Now()
 			} else if next := m.nextStep(v, run.Since(learned)); next != nil {
@@ -53,7 +53,16 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 	if rank < 0 || age < time.Duration(rank)*standInAfter || !m.cluster.Trusted() || m.cluster.ClockWrong() {
 		return nil
 	}
+	if v.Settled() && !m.rolesInDoubt(v) {
+		return nil
+	}
 	s := m.survey(m.life.Context(), v)
+	if next, _, err := s.steer(); next != nil || err != nil {
+		return next
+	}
+	if v.Move == nil && v.Policy.Owners > 0 && age < gatherFor { // owners that stop together share one move
+		return nil
+	}
 	for i, r := range s.reports {
 		if st := v.Standing(i); v.Move == nil && st.Joining && !st.Leaving && (age < gatherFor || age < gatherAtMost && !r.Dead && !r.Fit()) {
 			return nil

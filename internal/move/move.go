@@ -6,11 +6,13 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/fleet"
 	"example.com/kvstore/internal/hints"
 	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/topology"
 )
 
 // A Config has what concerns changes of members.
@@ -19,6 +21,10 @@ type Config struct {
 	Options Options
 	// BytesPerSecond caps what this node pulls; 0 is no cap.
 	BytesPerSecond int64
+	// Policy is what this node's options ask for.
+	Policy topology.Policy
+	// FreeBytes gives the room on the volume.
+	FreeBytes func() (int64, error)
 	// Moved is an event. It must not block.
 	Moved func(Progress)
 }
@@ -39,12 +45,15 @@ type Mover struct {
 	reading       run.Semaphore // held while a page is read
 	filling       pass          // of Fill
 	pulling       pace.Debt
+	started       time.Time
+	stop          atomic.Uint64 // names this process once it is shutting down
 
 	mu struct {
 		sync.Mutex
 		meter     meter
 		holds     []string             // nodes that running calls wait for, once for each call
 		silent    map[uint64]time.Time // since when members have not answered, by UID
+		missed    fleet.Absences       // it is replaced, never modified
 		departing time.Time            // since when this node takes no calls
 		beginning *beginning           // of format 3, for calls; nil if none is under way
 		full      time.Time            // when it last had no room for what it pulled
@@ -53,7 +62,7 @@ type Mover struct {
 
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
-	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, reading: run.NewSemaphore(maxReading)}
+	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, started: run.Now(), reading: run.NewSemaphore(maxReading)}
 	cl.HandleQueued(replica.OpPull, m.servePull)
 	cl.HandleAll(replica.OpReport, m.ownReport)
 	cl.HandleAll(replica.OpSizes, m.ownSizes)
@@ -64,6 +73,7 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 func (m *Mover) Start() {
 	m.life.Go(m.driveLoop)
 	m.life.Go(m.pullLoop)
+	m.life.Go(m.absenceLoop)
 	var last Options
 	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.optionsAreNew(v) {
 		last, m.optionsAgreed = m.last(v), make(chan struct{})

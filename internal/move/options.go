@@ -45,7 +45,7 @@ func (m *Mover) wanted(v *cluster.View, last Options) topology.Change {
 	if o.Zone != last.Zone {
 		goal.Zone = o.Zone
 	}
-	if o.Weight != last.Weight {
+	if o.Weight != last.Weight && (v.Policy.Owners == 0 || goal.Weight > 0) { // a standby gets its weight when it is promoted
 		goal.Weight = o.Weight
 	}
 	if goal.DataCenter = o.DataCenter; v.Standing(int(v.Self)).Leaving || goal == v.Standing(int(v.Self)).Goal {

@@ -52,13 +52,14 @@ func (m *Mover) ownReport(v *cluster.View, key []byte) []byte {
 		r.Lacking = uint64(lacking.Len())
 	}
 	r.Keeps = v.Sloppy && !v.Settled() && m.hints.KeepsCounted(run.Now().Add(surveyWait/2))
+	r.Instance = m.ownInstance(v)
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.meter.tell(&r, v, pending)
 	if m.store.Engine().Refuses() || run.Since(m.mu.full) < unfitFor {
 		r.Unfit = "its volume is full, or was a moment ago, or its disk fails"
-	} else if v.Self >= 0 && v.Standing(int(v.Self)).Joining && v.Held.Len() == 0 {
+	} else if v.Self >= 0 && !v.Standing(int(v.Self)).Votes() && v.Held.Len() == 0 {
 		r.Unfit = m.unready()
 	}
 	if r.Serving = true; v.Self >= 0 && v.Departing(int(v.Self)) && !m.cluster.Ready() {
@@ -68,7 +69,7 @@ func (m *Mover) ownReport(v *cluster.View, key []byte) []byte {
 	return r.Append(nil)
 }
 
-// unready says why a joiner must not become part of any quorum yet, or is "".
+// unready says why a joiner or standby must not become part of any quorum yet, or is "".
 func (m *Mover) unready() string {
 	switch {
 	case m.cluster.ClockWrong():

@@ -336,7 +336,7 @@ func move(s *sim, h *harm) func() {
 
 // purge lets rounds pass, and has all nodes but one forget the deletes.
 func purge(s *sim, h *harm) func() {
-	if !s.calm() || s.happened(tombstones) {
+	if !s.calm() || s.happened(tombstones) || s.platform.busy() {
 		return nil
 	}
 	time.Sleep(30 * time.Second)
@@ -350,6 +350,10 @@ func purge(s *sim, h *harm) func() {
 
 // retireLeavers stops the node that is no member any more, as its operator would.
 func (s *sim) retireLeavers() {
+	if s.platform != nil {
+		s.supervise()
+		return
+	}
 	last := s.Node(s.nodes - 1)
 	if !last.Runs() || !s.happened(placement) || !s.calm() {
 		return

@@ -179,7 +179,7 @@ func (s *sim) madeSoFar() int {
 // whole reports whether the nodes that run are the members, and have all of their data.
 func (s *sim) whole() bool {
 	running := s.Running()
-	return !slices.ContainsFunc(running, func(n *kvtest.Node) bool {
+	return !s.platform.busy() && !slices.ContainsFunc(running, func(n *kvtest.Node) bool {
 		place := probe.Store(n.DB()).Place()
 		return !probe.Cluster(n.DB()).Ready() || !place.Settled() || len(place.Members) != len(running) || n.DB().Metrics().Incomplete > 0
 	})

@@ -46,6 +46,7 @@ type world struct {
 	levels                          []kvstore.Consistency
 	faults                          []fault
 	clients                         bool
+	platform                        *platform // nil if an operator runs the nodes
 }
 
 const (
@@ -94,7 +95,7 @@ func drawWorld(d dice) world {
 
 func (w *world) options() *kvtest.Options {
 	started := map[int]bool{}
-	return &kvtest.Options{
+	o := &kvtest.Options{
 		Nodes: w.nodes, Spares: spares, Loss: w.loss, Duplicate: w.duplicate,
 		MinDelay: w.delay / 10, MaxDelay: w.delay, MaxSync: slowSync,
 		Distance: func(from, to int) time.Duration {
@@ -115,6 +116,10 @@ func (w *world) options() *kvtest.Options {
 			started[i] = true
 		},
 	}
+	if w.platform != nil {
+		return w.platform.run(o)
+	}
+	return o
 }
 
 // roundTrip is the longest way to an owner's disk and back.

@@ -355,3 +355,26 @@ func TestProxiesLoseTheirVotes(t *testing.T) {
 		checkKey(c, 2, "key")
 	})
 }
+
+// Owners changes nothing while a member is old. Then it begins format 4 by itself.
+func TestOwnersAwaitsAllMembers(t *testing.T) {
+	old := allOld(4)
+	kvtest.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
+		old.configure(i, o)
+		if !old[i] {
+			o.Owners, o.Persistent = 3, true
+		}
+	}}, func(c *kvtest.Cluster) {
+		c.Settle()
+		putKey(c, 0, "before")
+		old.upgrade(c, 0, 1, 2)
+		time.Sleep(time.Minute)
+		checkFormat(c, 1, 0, 1, 2, 3)
+		require.Contains(c.T, statusOf(c, 0).Advice, "not in force")
+		require.NoError(c.T, c.Node(3).DB().Shutdown(c.T.Context()))
+		old.upgrade(c, 3)
+		await(c, "a standby", func() bool { return statusOf(c, 0).Members[3].Standby })
+		checkFormat(c, 4, 0, 1, 2, 3)
+		checkKey(c, 3, "before")
+	})
+}

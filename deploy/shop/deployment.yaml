@@ -1,0 +1,75 @@
+# examples/shop without volumes: its data lasts as long as instances run. Scale it to three or more.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop
+spec:
+  # An owner needs its successor before it stops.
+  strategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  # This is longer than the drain, so that one handover has begun before the next pod is stopped.
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app: shop}
+  template:
+    metadata:
+      labels: {app: shop}
+    spec:
+      # For another period than 30 s, set KVSTORE_STOP_WITHIN too.
+      terminationGracePeriodSeconds: 30
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        fsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        # Any two instances may become owners, and on one machine they would fail together.
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: shop}
+      containers:
+        - name: shop
+          image: your-registry/shop:1
+          args: ["-http=:8080", -drain=3s]
+          env:
+            - name: KVSTORE_NODE_ID
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: KVSTORE_DIR, value: /data}
+            - {name: KVSTORE_LISTEN, value: ":7470"}
+            - {name: KVSTORE_ADVERTISE, value: auto}
+            - {name: KVSTORE_SEEDS, value: "dns://shop-nodes:7470"}
+            # Remove this after the first deploy, so that no second cluster can be formed.
+            - {name: KVSTORE_EXPECT, value: "3"}
+            - {name: KVSTORE_CLUSTER_KEY_FILE, value: /etc/shop/cluster-key}
+          ports:
+            - {name: http, containerPort: 8080}
+          startupProbe:
+            httpGet: {path: /livez, port: http}
+            periodSeconds: 1
+            failureThreshold: 600
+          livenessProbe:
+            httpGet: {path: /livez, port: http}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+            limits: {memory: 1Gi}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: secrets, mountPath: /etc/shop, readOnly: true}
+      volumes:
+        - name: secrets
+          secret: {secretName: shop, defaultMode: 0440}
+        - name: data
+          emptyDir: {}

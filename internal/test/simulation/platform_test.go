@@ -1,0 +1,211 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
+)
+
+// TestSimPlatform is TestSimEverything with Options.Owners, on a platform that deploys, scales and loses
+// machines among the other faults. Nobody plays the operator.
+func TestSimPlatform(t *testing.T) {
+	done := map[string]int{}
+	kvtest.Seeds(t, 10, func(t *testing.T, seed uint64) {
+		simulate(t, seed, drawPlatform, func(s *sim) {
+			s.count(done)
+			if found := s.judge(); len(found) > 0 {
+				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
+			}
+			require.Len(s.T, s.Running()[0].DB().Ring().Owners(0), 3*s.centres)
+		})
+	})
+	t.Log(done)
+	for _, f := range platformFaults {
+		require.True(t, done["seeds"] < 200 || done[f.name] > 0, "no fault %q has happened", f.name)
+	}
+}
+
+var platformFaults = []fault{
+	{"deploy", 3, time.Second, 0, placement, deploy},
+	{"scale up", 3, time.Millisecond, 0, placement, scaleUp},
+	{"scale down", 3, time.Millisecond, 0, placement, scaleDown},
+	{"lost machine", 3, time.Millisecond, time.Hour, disk, loseMachine},
+}
+
+// drawPlatform leaves out the faults that need an operator, and the levels whose writes a replacement may lose.
+func drawPlatform(d dice) world {
+	w := drawWorld(d)
+	w.nodes, w.replicas, w.levels = 3*w.centres+d.IntN(3), 3, someOf(d, majorities)
+	w.faults = slices.DeleteFunc(w.faults, func(f fault) bool { return f.hits == placement || f.hits == disk })
+	w.faults = slices.Concat(w.faults, someOf(d, platformFaults), someOf(d, platformFaults))
+	w.platform = &platform{persistent: d.oneIn(3), replaceAfter: oneOf(d, time.Second, 15*time.Second), grace: 2 * time.Minute}
+	return w
+}
+
+// machines is how many a platform has. An instance has the address of its machine, so addresses are used again.
+const machines = 12
+
+// A platform starts and stops instances. It knows nothing of their roles.
+type platform struct {
+	persistent          bool
+	replaceAfter, grace time.Duration
+
+	generation [machines]int
+	taken      [machines]bool
+	stopping   [machines]*termination
+}
+
+// A termination is a Shutdown that the platform waits for.
+type termination struct {
+	db     *kvstore.DB
+	result chan error // capacity 1
+}
+
+// run changes the options of a cluster so that the platform names and configures its nodes.
+func (p *platform) run(o *kvtest.Options) *kvtest.Options {
+	configure := o.Configure
+	o.Spares = machines - o.Nodes
+	o.Configure = func(i int, o *kvstore.Options) {
+		p.taken[i] = true
+		o.NodeID, o.Seed = fmt.Sprintf("n%d-%d", i, p.generation[i]), o.Seed+uint64(p.generation[i])
+		o.Owners, o.Persistent, o.ReplaceAfter = 3, p.persistent, p.replaceAfter
+		configure(i, o)
+	}
+	return o
+}
+
+// terminate is SIGTERM.
+func (p *platform) terminate(c *kvtest.Cluster, i int) {
+	t := &termination{c.Node(i).DB(), make(chan error, 1)}
+	p.stopping[i] = t
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), p.grace)
+		defer cancel()
+		t.result <- t.db.Shutdown(ctx)
+	}()
+}
+
+// exited waits for the end of a terminated instance.
+func (p *platform) exited(c *kvtest.Cluster, i int) error {
+	err := <-p.stopping[i].result
+	p.stopping[i] = nil
+	c.Stop(i)
+	if !p.persistent {
+		p.destroy(c, i)
+	}
+	return err
+}
+
+// destroy takes an instance away with its name and its disk.
+func (p *platform) destroy(c *kvtest.Cluster, i int) {
+	c.Retire(i)
+	p.generation[i]++
+	p.taken[i] = false
+}
+
+// failsLiveness is what /livez asks.
+func failsLiveness(db *kvstore.DB) bool {
+	now, cancel := context.WithCancel(context.Background())
+	cancel()
+	return errors.Is(db.Ready(now), kvstore.ErrReopen)
+}
+
+// supervise clears away the instances that have exited, and restarts those that ask for it.
+func (s *sim) supervise() {
+	p := s.platform
+	for i, n := range s.Nodes() {
+		switch t := p.stopping[i]; {
+		case slices.ContainsFunc(s.harms, func(h *harm) bool { return h.end != nil && h.hits == process && slices.Contains(h.nodes, i) }):
+		case t != nil && t.db != n.DB(): // another fault has restarted it
+			p.stopping[i] = nil
+		case t != nil && len(t.result) > 0:
+			require.NoError(s.T, p.exited(s.Cluster, i), "%d\n%v\n%s", i, s.world, s.story(nil, 0, never))
+			if p.persistent {
+				s.startAgain(i)
+			}
+		case t == nil && n.Runs() && failsLiveness(n.DB()):
+			s.Stop(i)
+			s.startAgain(i)
+		}
+	}
+}
+
+func (s *sim) startAgain(i int) {
+	s.harms = append(s.harms, &harm{fault: fault{name: "start", aftermath: redial}, nodes: []int{i}, from: s.Now(), to: s.Now()})
+	s.Restart(i)
+}
+
+// busy reports whether an instance is stopping. p may be nil.
+func (p *platform) busy() bool { return p != nil && p.stopping != [machines]*termination{} }
+
+// startBeside starts an instance in the zone of machine i, unless no machine is free there.
+func (s *sim) startBeside(i int, h *harm) bool {
+	for _, free := range s.dice.Perm(machines) {
+		if !s.platform.taken[free] && free%s.zones == i%s.zones {
+			h.note = fmt.Sprint("with a new instance at ", free)
+			s.Restart(free)
+			return true
+		}
+	}
+	return false
+}
+
+// deploy does not wait for the new instance to be ready, nor for earlier ones to have exited.
+func deploy(s *sim, h *harm) func() {
+	i, p := h.nodes[0], s.platform
+	if p.stopping[i] != nil {
+		return nil
+	}
+	replaced := p.persistent || s.startBeside(i, h)
+	if !replaced {
+		return nil
+	}
+	p.terminate(s.Cluster, i)
+	return func() {}
+}
+
+func scaleUp(s *sim, h *harm) func() {
+	s.startBeside(h.nodes[0], h)
+	return func() {}
+}
+
+// scaleDown ends several instances at once. It leaves three in each data centre, and one in each zone.
+func scaleDown(s *sim, h *harm) func() {
+	p := s.platform
+	staying := func(i, domains int) (n int) {
+		for j := i % domains; j < machines; j += domains {
+			if p.taken[j] && p.stopping[j] == nil {
+				n++
+			}
+		}
+		return n
+	}
+	h.nodes = nil
+	for _, n := range someOf(s.dice, s.Running()) {
+		if i := n.Index; p.stopping[i] == nil && staying(i, s.centres) > 3 && staying(i, s.zones) > 1 {
+			p.terminate(s.Cluster, i)
+			h.nodes = append(h.nodes, i)
+		}
+	}
+	if h.nodes == nil {
+		return nil
+	}
+	return func() {}
+}
+
+func loseMachine(s *sim, h *harm) func() {
+	if !s.whole() {
+		return nil
+	}
+	s.platform.destroy(s.Cluster, h.nodes[0])
+	s.startBeside(h.nodes[0], h)
+	return func() {}
+}

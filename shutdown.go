@@ -1,0 +1,63 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// Shutdown closes the node once the cluster can do without it. It is right for every stop, be it a restart,
+// a deploy or scaling down. Call it when your own requests have ended. Health fails from then on, and calls
+// go on until the node closes.
+//
+//   - A standby closes within moments.
+//   - With Options.Owners, an owner waits for a standby and hands its data over at full speed.
+//   - With Options.Persistent, or without Owners, it keeps its data and waits for its turn: one owner
+//     at a time closes, when the others lack nothing. If all are stopping, or most are down, it closes at
+//     once. Before format 4 there is no turn, and it waits as AwaitSafeToStop does.
+//
+// It always closes. If ctx ends first, the error is ErrNotReady and says what remained unsafe. A ctx
+// without a deadline ends after nine tenths of Options.StopWithin.
+func (db *DB) Shutdown(ctx context.Context) error {
+	if ctx == nil {
+		return errors.Join(errNoContext, db.Close())
+	}
+	if _, bounded := ctx.Deadline(); !bounded {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, db.opts.StopWithin/10*9)
+		defer cancel()
+	}
+	var unsafe error
+	_ = db.life.Background(ctx, func(ctx context.Context) error { // it fails only if the node is closed already
+		unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
+		return nil
+	})
+	if unsafe != nil {
+		unsafe = notReadyf("the node has closed before that was safe: %w", unsafe)
+	}
+	return errors.Join(unsafe, db.closeAfter(time.Second))
+}
+
+func (db *DB) checkSafeToStop(ctx context.Context) error {
+	s, err := db.Status(ctx)
+	if err != nil {
+		return err
+	}
+	return s.CheckSafeToStop(s.NodeID)
+}
+
+// handoverRate is the bytes a second that a handover is expected to reach.
+const handoverRate = 64 << 20
+
+// handoverBytes is the most that an owner can hand over within the grace period, or 0 if it need not. A third
+// of the period is left for draining, agreeing and closing.
+func (o *Options) handoverBytes() int64 {
+	if o.Owners == 0 || o.Persistent {
+		return 0
+	}
+	rate := int64(handoverRate)
+	if o.MoveBytesPerSecond > 0 {
+		rate = min(rate, o.MoveBytesPerSecond)
+	}
+	return max(rate*int64(o.StopWithin/time.Second)*2/3, 1)
+}
