@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"example.com/kvstore/internal/fleet"
 	"example.com/kvstore/internal/pace"
 )
 
@@ -29,13 +30,22 @@ func jobOf(fill bool) pace.Job {
 	return pace.Move
 }
 
+// hurried reports whether a move has to end within a grace period, and so must not yield to callers.
+func (m *Mover) hurried() bool { return fleet.Stopping(m.cluster.View().Epoch) != "" }
+
 // pageSize is the most that this node wants to send or get at once.
 func (m *Mover) pageSize(job pace.Job) uint64 {
+	if m.hurried() {
+		return pageBytes
+	}
 	return uint64(m.store.Throttle.Grant(job).Step(pageBytes))
 }
 
 // restAfter is the pause after a page that took this node so long to store. The sources rest during it too.
 func (x *pass) restAfter(pg *page, worked time.Duration) time.Duration {
+	if x.hurried() {
+		return 0
+	}
 	rest := max(pg.pause, x.store.Throttle.Rest(jobOf(x.fill != nil), worked))
 	return min(rest, atRate(int64(max(pg.bytes, smallPageBytes)), leastRate))
 }
