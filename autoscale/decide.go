@@ -52,10 +52,12 @@ func (s *scaler) measure(ctx context.Context) (map[string][]node, error) {
 	loads, err := s.db.Loads(ctx, s.Interval)
 	centres, r := map[string][]node{}, s.db.Ring()
 	for _, l := range loads {
-		if l.Err != nil {
+		i := r.Index(l.ID)
+		owns := i >= 0 && r.Nodes()[i].Weight > 0
+		if l.Err != nil && (owns || !s.promotes()) {
 			return nil, fmt.Errorf("%s does not tell its load: %v", l.ID, l.Err)
 		}
-		if i := r.Index(l.ID); i >= 0 && r.Nodes()[i].Weight > 0 {
+		if owns {
 			n := r.Nodes()[i]
 			centres[n.DataCenter] = append(centres[n.DataCenter], node{n, l})
 		}
@@ -86,6 +88,9 @@ func (s *scaler) propose(ctx context.Context, nodes []node, t *trend) error {
 			delete(s.trends, o.DataCenter) // a new trend may have less load
 			return err
 		}
+	}
+	if s.promotes() {
+		return s.changeRole(ctx, status, nodes, o, t.want)
 	}
 	_, err = s.swap(ctx, intent{Order: o, Step: t.want})
 	return err

@@ -3,8 +3,9 @@ package autoscale
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"slices"
+
+	"example.com/kvstore/internal/wording"
 )
 
 // A step is how far an order has come. The package comment draws them.
@@ -31,7 +32,7 @@ type intent struct {
 
 const magic = "autoscale 1 "
 
-var errForeign = errors.New("the cluster's intent is of another program or of a later version; DB.SwapIntent can clear it")
+var errForeign = wording.Errorf("the cluster's intent is of another program or of a later version; {DB.SwapIntent|that program} can clear it")
 
 // at is the same order at the beginning of another step.
 func (in intent) at(s step) intent { return intent{Order: in.Order, Step: s} }

@@ -48,7 +48,7 @@ func checkCalm(s kvstore.Status, want step) error {
 		return fmt.Errorf("the members are changing, in epoch %d", s.Epoch)
 	}
 	for _, m := range s.Members {
-		if m.State != "alive" || m.Lacking > 0 {
+		if !m.Standby && (m.State != "alive" || m.Stopping || m.Lacking > 0) {
 			return fmt.Errorf("%s is down or lacks data", m.ID)
 		}
 	}

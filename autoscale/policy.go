@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/outlet"
+	"example.com/kvstore/internal/wording"
 )
 
 // A Policy says when nodes come and go. It needs Max and at least one Band. Each data centre is
@@ -61,32 +62,32 @@ func (p Policy) withDefaults() Policy {
 func (p Policy) Validate() error {
 	switch p = p.withDefaults(); {
 	case p.Max < 1:
-		return invalidf("Policy.Max is %d; set it to the most nodes that there may be", p.Max)
+		return invalidf("{Policy.Max|max} is %d; set it to the most nodes that there may be", p.Max)
 	case p.Min < 0 || p.Min > p.Max:
-		return invalidf("Policy.Min is %d; use 0 to Max, which is %d", p.Min, p.Max)
+		return invalidf("{Policy.Min|--owners} is %d; use 0 to Max, which is %d", p.Min, p.Max)
 	case min(p.GrowAfter, p.ShrinkAfter, p.CoolDown) < 0:
-		return invalidf("Policy.GrowAfter, ShrinkAfter and CoolDown are %v, %v and %v; none may be negative", p.GrowAfter, p.ShrinkAfter, p.CoolDown)
+		return invalidf("{Policy.GrowAfter, ShrinkAfter and CoolDown|grow-after, shrink-after and cool-down} are %v, %v and %v; none may be negative", p.GrowAfter, p.ShrinkAfter, p.CoolDown)
 	case p.Interval < minInterval:
-		return invalidf("Policy.Interval is %v; use at least %v", p.Interval, minInterval)
+		return invalidf("{Policy.Interval|interval} is %v; use at least %v", p.Interval, minInterval)
 	case p.Timeout/2 < p.Interval:
-		return invalidf("Policy.Timeout is %v; use at least twice Interval, which is %v", p.Timeout, p.Interval)
+		return invalidf("{Policy.Timeout|the timeout} is %v; {use at least twice Interval|use at most half of that as interval}, which is %v", p.Timeout, p.Interval)
 	case len(p.figures()) == 0:
-		return invalidf("the Policy has no Band; set Calls, Bytes, CPU, QueueDelay or Disk")
+		return invalidf("the {Policy has no Band; set Calls, Bytes, CPU, QueueDelay or Disk|policy has no band; set calls, bytes, cpu, queue-delay or disk}")
 	}
 	for _, f := range p.figures() {
 		if !(0 <= f.Low && f.Low < f.High) || math.IsInf(f.High, 0) {
-			return invalidf("Policy.%s is from %v to %v; use finite numbers with 0 <= Low < High", f.name, f.Low, f.High)
+			return invalidf("{Policy.|}%s is from %v to %v; use finite numbers with 0 <= Low < High", f.name, f.Low, f.High)
 		}
 		if f.share && f.High >= 1 {
-			return invalidf("Policy.%s.High is %v; it is a share, so use less than 1, such as 0.7", f.name, f.High)
+			return invalidf("{Policy.|the high mark of }%s{.High|} is %v; it is a share, so use less than 1, such as 0.7", f.name, f.High)
 		}
 	}
 	if p.QueueDelay.High > time.Minute.Seconds() {
-		return invalidf("Policy.QueueDelay.High is %v; it is in seconds, so use 0.02 for 20ms", p.QueueDelay.High)
+		return invalidf("{Policy.QueueDelay.High|the high mark of queue-delay} is %v; it is in seconds, so use 0.02 for 20ms", p.QueueDelay.High)
 	}
 	return nil
 }
 
 func invalidf(format string, a ...any) error {
-	return fmt.Errorf("autoscale: %w: %s", kvstore.ErrInvalid, fmt.Sprintf(format, a...))
+	return fmt.Errorf("autoscale: %w: %w", kvstore.ErrInvalid, wording.Errorf(format, a...))
 }

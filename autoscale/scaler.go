@@ -28,6 +28,8 @@ type scaler struct {
 	epoch                 uint64
 	intent                intent
 	epochSeen, intentSeen time.Time
+	// owners are those of that epoch. Standbys that come and go begin no new cool-down.
+	owners []ring.Node
 
 	headway time.Time         // when the intent was last seen to get on
 	trends  map[string]*trend // by data centre, within the epoch
@@ -37,9 +39,20 @@ type scaler struct {
 // every member, proxies too; the node need not be ready. It fails with kvstore.ErrInvalid if the
 // policy cannot work, or as soon as its Max is below the cluster's N. It logs and outlasts all other
 // trouble.
+//
+// With kvstore.Options.Owners the provisioner must be nil. Run then promotes standbys and demotes
+// owners, and leaves it to the platform to start and stop instances.
 func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisioner) error {
-	if ctx == nil || db == nil || provisioner == nil {
-		return invalidf("Run needs a context, a DB and a Provisioner, and one of them is nil")
+	if ctx == nil || db == nil {
+		return invalidf("Run needs a context and a DB, and one of them is nil")
+	}
+	switch owners := db.Settings().Owners; {
+	case (owners == 0) == (provisioner == nil):
+		return invalidf("Run needs either a Provisioner, or a node with {Options.Owners|--owners} whose standbys it can promote")
+	case owners > 0 && policy.Max < owners:
+		return invalidf("{Policy.Max|max} is %d; use at least {Options.Owners|--owners}, which is %d", policy.Max, owners)
+	case owners > 0:
+		policy.Min = max(policy.Min, owners)
 	}
 	if err := policy.Validate(); err != nil {
 		return err
@@ -51,7 +64,7 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 	next, logged := run.Now().Add(time.Duration(ring.Token(s.self)%uint64(s.Interval))), ""
 	for !errors.Is(err, kvstore.ErrClosed) && ctx.Err() == nil {
 		if r := db.Ring(); r != nil && r.N() > s.Max {
-			return invalidf("Policy.Max is %d, but the cluster keeps %d replicas; use at least that", s.Max, r.N())
+			return invalidf("{Policy.Max|max} is %d, but the cluster keeps %d replicas; use at least that", s.Max, r.N())
 		}
 		if err == nil {
 			logged = ""
@@ -73,7 +86,7 @@ func (s *scaler) turn(ctx context.Context) error {
 	case err != nil || !s.watches():
 		s.trends, s.headway = nil, run.Now()
 		return err
-	case s.intent.Step == rest:
+	case s.intent.Step == rest || s.promotes():
 		return s.decide(ctx)
 	}
 	return s.carryOn(ctx)
@@ -82,7 +95,9 @@ func (s *scaler) turn(ctx context.Context) error {
 // watches reports whether this member is one of the first by ID, or is named by an open intent.
 func (s *scaler) watches() bool {
 	nodes := s.db.Ring().Nodes()
-	if s.intent.Step != rest {
+	if s.promotes() { // standbys come and go
+		nodes = s.owners
+	} else if s.intent.Step != rest {
 		if s.intent.NodeID == s.self {
 			return s.intent.Step == leave // it is for others to stop it
 		}
@@ -98,9 +113,11 @@ func (s *scaler) read(ctx context.Context) error {
 		return err
 	}
 	in, err := decodeIntent(b)
-	if epoch != s.epoch {
-		s.epoch, s.epochSeen, s.trends = epoch, run.Now(), nil
+	owners := s.currentOwners()
+	if epoch != s.epoch && (!s.promotes() || in != s.intent || !slices.Equal(owners, s.owners)) {
+		s.epochSeen, s.trends = run.Now(), nil
 	}
+	s.epoch, s.owners = epoch, owners
 	if in != s.intent {
 		s.intent, s.intentSeen, s.headway = in, run.Now(), run.Now()
 	}

@@ -1,0 +1,45 @@
+package autoscale
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"example.com/kvstore"
+	"example.com/kvstore/ring"
+)
+
+// promotes reports whether the scaler changes the roles of members, instead of calling a provisioner.
+func (s *scaler) promotes() bool { return s.provisioner == nil }
+
+func (s *scaler) currentOwners() []ring.Node {
+	return slices.DeleteFunc(slices.Clone(s.db.Ring().Nodes()), func(n ring.Node) bool { return n.Weight == 0 })
+}
+
+// changeRole carries an order out by a change of one weight. The members finish that by themselves, and take
+// another standby if this one will not do. So the intent only sees to it that one member decides.
+func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners []node, o Order, want step) error {
+	weight := 0.0
+	if want == start {
+		standbys := slices.DeleteFunc(status.Members, func(m kvstore.MemberStatus) bool {
+			return !m.Standby || m.Silent || m.Stopping || m.DataCenter != o.DataCenter
+		})
+		if len(standbys) == 0 {
+			return fmt.Errorf("the %d owners need one more, and there is no standby; start another instance", len(owners))
+		}
+		sizes := zoneSizes(owners)
+		best := slices.MinFunc(standbys, func(a, b kvstore.MemberStatus) int { return sizes[a.Zone] - sizes[b.Zone] })
+		o.NodeID, o.Zone, weight = best.ID, best.Zone, owners[0].Weight
+	}
+	swapped, err := s.swap(ctx, intent{Order: o, Step: rest})
+	if !swapped {
+		return err
+	}
+	s.Logger.Info("autoscale: another role", "node", o.NodeID, "owner", want == start, "reason", o.Reason)
+	for _, err := range s.db.Change(ctx, kvstore.Change{Weights: map[string]float64{o.NodeID: weight}, KeepReplicas: true}) {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
