@@ -42,6 +42,7 @@ torture:
 	DEMO_FILES=0 bash .ci/run crossbuild demo
 	go test -race -count=1 -timeout 2h ./lsm/...
 	go test -C cmd/kvctl -race -count=1 ./...
+	KVSTORE_TORTURE=1 go test -C cmd/kvctl -count=1 -timeout 1h -v -run TestPlatform . -handover 1000
 	KVSTORE_TORTURE=1 go test -C bench/cluster -tags peers -count=1 .
 	go test -C contrib/resp -count=1 -timeout 2h -v -run TestGeneratedScripts . -scripts 100000
 	KVSTORE_TORTURE=1 go test -C bench/large -count=1 .

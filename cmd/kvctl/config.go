@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"example.com/kvstore"
+	"example.com/kvstore/autoscale"
 	"example.com/kvstore/internal/secret"
 	"example.com/kvstore/internal/settings"
 )
@@ -29,6 +31,7 @@ type config struct {
 	currentTLS                  func() *tls.Config // nil without TLS
 	clientCA                    string
 	grants                      grantsFile
+	scaling                     *autoscale.Policy // nil without --autoscale
 	drain                       time.Duration
 	logLevel                    slog.Level
 	doubts                      []string // warnings about all these
@@ -52,6 +55,12 @@ func (c *config) flags() *pflag.FlagSet {
 	f.StringVar(&o.Cluster, "cluster", "", "the cluster's `name` (default kvstore)")
 	f.StringVar(&o.Advertise, "advertise", "", "the `address` at which others reach --listen, or auto for that of this machine")
 	f.StringVar(&c.redisAdvertise, "redis-advertise", "", "the `address` at which clients reach --redis")
+
+	f.IntVar(&o.Owners, "owners", 0, "so many instances keep data, and the others stand by to replace them (default all keep data)")
+	f.BoolVar(&o.Persistent, "persistent", false, "with --owners: directories outlive their instances, so a stop moves no data")
+	f.DurationVar(&o.ReplaceAfter, "replace-after", 0, "with --owners: how long a dead member keeps its place (default 5m)")
+	f.DurationVar(&o.StopWithin, "stop-within", 0, "with --owners: the time from SIGTERM until the platform kills the node (default 30s)")
+	f.Var(parsedBy(&c.scaling, "policy", parseScaling), "autoscale", "with --owners: promote and demote standbys by load, as in "+scalingExample)
 
 	secretFlags(f, &c.clusterKey, "cluster-key", "the `secret` that nodes share, at least 16 bytes")
 	secretFlags(f, &o.ClientToken, "token", "the `secret` of clients, on all three ports")
@@ -110,6 +119,10 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 		return err
 	case c.dir == "":
 		return usagef("name the directory of the node's data with --dir")
+	case c.scaling != nil && (o.Owners == 0 || o.Owners > c.scaling.Max):
+		return usagef("--autoscale needs --owners, the least number of owners, which must not be above its max")
+	case o.Owners > 0 && o.StopWithin >= 0 && c.drain > cmp.Or(o.StopWithin, usualStopWithin)/2:
+		return usagef("--drain takes more than half of --stop-within, which leaves too little for a handover; shorten it, or lengthen the grace period")
 	case c.maxConnections < 1:
 		return usagef("--max-connections must be at least 1")
 	case flags.Changed("weight") && o.Weight == 0 && !o.Proxy:
@@ -142,7 +155,7 @@ func (c *config) gatewayTokens() [2]string {
 	return [2]string{o.AdminToken, o.SecondAdminToken}
 }
 
-const usualConnections = 4096
+const usualConnections, usualStopWithin = 4096, 30 * time.Second
 
 // fitConnections lowers --max-connections to what a limit of open files leaves; 0 is no limit.
 func (c *config) fitConnections(limit int) {

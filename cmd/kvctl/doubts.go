@@ -62,6 +62,7 @@ func (c *config) doubtValues(flags *pflag.FlagSet) {
 		{"max-key-bytes", int64(o.MaxKeyBytes)}, {"max-value-bytes", int64(o.MaxValueBytes)}, {"cold-after", int64(o.ColdAfter)},
 		{"max-clock-offset", int64(o.MaxClockOffset)}, {"max-request", int64(o.MaxRequest)},
 		{"gossip-interval", int64(o.GossipInterval)}, {"suspect-after", int64(o.SuspectAfter)},
+		{"replace-after", int64(o.ReplaceAfter)}, {"stop-within", int64(o.StopWithin)},
 	} {
 		if n.value == 0 && flags.Changed(n.flag) {
 			c.doubt("--%s is 0, which stands for the default; 'kvctl serve --help' has it", n.flag)
@@ -69,6 +70,9 @@ func (c *config) doubtValues(flags *pflag.FlagSet) {
 	}
 	if o.Proxy && o.Weight != 0 {
 		c.doubt("--weight is ignored, since a --proxy holds no data")
+	}
+	if o.Owners == 0 && (o.Persistent || o.ReplaceAfter != 0 || o.StopWithin != 0) {
+		c.doubt("--persistent, --replace-after and --stop-within are ignored without --owners")
 	}
 	if o.ColdBottom && o.ColdAfter != 0 {
 		c.doubt("--cold-after is ignored, since --cold-bottom moves tables whatever their age")

@@ -104,6 +104,9 @@ func (s *server) run(ctx context.Context, out *output) error {
 	following, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var follower sync.WaitGroup
 	follower.Go(func() { c.grants.follow(following, s.db, c.node.Logger) })
+	if c.scaling != nil {
+		follower.Go(func() { s.scale(following) })
+	}
 	defer follower.Wait()
 	defer stop()
 	if len(c.node.Seeds) == 0 { // it is ready in a moment; spare its first callers an error
@@ -133,8 +136,13 @@ func (s *server) run(ctx context.Context, out *output) error {
 		}
 	}
 	c.node.Logger.Info("stopping")
+	grace, cancel := context.WithTimeout(following, s.db.Settings().StopWithin/10*9) // the rest is for closing
+	defer cancel()
 	time.Sleep(c.drain)
-	return nil
+	if c.node.Owners == 0 {
+		return nil
+	}
+	return errors.Join(s.closeGateways(), s.db.Shutdown(grace))
 }
 
 // firstFree opens a port at the first address that is not taken.
@@ -260,7 +268,7 @@ func (s *server) ready(ctx context.Context) error {
 	return s.db.Ready(ctx)
 }
 
-func (s *server) close() (err error) {
+func (s *server) closeGateways() (err error) {
 	if server := s.http.Load(); server != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), shutdownTime)
 		defer cancel()
@@ -270,6 +278,13 @@ func (s *server) close() (err error) {
 	if server := s.redis.Load(); server != nil {
 		err = errors.Join(err, server.Close())
 	}
+	s.http.Store(nil)
+	s.redis.Store(nil)
+	return err
+}
+
+func (s *server) close() error {
+	err := s.closeGateways()
 	if s.db != nil {
 		err = errors.Join(err, s.db.Close())
 	}
