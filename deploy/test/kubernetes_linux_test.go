@@ -134,7 +134,8 @@ current-context: x
 		await(t, func() error { return try(inside(line)) })
 	}
 	before, _, _ := strings.Cut(install, "kubectl rollout")
-	for line := range strings.Lines(before) {
+	shop := newGuide(t, "Your own service").next()
+	for line := range strings.Lines(before + "kubectl apply -f deploy/shop/statefulset.yaml\n" + shop) {
 		line = strings.Replace(line, "kubectl apply", "kubectl apply --validate=strict --warnings-as-errors", 1)
 		succeed(t, inside(line), patience)
 	}

@@ -9,10 +9,8 @@
 //	curl -u ann:$token -X POST localhost:8080/logout
 //	curl -X PUT localhost:8080/flags/closed
 //
-// For a cluster, start n1, n2 and n3 like this, and ask any of them:
-//
-//	go run ./examples/shop -id n1 -dir /tmp/n1 -listen 127.0.0.1:7470 -http 127.0.0.1:8081 \
-//		-seeds 127.0.0.1:7470,127.0.0.1:7471,127.0.0.1:7472 -expect 3
+// All instances of a cluster run this same code, and get their settings from the environment.
+// docs/service.md explains that, and deploy/shop has the files for Kubernetes.
 package main
 
 import (
@@ -27,77 +25,104 @@ import (
 	"os/signal"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/admin"
 )
 
 func main() {
-	o := &kvstore.Options{Logger: slog.Default()}
-	dir := flag.String("dir", "data", "`directory` of this node; \"\" keeps everything in memory")
-	flag.StringVar(&o.NodeID, "id", "", "`name` of this node, by which it finds its place after losing its disk")
-	flag.StringVar(&o.Listen, "listen", "", "`address` for the other nodes (default none: a single node)")
-	seeds := flag.String("seeds", "", "`addresses` of nodes to join, with commas between them")
-	flag.IntVar(&o.Expect, "expect", 0, "how many seeds form the cluster (default none: only join)")
-	api := flag.String("http", "127.0.0.1:8080", "`address` of the shop")
-	flag.Parse()
-	if *seeds != "" {
-		o.Seeds = strings.Split(*seeds, ",")
+	o := &kvstore.Options{Owners: 3, Logger: slog.Default()}
+	dir, err := o.FromEnv()
+	if err != nil {
+		log.Fatal(err)
 	}
+	overrideByFlags(&dir, o)
+	addr := flag.String("http", "127.0.0.1:8080", "`address` of the shop and its probes")
+	drain := flag.Duration("drain", 0, "how long requests still arrive after SIGTERM")
+	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	listener, err := net.Listen("tcp", *api)
+	api, err := net.Listen("tcp", *addr)
 	if err == nil {
-		err = run(ctx, *dir, o, listener)
+		err = run(ctx, dir, o, api, *drain)
 	}
-	if err != nil && !errors.Is(err, context.Canceled) {
+	if err != nil {
 		log.Fatal(err)
 	}
 }
 
+// overrideByFlags is for trying several instances on one machine.
+func overrideByFlags(dir *string, o *kvstore.Options) {
+	flag.StringVar(dir, "dir", *dir, "`directory` of this node; \"\" keeps everything in memory")
+	flag.StringVar(&o.NodeID, "id", o.NodeID, "`name` of this node")
+	flag.StringVar(&o.Listen, "listen", o.Listen, "`address` for the other nodes (default none: a single node)")
+	flag.IntVar(&o.Expect, "expect", o.Expect, "how many seeds form the cluster (default none: only join)")
+	flag.Func("seeds", "`addresses` of nodes to join, with commas between them", func(list string) error {
+		o.Seeds = strings.FieldsFunc(list, func(r rune) bool { return r == ',' })
+		return nil
+	})
+}
+
 // run is a node and its shop, until ctx is over.
-func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener) (err error) {
+func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener, drain time.Duration) error {
 	defer api.Close()
 	db, err := kvstore.Open(dir, o)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, db.Close()) }()
-	if err := db.Ready(ctx); err != nil {
+	err = serve(ctx, db, api, drain)
+	if errors.Is(err, context.Canceled) { // it was told to stop before it was ready
+		err = nil
+	}
+	grace, cancel := context.WithTimeout(context.Background(), db.Settings().StopWithin-drain-patience)
+	defer cancel()
+	return errors.Join(err, db.Shutdown(grace))
+}
+
+// patience is how long a slow client may take, and may hold up the end.
+const patience = 5 * time.Second
+
+// serve returns when the last request and the nightly job have ended. The probes answer from the start, so
+// that the platform does not restart an instance which waits for the others.
+func serve(ctx context.Context, db *kvstore.DB, api net.Listener, drain time.Duration) error {
+	var background sync.WaitGroup
+	defer background.Wait()
+	running, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+
+	var open atomic.Bool
+	mux, probes := http.NewServeMux(), admin.Handler(db, &admin.Options{Draining: func() bool { return !open.Load() }})
+	mux.Handle("/livez", probes)
+	mux.Handle("/readyz", probes)
+	server := &http.Server{Handler: mux, ReadTimeout: patience}
+	defer server.Close()
+	background.Go(func() { fail(server.Serve(api)) })
+
+	if err := db.Ready(running); err != nil {
 		return err
 	}
-	s, err := newShop(ctx, db)
+	s, err := newShop(running, db)
 	if err != nil {
 		return err
 	}
 	defer s.flags.Close()
-	return s.serve(ctx, api)
-}
-
-// patience is how long a slow client may take, and may hold up the end.
-const patience = 10 * time.Second
-
-// serve returns when the last request and the nightly job have ended.
-func (s *shop) serve(ctx context.Context, api net.Listener) error {
-	var background sync.WaitGroup
-	defer background.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	background.Go(func() { s.everyNight(ctx) })
-
-	server := &http.Server{Handler: s.handler(), ReadTimeout: patience}
-	failed := make(chan error, 1)
-	background.Go(func() { failed <- server.Serve(api) })
+	mux.Handle("/", s.handler())
+	open.Store(true)
+	background.Go(func() { s.everyNight(running) })
 	slog.Info("serving", "http", api.Addr())
-	select {
-	case err := <-failed:
-		return err
-	case <-ctx.Done():
+
+	<-running.Done()
+	if ctx.Err() == nil {
+		return context.Cause(running)
 	}
+	open.Store(false)
+	time.Sleep(drain)
 	ending, stop := context.WithTimeout(context.Background(), patience)
 	defer stop()
-	return errors.Join(server.Shutdown(ending), server.Close())
+	return server.Shutdown(ending)
 }
 
 // everyNight looks once a minute whether the job of the day is done. So it is done soon after

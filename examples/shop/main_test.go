@@ -17,7 +17,7 @@ func TestService(t *testing.T) {
 	require.NoError(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- run(ctx, "", nil, api) }()
+	go func() { ended <- run(ctx, "", nil, api, 0) }()
 	defer func() {
 		stop()
 		require.Eventually(t, func() bool { return len(ended) > 0 }, time.Minute, time.Millisecond)
@@ -43,6 +43,11 @@ func TestService(t *testing.T) {
 		require.Equal(t, status, got, body)
 		return body
 	}
+	want(200, "", "GET", "/livez")
+	require.Eventually(t, func() bool {
+		status, _ := send("", "", "GET", "/readyz")
+		return status == 200
+	}, time.Minute, time.Millisecond)
 	want(401, "ann", "GET", "/cart")
 	tokens["ann"], tokens["bob"] = want(200, "", "POST", "/login/ann"), want(200, "", "POST", "/login/bob")
 	want(200, "ann", "POST", "/cart/milk")
