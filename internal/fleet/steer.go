@@ -154,8 +154,9 @@ func (s *steering) whyKept(i int) error {
 		}
 	}
 	owner := s.Members[i]
+	// A newcomer counts once it is ready, or a standby of another zone would get the place just before it.
 	answersInZone := func(j int) bool {
-		return s.members[j].Answered && s.Members[j].Zone == owner.Zone && s.Members[j].DataCenter == owner.DataCenter
+		return s.members[j].Ready && s.Members[j].Zone == owner.Zone && s.Members[j].DataCenter == owner.DataCenter
 	}
 	switch {
 	case !s.canSpare(unavailable):

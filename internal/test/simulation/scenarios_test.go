@@ -158,6 +158,68 @@ var scenarios = []scenario{
 		require.Contains(s.T, s.keepsOwners(), "no standby can take the place")
 		s.start(4)
 	}},
+	{name: "an owner dies, and then its successor", instances: 4, tune: slowMoves, play: func(s *service) {
+		s.destroy(s.Cluster, 2)
+		s.await("the move", func() bool { return s.status().Members[3].Partitions > 0 })
+		s.destroy(s.Cluster, 3)
+		time.Sleep(2 * s.replaceAfter)
+		require.Equal(s.T, []int{0, 1, 2}, s.owners(), "the quorum has not shrunk")
+		s.write(s.Node(0).DB())
+		s.start(4)
+	}},
+	{name: "an owner that was given up returns, and another dies", instances: 4, tune: slowMoves, play: func(s *service) {
+		s.Crash(2)
+		s.write(s.Node(0).DB())
+		s.await("the move", func() bool { return s.status().Members[3].Partitions > 0 })
+		s.destroy(s.Cluster, 0)
+		s.Restart(2)
+	}},
+	{name: "an owner dies during a handover", instances: 5, tune: slowMoves, play: func(s *service) {
+		s.grace = time.Minute
+		s.terminate(s.Cluster, 2)
+		time.Sleep(s.dice.upTo(2 * time.Second))
+		s.destroy(s.Cluster, 1)
+		require.NoError(s.T, s.exited(s.Cluster, 2))
+	}},
+	{name: "an owner restarts, and is told to stop again at once", instances: 3, persistent: true, play: func(s *service) {
+		s.stop(1)
+		s.Restart(1)
+		s.Ready()
+		stopTwo(s)
+	}},
+	{name: "a client outlives all instances that it knew", instances: 3, play: func(s *service) {
+		client := s.Client(nil)
+		for i := range 3 {
+			s.start(i + 3)
+			s.stop(i)
+			_, err := client.Get(s.ctx, "1")
+			require.NoError(s.T, err)
+		}
+	}},
+	{name: "an operator takes owners out", instances: 5, play: func(s *service) {
+		require.NoError(s.T, s.Node(2).DB().Leave(s.ctx))
+		s.destroy(s.Cluster, 1)
+		require.NoError(s.T, s.Node(0).DB().Remove(s.ctx, "n1-0"))
+		require.Equal(s.T, []int{0, 3, 4}, s.owners())
+	}},
+	{name: "most owners are lost", instances: 5, play: func(s *service) {
+		s.awaitRest()
+		s.destroy(s.Cluster, 1)
+		s.destroy(s.Cluster, 2)
+		require.Contains(s.T, s.keepsOwners(), "ForceRecoverWithDataLoss")
+		_, err := s.Node(oneOf(s.dice, 0, 3)).DB().ForceRecoverWithDataLoss(s.ctx, "n1-0", "n2-0")
+		require.NoError(s.T, err)
+	}},
+	{name: "a deploy lowers Owners", instances: 5, tune: func(_ int, o *kvstore.Options) { o.Owners = 5 }, play: func(s *service) {
+		s.tune = nil
+		s.underLoad(func() {
+			for i := range 5 {
+				require.Len(s.T, s.owners(), 5)
+				s.start(i + 5)
+				s.stop(i)
+			}
+		})
+	}},
 	{name: "a cluster takes up Owners", instances: 5, persistent: true, tune: func(_ int, o *kvstore.Options) { o.Owners = 0 }, play: func(s *service) {
 		s.tune = nil
 		for i := range 5 {
