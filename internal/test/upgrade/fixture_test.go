@@ -45,7 +45,7 @@ func fixtureOptions(bytesPerSecond int64) *kvtest.Options {
 	}}
 }
 
-// Directories of formats 2 and 3 open, the move goes on where it was, and every owner ends up with its keys.
+// Directories of formats 2 to 4 open, the move goes on where it was, and every owner ends up with its keys.
 func TestFixtures(t *testing.T) {
 	if *rewrite != "" {
 		kvtest.Run(t, 1, fixtureOptions(200), writeFixture)
@@ -54,6 +54,7 @@ func TestFixtures(t *testing.T) {
 	require.Contains(t, fixtures, filepath.Join("testdata", "0.2.0.zip"))
 	require.Contains(t, fixtures, filepath.Join("testdata", "0.3.0.zip"))
 	require.Contains(t, fixtures, filepath.Join("testdata", "format3.zip"))
+	require.Contains(t, fixtures, filepath.Join("testdata", "format4.zip"))
 	for _, name := range fixtures {
 		t.Run(filepath.Base(name), func(t *testing.T) { testFixture(t, name) })
 	}

@@ -46,6 +46,8 @@ func TestUpgrade(t *testing.T) {
 		{"0.3.0 checkpoints", third, testCheckpoints, false},
 		{"0.3.0 first state of a watch", third, testFirstState, false},
 		{"0.3.0 stripped values", third, testStrippedDowngrade, false},
+		{"0.3.0 format 4 begins", third, testFormat4Begins, false},
+		{"0.3.0 new cluster", third, testNewCluster, true},
 		{"0.3.0 busy key", third, testBusyKey, false},
 		{"0.3.0 conditions and locks", third, testExclusion, false},
 	} {
