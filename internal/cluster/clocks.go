@@ -285,12 +285,19 @@ func (c *clocks) known() int {
 		return c.View().Voters() - len(c.mu.sample.refusals)
 	}
 	unheard := func(n Node) bool {
-		return !n.Local() && !n.Dead && c.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero()
+		return !n.Local() && !n.Dead && c.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
 	}
 	if stamp, _ := c.store.Clock.Position(c.Ready()); stamp == 0 && slices.ContainsFunc(c.View().Nodes, unheard) {
 		return 0
 	}
 	return c.countLocked()
+}
+
+// neverHeardOf reports whether there has been no news of a member for as long as it takes to give one up.
+// Gossip never calls a member dead that died before all others started.
+func (c *clocks) neverHeardOf(id string) bool {
+	_, heard := c.Gossip()[id]
+	return !heard && c.started.Load() && run.Since(c.opened) > c.cfg.deadAfter()
 }
 
 func (c *clocks) countLocked() int {

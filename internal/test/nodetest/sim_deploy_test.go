@@ -58,6 +58,20 @@ func TestSimFirstCallAfterAllRestart(t *testing.T) {
 	})
 }
 
+func TestSimUnwrittenMajorityRestarts(t *testing.T) {
+	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		for i := range 3 {
+			c.Crash(i)
+		}
+		c.Restart(0)
+		c.Restart(1)
+		c.Ready()
+		_, err := c.Node(0).Put(c.T.Context(), "first", nil)
+		require.NoError(c.T, err)
+	})
+}
+
 func TestSimRejoinAfterInterruptedLeave(t *testing.T) {
 	slow := func(_ int, o *kvstore.Options) { o.Rejoin, o.MoveBytesPerSecond = true, 100 }
 	deployed(t, &kvtest.Options{Nodes: 4, Configure: slow}, func(ctx context.Context, c *kvtest.Cluster) {

@@ -64,7 +64,7 @@ func (s *sim) ownersOf(k *key) (owners []int) {
 			continue
 		}
 		for _, member := range place.Ring.Owners(place.Ring.Partition(ring.Token(k.name))) {
-			owners = append(owners, slices.IndexFunc(s.Nodes(), func(n *kvtest.Node) bool { return n.ID() == place.Members[member].ID }))
+			owners = append(owners, slices.IndexFunc(s.Nodes(), func(n *kvtest.Node) bool { return n.Addr() == place.Members[member].Addr }))
 		}
 		break
 	}

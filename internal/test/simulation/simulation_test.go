@@ -189,6 +189,9 @@ func (s *sim) awaitWhole() {
 	for start := s.Now(); !s.whole(); time.Sleep(100*time.Millisecond + 13) {
 		s.retireLeavers()
 		if s.Now()-start > 5*time.Minute {
+			for _, n := range s.Running() {
+				s.T.Log(n.DB().Status(s.T.Context()))
+			}
 			s.T.Fatalf("the cluster does not become whole\n%v\n%s", s.world, s.story(nil, 0, never))
 		}
 	}
