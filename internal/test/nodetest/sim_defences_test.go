@@ -95,7 +95,7 @@ func seededBugs() []seededBug {
 		{name: "a causal write brings back what it had read", find: forgotten, off: "Late", rule: "K1", seed: 1},
 		{name: "a change brings back what it had read", find: forgottenRead, off: "ForgottenBase", rule: "K1", seed: 1},
 		{name: "writes do without the new owners", find: amongSeven(writtenAfterPull), off: "JointWrites", backups: roundsAlone, rule: "K1", seed: 1},
-		{name: "reads do without the new owners", find: amongSeven(readAfterCommit), off: "JointReads", rule: "K2", seed: 1},
+		{name: "reads do without the new owners", find: withVotingProxies(amongSeven(readAfterCommit)), off: "JointReads", rule: "K2", seed: 1},
 		{name: "write-backs do without the new owners", find: amongSeven(seenAfterPull), off: "JointWriteBack", backups: roundsAlone, rule: "K2", seed: 1},
 		{name: "reads do without the old owners", find: amongSeven(readBeforePull), off: "OldOwners", rule: "K2", seed: 1},
 		{name: "requests of before a move are served", find: amongSeven(writtenInOldEpoch), off: "MoveFence", rule: "K1", seed: 1},

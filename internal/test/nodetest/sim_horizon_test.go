@@ -399,6 +399,7 @@ func TestSimStormHorizon(t *testing.T) {
 				tombstones(c)
 			}
 			w.leave()
+			time.Sleep(2 * time.Second) // a write whose answer was lost becomes a hint only after MaxRequest
 			c.Settle()
 			for start := c.Now(); tombstones(c) > 0; time.Sleep(7 * time.Second) { // messages are lost, rounds too
 				require.Less(c.T, c.Now()-start, 10*time.Minute)

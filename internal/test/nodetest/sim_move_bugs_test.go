@@ -9,13 +9,14 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/older"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
 )
 
 // The scenarios of the seeded bugs of moves. Each has seven members, of which 0, 1 and 2 own all
-// keys at first. The others are proxies, so that a majority can do without the old owners.
+// keys at first. The others are proxies.
 
 // bystander is the member that never owns anything.
 const bystander = 6
@@ -26,6 +27,18 @@ func amongSeven(scene func(s *stage) []check.Violation) scenario {
 		o := kvtest.Options{Nodes: 7, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.SloppyQuorum = i > 2, true }}
 		staged(t, seed, o, set, func(s *stage) { found = scene(s) })
 		return found
+	}
+}
+
+// withVotingProxies plays a scenario in a format before 4, so that a majority can do without the old owners.
+func withVotingProxies(sc scenario) scenario {
+	return func(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
+		return sc(t, seed, func(o *kvstore.Options) {
+			older.BeforeFormat3(o)
+			if set != nil {
+				set(o)
+			}
+		})
 	}
 }
 

@@ -21,16 +21,16 @@ func TestSimRaceDefences(t *testing.T) {
 		world func(dice) world
 		seed  uint64
 	}{
-		{"StrictBallots", races, 3},
+		{"StrictBallots", races, 5},
 		{"Votes", races, 6},
-		{"Seal", races, 11},
-		{"SealVersion", races, 28},
-		{"ContestedReads", races, 13},
+		{"Seal", races, 41},
+		{"SealVersion", races, 31},
+		{"ContestedReads", races, 16},
 		{"Receipts", races, 1},
-		{"PlainOnce", races, 1},
-		{"Bases", races, 1},
+		{"PlainOnce", races, 2},
+		{"Bases", races, 464},
 		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 1},
-		{"LowSeals", among(kvstore.One, "crash", "split"), 89},
+		{"LowSeals", among(kvstore.One, "crash", "split"), 723},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
 			for seed := bug.seed; seed < bug.seed+500; seed++ {
