@@ -93,7 +93,7 @@ var graph = map[string]edges{
 	"internal/cluster":       {imports: part("internal/fleet", "internal/clock", "gossip", "internal/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport")},
 	"internal/owner":         {imports: part("internal/cluster", "internal/store", "lsm", "transport")},
 	"internal/pace":          {},
-	"internal/sums":          {imports: []string{"replica"}},
+	"internal/sums":          {imports: []string{"replica"}, tests: []string{"vclock"}},
 	"internal/hints":         {imports: part("internal/pace", "internal/cluster", "internal/store", "lsm")},
 	"internal/repair":        {imports: part("internal/pace", "internal/cluster", "internal/hints", "internal/move", "internal/store", "internal/sums", "lsm", "merkle")},
 	"internal/coord":         {imports: part("internal/session", "internal/siblings", "crdt", "internal/cluster", "internal/hints", "internal/coord/keylock", "internal/owner", "internal/store", "lsm"), tests: []string{".", "client", "internal/check", "internal/test/nodetest/probe", "kvtest", "lsm/vfs"}},
