@@ -288,7 +288,7 @@ func TestNewerVersion(t *testing.T) {
 			disk := s.disk.CrashSynced()
 			newer := uint16(2)
 			if file == base.ManifestName || file == base.CheckpointName {
-				newer = 4
+				newer = manifest.NewestVersion + 1
 			}
 			header := base.AppendHeader(nil, base.Magic(b[:8]), base.Header{Version: newer, Number: binary.LittleEndian.Uint64(b[16:])})
 			f, err := disk.OpenReadWrite(name)
