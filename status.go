@@ -26,7 +26,7 @@ type Status struct {
 	KeepsSiblings bool
 	// Epoch is the newest one the node knows; 0 before it joined.
 	Epoch uint64
-	// Format is that of the cluster, up to 3: see DB.Upgrade. It is 0 before the node joined, and from
+	// Format is that of the cluster, up to 4: see DB.Upgrade. It is 0 before the node joined, and from
 	// nodes of version 0.2.0 and before.
 	Format int
 	// N is the wanted number of replicas of each key in each data centre; fewer nodes
@@ -89,6 +89,10 @@ type MemberStatus struct {
 	Self                bool
 	// Joining says that it has not got its data yet, Leaving that it is on its way out.
 	Joining, Leaving bool
+	// Standby says that it only coordinates calls: it owns nothing so far, and has no vote. In format 4 every proxy is one.
+	Standby bool
+	// Stopping says that it has called Shutdown, and has not started again since.
+	Stopping bool
 	// Lacking is the number of partitions whose data this member should have and has not
 	// yet: it lost its disk, missed writes while it was away, or gains them in a change. Each
 	// pending hint counts as a partition, so the true number may be lower. Of a member that does
@@ -165,6 +169,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		seen[i] = move.Sighting{Answers: !c.Silent(), Replacement: c.Replacement, Incomplete: c.Incomplete()}
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: unknown,
 			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop, Silent: c.Silent(), RefusesWrites: c.Refuses(),
+			Standby: v.Standing(i).Standby, Stopping: v.Standing(i).Stop != 0,
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
 			m.State, m.Incarnation, m.Degraded = g.State.String(), g.Incarnation, v.Nodes[i].Degraded
@@ -254,7 +259,7 @@ func (s Status) String() string {
 	}
 	if s.Format == 1 || s.Format == 2 {
 		fmt.Fprintf(&b, "format %d: updates, EXPIRE and DEL work as in version 0.2.0, and the way back to it is open; "+
-			"'kvctl upgrade', or the first condition, lock or strong call, begins format 3 for good\n", s.Format)
+			"'kvctl upgrade', or the first condition, lock or strong call, ends that for good\n", s.Format)
 	}
 	b.WriteString(advice)
 	fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10s %8s %8s %s\n", "node", "address", "state", "heartbeat", "partitions", "lacking", "hints", "safe to stop")
@@ -270,10 +275,14 @@ func (s Status) String() string {
 			state = "silent"
 		case m.Leaving:
 			state = "leaving"
+		case m.Stopping:
+			state = "stopping"
 		case m.Joining:
 			state = "joining"
 		case m.Degraded:
 			state = "degraded"
+		case m.Standby:
+			state = "standby"
 		}
 		safe := "no"
 		if m.SafeToStop {
@@ -330,7 +339,7 @@ func (db *DB) Ring() *ring.Ring {
 
 // AwaitSafeToStop returns nil when this node may be stopped, even if it comes back with an empty
 // disk: see [Status.CheckSafeToStop]. If ctx ends first, the error says what it was waiting for.
-// It reserves nothing, so stop one node at a time.
+// It reserves nothing, so stop one node at a time, or use Shutdown.
 func (db *DB) AwaitSafeToStop(ctx context.Context) error {
 	return db.background(ctx, func(ctx context.Context) error {
 		return run.Poll(ctx, func() (waiting, failed error) {
@@ -341,7 +350,7 @@ func (db *DB) AwaitSafeToStop(ctx context.Context) error {
 }
 
 // CheckSafeToStop returns nil if a node is SafeToStop and no other member is Lacking anything, or
-// if it is no member. Otherwise it says why not, with ErrNotReady.
+// if it is no member. A silent member without partitions does not count. Otherwise it says why not, with ErrNotReady.
 func (s Status) CheckSafeToStop(nodeID string) error {
 	i := slices.IndexFunc(s.Members, func(m MemberStatus) bool { return m.ID == nodeID })
 	if i < 0 {
@@ -356,6 +365,7 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 	for _, m := range s.Members {
 		switch {
 		case m.ID == nodeID || m.Lacking == 0:
+		case m.Silent && m.Partitions == 0: // a joiner that has died belongs to no quorum
 		case m.Silent:
 			return notYet("%s does not answer", m.ID)
 		default:

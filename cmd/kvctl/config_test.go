@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
@@ -77,6 +78,13 @@ func TestNoSettingIsDroppedInSilence(t *testing.T) {
 		{args: "--token-file two --token t", doubt: "the command line gives both"},
 		{variables: "KVSTORE_TOKEN=t KVSTORE_TOKEN_FILE=two", doubt: "the environment gives both"},
 		{args: "--token-file two", doubt: "--second-token"},
+		{args: "--persistent", doubt: "ignored without --owners"},
+		{args: "--owners 3 --drain 20s", refusal: "too little for a handover"},
+		{args: "--owners 3 --autoscale " + scalingExample},
+		{args: "--autoscale " + scalingExample, refusal: "needs --owners"},
+		{file: "autoscale: max=5,cpu=0.5", refusal: "a low and a high mark"},
+		{file: "autoscale: most=5", refusal: "there are max"},
+		{file: "autoscale: max=5", refusal: "for example"},
 		{args: "--hint-bytes 0", doubt: "stands for the default"},
 		{args: "--proxy --weight 2", doubt: "--weight is ignored"},
 		{args: "--cold-dir cold --cold-bottom --cold-after 1h", doubt: "--cold-after is ignored"},
@@ -120,4 +128,26 @@ func TestConnectionsFitTheLimitOfOpenFiles(t *testing.T) {
 	require.Equal(t, usualConnections, fitted("", 0))
 	require.Equal(t, usualConnections, fitted("", 16384))
 	require.Equal(t, 50000, fitted("--max-connections 50000", 1<<20))
+}
+
+// A new flag that sets an option fails here until Options.FromEnv knows its variable.
+func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
+	samples := map[string]string{"string": "127.0.0.1:1", "list": "a:1,b:1", "int": "7", "float64": "2.5", "bool": "true",
+		"duration": "3s", "size": "2MiB", "level": "all", "rule": "keep-siblings", "when": "never"}
+	new(config).flags().VisitAll(func(f *pflag.Flag) {
+		if samples[f.Value.Type()] == "" || strings.Contains(f.Usage, "`file`") {
+			return
+		}
+		t.Run(f.Name, func(t *testing.T) {
+			t.Setenv(variableOf(f), samples[f.Value.Type()])
+			var c config
+			require.NoError(t, fromEnvironment(c.flags()))
+			var o kvstore.Options
+			_, err := o.FromEnv()
+			require.NoError(t, err)
+			require.Equal(t, c.clusterKey, string(o.ClusterKey))
+			o.ClusterKey = nil
+			require.Equal(t, c.node, o)
+		})
+	})
 }

@@ -52,6 +52,9 @@ type reading struct {
 	stamps clock.SharedTime // what its stamps follow; zero if it does not know
 	shared bool             // it shares that time with others
 	epoch  uint64           // the newest that it knew; 0 from an older version
+	// starting says that the member refuses reads or ballots so far: it is not Trusted, or the time has not
+	// passed the stamps of its last run.
+	starting bool
 
 	horizons []replica.FloorRun // nil unless they were asked for, and told
 	fromCopy bool               // told with them: it runs on a backup
@@ -129,6 +132,31 @@ func (c *clocks) compare() {
 	}
 }
 
+// answering gives the voters that have lately told their time, by whether they are starting.
+func (c *clocks) answering() (serving, starting []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for id, r := range c.mu.readings {
+		if r.starting {
+			starting = append(starting, id)
+		} else {
+			serving = append(serving, id)
+		}
+	}
+	return serving, starting
+}
+
+// askStarters asks the voters out of turn that were starting at their last answer.
+func (c *clocks) askStarters() {
+	_, starting := c.answering()
+	v := c.View()
+	for i := range v.Nodes {
+		if slices.Contains(starting, v.Nodes[i].ID) {
+			c.ask(&v.Nodes[i], true)
+		}
+	}
+}
+
 // note files a reading and judges the own clock again.
 func (c *clocks) note(id string, r reading) {
 	c.mu.Lock()
@@ -144,6 +172,16 @@ func (c *clocks) forget(id string) {
 	delete(c.mu.readings, id)
 	if c.samplesLocked() {
 		c.mu.sample.refusals[id] = run.Now()
+	}
+}
+
+// dismiss drops what is known of a directory that is no member any more.
+func (c *clocks) dismiss(n *Node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.mu.starts, n.UID)
+	if c.View().Ring.Index(n.ID) < 0 {
+		delete(c.mu.compared, n.ID)
 	}
 }
 
@@ -247,12 +285,19 @@ func (c *clocks) known() int {
 		return c.View().Voters() - len(c.mu.sample.refusals)
 	}
 	unheard := func(n Node) bool {
-		return !n.Local() && !n.Dead && c.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero()
+		return !n.Local() && !n.Dead && c.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
 	}
 	if stamp, _ := c.store.Clock.Position(c.Ready()); stamp == 0 && slices.ContainsFunc(c.View().Nodes, unheard) {
 		return 0
 	}
 	return c.countLocked()
+}
+
+// neverHeardOf reports whether there has been no news of a member for as long as it takes to give one up.
+// Gossip never calls a member dead that died before all others started.
+func (c *clocks) neverHeardOf(id string) bool {
+	_, heard := c.Gossip()[id]
+	return !heard && c.started.Load() && run.Since(c.opened) > c.cfg.deadAfter()
 }
 
 func (c *clocks) countLocked() int {

@@ -25,7 +25,7 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 		Terms: m.terms(), Survey: m.survey,
 	}
 	if !m.cfg.BeforeFormat3 {
-		config.ReadsBallots = m.announces(flagFormat3)
+		config.ReadsBallots, config.ReadsRoles = m.announces(flagFormat3), m.announces(flagFormat4)
 	}
 	m.agent, err = topology.NewAgent(config)
 	if m.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) { // the state is of a lost epoch
@@ -94,12 +94,15 @@ func (m *members) carryOut(e topology.Effects) (err error) {
 
 // learn puts new epochs in force.
 func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
-	joined, chain := m.View() == nil, m.agent.Chain(0)
+	old := m.View()
+	joined, chain := old == nil, m.agent.Chain(0)
 	if err := m.store.Enter(chain, state, m.publish); err != nil {
 		return err
 	}
 	m.learned = run.Now()
-	if joined && m.mux != nil {
+	if !joined {
+		m.forgetDismissed(old)
+	} else if m.mux != nil {
 		m.seeds.home.Store(nil)
 		m.seeds.fresh.Store(true)
 		m.inquiries.reset()
@@ -127,7 +130,7 @@ func (m *members) checkMembership() {
 		if !v.Standing(int(v.Self)).Lost {
 			m.departed.Store(new(run.Now()))
 		}
-	case m.cfg.Rejoin && m.mux != nil && m.settledAt.IsZero() && !m.Trusted(): // one that has just left stays out
+	case m.cfg.Rejoin && m.mux != nil && m.comesBack():
 		m.fail(fmt.Errorf("%w: this node is no member any more; %w", errs.JoinRefused, ErrReopen))
 	case v.Successor(uid) != uid:
 		m.fail(wording.Errorf("%w: %w; it has taken this one's place while this node was away, and has its data: this directory is not needed any more; if that node is gone too, start this one with {Options.Rejoin|--rejoin}", errs.JoinRefused, topology.ErrNameTaken))
@@ -135,6 +138,35 @@ func (m *members) checkMembership() {
 		m.fail(errDismissed)
 	}
 	m.ready.Store(false)
+}
+
+// comesBack reports whether a node with Rejoin that finds itself dismissed is to join again. One that
+// was told to leave while this process ran stays out, unless a policy chooses the members.
+func (m *members) comesBack() bool {
+	return m.cfg.Policy.Owners > 0 || m.wasLeaving || m.settledAt.IsZero() && !m.Trusted()
+}
+
+// askSeedForEpoch has a member that hears from too few voters ask one of its seeds for a newer epoch. All
+// the members that it knows may have been replaced while it was away.
+func (m *members) askSeedForEpoch() {
+	v, seeds := m.View(), m.seeds.addrs()
+	if v.Policy.Owners == 0 || len(seeds) == 0 || m.clocks.known() >= replica.Majority(v.Voters()) {
+		return
+	}
+	self := v.Members[v.Self]
+	self.Addr = m.mux.Addr()
+	m.seedTurn++
+	m.send(seeds[m.seedTurn%len(seeds)], replica.OpTopology, topology.Inquiry(self, v.Number))
+}
+
+// forgetDismissed drops what is kept about the members of an earlier view that are none any more.
+func (m *members) forgetDismissed(old *View) {
+	for _, n := range old.Nodes {
+		if m.View().Node(n.UID) == nil && !n.Local() {
+			m.lastUse[n.Addr] = run.Now() // so that closeIdle ends the dialing
+			m.clocks.dismiss(&n)
+		}
+	}
 }
 
 var errDismissed = wording.Errorf("%w: this node has left the cluster or was removed; to join again as an empty node, start it with {Options.Rejoin|--rejoin}, which sets its old data aside, or with an empty directory", errs.JoinRefused)

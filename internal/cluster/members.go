@@ -44,6 +44,9 @@ type members struct {
 	foundAt    time.Time          // when it stops waiting for silent seeds
 	askUntil   time.Time          // see mayHaveGrown; zero if there is nobody to ask
 	askedGrown bool
+	wasLeaving bool // an earlier process of this node was on its way out
+	trustedAt  time.Time
+	seedTurn   int // see askSeedForEpoch
 	meeting    meeting
 	claim      error                // see standingClaim
 	lastUse    map[string]time.Time // of connections, by address
@@ -109,6 +112,8 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 	}
 	m.askIfGrown(chain[len(chain)-1])
 	m.publish()
+	v := m.View()
+	m.wasLeaving = v.Self >= 0 && v.Standing(int(v.Self)).Leaving
 	if m.claim = m.standingClaim(); m.claim != nil {
 		m.fail(m.claim)
 		return nil
@@ -196,9 +201,13 @@ func (m *members) tick() error {
 	if m.gossips() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
 		m.clocks.compare()
+		m.askSeedForEpoch()
 		m.store.SetExpiredBefore(m.expiredBefore())
 		m.noteConnections(now)
 		m.closeIdle(now)
+	}
+	if m.awaitsStarters() {
+		m.clocks.askStarters()
 	}
 	if err := m.checkRival(); err != nil {
 		return err

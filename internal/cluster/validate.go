@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/names"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/transport"
 )
@@ -17,6 +18,21 @@ import (
 // Validate refuses addresses and protection that cannot work.
 func (c *Config) Validate() error {
 	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised(), c.validateExpect(), c.validateClients())
+}
+
+// Advertised gives the address that the option Advertise stands for.
+func Advertised(advertise, listen string) (string, error) {
+	switch {
+	case advertise != "auto":
+		return advertise, nil
+	case !unspecified(listen):
+		return "", nil
+	}
+	host, err := names.Own()
+	if err != nil {
+		return "", errs.Invalidf("{Options.Advertise|--advertise} is auto, but %v; set it to the address that peers can reach", err)
+	}
+	return net.JoinHostPort(host, "0"), nil
 }
 
 // validateExpect refuses an Expect that could form two clusters, or none. What names stand
@@ -29,7 +45,7 @@ func (c *Config) validateExpect() error {
 		return errs.Invalidf("{Options.Expect|--expect} is %d; use the number of nodes that form the cluster, or leave it out", c.Expect)
 	case c.Bootstrap:
 		return errs.Invalidf("{Options.Expect|--expect} and {Bootstrap|--bootstrap} are two ways to form a cluster; leave {Bootstrap|--bootstrap} out")
-	case c.Expect <= fixed/2:
+	case c.Expect <= fixed/2 && c.Policy.Owners == 0:
 		return errs.Invalidf("{Options.Expect|--expect} is %d and {Seeds|--seeds} has %d addresses, which could form two clusters; use %d to %d, or leave {Expect|--expect} out if the cluster exists", c.Expect, fixed, fixed/2+1, fixed)
 	case c.Expect > max(fixed, 1) && !slices.ContainsFunc(c.Seeds, isName):
 		return errs.Invalidf("{Options.Expect|--expect} is %d, but only {Seeds|--seeds} count and there are %d; list all nodes, this one too, or use dns://name:port for a name of several", c.Expect, fixed)

@@ -179,7 +179,7 @@ func (s *sim) madeSoFar() int {
 // whole reports whether the nodes that run are the members, and have all of their data.
 func (s *sim) whole() bool {
 	running := s.Running()
-	return !slices.ContainsFunc(running, func(n *kvtest.Node) bool {
+	return !s.platform.busy() && !slices.ContainsFunc(running, func(n *kvtest.Node) bool {
 		place := probe.Store(n.DB()).Place()
 		return !probe.Cluster(n.DB()).Ready() || !place.Settled() || len(place.Members) != len(running) || n.DB().Metrics().Incomplete > 0
 	})
@@ -189,6 +189,9 @@ func (s *sim) awaitWhole() {
 	for start := s.Now(); !s.whole(); time.Sleep(100*time.Millisecond + 13) {
 		s.retireLeavers()
 		if s.Now()-start > 5*time.Minute {
+			for _, n := range s.Running() {
+				s.T.Log(n.DB().Status(s.T.Context()))
+			}
 			s.T.Fatalf("the cluster does not become whole\n%v\n%s", s.world, s.story(nil, 0, never))
 		}
 	}
