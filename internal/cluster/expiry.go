@@ -19,12 +19,16 @@ const stripAfter = 10 * time.Second
 const stalledHorizon = time.Minute
 
 // An elapsed is a time that runs on by the monotonic clock, so that no leap of wall clocks moves it. It
-// begins when most clocks first agree, and is set forward only to a horizon, which takes every owner's clock.
+// is set forward only to a horizon, which takes every owner's clock. A restart may come with wrong clocks, so
+// only in a directory's first start does it begin at the time that most of them agree on.
 type elapsed struct{ clock.SharedTime }
 
-func (e *elapsed) now(agreed *clock.SharedTime, horizon time.Time) time.Time {
-	if e.At.IsZero() {
+func (e *elapsed) now(agreed *clock.SharedTime, horizon time.Time, firstStart bool) time.Time {
+	switch {
+	case e.At.IsZero() && firstStart:
 		e.SharedTime = *agreed
+	case e.At.IsZero():
+		e.Time, e.At = horizon, run.Now()
 	}
 	if horizon.After(e.Time.Add(run.Since(e.At))) {
 		e.Time, e.At = horizon, run.Now()
@@ -43,7 +47,7 @@ func (m *members) expiredBefore() int64 {
 	if agreed == nil {
 		return 0
 	}
-	elapsed := m.elapsed.now(agreed, vclock.StampTime(m.store.Horizons.Lowest()))
+	elapsed := m.elapsed.now(agreed, vclock.StampTime(m.store.Horizons.Lowest()), m.store.Self.Starts <= 1)
 	older := func(g gossip.Member) bool {
 		return len(g.Meta) > 0 && !meta(g.Meta).has(flagStrips) && v.Ring.Index(g.ID) >= 0
 	}

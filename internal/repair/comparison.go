@@ -143,9 +143,10 @@ func (c *comparison) workUntil() time.Time {
 	return run.Now().Add(c.life.MaxRequest / 4)
 }
 
-// yield rests after work that began at *since, and resets that.
+// yield rests after work that began at *since, and resets that. The other side waits meanwhile, so a rest
+// after a slow read must not use up its request.
 func (c *comparison) yield(ctx context.Context, since *time.Time) error {
-	err := run.Pause(ctx, c.store.Throttle.Rest(c.job(), run.Since(*since)))
+	err := run.Pause(ctx, min(c.store.Throttle.Rest(c.job(), run.Since(*since)), c.life.MaxRequest/8))
 	*since = run.Now()
 	return err
 }

@@ -51,9 +51,10 @@ func (h *raised) lowest(v *cluster.View, partitions ring.Set) (last, before uint
 	return last, before
 }
 
-// idleRounds is how many rounds that only repeat a horizon a node drives in roundEvery. In a large
-// cluster it has up to a hundred groups.
-const idleRounds = 6
+// idleRounds is how many rounds that only repeat a horizon a node drives in roundEvery. With several
+// data centres it has hundreds of groups. It then drives enough for each to come up within idleTurns, or the
+// horizon's age would raise an alarm.
+const idleRounds, idleTurns = 6, 20
 
 // dueGroups are the groups for the next rounds: all whose horizon is to rise, and the idle ones
 // whose turn it is.
@@ -64,7 +65,7 @@ func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
 		switch g := groups[at]; {
 		case r.restsAt(v, g) == 0:
 			due = append(due, g)
-		case idle < idleRounds:
+		case idle < max(idleRounds, len(groups)/idleTurns+1):
 			due, idle, *turn = append(due, g), idle+1, at+1
 		}
 	}

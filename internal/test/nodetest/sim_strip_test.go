@@ -87,6 +87,27 @@ func TestSimMostClocksStripNothing(t *testing.T) {
 	})
 }
 
+// TestSimRestartsWithWrongClocksStripNothing: nor do most clocks if they are wrong from the start of their nodes on.
+func TestSimRestartsWithWrongClocksStripNothing(t *testing.T) {
+	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		_, err := c.Node(0).DB().Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(10*time.Minute), kvstore.All)
+		require.NoError(c.T, err)
+		time.Sleep(time.Minute)
+		for node := range 3 {
+			c.Stop(node)
+		}
+		for node := range 2 {
+			c.Skew(node, 2*time.Hour)
+			c.Restart(node)
+		}
+		time.Sleep(2 * time.Minute)
+		require.Equal(c.T, 1000, heldAfterCompaction(c, 0, "k"))
+		time.Sleep(10 * time.Minute)
+		require.Zero(c.T, heldAfterCompaction(c, 0, "k"))
+	})
+}
+
 // TestSimNothingStrippedWhileAllAreUp: a horizon that keeps up leaves only records that every version knows.
 func TestSimNothingStrippedWhileAllAreUp(t *testing.T) {
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {

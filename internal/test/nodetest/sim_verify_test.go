@@ -1,6 +1,7 @@
 package nodetest
 
 import (
+	"cmp"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -64,5 +65,35 @@ func TestSimReadyBesideVerification(t *testing.T) {
 		await(false)
 		c.T.Logf("after %v", c.Now()-back)
 		require.NoError(c.T, db.Health(ctx))
+	})
+}
+
+// TestSimRepairOfSlowDisk: the rests that a busy owner takes after slow reads do not make its answers late.
+func TestSimRepairOfSlowDisk(t *testing.T) {
+	var delay atomic.Int64
+	simulate(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { slowReads(o, &delay) }}, func(c *kvtest.Cluster) {
+		c.Ready()
+		now := time.Now()
+		for _, n := range c.Nodes() {
+			require.NoError(c.T, probe.FillNoise(n.DB(), now, 1500, 4000))
+			require.NoError(c.T, probe.Compact(n.DB()))
+		}
+		time.Sleep(twoRounds)
+		delay.Store(int64(200 * time.Millisecond))
+		defer delay.Store(0)
+		done := make(chan error, 1)
+		put(c, 0, "key", 0)
+		go func() {
+			var failed error
+			for _, err := range c.Node(0).DB().Repair(ctx) {
+				failed = cmp.Or(failed, err)
+			}
+			done <- failed
+		}()
+		for i := 1; len(done) == 0; i++ {
+			put(c, 0, "key", i)
+			time.Sleep(200 * time.Millisecond)
+		}
+		require.NoError(c.T, <-done)
 	})
 }
