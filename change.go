@@ -153,7 +153,7 @@ func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r R
 // Conditions, Touch and the level Strong need format 3, so the first such call begins that too. Until
 // then Update works as in 0.2.0, where it can undo a concurrent Delete. In format 4 proxies have no vote.
 //
-// Most members must be up, and all be known to run a version later than 0.2.0, or else the error is ErrNotReady
+// Most members, and most of those with data, must be up. All must be known to run a version later than 0.2.0, or else the error is ErrNotReady
 // and names the others. No data is rewritten, and calls go on meanwhile.
 func (db *DB) Upgrade(ctx context.Context) error { return db.background(ctx, db.move.Upgrade) }
 

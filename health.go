@@ -91,7 +91,7 @@ func (db *DB) checkStanding() error {
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
 	standby := v.Standing(int(v.Self)).Standby
-	if owner := fleet.Stopping(v.Epoch); owner != "" && standby && !db.wasHealthy.Load() {
+	if owner := fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" && standby && !db.wasHealthy.Load() {
 		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
 	}
 	if n := v.Held.Intersect(db.repair.Needs().Union(db.store.Damage.Incomplete())).Len(); n > 0 && !standby {

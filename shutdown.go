@@ -30,12 +30,21 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	var unsafe error
 	_ = db.life.Background(ctx, func(ctx context.Context) error { // it fails only if the node is closed already
 		unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
+		if unsafe == nil && db.takesDataAlong() {
+			unsafe = errors.New("it has not handed its data over, which needs other members, all with the same Owners and Persistent")
+		}
 		return nil
 	})
 	if unsafe != nil {
 		unsafe = notReadyf("the node has closed before that was safe: %w", unsafe)
 	}
 	return errors.Join(unsafe, db.closeAfter(time.Second))
+}
+
+// takesDataAlong reports whether this node holds data of a cluster on a disk that goes with its instance.
+func (db *DB) takesDataAlong() bool {
+	v := db.cluster.View()
+	return db.opts.Owners > 0 && !db.opts.Persistent && len(db.opts.Seeds) > 0 && v != nil && v.Self >= 0 && v.HoldsData(int(v.Self))
 }
 
 func (db *DB) checkSafeToStop(ctx context.Context) error {

@@ -4,7 +4,7 @@
 //
 // It serves:
 //
-//	/livez    200 while the process answers
+//	/livez    200 unless the node has to be opened again
 //	/readyz   200 if the node should be sent calls, else 503 and why; see DB.Health
 //	/status   a kvstore.Status as JSON
 //	/metrics  the text format of Prometheus

@@ -235,7 +235,8 @@ func (s *situation) mustCancel() bool {
 		return false
 	}
 	gainers := s.involved(s.gainers)
-	othersWait := !s.reaches(s.Move.To, s.goals(func(i int) bool { return gainers.has(i) || s.reports[i].Fit() }))
+	othersWait := !s.reaches(s.Move.To, s.goals(func(i int) bool { return gainers.has(i) || s.reports[i].Fit() })) ||
+		slices.ContainsFunc(s.Standings, func(st Standing) bool { return st.Stop != 0 && !st.Joining })
 	for i, st := range s.Standings {
 		revoked := s.Policy.Owners > 0 && s.Members[i].Weight == 0 && st.Goal.Weight == 0
 		if r := s.reports[i]; gainers.has(i) && (st.Leaving || revoked || st.Joining && (r.Overdue || othersWait && (r.Dead || r.Unfit != ""))) {

@@ -34,7 +34,14 @@ func Steer(e *topology.Epoch, members []Member, canSpare func(ids []string) bool
 		if s.policy.Owners > 0 {
 			next, err = e.WithRoles()
 		}
+		if next != nil && !HasMajority(next, func(i int) bool { return members[i].Answered }) {
+			next = nil
+		}
 		return next, nil, err
+	}
+	// The end of a policy promotes only the standbys that are there, so it waits for the others.
+	if s.policy.Owners == 0 && s.anyMember(func(i int) bool { return !s.owns(i) && (!members[i].Answered || members[i].Stop != 0) }) {
+		s.policy = e.Policy
 	}
 	s.recordStops()
 	if s.policy.Owners > 0 {
@@ -50,6 +57,17 @@ func Steer(e *topology.Epoch, members []Member, canSpare func(ids []string) bool
 		next, err = e.WithStandings(s.policy, s.next)
 	}
 	return next, s.waiting, err
+}
+
+// HasMajority reports whether most voters of e are up.
+func HasMajority(e *topology.Epoch, up func(i int) bool) bool {
+	reached := 0
+	for i := range e.Members {
+		if up(i) && e.Standing(i).Votes() {
+			reached++
+		}
+	}
+	return reached > e.Voters()/2
 }
 
 func standings(e *topology.Epoch) []topology.Standing {

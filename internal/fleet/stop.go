@@ -21,19 +21,16 @@ const (
 
 // NextStep gives that of the member self, whose process is named stop. up tells whom it reaches.
 func NextStep(e *topology.Epoch, self int, stop uint64, up func(i int) bool) Step {
-	reached, staying := 0, 0
+	staying := 0
 	for i := range e.Members {
 		st := e.Standing(i)
-		if up(i) && st.Votes() {
-			reached++
-		}
 		if up(i) && st.Goal.Weight > 0 && st.Stop == 0 {
 			staying++
 		}
 	}
 	keepsDisk := e.Policy.Owners == 0 || e.Policy.Persistent
 	switch own := e.Standing(self); {
-	case keepsDisk && reached <= e.Voters()/2:
+	case keepsDisk && !HasMajority(e, up):
 		return Close
 	case own.Stop != stop:
 		return Announce
@@ -57,9 +54,10 @@ func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
 }
 
 // Stopping names an owner that is shutting down and has yet to hand over or to get the turn, or is "".
-func Stopping(e *topology.Epoch) string {
+// It looks only at the members that matter to the caller.
+func Stopping(e *topology.Epoch, matters func(i int) bool) string {
 	for i, s := range e.Standings {
-		if e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0 {
+		if e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0 && matters(i) {
 			return e.Members[i].ID
 		}
 	}

@@ -1,6 +1,7 @@
 package move
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -57,7 +58,13 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 		return nil
 	}
 	s := m.survey(m.life.Context(), v)
-	if next, _, err := s.steer(); next != nil || err != nil {
+	switch next, _, err := s.steer(); {
+	case next != nil && !v.Roles: // an older member may rule format 4 out, which must not hold up the moves
+		err = m.cluster.Propose(m.life.Context(), v, next)
+		if !errors.Is(err, topology.ErrOlderMembers) {
+			return nil
+		}
+	case next != nil || err != nil:
 		return next
 	}
 	if v.Move == nil && v.Policy.Owners > 0 && age < gatherFor { // owners that stop together share one move

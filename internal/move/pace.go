@@ -31,7 +31,10 @@ func jobOf(fill bool) pace.Job {
 }
 
 // hurried reports whether a move has to end within a grace period, and so must not yield to callers.
-func (m *Mover) hurried() bool { return fleet.Stopping(m.cluster.View().Epoch) != "" }
+func (m *Mover) hurried() bool {
+	v := m.cluster.View()
+	return fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
+}
 
 // pageSize is the most that this node wants to send or get at once.
 func (m *Mover) pageSize(job pace.Job) uint64 {

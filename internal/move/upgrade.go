@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/fleet"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/topology"
@@ -28,12 +29,16 @@ func (m *Mover) Upgrade(ctx context.Context) error {
 	return m.spread(ctx)
 }
 
-// withRoles is the step to format 4.
+// withRoles is the step to format 4. Proxies lose their votes by it, so the owners must have a majority without them.
 func withRoles(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
 	}
-	return refusal(v.WithRoles())
+	next, err := refusal(v.WithRoles())
+	if err == nil && !fleet.HasMajority(next, func(i int) bool { return v.Nodes[i].Up() }) {
+		return nil, fmt.Errorf("%w: format 4 can begin only while most members with data are up; start or remove the others first", errs.Unavailable)
+	}
+	return next, err
 }
 
 // withBallots is the step to format 3. A member that is down is not needed for it: whichever version
