@@ -29,6 +29,8 @@ func (o *Options) FromEnv() (dir string, err error) {
 		return "", errs.Invalidf("KVSTORE_CONFIG names a file that only kvctl reads; give each setting as a variable")
 	case settings.Variable("GRANTS") != "" && o.Grants == nil:
 		return "", errs.Invalidf("KVSTORE_GRANTS names a file that only kvctl reads; set Options.Grants")
+	case o.Owners > 0 && len(o.Seeds) == 0 && (o.Advertise != "" || o.ClusterKey != nil || o.TLS != nil):
+		return "", errs.Invalidf("KVSTORE_SEEDS is not set, so this instance would serve an empty cluster of its own; set it to the name or the addresses of all instances")
 	case settings.Variable("WEIGHT") != "" && o.Weight == 0 && !o.Proxy:
 		return "", errs.Invalidf("KVSTORE_WEIGHT is 0; for a node without data set KVSTORE_PROXY=true")
 	}

@@ -32,3 +32,12 @@ func TestFromEnvNamesWhatIsWrong(t *testing.T) {
 		})
 	}
 }
+
+// TestFromEnvMissesSeeds: an instance that is set up to meet others must be told where they are.
+func TestFromEnvMissesSeeds(t *testing.T) {
+	_, err := (&Options{Owners: 3}).FromEnv()
+	require.NoError(t, err)
+	t.Setenv("KVSTORE_ADVERTISE", "auto")
+	_, err = (&Options{Owners: 3}).FromEnv()
+	require.ErrorContains(t, err, "KVSTORE_SEEDS")
+}

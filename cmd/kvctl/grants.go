@@ -140,7 +140,7 @@ func listIn(text []byte) ([]*yaml.Node, error) {
 	var doc, second yaml.Node
 	documents := yaml.NewDecoder(bytes.NewReader(text))
 	err := documents.Decode(&doc)
-	if err == io.EOF {
+	if err == io.EOF || string(bytes.TrimSpace(text)) == "..." {
 		return nil, faultAt(1, "the file is empty; to revoke all grants write []")
 	}
 	if err == nil {
