@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"example.com/kvstore/internal/wording"
 )
 
 // Shutdown closes the node once the cluster can do without it. It is right for every stop, be it a restart,
@@ -31,7 +33,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	_ = db.life.Background(ctx, func(ctx context.Context) error { // it fails only if the node is closed already
 		unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
 		if unsafe == nil && db.takesDataAlong() {
-			unsafe = errors.New("it has not handed its data over, which needs other members, all with the same Owners and Persistent")
+			unsafe = wording.Errorf("it has not handed its data over, which needs other members, all with the same {Options.Owners and Persistent|--owners and --persistent}")
 		}
 		return nil
 	})
