@@ -540,3 +540,22 @@ func TestTwins(t *testing.T) {
 	c.Forget(1<<64 - 1)
 	require.Equal(t, 1000, c.Stats().Records)
 }
+
+// TestMemoryFollowsLiveRecords: keys that come and go do not make the cache grow to its capacity, nor push out one that stays.
+func TestMemoryFollowsLiveRecords(t *testing.T) {
+	const capacity, live = 32 << 20, 1000
+	c := New(capacity)
+	defer c.Close()
+	key, value := []byte("key"), make([]byte, 1000)
+	for token := range uint64(50 * live) {
+		c.Fill(c.Begin(token), &base.Record{Token: token, Key: key, Kind: base.Value, Value: value})
+		if token > live {
+			c.Hold()
+			c.Forget(token - live)
+			c.Release()
+		}
+	}
+	require.Less(t, c.Stats().Bytes, int64(capacity/3))
+	_, kept := c.Get(0, key, nil)
+	require.True(t, kept)
+}

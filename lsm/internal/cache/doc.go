@@ -13,7 +13,7 @@
 // else to the ghosts; in main they go around again as often as they were used,
 // three times at most. A record whose fingerprint is among the
 // ghosts goes to main at once. Until all segments are taken nothing is evicted
-// and small has as many as it needs.
+// and small has as many as it needs, once the room of removed records is used up.
 //
 // Nothing is an object of its own: index, ghosts and segments lie outside the
 // Go heap, and records are copied in and out under the shard's lock.

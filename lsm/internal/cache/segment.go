@@ -78,8 +78,9 @@ func space(b []byte) int { return unit * int(binary.LittleEndian.Uint16(b[24:]))
 
 // A segment holds records one after another.
 type segment struct {
-	part // zero: not held
-	used int
+	part    // zero: not held
+	used    int
+	records int // also those that have left the index
 }
 
 // segments are the memory of a shard's records.
@@ -87,13 +88,14 @@ type segment struct {
 // Invariant: at least one is free, so that what survives in one that is drained
 // has a place.
 type segments struct {
-	all    []segment
-	supply *supply
-	size   int   // of each
-	limit  int   // how many may be held
-	held   int   // how many are
-	free   []int // held, and in no queue
-	vacant []int // not held
+	all     []segment
+	supply  *supply
+	size    int   // of each
+	limit   int   // how many may be held
+	held    int   // how many are
+	records int   // of all
+	free    []int // held, and in no queue
+	vacant  []int // not held
 }
 
 // left is how many may be taken.
@@ -125,7 +127,8 @@ func (g *segments) grow() {
 
 // put gives one back that is in no queue any more.
 func (g *segments) put(i int) {
-	g.all[i].used = 0
+	g.records -= g.all[i].records
+	g.all[i].used, g.all[i].records = 0, 0
 	g.free = append(g.free, i)
 }
 
@@ -165,6 +168,6 @@ func (g *segments) room(q *queue, n int) ([]byte, ref) {
 		return nil, 0
 	}
 	off := s.used
-	s.used += n
+	s.used, s.records, g.records = s.used+n, s.records+1, g.records+1
 	return s.b[off:s.used:s.used], ref((i*g.size+off)/unit + 1)
 }

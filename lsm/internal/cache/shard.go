@@ -149,8 +149,11 @@ func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
 	}
 	n := (recordBytes(r) + unit - 1) &^ (unit - 1)
 	b, at := s.mu.segments.room(q, n)
-	for b == nil {
-		if s.mu.segments.left() > 1 {
+	for packed := 0; b == nil; {
+		if packed < spared && s.sparseLocked() {
+			s.packLocked()
+			packed++
+		} else if s.mu.segments.left() > 1 {
 			q.order = append(q.order, s.mu.segments.take())
 		} else {
 			s.drainLocked(drained >= spared)
@@ -160,6 +163,35 @@ func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
 	}
 	put(b, r)
 	s.mu.index.add(word(tag(hash), uses, at))
+}
+
+// sparseLocked reports whether the shard would take fresh memory although most of its records were removed, as
+// those of expired sessions are.
+func (s *shard) sparseLocked() bool {
+	g := &s.mu.segments
+	return len(g.free) == 0 && g.left() > 1 && len(s.mu.small.order) > 1 && g.records > 2*s.mu.index.used
+}
+
+// packLocked frees the oldest segment of small, and evicts nothing.
+func (s *shard) packLocked() {
+	x, number := &s.mu.index, s.mu.small.pop()
+	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
+		x.words[i] = word(tag(hash), usesOf(x.words[i]), s.keepLocked(&s.mu.small, b))
+	})
+	s.mu.segments.put(number)
+}
+
+// eachLiveLocked visits those records of a segment that are in the index, where they have the word i.
+func (s *shard) eachLiveLocked(number int, visit func(i int, hash uint64, b []byte)) {
+	g := s.mu.segments.all[number]
+	for off := 0; off < g.used; {
+		b := g.b[off : off+space(g.b[off:])]
+		hash := base.Mix(tokenOf(b))
+		if i, live := s.mu.index.at(tag(hash), ref((number*s.mu.segments.size+off)/unit+1)); live {
+			visit(i, hash, b)
+		}
+		off += len(b)
+	}
 }
 
 // drainLocked frees the oldest segment of the queue that has too many, and with
@@ -172,15 +204,7 @@ func (s *shard) drainLocked(all bool) {
 		q, small = &s.mu.small, true
 	}
 	number := q.pop()
-	drained := g.all[number]
-	for off := 0; off < drained.used; {
-		b := drained.b[off : off+space(drained.b[off:])]
-		hash := base.Mix(tokenOf(b))
-		i, live := x.at(tag(hash), ref((number*g.size+off)/unit+1))
-		off += len(b)
-		if !live {
-			continue
-		}
+	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
 		uses := usesOf(x.words[i])
 		switch {
 		case all, uses == 0:
@@ -188,24 +212,24 @@ func (s *shard) drainLocked(all bool) {
 			if small {
 				*s.ghost(hash) = fingerprint(hash)
 			}
-			continue
+			return
 		case small:
 			uses = 0
 		default:
 			uses--
 		}
-		x.words[i] = word(tag(hash), uses, s.keepLocked(b))
-	}
+		x.words[i] = word(tag(hash), uses, s.keepLocked(&s.mu.main, b))
+	})
 	g.put(number)
 }
 
-// keepLocked appends a record of a segment that is being drained to main. What
+// keepLocked appends a record of a segment that is being drained to a queue. What
 // survives of one segment fits into another, and one is free.
-func (s *shard) keepLocked(b []byte) ref {
-	to, at := s.mu.segments.room(&s.mu.main, len(b))
+func (s *shard) keepLocked(q *queue, b []byte) ref {
+	to, at := s.mu.segments.room(q, len(b))
 	if to == nil {
-		s.mu.main.order = append(s.mu.main.order, s.mu.segments.take())
-		to, at = s.mu.segments.room(&s.mu.main, len(b))
+		q.order = append(q.order, s.mu.segments.take())
+		to, at = s.mu.segments.room(q, len(b))
 	}
 	copy(to, b)
 	return at
@@ -258,7 +282,7 @@ func (s *shard) resizeLocked(memory, limit int) {
 	if limit == 0 {
 		// Nothing stays, so nothing need be looked up.
 		g.free = append(g.free, append(s.mu.small.order, s.mu.main.order...)...)
-		s.mu.small, s.mu.main, *x = queue{}, queue{}, index{}
+		s.mu.small, s.mu.main, *x, g.records = queue{}, queue{}, index{}, 0
 	}
 	for n := len(s.mu.small.order) + len(s.mu.main.order); n > max(limit-1, 0) || x.used > words-words/8; n-- {
 		s.drainLocked(true)
