@@ -39,7 +39,7 @@ func (b *bulk) use(main *Peer) *Peer {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.mu.peer == nil && !b.mu.ended {
-		b.mu.peer = main.m.unlisted(main.addr)
+		b.mu.peer = main.m.unlisted(main)
 		b.mu.peer.Dial()
 		b.mu.idle = time.AfterFunc(bulkIdle, b.closeIfIdle)
 	}

@@ -14,13 +14,14 @@ import (
 // streamConn is a connection over a byte stream. One goroutine connects it and
 // then reads it, and is the only one that calls the handler; another one writes.
 type streamConn struct {
-	e      *streamEndpoint
-	h      Handler // nil until an accepted connection is open
-	host   string  // of the dialer, on an accepted connection
-	remote atomic.Pointer[Identity]
-	out    *out
-	ctx    context.Context // done when the connection is closed
-	cancel context.CancelFunc
+	e          *streamEndpoint
+	h          Handler // nil until an accepted connection is open
+	host       string  // of the dialer, on an accepted connection
+	remote     atomic.Pointer[Identity]
+	out        *out
+	readsLarge atomic.Bool     // a frame above readBuffer is coming in
+	ctx        context.Context // done when the connection is closed
+	cancel     context.CancelFunc
 	// credential is the form of the secret that the dialer tries; only connect and shake use it.
 	credential string
 
@@ -35,6 +36,7 @@ func newStreamConn(e *streamEndpoint, h Handler) *streamConn {
 	c := &streamConn{e: e, h: h}
 	c.ctx, c.cancel = context.WithCancel(e.ctx)
 	c.out = newOut(&e.cfg.Limits, &e.count, &e.gather, c.shut)
+	c.out.volume = volumeOf(h)
 	return c
 }
 
@@ -145,6 +147,7 @@ func (c *streamConn) shake(nc net.Conn, addr string) (net.Conn, error) {
 	if err := nc.SetDeadline(time.Time{}); err != nil {
 		return nil, err
 	}
+	c.out.compresses.Store(cfg.Compress != nil && cfg.Compress(id))
 	c.remote.Store(&id)
 	return sc, nil
 }
@@ -194,6 +197,7 @@ func (r *reader) run() error {
 		r.n += n
 		r.c.e.count.reads.Add(1)
 		r.c.e.count.bytesIn.Add(uint64(n))
+		r.c.out.volume.received.Add(uint64(n))
 		if r.n == len(r.buf) && r.n < readBuffer {
 			r.buf = append(r.buf, make([]byte, readBuffer-r.n)...)[:readBuffer]
 		}
@@ -228,7 +232,7 @@ func (r *reader) run() error {
 // as known.
 func (r *reader) batch() (frames, size int, err error) {
 	c, from := r.c, 0
-	for {
+	for err == nil {
 		var msg []byte
 		msg, size, err = parseFrame(r.buf[from:r.n], c.e.cfg.Limits.frameBytes())
 		if err != nil || msg == nil {
@@ -240,7 +244,7 @@ func (r *reader) batch() (frames, size int, err error) {
 		if in, ok := c.h.(*inbound); ok && frames%previewFrames == 0 {
 			in.preview(r.buf[from:r.n])
 		}
-		c.h.Receive(c, msg)
+		err = c.receive(msg)
 		frames++
 		from += size
 	}
@@ -290,6 +294,8 @@ var largeMemory = sync.Pool{New: func() any { return new([]byte) }}
 // large receives a frame that does not fit into the buffer.
 func (r *reader) large(size int) error {
 	c := r.c
+	c.readsLarge.Store(true)
+	defer c.readsLarge.Store(false)
 	if !c.e.budget.take(size, c.ctx.Done()) {
 		return c.reason()
 	}
@@ -313,6 +319,7 @@ func (r *reader) large(size int) error {
 	r.n, r.due = 0, time.Time{}
 	c.e.count.reads.Add(1)
 	c.e.count.bytesIn.Add(uint64(size - n))
+	c.out.volume.received.Add(uint64(size - n))
 	if err := r.nc.SetReadDeadline(time.Time{}); err != nil {
 		return err
 	}
@@ -321,7 +328,7 @@ func (r *reader) large(size int) error {
 		return err
 	}
 	c.out.held.Store(r.hold)
-	c.h.Receive(c, msg)
+	err = c.receive(msg)
 	r.end(1)
-	return nil
+	return err
 }

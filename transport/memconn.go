@@ -15,6 +15,7 @@ import (
 type memConn struct {
 	e      *memEndpoint
 	h      Handler
+	volume *volume
 	number uint64 // of the connection, for a reproducible order
 	remote atomic.Pointer[Identity]
 
@@ -30,7 +31,7 @@ type memConn struct {
 }
 
 func (n *Network) newConn(e *memEndpoint, h Handler) *memConn {
-	return &memConn{e: e, h: h, number: n.conns.Add(1)}
+	return &memConn{e: e, h: h, volume: volumeOf(h), number: n.conns.Add(1)}
 }
 
 func sortByNumber(cs []*memConn) {
@@ -123,7 +124,8 @@ func (c *memConn) Close() error {
 // carry sends a message to the other end.
 func (c *memConn) carry(msg []byte) {
 	o := c.other()
-	c.e.n.carry(Link{c.e.name, o.e.name}, func() { o.receive(msg) }, func() {
+	c.volume.sent.Add(uint64(len(msg)))
+	c.e.n.carryBytes(Link{c.e.name, o.e.name}, len(msg), func() { o.receive(msg) }, func() {
 		c.mu.Lock()
 		c.bytes -= len(msg)
 		c.mu.Unlock()
@@ -163,6 +165,7 @@ func (c *memConn) receive(msg []byte) {
 			c.hangUp()
 			return
 		}
+		c.volume.received.Add(uint64(len(msg)))
 		c.h.Receive(c, msg)
 		clear(msg) // it dies with the return, so let that show
 		c.h.BatchEnd(c)

@@ -13,6 +13,8 @@ const (
 	kindReply  = 3
 	kindFail   = 4
 	kindLeave  = 5
+	// kindCompressed wraps any of those: see compress.go.
+	kindCompressed = 6
 )
 
 // Sizes of what goes in front of the payload of each kind.

@@ -27,6 +27,11 @@ type MuxConfig struct {
 	// by one, so that it can prefetch what they need. It must not block or keep them. Only
 	// transports over byte streams call it.
 	Preview func([]Preview)
+	// Pings says that the peers answer or refuse an empty call of operation 0 at once. A connection that a
+	// firewall has forgotten is then replaced within about two seconds.
+	Pings bool
+	// Compress is that of Config.
+	Compress func(other Identity) bool
 	// Seed makes the jitter of redials reproducible.
 	Seed uint64
 	// Clients, GetClientCAs, AsClient and Token are those of Config.
@@ -73,7 +78,7 @@ func NewMux(t Transport, cfg MuxConfig) (*Mux, error) {
 	ep, err := t.Open(Config{
 		Listen: cfg.Listen, Advertise: cfg.Advertise, Identity: cfg.Identity,
 		ClusterKey: cfg.ClusterKey, TLS: cfg.TLS, NameOf: cfg.NameOf, Incognito: cfg.Incognito, Refused: cfg.Refused, Limits: cfg.Limits,
-		Clients: cfg.Clients, GetClientCAs: cfg.GetClientCAs, AsClient: cfg.AsClient, Token: cfg.Token,
+		Clients: cfg.Clients, GetClientCAs: cfg.GetClientCAs, AsClient: cfg.AsClient, Token: cfg.Token, Compress: cfg.Compress,
 		Accept: func() Handler { return &inbound{m: m} },
 	})
 	if err != nil {
@@ -102,17 +107,17 @@ func (m *Mux) Peer(addr string) *Peer {
 	return p
 }
 
-// unlisted gives a further handle of the node at addr, which Peer does not return.
-func (m *Mux) unlisted(addr string) *Peer {
+// unlisted gives a further handle of the node that main leads to, which Peer does not return.
+func (m *Mux) unlisted(main *Peer) *Peer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	p := m.newPeerLocked(addr)
-	p.second = true
+	p := m.newPeerLocked(main.addr)
+	p.second, p.volume = true, main.volume
 	return p
 }
 
 func (m *Mux) newPeerLocked(addr string) *Peer {
-	p := &Peer{m: m, addr: addr, calls: newPending(m.cfg.Limits.calls())}
+	p := &Peer{m: m, addr: addr, volume: new(volume), calls: newInFlight(m.cfg.Limits.calls())}
 	p.mu.closed = m.mu.closed
 	m.mu.order = append(m.mu.order, p)
 	return p

@@ -28,6 +28,8 @@ type NetworkOptions struct {
 	// from 0 over all their connections, those that open and close connections
 	// included. Nil: all arrive at once and in order. See Chances.
 	Fate func(l Link, n uint64) Fate
+	// Queue, if not nil, tells how long a message of so many bytes waits for its link, before its Fate.
+	Queue func(l Link, bytes int) time.Duration
 	// Schedule runs every delivery at its time, never from within the call. Nil:
 	// by package time (virtual in a synctest bubble), one after the other,
 	// ordered by time, then by the order in which they were sent.
@@ -127,7 +129,10 @@ func (n *Network) severed(l Link) bool {
 // carry runs arrive, once or several times or never, as the fate of the next
 // message on l says; gone, which may be nil, runs once when it is settled that
 // no further arrival follows.
-func (n *Network) carry(l Link, arrive, gone func()) {
+func (n *Network) carry(l Link, arrive, gone func()) { n.carryBytes(l, 0, arrive, gone) }
+
+// carryBytes is carry for a message of that size.
+func (n *Network) carryBytes(l Link, size int, arrive, gone func()) {
 	n.mu.Lock()
 	number := n.mu.sent[l]
 	n.mu.sent[l]++
@@ -137,6 +142,9 @@ func (n *Network) carry(l Link, arrive, gone func()) {
 		f = n.o.Fate(l, number)
 	}
 	t := n.o.Now()
+	if n.o.Queue != nil {
+		t = t.Add(n.o.Queue(l, size))
+	}
 	if f.Drop || n.severed(l) {
 		if gone != nil {
 			n.o.Schedule(t.Add(f.Delay), gone)

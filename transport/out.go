@@ -23,11 +23,14 @@ import (
 type out struct {
 	limits *Limits
 	count  *traffic
+	volume *volume
 	gather *gather
 	broken func(error) // closes the connection
 	wake   chan struct{}
 	// held: a reader is at work and will flush, so senders need not wake anybody.
 	held atomic.Bool
+	// compresses is set by the handshake, and holds for both directions.
+	compresses atomic.Bool
 	// shared, on the connection of a client, counts what waits for all clients beyond ownQueueBytes each.
 	shared *atomic.Int64
 
@@ -60,7 +63,7 @@ const (
 )
 
 func newOut(l *Limits, count *traffic, g *gather, broken func(error)) *out {
-	return &out{limits: l, count: count, gather: g, broken: broken, wake: make(chan struct{}, 1)}
+	return &out{limits: l, count: count, volume: new(volume), gather: g, broken: broken, wake: make(chan struct{}, 1)}
 }
 
 // serveClient is called before start. The connection may be closed meanwhile.
@@ -136,6 +139,11 @@ func (o *out) chargeLocked() {
 func (o *out) put(head, body []byte, lazy, offered bool) error {
 	if len(head)+len(body) > o.limits.frameBytes() {
 		return ErrTooLarge
+	}
+	if n := len(head) + len(body); minCompressed <= n && n <= maxCompressed && o.compresses.Load() {
+		p := packings.Get().(*packing)
+		defer packings.Put(p)
+		head, body = p.compress(head, body)
 	}
 	sum := checksum(head, body)
 	size := frameHeader + len(head) + len(body)
@@ -250,6 +258,7 @@ func (o *out) swapLocked() {
 	o.mu.buf, o.mu.spare = o.mu.spare, nil
 	o.mu.frames, o.mu.flight = 0, len(o.cur)
 	o.count.bytesOut.Add(uint64(len(o.cur)))
+	o.volume.sent.Add(uint64(len(o.cur)))
 }
 
 // retireLocked makes the written buffer the spare one.

@@ -12,7 +12,9 @@ import (
 type Peer struct {
 	m      *Mux
 	addr   string
-	calls  *pending
+	calls  *inFlight
+	trips  roundTrips
+	volume *volume              // shared with its Bulk
 	second bool                 // it is the Bulk of another one
 	link   atomic.Pointer[link] // nil while there is no connection
 	down   atomic.Bool          // the last connection failed, and no other is open yet
@@ -77,7 +79,11 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	if remaining <= 0 {
 		return ErrDeadline
 	}
-	id, ok := p.calls.claim(c, tag, int64(deadline.Sub(p.m.start)))
+	var distance time.Duration
+	if _, stream := l.c.(*streamConn); stream { // on other connections ids must ascend: see window
+		distance = p.RoundTrip()
+	}
+	id, ok := p.calls.claim(c, tag, int64(deadline.Sub(p.m.start)), distance)
 	if !ok {
 		p.m.count.busy.Add(1)
 		return ErrBusy
@@ -89,6 +95,9 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 			return down(ErrLeaving)
 		}
 		return nil
+	}
+	if len(head)+len(body) > readBuffer {
+		l.sentLarge.Store(new(now()))
 	}
 	s := newScratch()
 	s.b = append(appendCall(s.b, op, remaining, id), head...)
@@ -190,6 +199,7 @@ func (p *Peer) sweep(t time.Time) (remain bool) {
 	l := p.link.Load()
 	left := l != nil && l.left.Load()
 	expired, remain := p.calls.expire(int64(t.Sub(p.m.start)), ErrDeadline)
+	expired -= int(p.trips.expired.Swap(0)) // or a ping would have a silent link closed under calls with more time
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
 		l.watch(expired, remain)
@@ -215,20 +225,8 @@ type link struct {
 
 	holds bool // a batch of replies is waking callers; owned by the reader
 
-	silent time.Duration // how long calls were pending and nothing was heard; owned by the sweeper
-}
-
-// watch closes a connection that is dead though nobody said so: calls expire on
-// it, and nothing arrives for StallTimeout while calls are pending.
-func (l *link) watch(expired int, remain bool) {
-	if l.heard.Swap(false) {
-		l.silent = 0
-	} else if expired > 0 || remain {
-		l.silent += sweepInterval
-	}
-	if expired > 0 && l.open.Load() && l.silent >= l.p.m.cfg.Limits.stallTimeout() {
-		l.c.Close()
-	}
+	silence   silence
+	sentLarge atomic.Pointer[time.Time] // when the last message above readBuffer was sent
 }
 
 func (l *link) Opened(Conn) {

@@ -198,7 +198,3 @@ func (p *pending) idle() bool {
 	}
 	return true
 }
-
-// fail completes every call with err. A call that is being claimed meanwhile
-// may escape; its send fails, and that takes it back.
-func (p *pending) fail(err error) { p.expire(math.MaxInt64, err) }

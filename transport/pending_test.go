@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"math"
 	"math/rand/v2"
 	"runtime"
 	"sync"
@@ -142,7 +143,7 @@ func TestPendingRace(t *testing.T) {
 				for {
 					id, ok := p.claim(done, tag, int64(rng.IntN(4)))
 					if !ok {
-						p.fail(ErrClosed)
+						p.expire(math.MaxInt64, ErrClosed)
 						continue
 					}
 					if rng.IntN(2) == 0 {
@@ -158,7 +159,7 @@ func TestPendingRace(t *testing.T) {
 	callers.Wait()
 	close(stop)
 	others.Wait()
-	p.fail(ErrClosed)
+	p.expire(math.MaxInt64, ErrClosed)
 	for tag := range ended {
 		require.EqualValues(t, 1, ended[tag].Load(), "call %d", tag)
 	}

@@ -43,6 +43,9 @@ type Config struct {
 	// turned away during the handshake. It must not block.
 	Refused func(remote string, err error)
 	Limits  Limits
+	// Compress, if not nil, reports whether a byte stream compresses its larger messages with another endpoint. Both
+	// must come to the same answer, and their messages must be those of a Mux. It must not block.
+	Compress func(other Identity) bool
 	// Accept gives the handler of a connection that another endpoint dialed. It
 	// may be nil when Listen is empty.
 	Accept func() Handler
@@ -132,7 +135,8 @@ type Limits struct {
 	// Default 64 MiB, at least FrameBytes.
 	LargeBytes int
 	// Calls is the number of calls that may be pending at one peer, rounded up
-	// to a power of two. Default 4096; each costs 64 bytes at a busy peer.
+	// to a power of two. Default 4096; each costs 64 bytes at a busy peer. Over a byte
+	// stream there are as many more for each 20 ms of Peer.RoundTrip, up to four times in all.
 	Calls int
 	// Accepted is the number of open connections accepted from others, and
 	// AcceptedPerHost how many of them from one host. Defaults 4096 and 1024.

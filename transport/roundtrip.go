@@ -1,0 +1,73 @@
+package transport
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// opPing is the operation of a ping. The layer above has only to refuse it.
+	opPing = 0
+	// pingWithin is how long the answer to a ping is waited for.
+	pingWithin = 2 * time.Second
+	// keptTrips is of how many round trips the shortest counts. Several, so that one that was held up
+	// does no harm; few, so that a longer route shows soon.
+	keptTrips = 4
+)
+
+// roundTrips are the last ones that were measured to a peer.
+type roundTrips struct {
+	shortest, usual atomic.Int64
+	expired         atomic.Int32 // pings, since the last sweep
+	mu              struct {
+		sync.Mutex
+		last []time.Duration
+	}
+}
+
+// RoundTrip is how long the network takes to the peer and back, or 0 before that was measured.
+func (p *Peer) RoundTrip() time.Duration { return time.Duration(p.trips.shortest.Load()) }
+
+// UsualRoundTrip is the median of the last round trips, or 0 before there are several. Another peer
+// whose RoundTrip is well above it is further away, and not just by jitter.
+func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.usual.Load()) }
+
+// NoteRoundTrip takes in how long a call took that the peer answers at once.
+func (p *Peer) NoteRoundTrip(took time.Duration) {
+	t := &p.trips
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.mu.last) == keptTrips {
+		t.mu.last = slices.Delete(t.mu.last, 0, 1)
+	}
+	t.mu.last = append(t.mu.last, took)
+	t.shortest.Store(int64(slices.Min(t.mu.last)))
+	if len(t.mu.last) == keptTrips {
+		t.usual.Store(int64(max(slices.Sorted(slices.Values(t.mu.last))[keptTrips/2], 1)))
+	}
+}
+
+// Ping measures one round trip, or as many as UsualRoundTrip lacks, and does not wait for that. See MuxConfig.Pings.
+func (p *Peer) Ping() {
+	sent := now()
+	_ = p.Call(opPing, sent.Add(pingWithin), nil, nil, pong{p, sent}, 0)
+}
+
+type pong struct {
+	peer *Peer
+	sent time.Time
+}
+
+func (a pong) Complete(_ uint64, _ []byte, err error) {
+	if _, refused := errors.AsType[*RemoteError](err); err == nil || refused {
+		a.peer.NoteRoundTrip(now().Sub(a.sent))
+		if a.peer.UsualRoundTrip() == 0 {
+			a.peer.Ping()
+		}
+	} else if errors.Is(err, ErrDeadline) {
+		a.peer.trips.expired.Add(1)
+	}
+}

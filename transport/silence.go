@@ -1,0 +1,91 @@
+package transport
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// A firewall that has forgotten a connection drops its packets without a word. From here that looks like a peer
+// that stands still, whose calls may yet succeed and must not be given up. The difference is that a new
+// connection gets through. So a silent link is pinged, then a witness is dialed, and the link is closed
+// if it stays silent after the witness has opened.
+
+const (
+	// suspectAfter is the silence after which a link is pinged, beyond silentTrips round trips. Calls that
+	// wait for news are answered more often than that.
+	suspectAfter = 1100 * time.Millisecond
+	// Each further step takes suspectStep, which is above TCP's first retransmission, and as many round trips.
+	suspectStep, silentTrips = 250 * time.Millisecond, 2
+	// stepsAfterWitness is how many more pings go unanswered before the link is closed.
+	stepsAfterWitness = 2
+)
+
+// A silence is for how long calls were pending on a link and nothing was heard. The sweeper owns it.
+type silence struct {
+	length  time.Duration
+	pings   int
+	witness *witness
+	ignored int // pings since the witness has opened
+}
+
+// watch closes a connection that is dead though nobody said so: a witness has got through, or
+// calls expire on it and nothing has arrived for StallTimeout.
+func (l *link) watch(expired int, remain bool) {
+	heard := l.heard.Swap(false)
+	switch {
+	case heard:
+		l.silence = silence{}
+		return
+	case expired == 0 && !remain, !l.open.Load():
+		return
+	}
+	s, cfg := &l.silence, &l.p.m.cfg
+	s.length += sweepInterval
+	trips := silentTrips * l.p.RoundTrip()
+	switch {
+	case expired > 0 && s.length >= cfg.Limits.stallTimeout():
+		l.c.Close()
+	case cfg.Pings && !l.p.second && s.length >= suspectAfter+trips+time.Duration(s.pings)*(suspectStep+trips):
+		l.suspect()
+	}
+}
+
+// suspect takes the next step against a silent link.
+func (l *link) suspect() {
+	s := &l.silence
+	s.pings++
+	switch {
+	case l.carriesLarge():
+	case s.pings == 1:
+		l.p.Ping()
+	case s.witness == nil:
+		s.witness = new(witness)
+		l.p.m.ep.Dial(l.p.addr, s.witness)
+	case !s.witness.opened.Load():
+	case s.ignored == stepsAfterWitness:
+		l.c.Close()
+	default:
+		// A link that is too full for a ping is given up as well: none of its many calls has had an answer.
+		l.p.Ping()
+		s.ignored++
+	}
+}
+
+// carriesLarge reports whether a large message may be on its way, which explains any silence on a thin link.
+func (l *link) carriesLarge() bool {
+	stream, _ := l.c.(*streamConn)
+	sent := l.sentLarge.Load()
+	return stream != nil && stream.readsLarge.Load() || sent != nil && now().Sub(*sent) < l.p.m.cfg.Limits.frameTimeout()
+}
+
+// A witness is the handler of a connection that is only dialed to see whether it opens.
+type witness struct{ opened atomic.Bool }
+
+func (w *witness) Opened(c Conn) {
+	w.opened.Store(true)
+	c.Close()
+}
+
+func (*witness) Receive(Conn, []byte) {}
+func (*witness) BatchEnd(Conn)        {}
+func (*witness) Closed(Conn, error)   {}
