@@ -149,7 +149,8 @@ func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 
 func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config {
 	return cluster.Config{
-		Cluster: o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect, Rejoin: o.Rejoin,
+		LocalLevels: o.localLevels(),
+		Cluster:     o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect, Rejoin: o.Rejoin,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
 		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.policy(),
 		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,

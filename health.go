@@ -35,7 +35,7 @@ const (
 //
 //   - it is not Ready, is joining or leaving, or Shutdown or Close was called;
 //   - its volume is full, or its log does not sync a record that Health writes;
-//   - it lacks data: it lost some, or has missed writes that other members keep for it;
+//   - it lacks data: it lost some, or has missed writes that members of its data centre keep for it;
 //   - it reaches fewer than half of the members that hold data. Only those of its data centre
 //     count if Options.Read and Write are local levels, and one is enough at One and LocalOne.
 //
@@ -87,6 +87,8 @@ func (db *DB) checkStanding() error {
 		return notReadyf("this node is leaving the cluster")
 	case v.Standing(int(v.Self)).Joining && !db.opts.Proxy:
 		return notReadyf("this node is joining, and has not got its data yet")
+	case db.cluster.Confined() && !db.opts.localLevels():
+		return db.cluster.NotReady()
 	case db.store.Engine().Refuses():
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
@@ -94,10 +96,16 @@ func (db *DB) checkStanding() error {
 	if owner := fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" && standby && !db.wasHealthy.Load() {
 		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
 	}
-	if n := v.Held.Intersect(db.repair.Needs().Union(db.store.Damage.Incomplete())).Len(); n > 0 && !standby {
+	if n := v.Held.Intersect(db.repair.NearNeeds().Union(db.store.Damage.Incomplete())).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice", n)
 	}
 	return cmp.Or(checkReach(v, db.opts.Read), checkReach(v, db.opts.Write))
+}
+
+// localLevels reports whether calls at the default levels can do without other data centres.
+func (o *Options) localLevels() bool {
+	local := func(l Consistency) bool { return l == LocalOne || l == LocalQuorum || l == One }
+	return local(o.Read) && local(o.Write)
 }
 
 // checkReach fails if this node is cut off from most of the members that matter at a level.

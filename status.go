@@ -62,6 +62,9 @@ type Status struct {
 	GrantsFault string
 	// Members are sorted by ID.
 	Members []MemberStatus
+	// Links tell how the members that answer reach the others. Above 16 members they are only the node's
+	// own, and those that are down. Versions up to 0.3.0 do not tell.
+	Links []Link
 }
 
 // A MemberStatus is one member as another node sees it.
@@ -103,7 +106,7 @@ type MemberStatus struct {
 	// centre. With one or two replicas no wait would bring that about, so there it says that the
 	// other one, if any, has everything; calls at Quorum fail until the member is back.
 	// A member whose disk is full or hangs belongs to no quorum. One that is Leaving is needed
-	// until it has left.
+	// until it has left, and so is one without which another member would reach no quorum over its Links.
 	SafeToStop bool
 	// Kept is what the answering node keeps for this member until it is back.
 	Kept HintStatus
@@ -179,6 +182,9 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 			m.State, m.HeartbeatAge = gossip.Alive.String(), 0
 		}
 		s.Members = append(s.Members, m)
+		for _, l := range c.Links {
+			s.Links = append(s.Links, Link{n.ID, v.Nodes[l.To].ID, l.Up, l.RoundTrip, l.Sent, l.Received})
+		}
 		if c.OtherGrants {
 			s.OtherGrants = append(s.OtherGrants, n.ID)
 		}
@@ -222,6 +228,9 @@ func (s Status) String() string {
 	}
 	if len(s.OtherGrants) > 0 {
 		advice += fmt.Sprintf("warning: the grants of %s differ from those of %s; give all members the same\n", strings.Join(s.OtherGrants, ", "), s.NodeID)
+	}
+	if trouble := s.linkTrouble(); trouble != "" {
+		advice += "warning: " + trouble + "; if that lasts, check the routes and firewalls between them\n"
 	}
 	if s.Epoch == 0 && len(s.Members) == 0 {
 		return fmt.Sprintf("%s has not joined cluster %s\n%s", s.NodeID, s.Cluster, advice)
@@ -371,6 +380,9 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 		default:
 			return notYet("%s lacks data of %d partitions", m.ID, m.Lacking)
 		}
+	}
+	if trouble := s.linkTrouble(); !s.Members[i].SafeToStop && trouble != "" {
+		return notYet("some members would reach no quorum without it: %s", trouble)
 	}
 	if !s.Members[i].SafeToStop {
 		return notYet("some keys, or the members, would have no quorum without it")

@@ -72,7 +72,7 @@ func clusterMetrics(s *kvstore.Status) (all []Metric) {
 	for _, state := range []string{"alive", "suspect", "dead", "unknown"} {
 		all = append(all, Metric{prefix + "members", "Members, by their state as this node sees it.", map[string]string{"state": state}, in[state]})
 	}
-	return append(all, take(clusterRows, readCluster(s))...)
+	return slices.Concat(all, take(clusterRows, readCluster(s)), linkMetrics(s))
 }
 
 // nodeMetrics are those that need no other member: the node's, and then the service's.

@@ -36,7 +36,7 @@ const expiryNotice = 14 * 24 * time.Hour
 
 // judge answers "is it well?". There is at least one finding, and the worst is first.
 func judge(s *kvstore.Status, members []member, metrics []Metric, now time.Time) []finding {
-	all := slices.Concat(judgeQuorums(s, members), judgeMembers(members), judgeLimits(s), judgeGrants(s), judgeChange(s, members), judgeCertificates(metrics, now))
+	all := slices.Concat(judgeQuorums(s, members), judgeMembers(members), judgeLinks(s), judgeLimits(s), judgeGrants(s), judgeChange(s, members), judgeCertificates(metrics, now))
 	if len(all) == 0 {
 		return []finding{allIsWell(s, members)}
 	}

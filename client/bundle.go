@@ -68,13 +68,13 @@ func anyOwner(q *wire.Request) bool {
 }
 
 // bundle gives the route to the owner whose bundle a write joins, or nil if all are full.
-func bundle(routes []*route, owners []int32, fit func(*route) bool) (best *route) {
+func bundle(routes []*route, owners []int32, fit func(owner int32) bool) (best *route) {
 	for _, i := range owners {
 		r := routes[i]
 		if r == nil || !r.Bundles || r.health.writes.Load() >= bundleWrites {
 			continue
 		}
-		if (best == nil || r.health.rank < best.health.rank) && fit(r) {
+		if (best == nil || r.health.rank < best.health.rank) && fit(i) {
 			best = r
 		}
 	}

@@ -192,7 +192,7 @@ func (t *task) send(k *call, r *route, op wire.Op) error {
 // changes nothing is given up as soon as its node is.
 func (t *task) wait(k *call, op wire.Op, changes bool) error {
 	r := k.to[0]
-	slow := k.sent[0] + slowAfter(r.health.mean())
+	slow := k.sent[0] + slowAfter(max(r.health.mean(), r.peer.RoundTrip()))
 	k.late.Store(int64(slow))
 	for t.sweeper.wake(); ; {
 		if ended := t.ctx.Done(); ended == nil {

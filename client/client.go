@@ -113,7 +113,7 @@ func (c *Client) connect(ctx context.Context) error {
 	for range c.opts.Connections {
 		mux, err := transport.NewMux(c.opts.Transport, transport.MuxConfig{
 			Identity: func() transport.Identity { return transport.Identity{Features: wire.Features()} },
-			AsClient: true, Token: c.opts.Token, TLS: c.opts.TLS, NameOf: m.nameOf, Seed: c.draw(),
+			AsClient: true, Pings: true, Token: c.opts.Token, TLS: c.opts.TLS, NameOf: m.nameOf, Seed: c.draw(),
 			Limits: transport.Limits{FrameBytes: cluster.FrameBytes, Calls: wire.MaxCalls, StallTimeout: max(c.opts.Timeout, answerWithin)},
 		})
 		if err != nil {

@@ -86,6 +86,7 @@ func (l *link) follow(peer *transport.Peer) error {
 			l.route.clock.note(a.Reading, clock())
 		}
 		l.route.health.hear(clock())
+		peer.Ping()
 	}
 }
 

@@ -37,11 +37,17 @@ func inMemory(t *testing.T, test func(*testing.T, *transport.Network)) {
 
 // open starts a node in memory, by default on a free port of loopback.
 func open(t testing.TB, o kvstore.Options) *kvstore.DB {
+	db := start(t, o)
+	require.NoError(t, db.Ready(ctx))
+	return db
+}
+
+// start is open without the wait for the other nodes.
+func start(t testing.TB, o kvstore.Options) *kvstore.DB {
 	o.Listen, o.Partitions = cmp.Or(o.Listen, "127.0.0.1:0"), 64
 	db, err := kvstore.Open("", &o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	require.NoError(t, db.Ready(ctx))
 	return db
 }
 

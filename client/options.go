@@ -30,6 +30,9 @@ type Options struct {
 	// DataCenter is the one whose nodes are preferred, and which LocalOne and LocalQuorum
 	// mean; default that of the seed which answers first.
 	DataCenter string
+	// Zone is the one whose nodes are preferred among a key's owners. Without it the client goes by the round
+	// trips that it measures, which tells zones apart if they are over a millisecond from each other.
+	Zone string
 	// Read and Write are the levels of calls that name none; default those of the nodes. The
 	// read within an Update, or a change of a counter, set or map, is at the node's level.
 	Read, Write kvstore.Consistency

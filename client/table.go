@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wire"
@@ -21,6 +22,7 @@ import (
 type table struct {
 	epoch    uint64
 	ring     *ring.Ring // may be nil
+	zone     string     // the client's, if it was told
 	routes   []*route
 	byMember [][]*route // by lane and index in the ring; nil where there is none
 	home     string     // the seed that is asked about the cluster
@@ -43,7 +45,7 @@ type route struct {
 }
 
 func (m *members) tableLocked() *table {
-	t := &table{epoch: m.mu.epoch, ring: m.mu.ring, settled: true, since: run.Now(), replaced: make(chan struct{})}
+	t := &table{epoch: m.mu.epoch, ring: m.mu.ring, zone: m.opts.Zone, settled: true, since: run.Now(), replaced: make(chan struct{})}
 	if m.mu.first != nil {
 		t.home = cmp.Or(m.mu.home, m.mu.first.Node)
 	}
@@ -94,7 +96,8 @@ type wish struct {
 
 // What speaks against a route. Each outweighs all before it.
 const (
-	costSlow = 1 << iota
+	costDistant = 1 << iota
+	costSlow
 	costNoOwner
 	costFar
 	costOpen
@@ -104,7 +107,7 @@ const (
 	costUseless  = costNotReady << 1
 )
 
-// choose gives the best route, or nil: that to the first owner, if nothing speaks against it.
+// choose gives the best route, or nil: that to the first of the nearest owners, if nothing speaks against it.
 func (t *table) choose(w *wish, now instant) (best *route, least int) {
 	least = costUseless
 	consider := func(r *route, cost int) {
@@ -118,14 +121,24 @@ func (t *table) choose(w *wish, now instant) (best *route, least int) {
 	if t.ring != nil {
 		lane, _ := bits.Mul64(w.token, uint64(len(t.byMember)))
 		routes, owners := t.byMember[lane], t.ring.Owners(t.ring.Partition(w.token))
-		quickest := time.Duration(math.MaxInt32)
+		quickest, shortest, inZone := time.Duration(math.MaxInt32), time.Hour, false
 		for _, i := range owners {
 			if r := routes[i]; r != nil && r.near && r.Ready {
-				quickest = min(quickest, r.health.mean())
+				quickest, shortest = min(quickest, max(r.health.mean(), r.peer.RoundTrip())), min(shortest, cmp.Or(r.peer.UsualRoundTrip(), shortest))
+				inZone = inZone || t.inZone(i)
 			}
 		}
+		distant := func(i int32) bool {
+			if inZone {
+				return !t.inZone(i)
+			}
+			return cluster.Distant(routes[i].peer.RoundTrip(), shortest)
+		}
 		if w.bundled {
-			fit := func(r *route) bool { return !r.Degraded && !r.health.slowerThan(quickest) && r.cost(w, now) == 0 }
+			fit := func(i int32) bool {
+				r := routes[i]
+				return !r.Degraded && !r.health.slowerThan(quickest) && !distant(i) && r.cost(w, now) == 0
+			}
 			if r := bundle(routes, owners, fit); r != nil {
 				return r, 0
 			}
@@ -135,6 +148,8 @@ func (t *table) choose(w *wish, now instant) (best *route, least int) {
 				continue
 			} else if r.Degraded || r.health.slowerThan(quickest) && !(w.timed && r.health.trialDue(now)) {
 				consider(r, costSlow)
+			} else if distant(i) {
+				consider(r, costDistant)
 			} else if consider(r, 0); least == 0 {
 				break
 			}
@@ -144,6 +159,11 @@ func (t *table) choose(w *wish, now instant) (best *route, least int) {
 		consider(t.routes[(w.token+uint64(i))%uint64(len(t.routes))], costNoOwner)
 	}
 	return best, least
+}
+
+// inZone reports whether a member is in the zone that the client was told as its own.
+func (t *table) inZone(member int32) bool {
+	return t.zone != "" && t.ring.Nodes()[member].Zone == t.zone
 }
 
 func (r *route) cost(w *wish, now instant) (cost int) {

@@ -21,13 +21,14 @@ const settleWithin = 2 * time.Minute
 // A Cluster is a set of nodes under one simulated world. Its methods belong to
 // the scenario's goroutine, but for Node, Now and Restart.
 type Cluster struct {
-	T     testing.TB
-	Seed  uint64
-	o     Options
-	start time.Time
-	net   *transport.Network
-	nodes []*Node
-	trace trace
+	T      testing.TB
+	Seed   uint64
+	o      Options
+	start  time.Time
+	net    *transport.Network
+	nodes  []*Node
+	trace  trace
+	queues queues
 
 	clients []*client.Client
 	storms  uint64 // so far
@@ -54,12 +55,12 @@ type Cluster struct {
 func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	t.Helper()
 	c := &Cluster{Seed: seed, o: o.withDefaults(), faults: map[string]uint64{}}
-	c.trace.keep = c.o.keepTrace
+	c.trace.keep, c.queues.free = c.o.keepTrace, map[string]time.Duration{}
 	defer oneThread()()
 	defer c.watch(t.Name())()
 	synctest.Test(t, func(t *testing.T) {
 		c.T, c.start = t, time.Now()
-		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.fate, Schedule: c.schedule})
+		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.fate, Queue: c.queue, Schedule: c.schedule})
 		for i := range c.o.Nodes + c.o.Spares {
 			c.nodes = append(c.nodes, newNode(c, i))
 			c.nodes[i].spare = i >= c.o.Nodes

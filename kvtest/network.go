@@ -39,8 +39,9 @@ func (c *Cluster) fate(l transport.Link, n uint64) transport.Fate {
 	if b.dead.Load() { // nobody hears what is left of the process
 		return transport.Fate{Drop: true}
 	}
-	f := transport.Chances{Seed: c.Seed, Drop: c.o.Loss, Duplicate: c.o.Duplicate, MinDelay: c.o.MinDelay, MaxDelay: c.o.MaxDelay}.Fate(l, n)
-	f.Delay += max(from.thaw(), to.thaw())
+	link := c.linkOf(l)
+	f := transport.Chances{Seed: c.Seed, Drop: c.o.Loss + link.Loss, Duplicate: c.o.Duplicate, MinDelay: c.o.MinDelay, MaxDelay: c.o.MaxDelay}.Fate(l, n)
+	f.Delay += link.Delay + max(from.thaw(), to.thaw())
 	if c.o.Distance != nil && !ofClient {
 		f.Delay += c.o.Distance(from.Index, to.Index)
 	}

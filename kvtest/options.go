@@ -28,6 +28,8 @@ type Options struct {
 	// Distance is what a message between two nodes takes on top of that, the same
 	// both ways, for data centres that are far apart. Nil is none.
 	Distance func(from, to int) time.Duration
+	// Link gives the latency, bandwidth and loss between two nodes. Nil, or the zero Link, adds none.
+	Link func(from, to int) Link
 	// MinSync and MaxSync bound the time of a sync of a disk; default 100 µs to
 	// 1 ms. Other operations take no time.
 	MinSync, MaxSync time.Duration

@@ -49,23 +49,24 @@ func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Ti
 
 // sendInto is Send that appends the answer's body to buf.
 func (c *Cluster) sendInto(buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
-	err := via.Call(op, deadline, head, body, completion(func(body []byte, err error) {
-		if err != nil {
-			done(Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)})
-			return
-		}
-		p, _, err := replica.CutReply(body)
-		if err != nil {
-			done(Answer{Err: err, Unsure: true})
-			return
-		}
-		c.Heard(&p, to)
-		done(Answer{append(buf, body...), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain, 0})
-	}), 0)
+	err := via.Call(op, deadline, head, body, completion(func(body []byte, err error) { done(c.AnswerOf(buf, to, body, err)) }), 0)
 	if err != nil {
 		return errs.FromSend(err)
 	}
 	return nil
+}
+
+// AnswerOf takes in how a call to a member has completed. It appends the answer's body to buf.
+func (c *Cluster) AnswerOf(buf []byte, from *Node, body []byte, err error) Answer {
+	if err != nil {
+		return Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)}
+	}
+	p, _, err := replica.CutReply(body)
+	if err != nil {
+		return Answer{Err: err, Unsure: true}
+	}
+	c.Heard(&p, from)
+	return Answer{append(buf, body...), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain, 0}
 }
 
 // Ask is Send for a caller that waits. Exactly one answer comes on the channel.

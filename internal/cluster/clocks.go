@@ -126,7 +126,7 @@ func (c *clocks) compare() {
 		if n.Local() || !v.Standing(i).Votes() {
 			continue
 		}
-		if connected := n.Peer.Remote().Node != ""; connected && (due == nil || due[i]) || !connected && !n.Dead {
+		if connected := n.Peer.Remote().Node != ""; connected && (due == nil || due[i]) || !connected && (!n.Dead || c.Confined()) {
 			c.ask(n, true)
 		}
 	}

@@ -38,7 +38,7 @@ func (c *clocks) takeTurnsLocked(v *View, confirmed bool) map[int]bool {
 		s.order = c.store.Self.Rand(c.store.Self.UID).Perm(len(v.Nodes))
 	}
 	size, due := len(v.Nodes), map[int]bool{}
-	if confirmed && c.Ready() && c.members.currentRival() == nil {
+	if confirmed && c.Ready() && !c.Confined() && c.members.currentRival() == nil {
 		size, s.taken = sampleSize, run.Now()
 	}
 	for n := 0; n < len(s.order) && len(due) < size; n++ {
@@ -55,6 +55,9 @@ func (c *clocks) samplesLocked() bool { return c.Ready() && !c.expired(c.mu.samp
 
 // quorumLocked is how many clocks stand for a majority of the voters.
 func (c *clocks) quorumLocked() int {
+	if c.Confined() {
+		return replica.Majority(c.View().nearVoters())
+	}
 	if c.samplesLocked() {
 		return replica.Majority(max(len(c.mu.sample.turns), sampleAbove) + 1)
 	}

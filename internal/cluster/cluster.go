@@ -45,6 +45,8 @@ type Config struct {
 
 	// Policy is that of a cluster which this node forms.
 	Policy topology.Policy
+	// LocalLevels says that the default levels of reads and writes need only this data centre.
+	LocalLevels bool
 	// BeforeFormat3 is for tests: see package older.
 	BeforeFormat3 bool
 	// CheckOptions fails if the options contradict how the cluster was formed.
@@ -70,12 +72,14 @@ type Cluster struct {
 	clients  ClientServer
 	members  *members
 	clocks   clocks
+	relays   relays
 
-	view    atomic.Pointer[View]
-	started atomic.Bool // connections arrive as soon as the listener is open
-	trusted atomic.Bool
-	ready   atomic.Bool
-	retired atomic.Bool // it is a duplicate, and answers nobody any more
+	view     atomic.Pointer[View]
+	started  atomic.Bool // connections arrive as soon as the listener is open
+	trusted  atomic.Bool
+	confined atomic.Bool
+	ready    atomic.Bool
+	retired  atomic.Bool // it is a duplicate, and answers nobody any more
 
 	// Set by Start.
 	opened   time.Time
@@ -120,11 +124,13 @@ func (c *Cluster) openMux() (err error) {
 	if t == nil {
 		t = transport.TCP()
 	}
+	c.relays.init(c)
 	c.mux, err = transport.NewMux(t, transport.MuxConfig{
 		Listen: c.cfg.Listen, Advertise: c.cfg.Advertise, ClusterKey: c.cfg.ClusterKey, TLS: c.cfg.TLS,
 		Identity: c.identity, Handle: c.dispatch, Preview: c.preview, Refused: m.rejected.note, Seed: c.seed(),
 		Clients: c.cfg.admission(c.clients.Keeper()), GetClientCAs: c.cfg.GetClientCAs, Departed: c.clients.Departed, Arrived: m.arrived, Incognito: m.incognito,
 		NameOf: func(addr string) string { return m.seeds.nameOf(addr, c.cfg.Policy.Owners > 0) },
+		Pings:  true, Compress: c.cfg.compresses,
 		Limits: transport.Limits{
 			FrameBytes: FrameBytes,
 			Handshakes: min(256, max(cmp.Or(vfs.MaxFiles(), 4096)/16, 16)), // strangers must not take the descriptors
@@ -139,7 +145,7 @@ func (c *Cluster) seed() uint64 { return c.store.Self.Rand(c.store.Self.Starts).
 
 // identity is what this node says of itself when a connection opens.
 func (c *Cluster) identity() transport.Identity {
-	id := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Boot: c.store.Self.Actor}
+	id := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Boot: c.store.Self.Actor, Features: c.cfg.features()}
 	if c.started.Load() {
 		id.Addr = c.mux.Addr()
 		if v := c.View(); v != nil {

@@ -55,9 +55,10 @@ func (c *Cluster) heardOfOnly(n *Node) bool {
 	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > newsLag*c.cfg.GossipInterval
 }
 
-// noteConnections notes to which members this node is connected now.
+// noteConnections notes to which members this node is connected now, and forgets old stalls.
 func (m *members) noteConnections(now time.Time) {
 	for _, n := range m.View().Nodes {
+		n.Health.forgive(now)
 		if !n.Local() && n.Peer.Remote().Node != "" {
 			n.Health.connected.Store(now.UnixNano())
 		}

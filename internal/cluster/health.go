@@ -21,6 +21,9 @@ const (
 	// HangsAfter is how long a member may take over a probe, or over a write to its log,
 	// before it counts as hanging. A distant one gets more time, up to maxProbeWait.
 	HangsAfter, maxProbeWait = 200 * time.Millisecond, time.Second
+	// shakyFor is how long a member that has stalled a read is asked after others that are as near. Lost
+	// packets stall too few reads to move the mean, but enough to make the 99th percentile.
+	shakyFor = time.Minute
 	// wellFor is how long a good answer spares the next probe.
 	wellFor = 10 * time.Millisecond
 	// askLogDelay is the body of an OpClock request that is a probe.
@@ -30,19 +33,20 @@ const (
 // Health is what this node has seen of a member: how long it takes over reads, and
 // whether it hangs because its process or its disk stands still.
 type Health struct {
-	// latency is a mean over time of single reads, in nanoseconds: an answer weighs as much
+	// latency is a mean over time of what single reads take beyond the round trip, in nanoseconds: an answer weighs as much
 	// as the time since the one before. It is 0 before the first.
-	latency   atomic.Int64
-	answered  atomic.Int64 // the last answer, in Unix nanoseconds
-	retried   atomic.Int64 // the last time that RetryDue was true
-	connected atomic.Int64 // when it was last seen to have a connection
-	silent    atomic.Bool  // it ignored a probe and has not answered a read since
-	stalled   atomic.Bool  // a read took SpareAfter, and it has been degraded since
+	latency    atomic.Int64
+	answered   atomic.Int64 // the last answer, in Unix nanoseconds
+	retried    atomic.Int64 // the last time that RetryDue was true
+	connected  atomic.Int64 // when it was last seen to have a connection
+	silent     atomic.Bool  // it ignored a probe and has not answered a read since
+	stalled    atomic.Bool  // a read took SpareAfter, and it has been degraded since
+	stalledAt  atomic.Int64 // when a read last did, if that is within shakyFor
+	relaysFrom atomic.Int64 // it is no relay before
 
 	mu struct {
 		sync.Mutex
-		well  time.Time     // when it was last known not to hang
-		took  time.Duration // by the last probe that it answered in time
+		well  time.Time // when it was last known not to hang
 		hangs bool
 		probe *probe // the one under way, or nil
 	}
@@ -55,11 +59,14 @@ type probe struct {
 
 // NoteRead takes in how long a read took, or has gone unanswered. Of two concurrent calls
 // one may be lost.
-func (h *Health) NoteRead(now time.Time, took time.Duration) {
+func (n *Node) NoteRead(now time.Time, took time.Duration) {
+	h := n.Health
+	took = max(took-n.RoundTrip(), 1)
 	if took < SpareAfter && h.silent.Load() {
 		h.silent.Store(false)
 	} else if took >= SpareAfter {
 		h.stalled.Store(true)
+		h.stalledAt.Store(now.UnixNano())
 	}
 	if time.Duration(now.UnixNano()-h.answered.Load()).Abs() < sampleEvery {
 		return
@@ -71,6 +78,13 @@ func (h *Health) NoteRead(now time.Time, took time.Duration) {
 	}
 	since := float64(max(now.UnixNano()-last, 0))
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
+}
+
+// forgive forgets a stall that is long past.
+func (h *Health) forgive(now time.Time) {
+	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > shakyFor {
+		h.stalledAt.CompareAndSwap(at, 0)
+	}
 }
 
 // Stalls reports whether the member has ignored a probe, or its reads take about as long as one waits for them.
@@ -144,7 +158,7 @@ func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration)
 		return nil, 0
 	}
 	if !h.mu.hangs {
-		wait = min(HangsAfter+2*h.mu.took, maxProbeWait)
+		wait = min(HangsAfter+2*peer.RoundTrip(), maxProbeWait)
 	}
 	first := h.mu.probe == nil
 	if first {
@@ -171,9 +185,6 @@ func (h *Health) endProbe(body []byte, err error) {
 	if err != nil {
 		h.mu.hangs = errs.FromCall(err) == errs.Timeout
 		return
-	}
-	if !h.mu.hangs {
-		h.mu.took = run.Since(p.sent)
 	}
 	// An older version does not tell the delay of its log.
 	if h.mu.hangs = len(body) == 24 && time.Duration(word(body, 2)) > HangsAfter; !h.mu.hangs {

@@ -29,6 +29,7 @@ const (
 // topology agent for who owns what.
 type members struct {
 	*Cluster
+	confinedAt time.Time // owned by the loop
 	// inbox has capacity inboxLen and is never closed. There is one for all messages because
 	// a select picks at random among ready channels, and a seed must give one trace.
 	inbox chan inbound
@@ -163,6 +164,7 @@ func (m *members) loop() {
 		}
 		m.noteChanges()
 		m.checkReady()
+		m.checkConfined()
 	}
 }
 

@@ -88,12 +88,17 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 		if err == nil {
 			c.awaitJoined(ctx)
 		}
+		for v := c.View(); err == nil && c.Ready() && c.awaitsOwners(v); v = c.View() {
+			err = c.AwaitEpoch(ctx, v.Number+1, run.Forever)
+		}
 		return err
 	})
 	switch fatal := c.members.fatal.Load(); {
 	case err == errs.Closed:
 		return err
-	case c.Ready():
+	case c.Ready() && c.awaitsOwners(c.View()) && err != nil:
+		return fmt.Errorf("%w: this node's data centre has not got the data yet: %w", errs.NotReady, ctx.Err())
+	case c.Ready() && (!c.Confined() || c.cfg.LocalLevels):
 		return nil
 	case err != nil:
 		return fmt.Errorf("%w: %w", c.NotReady(), ctx.Err())
@@ -109,7 +114,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 func (m *members) checkReady() {
 	m.clocks.compareHorizons() // also those of members that answer later
 	v := m.View()
-	if m.Ready() || v == nil || v.Self < 0 || m.mayHaveGrown(v) {
+	if m.Ready() && !m.Confined() || v == nil || v.Self < 0 || m.mayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())

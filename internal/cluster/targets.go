@@ -8,13 +8,29 @@ import (
 	"example.com/kvstore/internal/defences"
 )
 
-// SpareAfter is how long a read waits for the owners it asked before it asks one more.
+// SpareAfter is how long a read waits for the owners it asked, beyond their round trip, before it asks one more.
 // The failure detector takes seconds to notice one that stopped with its connections open.
 const SpareAfter = 100 * time.Millisecond
 
 // An owner is slow if it takes slowFactor times as long as the quickest one, and
-// slowSlack more.
+// slowSlack more. Round trips do not count, and may vary by a quarter.
 const slowFactor, slowSlack = 4, 5 * time.Millisecond
+
+// Distant reports whether a round trip is longer than the shortest one by more than chance. Below that, load
+// is better spread evenly. Zero is unknown.
+func Distant(trip, shortest time.Duration) bool {
+	return shortest > 0 && trip > shortest+min(shortest, 5*time.Millisecond)+time.Millisecond
+}
+
+// LongestRoundTrip is that of the furthest live target. A wait for their answers has to allow for it.
+func LongestRoundTrip(targets []Target) (longest time.Duration) {
+	for i := range targets {
+		if !targets[i].Down {
+			longest = max(longest, targets[i].RoundTrip())
+		}
+	}
+	return min(longest, maxDistance)
+}
 
 // A Target is a member as one call sees it.
 type Target struct {
@@ -36,7 +52,7 @@ type Target struct {
 func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up()} }
 
 // Targets gives the old and new owners of partition p, in dst's memory, in the order in which a
-// read should ask them: by Rank, and then in the order of preference. An owner instead
+// read should ask them: see before. Equal ones are in the order of preference, but an owner
 // begins with the member after itself. That spreads the load as well, and its reads share writes
 // to one connection.
 func (v *View) Targets(dst []Target, p int) []Target {
@@ -57,8 +73,8 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	}
 	for i := range dst { // a stable insertion sort
 		h := dst[i].Health
-		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack) || h.silent.Load() || dst[i].diskIsSlow())
-		for j := i; j > 0 && dst[j].order() < dst[j-1].order(); j-- {
+		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+dst[i].RoundTrip()/4) || h.silent.Load() || dst[i].diskIsSlow())
+		for j := i; j > 0 && dst[j].before(&dst[j-1]); j-- {
 			dst[j], dst[j-1] = dst[j-1], dst[j]
 		}
 	}
@@ -80,4 +96,20 @@ func (t *Target) Rank() int {
 	return 2
 }
 
-func (t *Target) order() int { return t.Rank()<<16 | int(t.turn) }
+// before reports whether a read asks t rather than u: by Rank, by distance, by how long ago each has stalled,
+// and by zone.
+func (t *Target) before(u *Target) bool {
+	if t.Rank() != u.Rank() {
+		return t.Rank() < u.Rank()
+	}
+	if a, b := t.RoundTrip(), u.RoundTrip(); Distant(max(a, b), min(a, b)) {
+		return a < b
+	}
+	if a, b := t.Health.stalledAt.Load(), u.Health.stalledAt.Load(); a != b {
+		return a < b
+	}
+	if t.SameZone != u.SameZone {
+		return t.SameZone
+	}
+	return t.turn < u.turn
+}

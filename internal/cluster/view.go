@@ -34,6 +34,7 @@ type Node struct {
 	Peer     *transport.Peer // nil for this node
 	Centre   string          // its data centre
 	Near     bool            // which is this node's
+	SameZone bool            // and so is its zone
 	Dead     bool            // by the failure detector
 	Degraded bool            // its log is slow, by its own word
 	Health   *Health         // the same in all views
@@ -63,6 +64,14 @@ func (n *Node) Local() bool { return n.Peer == nil }
 
 // Up reports whether neither the failure detector nor the connection has given n up.
 func (n *Node) Up() bool { return n.Local() || !n.Dead && n.Peer.Up() }
+
+// RoundTrip is how long the network takes to n and back. It is 0 for this node, and before the first answer.
+func (n *Node) RoundTrip() time.Duration {
+	if n.Local() {
+		return 0
+	}
+	return n.Peer.RoundTrip()
+}
 
 // Node is the member with this UID, or nil. v may be nil.
 func (v *View) Node(uid uint64) *Node {
@@ -168,13 +177,15 @@ func (m *members) publish() {
 	states := m.Gossip()
 	for i, member := range place.Members {
 		n := Node{ID: member.ID, UID: member.UID, Addr: member.Addr, Centre: member.DataCenter, Near: member.DataCenter == m.cfg.DataCenter || int32(i) == place.Self, Health: &Health{}}
+		n.SameZone = n.Near && member.Zone == m.cfg.Zone
 		if before := old.Node(n.UID); before != nil {
 			n.Health = before.Health
 		}
 		if g, ok := states[n.ID]; ok && meta(g.Meta).isOf(n.UID) {
 			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, meta(g.Meta).has(flagDegraded)
 		}
-		if n.Dead = n.Dead || place.Standing(i).Expelled; int32(i) != place.Self {
+		n.Dead = n.Dead || place.Standing(i).Expelled || !n.Near && m.Confined()
+		if int32(i) != place.Self {
 			n.Peer = m.mux.Peer(n.Addr)
 		}
 		v.Nodes = append(v.Nodes, n)

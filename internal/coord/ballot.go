@@ -80,6 +80,9 @@ func (c *Coordinator) chooseVoters(ctx context.Context, b *ballot, f *Failure, d
 	} else {
 		b.view, err = c.Readable(ctx, Quorum, deadline)
 	}
+	if err == nil && c.cluster.Confined() { // rule: confined
+		err = errs.Unavailable
+	}
 	if err == nil {
 		err = c.cluster.CheckTime()
 	}

@@ -167,7 +167,7 @@ func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targ
 	call.shunned, call.overlooksFloors = r.witnesses.shunned(targets, need), r.doubt == overlookedFloors
 	until := r.deadline
 	if r.doubt == askedOthers { // they may hang, and the read can do without them
-		call.shunned, until = append(call.shunned, r.doubted.shunned(targets, need)...), run.Earlier(until, run.Now().Add(cluster.SpareAfter))
+		call.shunned, until = append(call.shunned, r.doubted.shunned(targets, need)...), run.Earlier(until, run.Now().Add(patienceFor(targets)))
 	}
 	return call.read(ctx, v, targets, need, !r.whole && len(targets) <= replica.MaxDigests, &r.failure, start, until)
 }

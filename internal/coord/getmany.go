@@ -52,7 +52,7 @@ func (k *keyRead) pending() bool { return k.Verdict() == replica.Pending }
 
 // askNext adds the key, the n-th of its call, to the share of its next owner if that has room.
 func (k *keyRead) askNext(n int, all *shares) {
-	if s := all.of(k.targets[k.asked].Node); s.keyBytes+len(k.key) <= replica.ManyBytes {
+	if s := all.of(k.targets[k.asked].Node, 0); s.keyBytes+len(k.key) <= replica.ManyBytes {
 		s.add(slot{n, k.asked}, k.key, replica.Record{})
 	}
 	k.asked++
@@ -105,7 +105,7 @@ func leftOut(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded 
 func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first shares, reads []*keyRead, deadline time.Time) (lacksRoom int) {
 	answered := make(chan *share, (1+replica.MaxOwners)*len(v.Nodes)) // all that may be asked
 	c.sendShares(v, replica.OpReadMany, first, answered, deadline)
-	spareAt := run.Now().Add(cluster.SpareAfter)
+	spareAt := run.Now().Add(first.patience())
 	for outstanding := len(first); outstanding > 0 && slices.ContainsFunc(reads, (*keyRead).pending); {
 		if s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered); err == nil {
 			outstanding--
@@ -131,7 +131,7 @@ func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first s
 		}
 		c.Counts.SpareReads.Add(uint64(len(spares)))
 		c.sendShares(v, replica.OpReadMany, spares, answered, deadline)
-		outstanding, spareAt = outstanding+len(spares), run.Now().Add(cluster.SpareAfter)
+		outstanding, spareAt = outstanding+len(spares), run.Now().Add(spares.patience())
 	}
 	return 0
 }

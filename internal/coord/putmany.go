@@ -110,7 +110,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 			continue
 		}
 		for j := range k.targets {
-			s := all.of(k.targets[j].Node)
+			s := all.of(k.targets[j].Node, farOwners(k.targets[j].Node, k.targets))
 			s.expect(expected)
 			s.add(slot{n, j}, w.Key, w.sent)
 		}
@@ -164,7 +164,7 @@ func (b *batch) awaitVerdicts(ctx context.Context, deadline time.Time) {
 				until = deadline
 				break
 			} else if k.refusedSoFar() || !k.decided(k.targets) || k.heedsBallots && (k.mayYetSucceed(k.targets) || k.mayYetTellUse(k.targets)) {
-				until = run.Earlier(deadline, run.Now().Add(cluster.SpareAfter))
+				until = run.Earlier(deadline, run.Now().Add(patienceFor(k.targets)))
 			}
 		}
 		if until.IsZero() || !b.countNext(ctx, until) {

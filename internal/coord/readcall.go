@@ -111,7 +111,7 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.mu.Lock()
 	c.state.Reset(need, len(targets))
 	c.caller, c.lacksRoom, c.open, c.promised = ctx, 0, 0, 0
-	c.start, c.spareAt = start, start.Add(spareAfter)
+	c.start, c.spareAt = start, start.Add(spareAfter+cluster.LongestRoundTrip(targets[:first]))
 	c.waiting, c.deadline, c.first, c.asked, c.epoch, c.horizon = true, deadline, first, 0, 0, 0
 	c.answers, c.values = slices.Grow(c.answers[:0], len(targets))[:len(targets)], slices.Grow(c.values[:0], len(targets))[:len(targets)]
 	clear(c.answers)
@@ -238,8 +238,8 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 		c.promised = max(c.promised, held.Horizon.Stamp)
 	}
 	took := run.Since(c.start)
-	if c.answers[i] = (Answer{true, err, took}); err == nil && i < c.first && (c.prepare == nil || took < spareVoterAfter) {
-		c.targets[i].Health.NoteRead(c.start.Add(took), took)
+	if c.answers[i] = (Answer{true, err, took}); err == nil && i < c.first && (c.prepare == nil || took < spareVoterAfter+c.targets[i].RoundTrip()) {
+		c.targets[i].NoteRead(c.start.Add(took), took)
 	}
 	switch {
 	case !c.waiting: // the coordinator may be using the joined value
@@ -283,7 +283,7 @@ func (c *readCall) sweep(now time.Time) {
 		c.refs.Add(1) // the coordinator waits, so it still holds one
 	}
 	if spare && c.prepare == nil { // a prepare may only be waiting for its turn
-		c.spareAt = now.Add(cluster.SpareAfter)
+		c.spareAt = now.Add(patienceFor(c.targets[:c.asked+1]))
 		c.Counts.SpareReads.Add(1)
 		c.noteSilentLocked(now)
 	}
@@ -298,7 +298,7 @@ func (c *readCall) sweep(now time.Time) {
 func (c *readCall) noteSilentLocked(now time.Time) {
 	for i := range min(c.first, c.asked) {
 		if !c.answers[i].Done {
-			c.targets[i].Health.NoteRead(now, now.Sub(c.start))
+			c.targets[i].NoteRead(now, now.Sub(c.start))
 		}
 	}
 }

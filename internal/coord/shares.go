@@ -17,6 +17,7 @@ const OneByOne = 32
 // A share is what one owner is asked in a call for many keys.
 type share struct {
 	to       *cluster.Node
+	owners   uint64 // see farOwners
 	request  replica.ManyRequest
 	slots    []slot // by record
 	keyBytes int
@@ -29,20 +30,42 @@ type share struct {
 // A slot names a key of the call, and an owner among that key's targets.
 type slot struct{ key, target int }
 
-// shares has one share for each owner, in the order in which they turn up.
+// shares are in the order in which they turn up.
 type shares []*share
 
-func (ss *shares) of(n *cluster.Node) *share {
-	if i := slices.IndexFunc(*ss, func(s *share) bool { return s.to == n }); i >= 0 {
+// of gives the share of an owner, for the keys with these owners in its data centre; 0 is any.
+func (ss *shares) of(n *cluster.Node, owners uint64) *share {
+	if i := slices.IndexFunc(*ss, func(s *share) bool { return s.to == n && s.owners == owners }); i >= 0 {
 		return (*ss)[i]
 	}
-	*ss = append(*ss, &share{to: n})
+	*ss = append(*ss, &share{to: n, owners: owners})
 	return (*ss)[len(*ss)-1]
+}
+
+// farOwners names the targets in the data centre of n by the sum of their random UIDs, or is 0 if that is
+// this node's. Writes to another centre are split by it, so that all these owners can share one copy.
+func farOwners(n *cluster.Node, targets []cluster.Target) (sum uint64) {
+	for i := 0; !n.Near && i < len(targets); i++ {
+		if targets[i].Centre == n.Centre {
+			sum += targets[i].UID
+		}
+	}
+	return sum
+}
+
+// patience is patienceFor the owners of the shares.
+func (ss shares) patience() time.Duration {
+	var room targetRoom
+	targets := room[:0]
+	for _, s := range ss {
+		targets = append(targets, s.to.Target())
+	}
+	return patienceFor(targets)
 }
 
 // expect makes room for n keys in an empty share.
 func (s *share) expect(n int) {
-	if s.slots == nil {
+	if s.slots == nil && s.owners == 0 {
 		s.slots, s.request.Records = make([]slot, 0, n), make([]replica.KeyRecord, 0, n)
 	}
 }
@@ -64,22 +87,22 @@ func (s *share) room() (n int) {
 // must have room, unless the local disk hangs.
 func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, answered chan<- *share, deadline time.Time) {
 	for _, s := range all {
-		q := &s.request
-		q.To, q.Epoch, q.Stamp = s.to.UID, v.Number, c.store.Clock.Now()
+		s.request.To, s.request.Epoch, s.request.Stamp = s.to.UID, v.Number, c.store.Clock.Now()
+	}
+	for left := slices.Clone(all); len(left) > 0; {
+		s, q := left[0], &left[0].request
+		left = left[1:]
 		local := func(p replica.ManyReply) {
 			s.reply = p
 			answered <- s
 		}
-		remote := func(a cluster.Answer) {
-			if s.failed = (ack{err: a.Err, unsure: a.Unsure || a.Err == nil, epoch: a.Epoch}); a.Err == nil {
-				s.reply, s.failed.err = replica.DecodeManyReply(a.Body, len(s.slots))
-			}
-			answered <- s
-		}
+		remote := func(a cluster.Answer) { answered <- s.withAnswer(a) }
 		var err error
 		switch writes := op == replica.OpWriteMany; {
 		case writes && s.to.Local():
 			c.owner.WriteMany(q, store.Local, deadline, local)
+		case writes && !s.to.Near:
+			left = c.writeToCentre(s, left, answered, deadline)
 		case writes:
 			err = c.cluster.Send(s.to, op, q.AppendWrite(nil), nil, deadline, remote)
 		case !s.to.Local():
@@ -91,4 +114,30 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 			remote(cluster.Answer{Err: err})
 		}
 	}
+}
+
+// writeToCentre sends a share, and those of the others that have the same keys and lie behind the same link, as
+// one copy. It gives the rest.
+func (c *Coordinator) writeToCentre(first *share, others shares, answered chan<- *share, deadline time.Time) (rest shares) {
+	same, to := shares{first}, []*cluster.Node{first.to}
+	for _, s := range others {
+		if s.owners == first.owners && s.to.SharesLink(first.to) && slices.EqualFunc(s.slots, first.slots, func(a, b slot) bool { return a.key == b.key }) {
+			same, to = append(same, s), append(to, s.to)
+		} else {
+			rest = append(rest, s)
+		}
+	}
+	c.cluster.Multicast(to, replica.OpWriteMany, first.request.AppendWrite(nil), deadline, func(i int, reply []byte, err error) {
+		answered <- same[i].withAnswer(c.cluster.AnswerOf(nil, to[i], reply, err))
+	})
+	return rest
+}
+
+// withAnswer fills in the answer of another node.
+func (s *share) withAnswer(a cluster.Answer) *share {
+	s.failed = ack{err: a.Err, unsure: a.Unsure || a.Err == nil, epoch: a.Epoch}
+	if a.Err == nil {
+		s.reply, s.failed.err = replica.DecodeManyReply(a.Body, len(s.slots))
+	}
+	return s
 }

@@ -226,8 +226,8 @@ func (t *tally) report(f *Failure, targets []cluster.Target) {
 func (t *tally) noteSilent(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
-		if !a.Done && t.objected() && waited >= cluster.SpareAfter {
-			targets[i].Health.NoteRead(run.Now(), waited)
+		if !a.Done && t.objected() && waited >= patienceFor(targets[i:i+1]) {
+			targets[i].NoteRead(run.Now(), waited)
 		}
 	}
 }

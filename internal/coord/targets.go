@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math/bits"
 	"slices"
+	"time"
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
@@ -47,6 +48,11 @@ func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster
 		return nil, need, f.Because(err)
 	}
 	return targets, need, nil
+}
+
+// patienceFor is how long the answers of healthy targets are waited for, if the call can do without them.
+func patienceFor(targets []cluster.Target) time.Duration {
+	return cluster.SpareAfter + cluster.LongestRoundTrip(targets)
 }
 
 func far(t cluster.Target) bool { return !t.Near }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -81,7 +82,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	if c.store.Lazy() {
 		c.store.Prefetch(lsm.Token(q.Key))
 	}
-	c.fanOut(v, q, deadline)
+	c.fanOut(v, q, need, deadline)
 
 	c.awaitAndLock(ctx.Done())
 	out := writeResult{Verdict: c.tally.verdict(targets), newer: c.tally.Newer(), epoch: c.tally.epoch, beside: c.beside}
@@ -107,22 +108,28 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 }
 
 // fanOut asks every target, this node last. Each leads to one call of note.
-func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, deadline time.Time) {
+func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Need, deadline time.Time) {
 	op := replica.OpWrite
 	if q.Record.Causal && !q.Repair && !q.Record.Dot.Strong() {
 		op = replica.OpCausal
 	}
 	c.head = q.AppendWriteHead(c.head[:0])
+	var relayed, unsent uint64
+	var refusal error
 	for i, t := range c.targets {
 		switch {
+		case relayed>>i&1 == 1:
 		case t.StandIn != nil:
 			c.askStandIn(v, i, *q, deadline)
 		case t.Local():
 			c.self = i
+		case !t.Near:
+			relayed |= c.askCentre(i, relayed, op, q.Record.Value, deadline)
 		default:
 			replica.Redirect(c.head, t.UID)
 			if err := t.Peer.Call(op, deadline, c.head, q.Record.Value, c, uint64(i)); err != nil {
-				c.note(i, ack{err: errs.FromSend(err)})
+				refusal, unsent = errs.FromSend(err), unsent|1<<i
+				c.note(i, ack{err: refusal})
 			}
 		}
 	}
@@ -130,6 +137,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, deadline time.Ti
 	case c.self < 0:
 	case op == replica.OpCausal:
 		c.note(c.self, ack{open: c.ownOpen})
+	case unsent != 0 && !need.Possible(unsent, len(c.targets)): // a copy here would only make the outcome unknown
+		c.note(c.self, ack{err: refusal})
 	default:
 		c.local.Records[0], c.local.Epoch, c.local.Source = replica.KeyRecord{Key: q.Key, Record: q.Record}, v.Number, replica.Fresh
 		if q.Repair {
@@ -137,6 +146,20 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, deadline time.Ti
 		}
 		c.owner.Write(&c.local, deadline)
 	}
+}
+
+// askCentre asks target i, and all later ones behind the same link, with one copy of the write. It gives a
+// bit for each. Those in skip have been asked.
+func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, deadline time.Time) (asked uint64) {
+	var to []*cluster.Node
+	var tags []uint64
+	for j, t := range c.targets {
+		if j == i || j > i && skip>>j&1 == 0 && t.StandIn == nil && t.SharesLink(c.targets[i].Node) {
+			to, tags, asked = append(to, t.Node), append(tags, uint64(j)), asked|1<<j
+		}
+	}
+	c.cluster.Multicast(to, op, slices.Concat(c.head, value), deadline, func(n int, reply []byte, err error) { c.Complete(tags[n], reply, err) })
+	return asked
 }
 
 // askStandIn has a counted hint kept in the place of target i.
@@ -209,11 +232,11 @@ func (c *writeCall) note(i int, a ack) {
 		c.catchUpLocked(a)
 	case !c.waiting, !c.tally.decided(c.targets) && !c.tally.outbid:
 	case c.worthAWait(): // but the rest may hang, and another attempt does without them
-		c.deadline = run.Earlier(c.deadline, run.Now().Add(cluster.SpareAfter))
+		c.deadline = run.Earlier(c.deadline, run.Now().Add(patienceFor(c.targets)))
 	case c.tally.decided(c.targets) || c.tally.outbid && c.tally.need.Met(c.tally.stored):
 		c.wakeLocked()
 	case c.tally.outbid:
-		c.deadline = run.Earlier(c.deadline, run.Now().Add(cluster.SpareAfter))
+		c.deadline = run.Earlier(c.deadline, run.Now().Add(patienceFor(c.targets)))
 	}
 	c.mu.Unlock()
 	c.release()

@@ -25,6 +25,7 @@ type delivery struct {
 	worked  time.Duration           // to read the hints
 	bytes   int                     // of the message
 	answer  cluster.Answer
+	shared  []*delivery // the hints of other owners that travel with these: see share
 }
 
 // A cursor walks once over the hints for one owner.
@@ -36,7 +37,10 @@ type cursor struct {
 
 // deliver sends the next messages to each owner that is due for one.
 func (h *Hints) deliver() {
-	up := func(owner uint64) bool { return h.reach(owner) != nil }
+	up := func(owner uint64) bool {
+		n := h.reach(owner)
+		return n != nil && !h.linkIsTaken(owner, n)
+	}
 	for !h.life.Stopped() {
 		owner, credit, ok := h.handoff.Due(run.Now(), up)
 		if !ok {
@@ -91,7 +95,13 @@ func (h *Hints) send(owner uint64, credit int) bool {
 		if len(q.Records) == 0 {
 			return true
 		}
-		msg, d.worked = q.Append(nil), run.Since(began)
+		shared := replica.SharedBatch{Shares: h.share(d, to, &q), Batch: q}
+		if shared.Shares == nil {
+			msg = q.Append(nil)
+		} else {
+			op, msg = replica.OpSharedBatch, shared.Append(nil)
+		}
+		d.worked = run.Since(began)
 	}
 	d.bytes = len(msg)
 	sent := run.Now()
@@ -116,7 +126,7 @@ func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
 	if !resumed {
 		c = &cursor{}
 		c.next, c.stop = iter.Pull2(h.store.ScanOutbox)
-		h.cursors[d.owner] = c
+		h.cursors[d.owner], h.flightTo(d.owner).unreached = c, nil
 	}
 	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.Entry{}) {
 		hint, err := c.peek(d.owner)
@@ -186,17 +196,18 @@ func (h *Hints) delivered(d *delivery) {
 	f.remove(d)
 	reply, err := replica.BatchReply{}, d.answer.Err
 	if err == nil && len(d.hints) > 0 {
-		reply, err = replica.DecodeBatchReply(d.answer.Body, len(d.hints))
+		reply, err = replica.DecodeBatchReply(d.answer.Body, d.records())
 	}
 	if err != nil && defences.HintAck {
 		h.failed(d.owner)
 		return
 	} else if err != nil {
-		reply.Statuses = make([]replica.Status, len(d.hints)) // all OK
+		reply.Statuses = make([]replica.Status, d.records()) // all OK
 	}
 	began := run.Now()
 	deletes, size, retry := h.confirmed(d, reply.Statuses)
-	hints := len(deletes)
+	shared, counts := h.confirmShared(d, reply.Statuses[len(d.hints):])
+	counts, deletes = append(counts, count{d.owner, len(deletes), size}), append(deletes, shared...)
 	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
 	for _, m := range sortedMarks(d.marks) {
 		deletes = append(deletes, h.markEntry(m, false))
@@ -209,7 +220,7 @@ func (h *Hints) delivered(d *delivery) {
 	for m := range d.marks {
 		delete(h.marks, m)
 	}
-	h.handoff.Kept(d.owner, -hints, -size)
+	h.uncount(counts)
 	h.handoff.Marked(d.owner, -len(d.marks))
 	if retry || f.failed {
 		h.failed(d.owner)

@@ -13,6 +13,8 @@ type flight struct {
 	bytes    int
 	marks    bool // one of them has marks
 	failed   bool // one has failed; the pause begins when the rest are answered
+	// unreached are the owners to which this one has failed to pass hints on, in this walk.
+	unreached []uint64
 }
 
 func (h *Hints) flightTo(owner uint64) *flight {

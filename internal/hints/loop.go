@@ -114,6 +114,9 @@ func (h *Hints) forward(w *missedWrite) bool {
 		if n.Local() {
 			break
 		}
+		if owner := v.Node(w.owners[0]); !n.Near && (owner == nil || owner.Centre != n.Centre) {
+			continue // the hint would cross a link twice
+		}
 		q := replica.HintRequest{Targets: w.owners, Request: replica.Request{To: n.UID, Epoch: w.epoch, Stamp: h.store.Clock.Now(), Key: w.Key, Record: w.Record}}
 		if n.Up() && h.cluster.Send(n, replica.OpHint, q.AppendHead(nil), w.Value, run.Now().Add(h.life.MaxRequest), func(a cluster.Answer) {
 			if a.Err != nil {

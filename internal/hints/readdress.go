@@ -103,7 +103,7 @@ func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
 		err = h.store.WriteOutbox(g.entries)
 	}
 	if h.recount = true; err != nil {
-		h.uncount(&g)
+		h.uncount(g.counts)
 	}
 	return err
 }

@@ -142,7 +142,7 @@ func (h *Hints) commit(g *group, marks map[replica.Mark]bool) error {
 	if err := h.store.WriteOutbox(g.entries); err != nil {
 		h.Counts.Dropped.Add(uint64(len(g.entries)))
 		h.life.Logger.Warn("kvstore: hints could not be stored; exchanges will find what they were for", "hints", len(g.entries), "err", err)
-		h.uncount(g)
+		h.uncount(g.counts)
 		h.recount = true
 		return err
 	}
@@ -154,9 +154,9 @@ func (h *Hints) commit(g *group, marks map[replica.Mark]bool) error {
 	return nil
 }
 
-// uncount takes a group that was not written out of the backlogs again.
-func (h *Hints) uncount(g *group) {
-	for _, c := range g.counts {
+// uncount takes hints out of the backlogs.
+func (h *Hints) uncount(counts []count) {
+	for _, c := range counts {
 		h.handoff.Kept(c.owner, -c.hints, -c.bytes)
 	}
 }

@@ -22,6 +22,8 @@ type Condition struct {
 	Replacement bool
 	// OtherGrants says that it has answered, and that its grants are not those of this node.
 	OtherGrants bool
+	// Links are those from the member, as far as it has told them.
+	Links []Link
 
 	told    *replica.ConditionReply // nil if it did not answer
 	waiting int                     // hints and marks that others keep for it
@@ -64,7 +66,7 @@ func (in *Inspector) ownCondition(v *cluster.View, key []byte) []byte {
 	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: in.store.Engine().Refuses() || in.store.Throttle.Delay() > in.StalledAfter()}
 	p.Keys, p.Counted = in.store.Engine().EstimatedKeys(), true
 	incomplete, needed := v.Held, v.Held.Intersect(in.repair.Needs().Union(in.store.Moves.Pending(v.Place)))
-	if in.cluster.Trusted() {
+	if in.cluster.TrustedHere() {
 		incomplete = v.Held.Intersect(in.store.Damage.Incomplete())
 	}
 	if incomplete.Len()+needed.Len() > 0 {
@@ -88,6 +90,7 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 	own, waiting := make(chan cluster.Answer, 1), map[uint64]int{}
 	own <- cluster.Answer{Body: in.ownCondition(v, []byte(withGrants))}
 	deadline := run.Now().Add(conditionWait + in.cluster.Distance(v))
+	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(withGrants), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
 		all[i].Replacement = v.Nodes[i].Replacement(a)
@@ -99,7 +102,11 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 			}
 		}
 	}
-	for i := range all {
+	for i, a := range links(ctx) {
+		all[i].Links = decodeLinks(v, a)
+		if v.Nodes[i].Local() {
+			all[i].Links = ownLinks(v)
+		}
 		all[i].SafeToStop, all[i].waiting = true, waiting[v.Nodes[i].UID]
 	}
 	for p := range v.Ring.Partitions() {
@@ -131,6 +138,7 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 		}
 	}
 	judgeVoters(v, all)
+	judgeLinks(v, all)
 	return all, atRisk, noQuorum
 }
 

@@ -35,5 +35,6 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 	cl.HandleAll(replica.OpExplain, in.ownExplanation)
 	cl.HandleAll(replica.OpLoad, in.ownUsage)
 	cl.HandleAll(replica.OpService, in.ownService)
+	cl.HandleAll(opLinks, in.tellLinks)
 	return in
 }

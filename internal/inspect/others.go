@@ -35,6 +35,7 @@ func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
 
 // KeeperOfMissed names a member that answered that it keeps hints or marks for this node, unless all
 // that answer have missed writes too: overload or a lossy network would turn callers away from all.
+// Only this node's data centre counts, since all of it misses writes while a link is down.
 func (in *Inspector) KeeperOfMissed(v *cluster.View, answers []cluster.Answer) string {
 	keepers := map[uint64]string{} // by the member that has missed writes
 	for target, kept := range in.hints.Pending() {
@@ -44,6 +45,9 @@ func (in *Inspector) KeeperOfMissed(v *cluster.View, answers []cluster.Answer) s
 	}
 	var others []uint64 // that hold data, and have answered
 	for i, a := range answers {
+		if !v.Nodes[i].Near {
+			continue
+		}
 		told, err := cluster.Decode(a, replica.DecodeConditionReply) // another's silence is no fault of this node
 		if err == nil && v.Members[i].Weight > 0 {
 			others = append(others, v.Nodes[i].UID)

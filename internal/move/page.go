@@ -78,6 +78,25 @@ func sources(v *cluster.View, p int) []cluster.Target {
 	return all
 }
 
+// leadOf gives the new owner in this data centre that pulls partition p first, and then sends the bulk to the
+// others, so that it crosses the link once. There is none if an old owner is near, or if it is this node's turn.
+func (x *pass) leadOf(p int, old []cluster.Target) (lead cluster.Target, ok bool) {
+	if x.damaged.Has(p) || slices.ContainsFunc(old, func(t cluster.Target) bool { return t.Near }) {
+		return lead, false
+	}
+	near := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !t.Near || !t.Incoming })
+	if len(near) < 2 {
+		return lead, false
+	}
+	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
+	lead = near[p*len(near)/x.view.Ring.Partitions()] // runs of partitions make fewer tables
+	if lead.Local() || lead.Dead {
+		return lead, false
+	}
+	connecting := lead.Peer.Remote().Node == "" // as nodes are that have joined together
+	return lead, connecting || lead.SparesLinks()
+}
+
 // A pageRequest asks for the page of a partition that begins at the token lo, and ends at hi or before.
 type pageRequest struct {
 	partition      int
@@ -98,6 +117,8 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 	pg, from := &page{partition: p, after: cursor{first: r.first}, bulk: memories.Get().(*memory)}, sources(x.view, p)
 	if x.fill != nil {
 		from = x.fillSources(p, r.first)
+	} else if lead, ok := x.leadOf(p, from); ok {
+		from = slices.Insert(from, 0, lead)
 	}
 	for _, source := range from {
 		if !source.Local() && x.cluster.View().Reach(source.UID) == nil { // before the bulk is sent in vain

@@ -132,8 +132,10 @@ func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
 		return errs.Invalid
 	case q.Epoch < v.Ring.Changed(p):
 		return errs.Stale
-	case !v.Owned.Has(p):
+	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
 		return errs.NotOwner
+	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p): // see leadOf
+		return errs.Overloaded
 	case !m.cluster.Trusted():
 		return errs.NotReady
 	case m.store.Damage.Incomplete().Has(p):

@@ -5,6 +5,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
@@ -24,7 +25,7 @@ const offerEvery = time.Millisecond
 // readable reports whether an admitted read may be served now. If not it has dealt with it.
 func (o *Owner) readable(r cluster.Request) bool {
 	switch stranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded; {
-	case !o.cluster.Trusted() && !(stranded && o.cluster.Stranded()):
+	case r.Op == paxos.OpPrepare && !o.cluster.Trusted(), !r.Trusts() && !(stranded && o.cluster.Stranded()):
 		r.Answer(replica.NotReady)
 	case o.store.Fence.Raised():
 		r.RetryAfter(o.store.Fence.Await)

@@ -15,11 +15,15 @@ import (
 // serveBatch stores a batch of exchanged records, or of hints for this node. It answers when
 // they are synced, with the credit for the next batch.
 func (r *Repair) serveBatch(q cluster.Request) {
-	began := run.Now()
 	b, err := replica.DecodeBatch(q.Body)
-	if q.Admit(err, b.To, b.Epoch, b.Stamp) == nil {
-		return
+	if q.Admit(err, b.To, b.Epoch, b.Stamp) != nil {
+		r.takeBatch(q, &b, func(p replica.BatchReply) { q.Reply(p.Append(nil), nil) })
 	}
+}
+
+// takeBatch stores the batch of a request, and then calls done. If it reports false it has dealt with the request instead.
+func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) bool {
+	began := run.Now()
 	w, job := &store.Write{Records: b.Records, Epoch: b.Epoch}, pace.CatchUp
 	if !b.Exchanged {
 		if r.lastHint.Store(began.UnixNano()); b.Counted {
@@ -28,18 +32,18 @@ func (r *Repair) serveBatch(q cluster.Request) {
 		// Hints whose answer comes too late are sent again, and would keep a log behind that could catch up.
 		if began.Add(r.store.Throttle.Delay()).After(q.Deadline) {
 			q.Answer(replica.Overloaded)
-			return
+			return false
 		}
 	} else if s := r.sessions.find(b.Session, 0); s != nil {
 		if !q.Waited() && slices.ContainsFunc(b.Records, s.proven) { // reportMissing will read the disk
 			q.Later(r.serveBatch)
-			return
+			return false
 		}
 		s.reportMissing(b.Records)
 		w.Source, w.Valid, job = replica.Exchanged, s.horizonUnmoved, s.job()
 	} else {
 		q.Answer(replica.Stale)
-		return
+		return false
 	}
 
 	// The reply needs the log's answer and the credit. Whichever comes second sends it.
@@ -47,7 +51,7 @@ func (r *Repair) serveBatch(q cluster.Request) {
 	var oneIsIn atomic.Bool
 	reply := func() {
 		if oneIsIn.Swap(true) {
-			q.Reply(p.Append(nil), nil)
+			done(p)
 		}
 	}
 	w.Done = func(err error) {
@@ -60,7 +64,7 @@ func (r *Repair) serveBatch(q cluster.Request) {
 	}
 	if r.store.Take(w) != store.Handled {
 		q.Answer(replica.NotReady)
-		return
+		return false
 	}
 	if b.Exchanged {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), 0)
@@ -69,4 +73,5 @@ func (r *Repair) serveBatch(q cluster.Request) {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), run.Since(began))
 	}
 	reply()
+	return true
 }

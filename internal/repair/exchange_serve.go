@@ -15,6 +15,8 @@ func (r *Repair) serveExchange(q cluster.Request) {
 	var reply []byte
 	var err error
 	switch {
+	case !q.Trusts():
+		err = errs.NotReady
 	case len(q.Body) > 0 && q.Body[0] == replica.ExchangeSums:
 		a, malformed := replica.DecodeAskSums(q.Body)
 		v := q.Admit(malformed, a.To, a.Epoch, a.Stamp)
@@ -42,8 +44,6 @@ func (r *Repair) serveExchange(q cluster.Request) {
 // openSession builds this node's tree, of as much of the range as goes into one snapshot.
 func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline time.Time) (reply []byte, err error) {
 	switch {
-	case !r.cluster.Trusted():
-		return nil, errs.NotReady
 	case o.Epoch != v.Number:
 		return nil, errs.Stale
 	case !r.sessions.reserve(deadline.Add(-r.life.MaxRequest / 2)):

@@ -106,7 +106,7 @@ func (r *Repair) prepareHeal(v *cluster.View) (err error) {
 		if _, err := r.hints.RaiseFloor(promised, r.deadline()); err != nil {
 			return err
 		}
-		return r.addNeeds(v.Owned) // makes up for lost hints and needs
+		return r.addNeeds(v.Owned, true) // makes up for lost hints and needs
 	}); err != nil {
 		return err
 	}

@@ -36,6 +36,8 @@ type needs struct {
 type need struct {
 	upTo     uint64   // at or above the stamps that were missed
 	compared []uint64 // the UIDs of the owners with which an exchange has covered them
+	// near says that other owners in this data centre may have what was missed, and were not all compared with.
+	near bool
 }
 
 // dueWith reports whether an exchange with an owner, as of a cut, is of use to the need.
@@ -48,13 +50,13 @@ func (n *needs) init() {
 }
 
 // note adds a need for writes that are stamped at or below upTo.
-func (n *needs) note(p int, upTo uint64) {
+func (n *needs) note(p int, upTo uint64, near bool) {
 	if !defences.NeedCut {
 		upTo = 0
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.mu.byPartition[p] = need{upTo: upTo}
+	n.mu.byPartition[p] = need{upTo: upTo, near: near || n.mu.byPartition[p].near}
 	n.debt.Set(run.Now(), true)
 }
 
@@ -64,7 +66,7 @@ func (n *needs) compared(partitions ring.Set, uid, cut uint64) {
 	defer n.mu.Unlock()
 	for p, old := range n.mu.byPartition {
 		if partitions.Has(p) && old.dueWith(uid, cut) {
-			n.mu.byPartition[p] = need{old.upTo, append(old.compared, uid)}
+			n.mu.byPartition[p] = need{old.upTo, append(old.compared, uid), old.near}
 		}
 	}
 }
@@ -82,6 +84,26 @@ func (n *needs) dueIn(cut uint64) time.Duration {
 
 // Needs are the partitions that this node has to exchange.
 func (r *Repair) Needs() ring.Set { return r.needsWhere(func(int, need) bool { return true }) }
+
+// NearNeeds are those of them in which it may be behind its own data centre. What a whole centre has missed
+// makes no node of it worse than the others.
+func (r *Repair) NearNeeds() ring.Set {
+	return r.needsWhere(func(_ int, n need) bool { return n.near })
+}
+
+// settleNear clears near in the needs that have been exchanged with all other owners in this data centre.
+func (n *needs) settleNear(v *cluster.View) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for p, old := range n.mu.byPartition {
+		missing := func(i int32) bool {
+			return i != v.Self && v.Nodes[i].Near && !slices.Contains(old.compared, v.Nodes[i].UID)
+		}
+		if old.near && v.Owned.Has(p) && !slices.ContainsFunc(v.Ring.Owners(p), missing) {
+			n.mu.byPartition[p] = need{old.upTo, old.compared, false}
+		}
+	}
+}
 
 func (r *Repair) needsWhere(keep func(int, need) bool) ring.Set {
 	place := r.store.Place()
@@ -102,13 +124,13 @@ func (r *Repair) loadNeeds() {
 	r.needs.init()
 	for _, digits := range r.store.Keys.Under(store.KeyExchange) {
 		if p, err := strconv.ParseUint(digits, 10, 16); err == nil {
-			r.needs.note(int(p), r.store.Clock.In(r.life.MaxClockOffset))
+			r.needs.note(int(p), r.store.Clock.In(r.life.MaxClockOffset), true)
 		}
 	}
 }
 
 // addNeeds notes needs, durably.
-func (r *Repair) addNeeds(partitions ring.Set) error {
+func (r *Repair) addNeeds(partitions ring.Set, near bool) error {
 	r.needs.saving.Lock()
 	defer r.needs.saving.Unlock()
 	var settings []store.Setting
@@ -122,7 +144,7 @@ func (r *Repair) addNeeds(partitions ring.Set) error {
 	}
 	upTo := r.store.Clock.In(r.life.MaxClockOffset) // the fastest clock
 	for p := range partitions.All() {
-		r.needs.note(p, upTo)
+		r.needs.note(p, upTo, near)
 	}
 	return nil
 }
@@ -133,6 +155,7 @@ func (r *Repair) settleNeeds() {
 	r.needs.saving.Lock()
 	defer r.needs.saving.Unlock()
 	v := r.cluster.View()
+	r.needs.settleNear(v)
 	partitions := r.needsWhere(func(p int, n need) bool {
 		missing := func(uid uint64) bool { return !slices.Contains(n.compared, uid) }
 		return !v.Held.Has(p) || v.Owned.Has(p) && !slices.ContainsFunc(r.others(v.Owners(p)), missing)
@@ -162,6 +185,6 @@ func (r *Repair) serveNeeds(q cluster.Request) {
 	case len(n.Partitions) > ring.MaxPartitions, slices.ContainsFunc(n.Partitions, func(p uint32) bool { return p >= uint32(v.Ring.Partitions()) }):
 		q.Answer(replica.Invalid)
 	default:
-		q.Answer(errs.Status(r.addNeeds(v.Ring.NewSet(n.Partitions...))))
+		q.Answer(errs.Status(r.addNeeds(v.Ring.NewSet(n.Partitions...), q.Near())))
 	}
 }

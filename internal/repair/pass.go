@@ -66,7 +66,7 @@ func skipsAny(v *cluster.View, piece Piece, shared ring.Set) bool {
 
 // partners are the UIDs of the live members with which this node can exchange, ascending.
 func (r *Repair) partners(v *cluster.View) (uids []uint64) {
-	if v.Self < 0 || !r.cluster.Trusted() || !defences.Exchange {
+	if v.Self < 0 || !r.cluster.TrustedHere() || !defences.Exchange {
 		return nil
 	}
 	for i := range v.Nodes {

@@ -56,6 +56,7 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 	r.sessions.init(life)
 	r.rounds.byID, r.sizes.byOwners = map[uint64]*round{}, map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)
+	cl.Handle(replica.OpSharedBatch, r.serveSharedBatch)
 	cl.HandleLater(replica.OpNeeds, r.serveNeeds)
 	cl.HandleLater(replica.OpExchange, r.serveExchange)
 	cl.HandleLater(replica.OpRound, r.serveRound)

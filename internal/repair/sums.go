@@ -109,8 +109,6 @@ func (r *Repair) askSums(v *cluster.View, uid uint64, own []store.PartitionSum, 
 // answerSums is the other end of askSums.
 func (r *Repair) answerSums(v *cluster.View, q *replica.AskSums) ([]byte, error) {
 	switch {
-	case !r.cluster.Trusted():
-		return nil, errs.NotReady
 	case q.Epoch != v.Number:
 		return nil, errs.Stale
 	case r.store.Damage.Incomplete().Overlaps(q.Partitions):

@@ -21,7 +21,7 @@ import (
 const (
 	// maxRunning bounds the calls of all clients, and maxRunningEach those of one connection,
 	// which include some that the client has given up.
-	maxRunning, maxRunningEach = coord.MaxInFlight / 2, 2 * wire.MaxCalls
+	maxRunning, maxRunningEach = coord.MaxInFlight / 2, 5 * wire.MaxCalls
 	// maxBytes bounds the running requests and the values of updates. Other requests up to
 	// smallBytes are taken beyond it.
 	maxBytes, smallBytes = 128 << 20, 1 << 10

@@ -79,7 +79,7 @@ var graph = map[string]edges{
 	"internal/wording":        {},
 	"internal/defences":       {},
 	"internal/run":            {},
-	"transport":               {imports: []string{"internal/names", "internal/secret"}, tests: []string{"transport/transporttest"}},
+	"transport":               {imports: []string{"internal/names", "internal/secret"}, modules: []string{compress}, tests: []string{"transport/transporttest"}},
 	"transport/transporttest": {imports: []string{"transport"}, modules: []string{testify}},
 	"gossip":                  {},
 	"topology":                {imports: []string{"ring"}},

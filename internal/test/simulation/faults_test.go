@@ -59,6 +59,7 @@ var faults = []fault{
 	{"lost disk", 3, time.Second, time.Hour, disk, loseDisk},
 	{"silent node", 2, 4 * time.Second, redial, network, silence},
 	{"split", 2, 4 * time.Second, redial, network, split},
+	{"centre alone", 4, 4 * time.Second, redial, network, centreAlone},
 	{"one-way cut", 2, 2 * time.Second, redial, network, cut},
 	{"skewed clock", 1, time.Second, 0, clock, skew},
 	{"wrong clock", 3, 3 * time.Second, 0, calendar, wrongClock},
@@ -255,6 +256,25 @@ func silence(s *sim, h *harm) func() {
 func split(s *sim, h *harm) func() {
 	h.nodes = s.dice.Perm(s.nodes)[:1+s.dice.IntN(s.nodes/2)]
 	s.Partition(h.nodes)
+	return s.Heal
+}
+
+// centreAlone cuts the link between the data centres and restarts a node, which then finds only its own.
+func centreAlone(s *sim, h *harm) func() {
+	if s.centres == 1 || !s.calm() {
+		return nil
+	}
+	restarted := h.nodes[0]
+	h.nodes = nil
+	for i := range s.Nodes() {
+		if i%s.centres == restarted%s.centres {
+			h.nodes = append(h.nodes, i)
+		}
+	}
+	s.Partition(h.nodes)
+	s.Crash(restarted)
+	s.Restart(restarted)
+	h.to += 5 * time.Second // after which it serves
 	return s.Heal
 }
 

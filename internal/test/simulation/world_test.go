@@ -40,6 +40,7 @@ func someOf[T any](d dice, all []T) []T {
 type world struct {
 	nodes, replicas, zones, centres int
 	delay, distance                 time.Duration // of a message, and on top of that between zones
+	bandwidth                       int64         // between zones, in bytes a second
 	loss, duplicate                 float64
 	kinds                           []kind
 	calls                           []call
@@ -76,6 +77,7 @@ func drawWorld(d dice) world {
 	}
 	if w.nodes >= 4 && d.oneIn(4) {
 		w.zones, w.centres = 2, 2
+		w.distance, w.bandwidth = oneOf(d, w.distance, 40*time.Millisecond), oneOf[int64](d, 0, 10<<20)
 	}
 	if d.oneIn(2) {
 		w.levels = append(w.levels, someOf(d, minorities)...)
@@ -90,6 +92,9 @@ func drawWorld(d dice) world {
 	if !d.oneIn(8) {
 		w.faults = someOf(d, someOf(d, slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return w.nodes < f.nodes })))
 	}
+	if w.centres > 1 && d.oneIn(2) { // few worlds have centres, and fewer would draw this
+		w.faults = append(w.faults, faults[slices.IndexFunc(faults, func(f fault) bool { return f.name == "centre alone" })])
+	}
 	return w
 }
 
@@ -98,11 +103,11 @@ func (w *world) options() *kvtest.Options {
 	o := &kvtest.Options{
 		Nodes: w.nodes, Spares: spares, Loss: w.loss, Duplicate: w.duplicate,
 		MinDelay: w.delay / 10, MaxDelay: w.delay, MaxSync: slowSync,
-		Distance: func(from, to int) time.Duration {
+		Link: func(from, to int) kvtest.Link {
 			if from%w.zones == to%w.zones {
-				return 0
+				return kvtest.Link{}
 			}
-			return w.distance
+			return kvtest.Link{Name: fmt.Sprint(from%w.zones, to%w.zones), Delay: w.distance, BytesPerSecond: w.bandwidth}
 		},
 		Configure: func(i int, o *kvstore.Options) {
 			o.Partitions, o.MemoryBytes, o.MaxRequest, o.SuspectAfter = 16, 1<<20, maxRequest, 2*time.Second

@@ -1,0 +1,107 @@
+package cluster
+
+import (
+	"slices"
+
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+)
+
+// A member that starts while the other data centres are out of reach finds no majority of the voters. If it
+// finds one of those in its own centre, it is confined to that: it takes all far members for dead, is read only by
+// near ones, and has no part in ballots, rounds or epochs. So it serves the local levels as if it had never stopped,
+// and nothing that all centres agree on rests on it (rule: confined).
+
+// Confined reports whether only this node's data centre has vouched for it.
+func (c *Cluster) Confined() bool { return c.confined.Load() }
+
+// TrustedHere reports whether the members of this node's data centre may read it.
+func (c *Cluster) TrustedHere() bool { return c.Confined() || c.Trusted() }
+
+// Trusts reports whether the sender of a request may read this node.
+func (r Request) Trusts() bool {
+	if !r.cluster.Confined() {
+		return r.cluster.Trusted()
+	}
+	return r.Near()
+}
+
+// Near reports whether the sender is a member in this node's data centre.
+func (r Request) Near() bool {
+	v := r.cluster.View()
+	i := v.Ring.Index(r.sender)
+	return i >= 0 && v.Nodes[i].Near
+}
+
+// SpansCentres reports whether some member is in another data centre.
+func (v *View) SpansCentres() bool {
+	return slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Near })
+}
+
+// nearVoters is the number of voters in this node's data centre.
+func (v *View) nearVoters() (n int) {
+	for i := range v.Nodes {
+		if v.Nodes[i].Near && v.Standing(i).Votes() {
+			n++
+		}
+	}
+	return n
+}
+
+// checkConfined confines a node that has looked for the other centres in vain, and frees one that has become
+// Trusted or is disputed. A backup is never confined: its whole centre may have been put back.
+func (m *members) checkConfined() {
+	v := m.View()
+	if v == nil || !m.Confined() && m.Trusted() {
+		return
+	}
+	confined := !m.Trusted() && m.undisputed() && m.fatal.Load() == nil && !m.departing()
+	if !m.Confined() {
+		confined = confined && run.Since(m.opened) > m.cfg.SuspectAfter && v.SpansCentres() && !m.store.Self.FromCopy &&
+			m.clocks.knowsCentre(v) && m.clocks.uncompared() == nil // in this order: readings arrive meanwhile
+	}
+	switch {
+	case confined != m.Confined():
+		m.ready.Store(m.Ready() && m.Trusted())
+		m.confined.Store(confined)
+		m.confinedAt = run.Now()
+		m.publish()
+	case confined && !m.Ready() && run.Since(m.confinedAt) > 2*m.cfg.GossipInterval && m.store.Clock.StartsIn() == 0:
+		// By now it shares a time with its centre, and the nodes that started along with it are confined too.
+		m.life.Logger.Warn("kvstore: most members are out of reach; until they answer, this node serves only the levels that its data centre can meet")
+		m.ready.Store(true)
+	}
+	if m.Ready() && (!confined || m.cfg.LocalLevels) {
+		m.settle.Do(func() {
+			m.settledAt = run.Now()
+			close(m.settled)
+		})
+	}
+}
+
+// knowsCentre reports whether the clocks that were read lately are a majority of the voters in this node's
+// data centre, and not just its own.
+func (c *clocks) knowsCentre(v *View) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.expireLocked()
+	others := 0
+	for i := range v.Nodes {
+		if _, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
+			others++
+		}
+	}
+	return vouchedByCentre(others, int(bit(v.votes(c.store.Self.ID))), v.nearVoters())
+}
+
+// vouchedByCentre reports whether so many other voters of a data centre are enough for a node with 0 or 1 votes of its own.
+func vouchedByCentre(others, own, voters int) bool {
+	return others > 0 && others+own >= replica.Majority(voters)
+}
+
+// awaitsOwners reports whether this node's calls are at local levels, and its data centre is still getting
+// its first copy of the data.
+func (c *Cluster) awaitsOwners(v *View) bool {
+	near := func(i int32) bool { return v.Nodes[i].Near }
+	return c.cfg.LocalLevels && !v.Settled() && !slices.ContainsFunc(v.Ring.Owners(0), near)
+}

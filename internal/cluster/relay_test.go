@@ -1,0 +1,23 @@
+package cluster
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/replica"
+)
+
+// FuzzDecodeRelay: what decodes is a write with a target, and all of the message.
+func FuzzDecodeRelay(f *testing.F) {
+	f.Add(relayHead(7, replica.OpWrite, []*Node{{UID: 1}, {UID: 2}, {UID: 3}}, 1))
+	f.Add(relayHead(7, opRelay, []*Node{{UID: 1}}, 0))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if label, owners, request, ok := decodeRelay(b); ok {
+			require.NotEqual(t, opRelay, label[8])
+			require.GreaterOrEqual(t, len(request), 8)
+			require.Equal(t, b, slices.Concat(label, []byte{byte(len(owners) / 8)}, owners, request))
+		}
+	})
+}

@@ -1,0 +1,93 @@
+package inspect
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/replica"
+)
+
+// opLinks asks a member how it reaches the others. The request is a read request.
+//
+//	reply head | (UID 8 | up 8 | round trip 8 | sent 8 | received 8)*
+const opLinks replica.Op = 35
+
+const (
+	linkBytes = 5 * 8
+	// With more than allLinksUpTo members, the others tell only of the links that are down, since
+	// there are as many as their number squared.
+	allLinksUpTo = 16
+)
+
+// A Link is how one member reaches another, whose index among the members is To.
+type Link struct {
+	To             int
+	Up             bool
+	RoundTrip      time.Duration
+	Sent, Received uint64
+}
+
+func ownLinks(v *cluster.View) (links []Link) {
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; !n.Local() {
+			sent, received := n.Peer.Bytes()
+			links = append(links, Link{i, n.Up(), n.RoundTrip(), sent, received})
+		}
+	}
+	return links
+}
+
+func (in *Inspector) tellLinks(v *cluster.View, _ []byte) []byte {
+	head := in.store.Head(replica.OK)
+	reply := head.AppendHead(nil)
+	for _, l := range ownLinks(v) {
+		var up uint64
+		if l.Up {
+			up = 1
+		}
+		if !l.Up || len(v.Nodes) <= allLinksUpTo {
+			for _, n := range [...]uint64{v.Nodes[l.To].UID, up, uint64(l.RoundTrip), l.Sent, l.Received} {
+				reply = binary.LittleEndian.AppendUint64(reply, n)
+			}
+		}
+	}
+	return reply
+}
+
+// decodeLinks leaves out the links to nodes that are no members in v.
+func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
+	_, b, err := replica.CutReply(a.Body)
+	for ; a.Err == nil && err == nil && len(b) >= linkBytes; b = b[linkBytes:] {
+		word := func(i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }
+		if to := slices.IndexFunc(v.Nodes, func(n cluster.Node) bool { return n.UID == word(0) }); to >= 0 {
+			links = append(links, Link{to, word(1) == 1, time.Duration(word(2)), word(3), word(4)})
+		}
+	}
+	return links
+}
+
+// judgeLinks clears SafeToStop of the members that another one needs for a quorum, because its link to a
+// third one is down.
+func judgeLinks(v *cluster.View, all []Condition) {
+	for from := range all {
+		var cut []int32
+		for _, l := range all[from].Links {
+			if !l.Up && !all[l.To].Silent() {
+				cut = append(cut, int32(l.To))
+			}
+		}
+		for p := 0; cut != nil && p < v.Ring.Partitions(); p++ {
+			for _, owners := range v.Quorums(v.Ring.Owners(p)) {
+				reached := slices.DeleteFunc(slices.Clone(owners), func(i int32) bool { return !all[i].serves(p) || slices.Contains(cut, i) })
+				if len(owners) <= 2 || len(reached) != replica.Majority(len(owners)) {
+					continue
+				}
+				for _, i := range reached {
+					all[i].SafeToStop = all[i].SafeToStop && int(i) == from
+				}
+			}
+		}
+	}
+}
