@@ -57,6 +57,7 @@ async function wellAndIll(t) {
     for (const call of ["getone", "getquorum", "putquorum"]) await sees(page, "#calls tbody tr", new RegExp(`^${call}[\\d.]+.* [µm]?s$`));
     await page.locator("#calls .chart path.c1[d*=L]").waitFor({ state: "attached" });
     await sees(page, "#storage", /Log written[\d.]+ KiB\/s.*Recent writes[1-9].*Compaction.*Repair.*Catching up/);
+    await sees(page, "#links tbody tr", / → .*up[\d.]+ [µm]s[\d.]+ [KM]iB$/);
     await sees(page, "#events li", "n2 is alive");
     await page.click("#metrics summary");
     await sees(page, "#metrics tr", "go_goroutines");

@@ -10,6 +10,7 @@ import { showJourney } from "./journey.js";
 import { showMembers } from "./members.js";
 import { Past } from "./past.js";
 import { showRing } from "./ring.js";
+import { showLinks } from "./links.js";
 import { showStorage } from "./storage.js";
 import { showFigures, showFindings } from "./verdict.js";
 
@@ -49,6 +50,7 @@ async function showState(state) {
   showJourney(state);
   showCalls(past);
   showStorage(past, members.find((m) => m.Self)?.load);
+  showLinks(status);
   showEvents(state.events);
   showMetrics(state.metrics);
   for (const listener of listeners) listener(state);

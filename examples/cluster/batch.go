@@ -25,7 +25,7 @@ func smallKeys(n int) *collection {
 	return c
 }
 
-// storeKeys puts every key at Quorum.
+// storeKeys puts every key.
 func (t *tour) storeKeys(ctx context.Context) (string, error) {
 	began := time.Now()
 	err := t.eachBatch(ctx, func(entries []entry) error {
@@ -34,7 +34,7 @@ func (t *tour) storeKeys(ctx context.Context) (string, error) {
 			value, _ := entries[i].next() // there is no file to read
 			b.Put(entries[i].key, value)
 		}
-		if err := t.insist(ctx, func() error { return t.kv.Apply(ctx, &b) }); err != nil {
+		if err := t.insist(ctx, func() error { return t.kv.Apply(ctx, &b, t.everywhere()) }); err != nil {
 			return err
 		}
 		for i := range entries {
@@ -44,10 +44,10 @@ func (t *tour) storeKeys(ctx context.Context) (string, error) {
 		return nil
 	})
 	t.stored = t.files.entries
-	return fmt.Sprintf("%s small keys put at quorum: %s/s", count(t.keys), count(int(float64(t.keys)/time.Since(began).Seconds()))), err
+	return fmt.Sprintf("%s small keys put at %v: %s/s", count(t.keys), t.everywhere(), count(int(float64(t.keys)/time.Since(began).Seconds()))), err
 }
 
-// verifyKeys ends the load and reads every key at Quorum.
+// verifyKeys ends the load and reads every key.
 func (t *tour) verifyKeys(ctx context.Context) (string, error) {
 	if t.load != nil {
 		t.load.stop()
@@ -60,14 +60,14 @@ func (t *tour) verifyKeys(ctx context.Context) (string, error) {
 		}
 		var items []kvstore.Item
 		err := t.insist(ctx, func() (err error) {
-			items, err = t.kv.GetMany(ctx, keys, kvstore.Quorum)
+			items, err = t.kv.GetMany(ctx, keys, t.everywhere())
 			return err
 		})
 		if err != nil {
 			return err
 		}
 		for i := range entries {
-			t.compare(&entries[i], items[i].Value, items[i].Found(), kvstore.Quorum, true)
+			t.compare(&entries[i], items[i].Value, items[i].Found(), t.everywhere(), true)
 		}
 		return nil
 	})

@@ -29,11 +29,12 @@ type board struct {
 	News   string
 	Nodes  []boardNode
 	NoMore refusal // why no node can be added
+	Link   string  // with -regions: "up" or "cut"
 }
 
 type boardNode struct {
-	ID, State string
-	Filling   bool
+	ID, State, Region string
+	Filling           bool
 	// Moves has all moves by their names, each with why it cannot be made or with "".
 	Moves map[string]refusal
 }
@@ -44,6 +45,7 @@ type boardNode struct {
 //	POST /play/nodes              adds a node
 //	POST /play/nodes/ID/MOVE      makes one of the moves
 //	POST /play/load?rate=N        sets the requests a second
+//	POST /play/link/cut, /mend    with -regions
 //
 // A POST answers with the board, or with 409 and why it is not possible now.
 func (g *game) routes() http.Handler {
@@ -53,6 +55,10 @@ func (g *game) routes() http.Handler {
 	mux.HandleFunc("POST /play/nodes", func(w http.ResponseWriter, _ *http.Request) { g.answer(w, g.inTurn(g.add)) })
 	mux.HandleFunc("POST /play/nodes/{id}/{move}", g.serveMove)
 	mux.HandleFunc("POST /play/load", g.serveLoad)
+	if g.regions {
+		mux.HandleFunc("POST /play/link/cut", g.serveCutLink)
+		mux.HandleFunc("POST /play/link/mend", g.serveMendLink)
+	}
 	var sameOrigin http.CrossOriginProtection
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// The check lets all that only reads pass, but other origins have no business here at all.
@@ -127,13 +133,13 @@ func (g *game) board() board {
 		b.NoMore = notOn
 		return b
 	}
-	b.Rate = l.rate.Load()
+	b.Rate, b.Link = l.rate.Load(), g.linkState()
 	if news := g.news.Load(); news != nil {
 		b.News = *news
 	}
 	for _, n := range nodes {
 		state, _ := n.state()
-		row := boardNode{ID: n.config.ID, State: state, Filling: n.filling.Load(), Moves: map[string]refusal{}}
+		row := boardNode{ID: n.config.ID, State: state, Region: n.config.Region, Filling: n.filling.Load(), Moves: map[string]refusal{}}
 		for _, m := range moves {
 			row.Moves[m.name] = m.check(n, nodes)
 		}

@@ -16,7 +16,7 @@ var errCablePulled = errors.New("the demo has cut this node off")
 type cable struct{ pulled atomic.Bool }
 
 // transport is TCP over the cable.
-func (c *cable) transport() transport.Transport {
+func (c *cable) transport() transport.Stream {
 	return transport.Stream{
 		Listen: func(addr string) (net.Listener, error) {
 			l, err := net.Listen("tcp", addr)

@@ -51,6 +51,9 @@ func tryStart(ctx context.Context, dir string, n int, common nodeConfig) ([]*nod
 		// All know all, so that each may be started again, in any order and
 		// without its disk.
 		common.Listen, common.Seeds, common.Expect = addrs[i], addrs, n
+		if common.CutFile != "" {
+			common.placeInRegion(i)
+		}
 		nodes[i] = newNode(dir, i, common)
 	}
 	for _, node := range nodes {

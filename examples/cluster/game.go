@@ -63,6 +63,9 @@ func (g *game) run(ctx context.Context) (string, error) {
 func (g *game) verify(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxLastCheck)
 	defer cancel()
+	if err := g.mendLink(); err != nil {
+		return "", err
+	}
 	for _, n := range g.progress.nodes() {
 		state, _ := n.state()
 		for _, m := range moves {

@@ -6,11 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"example.com/kvstore"
 )
 
-// A load reads and writes random entries at Quorum until it is stopped, or too
+// A load reads and writes random entries at their homes until it is stopped, or too
 // many requests have failed. Every caller has entries of its own, so it knows
 // what each read must return.
 type load struct {
@@ -53,7 +51,8 @@ func (l *load) run(ctx context.Context, t *tour, c int) {
 		if draw.IntN(2) == 0 {
 			t.put(ctx, e)
 		} else {
-			t.get(ctx, t.kv, e, kvstore.Quorum, true)
+			kv, level := t.home(e)
+			t.get(ctx, kv, e, level, true)
 		}
 	}
 }

@@ -5,6 +5,7 @@
 //	go run ./examples/cluster             # a table that repaints itself
 //	go run ./examples/cluster -headless   # one line per step
 //	go run ./examples/cluster -play       # it stays up, and the console has buttons to break it
+//	go run ./examples/cluster -regions    # the same with two data centres, whose link can be cut
 //
 // Two other tours change the members under load, over small keys:
 //
@@ -59,8 +60,8 @@ type settings struct {
 	outage   time.Duration
 	port     int
 
-	grow, autoscale, play bool
-	keys                  int
+	grow, autoscale, play, regions bool
+	keys                           int
 }
 
 // resizes reports whether the tour is one in which the members change.
@@ -143,16 +144,20 @@ func parse(args []string, errs io.Writer) (settings, error) {
 	f.BoolVar(&s.grow, "grow", false, "another tour: add three nodes, lose a disk, remove three nodes")
 	f.BoolVar(&s.autoscale, "autoscale", false, "another tour: the cluster starts and stops nodes as a load rises and falls")
 	f.BoolVar(&s.play, "play", false, "no tour: stay up until Ctrl-C, with buttons in the console to kill, freeze, cut off, empty and add nodes")
+	f.BoolVar(&s.regions, "regions", false, "-play with two data centres of -nodes each, 80 ms apart, and a button that cuts their link")
 	f.IntVar(&s.port, "port", 0, "`port` of the console and the HTTP API, on 127.0.0.1 (default a free one)")
 	f.IntVar(&s.keys, "keys", 0, "`number` of small keys that those store in place of files (default 1000000 with -grow, 10000 with -autoscale, 2000 with -play)")
 	if err := f.Parse(args); err != nil {
 		return s, err
 	}
+	s.play = s.play || s.regions
 	switch {
 	case f.NArg() > 0:
 		return s, fmt.Errorf("unknown argument %q; there are only flags, see -help", f.Arg(0))
 	case s.nodes < minNodes || s.nodes > maxNodes:
 		return s, fmt.Errorf("-nodes is %d; use %d to %d", s.nodes, minNodes, maxNodes)
+	case s.regions && (s.grow || s.autoscale || s.nodes > maxNodes/2):
+		return s, fmt.Errorf("-regions goes with neither -grow nor -autoscale, and with at most -nodes %d", maxNodes/2)
 	case s.maxFile < 0 || s.maxFile > maxValueBytes-tagBytes:
 		return s, fmt.Errorf("-max-file is %d; use 0 to %d", s.maxFile, maxValueBytes-tagBytes)
 	case s.callers < 1 || s.files < 0 || s.outage < 0:
@@ -163,6 +168,9 @@ func parse(args []string, errs io.Writer) (settings, error) {
 		return s, fmt.Errorf("-port is %d; use 1 to %d, or leave it out for a free one", s.port, math.MaxUint16)
 	case s.keys < 0 || s.keys > maxKeys || s.keys > 0 && !s.resizes():
 		return s, fmt.Errorf("-keys is %d; use 1 to %d, with -grow, -autoscale or -play", s.keys, maxKeys)
+	}
+	if s.regions {
+		s.nodes *= len(regionNames)
 	}
 	switch {
 	case s.grow:

@@ -98,6 +98,9 @@ func whyNoCopyToSpare(nodes []*node) refusal {
 }
 
 func whyNoFewer(nodes []*node) refusal {
+	if nodes[0].config.Region != "" {
+		return fixedRegions
+	}
 	if len(nodes) <= minNodes {
 		return refusal(fmt.Sprintf("Add a node first: the demo keeps %d, one for each copy of a key.", minNodes))
 	}
@@ -105,6 +108,9 @@ func whyNoFewer(nodes []*node) refusal {
 }
 
 func whyNoMore(nodes []*node) refusal {
+	if len(nodes) > 0 && nodes[0].config.Region != "" {
+		return fixedRegions
+	}
 	if len(nodes) >= maxNodes {
 		return refusal(fmt.Sprintf("Remove a node first: %d are enough for one machine.", maxNodes))
 	}

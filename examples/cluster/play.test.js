@@ -145,3 +145,24 @@ test("each button does what it says", { timeout: 5 * patience }, async (t) => {
     await until("the verdict is printed", async () => /Verdict: FAILED\. Of [\d,]+ acknowledged writes it lost 1;/.test(demo.output()));
   });
 });
+
+test("regions go on while their link is cut", { timeout: 5 * patience }, async (t) => {
+  const demo = await start(t, process.env.DEMO, ["-regions", "-keys", "100"], /(http:\S+)\/console\/[^]*Open the console/);
+  const page = await openPage(t, `${demo.match[1]}/console/`);
+  /** @param {string} name */
+  const press = (name) => page.getByRole("button", { name, exact: true }).click();
+  /** @param {RegExp} hasText */
+  const link = (hasText) => page.locator("#links tr", { hasText }).waitFor();
+
+  await link(/east → westup(\d\d+ m|[\d.]+ )s/);
+  await press("Cut the link");
+  await link(/east → westdown/);
+  await press("Kill n5");
+  await press("Start n5");
+  await page.locator(".play li[data-id=n5] .badge", { hasText: "serving" }).waitFor();
+  await press("Mend the link");
+  await link(/west → eastup/);
+  await page.close();
+  await demo.stop();
+  assert.equal(demo.child.exitCode, 0, demo.output());
+});

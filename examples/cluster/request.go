@@ -19,21 +19,22 @@ const (
 	maxPlayAttempts, maxPlayCall = 3, 2 * time.Second
 )
 
-// put writes the next version of the entry at Quorum and keeps account of it.
+// put writes the next version of the entry at its home and keeps account of it.
 func (t *tour) put(ctx context.Context, e *entry) {
 	value, err := e.next()
 	if err != nil {
 		t.problem("read a file: %v", err)
 		return
 	}
+	kv, level := t.home(e)
 	began, unsure := time.Now(), false
 	err = t.insist(ctx, func() error {
-		_, err := t.kv.Put(ctx, e.key, value, kvstore.Quorum)
+		_, err := kv.Put(ctx, e.key, value, level)
 		unsure = unsure || err != nil && kvstore.OutcomeOf(err) != kvstore.NotApplied
 		return err
 	})
 	if err == nil {
-		t.latencies.add(kind{"put", kvstore.Quorum}, time.Since(began))
+		t.latencies.add(kind{"put", level}, time.Since(began))
 		t.score.acked.Add(1)
 		e.acknowledged()
 		return

@@ -34,6 +34,9 @@ type nodeConfig struct {
 	MinNodes int
 	// Play gives the node a cable that can be pulled, and its console the buttons.
 	Play bool
+	// With -regions, Far are the addresses in the other region, and the link to them is cut while CutFile exists.
+	Region, CutFile string
+	Far             []string
 }
 
 // A greeting is a child's first and only line on its standard output.
@@ -84,6 +87,10 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 	var plug cable
 	if c.Play {
 		options.Transport, console.ConsoleModule = plug.transport(), panelModule
+	}
+	if c.Region != "" {
+		options.DataCenter, options.Read, options.Write = c.Region, kvstore.LocalQuorum, kvstore.LocalQuorum
+		options.Transport = overLink(plug.transport(), c)
 	}
 	refuse := func(err error) error {
 		_ = json.NewEncoder(out).Encode(greeting{Error: err.Error(), Taken: errors.Is(err, kvstore.ErrListen)})

@@ -41,7 +41,8 @@ type tour struct {
 	stored    []entry // the first of files.entries
 	nodes     []*node
 	client    *client.Client
-	kv        kvstore.KV // the client, or in tests a store that misbehaves
+	kv        kvstore.KV       // the client, or in tests a store that misbehaves
+	regional  []*client.Client // with -regions
 	killed    atomic.Pointer[time.Time]
 	front     *front
 	game      *game  // with -play
@@ -152,6 +153,9 @@ func (t *tour) close() error {
 		// It waits for calls that nodes are working on, and these end with the nodes.
 		defer t.client.Close()
 	}
+	for _, c := range t.regional {
+		defer c.Close()
+	}
 	err := stopNodes(t.progress.nodes())
 	if t.settings.dir == "" {
 		err = errors.Join(err, os.RemoveAll(t.dir))
@@ -173,6 +177,9 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 	}
 	if t.autoscale || t.play {
 		common.Partitions = 256 // with so few keys, a move takes its time by the partition
+	}
+	if t.regions {
+		common.CutFile = t.cutFile()
 	}
 	nodes, err := startNodes(ctx, t.dir, t.settings.nodes, common)
 	if err != nil {
@@ -199,6 +206,9 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 		t.client, err = client.Dial(ctx, nodes[0].config.Seeds, &options)
 		return err
 	})
+	if err == nil && t.regions {
+		err = t.dialRegions(ctx)
+	}
 	if err != nil {
 		return "", err
 	}

@@ -4,9 +4,9 @@
 /**
  * @typedef {import("../../../admin/console/main.js").Extension} Extension
  * @typedef {Extension["h"]} Maker
- * @typedef {{ ID: string, State: string, Filling: boolean, Moves: Record<string, string> }} BoardNode
+ * @typedef {{ ID: string, State: string, Region: string, Filling: boolean, Moves: Record<string, string> }} BoardNode
  * @typedef {{ Acknowledged: number, Compared: number, Lost: number, Wrong: number, Failed: number, Refused: number,
- *   Rate: number, News: string, Nodes: BoardNode[], NoMore: string }} Board
+ *   Rate: number, News: string, Nodes: BoardNode[], NoMore: string, Link: string }} Board
  * @typedef {(path: string, whyNot?: string) => void} Press
  */
 
@@ -100,11 +100,11 @@ function makeLoad(h, press) {
 /**
  * @param {Maker} h
  * @param {Press} press
- * @param {string} id
+ * @param {BoardNode} node
  */
-function makeRow(h, press, id) {
+function makeRow(h, press, { ID: id, Region }) {
   const badge = h("span"), keys = buttons.map(() => h("button", { type: "button" }));
-  const element = h("li", { "data-id": id }, h("span", { class: "who" }, h("b", null, id), badge), h("span", { class: "moves" }, keys));
+  const element = h("li", { "data-id": id }, h("span", { class: "who" }, h("b", null, id), Region && h("span", { class: "muted" }, Region), badge), h("span", { class: "moves" }, keys));
   /** @param {BoardNode} node */
   function update({ State, Filling, Moves }) {
     const word = State === "serving" && Filling ? "filling" : State;
@@ -158,12 +158,16 @@ export function showPanel(panel, h, onBoard) {
       rows.delete(id);
     }
     for (const node of board.Nodes) {
-      const row = rows.get(node.ID) ?? makeRow(h, press, node.ID);
+      const row = rows.get(node.ID) ?? makeRow(h, press, node);
       if (!rows.has(node.ID)) list.append(row.element);
       rows.set(node.ID, row);
       row.update(node);
     }
-    wire(add, press, "nodes", board.NoMore);
+    // Regions keep their nodes, so there the button is that of their link.
+    const [label, path] = { up: ["Cut the link", "link/cut"], cut: ["Mend the link", "link/mend"] }[board.Link] ?? ["Add a node", "nodes"];
+    write(add, label);
+    add.classList.toggle("primary", board.Link === "cut");
+    wire(add, press, path, board.Link ? "" : board.NoMore);
     if (board.News !== told) say(board.News || "Each node is a real process under load. Break one, and watch the console below.", "muted");
     told = board.News;
     onBoard?.(board);
