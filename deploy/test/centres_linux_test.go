@@ -50,7 +50,7 @@ func (c *centres) start(i int) {
 	h := c.hosts[i]
 	c.nodes[i] = start(c.t, h.addr, exec.Command("ip", "netns", "exec", h.namespace, c.dir+"/kvctl", "serve", "--dir", c.dir+"/"+h.addr,
 		"--node-id", fmt.Sprint("n", i), "--listen", seeds[i], "--http", h.addr+":7480", "--seeds", strings.Join(seeds, ","), "--expect", "6",
-		"--data-center", fmt.Sprint("centre", i/3), "--read", "local_quorum", "--write", "local_quorum", "--memory", "32MiB",
+		"--data-center", fmt.Sprint("centre", i/3), "--read", "local_quorum", "--write", "local_quorum", "--memory-bytes", "32MiB",
 		"--cluster-key", "the-key-that-the-nodes-share", "--token", centresToken))
 }
 
