@@ -32,7 +32,7 @@ type Plan struct {
 	// Replicas is how many each key has after the change, in all data centres together, and
 	// WantedReplicas how many it should have.
 	Replicas, WantedReplicas int
-	// Duration is a rough estimate for a cluster under load. An idle one is many times faster.
+	// Duration is a rough estimate for a cluster under load. An idle one is faster, and one without idle cores slower.
 	Duration time.Duration
 	// Members are those before and after, by ID.
 	Members []PlannedMember

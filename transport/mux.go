@@ -53,6 +53,9 @@ type Mux struct {
 
 	count struct{ busy, expired, late, lost, dials, malformed atomic.Uint64 }
 
+	// furthest is the longest RoundTrip to a peer of a client. Its calls to a near node may have to go on that far.
+	furthest atomic.Int64
+
 	// armed: the sweeper's timer runs, or the sweeper itself. See sweep.
 	armed  atomic.Bool
 	timer  *time.Timer

@@ -81,7 +81,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	}
 	var distance time.Duration
 	if _, stream := l.c.(*streamConn); stream { // on other connections ids must ascend: see window
-		distance = p.RoundTrip()
+		distance = max(p.RoundTrip(), time.Duration(p.m.furthest.Load()))
 	}
 	id, ok := p.calls.claim(c, tag, int64(deadline.Sub(p.m.start)), distance)
 	if !ok {
@@ -97,7 +97,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		return nil
 	}
 	if len(head)+len(body) > readBuffer {
-		l.sentLarge.Store(new(now()))
+		l.noteLarge(len(head) + len(body))
 	}
 	s := newScratch()
 	s.b = append(appendCall(s.b, op, remaining, id), head...)
@@ -226,7 +226,7 @@ type link struct {
 	holds bool // a batch of replies is waking callers; owned by the reader
 
 	silence   silence
-	sentLarge atomic.Pointer[time.Time] // when the last message above readBuffer was sent
+	sentLarge atomic.Pointer[largeMessage]
 }
 
 func (l *link) Opened(Conn) {

@@ -66,8 +66,20 @@ func (a pong) Complete(_ uint64, _ []byte, err error) {
 		a.peer.NoteRoundTrip(now().Sub(a.sent))
 		if a.peer.UsualRoundTrip() == 0 {
 			a.peer.Ping()
+		} else if a.peer.m.cfg.AsClient {
+			a.peer.m.measureFurthest()
 		}
 	} else if errors.Is(err, ErrDeadline) {
 		a.peer.trips.expired.Add(1)
 	}
+}
+
+func (m *Mux) measureFurthest() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var longest time.Duration
+	for _, p := range m.mu.order {
+		longest = max(longest, p.RoundTrip())
+	}
+	m.furthest.Store(int64(longest))
 }

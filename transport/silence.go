@@ -18,6 +18,8 @@ const (
 	suspectStep, silentTrips = 250 * time.Millisecond, 2
 	// stepsAfterWitness is how many more pings go unanswered before the link is closed.
 	stepsAfterWitness = 2
+	// thinLink is the least bytes a second at which a large message is expected to travel.
+	thinLink = 128 << 10
 )
 
 // A silence is for how long calls were pending on a link and nothing was heard. The sweeper owns it.
@@ -55,14 +57,13 @@ func (l *link) suspect() {
 	s := &l.silence
 	s.pings++
 	switch {
-	case l.carriesLarge():
 	case s.pings == 1:
 		l.p.Ping()
 	case s.witness == nil:
 		s.witness = new(witness)
 		l.p.m.ep.Dial(l.p.addr, s.witness)
 	case !s.witness.opened.Load():
-	case s.ignored == stepsAfterWitness:
+	case s.ignored >= stepsAfterWitness && !l.carriesLarge():
 		l.c.Close()
 	default:
 		// A link that is too full for a ping is given up as well: none of its many calls has had an answer.
@@ -71,11 +72,25 @@ func (l *link) suspect() {
 	}
 }
 
-// carriesLarge reports whether a large message may be on its way, which explains any silence on a thin link.
+// A largeMessage is the largest one above readBuffer that a link has sent within FrameTimeout.
+type largeMessage struct {
+	bytes   int
+	expires time.Time
+}
+
+func (l *link) noteLarge(bytes int) {
+	if last := l.sentLarge.Load(); last == nil || bytes >= last.bytes || now().After(last.expires) {
+		l.sentLarge.Store(&largeMessage{bytes, now().Add(l.p.m.cfg.Limits.frameTimeout())})
+	}
+}
+
+// carriesLarge reports whether a large message on a thin link may explain the silence so far.
 func (l *link) carriesLarge() bool {
-	stream, _ := l.c.(*streamConn)
+	if stream, ok := l.c.(*streamConn); ok && stream.readsLarge.Load() {
+		return true
+	}
 	sent := l.sentLarge.Load()
-	return stream != nil && stream.readsLarge.Load() || sent != nil && now().Sub(*sent) < l.p.m.cfg.Limits.frameTimeout()
+	return sent != nil && now().Before(sent.expires) && l.silence.length < time.Duration(sent.bytes)*time.Second/thinLink
 }
 
 // A witness is the handler of a connection that is only dialed to see whether it opens.

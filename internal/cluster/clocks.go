@@ -126,7 +126,7 @@ func (c *clocks) compare() {
 		if n.Local() || !v.Standing(i).Votes() {
 			continue
 		}
-		if connected := n.Peer.Remote().Node != ""; connected && (due == nil || due[i]) || !connected && (!n.Dead || c.Confined()) {
+		if connected := n.Peer.Remote().Node != ""; connected && (due == nil || due[i]) || !connected && !n.Dead {
 			c.ask(n, true)
 		}
 	}
@@ -221,6 +221,9 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
 	c.split.Store(len(agree) < majority)
+	if c.Confined() {
+		majority = len(offsets) // most clocks of a centre may still be a minority of all
+	}
 	// A reading that spans a pause is off by up to half of it, so the median only counts against a
 	// wall clock that the readings rule out.
 	switch enough := max(majority, c.quorumLocked()); {

@@ -8,8 +8,8 @@ import (
 )
 
 // A member that starts while the other data centres are out of reach finds no majority of the voters. If it
-// finds one of those in its own centre, it is confined to that: it takes all far members for dead, is read only by
-// near ones, and has no part in ballots, rounds or epochs. So it serves the local levels as if it had never stopped,
+// finds one of those in its own centre, it is confined to that: its calls count on no far member, it is read only by
+// near ones, and it has no part in ballots, rounds or epochs. So it serves the local levels as if it had never stopped,
 // and nothing that all centres agree on rests on it (rule: confined).
 
 // Confined reports whether only this node's data centre has vouched for it.
@@ -20,10 +20,7 @@ func (c *Cluster) TrustedHere() bool { return c.Confined() || c.Trusted() }
 
 // Trusts reports whether the sender of a request may read this node.
 func (r Request) Trusts() bool {
-	if !r.cluster.Confined() {
-		return r.cluster.Trusted()
-	}
-	return r.Near()
+	return r.cluster.Confined() && r.Near() || r.cluster.Trusted()
 }
 
 // Near reports whether the sender is a member in this node's data centre.
@@ -48,21 +45,21 @@ func (v *View) nearVoters() (n int) {
 	return n
 }
 
-// checkConfined confines a node that has looked for the other centres in vain, and frees one that has become
-// Trusted or is disputed. A backup is never confined: its whole centre may have been put back.
+// checkConfined confines a node that has looked for the other centres in vain, and frees one that a majority
+// has admitted or that is disputed. A backup is never confined: its whole centre may have been put back.
 func (m *members) checkConfined() {
 	v := m.View()
-	if v == nil || !m.Confined() && m.Trusted() {
+	if v == nil || !m.Confined() && m.admitted {
 		return
 	}
-	confined := !m.Trusted() && m.undisputed() && m.fatal.Load() == nil && !m.departing()
+	confined := !m.admitted && m.undisputed() && m.fatal.Load() == nil && !m.departing()
 	if !m.Confined() {
 		confined = confined && run.Since(m.opened) > m.cfg.SuspectAfter && v.SpansCentres() && !m.store.Self.FromCopy &&
 			m.clocks.knowsCentre(v) && m.clocks.uncompared() == nil // in this order: readings arrive meanwhile
 	}
 	switch {
 	case confined != m.Confined():
-		m.ready.Store(m.Ready() && m.Trusted())
+		m.ready.Store(m.Ready() && m.admitted)
 		m.confined.Store(confined)
 		m.confinedAt = run.Now()
 		m.publish()
@@ -80,18 +77,18 @@ func (m *members) checkConfined() {
 }
 
 // knowsCentre reports whether the clocks that were read lately are a majority of the voters in this node's
-// data centre, and not just its own.
+// data centre, and not just its own. Unless one of them has kept the shared time, they must all agree.
 func (c *clocks) knowsCentre(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireLocked()
-	others := 0
+	others, kept, agree := 0, false, true
 	for i := range v.Nodes {
-		if _, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
-			others++
+		if r, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
+			others, kept, agree = others+1, kept || r.shared, agree && r.apart <= c.life.MaxClockOffset
 		}
 	}
-	return vouchedByCentre(others, int(bit(v.votes(c.store.Self.ID))), v.nearVoters())
+	return (kept || agree) && vouchedByCentre(others, int(bit(v.votes(c.store.Self.ID))), v.nearVoters())
 }
 
 // vouchedByCentre reports whether so many other voters of a data centre are enough for a node with 0 or 1 votes of its own.
@@ -103,5 +100,5 @@ func vouchedByCentre(others, own, voters int) bool {
 // its first copy of the data.
 func (c *Cluster) awaitsOwners(v *View) bool {
 	near := func(i int32) bool { return v.Nodes[i].Near }
-	return c.cfg.LocalLevels && !v.Settled() && !slices.ContainsFunc(v.Ring.Owners(0), near)
+	return c.cfg.LocalLevels && !v.Settled() && c.cfg.Weight > 0 && !slices.ContainsFunc(v.Ring.Owners(0), near)
 }

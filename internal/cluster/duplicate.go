@@ -58,7 +58,7 @@ func (c *Cluster) heardOfOnly(n *Node) bool {
 // noteConnections notes to which members this node is connected now, and forgets old stalls.
 func (m *members) noteConnections(now time.Time) {
 	for _, n := range m.View().Nodes {
-		n.Health.forgive(now)
+		n.forgive(now)
 		if !n.Local() && n.Peer.Remote().Node != "" {
 			n.Health.connected.Store(now.UnixNano())
 		}

@@ -35,14 +35,14 @@ const (
 type Health struct {
 	// latency is a mean over time of what single reads take beyond the round trip, in nanoseconds: an answer weighs as much
 	// as the time since the one before. It is 0 before the first.
-	latency    atomic.Int64
-	answered   atomic.Int64 // the last answer, in Unix nanoseconds
-	retried    atomic.Int64 // the last time that RetryDue was true
-	connected  atomic.Int64 // when it was last seen to have a connection
-	silent     atomic.Bool  // it ignored a probe and has not answered a read since
-	stalled    atomic.Bool  // a read took SpareAfter, and it has been degraded since
-	stalledAt  atomic.Int64 // when a read last did, if that is within shakyFor
-	relaysFrom atomic.Int64 // it is no relay before
+	latency   atomic.Int64
+	answered  atomic.Int64 // the last answer, in Unix nanoseconds
+	retried   atomic.Int64 // the last time that RetryDue was true
+	connected atomic.Int64 // when it was last seen to have a connection
+	silent    atomic.Bool  // it ignored a probe and has not answered a read since
+	stalled   atomic.Bool  // a read took SpareAfter, and it has been degraded since
+	stalledAt atomic.Int64 // when a read last did, if that is within shakyFor
+	far       farWrites
 
 	mu struct {
 		sync.Mutex
@@ -80,9 +80,10 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
 }
 
-// forgive forgets a stall that is long past.
-func (h *Health) forgive(now time.Time) {
-	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > shakyFor {
+// forgive forgets a stall that is long past, or that a slow disk explains: of that the member tells when it is over.
+func (n *Node) forgive(now time.Time) {
+	h := n.Health
+	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > shakyFor || n.Degraded {
 		h.stalledAt.CompareAndSwap(at, 0)
 	}
 }

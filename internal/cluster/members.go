@@ -30,6 +30,7 @@ const (
 type members struct {
 	*Cluster
 	confinedAt time.Time // owned by the loop
+	admitted   bool      // a majority of all voters has made this node ready
 	// inbox has capacity inboxLen and is never closed. There is one for all messages because
 	// a select picks at random among ready channels, and a seed must give one trace.
 	inbox chan inbound

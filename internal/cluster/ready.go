@@ -145,6 +145,7 @@ func (m *members) checkReady() {
 		}
 	}
 	if alive >= majority && !m.departing() {
+		m.admitted = true
 		m.ready.Store(true)
 		m.settle.Do(func() {
 			m.settledAt = run.Now()

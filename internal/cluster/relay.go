@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"bytes"
-	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,7 +9,6 @@ import (
 
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
-	"example.com/kvstore/transport"
 )
 
 // A write crosses to another data centre once. One owner there, the relay, gets the request and passes it
@@ -26,13 +24,12 @@ const opRelay, opPassOn, opClaim replica.Op = 32, 33, 34
 const (
 	// codeNotPassedOn fails a claim whose request has not come.
 	codeNotPassedOn = 200
-	// claimWait is how long a claim waits for its request, and a request for its claim. The odd rest avoids ties
-	// with other timers in a simulation.
-	claimWait = 250*time.Millisecond + 43*time.Nanosecond
+	// claimWait is how long a claim waits for its request, and requestWait a request for a claim, which may
+	// have to be repeated. The odd rest avoids ties with other timers in a simulation.
+	claimWait   = 250*time.Millisecond + 43*time.Nanosecond
+	requestWait = 8 * claimWait
 	// maxWaitingBytes bounds both, where each counts as waitingBytes more.
 	maxWaitingBytes, waitingBytes = 32 << 20, 512
-	// relayPause is how long a member is no relay after it has failed as one.
-	relayPause = 10 * time.Second
 )
 
 // relays has the claims and the requests that wait for each other.
@@ -58,60 +55,6 @@ func (rs *relays) init(c *Cluster) {
 	c.Handle(opRelay, rs.serveRelay)
 	c.Handle(opPassOn, rs.servePassOn)
 	c.Handle(opClaim, rs.serveClaim)
-}
-
-// SharesLink reports whether one copy of a write can reach both members.
-func (n *Node) SharesLink(other *Node) bool {
-	return !n.Near && n.Centre == other.Centre && !other.Near && n.SparesLinks() && other.SparesLinks()
-}
-
-// Multicast sends one write, which begins with the UID of its target, to members that share a link. It keeps
-// the request's memory. done is called once for each of them, as a transport.Completion is, perhaps at once.
-func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline time.Time, done func(i int, reply []byte, err error)) {
-	call := func(i int, op replica.Op, head, body []byte, answered completion) {
-		switch err := to[i].Peer.Call(op, deadline, head, body, answered, 0); {
-		case errors.Is(err, transport.ErrBusy):
-			done(i, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
-		case err != nil:
-			done(i, nil, transport.ErrDown)
-		}
-	}
-	tell := func(i int) completion { return func(reply []byte, err error) { done(i, reply, err) } }
-	sendDirectly := func(i int) { call(i, op, words(to[i].UID), request[8:], tell(i)) }
-
-	id, now := run.Mix(c.store.Self.Actor+c.relays.lastID.Add(1)), run.Now().UnixNano()
-	relay := slices.IndexFunc(to, func(n *Node) bool { return now >= n.Health.relaysFrom.Load() })
-	relayed := relay >= 0 && len(to) > 1
-	if relayed {
-		err := to[relay].Peer.Call(opRelay, deadline, relayHead(id, op, to, relay), request[8:], tell(relay), 0)
-		relayed = err == nil
-	}
-	for i := range to {
-		switch {
-		case !relayed:
-			sendDirectly(i)
-		case i != relay:
-			call(i, opClaim, words(id), nil, func(reply []byte, err error) {
-				if refusal, _ := errors.AsType[*transport.RemoteError](err); refusal == nil || refusal.Code != codeNotPassedOn {
-					done(i, reply, err)
-					return
-				}
-				to[relay].Health.relaysFrom.Store(run.Now().Add(relayPause).UnixNano())
-				sendDirectly(i)
-			})
-		}
-	}
-}
-
-// relayHead is an opRelay up to and including the target of its request.
-func relayHead(id uint64, op replica.Op, to []*Node, relay int) []byte {
-	head := append(words(id), op, byte(len(to)-1))
-	for i, n := range to {
-		if i != relay {
-			head = append(head, words(n.UID)...)
-		}
-	}
-	return append(head, words(to[relay].UID)...)
 }
 
 // relayable reports whether op is that of a write, and its request long enough to have a target.
@@ -180,7 +123,11 @@ func (rs *relays) pair(id uint64, h *half) (other *half, waits bool) {
 		return nil, false
 	}
 	rs.mu.waiting[id], rs.mu.bytes = h, rs.mu.bytes+h.size()
-	h.expiry = time.AfterFunc(claimWait, func() { rs.expire(id, h) })
+	wait := claimWait
+	if h.request != nil {
+		wait = requestWait
+	}
+	h.expiry = time.AfterFunc(wait, func() { rs.expire(id, h) })
 	return nil, true
 }
 

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -35,7 +36,7 @@ func LongestRoundTrip(targets []Target) (longest time.Duration) {
 // A Target is a member as one call sees it.
 type Target struct {
 	*Node
-	// Down says that it was not Up when the call began.
+	// Down says that it was not Up, or was OffLimits, when the call began.
 	Down bool
 	// Slow says that it answers reads much later than the other owners.
 	Slow bool
@@ -49,7 +50,7 @@ type Target struct {
 }
 
 // Target is n for a call that begins now.
-func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up()} }
+func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLimits} }
 
 // Targets gives the old and new owners of partition p, in dst's memory, in the order in which a
 // read should ask them: see before. Equal ones are in the order of preference, but an owner
@@ -102,8 +103,8 @@ func (t *Target) before(u *Target) bool {
 	if t.Rank() != u.Rank() {
 		return t.Rank() < u.Rank()
 	}
-	if a, b := t.RoundTrip(), u.RoundTrip(); Distant(max(a, b), min(a, b)) {
-		return a < b
+	if nearer := t.nearerThan(u); nearer || u.nearerThan(t) {
+		return nearer
 	}
 	if a, b := t.Health.stalledAt.Load(), u.Health.stalledAt.Load(); a != b {
 		return a < b
@@ -112,4 +113,10 @@ func (t *Target) before(u *Target) bool {
 		return t.SameZone
 	}
 	return t.turn < u.turn
+}
+
+// nearerThan reports whether even the best round trip to u is longer than the usual one to t. The first few
+// to t may have been lucky, so they count threefold.
+func (t *Target) nearerThan(u *Target) bool {
+	return !t.Local() && Distant(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }

@@ -29,15 +29,16 @@ type View struct {
 
 // A Node is one member of a view.
 type Node struct {
-	ID, Addr string
-	UID      uint64
-	Peer     *transport.Peer // nil for this node
-	Centre   string          // its data centre
-	Near     bool            // which is this node's
-	SameZone bool            // and so is its zone
-	Dead     bool            // by the failure detector
-	Degraded bool            // its log is slow, by its own word
-	Health   *Health         // the same in all views
+	ID, Addr  string
+	UID       uint64
+	Peer      *transport.Peer // nil for this node
+	Centre    string          // its data centre
+	Near      bool            // which is this node's
+	SameZone  bool            // and so is its zone
+	Dead      bool            // by the failure detector
+	OffLimits bool            // it is far, and this node is confined
+	Degraded  bool            // its log is slow, by its own word
+	Health    *Health         // the same in all views
 }
 
 // A Group is partitions that have the same owners.
@@ -184,7 +185,8 @@ func (m *members) publish() {
 		if g, ok := states[n.ID]; ok && meta(g.Meta).isOf(n.UID) {
 			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, meta(g.Meta).has(flagDegraded)
 		}
-		n.Dead = n.Dead || place.Standing(i).Expelled || !n.Near && m.Confined()
+		n.Dead = n.Dead || place.Standing(i).Expelled
+		n.OffLimits = !n.Near && m.Confined()
 		if int32(i) != place.Self {
 			n.Peer = m.mux.Peer(n.Addr)
 		}

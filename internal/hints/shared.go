@@ -11,14 +11,15 @@ import (
 // After a link was down, each owner behind it is owed the same writes. So hints go to one owner of a far data centre
 // at a time, and name the others there for which this node keeps the same record. That owner passes them on, and
 // brings their answers back. A hint is still deleted only on the word of its own owner (rule: hint-until-held).
+// An owner with a slow log has no part in this, or it would set the pace for all.
 
 // linkIsTaken reports whether hints are going to another member of the far data centre that n is in.
 func (h *Hints) linkIsTaken(owner uint64, n *cluster.Node) bool {
-	if n.Near || h.walking(owner) {
+	if n.Near || n.Degraded || h.walking(owner) {
 		return false
 	}
 	for uid := range h.flights {
-		if other := h.reach(uid); other != nil && other.SharesLink(n) && h.walking(uid) {
+		if other := h.reach(uid); other != nil && !other.Degraded && other.SharesLink(n) && h.walking(uid) {
 			return true
 		}
 	}
@@ -33,14 +34,14 @@ func (h *Hints) walking(owner uint64) bool {
 // share finds the hints of other owners that can travel with the batch of d. It adds a delivery to d for each of
 // those owners, and gives their shares in the same order.
 func (h *Hints) share(d *delivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
-	if to.Near || !to.SparesLinks() || q.Counted {
+	if to.Near || to.Degraded || !to.SparesLinks() || q.Counted {
 		return nil
 	}
 	v, unreached := h.cluster.View(), h.flightTo(d.owner).unreached
 	for i, r := range q.Records {
 		for _, member := range v.Holders(v.Partition(r.Key)) {
 			n := &v.Nodes[member]
-			if n.Centre != to.Centre || n.UID == to.UID || slices.Contains(unreached, n.UID) {
+			if n.Centre != to.Centre || n.UID == to.UID || n.Degraded || slices.Contains(unreached, n.UID) {
 				continue
 			}
 			twin, kept := h.twinOf(r, n.UID)

@@ -19,7 +19,7 @@ const (
 	// most of the time that a page takes is spent waiting for a core, and pauses multiply that.
 	leastRate = 4 << 20
 	// assumedRate is the bytes a second that Takes reckons with for one node under load.
-	assumedRate = 2 << 20
+	assumedRate = 32 << 20
 )
 
 // jobOf is what pages are paced as.

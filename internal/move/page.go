@@ -90,7 +90,7 @@ func (x *pass) leadOf(p int, old []cluster.Target) (lead cluster.Target, ok bool
 	}
 	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
 	lead = near[p*len(near)/x.view.Ring.Partitions()] // runs of partitions make fewer tables
-	if lead.Local() || lead.Dead {
+	if lead.Local() || !lead.Up() {
 		return lead, false
 	}
 	connecting := lead.Peer.Remote().Node == "" // as nodes are that have joined together

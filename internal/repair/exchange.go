@@ -106,7 +106,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 	case afterHeal, healFromComplete, healFromDamaged:
 		x.cut = healCut
 	}
-	if x.with == nil {
+	if x.with == nil || x.with.OffLimits {
 		return Result{}, errs.Down
 	}
 	if err := x.begin(uid, named); err != nil {

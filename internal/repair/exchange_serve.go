@@ -46,6 +46,8 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	switch {
 	case o.Epoch != v.Number:
 		return nil, errs.Stale
+	case o.Patient && r.willExchange(v, o.From):
+		return nil, errs.Overloaded
 	case !r.sessions.reserve(deadline.Add(-r.life.MaxRequest / 2)):
 		return nil, errs.Overloaded
 	}

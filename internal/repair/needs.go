@@ -91,6 +91,14 @@ func (r *Repair) NearNeeds() ring.Set {
 	return r.needsWhere(func(_ int, n need) bool { return n.near })
 }
 
+// willExchange reports whether this node has needs to exchange with a member of another data centre. A routine
+// exchange of that member would then send the same records over the link once more.
+func (r *Repair) willExchange(v *cluster.View, uid uint64) bool {
+	n := v.Reach(uid)
+	due := func(p int, n need) bool { return v.Shared(uid).Has(p) && !slices.Contains(n.compared, uid) }
+	return n != nil && !n.Near && r.needsWhere(due).Len() > 0
+}
+
 // settleNear clears near in the needs that have been exchanged with all other owners in this data centre.
 func (n *needs) settleNear(v *cluster.View) {
 	n.mu.Lock()

@@ -70,7 +70,7 @@ func (r *Repair) partners(v *cluster.View) (uids []uint64) {
 		return nil
 	}
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; !n.Local() && n.Up() && v.Shared(n.UID) != nil {
+		if n := &v.Nodes[i]; !n.Local() && n.Up() && !n.OffLimits && v.Shared(n.UID) != nil {
 			uids = append(uids, n.UID)
 		}
 	}

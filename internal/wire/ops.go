@@ -113,7 +113,7 @@ func (op Op) Converses() bool { return operations[op].traits&converses != 0 }
 const (
 	// Heartbeat is how long a node leaves an AwaitLayout, a Listen, or a step of long work, unanswered.
 	Heartbeat = time.Second
-	// MaxCalls bounds the calls that a client has pending on one connection. To a far node it may have four times as many.
+	// MaxCalls bounds the calls that a client has pending on one connection. If some nodes are far it may have four times as many.
 	MaxCalls = 1024
 	// PageBytes bounds the items of one reply, unless it has only one.
 	PageBytes = 4 << 20

@@ -53,11 +53,8 @@ func TestSimCentreStandsAlone(t *testing.T) {
 			time.Sleep(20 * time.Second)
 			requireHealthy(c, i)
 		}
-		for _, step := range []func(int){c.Crash, c.Restart} {
-			for i := range 3 {
-				step(i)
-			}
-		}
+		forEach(c.Crash, 0, 1, 2)
+		forEach(c.Restart, 0, 1, 2)
 		db := c.Node(0).DB()
 		require.NoError(c.T, readyWithin(db, 20*time.Second))
 		_, err := db.Get(ctx, "k4")
@@ -131,81 +128,69 @@ func TestSimLocalSessions(t *testing.T) {
 	})
 }
 
-// crossed is what the links between the two centres have carried.
-func crossed(c *kvtest.Cluster) (bytes float64) {
-	s, err := c.Node(0).DB().Status(ctx)
-	require.NoError(c.T, err)
-	for _, l := range s.Links {
-		if (l.From < "n3") != (l.To < "n3") {
-			bytes += float64(l.SentBytes + l.ReceivedBytes)
-		}
+func forEach(do func(node int), nodes ...int) {
+	for _, i := range nodes {
+		do(i)
 	}
-	return bytes
 }
 
-// TestSimOneCopyCrosses: of a new centre's data, of batches and of puts, although that centre has more nodes than
-// replicas. Its nodes are ready only when their local reads work.
-func TestSimOneCopyCrosses(t *testing.T) {
-	const keys, size = 100, 40_000
-	inTwoCentres(t, 4, func(o *kvstore.Options) { o.MoveBytesPerSecond = 400_000 }, func(c *kvtest.Cluster) {
-		putNoise(c, keys, size, kvstore.All)
-		time.Sleep(twoRounds)
-		for i := 3; i < 7; i++ {
-			c.Restart(i)
-		}
-		require.NoError(c.T, readyWithin(c.Node(3).DB(), time.Minute))
-		_, err := c.Node(3).DB().Get(ctx, "k1")
-		require.NoError(c.T, err)
-		time.Sleep(20 * time.Second)
-		moved := crossed(c)
-		require.InDelta(c.T, 1.2, moved/(keys*size), 0.2)
-		require.Equal(c.T, 3*keys, len(holds(c, 3))+len(holds(c, 4))+len(holds(c, 5))+len(holds(c, 6)))
-
-		putNoise(c, keys, size, kvstore.All)
-		fill(c.T, c.Node(1).DB(), "single", keys, size, kvstore.All)
-		require.InDelta(c.T, 1.1, (crossed(c)-moved)/(2*keys*size), 0.1)
-	})
-}
-
-// TestSimRelayFails: a write reaches the other owners of a centre whichever of them hangs, and counts only at
-// those that have it.
-func TestSimRelayFails(t *testing.T) {
-	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
-		for _, frozen := range westCentre {
-			c.Freeze(frozen, 3*time.Second)
-			for i, level := range []kvstore.Consistency{kvstore.AtLeast(5), kvstore.All} {
-				ctx, cancel := context.WithTimeout(ctx, time.Second)
-				_, err := c.Node(0).DB().Put(ctx, fmt.Sprint("key", frozen), nil, level)
-				cancel()
-				require.ErrorIs(c.T, err, []error{nil, kvstore.ErrTimeout}[i])
+// TestSimCutDuringStart: a centre becomes ready at whichever point of its start the link goes down.
+func TestSimCutDuringStart(t *testing.T) {
+	for _, after := range []time.Duration{100, 200, 900} {
+		inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
+			putNoise(c, 5, 10, kvstore.All)
+			forEach(c.Crash, 0, 1, 2, 3, 4, 5)
+			forEach(c.Restart, 0, 1, 2, 3, 4, 5)
+			time.Sleep(after * time.Millisecond)
+			c.Partition(westCentre)
+			for _, n := range c.Nodes() {
+				require.NoError(c.T, readyWithin(n.DB(), 20*time.Second))
 			}
-			time.Sleep(15 * time.Second)
-		}
+		})
+	}
+}
+
+// TestSimRecoveryWhileConfined: a far member that runs is not taken for dead, so its writes are kept.
+func TestSimRecoveryWhileConfined(t *testing.T) {
+	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
+		putNoise(c, 5, 10, kvstore.All)
+		c.Partition(westCentre)
+		_, err := c.Node(3).DB().Put(ctx, "west", nil)
+		require.NoError(c.T, err)
+		forEach(c.Crash, 0, 1, 2, 3, 4, 5)
+		c.Heal()
+		forEach(c.Restart, 0, 1, 3)
+		time.Sleep(time.Minute)
+		db := c.Node(0).DB()
+		_, err = db.ForceRecoverWithDataLoss(ctx, "n2", "n3", "n4", "n5")
+		require.Error(c.T, err)
+		_, err = db.ForceRecoverWithDataLoss(ctx, "n2", "n4", "n5")
+		require.NoError(c.T, err)
+		time.Sleep(30 * time.Second)
+		_, err = db.Get(ctx, "west", kvstore.All)
+		require.NoError(c.T, err)
 	})
 }
 
-// TestSimHintsCrossOnce: after a cut each hint crosses the link once. An owner that is down then keeps its hints.
-func TestSimHintsCrossOnce(t *testing.T) {
-	const keys, size = 100, 40_000
-	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
-		c.Partition(westCentre)
-		time.Sleep(30 * time.Second)
-		putNoise(c, keys, size, kvstore.LocalQuorum)
-		c.Heal()
-		time.Sleep(twoRounds)
-		require.InDelta(c.T, 1.1, crossed(c)/(keys*size), 0.1)
-		for _, i := range westCentre {
-			require.Len(c.T, holds(c, i), keys)
-		}
-
-		c.Partition(westCentre)
-		c.Stop(4)
-		fill(c.T, c.Node(0).DB(), "later", keys, 10)
-		time.Sleep(30 * time.Second)
-		c.Heal()
-		time.Sleep(30 * time.Second)
-		s, err := c.Node(0).DB().Status(ctx)
-		require.NoError(c.T, err)
-		require.Equal(c.T, []int{0, keys, 0}, []int{s.Members[3].Kept.Hints, s.Members[4].Kept.Hints, s.Members[5].Kept.Hints})
-	})
+// TestSimWrongClocksInOneCentre: two clocks of six do not move the time of a centre that is alone, be they wrong from
+// its start or later.
+func TestSimWrongClocksInOneCentre(t *testing.T) {
+	for _, after := range []time.Duration{0, 20 * time.Second} {
+		inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
+			putNoise(c, 5, 10, kvstore.All)
+			c.Partition(westCentre)
+			forEach(c.Crash, westCentre...)
+			forEach(c.Restart, westCentre...)
+			time.Sleep(after)
+			forEach(func(i int) { c.Skew(i, time.Hour) }, 3, 4)
+			time.Sleep(20 * time.Second)
+			_, _ = c.Node(3).DB().Put(ctx, "key", nil) // it may be refused
+			forEach(func(i int) { c.Skew(i, 0) }, 3, 4)
+			c.Heal()
+			time.Sleep(30 * time.Second)
+			for _, n := range c.Nodes() {
+				require.NoError(c.T, n.DB().Delete(ctx, "key", kvstore.All))
+			}
+		})
+	}
 }

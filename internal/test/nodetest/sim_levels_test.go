@@ -438,7 +438,7 @@ func TestSimLossPatterns(t *testing.T) {
 						}
 					}
 					var absent []string
-					for pattern := range int(fates * fates * fates) {
+					for pattern := 0; pattern < int(fates*fates*fates); pattern++ {
 						var how [3]fate
 						for i, n := 0, pattern; i < 3; i, n = i+1, n/int(fates) {
 							how[i] = fate(n % int(fates))
@@ -477,7 +477,9 @@ func TestSimLossPatterns(t *testing.T) {
 							_, err = c.Node(owners[place]).Put(ctx, key, value, opts...)
 							outcome := kvstore.OutcomeOf(err)
 							atOnce := holders(c, key, value)
+							outvoted := false // an owner has read the wrong clocks just then, and refuses although that is not its fate
 							for i, l := range links {
+								outvoted = outvoted || how[i] == arrives && outcome == kvstore.NotApplied && probe.Cluster(c.Node(l[1]).DB()).ClockWrong()
 								late[l[0]][l[1]].Store(false)
 								late[l[1]][l[0]].Store(false)
 								if how[i] == refuses {
@@ -487,6 +489,11 @@ func TestSimLossPatterns(t *testing.T) {
 							c.Heal()
 							time.Sleep(time.Second) // what is late arrives
 							after := holders(c, key, value)
+							if outvoted {
+								require.Zero(c.T, atOnce+after)
+								pattern-- // it is tried again
+								break
+							}
 
 							acks := acknowledged(how, place, causal)
 							at := fmt.Sprintf("%v at %v: %v", how, level, err)
