@@ -26,6 +26,7 @@ type space struct {
 	tight  atomic.Bool   // values are refused
 	short  atomic.Int64  // bytes that must become free for that to end
 	gauge  atomic.Int64  // so many bytes of the log until the next look
+	latest atomic.Int64  // and until the spare space may be gone, as a byte also takes room in the reserve and in a table
 	look   chan struct{} // capacity 1: wakes roomLoop
 	shrunk chan struct{} // capacity 1: wakes surveyLoop while tight is set
 	held   atomic.Int64  // bytes of the room file
@@ -53,9 +54,15 @@ const (
 // gauge has roomLoop look at the volume when so much was logged that its room may have become
 // short. It is called by logLoop before each group.
 func (t *Tree) gauge() {
-	if int64(t.stats.logBytes.Load()) >= t.space.gauge.Load() {
-		kick(t.space.look)
+	logged := int64(t.stats.logBytes.Load())
+	if logged < t.space.gauge.Load() {
+		return
 	}
+	// If roomLoop is held up, writers would take the room that deletes and merges need.
+	if logged >= t.space.latest.Load()+leastSlack && !t.space.tight.Load() {
+		t.gaugeNow()
+	}
+	kick(t.space.look)
 }
 
 // roomLoop watches the room of the volume.
@@ -99,7 +106,7 @@ func (t *Tree) free() int64 {
 // gaugeNow decides whether puts are accepted. It returns the space that a merge needs,
 // and the spare space beyond what is set aside.
 func (t *Tree) gaugeNow() (merge, slack int64) {
-	free := t.free()
+	logged, free := int64(t.stats.logBytes.Load()), t.free()
 	v := t.acquire(0)
 	if v == nil {
 		return 0, 0
@@ -112,7 +119,8 @@ func (t *Tree) gaugeNow() (merge, slack int64) {
 		aside += aside / slackShare // so that it does not change with every write
 	}
 	slack = free - aside
-	t.space.gauge.Store(int64(t.stats.logBytes.Load()) + min(max(slack/slackShare, leastSlack), t.o.MemtableBytes/slackShare))
+	t.space.latest.Store(logged + slack/slackShare)
+	t.space.gauge.Store(logged + min(max(slack/slackShare, leastSlack), t.o.MemtableBytes/slackShare))
 	tight := slack < 0
 	t.space.short.Store(-slack)
 	if was := t.space.tight.Swap(tight); was != tight {

@@ -4,6 +4,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"runtime"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -86,7 +88,7 @@ func TestSpaceComesBack(t *testing.T) {
 func TestFullVolumeAlone(t *testing.T) {
 	const volume = 8 << 20
 	for _, policy := range []kvstore.SyncPolicy{kvstore.SyncAlways, kvstore.SyncNever} {
-		for _, end := range []string{"goes on", "closed", "killed"} {
+		for _, end := range []string{"goes on", "closed", "killed", "measured late"} {
 			t.Run(fmt.Sprint(policy, " ", end), func(t *testing.T) {
 				if raceEnabled && (policy != kvstore.SyncNever || end != "killed") {
 					t.Skip("one case shows the race detector all goroutines")
@@ -95,6 +97,9 @@ func TestFullVolumeAlone(t *testing.T) {
 					disk := vfs.NewMem(1)
 					disk.SetCapacity(volume)
 					o := &kvstore.Options{FS: disk, MemoryBytes: 2 << 20, Sync: policy}
+					if end == "measured late" {
+						o.FS = slowGauge{disk, time.Now().Add(time.Second / 2)}
+					}
 					db, err := kvstore.Open("d", o)
 					require.NoError(t, err)
 					value, keys := make([]byte, 1000), 0
@@ -124,7 +129,7 @@ func TestFullVolumeAlone(t *testing.T) {
 						after.SetCapacity(volume)
 						o.FS = after
 					}
-					if end != "goes on" {
+					if end == "closed" || end == "killed" {
 						db, err = kvstore.Open("d", o)
 						require.NoError(t, err)
 					}
@@ -152,6 +157,20 @@ func TestFullVolumeAlone(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A slowGauge keeps the goroutine that watches the free space waiting while the volume fills, as a crowded machine does.
+type slowGauge struct {
+	vfs.FS
+	until time.Time
+}
+
+func (s slowGauge) Free(dir string) (int64, error) {
+	stack := make([]byte, 4<<10)
+	if strings.Contains(string(stack[:runtime.Stack(stack, false)]), "roomLoop") {
+		time.Sleep(time.Until(s.until))
+	}
+	return s.FS.Free(dir)
 }
 
 // TestOpenWithoutRoom: a node can be opened and read on a volume without a free block, though it
