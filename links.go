@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -37,4 +38,27 @@ func (s Status) linkTrouble() string {
 		told = append(told, fmt.Sprintf("%s does not reach %s", l.From, l.To))
 	}
 	return strings.Join(told, ", ")
+}
+
+// centres has a line for each data centre, with the answering node's own links to it.
+func (s Status) centres() (lines string) {
+	members := map[string][]string{}
+	for _, m := range s.Members {
+		members[m.DataCenter] = append(members[m.DataCenter], m.ID)
+	}
+	for _, name := range slices.Sorted(maps.Keys(members)) {
+		var trip time.Duration
+		var bytes uint64
+		for _, l := range s.Links {
+			if l.From == s.NodeID && l.Up && slices.Contains(members[name], l.To) {
+				trip, bytes = max(trip, l.RoundTrip), bytes+l.SentBytes+l.ReceivedBytes
+			}
+		}
+		lines += fmt.Sprintf("data centre %q: %s", name, strings.Join(members[name], ", "))
+		if trip > 0 {
+			lines += fmt.Sprintf("; round trip %v, %.1f MB for the requests of %s", trip.Round(10*time.Microsecond), float64(bytes)/1e6, s.NodeID)
+		}
+		lines += "\n"
+	}
+	return lines
 }

@@ -143,7 +143,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	if db.life.Closing.Load() {
 		return Status{}, ErrClosed
 	}
-	s := Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.Ready(), KeepsSiblings: db.KeepsSiblings()}
+	s := Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.ReadyAtDefaults(), KeepsSiblings: db.KeepsSiblings()}
 	s.Limits = db.readLimits(wording.For(ctx), false)
 	s.GrantsFault = db.access.RefusedChange()
 	if !s.Ready {
@@ -190,7 +190,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		}
 	}
 	// Of a member that has only just started, or is turned away, the others all seem to be silent.
-	if s.Ready || db.cluster.Stranded() {
+	if db.cluster.Ready() || db.cluster.Stranded() {
 		if advice := db.move.Advice(ctx, v, seen); advice != nil {
 			s.Advice = adviceFor(ctx, advice)
 		}
@@ -245,6 +245,9 @@ func (s Status) String() string {
 		each, where = " in each data centre", ", overall or in a data centre"
 	}
 	fmt.Fprintf(&b, "cluster %s, epoch %d, %d replicas%s%s, seen by %s\n", s.Cluster, s.Epoch, s.N, wanted, each, s.NodeID)
+	if each != "" {
+		b.WriteString(s.centres())
+	}
 	if s.NoQuorum > 0 {
 		fmt.Fprintf(&b, "%d partitions have no quorum%s\n", s.NoQuorum, where)
 	}

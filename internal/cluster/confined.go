@@ -15,6 +15,9 @@ import (
 // Confined reports whether only this node's data centre has vouched for it.
 func (c *Cluster) Confined() bool { return c.confined.Load() }
 
+// ReadyAtDefaults is Ready, unless this node is confined and its default levels need other data centres.
+func (c *Cluster) ReadyAtDefaults() bool { return c.Ready() && (!c.Confined() || c.cfg.LocalLevels) }
+
 // TrustedHere reports whether the members of this node's data centre may read it.
 func (c *Cluster) TrustedHere() bool { return c.Confined() || c.Trusted() }
 
@@ -65,10 +68,10 @@ func (m *members) checkConfined() {
 		m.publish()
 	case confined && !m.Ready() && run.Since(m.confinedAt) > 2*m.cfg.GossipInterval && m.store.Clock.StartsIn() == 0:
 		// By now it shares a time with its centre, and the nodes that started along with it are confined too.
-		m.life.Logger.Warn("kvstore: most members are out of reach; until they answer, this node serves only the levels that its data centre can meet")
+		m.life.Logger.Warn("kvstore: no majority of the members is within reach; until it is, this node serves only the levels that its data centre can meet")
 		m.ready.Store(true)
 	}
-	if m.Ready() && (!confined || m.cfg.LocalLevels) {
+	if m.ReadyAtDefaults() {
 		m.settle.Do(func() {
 			m.settledAt = run.Now()
 			close(m.settled)

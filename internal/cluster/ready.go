@@ -98,7 +98,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 		return err
 	case c.Ready() && c.awaitsOwners(c.View()) && err != nil:
 		return fmt.Errorf("%w: this node's data centre has not got the data yet: %w", errs.NotReady, ctx.Err())
-	case c.Ready() && (!c.Confined() || c.cfg.LocalLevels):
+	case c.ReadyAtDefaults():
 		return nil
 	case err != nil:
 		return fmt.Errorf("%w: %w", c.NotReady(), ctx.Err())

@@ -37,11 +37,11 @@ func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting) er
 	}
 	switch advice := cmp.Or(m.adviseRestore(ctx, s), s.adviseRecovery()); {
 	case advice != nil:
-		return advice
+		return s.withSilentCentre(advice)
 	case v.Policy.Owners > 0:
-		return m.adviseRoles(ctx, v)
+		return cmp.Or(s.withSilentCentre(m.adviseRoles(ctx, v)), s.adviseCentreName())
 	}
-	return cmp.Or(s.adviseRemoval(), m.advisePolicy(v))
+	return cmp.Or(s.withSilentCentre(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName())
 }
 
 // missing are the members that do not answer and that the others still count on.

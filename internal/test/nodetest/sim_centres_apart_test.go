@@ -95,6 +95,11 @@ func TestSimConfinedIsNotReadyForQuorum(t *testing.T) {
 			require.ErrorIs(c.T, err, refusal)
 			c.Partition(westCentre)
 		}
+		s, err := db.Status(ctx)
+		require.NoError(c.T, err)
+		require.False(c.T, s.Ready)
+		require.Regexp(c.T, `^all of data centre "centre1" is silent, so check the link first.*n3 n4 n5`, s.Advice)
+		require.Regexp(c.T, `"centre0": n0, n1, n2; round trip .*\n.*"centre1": n3, n4, n5\n`, s.String())
 		c.Heal()
 		require.NoError(c.T, readyWithin(db, 30*time.Second))
 	})
@@ -193,4 +198,29 @@ func TestSimWrongClocksInOneCentre(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestSimForgottenCentre: the status names a member without a data centre, and its advice leads out.
+func TestSimForgottenCentre(t *testing.T) {
+	forgotten := true
+	inTwoCentres(t, 0, func(o *kvstore.Options) {
+		if o.NodeID == "n5" && forgotten {
+			o.DataCenter = ""
+		}
+	}, func(c *kvtest.Cluster) {
+		putNoise(c, 5, 10, kvstore.All)
+		s, err := c.Node(0).DB().Status(ctx)
+		require.NoError(c.T, err)
+		require.Contains(c.T, s.Advice, "n5 has no Options.DataCenter")
+		require.NoError(c.T, c.Node(5).DB().Leave(ctx))
+		forgotten = false
+		c.Stop(5)
+		c.LoseDisk(5)
+		c.Restart(5)
+		time.Sleep(30 * time.Second)
+		s, err = c.Node(0).DB().Status(ctx)
+		require.NoError(c.T, err)
+		require.Empty(c.T, s.Advice)
+		require.Zero(c.T, s.MissingReplicas)
+	})
 }
