@@ -38,19 +38,19 @@ func init() {
 			{name: "add-many", mix: adds},
 		},
 		warm: 500 * time.Millisecond, time: 2 * time.Second, deadline: 5 * time.Second, measure: (*cluster).steady,
-		goals: []goal{
-			{"update-shared", "kvstore", "etcd", 5, 20},
-			{"put-many", "kvstore", releasedSystem, 0.97, 1.05},
-			{"get-many", "kvstore", releasedSystem, 0.97, 1.05},
-			{"add-many", "kvstore", releasedSystem, 0.97, 1.05},
+		pairs: []pair{
+			{"update-shared", "kvstore", "etcd"},
+			{"put-many", "kvstore", releasedSystem},
+			{"get-many", "kvstore", releasedSystem},
+			{"add-many", "kvstore", releasedSystem},
 		},
 	}
 	our := func(workload string) cell { return cell{Workload: workload, System: "kvstore"} }
 	contrasts = append(contrasts,
-		contrast{"p99 of readers beside Updates, against none", our("read-updated"), our("read-quiet"), p99Of, 3, 1.5},
+		contrast{"p99 of readers beside Updates, against none", our("read-updated"), our("read-quiet"), p99Of},
 		contrast{"rate of Adds to a touched counter, against an untouched one of the release",
-			our("add-touched"), cell{Workload: "add-untouched", System: releasedSystem}, rateOf, 0.8, 1},
-		contrast{"rate of Updates with one owner frozen, against none", our("update-frozen"), our("update-running"), rateOf, 0.7, 1},
+			our("add-touched"), cell{Workload: "add-untouched", System: releasedSystem}, rateOf},
+		contrast{"rate of Updates with one owner frozen, against none", our("update-frozen"), our("update-running"), rateOf},
 	)
 }
 

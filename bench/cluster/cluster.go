@@ -23,7 +23,7 @@ const lead = 50 * time.Millisecond
 // A cluster is the processes of one system.
 type cluster struct {
 	system system
-	nodes  []*process // first the leader, if there is one; last that of the callers, if they have their own
+	nodes  []*process // first the leader, if there is one; last those of the callers, if they have their own
 	filled bool
 }
 
@@ -80,11 +80,10 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 	} else if !c.system.ours && !c.system.released {
 		return errors.New("no node leads")
 	}
-	if c.system.dial == nil {
-		return nil
-	}
-	if err := add("callers", ""); err != nil {
-		return err
+	for i := range c.system.callerProcesses() {
+		if err := add(fmt.Sprint("callers", i+1), ""); err != nil {
+			return err
+		}
 	}
 	_, err = tell(c.nodes[n:], "open")
 	return err
@@ -107,7 +106,7 @@ func (c *cluster) fill(w workload) error {
 // survivors are the processes that have the callers while the first node fails.
 func (c *cluster) survivors() *cluster {
 	if c.system.dial != nil {
-		return &cluster{nodes: c.nodes[len(c.nodes)-1:]}
+		return &cluster{nodes: c.nodes[len(c.nodes)-c.system.callerProcesses():]}
 	}
 	return &cluster{nodes: c.nodes[1:]}
 }
@@ -153,7 +152,7 @@ func (c *cluster) spread(o options, cmd command, label string) func(int) command
 	return func(i int) command {
 		switch last := len(c.nodes) - 1; {
 		case c.system.dial != nil:
-			cmd.Callers = portion(o.callers, last-i, 1)
+			cmd.Callers = portion(o.callers, last-i, c.system.callerProcesses())
 		case c.system.atLeader:
 			cmd.Callers = portion(o.callers, i, 1)
 		default:

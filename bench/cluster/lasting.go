@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
-	"strings"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // This file has the suite that keeps a load up for minutes, and counts the work that it leaves for later.
@@ -145,8 +145,8 @@ func (c *child) ledger(ctx context.Context) (ledger, error) {
 	db := c.node.(kvNode).db
 	m := db.Metrics()
 	l := ledger{
-		CPU: cpuTime(), Read: ioBytes("rchar:") - int64(m.Transport.BytesIn), Compacted: int64(m.Engine.CompactionReadBytes),
-		Written: ioBytes("write_bytes:"), Tables: int64(m.Engine.TableBytes), Resident: memory(c.pid, "VmRSS:"),
+		CPU: meter.Self.CPU(), Read: int64(meter.Self.ReadBytes() - m.Transport.BytesIn), Compacted: int64(m.Engine.CompactionReadBytes),
+		Written: int64(meter.Self.DeviceWritten()), Tables: int64(m.Engine.TableBytes), Resident: int64(meter.Self.Resident()),
 		Owes: m.PendingHints+m.NeedExchange > 0 || m.Engine.DebtBytes > 0, Horizon: time.Now(),
 	}
 	for i := 0; i < horizonProbes && c.id == nodeID(0); i++ { // one node learns them from all owners
@@ -157,12 +157,4 @@ func (c *child) ledger(ctx context.Context) (ledger, error) {
 		l.Horizon = slices.MinFunc([]time.Time{l.Horizon, e.Horizon}, time.Time.Compare)
 	}
 	return l, nil
-}
-
-// ioBytes gives a count of this process's input or output, or 0 on other systems than Linux.
-func ioBytes(field string) (bytes int64) {
-	counts, _ := os.ReadFile("/proc/self/io")
-	_, rest, _ := strings.Cut(string(counts), field)
-	_, _ = fmt.Sscan(rest, &bytes)
-	return bytes
 }

@@ -41,8 +41,8 @@ func TestRunAtRate(t *testing.T) {
 			command: command{Callers: 4, Rate: 100, From: now, Until: now.Add(4 * time.Second)}}
 		got, err := l.run()
 		require.NoError(t, err)
-		require.InDelta(t, 400, got.count(), 4)
-		require.InDelta(t, 600*time.Millisecond, got.quantile(0.9), float64(60*time.Millisecond))
+		require.InDelta(t, 400, got.Count(), 4)
+		require.InDelta(t, 600*time.Millisecond, got.Quantile(0.9), float64(60*time.Millisecond))
 	})
 }
 

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // This file measures how long it takes to list a group, in stores of different sizes.
@@ -41,7 +41,7 @@ func (c *child) fillGroups(ctx context.Context) error {
 
 // listGroups lists one group after the other, and counts those from From on.
 func (c *child) listGroups(ctx context.Context, t *tally) error {
-	for start := time.Now(); start.Before(c.Until) || t.count() == 0; start = time.Now() {
+	for start := time.Now(); start.Before(c.Until) || t.Count() == 0; start = time.Now() {
 		n, err := c.node.(lister).list(ctx, groupName(rand.IntN(listedGroups)))
 		if err != nil {
 			return err
@@ -49,7 +49,7 @@ func (c *child) listGroups(ctx context.Context, t *tally) error {
 			return fmt.Errorf("a group of %d keys was listed with %d", groupKeys, n)
 		}
 		if start.After(c.From) {
-			t.add(time.Since(start))
+			t.Add(time.Since(start))
 		}
 	}
 	return nil
@@ -99,7 +99,7 @@ func measureListings(ctx context.Context, o options) (results []listing, err err
 				return nil, err
 			}
 			r, t := cells[i], &answers[0].Tally
-			r.Round, r.P50, r.P99 = round+1, t.quantile(0.5).Seconds()*1e6, t.quantile(0.99).Seconds()*1e6
+			r.Round, r.P50, r.P99 = round+1, t.Micros(0.5), t.Micros(0.99)
 			results = append(results, r)
 		}
 	}
@@ -119,17 +119,13 @@ func (c *cluster) startListing(ctx context.Context, o options, cell listing, dir
 }
 
 func tabulateListings(o options, results []listing) string {
-	p50, p99 := map[string][]float64{}, map[string][]float64{}
-	for _, r := range results {
-		cell := fmt.Sprintf("%-7s | %8d", r.System, r.Keys)
-		p50[cell], p99[cell] = append(p50[cell], r.P50), append(p99[cell], r.P99)
+	t := meter.NewTable("system", "among keys", "p50, us", "p99, us")
+	for _, rounds := range meter.GroupBy(results, func(r listing) string { return fmt.Sprintln(r.System, r.Keys) }) {
+		var p50, p99 []float64
+		for _, r := range rounds {
+			p50, p99 = append(p50, r.P50), append(p99, r.P99)
+		}
+		t.Add(rounds[0].System, fmt.Sprint(rounds[0].Keys), meter.Ranged(p50), meter.Ranged(p99))
 	}
-	table := fmt.Sprintf("%d nodes, N=3, one caller, groups of %d keys, values %d B, %d rounds of %v.\n\n", o.nodes, groupKeys, o.valueBytes, o.rounds, o.time) +
-		"| system | among keys | p50, us | p99, us |\n|---|---|---|---|\n"
-	for _, cell := range slices.Sorted(maps.Keys(p50)) {
-		slices.Sort(p50[cell])
-		slices.Sort(p99[cell])
-		table += fmt.Sprintf("| %s | %s | %s |\n", cell, ranged(p50[cell]), ranged(p99[cell]))
-	}
-	return table
+	return fmt.Sprintf("%d nodes, N=3, one caller, groups of %d keys, values %d B, %d rounds of %v.\n\n%v", o.nodes, groupKeys, o.valueBytes, o.rounds, o.time, t)
 }

@@ -11,5 +11,5 @@ func TestListing(t *testing.T) {
 	results, err := measureListings(t.Context(), o)
 	require.NoError(t, err)
 	require.NotZero(t, results[0].P50)
-	require.Contains(t, tabulateListings(o, results), "| kvstore |      200 |")
+	require.Contains(t, tabulateListings(o, results), "| kvstore | 200 ")
 }

@@ -79,7 +79,7 @@ func (l load) call(t *tally, draw func() int) error {
 		case err != nil:
 			t.fail(err)
 		default:
-			t.add(ended - began)
+			t.Add(ended - began)
 		}
 		if every > 0 { // the next call counts from when it is due
 			began += every

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, burst, seconds, phases, lasting, strong, strong-failure, released, busy"
+const suiteNames = "embedded, client, failure, burst, seconds, phases, lasting, held, light, strong, strong-failure, released, busy"
 
 // options are the settings of a whole measurement.
 type options struct {
@@ -68,8 +68,8 @@ func parse(args []string) (o options) {
 	f.IntVar(&o.keys, "keys", 0, "keys; each has 16 bytes; default 100,000, or 1,000,000 with -move")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
-	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 1s for seconds, 2s for busy, 3m for lasting, 3s for phases and with -move")
-	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure and burst, 300ms for seconds, 500ms for busy, 1s for phases, lasting and with -move")
+	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 1s for seconds, 2s for busy, 3m for lasting and held, 3s for phases and with -move")
+	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure and burst, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held, light and with -move")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases")
 	f.DurationVar(&o.patience, "patience", 0, "a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
 	f.DurationVar(&o.every, "every", time.Second, "sync interval of the unsynced workload")

@@ -51,7 +51,7 @@ func (l *lap) fail(name string, n int) {
 }
 
 // p99 is in microseconds.
-func (l *lap) p99() float64 { return float64(l.Tally.quantile(0.99)) / 1e3 }
+func (l *lap) p99() float64 { return l.Tally.Micros(0.99) }
 
 // A share is the keys whose number modulo Parts is Part.
 type share struct{ Part, Parts int }
@@ -173,7 +173,8 @@ func (c *clients) call(s share, every time.Duration) {
 func (c *clients) count(took time.Duration, err error, lost bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.lap.Tally.add(took); lost {
+	c.mu.lap.Tally.Add(took)
+	if lost {
 		c.mu.lap.Lost++
 	} else if err != nil {
 		c.mu.lap.fail(errorType(err), 1)

@@ -5,12 +5,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/bench/internal/meter"
 )
 
 const (
@@ -71,7 +71,7 @@ func serveMoves(c nodeConfig, in io.Reader, out io.Writer) (err error) {
 		n.times.Lock()
 		r.Pulled = n.times.moved.Sub(n.times.began)
 		n.times.Unlock()
-		r.CPU, r.Sent, r.Resident, r.Peak = cpuTime(), n.db.Metrics().Transport.BytesOut, memory(os.Getpid(), "VmRSS:"), memory(os.Getpid(), "VmHWM:")
+		r.CPU, r.Sent, r.Resident, r.Peak = meter.Self.CPU(), n.db.Metrics().Transport.BytesOut, int64(meter.Self.Resident()), int64(meter.Self.Peak())
 		if err := json.NewEncoder(out).Encode(r); err != nil {
 			return err
 		}
@@ -120,7 +120,7 @@ func (n *moveNode) do(o order, r *report) (err error) {
 	case "owners":
 		r.Owners = n.owners()
 	case "mark":
-		resetPeak(os.Getpid())
+		meter.Self.ResetPeak()
 	case "profile":
 		return profile(o.Name)
 	default:

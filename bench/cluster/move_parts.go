@@ -56,7 +56,7 @@ func (m *moves) saturate(t *trial) {
 	t.lap(t.nodes, m.warm)
 	for range 3 {
 		began := time.Now()
-		calls := t.lap(t.nodes, m.time).Tally.count()
+		calls := t.lap(t.nodes, m.time).Tally.Count()
 		note(name, float64(calls)/time.Since(began).Seconds())
 	}
 	m.halfLoad = max(m.figures.values(heading, name)[1]/2, 1)
@@ -93,8 +93,8 @@ func (m *moves) held(t *trial) {
 }
 
 func compare(note func(string, float64), before, during *lap) {
-	note("p50 before, us", float64(before.Tally.quantile(0.5))/1e3)
-	note("p50 during, us", float64(during.Tally.quantile(0.5))/1e3)
+	note("p50 before, us", before.Tally.Micros(0.5))
+	note("p50 during, us", during.Tally.Micros(0.5))
 	note("p99 before, us", before.p99())
 	note("p99 during, us", during.p99())
 	note("p99 during / before", during.p99()/before.p99())
@@ -124,7 +124,7 @@ func (m *moves) loss(t *trial) {
 	t.ask(two[:1], order{Do: "remove", Name: "n3"})
 	note("removal, s", time.Since(began).Seconds())
 	calls := sumLaps(t.ask(two, order{Do: "stop"}))
-	note("calls", float64(calls.Tally.count()))
+	note("calls", float64(calls.Tally.Count()))
 	note("p99, us", calls.p99())
 	noteFailures(note, calls)
 	note("keys lost", float64(sumLaps(t.ask(two, order{Do: "verify"})).Lost))

@@ -5,7 +5,8 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"text/tabwriter"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // A figure is one measure of one round.
@@ -37,33 +38,14 @@ func (fs figures) values(of, name string) (all []float64) {
 
 // tabulate shows a table for each heading.
 func (fs figures) tabulate() string {
-	var headings []string
-	names := map[string][]string{}
-	for _, f := range fs {
-		if names[f.Of] == nil {
-			headings = append(headings, f.Of)
-		}
-		if !slices.Contains(names[f.Of], f.Name) {
-			names[f.Of] = append(names[f.Of], f.Name)
-		}
-	}
 	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 1, ' ', 0)
-	for _, of := range headings {
-		fmt.Fprintf(w, "| %s\t| median\t| least\t| most\t| rounds\t|\n|---\t|---\t|---\t|---\t|---\t|\n", of)
-		for _, name := range names[of] {
-			v := fs.values(of, name)
-			fmt.Fprintf(w, "| %s\t| %s\t| %s\t| %s\t| %d\t|\n", name, short(v[len(v)/2]), short(v[0]), short(v[len(v)-1]), len(v))
+	for _, under := range meter.GroupBy(fs, func(f figure) string { return f.Of }) {
+		t := meter.NewTable(under[0].Of, "median", "rounds")
+		for _, rounds := range meter.GroupBy(under, func(f figure) string { return f.Name }) {
+			f := rounds[0]
+			t.Add(f.Name, meter.Ranged(rounds.values(f.Of, f.Name)), fmt.Sprint(len(rounds)))
 		}
-		fmt.Fprintln(w)
+		b.WriteString(t.String())
 	}
-	w.Flush()
 	return b.String()
-}
-
-func short(v float64) string {
-	if v >= 100 {
-		return fmt.Sprintf("%.0f", v)
-	}
-	return fmt.Sprintf("%.3g", v)
 }

@@ -8,10 +8,11 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
-	"runtime"
 	"runtime/pprof"
 	"slices"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // nodeVariable in the environment makes the process a node; its value is the
@@ -103,10 +104,10 @@ func runAsNode() bool {
 // A child is a process of a cluster, seen from within.
 type child struct {
 	load
-	id    string
-	node  node    // nil if it has only callers
-	pid   int     // of the process that holds the data
-	acked [][]int // from "endure" for "verify"
+	id     string
+	node   node          // nil if it has only callers
+	holder meter.Process // of the data
+	acked  [][]int       // from "endure" for "verify"
 
 	watches  *watches  // from "watch" to "unwatch"
 	arrivals *arrivals // from "arrive" to "cease"
@@ -115,12 +116,12 @@ type child struct {
 // serve opens a node or a client and does what it is told until its input ends, which it
 // also does when the parent dies. Nothing is closed, since the data is thrown away.
 func serve(config nodeConfig, in io.Reader, out io.Writer) error {
-	c := &child{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, id: config.ID, pid: os.Getpid()}
+	c := &child{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, id: config.ID, holder: meter.Self}
 	if err := c.open(config); err != nil {
 		return json.NewEncoder(out).Encode(answer{Error: err.Error()})
 	}
 	if n, ok := c.node.(*redisNode); ok {
-		c.pid = n.server.Process.Pid
+		c.holder = meter.Process(n.server.Process.Pid)
 		defer n.server.Process.Kill()
 	}
 	for commands := json.NewDecoder(in); ; {
@@ -212,7 +213,7 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 
 // observe notes what the process uses between a time and Until.
 func (c *child) observe(ctx context.Context, from time.Time, a *answer) (err error) {
-	resetPeak(c.pid)
+	c.holder.ResetPeak()
 	time.Sleep(time.Until(from))
 	if c.Profile != "" {
 		err = profile(c.Profile)
@@ -223,16 +224,14 @@ func (c *child) observe(ctx context.Context, from time.Time, a *answer) (err err
 	err = errors.Join(err, c.count(ctx, &a.Before))
 	time.Sleep(time.Until(c.Until))
 	if c.node != nil {
-		a.Peak = memory(c.pid, "VmHWM:")
+		a.Peak = int64(c.holder.Peak())
 	}
 	return errors.Join(err, c.count(ctx, &a.After))
 }
 
 func (c *child) count(ctx context.Context, to *counters) (err error) {
-	to.CPU = cpuTime()
-	var mem runtime.MemStats
-	runtime.ReadMemStats(&mem)
-	to.Mallocs = mem.Mallocs
+	to.CPU = meter.Self.CPU()
+	to.Mallocs = meter.Mallocs()
 	switch n := c.node.(type) {
 	case kvNode:
 		m := n.db.Metrics()

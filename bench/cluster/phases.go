@@ -176,7 +176,7 @@ func during(waits []wait, s span) (t *tally, longest time.Duration) {
 	t = &tally{}
 	for _, w := range waits {
 		if w.Due >= s.from && w.Due < s.until {
-			t.add(w.Took)
+			t.Add(w.Took)
 			t.Errors += uint64(w.Failed)
 			longest = max(longest, w.Took)
 		}
@@ -193,10 +193,10 @@ func phaseFigures(waits []wait, spans []span) (all figures) {
 		t, longest := during(waits, s)
 		all = append(all,
 			figure{s.name, "lasts, s", (s.until - s.from).Seconds()},
-			figure{s.name, "p50 ms", milliseconds(t.quantile(0.5))},
-			figure{s.name, "p99 ms", milliseconds(t.quantile(0.99))},
+			figure{s.name, "p50 ms", milliseconds(t.Quantile(0.5))},
+			figure{s.name, "p99 ms", milliseconds(t.Quantile(0.99))},
 			figure{s.name, "max ms", milliseconds(longest)},
-			figure{s.name, "p99 / steady", float64(t.quantile(0.99)) / float64(max(steady.quantile(0.99), 1))},
+			figure{s.name, "p99 / steady", float64(t.Quantile(0.99)) / float64(max(steady.Quantile(0.99), 1))},
 			figure{s.name, "attempts failed", float64(t.Errors)})
 	}
 	return all

@@ -61,7 +61,7 @@ func plan(o options) (groups [][]turn, err error) {
 func (s suite) checkNames(o options) error {
 	for _, name := range list(o.systems) {
 		if _, ok := systems[name]; !ok && name != "default" {
-			return fmt.Errorf("no system %q; there are %s (etcd, NATS and raft need a build with -tags peers)", name, systemNames())
+			return fmt.Errorf("no system %q; there are %s (others need a build with -tags peers,dragonboat)", name, systemNames())
 		}
 	}
 	names := list(o.workloads)
@@ -88,9 +88,9 @@ func (s suite) systemsOf(o options, w workload) (able []string) {
 	names := list(o.systems)
 	if i := slices.Index(names, "default"); i >= 0 {
 		usual := slices.Concat(s.systems, w.systems)
-		for _, g := range s.goals {
-			if g.workload == w.name {
-				usual = append(usual, g.ours, g.peer)
+		for _, p := range s.pairs {
+			if p.workload == w.name {
+				usual = append(usual, p.ours, p.peer)
 			}
 		}
 		names = slices.Replace(names, i, i+1, usual...)
@@ -99,7 +99,7 @@ func (s suite) systemsOf(o options, w workload) (able []string) {
 		switch sys, built := systems[name]; {
 		case slices.Contains(names[:i], name):
 		case !built:
-			fmt.Fprintf(os.Stderr, "%s is left out of %s: build with -tags peers\n", name, w.name)
+			fmt.Fprintf(os.Stderr, "%s is left out of %s: build with -tags peers,dragonboat\n", name, w.name)
 		case sys.released && o.released == "":
 			fmt.Fprintf(os.Stderr, "%s is left out of %s: name its program with -released\n", name, w.name)
 		case w.unsynced && sys.alwaysSyncs:

@@ -5,11 +5,7 @@ package main
 import (
 	"errors"
 	"os/exec"
-	"time"
 )
-
-// cpuTime is not measured on this system.
-func cpuTime() time.Duration { return 0 }
 
 // confine does nothing: there are no process groups.
 func confine(*exec.Cmd) {}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // This file has the suite that measures briefly, one workload after the other on the same cluster,
@@ -26,12 +28,6 @@ func init() {
 			{name: "frozen", fault: freeze, systems: []string{"kvstore"}},
 		},
 		warm: 300 * time.Millisecond, time: time.Second, deadline: 5 * time.Second, measure: (*cluster).second,
-		goals: []goal{
-			{"put-first", "kvstore", "nats", 5, 7},
-			{"put-later", "clients", "redis", 2, 3},
-			{"mixed", "kvstore", "etcd", 4, 6},
-			{"put-1k", "kvstore", "etcd", 5, 7},
-		},
 	}
 }
 
@@ -42,24 +38,23 @@ func (c *cluster) second(ctx context.Context, o options, w workload) (outcome, e
 		return c.failure(ctx, o, w)
 	}
 	if w.inside && c.system.dial != nil {
-		c = &cluster{nodes: c.nodes[:len(c.nodes)-1]}
+		c = &cluster{nodes: c.nodes[:len(c.nodes)-c.system.callerProcesses()]}
 	}
 	return c.steady(ctx, o, w)
 }
 
-// A contrast is a goal that compares two workloads of kvstore.
+// A contrast compares two workloads of kvstore.
 type contrast struct {
 	name        string
 	of, against cell
 	figure      func(result) float64
-	must, aim   float64
 }
 
 var contrasts = []contrast{
-	{"rate of lazy puts after puts at One, against before", cell{Workload: "lazy-later", System: "clients"}, cell{Workload: "lazy-first", System: "clients"}, rateOf, 0.7, 0.9},
-	{"the same after embedded puts at One", cell{Workload: "lazy-last", System: "clients"}, cell{Workload: "lazy-first", System: "clients"}, rateOf, 0.7, 0.9},
-	{"CPU of a put through clients, against an embedded one", cell{Workload: "put-first", System: "clients"}, cell{Workload: "put-first", System: "kvstore"}, cpuOf, 1.4, 1.2},
-	{"the same after other work", cell{Workload: "put-later", System: "clients"}, cell{Workload: "put-later", System: "kvstore"}, cpuOf, 1.4, 1.2},
+	{"rate of lazy puts after puts at One, against before", cell{Workload: "lazy-later", System: "clients"}, cell{Workload: "lazy-first", System: "clients"}, rateOf},
+	{"the same after embedded puts at One", cell{Workload: "lazy-last", System: "clients"}, cell{Workload: "lazy-first", System: "clients"}, rateOf},
+	{"CPU of a put through clients, against an embedded one", cell{Workload: "put-first", System: "clients"}, cell{Workload: "put-first", System: "kvstore"}, cpuOf},
+	{"the same after other work", cell{Workload: "put-later", System: "clients"}, cell{Workload: "put-later", System: "kvstore"}, cpuOf},
 }
 
 func rateOf(r result) float64 { return r.OpsPerSecond }
@@ -73,8 +68,8 @@ func (t *table) addContrasts(results rounds) {
 	}
 	for _, c := range contrasts {
 		if ratios := only(c.of).over(only(c.against), c.figure); len(ratios) > 0 {
-			t.head = []string{"kvstore against itself", "ratio", "must", "aim"}
-			t.rows = append(t.rows, []string{c.name, ranged(ratios), short(c.must), short(c.aim)})
+			t.Head = []string{"kvstore against itself", "ratio"}
+			t.Add(c.name, meter.Ranged(ratios))
 		}
 	}
 }

@@ -73,12 +73,12 @@ func summarize(d time.Duration, answers []answer) outcome {
 		sum.LogSyncs += a.After.LogSyncs - a.Before.LogSyncs
 		sum.Hints += a.After.Hints - a.Before.Hints
 	}
-	ops := float64(max(all.count(), 1))
+	ops := float64(max(all.Count(), 1))
 	return outcome{
-		Seconds: d.Seconds(), Ops: all.count(), Errors: all.Errors, AnError: all.AnError,
-		OpsPerSecond: float64(all.count()) / d.Seconds(),
-		P50:          float64(all.quantile(0.50)) / 1e3,
-		P99:          float64(all.quantile(0.99)) / 1e3,
+		Seconds: d.Seconds(), Ops: all.Count(), Errors: all.Errors, AnError: all.AnError,
+		OpsPerSecond: float64(all.Count()) / d.Seconds(),
+		P50:          all.Micros(0.50),
+		P99:          all.Micros(0.99),
 		CPU:          float64(sum.CPU) / 1e3 / ops,
 		Allocs:       float64(sum.Mallocs) / ops,
 		SocketWrites: float64(sum.SocketWrites) / ops,

@@ -28,14 +28,14 @@ func init() {
 	suites["strong"] = suite{
 		workloads: []workload{calling(callSwap, 0), calling(callCreate, 0), calling(callIncrement, 0), calling(callStrongGet, 100), calling(callLock, 0)},
 		warm:      3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).steady,
-		goals: []goal{
-			{callSwap, "kvstore", "etcd", 3, 5},
-			{callSwap, "kvstore", "nats", 3, 5},
-			{callCreate, "kvstore", "etcd", 2, 4},
-			{callCreate, "kvstore", "nats", 2, 4},
-			{callIncrement, "kvstore", "etcd", 3, 10},
-			{callStrongGet, "kvstore", "etcd", 2.5, 4},
-			{callLock, "kvstore", "etcd", 2, 4},
+		pairs: []pair{
+			{callSwap, "kvstore", "etcd"},
+			{callSwap, "kvstore", "nats"},
+			{callCreate, "kvstore", "etcd"},
+			{callCreate, "kvstore", "nats"},
+			{callIncrement, "kvstore", "etcd"},
+			{callStrongGet, "kvstore", "etcd"},
+			{callLock, "kvstore", "etcd"},
 		},
 	}
 	suites["strong-failure"] = suite{

@@ -13,6 +13,8 @@ func TestStrongSuites(t *testing.T) {
 	for name, args := range map[string][]string{
 		"strong":         {"-systems", "kvstore"},
 		"strong-failure": {"-systems", "kvstore", "-workloads", "kill", "-warm", "400ms"},
+		"light":          {},
+		"held":           {"-warm", "200ms", "-time", "900ms"},
 		"busy":           {"-systems", "kvstore"},
 		"released":       {"-systems", "released", "-released", self, "-workloads", "update,get-updated-restarted"},
 	} {

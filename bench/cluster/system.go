@@ -15,6 +15,7 @@ type system struct {
 	open func(nodeConfig) (node, error)
 	// dial connects callers that have a process of their own. Without it they are in the nodes.
 	dial        func(context.Context, nodeConfig) (store, error)
+	dialers     int  // processes that dial; 0: one
 	nodes       int  // 0: as -nodes says
 	ours        bool // the nodes are kvstore's
 	released    bool // the nodes are run by the program of -released
@@ -24,7 +25,7 @@ type system struct {
 }
 
 // systems gets its entries from the file of each system. Those that take minutes to compile
-// are behind the build tag "peers".
+// are behind the build tags "peers" and "dragonboat".
 var systems = map[string]system{}
 
 // A level is how many copies take part in a call. Each system gives the nearest that it has.
@@ -58,6 +59,14 @@ func missingIf(err, notFound error) error {
 		return errMissing
 	}
 	return err
+}
+
+// callerProcesses is how many processes have only callers.
+func (s system) callerProcesses() int {
+	if s.dial == nil {
+		return 0
+	}
+	return max(s.dialers, 1)
 }
 
 func systemNames() string { return strings.Join(slices.Sorted(maps.Keys(systems)), ", ") }

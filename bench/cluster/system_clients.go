@@ -17,16 +17,21 @@ import (
 // The ways to reach kvstore from another process.
 func init() {
 	for name, connections := range map[string]int{"client": 0, "client-1": 1, "client-4": 4, "client-8": 8} {
-		systems[name] = system{open: openKV(nil), dial: dialClient(connections), ours: true}
+		systems[name] = system{open: openKV(nil), dial: dialClient(client.Options{Connections: connections}), ours: true}
 	}
 	systems["clients"] = system{open: openKV(nil), dial: dialClients, ours: true}
+	systems["apart"] = system{open: openKV(nil), dial: dialClient(client.Options{}), dialers: 3, ours: true}
+	// A client whose reads are weak by default makes no bundles. The callers name their levels anyway.
+	systems["apart-unbundled"] = system{open: openKV(nil), dial: dialClient(client.Options{Read: kvstore.One}), dialers: 3, ours: true}
+	contrasts = append(contrasts, contrast{"rate of puts from three processes without bundles, against with them",
+		cell{Workload: syncedPuts.name, System: "apart-unbundled"}, cell{Workload: syncedPuts.name, System: "apart"}, rateOf})
 	systems["http"] = system{open: openKV(listenHTTP), dial: dialHTTP, ours: true}
 	systems["resp"] = system{open: openKV(listenRESP), dial: dialRESP, ours: true, fixedLevel: true}
 }
 
-func dialClient(connections int) func(context.Context, nodeConfig) (store, error) {
+func dialClient(o client.Options) func(context.Context, nodeConfig) (store, error) {
 	return func(ctx context.Context, c nodeConfig) (store, error) {
-		kv, err := client.Dial(ctx, c.Seeds, &client.Options{Connections: connections})
+		kv, err := client.Dial(ctx, c.Seeds, &o)
 		return kvStore{kv}, err
 	}
 }
@@ -40,7 +45,7 @@ type severalClients struct {
 func dialClients(ctx context.Context, c nodeConfig) (_ store, err error) {
 	s := &severalClients{}
 	for i := 0; i < len(s.all) && err == nil; i++ {
-		s.all[i], err = dialClient(0)(ctx, c)
+		s.all[i], err = dialClient(client.Options{})(ctx, c)
 	}
 	s.store = s.all[0]
 	return s, err

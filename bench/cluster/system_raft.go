@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/rpc"
 	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
@@ -80,13 +79,8 @@ func (n *raftNode) put(ctx context.Context, key string, value []byte, _ level) e
 	return n.fill(ctx, []string{key}, [][]byte{value})
 }
 
-// fill makes one entry of the log: the number of pairs, the length of a key, and the pairs,
-// which are all of one size.
 func (n *raftNode) fill(ctx context.Context, keys []string, values [][]byte) error {
-	entry := append(make([]byte, 0, 2+len(keys)*(len(keys[0])+len(values[0]))), byte(len(keys)), byte(len(keys[0])))
-	for i, key := range keys {
-		entry = append(append(entry, key...), values[i]...)
-	}
+	entry := encodeEntry(keys, values)
 	if n.leads() {
 		return n.Write(entry, nil)
 	}
@@ -155,10 +149,7 @@ func (s *raftState) get(key string) []byte {
 func (s *raftState) Apply(entry *raft.Log) any {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	count, keyBytes, pairs := int(entry.Data[0]), entry.Data[1], entry.Data[2:]
-	for pair := range slices.Chunk(pairs, len(pairs)/count) {
-		s.mu.values[string(pair[:keyBytes])] = pair[keyBytes:]
-	}
+	applyEntry(s.mu.values, entry.Data)
 	return nil
 }
 

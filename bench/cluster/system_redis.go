@@ -17,8 +17,9 @@ import (
 
 func init() {
 	logging.Disable()
-	systems["redis"] = system{open: openRedis, dial: dialRedis(true), nodes: 2 * redisMasters}
-	systems["redis-nowait"] = system{open: openRedis, dial: dialRedis(false), nodes: 2 * redisMasters}
+	systems["redis"] = system{open: openRedis("redis-server"), dial: dialRedis(true), nodes: 2 * redisMasters}
+	systems["valkey"] = system{open: openRedis("valkey-server"), dial: dialRedis(true), nodes: 2 * redisMasters}
+	systems["redis-nowait"] = system{open: openRedis("redis-server"), dial: dialRedis(false), nodes: 2 * redisMasters}
 }
 
 const redisMasters, redisSlots = 3, 16384
@@ -79,18 +80,23 @@ type redisNode struct {
 	own    *redis.Client
 }
 
-func openRedis(c nodeConfig) (node, error) {
+// openRedis gives the function that opens a node of Redis or of Valkey, which take the same options.
+func openRedis(program string) func(nodeConfig) (node, error) {
+	return func(c nodeConfig) (node, error) { return startRedis(program, c) }
+}
+
+func startRedis(program string, c nodeConfig) (node, error) {
 	fsync := map[time.Duration]string{0: "always", time.Second: "everysec"}[c.Every]
 	if fsync == "" {
-		return nil, errors.New("redis-server has no other sync interval than -every 1s")
+		return nil, errors.New(program + " has no other sync interval than -every 1s")
 	}
 	host, port, bus := redisAddress(c, c.index())
-	server := exec.Command("redis-server", "--bind", host, "--port", port, "--dir", c.Dir,
+	server := exec.Command(program, "--bind", host, "--port", port, "--dir", c.Dir,
 		"--appendonly", "yes", "--appendfsync", fsync, "--save", "", "--repl-diskless-sync-delay", "0",
 		"--cluster-enabled", "yes", "--cluster-port", bus, "--cluster-node-timeout", "5000", "--cluster-require-full-coverage", "no")
 	dieWithParent(server)
 	if err := server.Start(); err != nil {
-		return nil, fmt.Errorf("%w; install Redis 7 or later", err)
+		return nil, fmt.Errorf("%w; install version 7 or later", err)
 	}
 	return &redisNode{redisStore{cluster: redis.NewClusterClient(redisOptions(c))}, c, server, redis.NewClient(&redis.Options{Addr: c.front()})}, nil
 }

@@ -2,22 +2,21 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"strings"
-	"text/tabwriter"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // rounds are the results of one system on one workload.
 type rounds []result
 
-// of gives a figure of each round, in ascending order.
+// of gives a figure of each round.
 func (rs rounds) of(figure func(result) float64) (all []float64) {
 	for _, r := range rs {
 		all = append(all, figure(r))
 	}
-	slices.Sort(all)
 	return all
 }
 
@@ -50,15 +49,15 @@ var costs = []struct {
 }
 
 // tabulate shows, for each setting, the ratios, the figures of each cell, and what went wrong.
-func tabulate(results []result) string {
+func tabulate(results rounds) string {
 	var b strings.Builder
-	for _, all := range groupBy(results, func(r result) string { return r.Setting }) {
+	for _, all := range meter.GroupBy(results, func(r result) string { return r.Setting }) {
 		fmt.Fprintf(&b, "%s Medians, with the lowest and highest round.\n\n", all[0].Setting)
 		good := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.Failure != "" })
 		var ratios, contrasts, steady, events table
 		contrasts.addContrasts(good)
-		for _, row := range groupBy(good, func(r result) string { return r.Workload }) {
-			cells := groupBy(row, func(r result) string { return r.System })
+		for _, row := range meter.GroupBy(good, func(r result) string { return r.Workload }) {
+			cells := meter.GroupBy(row, func(r result) string { return r.System })
 			for _, rs := range cells {
 				if rs[0].Figures != nil {
 					events.addEvent(rs)
@@ -76,7 +75,7 @@ func tabulate(results []result) string {
 			}
 		}
 		for _, t := range []table{ratios, contrasts, steady, events} {
-			t.write(&b)
+			b.WriteString(t.String())
 		}
 		for _, r := range all {
 			if r.Failure != "" {
@@ -89,24 +88,10 @@ func tabulate(results []result) string {
 	return b.String()
 }
 
-// groupBy keeps the order in which the keys first appear.
-func groupBy(results []result, key func(result) string) (groups []rounds) {
-	for _, r := range results {
-		if i := slices.IndexFunc(groups, func(g rounds) bool { return key(g[0]) == key(r) }); i >= 0 {
-			groups[i] = append(groups[i], r)
-		} else {
-			groups = append(groups, rounds{r})
-		}
-	}
-	return groups
-}
+// A table is one of those that tabulate shows.
+type table struct{ meter.Table }
 
-type table struct {
-	head []string
-	rows [][]string
-}
-
-// over gives the ratios of a figure, in ascending order. It divides within a round only, since the
+// over gives the ratios of a figure. It divides within a round only, since the
 // machine changes between rounds.
 func (rs rounds) over(others rounds, figure func(result) float64) (ratios []float64) {
 	for _, r := range rs {
@@ -114,7 +99,6 @@ func (rs rounds) over(others rounds, figure func(result) float64) (ratios []floa
 			ratios = append(ratios, figure(r)/figure(others[i]))
 		}
 	}
-	slices.Sort(ratios)
 	return ratios
 }
 
@@ -123,37 +107,17 @@ func (t *table) addRatio(ours, peer rounds) {
 	if len(ratios) == 0 {
 		return
 	}
-	t.head = []string{"workload", "system", "ops/s", "peer", "ops/s", "ratio", "must", "aim", "reached"}
-	row := []string{ours[0].Workload, ours[0].System, short(median(ours.rates())), peer[0].System, short(median(peer.rates())), ranged(ratios)}
-	t.rows = append(t.rows, append(row, verdict(ours[0].cell, peer[0].System, median(ratios))...))
-}
-
-// verdict gives the must, the aim, and which of them a ratio reaches.
-func verdict(ours cell, peer string, ratio float64) []string {
-	for _, s := range suites {
-		for _, g := range s.goals {
-			if g.workload != ours.Workload || g.ours != ours.System || g.peer != peer || g.must == 0 {
-				continue
-			}
-			reached := "neither"
-			if ratio >= g.aim {
-				reached = "aim"
-			} else if ratio >= g.must {
-				reached = "must"
-			}
-			return []string{short(g.must), short(g.aim), reached}
-		}
-	}
-	return []string{"-", "-", "-"}
+	t.Head = []string{"workload", "system", "ops/s", "peer", "ops/s", "ratio"}
+	t.Add(ours[0].Workload, ours[0].System, meter.Short(meter.Median(ours.rates())), peer[0].System, meter.Short(meter.Median(peer.rates())), meter.Ranged(ratios))
 }
 
 func (t *table) addCosts(rs rounds) {
 	t.begin(rs, "ops/s")
 	for _, c := range costs {
-		if m := median(rs.of(c.of)); m == 0 {
+		if m := meter.Median(rs.of(c.of)); m == 0 {
 			t.extend(c.name, "-")
 		} else {
-			t.extend(c.name, short(math.Round(m*1e3)/1e3))
+			t.extend(c.name, meter.Short(math.Round(m*1e3)/1e3))
 		}
 	}
 }
@@ -171,41 +135,18 @@ func (t *table) addEvent(rs rounds) {
 			t.begin(rs, "ops/s")
 			t.extend("phase", f.Of)
 		}
-		t.extend(f.Name, ranged(all.values(f.Of, f.Name)))
+		t.extend(f.Name, meter.Ranged(all.values(f.Of, f.Name)))
 	}
 }
 
 // begin starts the row of a cell.
 func (t *table) begin(rs rounds, rate string) {
-	t.head = []string{"workload", "system", "rounds", rate}
-	t.rows = append(t.rows, []string{rs[0].Workload, rs[0].System, fmt.Sprint(len(rs)), ranged(rs.rates())})
+	t.Head = []string{"workload", "system", "rounds", rate}
+	t.Rows = append(t.Rows, []string{rs[0].Workload, rs[0].System, fmt.Sprint(len(rs)), meter.Ranged(rs.rates())})
 }
 
 // extend adds a column to the last row.
 func (t *table) extend(name, value string) {
-	last := len(t.rows) - 1
-	t.head, t.rows[last] = append(t.head, name), append(t.rows[last], value)
-}
-
-func (t *table) write(to io.Writer) {
-	if t.rows == nil {
-		return
-	}
-	w := tabwriter.NewWriter(to, 0, 0, 1, ' ', 0)
-	for _, row := range append([][]string{t.head, slices.Repeat([]string{"---"}, len(t.head))}, t.rows...) {
-		fmt.Fprintf(w, "| %s\t|\n", strings.Join(row, "\t| "))
-	}
-	fmt.Fprintln(w)
-	w.Flush()
-}
-
-func median(sorted []float64) float64 { return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2 }
-
-// ranged shows the median, and the extremes if they differ.
-func ranged(sorted []float64) string {
-	low, high := sorted[0], sorted[len(sorted)-1]
-	if low == high {
-		return short(low)
-	}
-	return fmt.Sprintf("%s (%s to %s)", short(median(sorted)), short(low), short(high))
+	last := len(t.Rows) - 1
+	t.Head, t.Rows[last] = append(t.Head, name), append(t.Rows[last], value)
 }

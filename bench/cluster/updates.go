@@ -32,13 +32,6 @@ func init() {
 		},
 		systems: []string{"kvstore", releasedSystem},
 		warm:    3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).afterUpdates,
-		goals: []goal{
-			{"update", "kvstore", releasedSystem, 0.9, 2},
-			{"get-updated", "kvstore", releasedSystem, 0.9, 2},
-			{"get-updated-restarted", "kvstore", releasedSystem, 0.9, 2},
-			{"put-plain by CPU", "kvstore", releasedSystem, 0.97, 1},
-			{"get-plain by CPU", "kvstore", releasedSystem, 0.97, 1},
-		},
 	}
 }
 

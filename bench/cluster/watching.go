@@ -5,12 +5,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"runtime"
-	"slices"
 	"sync"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // This file measures watches: how soon a put is told at another node, what they cost the puts of
@@ -48,7 +48,7 @@ func (c *child) beginWatches() error {
 		go func() {
 			steps <- c.node.(watcher).watch(ctx, key, sync.OnceFunc(func() { steps <- nil }), func(value []byte) {
 				if start := time.Unix(0, int64(binary.BigEndian.Uint64(value))); start.After(from) {
-					w.delays.add(time.Since(start))
+					w.delays.Add(time.Since(start))
 				}
 			})
 		}()
@@ -184,11 +184,11 @@ func (t *watchTrial) delay(note func(string, float64)) error {
 		_, err := (&cluster{nodes: t.nodes[:1]}).all(func(int) command { return cmd })
 		return err
 	})
-	if err == nil && delays.count() == 0 {
+	if err == nil && delays.Count() == 0 {
 		err = errors.New("no put was told")
 	}
-	note("from a put's start to its event, p50, us", delays.quantile(0.5).Seconds()*1e6)
-	note("from a put's start to its event, p99, us", delays.quantile(0.99).Seconds()*1e6)
+	note("from a put's start to its event, p50, us", delays.Micros(0.5))
+	note("from a put's start to its event, p99, us", delays.Micros(0.99))
 	return err
 }
 
@@ -225,7 +225,7 @@ func (t *watchTrial) puts(note func(string, float64)) error {
 			answers, err := t.all(t.spread(t.o, cmd, fmt.Sprint("watches-", watches[side])))
 			for i, a := range answers {
 				cpu[side] += float64(a.After.CPU - a.Before.CPU)
-				calls[side] += float64(answers[i].Tally.count())
+				calls[side] += float64(answers[i].Tally.Count())
 			}
 			return err
 		})
@@ -241,16 +241,13 @@ func (t *watchTrial) puts(note func(string, float64)) error {
 }
 
 func tabulateWatches(o options, results []watching) string {
-	values := map[string][]float64{}
-	for _, r := range results {
-		cell := r.Figure + " | " + r.System
-		values[cell] = append(values[cell], r.Value)
+	t := meter.NewTable("figure", "system", "median")
+	for _, rounds := range meter.GroupBy(results, func(r watching) string { return r.Figure + r.System }) {
+		var values []float64
+		for _, r := range rounds {
+			values = append(values, r.Value)
+		}
+		t.Add(rounds[0].Figure, rounds[0].System, meter.Ranged(values))
 	}
-	table := fmt.Sprintf("%d nodes, N=3, synced puts, values %d B, %d rounds of %v. Costs are those of all nodes together.\n\n", o.nodes, o.valueBytes, o.rounds, o.time) +
-		"| figure | system | median |\n|---|---|---|\n"
-	for _, cell := range slices.Sorted(maps.Keys(values)) {
-		slices.Sort(values[cell])
-		table += fmt.Sprintf("| %s | %s |\n", cell, ranged(values[cell]))
-	}
-	return table
+	return fmt.Sprintf("%d nodes, N=3, synced puts, values %d B, %d rounds of %v. Costs are those of all nodes together.\n\n%v", o.nodes, o.valueBytes, o.rounds, o.time, t)
 }

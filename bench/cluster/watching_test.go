@@ -17,5 +17,5 @@ func TestWatching(t *testing.T) {
 	}
 	require.NoError(t, err)
 	require.Positive(t, results[0].Value)
-	require.Contains(t, tabulateWatches(o, results), "| CPU of a put beside 2 watches, ns | kvstore |")
+	require.Contains(t, tabulateWatches(o, results), "| CPU of a put beside 2 watches, ns ")
 }

@@ -23,7 +23,7 @@ type workload struct {
 	restarted  bool                                                                // and then all nodes start again
 	keys       int                                                                 // 0: as -keys says
 	valueBytes int                                                                 // 0: as -value says
-	load       float64                                                             // of the suite lasting: the part of the peak rate; 0 is all
+	load       float64                                                             // of the suites lasting and light: the part of the peak rate; 0 is all
 	fault      func(*exec.Cmd) error                                               // of the failure suite
 	phases     []string                                                            // of the suite of that name
 	measure    func(*cluster, context.Context, options, workload) (outcome, error) // nil: that of the suite
@@ -54,17 +54,14 @@ var steadyWorkloads = []workload{
 	{name: "get-quorum-1k", mix: mix{Gets: 100}, valueBytes: 1024},
 }
 
-// A goal is how many times a peer's rate one of our systems must reach, and aims at.
-type goal struct {
-	workload, ours, peer string
-	must, aim            float64
-}
+// A pair is one of our systems and the peer that it is compared with on a workload.
+type pair struct{ workload, ours, peer string }
 
-// A suite is a table of workloads and systems. By default it measures the cells that its goals
+// A suite is a table of workloads and systems. By default it measures the cells that its pairs
 // name, and its systems on every workload.
 type suite struct {
 	workloads                      []workload
-	goals                          []goal
+	pairs                          []pair
 	systems                        []string
 	warm, time, deadline, patience time.Duration // defaults of the flags
 	measure                        func(*cluster, context.Context, options, workload) (outcome, error)
@@ -73,32 +70,37 @@ type suite struct {
 var suites = map[string]suite{
 	"embedded": {
 		workloads: steadyWorkloads, warm: 10 * time.Second, deadline: 5 * time.Second, measure: (*cluster).steady,
-		goals: []goal{
-			{"put-quorum-synced", "kvstore", "nats", 5, 7},
-			{"put-quorum-synced", "kvstore", "etcd", 5, 7},
-			{"put-quorum-synced", "kvstore", "raft", 5, 7},
-			{"put-quorum-unsynced", "kvstore", "nats", 5, 8},
-			{"get-quorum", "kvstore", "raft", 2, 3},
-			{"get-quorum", "kvstore", "etcd", 2.5, 4},
-			{"get-one", "kvstore", "etcd", 5, 8},
-			{"mixed-95-zipf", "kvstore", "etcd", 4, 6},
-			{"mixed-50", "kvstore", "nats", 5, 7},
-			{"put-quorum-synced-1k", "kvstore", "etcd", 5, 7},
-			{"get-quorum-1k", "kvstore", "etcd", 2, 3},
+		pairs: []pair{
+			{"put-quorum-synced", "kvstore", "dragonboat"},
+			{"put-quorum-synced", "kvstore", "nats"},
+			{"put-quorum-synced", "kvstore", "etcd"},
+			{"put-quorum-synced", "kvstore", "raft"},
+			{"put-quorum-unsynced", "kvstore", "nats"},
+			{"get-quorum", "kvstore", "dragonboat"},
+			{"get-quorum", "kvstore", "raft"},
+			{"get-quorum", "kvstore", "etcd"},
+			{"get-one", "kvstore", "etcd"},
+			{"mixed-95-zipf", "kvstore", "etcd"},
+			{"mixed-50", "kvstore", "dragonboat"},
+			{"mixed-50", "kvstore", "nats"},
+			{"put-quorum-synced-1k", "kvstore", "etcd"},
+			{"get-quorum-1k", "kvstore", "etcd"},
 		},
 	},
 	"client": {
 		workloads: steadyWorkloads[:4], warm: 10 * time.Second, deadline: 5 * time.Second, measure: (*cluster).steady,
-		goals: []goal{
-			{"put-quorum-synced", "client", "redis", 2, 3},
-			{"put-quorum-unsynced", "client", "redis", 1, 1.5},
-			{"get-quorum", "client", "etcd-grpc", 4, 7},
-			{"get-quorum", "client-1", "etcd-grpc", 0, 0},
-			{"get-quorum", "client-4", "etcd-grpc", 0, 0},
-			{"get-quorum", "client-8", "etcd-grpc", 0, 0},
-			{"get-quorum", "http", "etcd-grpc", 1, 2},
-			{"get-one", "client", "redis", 1, 2},
-			{"get-one", "resp", "redis", 0.7, 1},
+		pairs: []pair{
+			{"put-quorum-synced", "client", "redis"},
+			{"put-quorum-synced", "client", "valkey"},
+			{"put-quorum-unsynced", "client", "redis"},
+			{"get-quorum", "client", "etcd-grpc"},
+			{"get-quorum", "client-1", "etcd-grpc"},
+			{"get-quorum", "client-4", "etcd-grpc"},
+			{"get-quorum", "client-8", "etcd-grpc"},
+			{"get-quorum", "http", "etcd-grpc"},
+			{"get-one", "client", "redis"},
+			{"get-one", "client", "valkey"},
+			{"get-one", "resp", "redis"},
 		},
 	},
 	"failure": {

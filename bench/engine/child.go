@@ -10,6 +10,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // jobVariable in the environment makes the process do one job.
@@ -172,7 +174,7 @@ func (j job) measure(p peer) (r result, err error) {
 		}
 	}
 	runtime.GC()
-	base, _ := resident()
+	base := meter.Self.Peak()
 	began := time.Now()
 	e, err := j.open(p)
 	if err != nil {
@@ -222,10 +224,10 @@ func (j job) measure(p peer) (r result, err error) {
 	if err != nil {
 		return r, err
 	}
-	ops := float64(max(n.tally.count(), 1))
-	r.Ops, r.Seconds = n.tally.count(), n.took.Seconds()
+	ops := float64(max(n.tally.Count(), 1))
+	r.Ops, r.Seconds = n.tally.Count(), n.took.Seconds()
 	r.OpsPerSecond = ops / r.Seconds
-	r.P50, r.P99, r.P999 = n.tally.quantile(0.50), n.tally.quantile(0.99), n.tally.quantile(0.999)
+	r.P50, r.P99, r.P999 = n.tally.Micros(0.50), n.tally.Micros(0.99), n.tally.Micros(0.999)
 	r.CPU = micros(after.cpu-before.cpu) / ops
 	r.Allocs = float64(after.mallocs-before.mallocs) / ops
 	r.DeviceReads = float64(after.read-before.read) / ops
@@ -233,7 +235,7 @@ func (j job) measure(p peer) (r result, err error) {
 	r.Capped = w.Fill && w.Ops > 0 && r.Ops < w.Ops
 	if w.Samples && len(s.rates) > 0 {
 		r.Samples = s.rates
-		r.Steadiness = slices.Min(r.Samples) / max(median(r.Samples), 1)
+		r.Steadiness = slices.Min(r.Samples) / max(meter.Median(r.Samples), 1)
 	}
 	if w.Drain {
 		took, err := j.drain(e, s.disk)
@@ -256,7 +258,7 @@ func (j job) measure(p peer) (r result, err error) {
 	all, tables := diskBytes(j.Dir, p.logs)
 	s.note(tables)
 	r.Space, r.Tables, r.TablesWorst = float64(all)/liveBytes, float64(tables)/liveBytes, float64(s.worst)/liveBytes
-	peak, _ := resident()
+	peak := meter.Self.Peak()
 	r.PeakRSS, r.AnonymousRSS = float64(peak)-float64(base), float64(s.anonymous)
 	if s, ok := e.(shaped); ok && w.Large {
 		r.Shape = s.shape()
@@ -320,8 +322,8 @@ func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 	)
 	poll := j.Quiet / polls
 	busy, changed := time.Now(), time.Now()
-	cpu, size := cpuTime(), disk()
-	_, written := deviceBytes()
+	cpu, size := meter.Self.CPU(), disk()
+	written := meter.Self.DeviceWritten()
 	for time.Since(changed) < j.Quiet {
 		if time.Since(began) > maxDrain {
 			return 0, fmt.Errorf("the background work did not end within %v", maxDrain)
@@ -329,8 +331,8 @@ func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 		time.Sleep(poll)
 		now := time.Now()
 		nowSize := disk()
-		_, nowWritten := deviceBytes()
-		nowCPU := cpuTime()
+		nowWritten := meter.Self.DeviceWritten()
+		nowCPU := meter.Self.CPU()
 		if float64(nowCPU-cpu) > max(busyShare*float64(poll), pollCost) || nowWritten-written > busyBytes {
 			busy, changed = now, now
 		}
@@ -351,10 +353,8 @@ type counters struct {
 }
 
 func snapshot() counters {
-	var mem runtime.MemStats
-	runtime.ReadMemStats(&mem)
-	c := counters{cpu: cpuTime(), mallocs: mem.Mallocs, reads: readCalls()}
-	c.read, c.written = deviceBytes()
+	c := counters{cpu: meter.Self.CPU(), mallocs: meter.Mallocs(), reads: meter.Self.ReadCalls()}
+	c.read, c.written = meter.Self.DeviceRead(), meter.Self.DeviceWritten()
 	return c
 }
 
@@ -365,8 +365,3 @@ type counter struct {
 }
 
 func micros(d time.Duration) float64 { return float64(d) / 1e3 }
-
-func median(of []float64) float64 {
-	sorted := slices.Sorted(slices.Values(of))
-	return sorted[len(sorted)/2]
-}

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // driveOptions are what a workload does not say itself.
@@ -19,7 +21,7 @@ type driveOptions struct {
 
 // driven is what the callers did.
 type driven struct {
-	tally     tally
+	tally     meter.Histogram
 	took      time.Duration
 	userBytes uint64   // of keys and values that were put
 	inserted  []uint64 // by each caller, since the data set was loaded
@@ -40,7 +42,7 @@ type caller struct {
 	put                      uint64         // writes
 	chunk, chunkEnd          uint64         // of a fill
 	taken                    *atomic.Uint64 // by all callers of a fill
-	tally                    tally
+	tally                    meter.Histogram
 	failure                  error
 }
 
@@ -79,7 +81,7 @@ func drive(e engine, w workload, o driveOptions) (driven, error) {
 					return
 				}
 				ended := time.Since(start)
-				c.tally.add(ended - began)
+				c.tally.Add(ended - began)
 				began = ended
 				n++
 				if o.done != nil {
@@ -97,7 +99,7 @@ func drive(e engine, w workload, o driveOptions) (driven, error) {
 		d.filled = min(d.filled, w.Ops)
 	}
 	for _, c := range callers {
-		d.tally.merge(&c.tally)
+		d.tally.Merge(&c.tally)
 		d.userBytes += c.put * uint64(keyBytes+w.ValueBytes)
 		d.inserted = append(d.inserted, c.inserted)
 	}

@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // machine is the engine of the rows that say what the machine can do at best.
@@ -49,10 +51,10 @@ func floorSyncs(f *os.File, d time.Duration) (result, error) {
 	if err := f.Sync(); err != nil {
 		return r, err
 	}
-	var t tally
+	var t meter.Histogram
 	start := time.Now()
 	for began := time.Duration(0); began < d; {
-		off := int64(t.count()) * 4096 % floorFile
+		off := int64(t.Count()) * 4096 % floorFile
 		if _, err := f.WriteAt(pool[:4096], off); err != nil {
 			return r, err
 		}
@@ -60,12 +62,12 @@ func floorSyncs(f *os.File, d time.Duration) (result, error) {
 			return r, err
 		}
 		ended := time.Since(start)
-		t.add(ended - began)
+		t.Add(ended - began)
 		began = ended
 	}
-	r.Ops, r.Seconds = t.count(), time.Since(start).Seconds()
+	r.Ops, r.Seconds = t.Count(), time.Since(start).Seconds()
 	r.OpsPerSecond = float64(r.Ops) / r.Seconds
-	r.P50, r.P99, r.P999 = t.quantile(0.50), t.quantile(0.99), t.quantile(0.999)
+	r.P50, r.P99, r.P999 = t.Micros(0.50), t.Micros(0.99), t.Micros(0.999)
 	return r, nil
 }
 

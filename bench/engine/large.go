@@ -7,6 +7,8 @@ import (
 	"os"
 	"strconv"
 	"strings"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // The family "large" reads stores whose indexes and filters exceed the memory of the engine. Small
@@ -117,34 +119,33 @@ func tabulateLarge(b *strings.Builder, results []result) {
 	if len(large) == 0 {
 		return
 	}
-	b.WriteString("\nA get from a large store. Reads are system calls. Upper: the share of the records above the bottoms. Resident: the outlines,\n" +
+	b.WriteString("A get from a large store. Reads are system calls. Upper: the share of the records above the bottoms. Resident: the outlines,\n" +
 		"scaled to 10 TB of such keys and values. Compacted: what background work wrote meanwhile, in the worst round; it should be 0.\n\n")
-	table(b, func(line func(...string)) {
-		line("workload", "engine", "CPU us", "of large/ample", "reads", "tables", "open", "runs", "upper", "metadata MiB", "resident MB", "compacted MB")
-		for _, g := range large {
-			var cpu, ratios, reads []float64
-			var s shape
-			var compacted uint64
-			for _, r := range g {
-				if r.Error != "" {
-					continue
-				}
-				cpu, reads = append(cpu, r.CPU), append(reads, r.Reads)
-				if base := ample[r.Engine][r.Round]; base > 0 {
-					ratios = append(ratios, r.CPU/base)
-				}
-				s, compacted = r.Shape, max(compacted, r.Shape.Compacted)
+	t := meter.NewTable("workload", "engine", "CPU us", "of large/ample", "reads", "tables", "open", "runs", "upper", "metadata MiB", "resident MB", "compacted MB")
+	for _, g := range large {
+		var cpu, ratios, reads []float64
+		var s shape
+		var compacted uint64
+		for _, r := range g {
+			if r.Error != "" {
+				continue
 			}
-			cells := []string{g[0].Workload, g[0].Engine, fmt.Sprintf("%.2f", spreadOf(cpu).median), "", fmt.Sprintf("%.2f", spreadOf(reads).median)}
-			if x := spreadOf(ratios); x.median > 0 {
-				cells[3] = fmt.Sprintf("%.2f (%.2f to %.2f)", x.median, x.low, x.high)
+			cpu, reads = append(cpu, r.CPU), append(reads, r.Reads)
+			if base := ample[r.Engine][r.Round]; base > 0 {
+				ratios = append(ratios, r.CPU/base)
 			}
-			if s.Tables > 0 {
-				cells = append(cells, strconv.Itoa(s.Tables), strconv.Itoa(s.OpenTables), strconv.Itoa(s.Runs), fmt.Sprintf("%.2f", s.Upper),
-					fmt.Sprintf("%.1f", float64(s.Metadata)/(1<<20)), fmt.Sprintf("%.0f", float64(s.Outlines)/float64(s.RawBytes)*1e7),
-					fmt.Sprintf("%.0f", float64(compacted)/1e6))
-			}
-			line(cells...)
+			s, compacted = r.Shape, max(compacted, r.Shape.Compacted)
 		}
-	})
+		cells := []string{g[0].Workload, g[0].Engine, fmt.Sprintf("%.2f", meter.SpreadOf(cpu).Median), "", fmt.Sprintf("%.2f", meter.SpreadOf(reads).Median)}
+		if len(ratios) > 0 {
+			cells[3] = meter.Ranged(ratios)
+		}
+		if s.Tables > 0 {
+			cells = append(cells, strconv.Itoa(s.Tables), strconv.Itoa(s.OpenTables), strconv.Itoa(s.Runs), fmt.Sprintf("%.2f", s.Upper),
+				fmt.Sprintf("%.1f", float64(s.Metadata)/(1<<20)), fmt.Sprintf("%.0f", float64(s.Outlines)/float64(s.RawBytes)*1e7),
+				fmt.Sprintf("%.0f", float64(compacted)/1e6))
+		}
+		t.Add(cells...)
+	}
+	b.WriteString(t.String())
 }

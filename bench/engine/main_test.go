@@ -300,30 +300,6 @@ func TestLatest(t *testing.T) {
 	}
 }
 
-// The quantiles of a tally are those of the sorted list, within a bucket.
-func TestQuantiles(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 2))
-	var all []time.Duration
-	var a, b tally
-	for i := range 10_000 {
-		d := time.Duration(rng.Int64N(1 << rng.IntN(40)))
-		all = append(all, d)
-		if i%2 == 0 {
-			a.add(d)
-		} else {
-			b.add(d)
-		}
-	}
-	a.merge(&b)
-	require.EqualValues(t, len(all), a.count())
-	slices.Sort(all)
-	for _, q := range []float64{0, 0.01, 0.5, 0.99, 0.999} {
-		want, got := micros(all[int(q*float64(len(all)))]), a.quantile(q)
-		require.LessOrEqual(t, got, want)
-		require.LessOrEqual(t, want-got, want/subBuckets, "quantile %v", q)
-	}
-}
-
 // Holes stay holes, and everything else is the same.
 func TestCopyFiles(t *testing.T) {
 	from, to := t.TempDir(), filepath.Join(t.TempDir(), "copy")

@@ -7,6 +7,8 @@ import (
 	"os"
 	"os/exec"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // This file measures how soon a store answers after it is opened: one that was
@@ -29,7 +31,7 @@ func (j job) reopen(p peer) (r result, err error) {
 	if err := dropPages(j.Dir); err != nil {
 		return r, err
 	}
-	base, _ := resident()
+	base := meter.Self.Peak()
 	before, began := snapshot(), time.Now()
 	e, err := j.open(p)
 	if err != nil {
@@ -41,7 +43,7 @@ func (j job) reopen(p peer) (r result, err error) {
 	took, after := time.Since(began), snapshot()
 	r.Seconds, r.OpsPerSecond = took.Seconds(), 1/took.Seconds()
 	r.CPU, r.DeviceReads = micros(after.cpu-before.cpu), float64(after.read-before.read)
-	peak, anonymous := resident()
+	peak, anonymous := meter.Self.Peak(), meter.Self.Anonymous()
 	r.PeakRSS, r.AnonymousRSS = float64(peak)-float64(base), float64(anonymous)
 	began = time.Now()
 	err = errors.Join(err, e.close())

@@ -1,6 +1,10 @@
 package main
 
-import "time"
+import (
+	"time"
+
+	"example.com/kvstore/bench/internal/meter"
+)
 
 // sampleEvery is the length of the stretches whose rates are compared.
 const sampleEvery = 500 * time.Millisecond
@@ -65,6 +69,6 @@ func (s *sampler) disk() uint64 {
 
 func (s *sampler) note(tables uint64) {
 	s.worst = max(s.worst, tables)
-	_, anonymous := resident()
+	anonymous := meter.Self.Anonymous()
 	s.anonymous = max(s.anonymous, anonymous)
 }

@@ -9,7 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"text/tabwriter"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // A row is what the tables and plots show of one figure of one workload: the
@@ -57,16 +58,6 @@ func drains(name string) bool {
 	return strings.HasPrefix(name, "fill/") || strings.HasPrefix(name, "overwrite/")
 }
 
-// A spread is a median between extremes.
-type spread struct{ low, median, high float64 }
-
-func spreadOf(of []float64) spread {
-	if len(of) == 0 {
-		return spread{}
-	}
-	return spread{slices.Min(of), median(of), slices.Max(of)}
-}
-
 // rates gives the rounds of an engine that did not fail.
 func (r row) rates(engine string) []float64 {
 	return slices.DeleteFunc(slices.Clone(r.engines[engine]), func(rate float64) bool { return rate == 0 })
@@ -91,51 +82,44 @@ func tabulate(results []result) string {
 	if slices.Contains(names, ours) && len(names) > 1 {
 		b.WriteString("Throughput of " + ours + " divided by that of the others; above 1 it is faster. Median of the rounds (lowest to highest).\n" +
 			"Empty: not run. n/a: it failed, or it cannot scan a range of keys, as " + ours + " itself, whose tree is in the order of hashes.\n\n")
-		table(&b, func(line func(...string)) {
-			line(append([]string{"workload", ours + " /s"}, without(names, ours)...)...)
-			for _, r := range all {
-				if r.engines[machine] != nil {
-					continue
-				}
-				cells := []string{r.name, "n/a"}
-				if mine := r.rates(ours); len(mine) > 0 {
-					cells[1] = rate(median(mine))
-				}
-				for _, name := range without(names, ours) {
-					cell := "n/a"
-					if r.engines[name] == nil {
-						cell = ""
-					}
-					if of := r.ratios(name); len(of) > 0 {
-						s := spreadOf(of)
-						cell = fmt.Sprintf("%.2f", s.median)
-						if len(of) > 1 {
-							cell = fmt.Sprintf("%.2f (%.2f to %.2f)", s.median, s.low, s.high)
-						}
-					}
-					cells = append(cells, cell)
-				}
-				line(cells...)
+		t := meter.NewTable(append([]string{"workload", ours + " /s"}, without(names, ours)...)...)
+		for _, r := range all {
+			if r.engines[machine] != nil {
+				continue
 			}
-		})
-		b.WriteString("\n")
+			cells := []string{r.name, "n/a"}
+			if mine := r.rates(ours); len(mine) > 0 {
+				cells[1] = rate(meter.Median(mine))
+			}
+			for _, name := range without(names, ours) {
+				cell := "n/a"
+				if r.engines[name] == nil {
+					cell = ""
+				}
+				if of := r.ratios(name); len(of) > 0 {
+					cell = meter.Ranged(of)
+				}
+				cells = append(cells, cell)
+			}
+			t.Add(cells...)
+		}
+		b.WriteString(t.String())
 	}
 	b.WriteString("All figures, medians of the rounds. CPU and allocations are of the whole process. Write: bytes to the device for each byte put, background work\n" +
 		"included. Space: bytes on disk for each byte of keys and values, all files; tables: without logs, at the end and at worst. RSS: peak above that of the\n" +
 		"process without a store, mapped files included; of budget: the same divided by the memory that the engine was told to keep to, where it takes such an\n" +
 		"option; anon: the highest seen without files. Open: data in the page cache. Steady: the worst half second by the median one.\n\n")
-	table(&b, func(line func(...string)) {
-		line("workload", "engine", "/s", "slowest, fastest", "drained /s", "p50 us", "p99 us", "p99.9 us", "CPU us/op", "allocs/op", "device B read/op",
-			"write", "space", "tables", "worst", "RSS MiB", "of budget", "anon MiB", "open ms", "steady")
-		for _, g := range groups(results) {
-			figures(line, g)
-		}
-	})
+	t := meter.NewTable("workload", "engine", "/s", "slowest, fastest", "drained /s", "p50 us", "p99 us", "p99.9 us", "CPU us/op", "allocs/op", "device B read/op",
+		"write", "space", "tables", "worst", "RSS MiB", "of budget", "anon MiB", "open ms", "steady")
+	for _, g := range groups(results) {
+		figures(t, g)
+	}
+	b.WriteString(t.String())
 	tabulateLarge(&b, results)
 	return b.String()
 }
 
-func figures(line func(...string), g []result) {
+func figures(t *meter.Table, g []result) {
 	var good []result
 	for _, r := range g {
 		if r.Error == "" {
@@ -148,25 +132,25 @@ func figures(line func(...string), g []result) {
 		if first.Error == errNoScan.Error() {
 			text = "n/a"
 		}
-		line(first.Workload, first.Engine, text)
+		t.Add(first.Workload, first.Engine, text)
 		return
 	}
-	of := func(figure func(result) float64) spread {
+	of := func(figure func(result) float64) meter.Spread {
 		var all []float64
 		for _, r := range good {
 			all = append(all, figure(r))
 		}
-		return spreadOf(all)
+		return meter.SpreadOf(all)
 	}
 	show := func(format string, figure func(result) float64) string {
-		if m := of(figure).median; m != 0 {
+		if m := of(figure).Median; m != 0 {
 			return fmt.Sprintf(format, m)
 		}
 		return "-"
 	}
 	rates := of(func(r result) float64 { return r.OpsPerSecond })
 	drained := "-"
-	if m := of(func(r result) float64 { return r.Drained }).median; m > 0 && drains(first.Workload) {
+	if m := of(func(r result) float64 { return r.Drained }).Median; m > 0 && drains(first.Workload) {
 		drained = rate(m)
 	}
 	note := ""
@@ -176,7 +160,7 @@ func figures(line func(...string), g []result) {
 	if len(good) < len(g) {
 		note += fmt.Sprintf(" (%d failed)", len(g)-len(good))
 	}
-	line(first.Workload, first.Engine, rate(rates.median)+note, rate(rates.low)+", "+rate(rates.high), drained,
+	t.Add(first.Workload, first.Engine, rate(rates.Median)+note, rate(rates.Low)+", "+rate(rates.High), drained,
 		show("%.1f", func(r result) float64 { return r.P50 }),
 		show("%.1f", func(r result) float64 { return r.P99 }),
 		show("%.0f", func(r result) float64 { return r.P999 }),
@@ -243,25 +227,6 @@ func rate(f float64) string {
 		return fmt.Sprintf("%.1fk", f/1e3)
 	}
 	return fmt.Sprintf("%.0f", f)
-}
-
-// table writes a Markdown table that is also readable as text; the first line is
-// the head, and shorter lines are filled up.
-func table(b *strings.Builder, fill func(line func(...string))) {
-	w := tabwriter.NewWriter(b, 0, 0, 1, ' ', 0)
-	columns := 0
-	fill(func(cells ...string) {
-		head := columns == 0
-		columns = max(columns, len(cells))
-		for len(cells) < columns {
-			cells = append(cells, "")
-		}
-		fmt.Fprintln(w, "| "+strings.Join(cells, "\t| ")+"\t|")
-		if head {
-			fmt.Fprintln(w, "|"+strings.Repeat("---\t|", columns))
-		}
-	})
-	w.Flush()
 }
 
 // save writes name.md, and a plot for each family of workloads beside it.

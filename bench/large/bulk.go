@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"iter"
 	"math"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
 
+	"example.com/kvstore/bench/internal/meter"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/vclock"
 )
@@ -34,7 +34,7 @@ func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progres
 		}
 	}
 	began, written := time.Now(), vclock.NewStamp(time.Now().Add(-time.Hour))
-	before, _ := usageOf(os.Getpid())
+	before := meter.Self.CPU()
 	for _, n := range nodes {
 		tree, err := lsm.Open(filepath.Join(n.dir, "data"), &lsm.Options{Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }})
 		if err != nil {
@@ -45,8 +45,8 @@ func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progres
 			return p, err
 		}
 	}
-	after, _ := usageOf(os.Getpid())
-	r.row("bulk", time.Since(began), after.cpu-before.cpu, "%d keys, written straight into tables", to-p.Keys)
+	after := meter.Self.CPU()
+	r.row("bulk", time.Since(began), after-before, "%d keys, written straight into tables", to-p.Keys)
 	p.Bulk, p.Keys = p.Bulk+to-p.Keys, to
 	return p, r.note(p)
 }

@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // This file is the measure for a lost disk: a plain copy of a node's tables.
@@ -46,15 +48,15 @@ func (r *run) copyRow(id string) (time.Duration, error) {
 	}
 
 	began, sent := time.Now(), make(chan error, 1)
-	before, _ := usageOf(os.Getpid())
+	before := meter.Self.CPU()
 	go func() { sent <- errors.Join(sendFiles(out, tables), out.Close()) }()
 	bytes, err := receivePieces(to, in)
 	if err := errors.Join(err, in.Close(), <-sent, to.Sync()); err != nil {
 		return 0, err
 	}
-	after, _ := usageOf(os.Getpid())
-	r.row("a copy of the tables", time.Since(began), after.cpu-before.cpu, "%d MB over loopback, with checksums", bytes/1e6)
-	return after.cpu - before.cpu, nil
+	after := meter.Self.CPU()
+	r.row("a copy of the tables", time.Since(began), after-before, "%d MB over loopback, with checksums", bytes/1e6)
+	return after - before, nil
 }
 
 // sendFiles sends pieces: length u32 | checksum u32 | bytes.

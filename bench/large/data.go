@@ -6,10 +6,10 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // This file has the keys and values, and the calls that are made with them.
@@ -72,12 +72,8 @@ func (t tally) String() string {
 	return fmt.Sprintf("%d calls, %d failed, p50 %v, p99 %v", t.Calls, t.Failed, t.P50.Round(time.Microsecond), t.P99.Round(time.Microsecond))
 }
 
-func tallyOf(took []time.Duration, failed int) tally {
-	if len(took) == 0 {
-		return tally{}
-	}
-	slices.Sort(took)
-	return tally{Calls: len(took), Failed: failed, P50: took[len(took)/2], P99: took[len(took)*99/100]}
+func tallyOf(took *meter.Histogram, failed int) tally {
+	return tally{Calls: int(took.Count()), Failed: failed, P50: took.Quantile(0.5), P99: took.Quantile(0.99)}
 }
 
 // getKey reads a key at Quorum. A call that may be tried again has failed; a key that is missing
@@ -97,14 +93,14 @@ func getKey(ctx context.Context, kv kvstore.KV, i int, buf []byte) (failed bool,
 
 // getKeys reads count random keys below keys, one after the other.
 func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (tally, error) {
-	buf, took, failures := make([]byte, size), make([]time.Duration, 0, count), 0
+	buf, took, failures := make([]byte, size), new(meter.Histogram), 0
 	for range count {
 		began := time.Now()
 		failed, err := getKey(ctx, kv, rand.N(keys), buf)
 		if err != nil {
 			return tally{}, err
 		}
-		took = append(took, time.Since(began))
+		took.Add(time.Since(began))
 		if failed {
 			failures++
 		}
@@ -116,11 +112,11 @@ func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (tally, 
 func load(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan struct{}) (tally, error) {
 	tick := time.NewTicker(max(time.Second/time.Duration(rate), 1))
 	defer tick.Stop()
-	var took []time.Duration
+	took := new(meter.Histogram)
 	buf, failures := make([]byte, size), 0
-	for {
+	for n := 0; ; n++ {
 		i, began, failed, err := rand.N(keys), time.Now(), false, error(nil)
-		if len(took)%2 == 0 {
+		if n%2 == 0 {
 			failed, err = getKey(ctx, kv, i, buf)
 		} else {
 			_, refusal := kv.Put(ctx, key(i), value(i, buf))
@@ -129,7 +125,7 @@ func load(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan 
 		if err != nil {
 			return tally{}, err
 		}
-		took = append(took, time.Since(began))
+		took.Add(time.Since(began))
 		if failed {
 			failures++
 		}

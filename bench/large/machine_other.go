@@ -7,8 +7,5 @@ import (
 	"os/exec"
 )
 
-var errNoLinux = errors.New("this program measures processes as only Linux allows")
-
-func usageOf(int) (usage, error) { return usage{}, errNoLinux }
-func evict(string) error         { return errNoLinux }
-func tie(*exec.Cmd)              {}
+func evict(string) error { return errors.ErrUnsupported }
+func tie(*exec.Cmd)      {}

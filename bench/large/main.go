@@ -18,6 +18,8 @@ import (
 	"os/signal"
 	"syscall"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // A run is one use of the command: its flags, and where its rows go.
@@ -81,8 +83,8 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	if r.dir == "" || f.NArg() > 0 || r.keys < 1 || r.value < 8 || r.gets < 1 || r.rate < 1 || r.nodes < 3 || r.idle <= 0 {
 		return errors.New("give -dir and no argument; -value is at least 8, -nodes at least 3, and other numbers are positive")
 	}
-	if _, err := usageOf(os.Getpid()); err != nil {
-		return err
+	if meter.Self.Resident() == 0 {
+		return errors.New("this program measures processes as only Linux allows")
 	}
 	if err := os.MkdirAll(r.dir, 0o755); err != nil {
 		return err

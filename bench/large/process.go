@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // A usage is what a process has used. Memory is in MB; private leaves out the program's own file.
@@ -48,8 +50,8 @@ func (p *process) kill() {
 
 // usage is zero once the process has ended, which the next call to it reports.
 func (p *process) usage() usage {
-	u, _ := usageOf(p.cmd.Process.Pid)
-	return u
+	m := meter.Process(p.cmd.Process.Pid)
+	return usage{m.CPU(), float64(m.Resident()) / 1e6, float64(m.Anonymous()) / 1e6, float64(m.Peak()) / 1e6, m.Descriptors()}
 }
 
 // A node is an embedded one in a process of its own, with default options.

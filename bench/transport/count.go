@@ -1,10 +1,7 @@
 package main
 
 import (
-	"runtime"
 	"sync/atomic"
-	"syscall"
-	"time"
 )
 
 // counter counts calls, each caller in a cache line of its own.
@@ -24,21 +21,6 @@ func (c *counter) sum() (n uint64) {
 		n += c.slots[i].n.Load()
 	}
 	return n
-}
-
-// cpuTime is the user and system time of this process.
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		panic(err)
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
-
-func mallocs() uint64 {
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return m.Mallocs
 }
 
 func stopped(stop <-chan struct{}) bool {

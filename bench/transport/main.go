@@ -23,8 +23,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
+
+	"example.com/kvstore/bench/internal/meter"
 )
 
 // subject is one way to carry requests.
@@ -109,7 +110,7 @@ func beServer(s subject) error {
 	fmt.Println(addr)
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
-		fmt.Println(cpuTime().Microseconds())
+		fmt.Println(meter.Self.CPU().Microseconds())
 	}
 	return in.Err()
 }
@@ -127,13 +128,13 @@ func beClient(s subject, addr string, o settings) error {
 	if _, err := bufio.NewReader(os.Stdin).ReadString('\n'); err != nil {
 		return err
 	}
-	calls, cpu, allocs, began := count.sum(), cpuTime(), mallocs(), time.Now()
+	calls, cpu, allocs, began := count.sum(), meter.Self.CPU(), meter.Mallocs(), time.Now()
 	select {
 	case err := <-done:
 		return fmt.Errorf("%s ended early: %w", s.name, err)
 	case <-time.After(o.round):
 	}
-	calls, cpu, allocs = count.sum()-calls, cpuTime()-cpu, mallocs()-allocs
+	calls, cpu, allocs = count.sum()-calls, meter.Self.CPU()-cpu, meter.Mallocs()-allocs
 	took := time.Since(began)
 	if err := json.NewEncoder(os.Stdout).Encode(result{Subject: s.name, Callers: o.callers, Bytes: o.bytes, Calls: calls,
 		Rate: float64(calls) / took.Seconds(), CPU: float64(cpu.Microseconds()), Allocs: float64(allocs) / float64(max(calls, 1))}); err != nil {
@@ -274,28 +275,21 @@ func table(w io.Writer, chosen []subject, results map[string][]result) error {
 		for i, r := range rs {
 			vs[i] = of(r)
 		}
-		slices.Sort(vs)
-		return vs[len(vs)/2]
+		return meter.Median(vs)
 	}
 	rate := func(r result) float64 { return r.Rate }
 	cpu := func(r result) float64 { return r.CPU }
 	ours := results["kvstore"]
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "\nsubject\tcalls/s\tCPU us/call\tclient allocs/call\tkvstore: rate x\tCPU x\t")
+	t := meter.NewTable("subject", "what it is", "calls/s", "CPU us/call", "client allocs/call", "kvstore: rate x", "CPU x")
 	for _, s := range chosen {
 		rs := results[s.name]
-		fmt.Fprintf(t, "%s\t%.0f\t%.2f\t%.1f\t", s.name, median(rs, rate), median(rs, cpu),
-			median(rs, func(r result) float64 { return r.Allocs }))
+		allocs := median(rs, func(r result) float64 { return r.Allocs })
+		row := []string{s.name, s.about, meter.Short(median(rs, rate)), meter.Short(median(rs, cpu)), fmt.Sprintf("%.1f", allocs)}
 		if len(ours) > 0 {
-			fmt.Fprintf(t, "%.2f\t%.2f\t", median(ours, rate)/median(rs, rate), median(rs, cpu)/median(ours, cpu))
+			row = append(row, meter.Short(median(ours, rate)/median(rs, rate)), meter.Short(median(rs, cpu)/median(ours, cpu)))
 		}
-		fmt.Fprintln(t)
+		t.Add(row...)
 	}
-	if err := t.Flush(); err != nil {
-		return err
-	}
-	for _, s := range chosen {
-		fmt.Fprintf(w, "%8s  %s\n", s.name, s.about)
-	}
-	return nil
+	_, err := fmt.Fprint(w, "\n", t)
+	return err
 }

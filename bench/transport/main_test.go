@@ -38,7 +38,7 @@ func TestTable(t *testing.T) {
 	if err := table(&b, subjects[:2], map[string][]result{"kvstore": rounds(1000, 2), "grpc": rounds(100, 15)}); err != nil {
 		t.Fatal(err)
 	}
-	if line := strings.Fields(strings.Split(b.String(), "\n")[3]); strings.Join(line, " ") != "grpc 100 15.00 0.0 10.00 7.50" {
+	if line := strings.Fields(strings.Split(b.String(), "\n")[4]); !strings.HasSuffix(strings.Join(line, " "), "| 100 | 15 | 0.0 | 10 | 7.5 |") {
 		t.Errorf("%q", line)
 	}
 }

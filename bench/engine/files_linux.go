@@ -1,60 +1,15 @@
 package main
 
 import (
-	"bytes"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
-
-// cpuTime gives the user and system time of this process.
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		panic(err) // cannot fail with these arguments
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
-
-// field gives the number after a name in one of this process's files below /proc,
-// or 0 where it is missing.
-func field(file, name string) uint64 {
-	text, _ := os.ReadFile("/proc/self/" + file)
-	for line := range bytes.Lines(text) {
-		if rest, ok := bytes.CutPrefix(line, []byte(name+":")); ok {
-			words := bytes.Fields(rest)
-			if len(words) == 0 {
-				return 0
-			}
-			n, _ := strconv.ParseUint(string(words[0]), 10, 64)
-			return n
-		}
-	}
-	return 0
-}
-
-// deviceBytes tells what this process caused to be read from the device and
-// written to it. A page counts as written when it becomes dirty, by write(2) or
-// in a mapping, and again after it was written back.
-func deviceBytes() (read, written uint64) {
-	return field("io", "read_bytes"), field("io", "write_bytes")
-}
-
-// readCalls gives the number of system calls by which this process has read.
-func readCalls() uint64 { return field("io", "syscr") }
-
-// resident gives the resident memory: the highest so far, mapped files included,
-// and the present one without files, in bytes.
-func resident() (peak, anonymous uint64) {
-	return field("status", "VmHWM") << 10, field("status", "RssAnon") << 10
-}
 
 // dropFile makes the page cache forget a file.
 func dropFile(path string) error {

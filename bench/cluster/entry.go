@@ -1,0 +1,23 @@
+//go:build peers || dragonboat
+
+package main
+
+import "slices"
+
+// encodeEntry makes one entry of a Raft log: the number of pairs, the length of a key, and the pairs,
+// which are all of one size.
+func encodeEntry(keys []string, values [][]byte) []byte {
+	entry := append(make([]byte, 0, 2+len(keys)*(len(keys[0])+len(values[0]))), byte(len(keys)), byte(len(keys[0])))
+	for i, key := range keys {
+		entry = append(append(entry, key...), values[i]...)
+	}
+	return entry
+}
+
+// applyEntry stores the pairs of an entry. The values share its memory.
+func applyEntry(values map[string][]byte, entry []byte) {
+	count, keyBytes, pairs := int(entry[0]), entry[1], entry[2:]
+	for pair := range slices.Chunk(pairs, len(pairs)/count) {
+		values[string(pair[:keyBytes])] = pair[keyBytes:]
+	}
+}

@@ -1,0 +1,26 @@
+//go:build !linux
+
+package main
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+)
+
+// The page cache cannot be emptied on this system, and sizes of files stand for the space that they take up.
+
+func dropFile(string) error     { return errors.ErrUnsupported }
+func unmapPages(string) error   { return errors.ErrUnsupported }
+func syncData(f *os.File) error { return f.Sync() }
+
+func diskBytes(dir string, logs []string) (all, tables uint64) {
+	eachFile(dir, func(path string, info fs.FileInfo) error {
+		all += uint64(info.Size())
+		if !isLog(path, logs) {
+			tables += uint64(info.Size())
+		}
+		return nil
+	})
+	return all, tables
+}

@@ -1,0 +1,71 @@
+package meter
+
+import (
+	"math/bits"
+	"time"
+)
+
+// A Histogram counts operations by latency, in buckets that are at most 1/32 wide
+// of their value. Its size is fixed, so that measuring allocates nothing.
+type Histogram struct {
+	Buckets [40 * subBuckets]uint64
+}
+
+// subBuckets is the number of buckets for each doubling of the latency.
+const subBuckets = 32
+
+// Add counts one operation.
+func (h *Histogram) Add(d time.Duration) {
+	h.Buckets[bucket(uint64(max(d, 0)))]++
+}
+
+// bucket gives the place of a number of nanoseconds.
+func bucket(ns uint64) int {
+	if ns < subBuckets {
+		return int(ns)
+	}
+	shift := bits.Len64(ns) - bits.Len64(subBuckets) // ns>>shift is in [32, 64)
+	b := (shift+1)*subBuckets + int(ns>>shift) - subBuckets
+	return min(b, 40*subBuckets-1)
+}
+
+// floor gives the smallest number of nanoseconds in a bucket.
+func floor(b int) uint64 {
+	if b < subBuckets {
+		return uint64(b)
+	}
+	shift := b/subBuckets - 1
+	return uint64(b%subBuckets+subBuckets) << shift
+}
+
+// Merge adds the operations of o.
+func (h *Histogram) Merge(o *Histogram) {
+	for i, n := range o.Buckets {
+		h.Buckets[i] += n
+	}
+}
+
+// Count is the number of operations.
+func (h *Histogram) Count() uint64 {
+	var n uint64
+	for _, b := range h.Buckets {
+		n += b
+	}
+	return n
+}
+
+// Quantile gives the latency that a share q of the operations did not exceed.
+func (h *Histogram) Quantile(q float64) time.Duration {
+	rank := uint64(q * float64(h.Count()))
+	var n uint64
+	for b, c := range h.Buckets {
+		n += c
+		if n > rank {
+			return time.Duration(floor(b))
+		}
+	}
+	return 0
+}
+
+// Micros is Quantile in microseconds.
+func (h *Histogram) Micros(q float64) float64 { return float64(h.Quantile(q)) / 1e3 }
