@@ -28,6 +28,7 @@ type space struct {
 	gauge  atomic.Int64  // so many bytes of the log until the next look
 	latest atomic.Int64  // and until the spare space may be gone, as a byte also takes room in the reserve and in a table
 	look   chan struct{} // capacity 1: wakes roomLoop
+	looked chan struct{} // capacity 1: wakes awaitGauge
 	shrunk chan struct{} // capacity 1: wakes surveyLoop while tight is set
 	held   atomic.Int64  // bytes of the room file
 	lent   atomic.Bool   // a part of it was, since it was made
@@ -37,6 +38,8 @@ const (
 	// roomEvery is how often an idle tree checks free space. See surveyEvery for the
 	// odd nanoseconds.
 	roomEvery = 10*time.Second + 53*time.Nanosecond
+	// gaugeWithin is how long writers wait for a look at a volume that may be nearly full.
+	gaugeWithin = time.Second
 	// Free space is checked again after 1/slackShare of the spare space was written.
 	// That amount is at least leastSlack and, since other programs use the volume too,
 	// at most 1/slackShare of a memtable.
@@ -60,9 +63,28 @@ func (t *Tree) gauge() {
 	}
 	// If roomLoop is held up, writers would take the room that deletes and merges need.
 	if logged >= t.space.latest.Load()+leastSlack && !t.space.tight.Load() {
-		t.gaugeNow()
+		t.awaitGauge()
+		return
 	}
 	kick(t.space.look)
+}
+
+// awaitGauge waits for roomLoop's next look at the volume. A volume that does not tell its free
+// space holds writers up only once, and then it is left to the file system to refuse them.
+func (t *Tree) awaitGauge() {
+	select {
+	case <-t.space.looked: // an earlier look
+	default:
+	}
+	latest := t.space.latest.Load()
+	kick(t.space.look)
+	select {
+	case <-t.space.looked:
+	case <-time.After(gaugeWithin):
+		t.space.latest.CompareAndSwap(latest, math.MaxInt64/2)
+	case <-t.failed:
+	case <-t.stopping:
+	}
 }
 
 // roomLoop watches the room of the volume.
@@ -82,7 +104,9 @@ func (t *Tree) roomLoop() {
 		case <-t.stopping:
 			return
 		}
-		t.keepRoom(t.gaugeNow())
+		merge, slack := t.gaugeNow()
+		kick(t.space.looked)
+		t.keepRoom(merge, slack)
 		if t.space.tight.Load() {
 			kick(t.compactKick) // a trim may fit by now
 			timer.Reset(retryAfter)
