@@ -24,7 +24,8 @@ type roundTrips struct {
 	expired         atomic.Int32 // pings, since the last sweep
 	mu              struct {
 		sync.Mutex
-		last []time.Duration
+		last  [keptTrips]time.Duration // a ring
+		count uint64
 	}
 }
 
@@ -40,13 +41,14 @@ func (p *Peer) NoteRoundTrip(took time.Duration) {
 	t := &p.trips
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.mu.last) == keptTrips {
-		t.mu.last = slices.Delete(t.mu.last, 0, 1)
-	}
-	t.mu.last = append(t.mu.last, took)
-	t.shortest.Store(int64(slices.Min(t.mu.last)))
-	if len(t.mu.last) == keptTrips {
-		t.usual.Store(int64(max(slices.Sorted(slices.Values(t.mu.last))[keptTrips/2], 1)))
+	t.mu.last[t.mu.count%keptTrips] = took
+	t.mu.count++
+	last := t.mu.last
+	sorted := last[:min(t.mu.count, keptTrips)]
+	slices.Sort(sorted)
+	t.shortest.Store(int64(sorted[0]))
+	if len(sorted) == keptTrips {
+		t.usual.Store(int64(max(sorted[keptTrips/2], 1)))
 	}
 }
 
