@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -57,9 +58,9 @@ func TestRoutes(t *testing.T) {
 // probed is a cluster in virtual time.
 type probed struct{ *kvtest.Cluster }
 
-func simulate(t *testing.T, o kvtest.Options, scenario func(probed)) {
+func withProbes(t *testing.T, o kvtest.Options, scenario func(probed)) {
 	kvtest.Seeds(t, 1, func(t *testing.T, seed uint64) {
-		kvtest.Run(t, seed, &o, func(c *kvtest.Cluster) {
+		sim.Run(t, seed, &o, func(c *kvtest.Cluster) {
 			c.Settle()
 			for _, n := range c.Running() {
 				probed{c}.await(n.Index, "^ok")
@@ -97,7 +98,7 @@ func (c probed) fill(n int) {
 }
 
 func TestReadyDespiteAnotherMember(t *testing.T) {
-	simulate(t, kvtest.Options{}, func(c probed) {
+	withProbes(t, kvtest.Options{}, func(c probed) {
 		for _, fault := range []func(){func() { c.Freeze(2, 15*time.Second) }, func() { c.Crash(2) }} {
 			fault()
 			for range 20 {
@@ -117,7 +118,7 @@ func TestReadyDespiteAnotherMember(t *testing.T) {
 
 func TestDiskHangsWithoutCalls(t *testing.T) {
 	for _, policy := range []kvstore.SyncPolicy{kvstore.SyncAlways, kvstore.SyncNever} {
-		simulate(t, kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { o.Sync = policy }}, func(c probed) {
+		withProbes(t, kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { o.Sync = policy }}, func(c probed) {
 			c.SlowDisk(0, 3*time.Second)
 			for range 100 {
 				time.Sleep(100 * time.Millisecond)
@@ -137,7 +138,7 @@ func TestDiskHangsWithoutCalls(t *testing.T) {
 }
 
 func TestFullDisk(t *testing.T) {
-	simulate(t, kvtest.Options{Nodes: 1}, func(c probed) {
+	withProbes(t, kvtest.Options{Nodes: 1}, func(c probed) {
 		n := c.Node(0)
 		n.Disk().SetCapacity(n.Disk().Used())
 		var err error
@@ -159,7 +160,7 @@ func TestFullDisk(t *testing.T) {
 func TestReadyOnlyWithItsData(t *testing.T) {
 	for name, hintBytes := range map[string]int64{"hints": 0, "marks": 1, "lost disk": 0} {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.HintBytes = hintBytes }}, func(c probed) {
+			withProbes(t, kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.HintBytes = hintBytes }}, func(c probed) {
 				if name == "lost disk" {
 					c.fill(100)
 					c.Stop(2)
@@ -181,7 +182,7 @@ func TestReadyOnlyWithItsData(t *testing.T) {
 }
 
 func TestJoinAndLeave(t *testing.T) {
-	simulate(t, kvtest.Options{Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 20_000 }}, func(c probed) {
+	withProbes(t, kvtest.Options{Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 20_000 }}, func(c probed) {
 		c.fill(200)
 		c.Restart(3)
 		c.await(3, "joining")
@@ -199,7 +200,7 @@ func TestJoinAndLeave(t *testing.T) {
 }
 
 func TestLossDoesNotTurnAllAway(t *testing.T) {
-	simulate(t, kvtest.Options{Loss: 0.05}, func(c probed) {
+	withProbes(t, kvtest.Options{Loss: 0.05}, func(c probed) {
 		none := 0
 		for i := range 40 {
 			for j := range 30 {
@@ -219,7 +220,7 @@ func TestLossDoesNotTurnAllAway(t *testing.T) {
 }
 
 func TestStatusDoesNotWaitForGossip(t *testing.T) {
-	simulate(t, kvtest.Options{}, func(c probed) {
+	withProbes(t, kvtest.Options{}, func(c probed) {
 		status := func() (s kvstore.Status) {
 			require.NoError(c.T, json.Unmarshal([]byte(c.get(0, "/status")), &s))
 			return s
@@ -238,7 +239,7 @@ func TestStatusDoesNotWaitForGossip(t *testing.T) {
 }
 
 func TestJoinerCostsNoQuorum(t *testing.T) {
-	simulate(t, kvtest.Options{Nodes: 1, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 20_000 }}, func(c probed) {
+	withProbes(t, kvtest.Options{Nodes: 1, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 20_000 }}, func(c probed) {
 		c.fill(100)
 		c.Restart(1)
 		for c.await(1, "joining"); c.get(1, "/readyz") != "ok\n"; time.Sleep(100 * time.Millisecond) {

@@ -104,7 +104,7 @@ func (c probed) awaitVerdict(words string) finding {
 }
 
 func TestVerdicts(t *testing.T) {
-	simulate(t, kvtest.Options{Nodes: 3}, func(c probed) {
+	withProbes(t, kvtest.Options{Nodes: 3}, func(c probed) {
 		require.Equal(c.T, good, c.awaitVerdict("All is well: all 3 members").Tone)
 		c.SlowDisk(1, 400*time.Millisecond)
 		require.Equal(c.T, warn, c.awaitVerdict("n1 is slow: its writes wait for its disk").Tone)
@@ -124,7 +124,7 @@ func TestVerdicts(t *testing.T) {
 }
 
 func TestANodeThatHasNotJoined(t *testing.T) {
-	simulate(t, kvtest.Options{Nodes: 3}, func(c probed) {
+	withProbes(t, kvtest.Options{Nodes: 3}, func(c probed) {
 		for i := range 3 {
 			c.Stop(i)
 		}
@@ -171,7 +171,7 @@ func TestAMetricThatIsNoNumberSpoilsNothing(t *testing.T) {
 }
 
 func TestJourneyFindsAStaleCopyAndLeavesIt(t *testing.T) {
-	simulate(t, kvtest.Options{Nodes: 3}, func(c probed) {
+	withProbes(t, kvtest.Options{Nodes: 3}, func(c probed) {
 		db, key := c.Node(0).DB(), kvstore.Group("a&b").Key("ann")
 		h := Handler(db, &Options{Keys: &Credentials{}})
 		_, err := db.Put(ctx, key, []byte("old"), kvstore.All)
@@ -238,7 +238,7 @@ func TestBrowsingGivesEveryKeyOnce(t *testing.T) {
 }
 
 func TestOnlyAFewRequestsReadValuesAtOnce(t *testing.T) {
-	simulate(t, kvtest.Options{Nodes: 1}, func(c probed) {
+	withProbes(t, kvtest.Options{Nodes: 1}, func(c probed) {
 		h := Handler(c.Node(0).DB(), &Options{Keys: &Credentials{}}).(*handler)
 		for range maxReading {
 			h.reading <- struct{}{}

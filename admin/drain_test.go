@@ -12,7 +12,7 @@ import (
 )
 
 func TestNotReadyWhileCloseWaitsForClients(t *testing.T) {
-	simulate(t, kvtest.Options{}, func(c probed) {
+	withProbes(t, kvtest.Options{}, func(c probed) {
 		cl, db := c.Client(&client.Options{SeedsOnly: true}, 0), c.Node(0).DB()
 		c.SlowDisk(2, 5*time.Second)
 		done := make(chan error, 2)

@@ -62,7 +62,7 @@ func TestLabelsStayText(t *testing.T) {
 }
 
 func TestLatencies(t *testing.T) {
-	simulate(t, kvtest.Options{Nodes: 1}, func(c probed) {
+	withProbes(t, kvtest.Options{Nodes: 1}, func(c probed) {
 		db := c.Node(0).DB()
 		require.NoError(c.T, db.Delete(ctx, "k", kvstore.AtLeast(1)))
 		c.SlowDisk(0, 30*time.Millisecond)

@@ -19,7 +19,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // scenario simulates one seed, or more under torture or with -seeds.
 func scenario(t *testing.T, nodes int, f func(w *world)) {
-	kvtest.Seeds(t, 1, func(t *testing.T, seed uint64) { simulate(t, seed, nodes, f) })
+	kvtest.Seeds(t, 1, func(t *testing.T, seed uint64) { inWorld(t, seed, nodes, f) })
 }
 
 func TestFollowsTheLoad(t *testing.T) {
@@ -269,7 +269,7 @@ func TestDataCentresScaleApart(t *testing.T) {
 
 // Members crash and are cut off at random, and calls fail before and after their effect.
 func TestRandomFaults(t *testing.T) {
-	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) { simulate(t, seed, 3, randomFaults) })
+	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) { inWorld(t, seed, 3, randomFaults) })
 }
 
 func randomFaults(w *world) {

@@ -13,7 +13,7 @@ func TestSeedRepeats(t *testing.T) {
 	seen := map[uint64]bool{}
 	for runs := 0; len(seen) == runs; runs++ {
 		require.Less(t, runs, 3, "every run has its own trace")
-		simulate(t, 1, 3, func(w *world) {
+		inWorld(t, 1, 3, func(w *world) {
 			w.scaleAll()
 			w.load()
 			w.awaitRest(4)

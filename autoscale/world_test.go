@@ -15,6 +15,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -62,8 +63,8 @@ type call struct {
 	at   time.Duration
 }
 
-// simulate runs a scenario on a cluster with some data. No scaler runs yet.
-func simulate(t *testing.T, seed uint64, nodes int, scenario func(w *world)) {
+// inWorld runs a scenario on a cluster with some data. No scaler runs yet.
+func inWorld(t *testing.T, seed uint64, nodes int, scenario func(w *world)) {
 	if testing.Short() {
 		t.Skip("a simulation")
 	}
@@ -80,7 +81,7 @@ func simulate(t *testing.T, seed uint64, nodes int, scenario func(w *world)) {
 			tune(o)
 		}
 	}
-	kvtest.Run(t, seed, &kvtest.Options{Nodes: nodes, Spares: spares, Configure: configure}, func(c *kvtest.Cluster) {
+	sim.Run(t, seed, &kvtest.Options{Nodes: nodes, Spares: spares, Configure: configure}, func(c *kvtest.Cluster) {
 		w.Cluster = c
 		defer w.end()
 		c.Settle()

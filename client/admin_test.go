@@ -8,12 +8,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
 )
 
 func TestAdministration(t *testing.T) {
-	simulate(t, &kvtest.Options{Nodes: 5}, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
 		cl, db := c.Client(nil, 3), c.Node(0).DB()
 		k := keyAt(cl.Ring(), 4)
 		version := put(t, cl, k, "v", kvstore.All)
@@ -71,7 +72,7 @@ func TestNodeThatIsNotReady(t *testing.T) {
 }
 
 func TestMemberIsPreferredAmongSeeds(t *testing.T) {
-	simulate(t, &kvtest.Options{Nodes: 4}, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
 		asked := func(seeds ...int) string {
 			cl := c.Client(nil, seeds...)
 			defer cl.Close()

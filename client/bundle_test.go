@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -39,7 +40,7 @@ func putTogether(c *kvtest.Cluster, cl *client.Client, n int, opts ...kvstore.Pu
 }
 
 func TestBundles(t *testing.T) {
-	simulate(t, &kvtest.Options{Nodes: 3}, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		require.Equal(t, []int{96, 0, 0}, putTogether(c, cl, 96, kvstore.IfAbsent))
 		require.Equal(t, []int{7, 0, 0}, putTogether(c, cl, 7), "too few")
@@ -75,7 +76,7 @@ func TestNoBundles(t *testing.T) {
 		func(_ int, o *kvstore.Options) { o.Write = kvstore.One },
 		func(_ int, o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings },
 	} {
-		simulate(t, &kvtest.Options{Nodes: 3, Configure: configure}, func(t testing.TB, c *kvtest.Cluster) {
+		sim.Settled(t, &kvtest.Options{Nodes: 3, Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 			require.Equal(t, []int{96, 0, 0}, putTogether(c, c.Client(nil), 96))
 		})
 	}

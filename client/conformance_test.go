@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -30,10 +31,10 @@ func TestConformance(t *testing.T) {
 		"mergeable": testMergeable, "failures": testFailures, "closed": testClosed,
 	} {
 		t.Run(name+"/embedded", func(t *testing.T) {
-			simulate(t, nil, func(t testing.TB, c *kvtest.Cluster) { test(t, c, c.Node(0).DB()) })
+			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) { test(t, c, c.Node(0).DB()) })
 		})
 		t.Run(name+"/client", func(t *testing.T) {
-			simulate(t, nil, func(t testing.TB, c *kvtest.Cluster) { test(t, c, c.Client(nil)) })
+			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) { test(t, c, c.Client(nil)) })
 		})
 	}
 }
@@ -204,7 +205,7 @@ func testClosed(t testing.TB, _ *kvtest.Cluster, kv store) {
 }
 
 func TestSessionsSpanClientsAndNodes(t *testing.T) {
-	simulate(t, nil, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		o := &client.Options{SeedsOnly: true, Read: kvstore.One, Write: kvstore.One, Timeout: time.Second}
 		ahead, behind := c.Client(o, 0), c.Client(o, 2)
 		put(t, ahead, "k", "old", kvstore.All)

@@ -15,6 +15,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/transport"
@@ -97,7 +98,7 @@ func TestRollingRestartOverTCP(t *testing.T) {
 }
 
 func TestTheOnlyNodeRestarts(t *testing.T) {
-	simulate(t, &kvtest.Options{Nodes: 1}, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		underLoad(t, cl, 4, func() {
 			time.Sleep(50 * time.Millisecond)
@@ -117,7 +118,7 @@ func TestTheOnlyNodeRestarts(t *testing.T) {
 }
 
 func TestUpdateOutlastsItsNode(t *testing.T) {
-	simulate(t, nil, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		stop := sync.OnceFunc(func() { c.Stop(1) })
 		it, err := cl.Update(ctx, keyAt(cl.Ring(), 1), func(it kvstore.Item) ([]byte, error) { stop(); return lengthen(it) })
@@ -127,7 +128,7 @@ func TestUpdateOutlastsItsNode(t *testing.T) {
 }
 
 func TestWriteWithoutAnswerIsNotSentAgain(t *testing.T) {
-	simulate(t, nil, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		counter := cl.Counter(keyAt(cl.Ring(), 1))
 		c.SlowDisk(1, 100*time.Millisecond)
@@ -146,7 +147,7 @@ func TestWriteWithoutAnswerIsNotSentAgain(t *testing.T) {
 }
 
 func TestFrozenNode(t *testing.T) {
-	simulate(t, nil, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		k := keyAt(cl.Ring(), 1)
 		put(t, cl, k, "v", kvstore.All)
@@ -167,7 +168,7 @@ func TestFrozenNode(t *testing.T) {
 }
 
 func TestBudgets(t *testing.T) {
-	simulate(t, nil, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		const calls = 400
 		cl := c.Client(&client.Options{Read: kvstore.One})
 		k := keyAt(cl.Ring(), 1)

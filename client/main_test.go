@@ -13,7 +13,6 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
-	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/transport"
 )
@@ -21,14 +20,6 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var ctx = context.Background()
-
-// simulate runs a scenario on a cluster that has settled.
-func simulate(t *testing.T, o *kvtest.Options, scenario func(t testing.TB, c *kvtest.Cluster)) {
-	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
-		c.Settle()
-		scenario(c.T, c)
-	})
-}
 
 // inMemory runs a test in virtual time, with a network of its own.
 func inMemory(t *testing.T, test func(*testing.T, *transport.Network)) {

@@ -8,11 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
 func TestAwaitSafeToStop(t *testing.T) {
-	simulate(t, &kvtest.Options{Nodes: 4}, func(t testing.TB, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil, 0)
 		await := func(id string) error {
 			ctx, cancel := context.WithTimeout(ctx, 30*time.Second)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
 )
@@ -18,7 +19,7 @@ import (
 func TestOneHolderThroughAnyWayIn(t *testing.T) {
 	for _, resolver := range []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings} {
 		configure := func(_ int, o *kvstore.Options) { o.Conflicts, o.Read, o.Write = resolver, kvstore.One, kvstore.One }
-		simulate(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.Settled(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 			var last uint64
 			ways := []kvstore.KV{c.Node(0).DB(), c.Node(1), c.Client(nil)}
 			for _, kv := range ways {
@@ -46,7 +47,7 @@ func TestOneHolderThroughAnyWayIn(t *testing.T) {
 }
 
 func TestAcquireWaits(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		first := try(t, c.Node(0))
 		_, err := lock.Acquire(within(t, 2*ttl), c.Node(1), name, ttl)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -71,7 +72,7 @@ func TestHolderIsToldBeforeTheNextBegins(t *testing.T) {
 		"crashed": func(c *kvtest.Cluster) { c.Crash(0) },
 	} {
 		t.Run(fault, func(t *testing.T) {
-			simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				first := try(t, c.Node(0))
 				var told atomic.Int64
 				context.AfterFunc(first.Context(), func() { told.Store(int64(c.Now())) })
@@ -93,7 +94,7 @@ func TestHolderIsToldBeforeTheNextBegins(t *testing.T) {
 }
 
 func TestClientKeepsItsLockWhileOneNodeFails(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		l := try(t, c.Client(nil))
 		for i := range 3 {
 			c.Freeze(i, 2*ttl)
@@ -110,7 +111,7 @@ func TestClientKeepsItsLockWhileOneNodeFails(t *testing.T) {
 }
 
 func TestLockThatWasBroken(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		first := try(t, c.Node(0))
 		require.NoError(t, c.Node(1).Delete(ctx, name))
 		second := try(t, c.Node(1))
@@ -125,7 +126,7 @@ func TestLockThatWasBroken(t *testing.T) {
 }
 
 func TestReleaseOfALostLockIsBrief(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		l := try(t, c.Node(0))
 		c.Crash(1)
 		c.Crash(2)
@@ -151,7 +152,7 @@ func mute(n int64) func(func() error) error {
 func dropped(func() error) error { return kvstore.ErrPartial }
 
 func TestLostAnswers(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		require.NoError(t, try(t, &line{db, mute(2), mute(1)}).Release(ctx), "of taking and of releasing")
 		free(t, db)
@@ -189,7 +190,7 @@ func TestLostAnswers(t *testing.T) {
 }
 
 func TestGivingUpLeavesNoLockBehind(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Client(nil)} {
 			for d := time.Duration(0); d < 12*time.Millisecond; d += 300 * time.Microsecond {
 				l, err := lock.Acquire(within(t, d), kv, name, ttl)
@@ -206,7 +207,7 @@ func TestGivingUpLeavesNoLockBehind(t *testing.T) {
 }
 
 func TestLateAnswerIsNotTakenForTheLock(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var other *lock.Lock
 		late := func(send func() error) error {
 			err := send()
@@ -225,7 +226,7 @@ func TestLateAnswerIsNotTakenForTheLock(t *testing.T) {
 // A write that was given up arrives after others have held the lock. The holder must not go on with it
 // under its old token.
 func TestLateClaimRenewsNothing(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var delayed func() error
 		first := try(t, &line{KV: c.Node(0).DB(), put: func(send func() error) error {
 			if delayed == nil {
@@ -264,7 +265,7 @@ func (c careless) Delete(ctx context.Context, key string, opts ...kvstore.Delete
 }
 
 func TestErrorsNameALockInAGroup(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Partition([]int{0}, []int{1, 2})
 		_, err := lock.Try(ctx, c.Node(0), kvstore.Group("jobs").Key("nightly"), ttl)
 		require.ErrorContains(t, err, `"nightly" of group "jobs"`)
@@ -273,7 +274,7 @@ func TestErrorsNameALockInAGroup(t *testing.T) {
 }
 
 func TestRefusals(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		l := try(t, db)
 		for _, kv := range []kvstore.KV{careless{db, true}, careless{db, false}} {
@@ -298,7 +299,7 @@ func TestRefusals(t *testing.T) {
 }
 
 func TestReleaseDuringARenewal(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Client(nil)} {
 			for d := time.Duration(0); d < 12*time.Millisecond; d += 500 * time.Microsecond {
 				due := time.After(ttl/4 + d)
@@ -313,7 +314,7 @@ func TestReleaseDuringARenewal(t *testing.T) {
 }
 
 func TestManyWaitersAllGetTheirTurn(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var holders atomic.Int32
 		var waiters sync.WaitGroup
 		for i := range 48 {
@@ -332,7 +333,7 @@ func TestManyWaitersAllGetTheirTurn(t *testing.T) {
 }
 
 func TestPlainDeleteByASlowerClockFreesTheLock(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Skew(0, 200*time.Millisecond)
 		c.Skew(1, -200*time.Millisecond)
 		for i := range 20 {

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
 )
 
@@ -18,15 +17,6 @@ const (
 	name = "job"
 	ttl  = 6 * time.Second
 )
-
-// simulate runs a scenario on three nodes that have settled. Sleeps in it pass virtual time.
-func simulate(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvtest.Cluster)) {
-	t.Helper()
-	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
-		c.Settle()
-		scenario(c.T.(*testing.T), c)
-	})
-}
 
 func try(t *testing.T, kv kvstore.KV) *lock.Lock {
 	t.Helper()

@@ -7,13 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
 )
 
 // TestWaiterWatches: it writes nothing while the lock is held, and has it soon after its release.
 func TestWaiterWatches(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(1), c.Client(nil)} {
 			holder, writes := try(t, c.Node(0)), 0
 			waiter := struct {

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/typed"
 )
@@ -33,9 +34,9 @@ func fresh(m *typed.Mirror[int]) map[string]int {
 	return maps.Collect(m.All())
 }
 
-// simulate gives a scenario the mirror of what it has stored in its first part.
-func simulate(t *testing.T, scenario func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int])) {
-	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
+// withMirrors gives a scenario the mirror of what it has stored in its first part.
+func withMirrors(t *testing.T, scenario func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int])) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		var mirrors []*typed.Mirror[int]
 		defer func() {
@@ -55,7 +56,7 @@ func simulate(t *testing.T, scenario func(c *kvtest.Cluster, mirror func(kvstore
 }
 
 func TestAMirrorFollowsAndOutlastsACut(t *testing.T) {
-	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
 		t, writer := c.T, c.Node(1)
 		put(t, writer, "a", "1")
 		put(t, writer, "gone", "2")
@@ -88,7 +89,7 @@ func TestAMirrorFollowsAndOutlastsACut(t *testing.T) {
 }
 
 func TestALoopOverAMirrorShowsNothingThatWasDeletedBefore(t *testing.T) {
-	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
 		for i := range 10 {
 			put(c.T, c.Node(0), fmt.Sprint(i), "1")
 		}
@@ -105,7 +106,7 @@ func TestALoopOverAMirrorShowsNothingThatWasDeletedBefore(t *testing.T) {
 }
 
 func TestAMirrorHidesAValueAtItsDeadline(t *testing.T) {
-	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
 		t := c.T
 		put(t, c.Node(1), "a", "1", kvstore.TTL(20*time.Second+time.Millisecond))
 		put(t, c.Node(1), "lasting", "2")
@@ -146,7 +147,7 @@ func TestAMirrorWhoseClockIsAheadShowsWhatIsAlive(t *testing.T) {
 }
 
 func TestAMirrorKeepsTheLastGoodValue(t *testing.T) {
-	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
 		t, kv := c.T, c.Node(1)
 		put(t, kv, "a", "1")
 		put(t, kv, "never good", "many")
@@ -184,7 +185,7 @@ func (n *crowded) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.S
 }
 
 func TestAMirrorWatchesAgainAfterAnOverload(t *testing.T) {
-	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
 		t, kv := c.T, c.Node(1)
 		put(t, kv, "stays", "1")
 		put(t, kv, "goes", "2")
@@ -197,7 +198,7 @@ func TestAMirrorWatchesAgainAfterAnOverload(t *testing.T) {
 }
 
 func TestAMirrorThatStaysStaleSaysSo(t *testing.T) {
-	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
 		t, m, refused := c.T, mirror(c.Node(0)), mirror(hopeless{c.Node(0)})
 		c.Partition([]int{0}, []int{1, 2})
 		time.Sleep(10 * time.Second)
@@ -232,7 +233,7 @@ func (n hopeless) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.S
 }
 
 func TestNoMirrorWithoutTheWholeGroup(t *testing.T) {
-	simulate(t, func(c *kvtest.Cluster, _ func(kvstore.KV) *typed.Mirror[int]) {
+	withMirrors(t, func(c *kvtest.Cluster, _ func(kvstore.KV) *typed.Mirror[int]) {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		_, err := typed.NewMirror[int](ctx, struct{ kvstore.KV }{c.Node(0)}, nil, limits)
@@ -310,7 +311,7 @@ func BenchmarkMirrorGet(b *testing.B) {
 }
 
 func TestTheMirrorOfAClientOutlastsAStorm(t *testing.T) {
-	simulate(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
 		writer, m := c.Client(nil), mirror(c.Client(nil))
 		var writes sync.WaitGroup
 		acknowledged := 0

@@ -27,6 +27,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 )
 
 var handoverMB = flag.Int("handover", 2, "the megabytes that an owner has in TestPlatformHandover")
@@ -50,7 +51,7 @@ type platform struct {
 // A pod has an address of its own on loopback.
 type pod struct {
 	name, listen, http string
-	cmd                *exec.Cmd
+	process            *launch.Process
 	calls              sync.WaitGroup
 }
 
@@ -102,18 +103,10 @@ func (p *platform) launch(pod *pod) {
 	for _, other := range p.pods {
 		seeds = append(seeds, other.listen)
 	}
-	cmd, log := exec.Command("kvctl", "serve"), new(bytes.Buffer)
+	cmd := exec.Command("kvctl", "serve")
 	cmd.Env = append([]string{"KVSTORE_OWNERS=3", "KVSTORE_SEEDS=" + strings.Join(seeds, ","), "KVSTORE_EXPECT=3", "KVSTORE_NODE_ID=" + pod.name,
 		"KVSTORE_DIR=" + filepath.Join(p.dir, pod.name), "KVSTORE_LISTEN=" + pod.listen, "KVSTORE_HTTP=" + pod.http, "KVSTORE_REDIS=off"}, p.env...)
-	cmd.Stderr, pod.cmd = log, cmd
-	require.NoError(p.t, cmd.Start())
-	p.t.Cleanup(func() {
-		cmd.Process.Kill()
-		cmd.Wait()
-		if p.t.Failed() {
-			p.t.Logf("%s:\n%s", pod.name, log)
-		}
-	})
+	pod.process = launch.Start(p.t, pod.name, cmd)
 }
 
 // stop drains the pods, signals them together, and returns when they have exited.
@@ -125,9 +118,9 @@ func (p *platform) stop(signal syscall.Signal, pods ...*pod) {
 	for _, pod := range pods {
 		all.Go(func() {
 			pod.calls.Wait()
-			assert.NoError(p.t, pod.cmd.Process.Signal(signal))
-			defer time.AfterFunc(grace, func() { pod.cmd.Process.Kill() }).Stop()
-			err := pod.cmd.Wait()
+			assert.NoError(p.t, pod.process.Signal(signal))
+			defer time.AfterFunc(grace, func() { pod.process.Kill() }).Stop()
+			err := pod.process.Wait()
 			assert.True(p.t, err == nil || signal == syscall.SIGKILL, "%s: %v", pod.name, err)
 		})
 	}
@@ -283,7 +276,7 @@ func TestPlatformHandover(t *testing.T) {
 	}
 	p.underLoad(func() {
 		p.timed("a standby is ready after", func() { p.start(p.create(1)...) })
-		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.pods[3].cmd.Process.Pid))
+		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.pods[3].process.Pid))
 		require.NoError(t, err)
 		t.Logf("its memory: %s", regexp.MustCompile(`(VmRSS|RssAnon).*`).FindAll(status, -1))
 		p.timed("an owner has handed over and exited after", func() { p.stop(syscall.SIGTERM, p.pods[2]) })

@@ -30,7 +30,7 @@ func together(at []*wire, client func(i int, w *wire)) {
 // withEachResolver runs a scenario where the last writer wins, and where siblings are kept.
 func withEachResolver(t *testing.T, scenario func(t testing.TB, c *kvtest.Cluster, at []*wire)) {
 	for _, r := range []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings} {
-		simulateWith(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Conflicts = r }}, scenario)
+		withWires(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Conflicts = r }}, scenario)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestLockHasOneHolder(t *testing.T) {
 }
 
 func TestLockOutlivesItsServer(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		require.Equal(t, "+OK", at[0].do("SET lock mine NX EX 60"))
 		c.Crash(0)
 		require.Equal(t, []string{"nil", ":0"}, at[1].pipe("SET lock theirs NX EX 60", release+" theirs"))
@@ -143,7 +143,7 @@ func TestChangeThatMeetsDelRevivesNothing(t *testing.T) {
 }
 
 func TestDelAndUnlockWorkOnFullDisks(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		at[0].pipe("SET k 1", "SET lock mine NX")
 		for _, n := range c.Nodes() {
 			n.Disk().SetCapacity(n.Disk().Used())
@@ -160,7 +160,7 @@ func TestDelAndUnlockWorkOnFullDisks(t *testing.T) {
 }
 
 func TestTransactionDoesNotRunWithoutItsWatch(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		c.Partition([]int{0}, []int{1, 2})
 		require.Regexp(t, "^-TRYAGAIN", at[0].do("WATCH k"))
 		c.Heal()
@@ -172,7 +172,7 @@ func TestTransactionDoesNotRunWithoutItsWatch(t *testing.T) {
 
 func TestCountsMadeApartSurviveAStep(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read = kvstore.One }}
-	simulateWith(t, o, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, o, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		require.Equal(t, ":1", at[0].do("INCR n"))
 		c.Settle()
 		c.Partition([]int{0, 1}, []int{2})
@@ -186,7 +186,7 @@ func TestCountsMadeApartSurviveAStep(t *testing.T) {
 
 func TestWatchLosesNoUpdate(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read = kvstore.One }}
-	simulateWith(t, o, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+	withWires(t, o, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
 		at[0].do("SET n 0")
 		var aborted atomic.Int32
 		together(at, func(_ int, w *wire) {
@@ -220,7 +220,7 @@ func TestExpireRevivesNothingAndDelCountsOnce(t *testing.T) {
 }
 
 func TestExpireUndoesNoDeleteFromGo(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		for k, key := range numbered("k%d", 100) {
 			at[0].do("SET " + key + " v")
 			at[0].Write(encode("EXPIRE " + key + " 9000"))
@@ -233,7 +233,7 @@ func TestExpireUndoesNoDeleteFromGo(t *testing.T) {
 }
 
 func TestTouchFromGoUndoesNoDel(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		c.Skew(1, 200*time.Millisecond)
 		for k, key := range numbered("k%d", 60) {
 			at[0].do("SET " + key + " v")
@@ -249,7 +249,7 @@ func TestTouchFromGoUndoesNoDel(t *testing.T) {
 }
 
 func TestDelReachesAValueThatNoMajorityHas(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		c.Partition([]int{0, 1}, []int{2})
 		_, err := c.Nodes()[2].DB().Put(t.Context(), "k", []byte("v"), kvstore.One)
 		require.NoError(t, err)
@@ -264,7 +264,7 @@ func TestDelReachesAValueThatNoMajorityHas(t *testing.T) {
 func TestOnlyNewCommandsBeginFormat3(t *testing.T) {
 	for _, lines := range [][]string{{"SET k v NX"}, {"GETDEL k"}, {"WATCH k"}, {"MULTI", "INCR n", "EXEC"}, {eval("return 1", "1 k")}} {
 		upgraded := false
-		simulateWith(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
+		withWires(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 			if !upgraded {
 				older.BeforeFormat3(o)
 			}
@@ -293,7 +293,7 @@ func TestOnlyNewCommandsBeginFormat3(t *testing.T) {
 }
 
 func TestExecInvitesNoRepetition(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		require.Equal(t, "+OK", at[0].do("WATCH k"))
 		c.Crash(1)
 		c.Crash(2)
@@ -304,7 +304,7 @@ func TestExecInvitesNoRepetition(t *testing.T) {
 }
 
 func TestEachMemberAsksForAScript(t *testing.T) {
-	simulate(t, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
 		call := "EVALSHA " + strings.ToUpper(at[0].do("SCRIPT LOAD return(7)")[1:]) + " 1 k"
 		require.Equal(t, ":7", at[0].do(call))
 		require.Equal(t, []string{"-" + string(errNoScript), ":7", ":7"}, at[1].pipe(call, "EVAL return(7) 0", call))

@@ -10,16 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
-// simulate runs a scenario in virtual time, with a client at each of three members.
-func simulate(t *testing.T, scenario func(t testing.TB, c *kvtest.Cluster, at []*wire)) {
-	simulateWith(t, nil, scenario)
-}
-
-func simulateWith(t *testing.T, o *kvtest.Options, scenario func(t testing.TB, c *kvtest.Cluster, at []*wire)) {
-	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
+// withWires runs a scenario in virtual time, with a client at each of three members.
+func withWires(t *testing.T, o *kvtest.Options, scenario func(t testing.TB, c *kvtest.Cluster, at []*wire)) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
 		var at []*wire
 		for _, n := range c.Nodes() {
@@ -43,7 +40,7 @@ func connect(t testing.TB, db *kvstore.DB) (w *wire, stop func() error) {
 }
 
 func TestFrozenMemberUndoesNothing(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		const keys, frozen = 12, 30 * time.Second
 		for _, format := range []string{"SET set%d old", "SET del%d old", "SET n%d 5"} {
 			at[0].pipe(numbered(format, keys)...)
@@ -78,7 +75,7 @@ func TestFrozenMemberUndoesNothing(t *testing.T) {
 func TestIncrThatWasStoredIsNotRepeated(t *testing.T) {
 	for _, level := range []kvstore.Consistency{kvstore.LocalQuorum, kvstore.Quorum} {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Write = level }}
-		simulateWith(t, o, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+		withWires(t, o, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
 			unknown := 0
 			for i, key := range numbered("k%d", 300) {
 				at[0].Write(encode("INCR " + key))
@@ -132,7 +129,7 @@ func TestStoppedProcessAppliesNoWriteThatWaited(t *testing.T) {
 }
 
 func TestExpiryStaysWhereItIs(t *testing.T) {
-	simulate(t, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
 		at[0].do("SET k 0 EX 9000")
 		want := at[0].do("PEXPIRETIME k")
 		for i := range 60 {
@@ -144,7 +141,7 @@ func TestExpiryStaysWhereItIs(t *testing.T) {
 }
 
 func TestExpiryOutlastsAWrongClock(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		c.Skew(0, -time.Hour)
 		time.Sleep(time.Minute)
 		require.Equal(t, []string{"+OK", "+OK", ":100"}, at[0].pipe("SET k 0 EX 100", "SET k 1 KEEPTTL", "TTL k"))
@@ -153,7 +150,7 @@ func TestExpiryOutlastsAWrongClock(t *testing.T) {
 }
 
 func TestClusterAnswersWaitForNoMember(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		require.Contains(t, at[0].do("CLUSTER INFO"), "cluster_size:3")
 		c.Freeze(2, 5*time.Second)
 		for range 3 {
@@ -171,7 +168,7 @@ func TestClusterAnswersWaitForNoMember(t *testing.T) {
 func TestClusterStateIsOkWhileMostMembersAnswer(t *testing.T) {
 	for level, inMinority := range map[kvstore.Consistency]string{kvstore.Quorum: "fail", kvstore.One: "ok"} {
 		o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.Read = level }}
-		simulateWith(t, o, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		withWires(t, o, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 			info := func() string {
 				at[0].do("CLUSTER INFO")
 				time.Sleep(time.Second)

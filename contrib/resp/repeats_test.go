@@ -24,7 +24,7 @@ func codes(replies []string) string {
 
 // withKeysAway runs a scenario at one of five members, of which two are down. away has no quorum.
 func withKeysAway(t *testing.T, scenario func(t testing.TB, w *wire, away, fine string)) {
-	simulateWith(t, &kvtest.Options{Nodes: 5}, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, &kvtest.Options{Nodes: 5}, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		c.Crash(3)
 		c.Crash(4)
 		time.Sleep(time.Minute)
@@ -69,7 +69,7 @@ func TestNoKeyMakesAnErrorLookPassing(t *testing.T) {
 }
 
 func TestRepliesComeBeforeClientsGiveUp(t *testing.T) {
-	simulate(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		c.Freeze(1, 20*time.Second)
 		c.Freeze(2, 20*time.Second)
 		began := time.Now()

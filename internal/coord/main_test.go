@@ -23,19 +23,6 @@ type store interface {
 	kvstore.Toucher
 }
 
-// simulate runs a scenario on a cluster that has settled, but not with -short.
-func simulate(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvtest.Cluster)) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("a simulation")
-	}
-	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
-		c.Ready()
-		c.Settle()
-		scenario(c.T.(*testing.T), c)
-	})
-}
-
 // awaitWhole waits until the nodes that run are the members, and have all of their data.
 func awaitWhole(c *kvtest.Cluster) {
 	unfinished := func(n *kvtest.Node) bool {

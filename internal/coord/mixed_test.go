@@ -11,13 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
 // TestSimPlainDeleteReleasesOnce: waiters spin on IfAbsent, and holders release by a plain delete.
 // That delete must not act a second time, on the next holder's value.
 func TestSimPlainDeleteReleasesOnce(t *testing.T) {
-	simulate(t, &kvtest.Options{MaxDelay: 3 * time.Millisecond}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{MaxDelay: 3 * time.Millisecond}, func(t *testing.T, c *kvtest.Cluster) {
 		var holders, turns atomic.Int64
 		together(6, func(i int) {
 			for turns.Load() < 150 {
@@ -42,7 +43,7 @@ func TestSimPlainDeleteReleasesOnce(t *testing.T) {
 // TestSimAmongPlainWrites: many callers keep overwriting a key. Neither they nor strong calls starve.
 // An Update whose record a put has wiped out may not know its outcome, but most do.
 func TestSimAmongPlainWrites(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var done atomic.Bool
 		together(13, func(i int) {
 			for i > 0 && !done.Load() {
@@ -73,7 +74,7 @@ func TestSimCountsAmongRenewals(t *testing.T) {
 			o.Read = kvstore.One // so that it can count while it is alone
 		}
 	}
-	simulate(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 		for round := range 10 {
 			key := fmt.Sprint("hits", round)
 			require.NoError(t, db(c, 0).Counter(key).Add(ctx, 1))
@@ -115,7 +116,7 @@ func TestSimCountsAmongRenewals(t *testing.T) {
 
 // TestSimCausalDeleteAmongRenewals: a Touch keeps the version, so a delete of that version goes for it.
 func TestSimCausalDeleteAmongRenewals(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for round := range 150 {
 			key := fmt.Sprint("key", round)
 			v := put(t, db(c, 0), key, "value", kvstore.IfAbsent)

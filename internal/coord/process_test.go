@@ -3,14 +3,9 @@
 package coord_test
 
 import (
-	"context"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"net"
 	"os"
-	"os/exec"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -19,47 +14,13 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 )
 
-// nodeVariable in the environment makes the test's binary a node. It has the directory, the address
-// and the seeds, one on each line.
-const nodeVariable = "KVSTORE_TEST_STRONG_NODE"
-
 func TestMain(m *testing.M) {
-	settings := strings.Split(os.Getenv(nodeVariable), "\n")
-	if len(settings) < 2 {
-		m.Run()
-		return
-	}
-	db, err := kvstore.Open(settings[0], &kvstore.Options{Cluster: "strong", Listen: settings[1], Seeds: settings[2:],
-		MemoryBytes: 64 << 20, MaxRequest: 3 * time.Second, GossipInterval: 200 * time.Millisecond, SuspectAfter: time.Second})
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	defer db.Close()
-	_, _ = io.Copy(io.Discard, os.Stdin) // until the parent ends
-}
-
-// A process is a place in the cluster, and the process that has it now.
-type process struct {
-	dir, addr string
-	seeds     []string
-	cmd       *exec.Cmd
-}
-
-func (p *process) start(t *testing.T) {
-	p.cmd = exec.Command(os.Args[0])
-	p.cmd.Env = append(os.Environ(), nodeVariable+"="+strings.Join(append([]string{p.dir, p.addr}, p.seeds...), "\n"))
-	p.cmd.Stderr = os.Stderr
-	_, err := p.cmd.StdinPipe()
-	require.NoError(t, err)
-	require.NoError(t, p.cmd.Start())
-}
-
-func (p *process) kill() {
-	_ = p.cmd.Process.Kill()
-	_ = p.cmd.Wait() // it was killed
+	launch.ServeIfNode(nil)
+	sim.Main(m)
 }
 
 // TestProcessesLinearizable: Porcupine finds an order for the calls of every key, while three real
@@ -72,23 +33,11 @@ func TestProcessesLinearizable(t *testing.T) {
 	if os.Getenv("KVSTORE_TORTURE") != "" {
 		faults = 300
 	}
-	var nodes [3]process
-	var addrs []string
-	for i := range nodes {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.%d:0", 21+i)) // no outgoing connection takes such a port
-		if err != nil {
-			t.Skip("needs further loopback addresses: ", err)
-		}
-		nodes[i] = process{dir: t.TempDir(), addr: l.Addr().String(), seeds: addrs[:min(i, 1)]}
-		require.NoError(t, l.Close())
-		addrs = append(addrs, nodes[i].addr)
-		nodes[i].start(t)
-		defer nodes[i].kill()
+	nodes := launch.Nodes(t, 3)
+	for _, n := range nodes {
+		n.Start(t)
 	}
-	var clients [2]*client.Client
-	for i := range clients {
-		clients[i] = dial(t, addrs)
-	}
+	clients := []*client.Client{launch.Dial(t, nil, nodes...), launch.Dial(t, nil, nodes...)}
 
 	began, seed := time.Now(), rand.Uint64N(1<<20)
 	draw := rand.New(rand.NewPCG(seed, 0))
@@ -103,19 +52,19 @@ func TestProcessesLinearizable(t *testing.T) {
 	}
 	for fault := range faults {
 		awaitAll(t, clients[0])
-		p, signal := &nodes[draw.IntN(len(nodes))], []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP}[fault%2]
+		p, signal := nodes[draw.IntN(len(nodes))], []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP}[fault%2]
 		struck := make(chan error, 1)
-		time.AfterFunc(time.Duration(draw.Int64N(int64(200*time.Millisecond))), func() { struck <- p.cmd.Process.Signal(signal) })
+		time.AfterFunc(time.Duration(draw.Int64N(int64(200*time.Millisecond))), func() { struck <- p.Signal(signal) })
 		for len(struck) == 0 {
 			visit(1)
 		}
 		require.NoError(t, <-struck)
 		visit(2)
 		if signal == syscall.SIGKILL {
-			p.kill()
-			p.start(t)
+			p.Kill()
+			p.Start(t)
 		} else {
-			require.NoError(t, p.cmd.Process.Signal(syscall.SIGCONT))
+			require.NoError(t, p.Signal(syscall.SIGCONT))
 		}
 		visit(3)
 	}
@@ -131,18 +80,6 @@ func TestProcessesLinearizable(t *testing.T) {
 		t.Errorf("no order explains %v", h)
 	}
 	require.Greater(t, all.answered, 2*all.histories)
-}
-
-func dial(t *testing.T, addrs []string) (c *client.Client) {
-	require.Eventually(t, func() bool {
-		soon, cancel := context.WithTimeout(ctx, 5*time.Second)
-		defer cancel()
-		var err error
-		c, err = client.Dial(soon, addrs, &client.Options{Cluster: "strong"})
-		return err == nil
-	}, 2*time.Minute, 50*time.Millisecond)
-	t.Cleanup(func() { _ = c.Close() })
-	return c
 }
 
 // awaitAll waits until all three processes take writes.

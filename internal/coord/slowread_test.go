@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -28,7 +29,7 @@ func slowReadAcrossAHeal(t *testing.T) (err error) {
 		}
 		return 0
 	}}
-	simulate(t, o, func(t *testing.T, cl *kvtest.Cluster) {
+	sim.Settled(t, o, func(t *testing.T, cl *kvtest.Cluster) {
 		awaitWhole(cl)
 		sever := func(i int, others ...int) {
 			for _, j := range others {

@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore"
 	local "example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
@@ -146,7 +147,7 @@ func TestSimAllAfterOneBesideARival(t *testing.T) {
 		return []time.Duration{3: 30 * time.Millisecond, 4: 45 * time.Millisecond}[from]
 	}
 	o := &kvtest.Options{Nodes: 5, MinDelay: time.Millisecond, MaxDelay: time.Millisecond, Distance: distance, Configure: replicas(5)}
-	simulate(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		far.Store(true)
 		c.Skew(3, 100*time.Millisecond)

@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore"
 	local "example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
@@ -109,7 +110,7 @@ func TestSimPutAtAllActsOnce(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+			sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 				copyTo(t, c, 1, "key", plainRecord(c, 1, 100*time.Millisecond, "rival"))
 				c.Freeze(2, time.Second)
 				require.NoError(t, write(db(c, 0)))
@@ -134,7 +135,7 @@ func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
 		t.Run(way, func(t *testing.T) {
 			o := farApart
 			o.Nodes = 1
-			simulate(t, &o, func(t *testing.T, c *kvtest.Cluster) {
+			sim.Settled(t, &o, func(t *testing.T, c *kvtest.Cluster) {
 				var kv kvstore.KV = db(c, 0)
 				if way == "client" {
 					kv = c.Client(nil)

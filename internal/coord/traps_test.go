@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/paxos"
 	local "example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -54,7 +55,7 @@ func replicas(n int) func(int, *kvstore.Options) {
 }
 
 func (tr trap) run(t *testing.T) (err error) {
-	simulate(t, &tr.options, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, &tr.options, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		err = tr.spring(t, c)
 	})
@@ -251,7 +252,7 @@ func fullDisk(t *testing.T, c *kvtest.Cluster) error {
 // TestSimExplainShowsNoHeaders: a strong delete is stored as a value that has expired, and so is the
 // seal of a key that was never written.
 func TestSimExplainShowsNoHeaders(t *testing.T) {
-	simulate(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		kv := db(c, 0)
 		v := put(t, kv, "value", "v", kvstore.Strong)
 		put(t, kv, "expired", "v", kvstore.Strong, kvstore.TTL(time.Second))
@@ -274,7 +275,7 @@ func TestSimExplainShowsNoHeaders(t *testing.T) {
 func TestSimGetAtAllKeepsWhatOneOwnerTold(t *testing.T) {
 	configure := func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
 	far := func(from, to int) time.Duration { return time.Duration(max(from, to)/2) * 20 * time.Millisecond }
-	simulate(t, &kvtest.Options{Configure: configure, Distance: far}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, &kvtest.Options{Configure: configure, Distance: far}, func(t *testing.T, c *kvtest.Cluster) {
 		for round := range 4 {
 			key := fmt.Sprint("hits", round)
 			require.NoError(t, db(c, 0).Counter(key).Add(ctx, 1, kvstore.All))

@@ -7,13 +7,14 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
 // TestSimSealKeepsACausalVersion: so an ETag is the same for as long as its value is, and the version
 // still replaces what it stands for.
 func TestSimSealKeepsACausalVersion(t *testing.T) {
-	simulate(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		kv := db(c, 0)
 		sealed := func(key string) kvstore.Item {

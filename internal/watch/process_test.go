@@ -3,15 +3,10 @@
 package watch_test
 
 import (
-	"bufio"
-	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -19,63 +14,17 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 )
 
-// nodeVariable in the environment makes the test's binary a node. It has the directory, the
-// address and the seeds, a line each.
-const nodeVariable = "KVSTORE_TEST_WATCH_NODE"
-
 func TestMain(m *testing.M) {
-	settings := os.Getenv(nodeVariable)
-	if settings == "" {
-		goleak.VerifyTestMain(m)
-	} else if err := serveAsNode(strings.Split(settings, "\n")); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-}
-
-// serveAsNode prints its address, and ends with its input, so also when the test dies.
-func serveAsNode(settings []string) error {
-	db, err := kvstore.Open(settings[0], &kvstore.Options{Listen: settings[1], Seeds: settings[2:], Partitions: 16, MemoryBytes: 32 << 20,
-		MaxRequest: 3 * time.Second, GossipInterval: 200 * time.Millisecond, SuspectAfter: time.Second})
-	if err != nil {
-		return err
-	}
-	fmt.Println(db.Addr())
-	_, err = io.Copy(io.Discard, os.Stdin)
-	return errors.Join(err, db.Close())
-}
-
-// A process is a node's directory and address, and who serves them now.
-type process struct {
-	dir, addr string
-	seeds     []string
-	cmd       *exec.Cmd
-}
-
-func (p *process) start(t *testing.T) {
-	p.cmd = exec.Command(os.Args[0])
-	p.cmd.Env = append(os.Environ(), nodeVariable+"="+strings.Join(append([]string{p.dir, p.addr}, p.seeds...), "\n"))
-	p.cmd.Stderr = os.Stderr
-	_, err := p.cmd.StdinPipe()
-	require.NoError(t, err)
-	out, err := p.cmd.StdoutPipe()
-	require.NoError(t, errors.Join(err, p.cmd.Start()))
-	defer time.AfterFunc(time.Minute, func() { _ = out.Close() }).Stop()
-	addr, err := bufio.NewReader(out).ReadString('\n')
-	require.NoError(t, err)
-	p.addr = strings.TrimSpace(addr)
-}
-
-func (p *process) kill() {
-	_ = p.cmd.Process.Kill() // it may have ended
-	_ = p.cmd.Wait()         // by the signal
+	launch.ServeIfNode(nil)
+	sim.Main(m)
 }
 
 // TestProcesses runs the proof check over three processes, which are killed and frozen, one or two
@@ -87,21 +36,12 @@ func TestProcesses(t *testing.T) {
 	} else if os.Getenv("KVSTORE_THOROUGH") == "" {
 		t.Skip("it takes half a minute; runs with KVSTORE_THOROUGH=1")
 	}
-	dial := func(o *client.Options, seeds ...string) *client.Client {
-		cl, err := client.Dial(ctx, seeds, o)
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, cl.Close()) })
-		return cl
+	nodes := launch.Nodes(t, 3)
+	for _, n := range nodes {
+		n.Partitions = 16
+		n.Start(t)
 	}
-	var nodes []*process
-	var addrs []string
-	for range 3 {
-		p := &process{dir: t.TempDir(), addr: "127.0.0.1:0", seeds: addrs}
-		p.start(t)
-		t.Cleanup(p.kill)
-		nodes, addrs = append(nodes, p), append(addrs, p.addr)
-	}
-	all := dial(nil, addrs...)
+	all := launch.Dial(t, nil, nodes...)
 	require.Eventually(t, func() bool {
 		s, err := all.Status(ctx)
 		return err == nil && len(s.Members) == 3 && s.Change == nil
@@ -111,8 +51,8 @@ func TestProcesses(t *testing.T) {
 	defer a.stop()
 	for _, option := range []kvstore.WatchOption{flags, kvstore.Prefix("p/")} {
 		a.start(&consumer{option: option}, all)
-		for _, addr := range addrs {
-			a.start(&consumer{option: option}, dial(&client.Options{SeedsOnly: true}, addr))
+		for _, n := range nodes {
+			a.start(&consumer{option: option}, launch.Dial(t, &client.Options{SeedsOnly: true}, n))
 		}
 	}
 	var over atomic.Bool
@@ -128,20 +68,20 @@ func TestProcesses(t *testing.T) {
 		})
 	}
 	for round := range rounds {
-		harmed := []*process{nodes[round%3], nodes[(round+1)%3]}[:1+round/4%2]
+		harmed := []*launch.Node{nodes[round%3], nodes[(round+1)%3]}[:1+round/4%2]
 		for _, p := range harmed {
 			if round%2 == 0 {
-				p.kill()
+				p.Kill()
 			} else {
-				require.NoError(t, p.cmd.Process.Signal(syscall.SIGSTOP))
+				require.NoError(t, p.Signal(syscall.SIGSTOP))
 			}
 		}
 		<-time.After(time.Second + rand.N(3*time.Second)) // the length of the fault
 		for _, p := range harmed {
 			if round%2 == 0 {
-				p.start(t)
+				p.Start(t)
 			} else {
-				require.NoError(t, p.cmd.Process.Signal(syscall.SIGCONT))
+				require.NoError(t, p.Signal(syscall.SIGCONT))
 			}
 		}
 		healed := a.now()

@@ -14,6 +14,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/launch"
 )
 
 // long is what the tests wait for anything, on a machine that may be very busy.
@@ -23,7 +25,7 @@ const long = time.Minute
 type member struct {
 	addr   string // for Redis clients
 	client *redis.Client
-	cmd    *exec.Cmd
+	*launch.Process
 }
 
 func startCluster(t *testing.T) (members []member) {
@@ -31,21 +33,17 @@ func startCluster(t *testing.T) (members []member) {
 	if kvctl == "" {
 		t.Skip("KVCTL names no program; run 'bash .ci/run libraries'")
 	}
-	addrs, dir := freeAddrs(t, 6), t.TempDir()
+	addrs, dir := make([]string, 6), t.TempDir()
+	for i := range addrs {
+		addrs[i] = launch.FreeAddr(t)
+	}
 	for i := range 3 {
 		name := fmt.Sprint("n", i)
 		m := member{addr: addrs[3+i], client: redis.NewClient(&redis.Options{Addr: addrs[3+i]})}
-		m.cmd = exec.Command(kvctl, "serve", "--dir", filepath.Join(dir, name), "--node-id", name, "--listen", addrs[i],
+		cmd := exec.Command(kvctl, "serve", "--dir", filepath.Join(dir, name), "--node-id", name, "--listen", addrs[i],
 			"--seeds", strings.Join(addrs[:3], ","), "--redis", m.addr, "--http", "off")
-		var log strings.Builder
-		m.cmd.Stderr = &log
-		require.NoError(t, m.cmd.Start())
-		t.Cleanup(func() {
-			m.client.Close()
-			if m.kill(); t.Failed() {
-				t.Logf("%s:\n%s", name, &log)
-			}
-		})
+		m.Process = launch.Start(t, name, cmd)
+		t.Cleanup(func() { m.client.Close() })
 		members = append(members, m)
 	}
 	for _, m := range members {
@@ -59,19 +57,4 @@ func startCluster(t *testing.T) (members []member) {
 		}, long, 50*time.Millisecond)
 	}
 	return members
-}
-
-func (m member) kill() {
-	m.cmd.Process.Kill()
-	m.cmd.Wait()
-}
-
-func freeAddrs(t *testing.T, n int) (addrs []string) {
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		defer l.Close()
-		addrs = append(addrs, l.Addr().String())
-	}
-	return addrs
 }

@@ -127,7 +127,7 @@ func killServerOfLock(t *testing.T, members []member) {
 	ctx := t.Context()
 	lock, err := redislock.Obtain(ctx, members[0].client, "go:held", time.Hour, nil)
 	require.NoError(t, err)
-	members[0].kill()
+	members[0].Kill()
 	for _, m := range members[1:] {
 		_, err := redislock.Obtain(ctx, m.client, "go:held", time.Hour, nil)
 		require.ErrorIs(t, err, redislock.ErrNotObtained)

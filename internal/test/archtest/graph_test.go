@@ -90,13 +90,13 @@ var graph = map[string]edges{
 	"internal/access":        {imports: []string{"internal/errs", "internal/group", "internal/run", "internal/secret"}},
 	"internal/room":          {imports: []string{"internal/errs", "internal/run"}},
 	"internal/store":         {imports: part("internal/clock", "internal/pace", "internal/series", "internal/sums", "internal/throttle", "lsm", "lsm/vfs", "topology")},
-	"internal/cluster":       {imports: part("internal/fleet", "internal/clock", "gossip", "internal/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport")},
-	"internal/owner":         {imports: part("internal/cluster", "internal/store", "lsm", "transport")},
+	"internal/cluster":       {imports: part("internal/fleet", "internal/clock", "gossip", "internal/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport"), tests: wholeNodes},
+	"internal/owner":         {imports: part("internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
 	"internal/pace":          {},
 	"internal/sums":          {imports: []string{"replica"}, tests: []string{"vclock"}},
-	"internal/hints":         {imports: part("internal/pace", "internal/cluster", "internal/store", "lsm")},
+	"internal/hints":         {imports: part("internal/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},
 	"internal/repair":        {imports: part("internal/pace", "internal/cluster", "internal/hints", "internal/move", "internal/store", "internal/sums", "lsm", "merkle")},
-	"internal/coord":         {imports: part("internal/session", "internal/siblings", "crdt", "internal/cluster", "internal/hints", "internal/coord/keylock", "internal/owner", "internal/store", "lsm"), tests: []string{".", "client", "internal/check", "internal/test/nodetest/probe", "kvtest", "lsm/vfs"}},
+	"internal/coord":         {imports: part("internal/session", "internal/siblings", "crdt", "internal/cluster", "internal/hints", "internal/coord/keylock", "internal/owner", "internal/store", "lsm"), tests: wholeNodes},
 	"internal/clock":         {imports: part()},
 	"internal/throttle":      {imports: part("internal/pace", "lsm")},
 	"internal/session":       {imports: part()},
@@ -105,15 +105,15 @@ var graph = map[string]edges{
 	"internal/paxos":         {imports: []string{"internal/defences", "replica", "ring", "vclock"}, modules: []string{xxhash}},
 	"internal/strong":        {imports: []string{"internal/coord"}},
 	"internal/bridge":        {imports: part("internal/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
-	"internal/move":          {imports: part("gossip", "internal/fleet", "internal/pace", "internal/cluster", "internal/hints", "internal/store", "lsm", "topology")},
-	"internal/inspect":       {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store")},
+	"internal/move":          {imports: part("gossip", "internal/fleet", "internal/pace", "internal/cluster", "internal/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
+	"internal/inspect":       {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store"), tests: wholeNodes},
 	"internal/limits":        {imports: part("lsm", "lsm/vfs")},
 	"internal/settings":      {imports: []string{"lsm"}},
 	"internal/fleet":         {imports: []string{"topology"}, tests: []string{"ring"}},
 	"internal/series":        {imports: part("lsm/vfs")},
 	"internal/restore":       {imports: part("internal/series", "internal/store", "lsm", "lsm/vfs", "topology")},
 	"internal/wire":          {imports: part("internal/access", "internal/session", "internal/coord")},
-	"internal/watch":         {imports: part("internal/siblings", "internal/cluster", "internal/coord", "internal/group", "internal/owner", "internal/store", "internal/wire", "lsm"), tests: []string{".", "client", "internal/check", "internal/test/nodetest/probe", "internal/older", "kvtest"}},
+	"internal/watch":         {imports: part("internal/siblings", "internal/cluster", "internal/coord", "internal/group", "internal/owner", "internal/store", "internal/wire", "lsm"), tests: wholeNodes},
 	"internal/serve":         {imports: part("internal/access", "internal/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
@@ -121,13 +121,13 @@ var graph = map[string]edges{
 		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
-	"client":       {imports: part("internal/access", "internal/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "kvtest", "lsm/vfs"}},
-	"admin":        {imports: []string{".", "internal/access", "internal/group", "internal/itemjson", "internal/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "kvtest"}},
+	"client":       {imports: part("internal/access", "internal/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/test/sim", "kvtest", "lsm/vfs"}},
+	"admin":        {imports: []string{".", "internal/access", "internal/group", "internal/itemjson", "internal/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/test/sim", "kvtest"}},
 	"backup":       {imports: part("internal/restore", "internal/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"."}},
-	"autoscale":    {imports: []string{".", "internal/outlet", "internal/run", "ring"}, tests: []string{"internal/check", "kvtest"}},
+	"autoscale":    {imports: []string{".", "internal/outlet", "internal/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "crdt", "internal/access", "internal/group", "internal/itemjson", "internal/pause", "internal/room", "internal/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
-	"lock":         {imports: []string{".", "client", "internal/coord", "internal/errs", "internal/run"}, tests: []string{"internal/test/nodetest/probe", "kvtest"}},
-	"typed":        {imports: []string{".", "internal/run"}, tests: []string{"kvtest"}},
+	"lock":         {imports: []string{".", "client", "internal/coord", "internal/errs", "internal/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "kvtest"}},
+	"typed":        {imports: []string{".", "internal/run"}, tests: []string{"internal/test/sim", "kvtest"}},
 	"internal/web": {imports: []string{"internal/access", "internal/outlet", "internal/run", "internal/secret"}},
 
 	"internal/itemjson": {imports: []string{".", "crdt"}},
@@ -139,11 +139,13 @@ var graph = map[string]edges{
 	// Tests of the project itself.
 	"internal/check":               {imports: []string{"vclock", "crdt", "internal/group"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
-	"internal/test/upgrade":        {tests: []string{".", "backup", "client", "internal/test/nodetest/probe", "internal/older", "internal/store", "kvtest", "lsm/vfs", "typed"}},
+	"internal/test/upgrade":        {tests: []string{".", "backup", "client", "internal/test/nodetest/probe", "internal/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "crdt", "internal/defences", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
-	"internal/test/nodetest":       {tests: part(".", "backup", "crdt", "internal/check", "internal/test/nodetest/probe", "internal/older", "kvtest", "lsm/vfs", "topology", "transport")},
+	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
+	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
+	"internal/test/nodetest":       {tests: wholeNodes},
 	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
 }
 
@@ -155,8 +157,11 @@ func part(imports ...string) []string {
 	return append(imports, "internal/defences", "internal/errs", "internal/group", "internal/paxos", "internal/room", "internal/run", "replica", "ring", "vclock")
 }
 
+// wholeNodes is what tests may import that try a part in whole nodes.
+var wholeNodes = part(".", "backup", "client", "crdt", "internal/check", "internal/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
+
 // aboveRoot are the only packages that may import the root package.
-var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/itemjson", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/simulation", "internal/test/upgrade"}
+var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/itemjson", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/simulation", "internal/test/upgrade"}
 
 // withoutIO are state machines and pure values: what they know of the world is
 // handed to them, so they have no use for these.

@@ -58,10 +58,16 @@ func parse(t *testing.T, name string, text any) source {
 	return source{name, fset, file}
 }
 
+// parsed keeps the result of sources for the next test.
+var parsed []source
+
 // sources parses every Go file of the module, whatever its build constraints.
 // Nested modules and testdata are not part of it.
 func sources(t *testing.T) []source {
 	t.Helper()
+	if parsed != nil {
+		return parsed
+	}
 	var all []source
 	err := filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -93,6 +99,7 @@ func sources(t *testing.T) []source {
 	if err != nil {
 		t.Fatal(err)
 	}
+	parsed = all
 	return all
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -48,12 +49,12 @@ func TestAloneHorizonAtOpen(t *testing.T) {
 // TestSimAloneForgetsLate: a node without others keeps a delete for as long as a call that
 // began before it may still be under way.
 func TestSimAloneForgetsLate(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster) {
 		db := c.Node(0)
 		for i := range 30 { // at all times between two looks at the horizon
 			key, first := fmt.Sprint("key", i), true
 			time.Sleep(time.Second)
-			put(c, 0, key, i)
+			sim.Put(c, 0, key, i)
 			_, err := db.Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
 				if first {
 					first = false
@@ -76,7 +77,7 @@ func TestSimAloneForgetsLate(t *testing.T) {
 // TestSimAloneSession: a session sees that what it wrote was deleted by another one, also when
 // the delete was forgotten.
 func TestSimAloneSession(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster) {
 		db := c.Node(0)
 		for i := range 30 {
 			key, in := fmt.Sprint("key", i), kvstore.WithSession(ctx)

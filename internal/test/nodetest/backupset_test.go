@@ -13,6 +13,8 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -43,7 +45,7 @@ func (s *shelf) copyFile(from, to *vfs.Mem, name, newName string) {
 	require.NoError(s.c.T, to.MkdirAll(path.Dir(newName)))
 	f, err := to.Create(newName)
 	require.NoError(s.c.T, err)
-	_, err = f.WriteAt(read(s.c, from, name), 0)
+	_, err = f.WriteAt(sim.ReadFile(s.c, from, name), 0)
 	require.NoError(s.c.T, err)
 	require.NoError(s.c.T, f.Sync())
 	require.NoError(s.c.T, f.Close())
@@ -68,9 +70,9 @@ func (s *shelf) putBack(node int, dir string) {
 // nothing of the kind when nothing can be missing.
 func TestCheckMinorityOfOwners(t *testing.T) {
 	withShelf(t, nil, func(c *kvtest.Cluster, s *shelf) {
-		put(c, 0, "before", 1)
+		sim.Put(c, 0, "before", 1)
 		c.Stop(2)
-		put(c, 0, "after", 1)
+		sim.Put(c, 0, "after", 1)
 		time.Sleep(time.Minute)
 		began := time.Now()
 		away, first, again, second := s.take(2), s.takeNoted(0), s.takeNoted(0), s.takeNoted(1)
@@ -133,7 +135,7 @@ func TestCheckEveryChoiceOfCopies(t *testing.T) {
 // its lost directory still does.
 func TestCheckEmptiedNode(t *testing.T) {
 	withShelf(t, nil, func(c *kvtest.Cluster, s *shelf) {
-		put(c, 0, "key", 1)
+		sim.Put(c, 0, "key", 1)
 		former := s.takeNoted(2)
 		c.Crash(2)
 		c.LoseDisk(2)
@@ -157,11 +159,11 @@ func TestCheckEmptiedNode(t *testing.T) {
 // While data moves the old owners count, and the joiner does not.
 func TestCheckDuringMove(t *testing.T) {
 	o := &kvtest.Options{Nodes: 3, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 100 }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		s := &shelf{c: c, disk: vfs.NewMem(1)}
 		c.Settle()
 		for i := range 100 {
-			put(c, 0, fmt.Sprint("key", i), 1)
+			sim.Put(c, 0, fmt.Sprint("key", i), 1)
 		}
 		c.Restart(3)
 		for moving := false; !moving; time.Sleep(100 * time.Millisecond) {
@@ -194,7 +196,7 @@ func TestCheckSloppyNeedsAll(t *testing.T) {
 // A copy without any one of its files, or with a table of another, is refused by Check, Restore and Open.
 func TestCheckHalfCopied(t *testing.T) {
 	withShelf(t, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster, s *shelf) {
-		put(c, 0, "key", 1)
+		sim.Put(c, 0, "key", 1)
 		dir, sound := s.takeNoted(0), s.disk
 		_, err := s.check(dir)
 		require.NoError(c.T, err)
@@ -223,7 +225,7 @@ func TestCheckHalfCopied(t *testing.T) {
 		refused(func() { s.copyFile(sound, s.disk, dir+"/data/"+names[0], dir+"/data/00009999.table") })
 
 		// A note says nothing about the node that was opened from it.
-		require.NoError(c.T, open(c.T, dir, &kvstore.Options{FS: sound}).Close())
+		require.NoError(c.T, launch.Open(c.T, dir, &kvstore.Options{FS: sound}).Close())
 		_, err = sound.Stat(dir + "/backup.json")
 		require.Error(c.T, err)
 	})
@@ -243,22 +245,22 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 		var kept []string
 		for i := range 40 {
 			kept = append(kept, fmt.Sprint("kept", i))
-			put(c, 0, kept[i], 1)
-			put(c, 0, fmt.Sprint("gone", i), 1)
+			sim.Put(c, 0, kept[i], 1)
+			sim.Put(c, 0, fmt.Sprint("gone", i), 1)
 		}
 		backups := []string{s.take(0)}
 		for i := range 40 {
 			require.NoError(c.T, c.Node(0).Delete(ctx, fmt.Sprint("gone", i)))
 		}
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		if policy == kvstore.SyncAlways { // a lazy log keeps them longer; there the copies must not pool
-			require.Zero(c.T, tombstones(c))
+			require.Zero(c.T, sim.Tombstones(c))
 		}
 		backups = append(backups, s.take(1), s.take(2))
 		for i := range 40 {
-			put(c, 0, kept[i], 2)
+			sim.Put(c, 0, kept[i], 2)
 		}
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		backups = append(backups, s.take(3))
 		for i := range backups {
 			c.Stop(i)
@@ -294,11 +296,11 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 func TestAllBackupsOfOneMomentPutBack(t *testing.T) {
 	withShelf(t, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, s *shelf) {
 		for i := range 40 {
-			put(c, 0, fmt.Sprint("key", i), 1)
+			sim.Put(c, 0, fmt.Sprint("key", i), 1)
 		}
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		backups := []string{s.take(0), s.take(1), s.take(2), s.take(3)}
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		for i, dir := range backups {
 			c.Stop(i)
 			s.putBack(i, dir)

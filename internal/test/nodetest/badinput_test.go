@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
@@ -79,8 +80,8 @@ func TestOptionsRefused(t *testing.T) {
 // TestCallsRefused: bad arguments of calls leave nothing behind and say what is
 // wrong.
 func TestCallsRefused(t *testing.T) {
-	db := open(t, "", &kvstore.Options{MaxKeyBytes: 10, MaxValueBytes: 20})
-	ready(t, db)
+	db := launch.Open(t, "", &kvstore.Options{MaxKeyBytes: 10, MaxValueBytes: 20})
+	launch.Ready(t, db)
 	put := func(key string, n int, opts ...kvstore.PutOption) error {
 		_, err := db.Put(ctx, key, make([]byte, n), opts...)
 		return err
@@ -120,8 +121,8 @@ func TestCallsRefused(t *testing.T) {
 
 // TestNilRefused: a nil context, function or batch is an error that says so.
 func TestNilRefused(t *testing.T) {
-	db := open(t, "", nil)
-	ready(t, db)
+	db := launch.Open(t, "", nil)
+	launch.Ready(t, db)
 	var none context.Context
 	keep := func(it kvstore.Item) ([]byte, error) { return it.Value, nil }
 	_, get := db.Get(none, "k")
@@ -149,8 +150,8 @@ func TestNilRefused(t *testing.T) {
 
 // TestNothingHappened: errors after which nothing is stored say so.
 func TestNothingHappened(t *testing.T) {
-	db := open(t, "", nil)
-	ready(t, db)
+	db := launch.Open(t, "", nil)
+	launch.Ready(t, db)
 	stop := errors.New("stop")
 	_, many := db.GetMany(ctx, []string{"k", ""})
 	_, update := db.Update(ctx, "k", func(kvstore.Item) ([]byte, error) { return nil, stop })
@@ -172,7 +173,7 @@ func TestDirectoryRefused(t *testing.T) {
 	dir := t.TempDir()
 	db, err := kvstore.Open(dir, &kvstore.Options{NodeID: "a", Cluster: "one"})
 	require.NoError(t, err)
-	ready(t, db)
+	launch.Ready(t, db)
 	_, err = kvstore.Open(dir, nil)
 	require.ErrorIs(t, err, kvstore.ErrLocked)
 	require.Equal(t, 1, strings.Count(err.Error(), dir), "%v", err)
@@ -242,7 +243,7 @@ func TestSeedRefused(t *testing.T) {
 			_ = c.Close()
 		}
 	}()
-	other := open(t, "", &kvstore.Options{Cluster: "other", Listen: "127.0.0.1:0"})
+	other := launch.Open(t, "", &kvstore.Options{Cluster: "other", Listen: "127.0.0.1:0"})
 	s, err := other.Status(ctx)
 	require.NoError(t, err)
 
@@ -250,7 +251,7 @@ func TestSeedRefused(t *testing.T) {
 		seed string
 		is   error
 	}{{l.Addr().String(), transport.ErrNotKvstore}, {s.Members[0].Addr, transport.ErrWrongCluster}} {
-		db := open(t, "", &kvstore.Options{Listen: "127.0.0.1:0", Seeds: []string{c.seed}, GossipInterval: 20 * time.Millisecond})
+		db := launch.Open(t, "", &kvstore.Options{Listen: "127.0.0.1:0", Seeds: []string{c.seed}, GossipInterval: 20 * time.Millisecond})
 		require.Eventually(t, func() bool {
 			ctx, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 			defer cancel()
@@ -267,7 +268,7 @@ func TestSeedRefused(t *testing.T) {
 // TestStampsInside: a causal record whose head does not show what it holds is refused
 // for a stamp from the far future all the same, and the clock does not follow.
 func TestStampsInside(t *testing.T) {
-	db := open(t, "", nil)
+	db := launch.Open(t, "", nil)
 	dot := func(d time.Duration) vclock.Dot {
 		return vclock.Dot{Stamp: vclock.NewStamp(time.Now().Add(d)), Actor: 1}
 	}

@@ -3,38 +3,24 @@ package nodetest
 import (
 	"errors"
 	"fmt"
-	"strconv"
 	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
-
-// values gives an item's siblings as text, sorted newest first, or its one value.
-func values(it kvstore.Item) []string {
-	if !it.Found() {
-		return nil
-	}
-	if it.Siblings() == nil {
-		return []string{string(it.Value)}
-	}
-	var all []string
-	for _, s := range it.Siblings() {
-		all = append(all, string(s.Value))
-	}
-	return all
-}
 
 // TestReplaces: a causal write supersedes what its version has seen and stays
 // beside everything else, under every resolver.
 func TestReplaces(t *testing.T) {
 	for _, r := range []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings} {
 		t.Run(r.String(), func(t *testing.T) {
-			db := open(t, "", &kvstore.Options{Conflicts: r})
-			ready(t, db)
+			db := launch.Open(t, "", &kvstore.Options{Conflicts: r})
+			launch.Ready(t, db)
 			var never kvstore.Version
 			va, err := db.Put(ctx, "k", []byte("a"), kvstore.Replaces(never))
 			require.NoError(t, err)
@@ -44,7 +30,7 @@ func TestReplaces(t *testing.T) {
 			it, err := db.Get(ctx, "k")
 			require.NoError(t, err)
 			require.Equal(t, "b", string(it.Value), "the newest")
-			require.Equal(t, []string{"b", "a"}, values(it))
+			require.Equal(t, []string{"b", "a"}, sim.Values(it))
 			require.True(t, it.Version.After(va) && it.Version.After(vb))
 
 			// One sibling goes, the other stays.
@@ -52,7 +38,7 @@ func TestReplaces(t *testing.T) {
 			require.NoError(t, err)
 			it, err = db.Get(ctx, "k")
 			require.NoError(t, err)
-			require.Equal(t, []string{"c", "b"}, values(it))
+			require.Equal(t, []string{"c", "b"}, sim.Values(it))
 			require.False(t, vc.After(vb))
 
 			// Its author's next write replaces its last one and nothing else.
@@ -60,12 +46,12 @@ func TestReplaces(t *testing.T) {
 			require.NoError(t, err)
 			it, err = db.Get(ctx, "k")
 			require.NoError(t, err)
-			require.Equal(t, []string{"d", "b"}, values(it))
+			require.Equal(t, []string{"d", "b"}, sim.Values(it))
 
 			require.NoError(t, db.Delete(ctx, "k", kvstore.Replaces(vb)))
 			it, err = db.Get(ctx, "k")
 			require.NoError(t, err)
-			require.Equal(t, []string{"d"}, values(it))
+			require.Equal(t, []string{"d"}, sim.Values(it))
 
 			require.NoError(t, db.Delete(ctx, "k"))
 			it, err = db.Get(ctx, "k")
@@ -78,7 +64,7 @@ func TestReplaces(t *testing.T) {
 			require.True(t, v.After(it.Version))
 			it, err = db.Get(ctx, "k")
 			require.NoError(t, err)
-			require.Equal(t, []string{"e"}, values(it))
+			require.Equal(t, []string{"e"}, sim.Values(it))
 			require.True(t, it.Version.Equal(v))
 		})
 	}
@@ -92,8 +78,8 @@ func TestMergeFunc(t *testing.T) {
 		}
 		return a
 	}
-	db := open(t, "", &kvstore.Options{Conflicts: kvstore.MergeFunc(longer)})
-	ready(t, db)
+	db := launch.Open(t, "", &kvstore.Options{Conflicts: kvstore.MergeFunc(longer)})
+	launch.Ready(t, db)
 	for _, v := range []string{"x", "xxx", "xx"} {
 		_, err := db.Put(ctx, "k", []byte(v))
 		require.NoError(t, err)
@@ -101,7 +87,7 @@ func TestMergeFunc(t *testing.T) {
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "xxx", string(it.Value))
-	require.Equal(t, []string{"xx", "xxx", "x"}, values(it))
+	require.Equal(t, []string{"xx", "xxx", "x"}, sim.Values(it))
 	again, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.True(t, again.Version.Equal(it.Version), "reading stores nothing")
@@ -112,19 +98,7 @@ func TestMergeFunc(t *testing.T) {
 	require.NoError(t, err)
 	it, err = db.Get(ctx, "k")
 	require.NoError(t, err)
-	require.Equal(t, []string{"xxx"}, values(it))
-}
-
-// increment adds one to a decimal value.
-func increment(it kvstore.Item) ([]byte, error) {
-	n := 0
-	if it.Found() {
-		var err error
-		if n, err = strconv.Atoi(string(it.Value)); err != nil {
-			return nil, err
-		}
-	}
-	return strconv.AppendInt(nil, int64(n+1), 10), nil
+	require.Equal(t, []string{"xxx"}, sim.Values(it))
 }
 
 // TestUpdate: updates by many callers through all nodes add up. That is promised while
@@ -133,7 +107,7 @@ func increment(it kvstore.Item) ([]byte, error) {
 func TestUpdate(t *testing.T) { kvtest.Run(t, 1, nil, updatesAddUp) }
 
 func updatesAddUp(c *kvtest.Cluster) {
-	waitMembers(c, 3)
+	sim.AwaitMembers(c, 3)
 	c.Settle()
 	t, dbs := c.T, []*kvstore.DB{c.Node(0).DB(), c.Node(1).DB(), c.Node(2).DB()}
 	const callers, each = 6, 30
@@ -141,12 +115,12 @@ func updatesAddUp(c *kvtest.Cluster) {
 	for caller := range callers {
 		wg.Go(func() {
 			for range each {
-				_, err := dbs[caller%3].Update(ctx, "n", increment)
+				_, err := dbs[caller%3].Update(ctx, "n", sim.Increment)
 				for errors.Is(err, kvstore.ErrConflict) {
 					if kvstore.OutcomeOf(err) != kvstore.NotApplied {
 						break
 					}
-					_, err = dbs[caller%3].Update(ctx, "n", increment)
+					_, err = dbs[caller%3].Update(ctx, "n", sim.Increment)
 				}
 				if err != nil {
 					t.Error(err)
@@ -166,6 +140,6 @@ func updatesAddUp(c *kvtest.Cluster) {
 	stop := errors.New("stop")
 	_, err := dbs[0].Update(ctx, "n", func(kvstore.Item) ([]byte, error) { return nil, stop })
 	require.ErrorIs(t, err, stop)
-	_, err = dbs[0].Update(ctx, "n", increment, kvstore.Replaces(kvstore.Version{}))
+	_, err = dbs[0].Update(ctx, "n", sim.Increment, kvstore.Replaces(kvstore.Version{}))
 	require.ErrorIs(t, err, kvstore.ErrInvalid)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 )
 
@@ -22,8 +23,8 @@ import (
 // when anything of it is missing or wrong.
 func TestCheckpoint(t *testing.T) {
 	dir := t.TempDir()
-	db := open(t, filepath.Join(dir, "node"), &kvstore.Options{NodeID: "n"})
-	ready(t, db)
+	db := launch.Open(t, filepath.Join(dir, "node"), &kvstore.Options{NodeID: "n"})
+	launch.Ready(t, db)
 	for i := range 100 {
 		_, err := db.Put(ctx, fmt.Sprint("key", i), []byte("before"))
 		require.NoError(t, err)
@@ -37,8 +38,8 @@ func TestCheckpoint(t *testing.T) {
 		_, err := db.Put(ctx, fmt.Sprint("key", i), []byte("after"))
 		require.NoError(t, err)
 	}
-	restored := open(t, copies[0], &kvstore.Options{NodeID: "n"})
-	ready(t, restored)
+	restored := launch.Open(t, copies[0], &kvstore.Options{NodeID: "n"})
+	launch.Ready(t, restored)
 	for i := range 100 {
 		it, err := restored.Get(ctx, fmt.Sprint("key", i))
 		require.NoError(t, err)
@@ -68,8 +69,8 @@ func TestCheckpoint(t *testing.T) {
 // TestBackup: a backup on the same volume is a node of its own, with files of its own.
 func TestBackup(t *testing.T) {
 	dir := t.TempDir()
-	db := open(t, filepath.Join(dir, "node"), nil)
-	ready(t, db)
+	db := launch.Open(t, filepath.Join(dir, "node"), nil)
+	launch.Ready(t, db)
 	_, err := db.Put(ctx, "key", []byte("value"))
 	require.NoError(t, err)
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "volume", "lost+found"), 0o700))
@@ -85,8 +86,8 @@ func TestBackup(t *testing.T) {
 	}
 	require.NoError(t, db.Close())
 	require.ErrorIs(t, db.Backup(ctx, filepath.Join(dir, "closed")), kvstore.ErrClosed)
-	restored := open(t, filepath.Join(dir, "volume"), nil)
-	ready(t, restored)
+	restored := launch.Open(t, filepath.Join(dir, "volume"), nil)
+	launch.Ready(t, restored)
 	it, err := restored.Get(ctx, "key")
 	require.NoError(t, err)
 	require.Equal(t, "value", string(it.Value))
@@ -111,16 +112,16 @@ func TestColdDir(t *testing.T) {
 		require.Contains(t, err.Error(), "ColdAfter")
 	}
 	late := func() time.Time { return time.Now().Add(24 * time.Hour) }
-	db := open(t, filepath.Join(dir, "node"), o)
-	ready(t, db)
+	db := launch.Open(t, filepath.Join(dir, "node"), o)
+	launch.Ready(t, db)
 	_, err := db.Put(ctx, "k", []byte("v"))
 	require.NoError(t, err)
 	require.NoError(t, probe.Compact(db))
 	require.NoError(t, db.Close())
 
 	o.Clock = late
-	db = open(t, filepath.Join(dir, "node"), o)
-	ready(t, db)
+	db = launch.Open(t, filepath.Join(dir, "node"), o)
+	launch.Ready(t, db)
 	require.NoError(t, probe.Compact(db))
 	require.Eventually(t, func() bool { return db.Metrics().Engine.ColdBytes > 0 }, time.Minute, 10*time.Millisecond)
 	it, err := db.Get(ctx, "k")
@@ -137,7 +138,7 @@ func three(t *testing.T, dir string) (dbs []*kvstore.DB, reopen func(i int, dir 
 	t.Helper()
 	var seeds []string
 	reopen = func(i int, dir string) *kvstore.DB {
-		return open(t, dir, &kvstore.Options{NodeID: fmt.Sprint("n", i), Listen: "127.0.0.1:0", Seeds: seeds, Partitions: 64,
+		return launch.Open(t, dir, &kvstore.Options{NodeID: fmt.Sprint("n", i), Listen: "127.0.0.1:0", Seeds: seeds, Partitions: 64,
 			MemoryBytes: 8 << 20, GossipInterval: 50 * time.Millisecond, MaxClockOffset: 200 * time.Millisecond})
 	}
 	for i := range 3 {
@@ -149,7 +150,7 @@ func three(t *testing.T, dir string) (dbs []*kvstore.DB, reopen func(i int, dir 
 		}
 		dbs = append(dbs, db)
 	}
-	ready(t, dbs...)
+	launch.Ready(t, dbs...)
 	for _, db := range dbs {
 		require.Eventually(t, func() bool {
 			s, err := db.Status(ctx)
@@ -194,7 +195,7 @@ func TestDeletedTable(t *testing.T) {
 	names := tablesIn(t, home)
 	require.NoError(t, os.Remove(names[len(names)-1])) // with the node's own state, too
 	db := reopen(2, home)
-	ready(t, db)
+	launch.Ready(t, db)
 	whole(t, db, dbs[0])
 	for i := range 200 {
 		it, err := db.Get(ctx, fmt.Sprint("key", i), kvstore.One)
@@ -233,7 +234,7 @@ func TestRestoredDirectory(t *testing.T) {
 	require.NoError(t, dbs[2].Close())
 
 	dbs[2] = reopen(2, restored)
-	ready(t, dbs[2])
+	launch.Ready(t, dbs[2])
 	for i := range 100 {
 		want := "before"
 		if i < 50 {
@@ -254,8 +255,8 @@ func TestRestoredDirectory(t *testing.T) {
 // it is trusted.
 func TestIdentityFile(t *testing.T) {
 	dir := t.TempDir()
-	db := open(t, dir, &kvstore.Options{NodeID: "n", Partitions: 8})
-	ready(t, db)
+	db := launch.Open(t, dir, &kvstore.Options{NodeID: "n", Partitions: 8})
+	launch.Ready(t, db)
 	text, err := os.ReadFile(filepath.Join(dir, "identity"))
 	require.NoError(t, err)
 	id, uid, epochs, err := probe.DecodeIdentity(text)
@@ -297,8 +298,8 @@ func TestIdentityWithoutData(t *testing.T) {
 	require.ErrorIs(t, err, kvstore.ErrIncompatible)
 	require.NoError(t, os.RemoveAll(data))
 	require.NoError(t, os.Rename(away, data))
-	db = open(t, dir, nil)
-	ready(t, db)
+	db = launch.Open(t, dir, nil)
+	launch.Ready(t, db)
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "v", string(it.Value))
@@ -328,11 +329,11 @@ func TestIdentityRefills(t *testing.T) {
 		t.Fatal("a node is no member")
 		return kvstore.MemberStatus{}
 	}
-	ready(t, dbs[0])
+	launch.Ready(t, dbs[0])
 	first := self(dbs[0]).Addr
 	require.NoError(t, start(1, first))
 	require.NoError(t, start(2, first))
-	ready(t, dbs...)
+	launch.Ready(t, dbs...)
 	require.Eventually(t, func() bool {
 		s, err := dbs[0].Status(ctx)
 		return err == nil && len(s.Members) == 3
@@ -352,7 +353,7 @@ func TestIdentityRefills(t *testing.T) {
 			require.NoError(t, db.Close())
 		}
 	}()
-	ready(t, dbs[2])
+	launch.Ready(t, dbs[2])
 	require.Equal(t, id, self(dbs[2]).ID)
 	require.Eventually(t, func() bool {
 		it, err := dbs[2].Get(ctx, "k", kvstore.All)
@@ -362,7 +363,7 @@ func TestIdentityRefills(t *testing.T) {
 
 // TestCheckpointOfMemory: a node that keeps all in memory says that nobody would find its copy.
 func TestCheckpointOfMemory(t *testing.T) {
-	db := open(t, "", nil)
+	db := launch.Open(t, "", nil)
 	dir := filepath.Join(t.TempDir(), "copy")
 	require.ErrorIs(t, db.Backup(ctx, dir), kvstore.ErrInvalid)
 	require.ErrorIs(t, db.Checkpoint(ctx, dir), kvstore.ErrInvalid)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -22,7 +23,7 @@ func TestColdBottom(t *testing.T) {
 		db, err := kvstore.Open("d", o)
 		require.NoError(t, err)
 		for range 2 {
-			applyAll(t, db, 0, 10_000, true)
+			sim.ApplyAll(t, db, 0, 10_000, true)
 			time.Sleep(time.Minute)
 			m := db.Metrics().Engine
 			require.Less(t, m.HotBytes, m.TableBytes/8)

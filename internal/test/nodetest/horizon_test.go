@@ -8,15 +8,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/replica"
 )
 
 // TestRoundRepeated: a driver that did not hear that a horizon was recorded asks
 // again, and is told.
 func TestRoundRepeated(t *testing.T) {
-	db := open(t, "", nil)
-	ready(t, db)
+	db := launch.Open(t, "", nil)
+	launch.Ready(t, db)
 	require.Equal(t, make([]replica.Status, 4), probe.TakeRound(db))
 }
 
@@ -38,8 +40,8 @@ func forgottenMeanwhile(t *testing.T) []string {
 		}
 		return time.Now().Add(time.Duration(ahead.Load()))
 	}
-	db = open(t, "", &kvstore.Options{Conflicts: kvstore.KeepSiblings, Clock: clock})
-	ready(t, db)
+	db = launch.Open(t, "", &kvstore.Options{Conflicts: kvstore.KeepSiblings, Clock: clock})
+	launch.Ready(t, db)
 	_, err := db.Put(ctx, "k", []byte("old"))
 	require.NoError(t, err)
 	ahead.Store(int64(time.Minute))
@@ -50,7 +52,7 @@ func forgottenMeanwhile(t *testing.T) []string {
 	require.False(t, armed.Load())
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
-	return values(it)
+	return sim.Values(it)
 }
 
 // TestForgottenBase: a change of a set, for which a set was read that was deleted and
@@ -62,8 +64,8 @@ func TestForgottenBase(t *testing.T) {
 // forgottenBase gives the elements that there are in the end.
 func forgottenBase(t *testing.T) []string {
 	var ahead atomic.Int64
-	db := open(t, "", &kvstore.Options{Clock: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }})
-	ready(t, db)
+	db := launch.Open(t, "", &kvstore.Options{Clock: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }})
+	launch.Ready(t, db)
 	require.NoError(t, db.Set("k").Add(ctx, "old"))
 	ahead.Store(int64(time.Minute))
 	require.NoError(t, probe.AddLate(db, "k", "new"))

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -18,7 +19,7 @@ import (
 func TestIncrementalSparesWhatWasTakenMeanwhile(t *testing.T) {
 	disk := vfs.NewMem(1)
 	var meanwhile atomic.Pointer[func()]
-	db := open(t, "node", &kvstore.Options{Partitions: 8, MemoryBytes: 8 << 20, FS: vfs.Faulty(disk, func(op vfs.Op) error {
+	db := launch.Open(t, "node", &kvstore.Options{Partitions: 8, MemoryBytes: 8 << 20, FS: vfs.Faulty(disk, func(op vfs.Op) error {
 		if op.Kind == vfs.OpLink {
 			if do := meanwhile.Swap(nil); do != nil {
 				(*do)()
@@ -35,7 +36,7 @@ func TestIncrementalSparesWhatWasTakenMeanwhile(t *testing.T) {
 	}
 	opened, renamed, old := backUp(3), backUp(3), backUp(3)
 	meanwhile.Store(new(func() {
-		open(t, opened.Dir, &kvstore.Options{MemoryBytes: 8 << 20, FS: disk})
+		launch.Open(t, opened.Dir, &kvstore.Options{MemoryBytes: 8 << 20, FS: disk})
 		require.NoError(t, disk.Rename(renamed.Dir, "nightly/for-good"))
 	}))
 	last, err := db.BackupIncremental(ctx, "nightly", 1)
@@ -48,13 +49,13 @@ func TestIncrementalSparesWhatWasTakenMeanwhile(t *testing.T) {
 // A symbolic link in a backup that was made read-only cannot be removed. What it leads to stays.
 func TestIncrementalFollowsNoLink(t *testing.T) {
 	dir, elsewhere := filepath.ToSlash(t.TempDir()), t.TempDir()
-	db := open(t, dir+"/node", &kvstore.Options{Partitions: 8, MemoryBytes: 8 << 20, FS: vfs.Faulty(vfs.OS, func(op vfs.Op) error {
+	db := launch.Open(t, dir+"/node", &kvstore.Options{Partitions: 8, MemoryBytes: 8 << 20, FS: vfs.Faulty(vfs.OS, func(op vfs.Op) error {
 		if op.Kind == vfs.OpRemove && path.Base(op.Name) == "link" {
 			return fs.ErrPermission
 		}
 		return nil
 	})})
-	ready(t, db)
+	launch.Ready(t, db)
 	old, err := db.BackupIncremental(ctx, dir+"/nightly", 1)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(elsewhere+"/file", nil, 0o600))

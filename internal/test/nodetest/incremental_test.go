@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -33,7 +35,7 @@ func TestIncrementalOfFormerMember(t *testing.T) {
 	withShelf(t, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, s *shelf) {
 		keys := []string{"a", "b", "c", "d", "e", "f"}
 		for _, key := range append(keys, "kept") {
-			put(c, 0, key, 1)
+			sim.Put(c, 0, key, 1)
 		}
 		c.Settle()
 		var all []string
@@ -47,8 +49,8 @@ func TestIncrementalOfFormerMember(t *testing.T) {
 		for _, key := range keys {
 			require.NoError(c.T, c.Node(0).Delete(ctx, key))
 		}
-		time.Sleep(twoRounds)
-		require.Zero(c.T, tombstones(c))
+		time.Sleep(sim.TwoRounds)
+		require.Zero(c.T, sim.Tombstones(c))
 		for i := range 3 {
 			s.takeIncremental(i)
 		}
@@ -56,8 +58,8 @@ func TestIncrementalOfFormerMember(t *testing.T) {
 
 		disk, err := s.try(kvstore.RestoreOptions{Before: morning, Strict: true}, all...)
 		require.NoError(c.T, err)
-		db := open(c.T, "/new", &kvstore.Options{FS: disk, MemoryBytes: 1 << 20})
-		ready(c.T, db)
+		db := launch.Open(c.T, "/new", &kvstore.Options{FS: disk, MemoryBytes: 1 << 20})
+		launch.Ready(c.T, db)
 		require.ElementsMatch(c.T, append(keys, "kept"), scannedKeys(c.T, db))
 	})
 }

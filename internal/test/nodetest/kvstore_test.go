@@ -2,62 +2,25 @@ package nodetest
 
 import (
 	"context"
-	"flag"
 	"fmt"
-	"os"
-	"runtime/debug"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 )
 
-// child makes the process a node and reports true, if it was started for that.
-var child = func() bool { return false }
-
-func TestMain(m *testing.M) {
-	if child() {
-		return
-	}
-	debug.SetGCPercent(400) // small heaps, and a large buffer for each file
-	// The parallel tests wait for real time and need no core each. The command line, which is
-	// parsed later, may say otherwise.
-	if err := flag.Set("test.parallel", "12"); err != nil {
-		panic(err)
-	}
-	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		tellSimulated()
-		os.Exit(code)
-	}))
-}
+func TestMain(m *testing.M) { sim.Main(m) }
 
 var ctx = context.Background()
 
-// open opens a node that is closed with the test.
-func open(t testing.TB, dir string, o *kvstore.Options) *kvstore.DB {
-	t.Helper()
-	db, err := kvstore.Open(dir, o)
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	return db
-}
-
-func ready(t testing.TB, dbs ...*kvstore.DB) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
-	defer cancel()
-	for _, db := range dbs {
-		require.NoError(t, db.Ready(ctx))
-	}
-}
-
 // TestSingleNode: a node with nil options works without any listener.
 func TestSingleNode(t *testing.T) {
-	db := open(t, "", nil)
-	ready(t, db)
+	db := launch.Open(t, "", nil)
+	launch.Ready(t, db)
 	it, err := db.Get(ctx, "k")
 	require.ErrorIs(t, err, kvstore.ErrNotFound)
 	require.False(t, it.Found())
@@ -106,7 +69,7 @@ func TestReopen(t *testing.T) {
 	for round := range 3 {
 		db, err := kvstore.Open(dir, nil)
 		require.NoError(t, err)
-		ready(t, db)
+		launch.Ready(t, db)
 		for r := range round {
 			it, err := db.Get(ctx, fmt.Sprint("key", r))
 			require.NoError(t, err)
@@ -126,7 +89,7 @@ func TestThreeNodesTCP(t *testing.T) {
 	var dbs []*kvstore.DB
 	var seeds []string
 	for i := range 3 {
-		db := open(t, t.TempDir(), &kvstore.Options{
+		db := launch.Open(t, t.TempDir(), &kvstore.Options{
 			NodeID: fmt.Sprint("n", i), Listen: "127.0.0.1:0", Seeds: seeds,
 			GossipInterval: 50 * time.Millisecond,
 		})
@@ -137,7 +100,7 @@ func TestThreeNodesTCP(t *testing.T) {
 		}
 		dbs = append(dbs, db)
 	}
-	ready(t, dbs...)
+	launch.Ready(t, dbs...)
 	for i := range 100 {
 		_, err := dbs[i%3].Put(ctx, fmt.Sprint("k", i), fmt.Append(nil, "v", i))
 		require.NoError(t, err)

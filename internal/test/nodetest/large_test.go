@@ -9,6 +9,8 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -19,7 +21,7 @@ func TestLargeValues(t *testing.T) {
 	if raceEnabled { // which watches every byte that is copied
 		size = 1 << 20
 	}
-	dbs := openThree(t, func(o *kvstore.Options) { o.MaxValueBytes = size })
+	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.MaxValueBytes = size })
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte(i), 1, 2, 3}, size/4) }
 	for i := range 3 {
 		_, err := dbs[i].Put(ctx, fmt.Sprint(i), value(i), kvstore.All)
@@ -40,8 +42,8 @@ func TestLargeValues(t *testing.T) {
 // TestDigests: a read at Quorum does not carry a large value from every owner that
 // it asks, and gives the newest one all the same when owners differ.
 func TestDigests(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		large := func(id int) []byte { return check.Value("k", id, 200<<10) }
 		_, err := c.Node(0).Put(ctx, "k", large(1), kvstore.All)

@@ -13,7 +13,9 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/ring"
@@ -37,8 +39,8 @@ func TestBatchOrder(t *testing.T) {
 		"session":            {kvstore.LastWriterWins, true, func(b *kvstore.Batch, key string) { b.Put(key, []byte("a")); b.Delete(key); b.Put(key, []byte("b")) }, []string{"b"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db := open(t, "", &kvstore.Options{Conflicts: tt.resolver})
-			ready(t, db)
+			db := launch.Open(t, "", &kvstore.Options{Conflicts: tt.resolver})
+			launch.Ready(t, db)
 			ctx := ctx
 			if tt.session {
 				ctx = kvstore.WithSession(ctx)
@@ -51,7 +53,7 @@ func TestBatchOrder(t *testing.T) {
 			for i := range keys {
 				it, err := db.Get(ctx, fmt.Sprint("key", i))
 				require.Equal(t, tt.want == nil, errors.Is(err, kvstore.ErrNotFound))
-				require.Equal(t, tt.want, values(it))
+				require.Equal(t, tt.want, sim.Values(it))
 			}
 		})
 	}
@@ -60,7 +62,7 @@ func TestBatchOrder(t *testing.T) {
 // TestBatches: what Apply wrote GetMany reads, in the order of the keys, and it is
 // what single calls see; both take one message to each node.
 func TestBatches(t *testing.T) {
-	dbs := openThree(t, nil)
+	dbs := launch.OpenThree(t, nil)
 	want := map[string]string{}
 	draw := rand.New(rand.NewPCG(1, 1))
 	var b kvstore.Batch
@@ -128,8 +130,8 @@ func served(dbs []*kvstore.DB) (n []uint64) {
 
 // TestBatchErrors: each key fails by itself, and the error tells which.
 func TestBatchErrors(t *testing.T) {
-	db := open(t, "", nil)
-	ready(t, db)
+	db := launch.Open(t, "", nil)
+	launch.Ready(t, db)
 	var b kvstore.Batch
 	b.Put("good", []byte("1"))
 	b.Put("", []byte("2"))
@@ -181,7 +183,7 @@ func TestScan(t *testing.T) {
 	o := &kvstore.Options{FS: disk, MemoryBytes: 1 << 20}
 	db, err := kvstore.Open("/node", o)
 	require.NoError(t, err)
-	ready(t, db)
+	launch.Ready(t, db)
 	want := map[string]bool{}
 	for i := range 3000 {
 		key := fmt.Sprintf("%c/%d", 'a'+i%3, i)
@@ -211,7 +213,7 @@ func TestScan(t *testing.T) {
 		require.NoError(t, db.Close())
 		db, err = kvstore.Open("/node", o)
 		require.NoError(t, err)
-		ready(t, db)
+		launch.Ready(t, db)
 	}
 	defer db.Close()
 	require.Len(t, got, len(want))
@@ -235,17 +237,17 @@ func TestScan(t *testing.T) {
 // TestSimScan: a scan through any node gives all that was acknowledged, while one
 // owner is away, and what a quorum has when owners differ.
 func TestSimScan(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
-		simulate(t, seed, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-			waitMembers(c, 4)
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 4)
 			c.Settle()
 			for i := range 100 {
-				put(c, i%4, fmt.Sprint("key", i), i)
+				sim.Put(c, i%4, fmt.Sprint("key", i), i)
 			}
 			c.Partition([]int{0})
 			time.Sleep(20 * time.Second)
 			for i := range 50 {
-				put(c, 1+i%3, fmt.Sprint("key", i), 1000+i)
+				sim.Put(c, 1+i%3, fmt.Sprint("key", i), 1000+i)
 			}
 			scan := func(node int) {
 				got := map[string]string{}
@@ -286,15 +288,15 @@ func TestSimScan(t *testing.T) {
 // that scans or another one crashes or is closed in the middle of a part, and starts
 // again. It gives each key once, in the order of tokens, though values change meanwhile.
 func TestSimScanRestarts(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			const keys = 3000 // several pages
 			want := map[string]bool{}
 			for i := range keys {
 				key := fmt.Sprint("key", i)
-				put(c, i%3, key, i)
+				sim.Put(c, i%3, key, i)
 				if want[key] = true; i%5 == 0 {
 					require.NoError(c.T, c.Node(i%3).Delete(ctx, key))
 					delete(want, key)
@@ -331,8 +333,8 @@ func TestSimScanRestarts(t *testing.T) {
 					c.Restart(down)
 				}
 				c.Settle()
-				put(c, part%3, got[0], keys+part)
-				put(c, part%3, got[len(got)-1], keys+part)
+				sim.Put(c, part%3, got[0], keys+part)
+				sim.Put(c, part%3, got[len(got)-1], keys+part)
 			}
 			require.NotZero(c.T, failed)
 			require.Len(c.T, got, len(want))
@@ -366,8 +368,8 @@ func TestOptionsCostNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("pools drop what they hold under the race detector")
 	}
-	db := open(t, "", nil)
-	ready(t, db)
+	db := launch.Open(t, "", nil)
+	launch.Ready(t, db)
 	value := []byte("value")
 	_, err := db.Put(ctx, "k", value)
 	require.NoError(t, err)
@@ -385,9 +387,9 @@ func TestOptionsCostNothing(t *testing.T) {
 // TestSimBatchOutcome: a write of a batch that an owner has stored under an earlier stamp is
 // Unknown, not NotApplied, when the time is over before it can be sent again.
 func TestSimBatchOutcome(t *testing.T) {
-	off(t, "Hints")
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Off(t, "Hints")
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		c.Skew(0, -400*time.Millisecond)
 		time.Sleep(time.Second)
@@ -416,14 +418,14 @@ func TestSimBatchOutcome(t *testing.T) {
 // TestBatchMeetsEpoch: writes of a batch that one owner has stored, and that the others
 // refuse for their newer epoch, go on in that one, as a Put does.
 func TestBatchMeetsEpoch(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		put(c, 0, "k", 1)
+		sim.Put(c, 0, "k", 1)
 		lag := probe.Lag(c.Node(0).DB())
-		loseDisk(c, 2)
+		sim.LoseDisk(c, 2)
 		c.Settle()
-		heal(c, time.Minute)
+		sim.AwaitComplete(c, time.Minute)
 		for _, write := range []func() error{
 			func() error { _, err := c.Node(0).DB().Put(ctx, "a", []byte("put")); return err },
 			func() error {

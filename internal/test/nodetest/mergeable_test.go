@@ -14,29 +14,31 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
 // TestMergeable: counters, sets and maps on one node, from nothing through Delete to
 // nothing.
 func TestMergeable(t *testing.T) {
-	db := open(t, "", nil)
-	ready(t, db)
+	db := launch.Open(t, "", nil)
+	launch.Ready(t, db)
 	n := db.Counter("n")
-	require.Equal(t, int64(0), value(t, n))
+	require.Equal(t, int64(0), sim.Count(t, n))
 	require.NoError(t, n.Add(ctx, 5))
 	require.NoError(t, n.Add(ctx, -7, kvstore.RequestID("r"), kvstore.All))
 	require.NoError(t, n.Add(ctx, -7, kvstore.RequestID("r")))
-	require.Equal(t, int64(-2), value(t, n))
+	require.Equal(t, int64(-2), sim.Count(t, n))
 	require.NoError(t, db.Delete(ctx, "n"))
-	require.Equal(t, int64(0), value(t, n))
+	require.Equal(t, int64(0), sim.Count(t, n))
 	require.NoError(t, n.Add(ctx, 1))
-	require.Equal(t, int64(1), value(t, n))
+	require.Equal(t, int64(1), sim.Count(t, n))
 
 	require.NoError(t, probe.Forget(db, "n"))
 	require.NoError(t, n.Add(ctx, 2))
-	require.Equal(t, int64(2), value(t, n), "what was deleted and forgotten stays away")
+	require.Equal(t, int64(2), sim.Count(t, n), "what was deleted and forgotten stays away")
 
 	s := db.Set("s")
 	require.Empty(t, elements(t, s))
@@ -59,7 +61,7 @@ func TestMergeable(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "w", string(v))
 	require.NoError(t, m.Remove(ctx, crdt.Field{Name: "x", Kind: crdt.CounterKind}))
-	require.Equal(t, int64(0), value(t, m.Counter("x")))
+	require.Equal(t, int64(0), sim.Count(t, m.Counter("x")))
 	state, err := m.State(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []crdt.Field{{Name: "x", Kind: crdt.SetKind}, {Name: "x", Kind: crdt.RegisterKind}}, state.Fields())
@@ -68,7 +70,7 @@ func TestMergeable(t *testing.T) {
 
 // TestMergeableErrors: what is refused leaves nothing behind, and says what it met.
 func TestMergeableErrors(t *testing.T) {
-	dbs := openThree(t, func(o *kvstore.Options) { o.MaxValueBytes = 1000 })
+	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.MaxValueBytes = 1000 })
 	// Whoever is asked, the first owner answers.
 	for i, db := range dbs {
 		key := func(s string) string { return fmt.Sprint(s, i) }
@@ -93,7 +95,7 @@ func TestMergeableErrors(t *testing.T) {
 		require.ErrorContains(t, err, "a counter, not a set")
 
 		refused(db.Counter(key("n")).Add(ctx, 1), kvstore.ErrOverflow)
-		require.Equal(t, int64(math.MaxInt64), value(t, db.Counter(key("n"))))
+		require.Equal(t, int64(math.MaxInt64), sim.Count(t, db.Counter(key("n"))))
 		refused(db.Set(key("s")).Add(ctx, strings.Repeat("x", crdt.MaxNameBytes+1)), kvstore.ErrInvalid)
 		refused(db.Set(key("s")).Add(ctx, strings.Repeat("x", 1000)), kvstore.ErrValueTooLarge)
 		refused(db.Set(key("s")).Update(ctx, nil, []string{strings.Repeat("x", 1000)}), kvstore.ErrValueTooLarge)
@@ -109,14 +111,14 @@ func TestMergeableErrors(t *testing.T) {
 		refused(db.Counter(key("n")).Add(ctx, -1), kvstore.ErrWrongType)
 		require.NoError(t, db.Delete(ctx, key("n")))
 		require.NoError(t, db.Counter(key("n")).Add(ctx, -1))
-		require.Equal(t, int64(-1), value(t, db.Counter(key("n"))))
+		require.Equal(t, int64(-1), sim.Count(t, db.Counter(key("n"))))
 	}
 }
 
 // TestMergeableTogether: many callers through all nodes; everything counts, and reads
 // of whatever kind show it.
 func TestMergeableTogether(t *testing.T) {
-	dbs := openThree(t, func(o *kvstore.Options) {
+	dbs := launch.OpenThree(t, func(o *kvstore.Options) {
 		o.Conflicts = kvstore.MergeFunc(func(a, b []byte) []byte { panic("called for what merges by itself") })
 	})
 	const callers, each = 6, 20
@@ -144,8 +146,8 @@ func TestMergeableTogether(t *testing.T) {
 	wg.Wait()
 	keys := []string{"m", "n", "s"}
 	for _, db := range dbs {
-		require.Equal(t, int64(callers*each), value(t, db.Counter("n")))
-		require.Equal(t, int64(callers*each), value(t, db.Map("m").Counter("n")))
+		require.Equal(t, int64(callers*each), sim.Count(t, db.Counter("n")))
+		require.Equal(t, int64(callers*each), sim.Count(t, db.Map("m").Counter("n")))
 		require.Len(t, elements(t, db.Set("s")), callers)
 		many, err := db.GetMany(ctx, keys)
 		require.NoError(t, err)
@@ -177,8 +179,8 @@ func TestMergeableLaws(t *testing.T) {
 	if raceEnabled {
 		t.Skip("one goroutine merges")
 	}
-	db := open(t, "", nil)
-	ready(t, db)
+	db := launch.Open(t, "", nil)
+	launch.Ready(t, db)
 	var pool [][]byte
 	draw := rand.New(rand.NewPCG(1, 1))
 	for i := range 60 {
@@ -195,13 +197,6 @@ func TestMergeableLaws(t *testing.T) {
 		}
 		return m
 	}, func(r *rand.Rand) []byte { return pool[r.IntN(len(pool))] })
-}
-
-func value(t testing.TB, c kvstore.Counter, opts ...kvstore.GetOption) int64 {
-	t.Helper()
-	n, err := c.Value(ctx, opts...)
-	require.NoError(t, err)
-	return n
 }
 
 func elements(t testing.TB, s kvstore.Set, opts ...kvstore.GetOption) []string {
@@ -248,9 +243,9 @@ func mergeableStorm(t *testing.T, seed uint64, d time.Duration, set func(*kvstor
 			set(o)
 		}
 	}}
-	simulate(t, seed, o, func(c *kvtest.Cluster) {
+	sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 		c.Ready()
-		waitMembers(c, o.Nodes)
+		sim.AwaitMembers(c, o.Nodes)
 		var wg sync.WaitGroup
 		over := make(chan struct{})
 		for client := range clients {

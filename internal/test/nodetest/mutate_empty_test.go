@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -37,8 +38,8 @@ func TestEmptyValueIsAbsentToMergeables(t *testing.T) {
 				require.Empty(c.T, it.Value)
 				counter, set, field := m.Counter(key+"n"), m.Set(key+"s"), m.Map(key+"m").Counter("milk")
 				for want := range 2 {
-					require.EqualValues(c.T, want, value(c.T, counter), key)
-					require.EqualValues(c.T, want, value(c.T, field), key)
+					require.EqualValues(c.T, want, sim.Count(c.T, counter), key)
+					require.EqualValues(c.T, want, sim.Count(c.T, field), key)
 					elements, err := set.Elements(ctx)
 					require.NoError(c.T, err, key)
 					require.Len(c.T, elements, want, key)
@@ -52,6 +53,6 @@ func TestEmptyValueIsAbsentToMergeables(t *testing.T) {
 		it, err := db.Get(ctx, "n")
 		require.NoError(c.T, err)
 		require.True(c.T, crdt.Encoded(it.Value))
-		require.EqualValues(c.T, 5, value(c.T, db.Counter("n")))
+		require.EqualValues(c.T, 5, sim.Count(c.T, db.Counter("n")))
 	})
 }

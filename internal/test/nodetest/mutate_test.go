@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -40,8 +41,8 @@ func TestSimMutateAndGet(t *testing.T) {
 			})
 		}
 		all.Wait()
-		require.EqualValues(c.T, each*len(c.Nodes()), value(c.T, counter))
+		require.EqualValues(c.T, each*len(c.Nodes()), sim.Count(c.T, counter))
 		time.Sleep(time.Minute + time.Second)
-		require.Zero(c.T, value(c.T, counter))
+		require.Zero(c.T, sim.Count(c.T, counter))
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -24,8 +25,8 @@ func TestOpenFilesStay(t *testing.T) {
 		}
 	}
 	for start := range 3 {
-		db := open(t, "node", options)
-		ready(t, db)
+		db := launch.Open(t, "node", options)
+		launch.Ready(t, db)
 		holds(db)
 		for range 1000 {
 			_, err := db.Put(ctx, fmt.Sprint("key", written), make([]byte, 1000))
@@ -38,8 +39,8 @@ func TestOpenFilesStay(t *testing.T) {
 		require.NoError(t, db.Close())
 	}
 	for _, dir := range []string{"copy2", "backup2"} {
-		db := open(t, dir, options)
-		ready(t, db)
+		db := launch.Open(t, dir, options)
+		launch.Ready(t, db)
 		holds(db)
 		require.NoError(t, db.Close())
 	}

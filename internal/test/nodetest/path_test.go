@@ -15,30 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 )
-
-// openThree opens three nodes on loopback sockets and real disks.
-func openThree(t testing.TB, configure func(*kvstore.Options)) []*kvstore.DB {
-	t.Helper()
-	var dbs []*kvstore.DB
-	var seeds []string
-	for i := range 3 {
-		o := &kvstore.Options{NodeID: fmt.Sprint("n", i), Listen: "127.0.0.1:0", Seeds: seeds, GossipInterval: 50 * time.Millisecond,
-			MaxRequest: time.Minute} // for a disk that others keep busy
-		if configure != nil {
-			configure(o)
-		}
-		db := open(t, t.TempDir(), o)
-		if i == 0 {
-			s, err := db.Status(ctx)
-			require.NoError(t, err)
-			seeds = []string{s.Members[0].Addr}
-		}
-		dbs = append(dbs, db)
-	}
-	ready(t, dbs...)
-	return dbs
-}
 
 // counters sums what the nodes did.
 func counters(dbs []*kvstore.DB) (socketWrites, systemCalls uint64) {
@@ -104,8 +82,8 @@ func TestPathCost(t *testing.T) {
 			return err
 		}
 	}
-	synced := openThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second }) // which allocates, too
-	lazy := openThree(t, func(o *kvstore.Options) { o.GossipInterval, o.Sync = time.Second, kvstore.SyncEvery(time.Second) })
+	synced := launch.OpenThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second }) // which allocates, too
+	lazy := launch.OpenThree(t, func(o *kvstore.Options) { o.GossipInterval, o.Sync = time.Second, kvstore.SyncEvery(time.Second) })
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection empties the pools
 	for _, c := range []struct {
 		name                  string
@@ -136,7 +114,7 @@ func TestHintCost(t *testing.T) {
 		t.Skip("pools drop what they hold")
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
-	dbs := openThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second })
+	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second })
 	require.NoError(t, dbs[2].Close())
 	value := make([]byte, 100)
 	var keys atomic.Uint64
@@ -149,7 +127,7 @@ func TestHintCost(t *testing.T) {
 }
 
 func BenchmarkPutQuorum(b *testing.B) {
-	dbs := openThree(b, nil)
+	dbs := launch.OpenThree(b, nil)
 	value := make([]byte, 100)
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -160,7 +138,7 @@ func BenchmarkPutQuorum(b *testing.B) {
 }
 
 func BenchmarkGetQuorum(b *testing.B) {
-	dbs := openThree(b, nil)
+	dbs := launch.OpenThree(b, nil)
 	value := make([]byte, 100)
 	each(b, dbs, 100_000, func(db *kvstore.DB, i int) error {
 		_, err := db.Put(ctx, fmt.Sprintf("key-%012d", i%100_000), value, kvstore.All)

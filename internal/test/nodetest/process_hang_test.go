@@ -50,7 +50,7 @@ func TestProcessHangs(t *testing.T) {
 		start := time.Now()
 		a := c.nodes[i].ask(question{Do: "change", Call: call, Key: key})
 		if a.Error != "" {
-			t.Errorf("%s through %s: %s", call, c.nodes[i].config.ID, a.Error)
+			t.Errorf("%s through %s: %s", call, c.nodes[i].node.ID, a.Error)
 		}
 		return time.Since(start)
 	}
@@ -77,7 +77,7 @@ func TestProcessHangs(t *testing.T) {
 		for i := range 3 {
 			a := c.nodes[i].ask(question{Do: "count", Call: call, Key: key})
 			if a.Error != "" || a.Count != 3 {
-				t.Errorf("%s through %s: %d and not 3, %s", key, c.nodes[i].config.ID, a.Count, a.Error)
+				t.Errorf("%s through %s: %d and not 3, %s", key, c.nodes[i].node.ID, a.Count, a.Error)
 			}
 		}
 	})

@@ -9,10 +9,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -23,22 +20,14 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/launch"
 )
 
 // This file runs a cluster of processes on real disks and sockets, and ends,
 // stops and continues them by signals while it writes. Simulations show more
 // faults; only this shows the kernel's part.
 
-// processVariable in the environment makes the test's binary a node.
-const processVariable = "KVSTORE_TEST_NODE"
-
-func init() { child = runAsNode }
-
-// A processConfig is what a node of its own process is opened with.
-type processConfig struct {
-	ID, Dir, Listen string
-	Seeds           []string
-}
+func init() { launch.ServeIfNode(answerQuestions) }
 
 // A question goes to a node's standard input as a line, an answer with the same
 // number comes back on its standard output.
@@ -60,39 +49,14 @@ type answer struct {
 	Count   int
 }
 
-// runAsNode serves as a node if the process was started as one.
-func runAsNode() bool {
-	text := os.Getenv(processVariable)
-	if text == "" {
-		return false
-	}
-	var c processConfig
-	err := json.Unmarshal([]byte(text), &c)
-	if err == nil {
-		err = serveProcess(c, os.Stdin, os.Stdout)
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	return true
-}
-
-// serveProcess answers until its input ends, which it also does when the parent
-// dies.
-func serveProcess(c processConfig, in io.Reader, out io.Writer) error {
-	db, err := kvstore.Open(c.Dir, &kvstore.Options{NodeID: c.ID, Cluster: "processes", Listen: c.Listen, Seeds: c.Seeds,
-		MemoryBytes: 64 << 20, MaxRequest: 3 * time.Second, GossipInterval: 200 * time.Millisecond, SuspectAfter: time.Second})
-	if err != nil {
-		return err
-	}
-	defer db.Close()
+// answerQuestions is what a node does in its process, until its input ends.
+func answerQuestions(db *kvstore.DB) error {
 	var mu sync.Mutex
-	answers := json.NewEncoder(out)
-	for questions := json.NewDecoder(in); ; {
+	answers := json.NewEncoder(os.Stdout)
+	for questions := json.NewDecoder(os.Stdin); ; {
 		var q question
 		if err := questions.Decode(&q); errors.Is(err, io.EOF) {
-			return db.Close()
+			return nil
 		} else if err != nil {
 			return err
 		}
@@ -141,52 +105,38 @@ func reply(db *kvstore.DB, q question) answer {
 
 // A process is a place in the cluster and the process that has it now.
 type process struct {
-	config  processConfig
-	log     *os.File
-	served  func() // called when it begins to serve
+	node    *launch.Node // its Process is guarded by mu
+	served  func()       // called when it begins to serve
 	number  atomic.Uint64
 	readers sync.WaitGroup
 
 	mu struct {
 		sync.Mutex
-		serving bool // it takes requests
-		cmd     *exec.Cmd
-		in      io.WriteCloser
+		serving bool                   // it takes requests
 		pending map[uint64]chan answer // each of capacity 1
 	}
 }
 
 // start starts a process, which serves once it is ready.
-func (p *process) start() error {
-	text, err := json.Marshal(p.config)
-	if err != nil {
-		return err
-	}
-	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), processVariable+"="+string(text))
-	cmd.Stderr = p.log
-	in, err := cmd.StdinPipe()
-	if err != nil {
-		return err
-	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		return err
-	}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	pending := map[uint64]chan answer{}
+func (p *process) start(t *testing.T) {
 	p.mu.Lock()
-	p.mu.cmd, p.mu.in, p.mu.pending = cmd, in, pending
-	p.mu.Unlock()
+	defer p.mu.Unlock()
+	p.node.Start(t)
+	out, pending := p.node.Out, map[uint64]chan answer{}
+	p.mu.pending = pending
+	t.Cleanup(func() {
+		if t.Failed() {
+			_ = p.signal(syscall.SIGCONT)
+			_ = p.signal(syscall.SIGQUIT) // It ends with its goroutines' stacks in the log.
+			p.readers.Wait()
+		}
+	})
 	p.readers.Go(func() { p.read(out, pending) })
 	p.readers.Go(func() {
 		if a := p.ask(question{Do: "ready"}); a.Error == "" {
 			p.serve()
 		}
 	})
-	return nil
 }
 
 // read hands out answers until the process ends; whoever still waits then gets
@@ -220,7 +170,7 @@ func (p *process) ask(q question) answer {
 	}
 	c := make(chan answer, 1)
 	p.mu.Lock()
-	in, pending := p.mu.in, p.mu.pending
+	in, pending := p.node.In, p.mu.pending
 	pending[q.N] = c
 	p.mu.Unlock()
 	if _, err := in.Write(append(line, '\n')); err != nil {
@@ -256,7 +206,7 @@ func (p *process) signal(s os.Signal) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.serving = false
-	return p.mu.cmd.Process.Signal(s)
+	return p.node.Signal(s)
 }
 
 // proceed continues a stopped process.
@@ -273,20 +223,10 @@ func (p *process) kill() error {
 	}
 	p.readers.Wait()
 	p.mu.Lock()
-	cmd := p.mu.cmd
 	p.mu.serving = false // it may have become ready meanwhile
 	p.mu.Unlock()
-	_ = cmd.Wait() // it was killed
+	p.node.Kill()
 	return nil
-}
-
-// tell has the process say where it is, and logs all that it has said.
-func (p *process) tell(t *testing.T) {
-	_ = p.signal(syscall.SIGCONT)
-	_ = p.signal(syscall.SIGQUIT) // ends it with its goroutines' stacks
-	p.readers.Wait()
-	said, err := os.ReadFile(p.log.Name())
-	t.Logf("%s said (%v):\n%s", p.config.ID, err, said)
 }
 
 // A processCluster is three processes and what was written to them.
@@ -319,30 +259,11 @@ func newProcessCluster(t *testing.T) *processCluster {
 	c := &processCluster{progress: make(chan struct{}, 1)}
 	c.changed = sync.NewCond(&c.mu)
 	c.mu.asking = map[*process]int{}
-	dir := t.TempDir()
-	for i := range 3 {
-		// Addresses of their own, so that nobody takes the port of a dead node
-		// for an outgoing connection.
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.%d:0", 11+i))
-		require.NoError(t, err)
-		id := fmt.Sprint("node-", i)
-		log, err := os.Create(filepath.Join(dir, id+".log"))
-		require.NoError(t, err)
-		t.Cleanup(func() { log.Close() })
-		p := &process{config: processConfig{ID: id, Dir: filepath.Join(dir, id), Listen: l.Addr().String()},
-			log: log, served: c.wake}
-		if i > 0 {
-			p.config.Seeds = []string{c.nodes[0].config.Listen}
-		}
-		require.NoError(t, l.Close())
+	for _, n := range launch.Nodes(t, 3) {
+		p := &process{node: n, served: c.wake}
 		c.nodes = append(c.nodes, p)
-		require.NoError(t, p.start())
-		t.Cleanup(func() {
-			if t.Failed() {
-				p.tell(t)
-			}
-			require.NoError(t, p.kill())
-		})
+		t.Cleanup(p.readers.Wait)
+		p.start(t)
 	}
 	c.settle(t)
 	return c
@@ -354,7 +275,7 @@ func (c *processCluster) settle(t *testing.T) {
 		require.Eventually(t, func() bool {
 			a := p.ask(question{Do: "ready"})
 			return a.Error == "" && a.Members == len(c.nodes) && p.serving()
-		}, time.Minute, 20*time.Millisecond, "%s is not ready", p.config.ID)
+		}, time.Minute, 20*time.Millisecond, "%s is not ready", p.node.ID)
 	}
 }
 
@@ -465,7 +386,7 @@ func (c *processCluster) read(p *process, l *ledger) bool {
 	if !intact || !later && (l.seen || id != l.acked) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.mu.wrong = append(c.mu.wrong, fmt.Sprintf("read from %s: %d of %d bytes (intact: %v); the ledger says %+v", p.config.ID, id, len(a.Value), intact, *l))
+		c.mu.wrong = append(c.mu.wrong, fmt.Sprintf("read from %s: %d of %d bytes (intact: %v); the ledger says %+v", p.node.ID, id, len(a.Value), intact, *l))
 	}
 	l.seen = l.seen || later
 	return true
@@ -496,7 +417,7 @@ func (c *processCluster) disturb(t *testing.T, r *rand.Rand) (kills, stops int) 
 	case 0, 1: // one dies, and others write meanwhile
 		kill(first)
 		c.await(t, r.Int64N(50))
-		require.NoError(t, first.start())
+		first.start(t)
 	case 2: // one hangs, and others write meanwhile
 		require.NoError(t, first.signal(syscall.SIGSTOP))
 		stops++
@@ -508,19 +429,19 @@ func (c *processCluster) disturb(t *testing.T, r *rand.Rand) (kills, stops int) 
 			kill(c.nodes[i])
 		}
 		for _, i := range order[:n] {
-			require.NoError(t, c.nodes[i].start())
+			c.nodes[i].start(t)
 		}
 	case 4: // one hangs while another dies
 		require.NoError(t, first.signal(syscall.SIGSTOP))
 		stops++
 		kill(second)
 		require.NoError(t, first.proceed())
-		require.NoError(t, second.start())
+		second.start(t)
 	default: // one dies again before it was ready
 		kill(first)
-		require.NoError(t, first.start())
+		first.start(t)
 		kill(first)
-		require.NoError(t, first.start())
+		first.start(t)
 	}
 	return kills, stops
 }

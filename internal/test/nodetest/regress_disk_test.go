@@ -2,13 +2,11 @@ package nodetest
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -16,53 +14,31 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )
 
-// A sick disk is full, or fails to sync, while it is told to.
-type sick struct{ full, broken atomic.Bool }
-
-var errDisk = errors.New("input/output error")
-
-func (s *sick) hook(op vfs.Op) error {
-	switch {
-	case s.full.Load() && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpAllocate || op.Kind == vfs.OpCreate):
-		return vfs.ErrNoSpace
-	case s.broken.Load() && op.Kind.Syncs():
-		return errDisk
-	}
-	return nil
-}
-
-// disk puts the sickness into node i of a simulated cluster.
-func (s *sick) disk(i int) func(int, *kvstore.Options) {
-	return func(j int, o *kvstore.Options) {
-		if i == j {
-			o.FS = vfs.Faulty(o.FS, s.hook)
-		}
-	}
-}
-
 // TestFailedLog: the write under way when the log fails may be there or not;
 // those after it are refused, and reads go on.
 func TestFailedLog(t *testing.T) {
-	var s sick
+	var s sim.SickDisk
 	disk := vfs.NewMem(1)
-	db, err := kvstore.Open("/node", &kvstore.Options{FS: vfs.Faulty(disk, s.hook)})
+	db, err := kvstore.Open("/node", &kvstore.Options{FS: vfs.Faulty(disk, s.Hook)})
 	require.NoError(t, err)
 	defer db.Close()
-	ready(t, db)
+	launch.Ready(t, db)
 	_, err = db.Put(ctx, "k", []byte("before"))
 	require.NoError(t, err)
 
-	s.broken.Store(true)
+	s.Broken.Store(true)
 	_, err = db.Put(ctx, "k", []byte("under way"))
 	require.ErrorIs(t, err, kvstore.ErrPartial)
 	require.Equal(t, kvstore.Unknown, kvstore.OutcomeOf(err))
-	s.broken.Store(false) // the page is clean now, and its content lost: no later sync proves anything
+	s.Broken.Store(false) // the page is clean now, and its content lost: no later sync proves anything
 	for range 3 {
 		_, err = db.Put(ctx, "k", []byte("after"))
 		require.ErrorIs(t, err, kvstore.ErrReadOnly)
@@ -74,8 +50,8 @@ func TestFailedLog(t *testing.T) {
 	require.Equal(t, "before", string(it.Value))
 	require.Error(t, db.Close(), "Close says that not all is well")
 
-	db = open(t, "/node", &kvstore.Options{FS: disk})
-	ready(t, db)
+	db = launch.Open(t, "/node", &kvstore.Options{FS: disk})
+	launch.Ready(t, db)
 	it, err = db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.NotEqual(t, "after", string(it.Value))
@@ -86,11 +62,11 @@ func TestFailedLog(t *testing.T) {
 // TestFailedLogIsRead: a node whose log failed takes no writes, but the others go
 // on reading from it.
 func TestFailedLogIsRead(t *testing.T) {
-	var s sick
-	simulate(t, 1, &kvtest.Options{Configure: s.disk(1)}, func(c *kvtest.Cluster) {
+	var s sim.SickDisk
+	sim.Run(t, 1, &kvtest.Options{Configure: s.Disk(1)}, func(c *kvtest.Cluster) {
 		c.Ready()
-		put(c, 0, "k", 1)
-		s.broken.Store(true)
+		sim.Put(c, 0, "k", 1)
+		s.Broken.Store(true)
 		for id := range 5 {
 			_, _ = c.Node(1).Put(ctx, "other", check.Value("other", 10+id, 80))
 		}
@@ -100,31 +76,31 @@ func TestFailedLogIsRead(t *testing.T) {
 			require.NoError(c.T, err)
 			require.Equal(c.T, "alive", st.Members[1].State)
 		}
-		get(c, 0, "k", 1, kvstore.All)
-		put(c, 2, "k", 2)
+		sim.Get(c, 0, "k", 1, kvstore.All)
+		sim.Put(c, 2, "k", 2)
 		require.ErrorIs(c.T, putError(c, 1), kvstore.ErrReadOnly)
 	})
 }
 
 // TestFailedLogOfOwner: the same, seen by another node that coordinates.
 func TestFailedLogOfOwner(t *testing.T) {
-	var s sick
-	one := s.disk(1)
+	var s sim.SickDisk
+	one := s.Disk(1)
 	o := &kvtest.Options{Nodes: 2, Configure: func(i int, o *kvstore.Options) { o.N = 1; one(i, o) }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 2)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 2)
 		c.Settle()
-		key := keyOf(c.Node(0).DB(), "n1")
-		put(c, 0, key, 1)
-		s.broken.Store(true)
+		key := sim.KeyOf(c.Node(0).DB(), "n1")
+		sim.Put(c, 0, key, 1)
+		s.Broken.Store(true)
 		_, err := c.Node(0).Put(ctx, key, check.Value(key, 2, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrPartial)
 		require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err))
 		_, err = c.Node(0).Put(ctx, key, check.Value(key, 3, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrReadOnly)
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
-		get(c, 0, key, 1)
-		s.broken.Store(false)
+		sim.Get(c, 0, key, 1)
+		s.Broken.Store(false)
 		c.Crash(1)
 		c.Restart(1)
 		c.Check() // what was not applied stays unseen
@@ -134,12 +110,12 @@ func TestFailedLogOfOwner(t *testing.T) {
 // TestFullVolume: a member whose volume is full takes no writes, remains a
 // member, and takes writes again when there is room.
 func TestFullVolume(t *testing.T) {
-	var s sick
-	simulate(t, 1, &kvtest.Options{Configure: s.disk(1)}, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	var s sim.SickDisk
+	sim.Run(t, 1, &kvtest.Options{Configure: s.Disk(1)}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		put(c, 1, "k", 0)
-		s.full.Store(true)
+		sim.Put(c, 1, "k", 0)
+		s.Full.Store(true)
 		_, err := c.Node(1).Put(ctx, "k", check.Value("k", 1, 80), kvstore.All)
 		require.ErrorIs(c.T, err, kvstore.ErrPartial, "the others have it")
 		require.ErrorContains(c.T, err, kvstore.ErrNoSpace.Error())
@@ -154,11 +130,11 @@ func TestFullVolume(t *testing.T) {
 		require.ErrorIs(c.T, err, kvstore.ErrNoSpace, "no stamps without room")
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		require.True(c.T, kvstore.Retryable(err))
-		put(c, 0, "k", id+1)
-		get(c, 1, "k", id+1)
+		sim.Put(c, 0, "k", id+1)
+		sim.Get(c, 1, "k", id+1)
 
-		s.full.Store(false)
-		put(c, 1, "k", id+2)
+		s.Full.Store(false)
+		sim.Put(c, 1, "k", id+2)
 		_, err = c.Node(0).Put(ctx, "k", check.Value("k", id+3, 80), kvstore.All)
 		require.NoError(c.T, err)
 		c.Check()
@@ -168,18 +144,18 @@ func TestFullVolume(t *testing.T) {
 // TestFullVolumes: when the volumes of all owners are full their refusal is the answer, at
 // every level, and nothing was stored. One that says nothing is not waited for for long.
 func TestFullVolumes(t *testing.T) {
-	var s sick
+	var s sim.SickDisk
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
 		if i < 3 {
-			s.disk(i)(i, o)
+			s.Disk(i)(i, o)
 		}
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 4)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 4)
 		c.Settle()
-		next := keysLike(c, keyOf(c.Node(0).DB(), "n0", "n1", "n2"))
-		s.full.Store(true)
-		defer s.full.Store(false)
+		next := keysLike(c, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"))
+		s.Full.Store(true)
+		defer s.Full.Store(false)
 		refused := func(key string, err error) {
 			c.T.Helper()
 			require.ErrorIs(c.T, err, kvstore.ErrNoSpace)
@@ -203,7 +179,7 @@ func TestFullVolumes(t *testing.T) {
 			}
 		}
 		key := next()
-		c.Freeze(ownersOf(c, key)[2], 5*time.Second)
+		c.Freeze(sim.OwnersOf(c, key)[2], 5*time.Second)
 		start := c.Now()
 		_, err := c.Node(3).Put(ctx, key, check.Value(key, 1, 80))
 		require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err), "%v", err)
@@ -214,16 +190,16 @@ func TestFullVolumes(t *testing.T) {
 // TestFullVolumeLazily: under a lazy policy, too, a full volume is over when there is room,
 // and holds up no Close.
 func TestFullVolumeLazily(t *testing.T) {
-	var s sick
+	var s sim.SickDisk
 	disk := vfs.NewMem(1)
-	o := &kvstore.Options{FS: vfs.Faulty(disk, s.hook), Sync: kvstore.SyncNever}
+	o := &kvstore.Options{FS: vfs.Faulty(disk, s.Hook), Sync: kvstore.SyncNever}
 	db, err := kvstore.Open("/node", o)
 	require.NoError(t, err)
-	ready(t, db)
+	launch.Ready(t, db)
 	_, err = db.Put(ctx, "k", []byte("before"))
 	require.NoError(t, err)
 	refused := func() {
-		s.full.Store(true)
+		s.Full.Store(true)
 		for err = nil; err == nil; {
 			_, err = db.Put(ctx, "another", []byte("value"))
 		}
@@ -231,7 +207,7 @@ func TestFullVolumeLazily(t *testing.T) {
 		require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
 	}
 	refused()
-	s.full.Store(false)
+	s.Full.Store(false)
 	for err != nil {
 		require.ErrorIs(t, err, kvstore.ErrNoSpace)
 		_, err = db.Put(ctx, "k", []byte("after"))
@@ -239,14 +215,14 @@ func TestFullVolumeLazily(t *testing.T) {
 	require.NoError(t, db.Close())
 	db, err = kvstore.Open("/node", o)
 	require.NoError(t, err)
-	ready(t, db)
+	launch.Ready(t, db)
 	refused()
 	_ = db.Close()
-	s.full.Store(false)
+	s.Full.Store(false)
 	db, err = kvstore.Open("/node", o)
 	require.NoError(t, err)
 	defer db.Close()
-	ready(t, db)
+	launch.Ready(t, db)
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "after", string(it.Value))
@@ -257,7 +233,7 @@ func TestLazyPressure(t *testing.T) {
 	db, err := kvstore.Open(t.TempDir(), &kvstore.Options{Sync: kvstore.SyncNever, MemoryBytes: 16 << 20})
 	require.NoError(t, err)
 	defer db.Close()
-	ready(t, db)
+	launch.Ready(t, db)
 	var callers sync.WaitGroup
 	for n := range 16 {
 		callers.Go(func() {
@@ -295,33 +271,33 @@ func states(c *kvtest.Cluster, of ...string) (found []string) {
 // TestFullVolumeDuringJoin: a member that cannot keep its promise says nothing; a
 // join that needs it waits until there is room.
 func TestFullVolumeDuringJoin(t *testing.T) {
-	var s sick
-	simulate(t, 1, &kvtest.Options{Nodes: 4, Stopped: true, Configure: s.disk(1)}, func(c *kvtest.Cluster) {
+	var s sim.SickDisk
+	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Stopped: true, Configure: s.Disk(1)}, func(c *kvtest.Cluster) {
 		for i := range 3 {
 			c.Restart(i)
 		}
 		c.Settle()
-		waitRunning(c, 3)
-		s.full.Store(true)
+		sim.AwaitRunning(c, 3)
+		s.Full.Store(true)
 		c.Restart(3)
 		time.Sleep(20 * time.Second)
-		waitRunning(c, 3)
+		sim.AwaitRunning(c, 3)
 		require.Empty(c.T, states(c, "suspect", "dead"))
-		s.full.Store(false)
+		s.Full.Store(false)
 		c.Settle()
-		waitMembers(c, 4)
-		put(c, 1, "k", 1)
-		get(c, 3, "k", 1, kvstore.All)
+		sim.AwaitMembers(c, 4)
+		sim.Put(c, 1, "k", 1)
+		sim.Get(c, 3, "k", 1, kvstore.All)
 	})
 }
 
 // TestStuckDisk: a Put returns when its deadline is over, also when the node
 // needs its disk to go on. What was not sent is not applied.
 func TestStuckDisk(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		put(c, 1, "k", 0)
+		sim.Put(c, 1, "k", 0)
 		c.SlowDisk(1, time.Minute)
 		unsent := 0
 		for id := 1; id <= 10; id++ {
@@ -341,7 +317,7 @@ func TestStuckDisk(t *testing.T) {
 		require.Greater(c.T, unsent, 3)
 		c.SlowDisk(1, 0)
 		time.Sleep(3 * time.Minute)
-		put(c, 1, "k", 100)
+		sim.Put(c, 1, "k", 100)
 		c.Check()
 	})
 }
@@ -355,8 +331,8 @@ func TestCopiedDirectory(t *testing.T) {
 	require.NoError(t, db.Close())
 	seen := map[uint64]bool{}
 	for _, d := range []*vfs.Mem{disk.CrashSynced(), disk.CrashSynced(), disk} {
-		db := open(t, "/node", &kvstore.Options{FS: d})
-		ready(t, db)
+		db := launch.Open(t, "/node", &kvstore.Options{FS: d})
+		launch.Ready(t, db)
 		v, err := db.Put(ctx, "k", []byte("v"))
 		require.NoError(t, err)
 		seen[actorOf(t, v)] = true

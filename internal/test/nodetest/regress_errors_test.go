@@ -12,6 +12,8 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
@@ -22,7 +24,7 @@ import (
 func TestReadyAtTheEnds(t *testing.T) {
 	db, err := kvstore.Open("", nil)
 	require.NoError(t, err)
-	ready(t, db)
+	launch.Ready(t, db)
 	over, cancel := context.WithCancel(ctx)
 	cancel()
 	require.NoError(t, db.Ready(over))
@@ -34,7 +36,7 @@ func TestReadyAtTheEnds(t *testing.T) {
 // TestReadyTooEarly: a node that waits for its seeds says that, and why the wait
 // ended.
 func TestReadyTooEarly(t *testing.T) {
-	db := open(t, "", &kvstore.Options{Listen: "127.0.0.1:0", Seeds: []string{"127.0.0.1:1"}})
+	db := launch.Open(t, "", &kvstore.Options{Listen: "127.0.0.1:0", Seeds: []string{"127.0.0.1:1"}})
 	over, cancel := context.WithCancel(ctx)
 	cancel()
 	err := db.Ready(over)
@@ -45,15 +47,15 @@ func TestReadyTooEarly(t *testing.T) {
 
 // TestRefusedJoinIsFinal: to call again does not help a node that was refused.
 func TestRefusedJoinIsFinal(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 2, Stopped: true, Configure: func(_ int, o *kvstore.Options) { o.NodeID = "twin" }}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Nodes: 2, Stopped: true, Configure: func(_ int, o *kvstore.Options) { o.NodeID = "twin" }}, func(c *kvtest.Cluster) {
 		c.Restart(0)
 		c.Ready()
-		put(c, 0, "k", 1)
+		sim.Put(c, 0, "k", 1)
 		c.Restart(1)
 		_, put := c.Node(1).Put(ctx, "k", check.Value("k", 2, 80))
 		require.False(c.T, errors.Is(put, kvstore.ErrJoinRefused), "not yet")
 		require.True(c.T, kvstore.Retryable(put))
-		ready := readyError(c, 1)
+		ready := sim.ReadyError(c, 1)
 		_, put = c.Node(1).Put(ctx, "k", check.Value("k", 3, 80))
 		for _, err := range []error{ready, put} {
 			require.ErrorIs(c.T, err, kvstore.ErrJoinRefused)
@@ -74,7 +76,7 @@ func TestAdvertiseNeeded(t *testing.T) {
 		require.ErrorContains(t, err, "Advertise", o.Listen)
 	}
 	o.Advertise = "127.0.0.1:1"
-	open(t, "", &o)
+	launch.Open(t, "", &o)
 }
 
 // TestContextEnds: what becomes of calls whose context ends before they begin, and
@@ -115,10 +117,10 @@ func TestContextEnds(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
-				waitMembers(c, 3)
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 3)
 				c.Settle()
-				put(c, 0, "k", 0)
+				sim.Put(c, 0, "k", 0)
 				if !tt.over {
 					c.Partition([]int{0})
 				}

@@ -14,7 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -27,8 +29,8 @@ type shelf struct {
 }
 
 func withShelf(t *testing.T, o *kvtest.Options, scenario func(c *kvtest.Cluster, s *shelf)) {
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, len(c.Nodes()))
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, len(c.Nodes()))
 		c.Settle()
 		scenario(c, &shelf{c: c, disk: vfs.NewMem(1)})
 	})
@@ -48,7 +50,7 @@ func (s *shelf) take(node int) string {
 	for _, name := range names {
 		f, err := s.disk.Create(path.Join(to, "data", name))
 		require.NoError(t, err)
-		_, err = f.WriteAt(read(s.c, n.Disk(), path.Join(from, "data", name)), 0)
+		_, err = f.WriteAt(sim.ReadFile(s.c, n.Disk(), path.Join(from, "data", name)), 0)
 		require.NoError(t, err)
 		require.NoError(t, errors.Join(f.Sync(), f.Close()))
 	}
@@ -77,8 +79,8 @@ func (s *shelf) restore(o kvstore.Options, from ...string) *kvstore.DB {
 	disk, err := s.try(kvstore.RestoreOptions{}, from...)
 	require.NoError(s.c.T, err)
 	o.FS, o.MemoryBytes = disk, 1<<20
-	db := open(s.c.T, "/new", &o)
-	ready(s.c.T, db)
+	db := launch.Open(s.c.T, "/new", &o)
+	launch.Ready(s.c.T, db)
 	return db
 }
 
@@ -116,10 +118,10 @@ func TestRestoreJoins(t *testing.T) {
 		require.False(c.T, probe.StampedAt(v).Before(probe.StampedAt(last)))
 		items, err := db.GetMany(ctx, []string{"cart", "ttl"})
 		require.NoError(c.T, err)
-		require.ElementsMatch(c.T, []string{"0", "1", "2"}, values(items[0]))
+		require.ElementsMatch(c.T, []string{"0", "1", "2"}, sim.Values(items[0]))
 		require.Equal(c.T, ttl.Expires, items[1].Expires)
 		require.NoError(c.T, db.Counter("count").Add(ctx, 8))
-		require.EqualValues(c.T, 15, value(c.T, db.Counter("count")))
+		require.EqualValues(c.T, 15, sim.Count(c.T, db.Counter("count")))
 	})
 }
 
@@ -127,18 +129,18 @@ func TestRestoreJoins(t *testing.T) {
 // an owner that lost a table deletes nothing by lacking it.
 func TestRestorePurged(t *testing.T) {
 	withShelf(t, nil, func(c *kvtest.Cluster, s *shelf) {
-		put(c, 0, "kept", 1)
-		put(c, 0, "gone", 1)
+		sim.Put(c, 0, "kept", 1)
+		sim.Put(c, 0, "gone", 1)
 		c.Stop(2)
-		put(c, 0, "hinted", 1)
+		sim.Put(c, 0, "hinted", 1)
 		time.Sleep(15 * time.Second)
 		old := s.take(0)
 		c.Restart(2)
 		c.Settle()
 		require.NoError(c.T, c.Node(0).Delete(ctx, "gone"))
 		require.NoError(c.T, c.Node(0).Delete(ctx, "hinted"))
-		time.Sleep(twoRounds)
-		require.Zero(c.T, tombstones(c))
+		time.Sleep(sim.TwoRounds)
+		require.Zero(c.T, sim.Tombstones(c))
 		require.Equal(c.T, []string{"kept"}, scannedKeys(c.T, s.restore(kvstore.Options{}, old, s.take(1))))
 
 		// The node ends between the loss and forgetting its horizon.
@@ -155,15 +157,15 @@ func TestRestorePurged(t *testing.T) {
 // without an owner need AllowPartial; a copy from before a join does not stand in for one.
 func TestRestoreHintsAndParts(t *testing.T) {
 	o := &kvtest.Options{Stopped: true, Configure: func(_ int, o *kvstore.Options) { o.N, o.SloppyQuorum = 2, true }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		s := &shelf{c: c, disk: vfs.NewMem(1)}
 		c.Restart(0)
 		early := s.take(0)
 		c.Restart(1)
 		c.Restart(2)
-		waitMembers(c, 3)
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		owners := ownersOf(c, "key")
+		owners := sim.OwnersOf(c, "key")
 		c.Stop(owners[1])
 		time.Sleep(20 * time.Second)
 		_, err := c.Node(owners[0]).Put(ctx, "key", nil, kvstore.Sloppy)
@@ -177,8 +179,8 @@ func TestRestoreHintsAndParts(t *testing.T) {
 		disk, err := s.try(kvstore.RestoreOptions{AllowPartial: true, Logger: slog.New(slog.NewTextHandler(&log, nil))}, fallback)
 		require.NoError(c.T, err)
 		require.Regexp(c.T, `missing=2\d partitions=64`, log.String())
-		db := open(c.T, "/new", &kvstore.Options{FS: disk})
-		ready(c.T, db)
+		db := launch.Open(c.T, "/new", &kvstore.Options{FS: disk})
+		launch.Ready(c.T, db)
 		require.Equal(c.T, []string{"key"}, scannedKeys(c.T, db))
 	})
 }
@@ -191,17 +193,17 @@ func TestRestoreRefusals(t *testing.T) {
 			require.ErrorIs(c.T, err, kind, from)
 			require.ErrorContains(c.T, err, advice)
 		}
-		put(c, 0, "key", 1)
+		sim.Put(c, 0, "key", 1)
 		good, checkpoint := s.take(0), s.take(0)
 		c.Stop(0)
 		refused(kvstore.ErrInvalid, "at least one")
 		refused(kvstore.ErrInvalid, "name a directory", good, "/from/nowhere")
 		refused(kvstore.ErrInvalid, "only the newest", good, checkpoint)
-		require.NoError(c.T, open(c.T, "/from/other", &kvstore.Options{FS: s.disk}).Close())
+		require.NoError(c.T, launch.Open(c.T, "/from/other", &kvstore.Options{FS: s.disk}).Close())
 		require.NoError(c.T, s.disk.Remove("/from/other/data/lock"))
 		refused(kvstore.ErrIncompatible, "different clusters", good, "/from/other")
 		for _, dir := range []string{checkpoint, s.take(0)} {
-			for _, table := range tables(c, 0) {
+			for _, table := range sim.Tables(c, 0) {
 				name := path.Join(dir, "data", path.Base(table))
 				require.NoError(c.T, s.disk.Corrupt(name, 40, 1))
 				refused(kvstore.ErrCorrupt, dir+" is damaged", dir)
@@ -217,9 +219,9 @@ func TestRestoreRefusals(t *testing.T) {
 // does not open with data and takes another Restore. With -seeds every step is tried.
 func TestRestoreInterrupted(t *testing.T) {
 	withShelf(t, &kvtest.Options{Nodes: 1, Stall: 5 * time.Minute}, func(c *kvtest.Cluster, s *shelf) {
-		put(c, 0, "in a table", 1)
+		sim.Put(c, 0, "in a table", 1)
 		older := s.take(0)
-		put(c, 0, "in the log", 1)
+		sim.Put(c, 0, "in the log", 1)
 		c.Crash(0)
 		from := []string{s.take(0)}
 		restore := func(fsys vfs.FS) error { return kvstore.Restore("/new", from, &kvstore.RestoreOptions{FS: fsys}) }
@@ -227,7 +229,7 @@ func TestRestoreInterrupted(t *testing.T) {
 			db, err := kvstore.Open("/new", &kvstore.Options{FS: disk, MemoryBytes: 1 << 20})
 			require.NoError(c.T, err)
 			defer db.Close()
-			ready(c.T, db)
+			launch.Ready(c.T, db)
 			require.Len(c.T, scannedKeys(c.T, db), 2)
 		}
 		var mu sync.Mutex
@@ -243,7 +245,7 @@ func TestRestoreInterrupted(t *testing.T) {
 		}))))
 		require.Len(c.T, scannedKeys(c.T, s.restore(kvstore.Options{}, older)), 1, "nothing of the first attempt stays")
 		for i, cut := range cuts {
-			if !full() && i%41 != 0 && i < len(cuts)-8 {
+			if !sim.Full() && i%41 != 0 && i < len(cuts)-8 {
 				continue
 			}
 			if _, err := cut.Stat("/new/restore.tmp"); err == nil {
@@ -276,8 +278,8 @@ func TestRestoreBesideCluster(t *testing.T) {
 	require.NoError(t, dbs[1].Backup(ctx, in("backup")))
 	require.ErrorIs(t, kvstore.Restore(in("test"), []string{in("n0")}, nil), kvstore.ErrLocked)
 	require.NoError(t, kvstore.Restore(in("test"), []string{in("backup")}, &kvstore.RestoreOptions{NodeID: "n1"}))
-	db := open(t, in("test"), &kvstore.Options{NodeID: "n1", Listen: "127.0.0.1:0", Seeds: []string{addrOf(t, dbs[0])}, GossipInterval: 5 * time.Millisecond})
-	ready(t, db)
+	db := launch.Open(t, in("test"), &kvstore.Options{NodeID: "n1", Listen: "127.0.0.1:0", Seeds: []string{launch.AddrOf(t, dbs[0])}, GossipInterval: 5 * time.Millisecond})
+	launch.Ready(t, db)
 	require.NotEqual(t, probe.Store(dbs[0]).Place().Cluster, probe.Store(db).Place().Cluster)
 	_, err = db.Put(ctx, "test", nil, kvstore.All)
 	require.NoError(t, err)
@@ -291,5 +293,5 @@ func TestRestoreBesideCluster(t *testing.T) {
 
 	require.NoError(t, dbs[0].Close())
 	require.NoError(t, kvstore.Restore(in("new"), []string{in("n0"), in("backup")}, nil))
-	require.ElementsMatch(t, []string{"both", "old"}, scannedKeys(t, open(t, in("new"), nil)))
+	require.ElementsMatch(t, []string{"both", "old"}, scannedKeys(t, launch.Open(t, in("new"), nil)))
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -25,8 +26,8 @@ func syncLazily(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Sec
 
 // TestSimAhead: writes at One that outrun the other owners slow their caller, and leave no hints.
 func TestSimAhead(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk
 		c.Settle()
 		require.Zero(c.T, putAtOne(c, 400), "a burst")
@@ -39,8 +40,8 @@ func TestSimAhead(t *testing.T) {
 
 // TestSimAheadOfSilentOwners: they hold the caller up once, and briefly.
 func TestSimAheadOfSilentOwners(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk
 		c.Settle()
 		c.Freeze(1, time.Second)
@@ -57,8 +58,8 @@ func TestSimAheadOfFarOwners(t *testing.T) {
 		syncLazily(i, o)
 		o.DataCenter = fmt.Sprint("centre", i)
 	}
-	simulate(t, 1, &kvtest.Options{Configure: apart}, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, &kvtest.Options{Configure: apart}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk
 		c.Settle()
 		require.Zero(c.T, putAtOne(c, 1500))

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"path"
 	"slices"
 	"strings"
@@ -18,65 +17,16 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
-	"example.com/kvstore/ring"
 )
 
 // causalCrowd lets n clients read, write and delete causally, and now and then
 // plainly, until the returned function is called. Each remembers the last version
 // it saw of each key.
 func causalCrowd(c *kvtest.Cluster, n int, plain bool) (leave func()) {
-	return causalCrowdEvery(c, n, plain, 10*time.Millisecond)
-}
-
-// causalCrowdEvery is causalCrowd with a mean pause between a client's calls.
-func causalCrowdEvery(c *kvtest.Cluster, n int, plain bool, think time.Duration) (leave func()) {
-	var clients sync.WaitGroup
-	over := make(chan struct{})
-	for client := range n {
-		clients.Go(func() {
-			draw := rand.New(rand.NewPCG(c.Seed, uint64(client)))
-			ctx := kvtest.WithClient(ctx, client)
-			versions := map[string]kvstore.Version{}
-			for i := 0; ; i++ {
-				select {
-				case <-over:
-					return
-				case <-time.After(time.Duration(draw.ExpFloat64() * float64(think))):
-				}
-				node := c.Node(draw.IntN(len(c.Nodes())))
-				key := fmt.Sprint("key", draw.IntN(4))
-				value := check.Value(key, client<<20|i, 40+draw.IntN(200))
-				switch p := draw.IntN(100); {
-				case p < 35:
-					if it, err := node.Get(ctx, key); err == nil || errors.Is(err, kvstore.ErrNotFound) {
-						versions[key] = it.Version
-					}
-				case p < 75:
-					if v, err := node.Put(ctx, key, value, kvstore.Replaces(versions[key])); err == nil {
-						versions[key] = v
-					}
-				case p < 82:
-					_ = node.Delete(ctx, key, kvstore.Replaces(versions[key]))
-				case p < 94:
-					again := 0
-					it, err := node.Update(ctx, key, func(kvstore.Item) ([]byte, error) {
-						again++
-						return check.Value(key, client<<20|i|again<<26, 60), nil
-					})
-					if err == nil {
-						versions[key] = it.Version
-					}
-				case plain:
-					if v, err := node.Put(ctx, key, value); err == nil {
-						versions[key] = v
-					}
-				}
-			}
-		})
-	}
-	return sync.OnceFunc(func() { close(over); clients.Wait() })
+	return sim.CausalCrowdEvery(c, n, plain, 10*time.Millisecond)
 }
 
 // causalStorm judges a history of causal writes under faults.
@@ -92,7 +42,7 @@ func causalStorm(t *testing.T, seed uint64, d time.Duration, set func(*kvstore.O
 			set(o)
 		}
 	}}
-	simulate(t, seed, o, func(c *kvtest.Cluster) {
+	sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 		c.Ready()
 		leave := causalCrowd(c, 5, plain)
 		defer leave()
@@ -109,7 +59,7 @@ func causalStorm(t *testing.T, seed uint64, d time.Duration, set func(*kvstore.O
 //
 //	go test ./internal/test/nodetest -run TestSimCausalMixed -seeds 1000
 func TestSimCausalMixed(t *testing.T) {
-	manySeeds(t, 16, func(t *testing.T, seed uint64) {
+	sim.ManySeeds(t, 16, func(t *testing.T, seed uint64) {
 		for _, v := range causalStorm(t, seed, 8*time.Second, nil) {
 			t.Error(v)
 		}
@@ -123,16 +73,16 @@ func TestSimCausalNotShadowed(t *testing.T) {
 	for _, restamp := range []bool{true, false} {
 		t.Run(fmt.Sprint("restamp ", restamp), func(t *testing.T) {
 			if !restamp {
-				off(t, "Restamp")
+				sim.Off(t, "Restamp")
 			}
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
 				c.Skew(0, -200*time.Millisecond)
 				c.Skew(1, 200*time.Millisecond)
 				c.Skew(2, 200*time.Millisecond)
 				c.Cut(1, 0)
 				c.Cut(2, 0)
-				put(c, 1, "k", 1)
+				sim.Put(c, 1, "k", 1)
 				c.Heal()
 				time.Sleep(time.Millisecond)
 				_, err := c.Node(0).Put(ctx, "k", check.Value("k", 2, 80), kvstore.Replaces(kvstore.Version{}))
@@ -150,7 +100,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 func TestSimAlternateWriters(t *testing.T) {
 	for _, spread := range []bool{false, true} {
 		t.Run(fmt.Sprint("through all nodes ", spread), func(t *testing.T) {
-			simulate(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 				c.Ready()
 				var versions [2]kvstore.Version
 				for i := range 2000 {
@@ -187,7 +137,7 @@ func TestSimAlternateWriters(t *testing.T) {
 // and one write that has seen them all clears the way.
 func TestSimTooManySiblings(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
 		acked, refused := map[string]bool{}, 0
 		for round := range 3 {
@@ -281,17 +231,17 @@ func TestSimCounterReuse(t *testing.T) {
 		}{{"all defences", true, true}, {"fresh actors alone", true, false}, {"none", false, false}} {
 			t.Run(loss.name+", "+tt.name, func(t *testing.T) {
 				if !tt.backups {
-					off(t, "DoubtUnsynced")
-					off(t, "OldCopy")
-					off(t, "Incomplete")
+					sim.Off(t, "DoubtUnsynced")
+					sim.Off(t, "OldCopy")
+					sim.Off(t, "Incomplete")
 				}
 				if !tt.fresh {
-					off(t, "FreshActors")
+					sim.Off(t, "FreshActors")
 				}
 				broken := 0
 				for seed := uint64(1); seed <= 12; seed++ {
 					o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Sync = loss.sync }}
-					simulate(t, seed, o, func(c *kvtest.Cluster) {
+					sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 						c.Ready()
 						var stale kvstore.Version
 						var old *vfs.Mem
@@ -303,7 +253,7 @@ func TestSimCounterReuse(t *testing.T) {
 							}
 						}
 						if loss.table {
-							flush(c, 1)
+							sim.Flush(c, 1)
 						}
 						c.Crash(1)
 						loss.lose(c, old)
@@ -340,7 +290,7 @@ func find(c *kvtest.Cluster, node int, value []byte) (name string, off int64) {
 	names, err := c.Node(node).Disk().List(dir)
 	require.NoError(c.T, err)
 	for _, n := range names {
-		if off := bytes.Index(read(c, c.Node(node).Disk(), path.Join(dir, n)), value); off >= 0 {
+		if off := bytes.Index(sim.ReadFile(c, c.Node(node).Disk(), path.Join(dir, n)), value); off >= 0 {
 			return path.Join(dir, n), int64(off)
 		}
 	}
@@ -368,25 +318,25 @@ func TestSimCausalNoSpace(t *testing.T) {
 	for _, first := range []bool{true, false} {
 		t.Run(fmt.Sprint("stored before it is sent ", first), func(t *testing.T) {
 			if !first {
-				off(t, "SyncFirst")
+				sim.Off(t, "SyncFirst")
 			}
-			var s sick
-			simulate(t, 1, &kvtest.Options{Configure: s.disk(1)}, func(c *kvtest.Cluster) {
-				waitMembers(c, 3)
+			var s sim.SickDisk
+			sim.Run(t, 1, &kvtest.Options{Configure: s.Disk(1)}, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 3)
 				c.Settle()
 				write := func(id int) {
 					_, err := c.Node(1).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 					require.NoError(c.T, err)
 				}
 				write(0)
-				s.full.Store(true)
+				s.Full.Store(true)
 				for id := 1; id < 5; id++ {
 					write(id)
 				}
 				if first {
 					require.NotZero(c.T, c.Node(1).DB().Metrics().Forwards)
 				}
-				s.full.Store(false)
+				s.Full.Store(false)
 				time.Sleep(time.Second)
 				for id := 5; id < 10; id++ {
 					write(id)
@@ -406,9 +356,9 @@ func TestSimCausalTurns(t *testing.T) {
 	for _, turns := range []bool{true, false} {
 		t.Run(fmt.Sprint("one after the other ", turns), func(t *testing.T) {
 			if !turns {
-				off(t, "KeyLocks")
+				sim.Off(t, "KeyLocks")
 			}
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
 				var writers sync.WaitGroup
 				for w := range 20 {
@@ -444,15 +394,15 @@ func TestSimCoordinatorDies(t *testing.T) {
 		{"causal, at the owner that has it from another node", true, 3, 0, 5, false}, // and the answer
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			few(t, 3, func(t *testing.T, seed uint64) {
+			sim.Few(t, 3, func(t *testing.T, seed uint64) {
 				steps, there := 0, 0
 				for over := false; !over; steps++ {
-					simulate(t, seed, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-						waitMembers(c, 4)
+					sim.Run(t, seed, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+						sim.AwaitMembers(c, 4)
 						c.Settle()
-						key := keyOf(c.Node(0).DB(), "n0", "n1", "n2")
-						nodes := append(ownersOf(c, key), 3)
-						base := put(c, nodes[0], key, 0)
+						key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+						nodes := append(sim.OwnersOf(c, key), 3)
+						base := sim.Put(c, nodes[0], key, 0)
 						var opts []kvstore.PutOption
 						if tt.causal {
 							opts = append(opts, kvstore.Replaces(base))
@@ -506,15 +456,15 @@ func TestSimForwardedOutcomes(t *testing.T) {
 func forwardedOutcomes(t *testing.T, wrong time.Duration, opts ...kvstore.PutOption) {
 	outcomes := map[kvstore.Outcome]int{}
 	for cut := range 16 {
-		simulate(t, uint64(cut+1), &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}, func(c *kvtest.Cluster) {
+		sim.Run(t, uint64(cut+1), &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}, func(c *kvtest.Cluster) {
 			c.Ready()
-			waitMembers(c, 4)
+			sim.AwaitMembers(c, 4)
 			c.Settle()
-			key := keyOf(c.Node(3).DB(), "n0", "n1", "n2")
-			first := ownersOf(c, key)[0]
-			put(c, first, key, 0)
+			key := sim.KeyOf(c.Node(3).DB(), "n0", "n1", "n2")
+			first := sim.OwnersOf(c, key)[0]
+			sim.Put(c, first, key, 0)
 			c.Skew(3, wrong)
-			time.Sleep(noticeClock)
+			time.Sleep(sim.NoticeClock)
 			for bit, link := range [][2]int{{3, first}, {first, 3}, {first, (first + 1) % 3}, {(first + 2) % 3, first}} {
 				if cut>>bit&1 == 1 {
 					c.Cut(link[0], link[1])
@@ -529,7 +479,7 @@ func forwardedOutcomes(t *testing.T, wrong time.Duration, opts ...kvstore.PutOpt
 			}
 			c.Heal()
 			c.Skew(3, 0)
-			time.Sleep(noticeClock)
+			time.Sleep(sim.NoticeClock)
 			c.Check()
 		})
 	}
@@ -542,8 +492,8 @@ func forwardedOutcomes(t *testing.T, wrong time.Duration, opts ...kvstore.PutOpt
 // that met an unseen value says that what that attempt wrote may be seen.
 func TestSimUpdateStrays(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read, o.Conflicts = kvstore.One, kvstore.KeepSiblings }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		stop := errors.New("stop")
 		next := 0
@@ -553,7 +503,7 @@ func TestSimUpdateStrays(t *testing.T) {
 			is    error
 		}{{nil, stop, stop}, {make([]byte, 2<<20), nil, kvstore.ErrValueTooLarge}, {nil, kvstore.ErrNotFound, kvstore.ErrNotFound}} {
 			key := ""
-			for ; key == "" || ownersOf(c, key)[0] != 0; next++ {
+			for ; key == "" || sim.OwnersOf(c, key)[0] != 0; next++ {
 				key = fmt.Sprint("key", next)
 			}
 			c.Cut(1, 0)
@@ -592,10 +542,10 @@ func TestSimUpdateTakenBack(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.Read, o.Write, o.Conflicts = kvstore.One, kvstore.One, kvstore.MergeFunc(union)
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		owners := ownersOf(c, "k")
+		owners := sim.OwnersOf(c, "k")
 		v, err := c.Node(owners[0]).Put(ctx, "k", []byte("base"), kvstore.All)
 		require.NoError(c.T, err)
 		for _, other := range owners[1:] {
@@ -623,27 +573,13 @@ func TestSimUpdateTakenBack(t *testing.T) {
 	})
 }
 
-// ownersOf gives the owners of a key as indexes of nodes, the first owner first.
-func ownersOf(c *kvtest.Cluster, key string) (owners []int) {
-	up := slices.IndexFunc(c.Nodes(), (*kvtest.Node).Runs)
-	r := c.Node(up).DB().Ring()
-	for _, i := range r.Owners(r.Partition(ring.Token(key))) {
-		for _, n := range c.Nodes() {
-			if n.ID() == r.Nodes()[i].ID {
-				owners = append(owners, n.Index)
-			}
-		}
-	}
-	return owners
-}
-
 // TestSimCloseTells: a node that is closed in good order answers what others had handed to it,
 // and gets nothing more, so that no Update is left with an unknown outcome.
 func TestSimCloseTells(t *testing.T) {
-	long(t)
-	few(t, 3, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+	sim.Long(t)
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			var clients sync.WaitGroup
 			over := make(chan struct{})
@@ -687,11 +623,11 @@ func TestSimCloseTells(t *testing.T) {
 // TestSimNextOwner: where the first owner of a key cannot be reached, and nobody knows yet,
 // the next one coordinates an Update: nothing was sent.
 func TestSimNextOwner(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-		waitMembers(c, 4)
+	sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 4)
 		c.Settle()
-		key := keyOf(c.Node(0).DB(), "n1", "n2", "n3")
-		c.Partition([]int{ownersOf(c, key)[0]})
+		key := sim.KeyOf(c.Node(0).DB(), "n1", "n2", "n3")
+		c.Partition([]int{sim.OwnersOf(c, key)[0]})
 		c.Stop(0)
 		c.Restart(0)
 		require.NoError(c.T, c.Node(0).DB().Ready(ctx))

@@ -10,6 +10,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -17,25 +18,25 @@ import (
 // round the nodes one after the other. Each is above the last: the one with the
 // slow clock is told of the newer dot and stamps again.
 func TestSimSkewWithinBounds(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		for i, d := range []time.Duration{-240 * time.Millisecond, 0, 240 * time.Millisecond} {
 			c.Skew(i, d)
 		}
-		last := put(c, 2, "k", 0)
+		last := sim.Put(c, 2, "k", 0)
 		for id := 1; id < 60; id++ {
 			if id%3 == 2 { // the next writer, with the slow clock, hears nothing of this write
 				c.Cut(1, 0)
 				c.Cut(2, 0)
 			}
-			v := put(c, id%3, "k", id)
+			v := sim.Put(c, id%3, "k", id)
 			c.Heal()
 			if id%3 == 2 {
 				last = v
 				continue
 			}
 			require.True(c.T, v.After(last), "write %d at node %d", id, id%3)
-			get(c, (id+1)%3, "k", id)
+			sim.Get(c, (id+1)%3, "k", id)
 			last = v
 		}
 		var restamps uint64
@@ -50,18 +51,18 @@ func TestSimSkewWithinBounds(t *testing.T) {
 // TestSimSlowClockBecomesReady: a node with a slow clock becomes ready after a
 // restart though the others, whose clocks are ahead of it, keep it busy.
 func TestSimSlowClockBecomesReady(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		c.Skew(0, 240*time.Millisecond)
 		c.Skew(1, -240*time.Millisecond)
-		w := &crowd{c: c, keys: 5, nodes: []int{0}, think: time.Millisecond}
-		w.start(3)
-		defer w.leave()
+		w := &sim.Crowd{C: c, Keys: 5, Nodes: []int{0}, Think: time.Millisecond}
+		w.Start(3)
+		defer w.Leave()
 		time.Sleep(time.Second)
 		c.Crash(1)
 		c.Restart(1)
 		c.Ready()
-		w.leave()
+		w.Leave()
 		c.Check()
 	})
 }
@@ -72,10 +73,10 @@ func TestSimSlowClockBecomesReady(t *testing.T) {
 func TestSimStampsSurviveRestart(t *testing.T) {
 	for _, back := range []time.Duration{400 * time.Millisecond, 3 * time.Second, time.Hour} {
 		t.Run(fmt.Sprint(back), func(t *testing.T) {
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
 				for id := range 20 {
-					put(c, 1, "k", id)
+					sim.Put(c, 1, "k", id)
 				}
 				c.Crash(1)
 				c.Skew(1, -back)
@@ -92,11 +93,11 @@ func TestSimStampsSurviveRestart(t *testing.T) {
 					require.NoError(c.T, putError(c, 1))
 					require.NotZero(c.T, c.Node(1).DB().Metrics().Forwards)
 					c.Skew(1, 0)
-					time.Sleep(noticeClock)
+					time.Sleep(sim.NoticeClock)
 				}
 				for id := range 20 {
-					put(c, 1, "k", 100+id)
-					get(c, 0, "k", 100+id)
+					sim.Put(c, 1, "k", 100+id)
+					sim.Get(c, 0, "k", 100+id)
 				}
 				c.Skew(1, 0)
 				c.Check()
@@ -110,28 +111,25 @@ func putError(c *kvtest.Cluster, node int) error {
 	return err
 }
 
-// noticeClock is how long after a jump of a clock its node surely knows.
-const noticeClock = 5 * time.Second
-
 // TestSimClockFarAhead: the clock of one node jumps ahead, or back. No call fails, there or
 // elsewhere, neither before the node has noticed nor after, nor when its clock is put right;
 // and no stamp follows it.
 func TestSimClockFarAhead(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	for _, wrong := range wrongClocks {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Settle()
-				time.Sleep(noticeClock)
+				time.Sleep(sim.NoticeClock)
 				id := 0
 				turns := func(n int) {
 					c.T.Helper()
 					for range n {
 						for node := range 3 {
 							key := fmt.Sprint("key", id%10)
-							v := put(c, node, key, id)
+							v := sim.Put(c, node, key, id)
 							require.WithinDuration(c.T, time.Now(), probe.StampedAt(v), time.Second)
-							get(c, (node+1)%3, key, id)
+							sim.Get(c, (node+1)%3, key, id)
 							id++
 						}
 						time.Sleep(time.Duration(id%7) * 50 * time.Millisecond)
@@ -155,16 +153,16 @@ func TestSimClockFarAhead(t *testing.T) {
 // again at once; and what a node has told of its stamps does not make it doubt its own
 // directory after a clean restart.
 func TestSimClockLeaps(t *testing.T) {
-	long(t)
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Long(t)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
-		put(c, 0, "k", 0)
+		sim.Put(c, 0, "k", 0)
 		id := 1
 		for i := range c.Nodes() {
 			for range 300 { // the period is in no step with that of rounds
 				c.Skew(i, time.Hour)
 				time.Sleep(200 * time.Millisecond)
-				put(c, (i+1)%3, "k", id)
+				sim.Put(c, (i+1)%3, "k", id)
 				id++
 				time.Sleep(200 * time.Millisecond)
 				c.Skew(i, 0)
@@ -189,19 +187,19 @@ func TestSimClockLeaps(t *testing.T) {
 // too far ahead of the coordinator's clock fails; what its first attempt left is
 // not called nothing.
 func TestSimRestampFails(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		c.Skew(0, 400*time.Millisecond)
 		c.Skew(1, -400*time.Millisecond)
 		c.Cut(0, 1) // node 1 hears nothing of the write, and soon enough of all else
 		c.Cut(2, 1)
-		put(c, 0, "k", 1)
+		sim.Put(c, 0, "k", 1)
 		c.Heal()
 		_, err := c.Node(1).Put(ctx, "k", check.Value("k", 2, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrPartial)
 		require.ErrorContains(c.T, err, kvstore.ErrClockSkew.Error())
 		require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err))
-		get(c, 1, "k", 2, kvstore.One)
+		sim.Get(c, 1, "k", 2, kvstore.One)
 		c.Skew(0, 0)
 		c.Skew(1, 0)
 		c.Check()
@@ -212,11 +210,11 @@ func TestSimRestampFails(t *testing.T) {
 // ahead of the node's own is applied; the node, which would refuse the stamp elsewhere,
 // says so.
 func TestSimForwardedAhead(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-		waitMembers(c, 4)
+	sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 4)
 		c.Settle()
-		key := keyOf(c.Node(3).DB(), "n0", "n1", "n2")
-		base := put(c, 0, key, 0)
+		key := sim.KeyOf(c.Node(3).DB(), "n0", "n1", "n2")
+		base := sim.Put(c, 0, key, 0)
 		c.Skew(3, -300*time.Millisecond)
 		for i := range 3 {
 			c.Skew(i, 300*time.Millisecond)
@@ -225,11 +223,11 @@ func TestSimForwardedAhead(t *testing.T) {
 		v, err := c.Node(3).Put(ctx, key, check.Value(key, 1, 80), kvstore.Replaces(base))
 		require.NoError(c.T, err)
 		require.True(c.T, v.After(base))
-		get(c, 0, key, 1)
+		sim.Get(c, 0, key, 1)
 		for i := range 4 {
 			c.Skew(i, 0)
 		}
-		time.Sleep(noticeClock)
+		time.Sleep(sim.NoticeClock)
 		c.Check()
 	})
 }
@@ -238,8 +236,8 @@ func TestSimForwardedAhead(t *testing.T) {
 // questions were under way for a difference of the clocks: its writes are taken at once.
 func TestSimStampsAfterPause(t *testing.T) {
 	for pause := 500 * time.Millisecond; pause < 8*time.Second; pause += 700 * time.Millisecond {
-		simulate(t, 1, nil, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+		sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			c.Freeze(0, pause)
 			for end := c.Now() + pause + 3*time.Second; c.Now() < end; {

@@ -11,6 +11,8 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -23,7 +25,7 @@ func TestSimPowerCutKeepsDirectory(t *testing.T) {
 		for round, dir := range []string{"/deep/in/node", "/deep/in/node", "/deep/other"} {
 			db, err := kvstore.Open(dir, &kvstore.Options{FS: disk})
 			require.NoError(t, err)
-			ready(t, db)
+			launch.Ready(t, db)
 			if round == 1 {
 				it, err := db.Get(ctx, "k")
 				require.NoError(t, err)
@@ -42,17 +44,17 @@ func TestSimPowerCutKeepsDirectory(t *testing.T) {
 func TestSimPowerCut(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			few(t, 8, func(t *testing.T, seed uint64) {
+			sim.Few(t, 8, func(t *testing.T, seed uint64) {
 				o := &kvtest.Options{Nodes: nodes, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 1 << 20 }}
-				simulate(t, seed, o, func(c *kvtest.Cluster) {
-					waitMembers(c, nodes)
+				sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+					sim.AwaitMembers(c, nodes)
 					c.Settle()
-					w := &crowd{c: c, keys: 50, think: 10 * time.Millisecond}
+					w := &sim.Crowd{C: c, Keys: 50, Think: 10 * time.Millisecond}
 					for i := range nodes {
-						w.nodes = append(w.nodes, i)
+						w.Nodes = append(w.Nodes, i)
 					}
-					w.start(8)
-					defer w.leave()
+					w.Start(8)
+					defer w.Leave()
 					draw := rand.New(rand.NewPCG(seed, 3))
 					for range 3 {
 						time.Sleep(time.Duration(draw.Int64N(int64(300 * time.Millisecond))))
@@ -64,8 +66,8 @@ func TestSimPowerCut(t *testing.T) {
 						}
 						c.Ready()
 					}
-					w.leave()
-					require.NotZero(c.T, w.ok[check.Put].Load())
+					w.Leave()
+					require.NotZero(c.T, w.OK[check.Put].Load())
 					c.Check()
 				})
 			})

@@ -18,62 +18,11 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/ring"
 )
-
-// tables are the names of a node's table files.
-func tables(c *kvtest.Cluster, node int) (names []string) {
-	c.T.Helper()
-	dir := probe.DataDir("/node")
-	all, err := c.Node(node).Disk().List(dir)
-	require.NoError(c.T, err)
-	for _, name := range all {
-		if strings.HasSuffix(name, ".table") {
-			names = append(names, path.Join(dir, name))
-		}
-	}
-	return names
-}
-
-// flush brings all that the nodes hold to tables.
-func flush(c *kvtest.Cluster, nodes ...int) {
-	c.T.Helper()
-	for _, i := range nodes {
-		require.NoError(c.T, probe.Flush(c.Node(i).DB()))
-	}
-}
-
-// rot flips a bit in every 32 bytes of a file.
-func rot(c *kvtest.Cluster, node int, name string) {
-	c.T.Helper()
-	disk := c.Node(node).Disk()
-	size := int64(len(read(c, disk, name)))
-	for off := int64(0); off < size; off += 32 {
-		require.NoError(c.T, disk.Corrupt(name, off, 1<<(off/32%8)))
-	}
-}
-
-// incomplete is the number of partitions of which the running nodes lack data.
-func incomplete(c *kvtest.Cluster) (n int) {
-	for _, node := range c.Nodes() {
-		if db := node.DB(); db != nil {
-			n += db.Metrics().Incomplete
-		}
-	}
-	return n
-}
-
-// heal waits until no node lacks anything.
-func heal(c *kvtest.Cluster, most time.Duration) {
-	c.T.Helper()
-	for start := c.Now(); incomplete(c) > 0; time.Sleep(time.Second + 37) {
-		if c.Now()-start > most {
-			c.T.Fatalf("after %v %d partitions are incomplete", most, incomplete(c))
-		}
-	}
-}
 
 // meet has a node come across its damaged tables, through reads of its own copy.
 func meet(c *kvtest.Cluster, node, keys int) {
@@ -92,7 +41,7 @@ func meet(c *kvtest.Cluster, node, keys int) {
 // fillTables writes keys, some of them again and some deleted, into tables of all nodes.
 func fillTables(c *kvtest.Cluster, keys int) {
 	c.T.Helper()
-	waitMembers(c, len(c.Nodes()))
+	sim.AwaitMembers(c, len(c.Nodes()))
 	c.Settle()
 	for round := range 2 {
 		for i := range keys {
@@ -103,11 +52,11 @@ func fillTables(c *kvtest.Cluster, keys int) {
 			if round == 1 && i%5 == 0 {
 				require.NoError(c.T, node.Delete(ctx, key))
 			} else {
-				put(c, i%3, key, keys*round+i)
+				sim.Put(c, i%3, key, keys*round+i)
 			}
 		}
 		time.Sleep(time.Second)
-		flush(c, 0, 1, 2)
+		sim.Flush(c, 0, 1, 2)
 	}
 }
 
@@ -115,28 +64,28 @@ func fillTables(c *kvtest.Cluster, keys int) {
 // Nobody reads anything wrong or nothing from it; the node gets the data back from the
 // others, and from then on counts again.
 func TestSimDamagedTable(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
 			fillTables(c, keys)
-			before := holds(c, 0)
-			require.Equal(c.T, before, holds(c, 1))
-			w := &crowd{c: c, keys: keys / 4, nodes: []int{0, 1, 2}, think: 20 * time.Millisecond}
-			w.start(4)
-			defer w.leave()
-			for _, name := range tables(c, 1) {
-				rot(c, 1, name)
+			before := sim.Holds(c, 0)
+			require.Equal(c.T, before, sim.Holds(c, 1))
+			w := &sim.Crowd{C: c, Keys: keys / 4, Nodes: []int{0, 1, 2}, Think: 20 * time.Millisecond}
+			w.Start(4)
+			defer w.Leave()
+			for _, name := range sim.Tables(c, 1) {
+				sim.Rot(c, 1, name)
 			}
 			actor := probe.CausalActor(c.Node(1).DB())
 			meet(c, 1, keys)
 			require.NotEqual(c.T, actor, probe.CausalActor(c.Node(1).DB()), "dots of it may be lost")
 			time.Sleep(30 * time.Second)
-			w.leave()
-			heal(c, time.Minute)
+			w.Leave()
+			sim.AwaitComplete(c, time.Minute)
 			m := c.Node(1).DB().Metrics()
 			require.NotZero(c.T, m.Damages)
 			require.NotZero(c.T, m.Healed)
-			converge(c, time.Minute)
+			sim.Converge(c, time.Minute)
 			c.Check()
 			c.Crash(1) // its own state was in the same tables, and is written again
 			c.Restart(1)
@@ -149,26 +98,26 @@ func TestSimDamagedTable(t *testing.T) {
 // TestSimDamagedAtRest: the same without any client after the damage. It is found by
 // reading the tables in the background, and survives a restart before it is healed.
 func TestSimDamagedAtRest(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		fillTables(c, 60)
-		before := holds(c, 1)
-		for _, name := range tables(c, 1) {
-			rot(c, 1, name)
+		before := sim.Holds(c, 1)
+		for _, name := range sim.Tables(c, 1) {
+			sim.Rot(c, 1, name)
 		}
-		for start := c.Now(); incomplete(c) == 0; time.Sleep(time.Second) {
+		for start := c.Now(); sim.Incomplete(c) == 0; time.Sleep(time.Second) {
 			require.Less(c.T, c.Now()-start, 2*time.Hour)
 		}
 		c.Partition([]int{1}) // from which nothing comes back
 		time.Sleep(time.Minute)
-		require.NotZero(c.T, incomplete(c))
+		require.NotZero(c.T, sim.Incomplete(c))
 		c.Crash(1)
 		c.Restart(1)
 		time.Sleep(time.Minute)
-		require.NotZero(c.T, incomplete(c))
+		require.NotZero(c.T, sim.Incomplete(c))
 		c.Heal()
 		c.Settle()
-		heal(c, time.Minute)
-		require.Equal(c.T, before, holds(c, 1))
+		sim.AwaitComplete(c, time.Minute)
+		require.Equal(c.T, before, sim.Holds(c, 1))
 		c.Check()
 	})
 }
@@ -176,11 +125,11 @@ func TestSimDamagedAtRest(t *testing.T) {
 // TestSimLostTable: table files are gone when a node starts, also those with the node's
 // own state.
 func TestSimLostTable(t *testing.T) {
-	few(t, 6, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 6, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			fillTables(c, 60)
 			c.Stop(2)
-			names := tables(c, 2)
+			names := sim.Tables(c, 2)
 			draw := rand.New(rand.NewPCG(seed, 7))
 			lost := names[draw.IntN(len(names))]
 			if seed%2 == 0 {
@@ -189,9 +138,9 @@ func TestSimLostTable(t *testing.T) {
 			require.NoError(c.T, c.Node(2).Disk().Remove(lost))
 			c.Restart(2)
 			c.Settle()
-			require.NotZero(c.T, incomplete(c))
-			heal(c, 2*time.Minute)
-			converge(c, time.Minute)
+			require.NotZero(c.T, sim.Incomplete(c))
+			sim.AwaitComplete(c, 2*time.Minute)
+			sim.Converge(c, time.Minute)
 			c.Check()
 		})
 	})
@@ -200,11 +149,11 @@ func TestSimLostTable(t *testing.T) {
 // TestSimDamagedAndApart: while one owner is damaged and another one is away, a quorum
 // read fails rather than count either.
 func TestSimDamagedAndApart(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 30
 		fillTables(c, keys)
-		for _, name := range tables(c, 1) {
-			rot(c, 1, name)
+		for _, name := range sim.Tables(c, 1) {
+			sim.Rot(c, 1, name)
 		}
 		meet(c, 1, keys)
 		c.Partition([]int{2})
@@ -221,7 +170,7 @@ func TestSimDamagedAndApart(t *testing.T) {
 		require.NoError(c.T, err, "another owner has it")
 		c.Heal()
 		c.Settle()
-		heal(c, time.Minute)
+		sim.AwaitComplete(c, time.Minute)
 		c.Check()
 	})
 }
@@ -229,18 +178,18 @@ func TestSimDamagedAndApart(t *testing.T) {
 // TestSimDamagedExchange: what a damaged owner lacks is not sent to it with each routine
 // exchange, for as long as it cannot heal.
 func TestSimDamagedExchange(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 300
 		fillTables(c, keys)
-		for _, name := range tables(c, 1) {
-			rot(c, 1, name)
+		for _, name := range sim.Tables(c, 1) {
+			sim.Rot(c, 1, name)
 		}
 		meet(c, 1, keys)
 		c.Partition([]int{2}) // without it node 1 cannot heal
 		time.Sleep(30 * time.Second)
 		before := [2]kvstore.Metrics{c.Node(0).DB().Metrics(), c.Node(1).DB().Metrics()}
 		time.Sleep(time.Minute)
-		require.NotZero(c.T, incomplete(c))
+		require.NotZero(c.T, sim.Incomplete(c))
 		for i, b := range before {
 			m := c.Node(i).DB().Metrics()
 			require.NotEqual(c.T, b.Exchanges, m.Exchanges)
@@ -249,7 +198,7 @@ func TestSimDamagedExchange(t *testing.T) {
 		}
 		c.Heal()
 		c.Settle()
-		heal(c, time.Minute)
+		sim.AwaitComplete(c, time.Minute)
 		c.Check()
 	})
 }
@@ -266,20 +215,20 @@ func stateOf(e kvstore.Explanation, node string) string {
 // TestSimTwoDamaged: two of three owners lose different tables. What any owner has left
 // is on all of them in the end.
 func TestSimTwoDamaged(t *testing.T) {
-	few(t, 2, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 2, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
 			fillTables(c, keys)
-			before := holds(c, 0)
-			one, two := tables(c, 1), tables(c, 2)
-			rot(c, 1, one[0])
-			rot(c, 2, two[len(two)-1])
+			before := sim.Holds(c, 0)
+			one, two := sim.Tables(c, 1), sim.Tables(c, 2)
+			sim.Rot(c, 1, one[0])
+			sim.Rot(c, 2, two[len(two)-1])
 			meet(c, 1, keys)
 			meet(c, 2, keys)
-			heal(c, 2*time.Minute)
-			converge(c, time.Minute)
+			sim.AwaitComplete(c, 2*time.Minute)
+			sim.Converge(c, time.Minute)
 			for i := range c.Nodes() {
-				require.Equal(c.T, before, holds(c, i))
+				require.Equal(c.T, before, sim.Holds(c, i))
 			}
 			c.Check()
 		})
@@ -289,12 +238,12 @@ func TestSimTwoDamaged(t *testing.T) {
 // TestSimAllDamaged: where no owner has a whole copy a read says that data was lost, not
 // that there is none.
 func TestSimAllDamaged(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 10
 		fillTables(c, keys)
 		for i := range c.Nodes() {
-			for _, name := range tables(c, i) {
-				rot(c, i, name)
+			for _, name := range sim.Tables(c, i) {
+				sim.Rot(c, i, name)
 			}
 		}
 		meet(c, 0, keys)
@@ -331,10 +280,10 @@ func allDamaged(c *kvtest.Cluster, err error) {
 // has it, and calls that ask the first one only do not say so.
 func TestSimLossElsewhere(t *testing.T) {
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.N, o.DataCenter = 4, fmt.Sprint("dc", i/2) }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 4)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 4)
 		c.Settle()
-		put(c, 0, "key", 1)
+		sim.Put(c, 0, "key", 1)
 		for i := range 2 {
 			_, err := probe.Lose(c.Node(i).DB(), "key")
 			require.NoError(c.T, err)
@@ -357,13 +306,13 @@ func TestSimLossElsewhere(t *testing.T) {
 // TestSimScanPastLoss: a scan says what no owner can read, and goes on behind it; also one
 // that begins anew with a Cursor before that. What one owner cannot read the others give.
 func TestSimScanPastLoss(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		var keys []string
 		for i := range 300 {
 			keys = append(keys, fmt.Sprint("key", i))
-			put(c, i%3, keys[i], i)
+			sim.Put(c, i%3, keys[i], i)
 		}
 		scan := func(from kvstore.Cursor) (got []string, losses, before int) {
 			for it, err := range c.Node(0).Scan(ctx, from) {
@@ -407,8 +356,8 @@ func TestSimScanPastLoss(t *testing.T) {
 // the others have forgotten what was deleted since. Nothing comes back, and nothing is
 // missed.
 func TestSimOldDirectory(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			violations, differ := oldDirectory(c)
 			require.Empty(c.T, violations)
 			require.Zero(c.T, differ)
@@ -422,7 +371,7 @@ func oldDirectory(c *kvtest.Cluster) (violations []kvtest.Violation, differ int)
 	for i := range oldKeys {
 		_, _ = c.Node(i%3).Get(ctx, fmt.Sprint("key", i))
 	}
-	heal(c, 2*time.Minute)
+	sim.AwaitComplete(c, 2*time.Minute)
 	time.Sleep(time.Minute)
 	return c.Violations(), diverged(c)
 }
@@ -430,8 +379,8 @@ func oldDirectory(c *kvtest.Cluster) (violations []kvtest.Violation, differ int)
 // TestSimOldDirectoryUnknown: the same when nobody remembers the node, since the others
 // were started again too: horizons tell, before anything is sent.
 func TestSimOldDirectoryUnknown(t *testing.T) {
-	few(t, 2, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 2, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			goBack(c, func() {
 				for _, i := range []int{0, 1} {
 					c.Stop(i)
@@ -443,8 +392,8 @@ func TestSimOldDirectoryUnknown(t *testing.T) {
 			for start := c.Now(); c.Node(2).DB().Metrics().Healed == 0; time.Sleep(time.Second) {
 				require.Less(c.T, c.Now()-start, time.Minute)
 			}
-			heal(c, time.Minute)
-			converge(c, time.Minute)
+			sim.AwaitComplete(c, time.Minute)
+			sim.Converge(c, time.Minute)
 			c.Check()
 		})
 	})
@@ -468,7 +417,7 @@ func goBack(c *kvtest.Cluster, meanwhile func()) {
 		case 0:
 			require.NoError(c.T, c.Node(i%3).Delete(ctx, key))
 		case 1:
-			put(c, i%3, key, 3*keys+i)
+			sim.Put(c, i%3, key, 3*keys+i)
 		}
 	}
 	time.Sleep(2 * time.Minute) // rounds
@@ -489,11 +438,11 @@ func missedByTwo(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	fillTables(c, keys)
 	c.Partition([]int{0, 1}, []int{2})
 	for i := range keys {
-		put(c, 0, fmt.Sprint("key", i), 100+i)
+		sim.Put(c, 0, fmt.Sprint("key", i), 100+i)
 	}
-	flush(c, 1)
-	for _, name := range tables(c, 1) {
-		rot(c, 1, name)
+	sim.Flush(c, 1)
+	for _, name := range sim.Tables(c, 1) {
+		sim.Rot(c, 1, name)
 	}
 	c.Heal()
 	c.Crash(0)
@@ -504,7 +453,7 @@ func missedByTwo(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	}
 	c.Restart(0)
 	c.Settle()
-	heal(c, 2*time.Minute)
+	sim.AwaitComplete(c, 2*time.Minute)
 	return c.Violations(), 0
 }
 
@@ -512,12 +461,12 @@ func missedByTwo(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 // write, loses it and heals before the write comes to the second one.
 func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	return func(c *kvtest.Cluster) ([]kvtest.Violation, int) {
-		waitMembers(c, 4)
+		sim.AwaitMembers(c, 4)
 		c.Settle()
 		r := c.Node(3).DB().Ring()
-		key := keyOf(c.Node(3).DB(), "n0", "n1", "n2")
+		key := sim.KeyOf(c.Node(3).DB(), "n0", "n1", "n2")
 		require.Len(c.T, r.Owners(r.Partition(ring.Token(key))), 3)
-		put(c, 3, key, 1)
+		sim.Put(c, 3, key, 1)
 		far.Store(int64(6 * time.Second))
 		c.Cut(3, 2)
 		done := make(chan struct{})
@@ -526,13 +475,13 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 			_, _ = c.Node(3).Put(ctx, key, check.Value(key, 2, 80))
 		}()
 		time.Sleep(100 * time.Millisecond)
-		flush(c, 0)
-		for _, name := range tables(c, 0) {
-			rot(c, 0, name)
+		sim.Flush(c, 0)
+		for _, name := range sim.Tables(c, 0) {
+			sim.Rot(c, 0, name)
 		}
 		_, _ = c.Node(0).Get(ctx, key, kvstore.One)
 		time.Sleep(4 * time.Second) // it has healed
-		require.Zero(c.T, incomplete(c))
+		require.Zero(c.T, sim.Incomplete(c))
 		require.NotZero(c.T, c.Node(0).DB().Metrics().Healed)
 		<-done
 		far.Store(0)
@@ -567,13 +516,13 @@ func putAlone(c *kvtest.Cluster, node int, key string, id int) {
 // which loses it and heals before the second one has it back from the read.
 func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	return func(c *kvtest.Cluster) ([]kvtest.Violation, int) {
-		waitMembers(c, 4)
+		sim.AwaitMembers(c, 4)
 		c.Settle()
 		key := "key"
-		for i := 0; !slices.Equal(ownersOf(c, key), []int{0, 1, 2}); i++ { // reads ask the first two
+		for i := 0; !slices.Equal(sim.OwnersOf(c, key), []int{0, 1, 2}); i++ { // reads ask the first two
 			key = fmt.Sprint("key", i)
 		}
-		put(c, 3, key, 0)
+		sim.Put(c, 3, key, 0)
 		putAlone(c, 0, key, 1)
 		c.Cut(2, 3)
 		c.Cut(3, 2)
@@ -585,14 +534,14 @@ func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violatio
 		time.Sleep(300 * time.Microsecond) // it has asked, and nobody has answered
 		far.Store(int64(2 * time.Second))
 		time.Sleep(100 * time.Millisecond)
-		flush(c, 0)
-		for _, name := range tables(c, 0) {
-			rot(c, 0, name)
+		sim.Flush(c, 0)
+		for _, name := range sim.Tables(c, 0) {
+			sim.Rot(c, 0, name)
 		}
 		for range c.Node(0).DB().Scan(ctx, kvstore.One) { // a Get would find it in the cache
 		}
 		time.Sleep(1500 * time.Millisecond) // it has healed
-		require.Zero(c.T, incomplete(c))
+		require.Zero(c.T, sim.Incomplete(c))
 		require.NotZero(c.T, c.Node(0).DB().Metrics().Healed)
 		putAlone(c, 1, key, 2)
 		<-done
@@ -608,7 +557,7 @@ func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violatio
 // TestSimDamageDefences: each rule of damage, switched off, is missed by a run that goes
 // well with it.
 func TestSimDamageDefences(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	var far atomic.Int64 // how long a message from node 3 to node 1 takes
 	apart := kvtest.Options{Nodes: 4, Distance: func(from, to int) time.Duration {
 		if from == 3 && to == 1 {
@@ -634,18 +583,18 @@ func TestSimDamageDefences(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.defence == "LookAgain" {
-				off(t, "ReadOnce") // it has this read look again too, as long as the write is recent
+				sim.Off(t, "ReadOnce") // it has this read look again too, as long as the write is recent
 			}
-			simulate(t, 1, &tt.o, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, &tt.o, func(c *kvtest.Cluster) {
 				violations, differ := tt.run(c)
 				require.Empty(c.T, violations)
 				require.Zero(c.T, differ)
 			})
-			off(t, tt.defence)
+			sim.Off(t, tt.defence)
 			const seeds = 20
 			for seed := uint64(1); seed <= seeds; seed++ {
 				found := 0
-				simulate(t, seed, &tt.o, func(c *kvtest.Cluster) {
+				sim.Run(t, seed, &tt.o, func(c *kvtest.Cluster) {
 					violations, differ := tt.run(c)
 					found = len(violations) + differ
 				})
@@ -662,13 +611,13 @@ func TestSimDamageDefences(t *testing.T) {
 // TestSimDamagedLog: a bit flips in the middle of the log of a node that is down. What
 // was behind it is lost, and comes back from the others.
 func TestSimDamagedLog(t *testing.T) {
-	few(t, 4, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 4, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
-			waitMembers(c, 3)
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			for i := range 3 * keys {
-				put(c, i%3, fmt.Sprint("key", i%keys), i)
+				sim.Put(c, i%3, fmt.Sprint("key", i%keys), i)
 			}
 			c.Crash(2)
 			disk, dir := c.Node(2).Disk(), probe.DataDir("/node")
@@ -678,7 +627,7 @@ func TestSimDamagedLog(t *testing.T) {
 				if !strings.HasSuffix(name, ".log") {
 					continue
 				}
-				text := read(c, disk, path.Join(dir, name))
+				text := sim.ReadFile(c, disk, path.Join(dir, name))
 				used := len(bytes.TrimRight(text, "\x00"))
 				if used > 1000 {
 					require.NoError(c.T, disk.Corrupt(path.Join(dir, name), int64(used)*int64(seed)/6, 4))
@@ -686,29 +635,15 @@ func TestSimDamagedLog(t *testing.T) {
 			}
 			c.Restart(2)
 			c.Settle()
-			require.NotZero(c.T, incomplete(c))
+			require.NotZero(c.T, sim.Incomplete(c))
 			for i := range keys {
-				get(c, i%3, fmt.Sprint("key", i), 2*keys+i)
+				sim.Get(c, i%3, fmt.Sprint("key", i), 2*keys+i)
 			}
-			heal(c, 2*time.Minute)
-			converge(c, time.Minute)
+			sim.AwaitComplete(c, 2*time.Minute)
+			sim.Converge(c, time.Minute)
 			c.Check()
 		})
 	})
-}
-
-// read gives a file of a disk.
-func read(c *kvtest.Cluster, disk *vfs.Mem, name string) []byte {
-	c.T.Helper()
-	f, err := disk.Open(name)
-	require.NoError(c.T, err)
-	size, err := f.Size()
-	require.NoError(c.T, err)
-	text := make([]byte, size)
-	_, err = f.ReadAt(text, 0)
-	require.NoError(c.T, err)
-	require.NoError(c.T, f.Close())
-	return text
 }
 
 // TestSimDamagedStorm: tables of one node rot again and again while everything else goes
@@ -717,16 +652,16 @@ func TestSimDamagedStorm(t *testing.T) {
 	const storms = 3
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			few(t, storms, func(t *testing.T, seed uint64) {
-				simulate(t, seed, &kvtest.Options{Nodes: nodes, Loss: 0.02}, func(c *kvtest.Cluster) {
-					waitMembers(c, nodes)
+			sim.Few(t, storms, func(t *testing.T, seed uint64) {
+				sim.Run(t, seed, &kvtest.Options{Nodes: nodes, Loss: 0.02}, func(c *kvtest.Cluster) {
+					sim.AwaitMembers(c, nodes)
 					c.Settle()
-					w := &crowd{c: c, keys: 30, think: 20 * time.Millisecond}
+					w := &sim.Crowd{C: c, Keys: 30, Think: 20 * time.Millisecond}
 					for i := range nodes {
-						w.nodes = append(w.nodes, i)
+						w.Nodes = append(w.Nodes, i)
 					}
-					w.start(5)
-					defer w.leave()
+					w.Start(5)
+					defer w.Leave()
 					draw := rand.New(rand.NewPCG(seed, 11))
 					victim := draw.IntN(nodes)
 					for range 4 {
@@ -734,15 +669,15 @@ func TestSimDamagedStorm(t *testing.T) {
 						if err := probe.Flush(c.Node(victim).DB()); err != nil {
 							continue // it is closing, or without its disk
 						}
-						names := tables(c, victim) // the last ones may still be written
-						rot(c, victim, names[draw.IntN((len(names)+1)/2)])
+						names := sim.Tables(c, victim) // the last ones may still be written
+						sim.Rot(c, victim, names[draw.IntN((len(names)+1)/2)])
 					}
 					c.Storm(10 * time.Second)
-					w.leave()
+					w.Leave()
 					c.Settle()
 					require.NoError(c.T, probe.Scrub(c.Node(victim).DB()))
-					heal(c, 5*time.Minute)
-					converge(c, 5*time.Minute)
+					sim.AwaitComplete(c, 5*time.Minute)
+					sim.Converge(c, 5*time.Minute)
 					c.Check()
 				})
 			})
@@ -753,24 +688,24 @@ func TestSimDamagedStorm(t *testing.T) {
 // TestSimFlippedBit: whatever bit of whatever table flips at one owner, the others never
 // hold anything but what was written, and the owner does again.
 func TestSimFlippedBit(t *testing.T) {
-	few(t, 12, func(t *testing.T, seed uint64) {
-		simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 12, func(t *testing.T, seed uint64) {
+		sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 			const keys = 10
 			fillTables(c, keys)
-			before := holds(c, 0)
+			before := sim.Holds(c, 0)
 			draw := rand.New(rand.NewPCG(seed, 5))
-			names := tables(c, 1)
+			names := sim.Tables(c, 1)
 			name := names[draw.IntN(len(names))]
-			size := len(read(c, c.Node(1).Disk(), name))
+			size := len(sim.ReadFile(c, c.Node(1).Disk(), name))
 			require.NoError(c.T, c.Node(1).Disk().Corrupt(name, int64(draw.IntN(size)), 1<<draw.IntN(8)))
 			for i := range keys {
 				_, _ = c.Node(1).Get(ctx, fmt.Sprint("key", i))
 			}
 			require.NoError(c.T, probe.Scrub(c.Node(1).DB()))
-			require.NotZero(c.T, incomplete(c))
-			heal(c, time.Minute)
+			require.NotZero(c.T, sim.Incomplete(c))
+			sim.AwaitComplete(c, time.Minute)
 			for i := range c.Nodes() {
-				require.Equal(c.T, before, holds(c, i))
+				require.Equal(c.T, before, sim.Holds(c, i))
 			}
 			c.Check()
 		})
@@ -786,13 +721,13 @@ func TestSimMissing(t *testing.T) {
 	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) {
 		o.Events = &kvstore.EventListener{Damaged: func(d kvstore.DamageInfo) { told[i].Add(int64(d.Missing)) }}
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for i := range 20 {
-			put(c, i%3, fmt.Sprint("key", i), i)
+			sim.Put(c, i%3, fmt.Sprint("key", i), i)
 		}
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		plant := func(n int, at time.Time) {
 			require.NoError(c.T, probe.Fill(c.Node(0).DB(), at, old+young, 100, func(i int, stamp uint64) uint64 {
 				if i < old == (n == old) {
@@ -815,18 +750,18 @@ func TestSimMissing(t *testing.T) {
 			require.Equal(c.T, missing > 0, m.Damages > 0)
 			require.Zero(c.T, m.Incomplete)
 		}
-		converge(c, time.Minute)
+		sim.Converge(c, time.Minute)
 	})
 }
 
 // TestSimScanManyOwners: a scan at One goes past what none of nine owners can read.
 func TestSimScanManyOwners(t *testing.T) {
 	o := &kvtest.Options{Nodes: 9, Configure: func(i int, o *kvstore.Options) { o.DataCenter = fmt.Sprint("dc", i%3) }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 9)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 9)
 		c.Settle()
 		for i := range 50 {
-			put(c, i%3, fmt.Sprint("key", i), i)
+			sim.Put(c, i%3, fmt.Sprint("key", i), i)
 		}
 		time.Sleep(time.Second)
 		for _, n := range c.Nodes() {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -27,8 +28,8 @@ func TestSimOutOfDescriptors(t *testing.T) {
 				return nil
 			})
 		}
-		simulate(t, 1, &kvtest.Options{Nodes: 3, Configure: configure}, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+		sim.Run(t, 1, &kvtest.Options{Nodes: 3, Configure: configure}, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			db, value := c.Node(0).DB(), make([]byte, 16<<10)
 			exhausted.Store(true)
@@ -46,7 +47,7 @@ func TestSimOutOfDescriptors(t *testing.T) {
 			_, err := db.Put(ctx, "last", nil, kvstore.All)
 			require.NoError(c.T, err)
 			require.NoError(c.T, c.Node(2).DB().Health(ctx))
-			same(c, 0, 2)
+			sim.RequireSame(c, 0, 2)
 		})
 	}
 }

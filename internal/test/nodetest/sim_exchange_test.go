@@ -14,41 +14,24 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
-	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/vclock"
 )
 
-// off switches a rule of the product off until the test ends. In a build in which rules are
-// constants the test is left out.
-func off(t testing.TB, rule string) {
-	needSwitches(t)
-	on := defences.Switch(rule)
-	before := *on
-	t.Cleanup(func() { *on = before })
-	*on = false
-}
-
-// needSwitches leaves a test out that switches rules of the product off, where that cannot be.
-func needSwitches(t testing.TB) {
-	if defences.Switch("Hints") == nil {
-		t.Skip("go test -tags=invariants runs it: a rule is switched off")
-	}
-}
-
 // TestSimExchange: what a node missed, without hints and without any client traffic,
 // it gets from exchanges: values, deletes and expiring values.
 func TestSimExchange(t *testing.T) {
-	off(t, "Hints")
-	off(t, "Rounds") // which merge everything
+	sim.Off(t, "Hints")
+	sim.Off(t, "Rounds") // which merge everything
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			few(t, 3, func(t *testing.T, seed uint64) {
-				simulate(t, seed, &kvtest.Options{Nodes: nodes, Duplicate: 0.05}, func(c *kvtest.Cluster) {
+			sim.Few(t, 3, func(t *testing.T, seed uint64) {
+				sim.Run(t, seed, &kvtest.Options{Nodes: nodes, Duplicate: 0.05}, func(c *kvtest.Cluster) {
 					missWrites(c, nodes, 500)
-					took := converge(c, 5*time.Minute)
+					took := sim.Converge(c, 5*time.Minute)
 					sum := exchanged(c)
 					c.T.Logf("converged in %v: %+v", took, sum)
 					require.NotZero(c.T, sum.Received+sum.Sent)
@@ -62,10 +45,10 @@ func TestSimExchange(t *testing.T) {
 // TestSimExchangeNotOwner: two nodes that do not both own a partition compare nothing of it,
 // and say so, the one that asks as well as the one that is asked.
 func TestSimExchangeNotOwner(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-		waitMembers(c, 4)
+	sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 4)
 		c.Settle()
-		owners := ownersOf(c, "k")
+		owners := sim.OwnersOf(c, "k")
 		other := 6 - owners[0] - owners[1] - owners[2]
 		for _, pair := range [][2]int{{owners[0], owners[1]}, {owners[0], other}, {other, owners[0]}} {
 			here, there := c.Node(pair[0]).DB(), c.Node(pair[1]).DB()
@@ -96,10 +79,10 @@ func exchanged(c *kvtest.Cluster) (sum struct{ Exchanges, Failed, Bytes, Tokens,
 
 // missWrites has the last node miss the second of two rounds of writes.
 func missWrites(c *kvtest.Cluster, nodes, keys int) {
-	waitMembers(c, nodes)
+	sim.AwaitMembers(c, nodes)
 	c.Settle()
 	for i := range keys / 2 {
-		put(c, i%nodes, fmt.Sprint("key", i), i)
+		sim.Put(c, i%nodes, fmt.Sprint("key", i), i)
 	}
 	c.Crash(nodes - 1)
 	time.Sleep(20 * time.Second)
@@ -112,7 +95,7 @@ func missWrites(c *kvtest.Cluster, nodes, keys int) {
 			_, err := n.Put(ctx, key, check.Value(key, keys+i, 80), kvstore.TTL(time.Hour))
 			require.NoError(c.T, err)
 		default:
-			put(c, i%(nodes-1), key, keys+i)
+			sim.Put(c, i%(nodes-1), key, keys+i)
 		}
 	}
 	c.Restart(nodes - 1)
@@ -122,10 +105,10 @@ func missWrites(c *kvtest.Cluster, nodes, keys int) {
 // TestSimExchangeOff: without hints and exchanges owners stay apart, so the test above
 // can fail.
 func TestSimExchangeOff(t *testing.T) {
-	off(t, "Hints")
-	off(t, "Exchange")
-	off(t, "Rounds")
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Off(t, "Hints")
+	sim.Off(t, "Exchange")
+	sim.Off(t, "Rounds")
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		missWrites(c, 3, 100)
 		time.Sleep(10 * time.Minute)
 		require.NotZero(c.T, diverged(c))
@@ -136,7 +119,7 @@ func TestSimExchangeOff(t *testing.T) {
 // compares those partitions whole when it is back, also when it loses power meanwhile.
 func TestSimExchangeAfterMarks(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.HintBytes = 5 << 10 }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		missWrites(c, 3, 500)
 		time.Sleep(2 * time.Second)
 		require.NotZero(c.T, c.Node(2).DB().Metrics().NeedExchange)
@@ -144,8 +127,8 @@ func TestSimExchangeAfterMarks(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		require.NotZero(c.T, c.Node(2).DB().Metrics().NeedExchange, "needs are durable")
-		converge(c, 2*time.Minute)
-		waitHints(c, time.Minute)
+		sim.Converge(c, 2*time.Minute)
+		sim.AwaitHints(c, time.Minute)
 		for start := c.Now(); c.Node(2).DB().Metrics().NeedExchange > 0; time.Sleep(time.Second) {
 			require.Less(c.T, c.Now()-start, 2*time.Minute)
 		}
@@ -156,13 +139,13 @@ func TestSimExchangeAfterMarks(t *testing.T) {
 // TestSimExchangeIdle: while clients write, exchanges move next to nothing that was
 // not missed; when all is quiet and equal they move nothing at all.
 func TestSimExchangeIdle(t *testing.T) {
-	long(t)
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Long(t)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		const writes = 5_000
 		for i := range writes {
-			put(c, i%3, fmt.Sprint("key", i%500), i)
+			sim.Put(c, i%3, fmt.Sprint("key", i%500), i)
 			time.Sleep(2 * time.Millisecond)
 		}
 		busy := exchanged(c)
@@ -170,13 +153,13 @@ func TestSimExchangeIdle(t *testing.T) {
 		require.NotZero(c.T, busy.Exchanges)
 		require.Less(c.T, busy.Sent+busy.Received, uint64(writes/100))
 		time.Sleep(time.Minute)
-		before, held := exchanged(c), holds(c, 0)
+		before, held := exchanged(c), sim.Holds(c, 0)
 		time.Sleep(10 * time.Minute)
 		after := exchanged(c)
 		require.Greater(c.T, after.Exchanges, before.Exchanges+100)
 		require.Equal(c.T, before.Sent+before.Received+before.Tokens, after.Sent+after.Received+after.Tokens)
 		require.Zero(c.T, diverged(c))
-		require.True(c.T, maps.Equal(held, holds(c, 1)))
+		require.True(c.T, maps.Equal(held, sim.Holds(c, 1)))
 	})
 }
 
@@ -184,15 +167,15 @@ func TestSimExchangeIdle(t *testing.T) {
 // on. One stale key among many is found within two rounds, and next to nothing is sent that
 // was not missed. KVSTORE_TORTURE=1 does it with a million keys.
 func TestSimStaleKey(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	keys := 50_000
 	if os.Getenv("KVSTORE_TORTURE") != "" {
 		keys = 1_000_000
 	}
 	const twoPeriods = time.Minute // of rounds
 	o := &kvtest.Options{Stall: 2 * time.Minute, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		as := func(_ int, stamp uint64) uint64 { return stamp }
 		now := time.Now()
@@ -251,9 +234,9 @@ func TestSimNeedsCover(t *testing.T) {
 // there is no room for hints, and looks whether it has each when it needs no comparison any
 // more.
 func missedLately(t *testing.T, seed uint64, set func(*kvstore.Options)) (found []check.Violation) {
-	set = also(set, func(o *kvstore.Options) { o.N, o.HintBytes, o.MaxRequest = 2, 1, 200*time.Millisecond })
-	return play(t, seed, kvtest.Options{Nodes: 2}, set, func(c *kvtest.Cluster) []check.Violation {
-		waitMembers(c, 2)
+	set = sim.Also(set, func(o *kvstore.Options) { o.N, o.HintBytes, o.MaxRequest = 2, 1, 200*time.Millisecond })
+	return sim.Play(t, seed, kvtest.Options{Nodes: 2}, set, func(c *kvtest.Cluster) []check.Violation {
+		sim.AwaitMembers(c, 2)
 		c.Settle()
 		until := func(need bool) {
 			for start := c.Now(); c.Node(1).DB().Metrics().NeedExchange > 0 != need; time.Sleep(10 * time.Millisecond) {
@@ -269,7 +252,7 @@ func missedLately(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 			c.Heal()
 			until(true)
 			until(false)
-			if stale(c, 1, map[string]int{key: i}) > 0 {
+			if sim.Stale(c, 1, map[string]int{key: i}) > 0 {
 				found = append(found, check.Violation{Rule: "K5", Op: check.Op{Key: key}, Why: "a need was settled without the write that was missed"})
 			}
 			time.Sleep(time.Duration(i) * 500 * time.Millisecond)

@@ -3,7 +3,6 @@ package nodetest
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -12,45 +11,9 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
-
-// runFar runs a cluster whose nodes are 80 ms apart, there and back, unless they are at the same site.
-func runFar(t *testing.T, o kvtest.Options, site func(node int) int, test func(c *kvtest.Cluster)) {
-	o.MinDelay, o.MaxDelay, o.Stall = 100*time.Microsecond, 200*time.Microsecond, time.Minute
-	o.Distance = func(a, b int) time.Duration {
-		if site(a) == site(b) {
-			return 0
-		}
-		return 40 * time.Millisecond
-	}
-	configure := o.Configure
-	o.Configure = func(i int, opts *kvstore.Options) {
-		opts.Seeds, opts.Expect, opts.MemoryBytes = nil, o.Nodes, 64<<20
-		for n := range o.Nodes {
-			opts.Seeds = append(opts.Seeds, fmt.Sprintf("n%d:1", n))
-		}
-		configure(i, opts)
-	}
-	kvtest.Run(t, 1, &o, func(c *kvtest.Cluster) {
-		c.Settle()
-		test(c)
-	})
-}
-
-// putNoise puts the keys k0, k1 and so on, with values that do not compress.
-func putNoise(c *kvtest.Cluster, keys, size int, level kvstore.Consistency) {
-	random := rand.NewChaCha8([32]byte{})
-	for i := 0; i < keys; time.Sleep(20 * time.Millisecond) {
-		var b kvstore.Batch
-		for ; i < keys && b.Len() < 100; i++ {
-			value := make([]byte, size)
-			random.Read(value)
-			b.Put(fmt.Sprint("k", i), value)
-		}
-		require.NoError(c.T, c.Node(0).DB().Apply(c.T.Context(), &b, level))
-	}
-}
 
 // wholeUnderTrickle starts a node while clients put five keys a second, and gives the time until there are so
 // many members, and none lacks data.
@@ -78,8 +41,8 @@ func threeRegions(node int) int { return node % 3 }
 // TestSimFarScan: a scan takes some round trips for each page, not one for each change of owners.
 func TestSimFarScan(t *testing.T) {
 	zones := func(i int, o *kvstore.Options) { o.Zone, o.Partitions = fmt.Sprint("zone", threeRegions(i)), 4096 }
-	runFar(t, kvtest.Options{Nodes: 6, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
-		putNoise(c, 100, 1000, kvstore.All)
+	sim.RunFar(t, kvtest.Options{Nodes: 6, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
+		sim.PutNoise(c, 100, 1000, kvstore.All)
 		for name, kv := range map[string]kvstore.KV{"node": c.Node(0).DB(), "client": c.Client(nil, 0)} {
 			began, keys := time.Now(), map[string]int{}
 			for it, err := range kv.Scan(c.T.Context()) {
@@ -119,10 +82,10 @@ func TestSimScanAheadIsBounded(t *testing.T) {
 // TestSimFarHints: 10 MB of hints do not wait for a round trip after each message.
 func TestSimFarHints(t *testing.T) {
 	zones := func(i int, o *kvstore.Options) { o.Zone, o.Partitions = fmt.Sprint("zone", threeRegions(i)), 64 }
-	runFar(t, kvtest.Options{Nodes: 3, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
-		putNoise(c, 10, 1000, kvstore.All)
+	sim.RunFar(t, kvtest.Options{Nodes: 3, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
+		sim.PutNoise(c, 10, 1000, kvstore.All)
 		c.Stop(2)
-		putNoise(c, 2500, 4000, kvstore.Quorum)
+		sim.PutNoise(c, 2500, 4000, kvstore.Quorum)
 		require.Less(c.T, wholeUnderTrickle(c, 2, 3), 5*time.Second)
 		m := c.Node(0).DB().Metrics()
 		require.GreaterOrEqual(c.T, m.HintsDelivered, uint64(2500))
@@ -136,8 +99,8 @@ func TestSimFarJoin(t *testing.T) {
 	centres := func(i int, o *kvstore.Options) {
 		o.DataCenter, o.Read, o.Write, o.Partitions = fmt.Sprint("centre", centre(i)), kvstore.LocalQuorum, kvstore.LocalQuorum, 4
 	}
-	runFar(t, kvtest.Options{Nodes: 6, Spares: 1, Configure: centres}, centre, func(c *kvtest.Cluster) {
-		putNoise(c, 2800, 4000, kvstore.All)
+	sim.RunFar(t, kvtest.Options{Nodes: 6, Spares: 1, Configure: centres}, centre, func(c *kvtest.Cluster) {
+		sim.PutNoise(c, 2800, 4000, kvstore.All)
 		time.Sleep(90 * time.Second)
 		took := wholeUnderTrickle(c, 6, 7)
 		c.T.Logf("the join took %v", took)

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -21,30 +22,30 @@ var wrongClocks = []time.Duration{10 * time.Second, -10 * time.Second, time.Hour
 func TestSimHandOver(t *testing.T) {
 	for _, wrong := range wrongClocks {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
-				waitMembers(c, 3)
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 3)
 				c.Settle()
 				for id := range 10 {
-					put(c, 0, fmt.Sprint("old", id), id)
+					sim.Put(c, 0, fmt.Sprint("old", id), id)
 				}
 				c.Skew(2, wrong)
-				time.Sleep(noticeClock)
+				time.Sleep(sim.NoticeClock)
 				for id := range 10 {
 					old, fresh := fmt.Sprint("old", id), fmt.Sprint("fresh", id)
-					get(c, 2, old, id)
-					put(c, 0, fresh, id)
-					get(c, 2, fresh, id)
-					v := put(c, 2, fresh, 100+id)
-					get(c, 1, fresh, 100+id)
+					sim.Get(c, 2, old, id)
+					sim.Put(c, 0, fresh, id)
+					sim.Get(c, 2, fresh, id)
+					v := sim.Put(c, 2, fresh, 100+id)
+					sim.Get(c, 1, fresh, 100+id)
 					_, err := c.Node(2).Put(ctx, fresh, check.Value(fresh, 200+id, 80), kvstore.Replaces(v))
 					require.NoError(c.T, err)
-					get(c, 0, fresh, 200+id)
+					sim.Get(c, 0, fresh, 200+id)
 					_, err = c.Node(2).Update(ctx, fresh, func(it kvstore.Item) ([]byte, error) {
 						require.Equal(c.T, string(check.Value(fresh, 200+id, 80)), string(it.Value))
 						return check.Value(fresh, 300+id, 80), nil
 					})
 					require.NoError(c.T, err)
-					get(c, 1, fresh, 300+id)
+					sim.Get(c, 1, fresh, 300+id)
 				}
 				require.NoError(c.T, c.Node(2).Delete(ctx, "old0"))
 				_, err := c.Node(2).Get(ctx, "old0")
@@ -57,10 +58,10 @@ func TestSimHandOver(t *testing.T) {
 				handedOverSession(c)
 
 				c.Skew(2, 0)
-				time.Sleep(noticeClock)
+				time.Sleep(sim.NoticeClock)
 				forwards := c.Node(2).DB().Metrics().Forwards
-				put(c, 2, "old1", 500)
-				get(c, 2, "old1", 500)
+				sim.Put(c, 2, "old1", 500)
+				sim.Get(c, 2, "old1", 500)
 				require.Equal(c.T, forwards, c.Node(2).DB().Metrics().Forwards, "it coordinates again")
 				c.Check()
 			})
@@ -106,7 +107,7 @@ func handedOverTTL(c *kvtest.Cluster) {
 			_, err := c.Node(nodes[0]).Put(ctx, key, check.Value(key, 1, 80), append(opts, kvstore.TTL(30*time.Second))...)
 			require.NoError(c.T, err)
 			time.Sleep(28 * time.Second)
-			get(c, nodes[1], key, 1)
+			sim.Get(c, nodes[1], key, 1)
 			time.Sleep(4 * time.Second)
 			_, err = c.Node(nodes[1]).Get(ctx, key)
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound, "%s", key)
@@ -116,7 +117,7 @@ func handedOverTTL(c *kvtest.Cluster) {
 			}, kvstore.TTL(time.Minute))
 			require.NoError(c.T, err)
 			require.WithinDuration(c.T, time.Now().Add(time.Minute), it.Expires, time.Second)
-			put(c, nodes[1], key, 3) // Check knows nothing of deadlines
+			sim.Put(c, nodes[1], key, 3) // Check knows nothing of deadlines
 		}
 	}
 }
@@ -138,13 +139,13 @@ func handedOverSession(c *kvtest.Cluster) {
 func TestSimHandOverNobody(t *testing.T) {
 	for _, wrong := range wrongClocks {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
-				waitMembers(c, 3)
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 3)
 				c.Settle()
-				v := put(c, 0, "k", 0)
+				v := sim.Put(c, 0, "k", 0)
 				c.Stop(1)
 				c.Skew(2, wrong)
-				time.Sleep(4 * noticeClock)
+				time.Sleep(4 * sim.NoticeClock)
 				for _, i := range []int{0, 2} {
 					calls := map[string]func() error{
 						"get":        func() error { _, err := c.Node(i).Get(ctx, "k"); return err },
@@ -175,8 +176,8 @@ func TestSimHandOverNobody(t *testing.T) {
 				c.Skew(2, 0)
 				c.Restart(1)
 				c.Ready()
-				time.Sleep(noticeClock)
-				get(c, 2, "k", 0)
+				time.Sleep(sim.NoticeClock)
+				sim.Get(c, 2, "k", 0)
 				c.Check()
 			})
 		})
@@ -186,17 +187,17 @@ func TestSimHandOverNobody(t *testing.T) {
 // TestSimHandOverOwner: the only owner of a key has a clock that is ahead. Members that
 // own nothing of it coordinate its plain writes and its reads, and have it store them.
 func TestSimHandOverOwner(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.N = 1 }}, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.N = 1 }}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		c.Skew(2, 10*time.Second)
-		time.Sleep(noticeClock)
-		key := keyOf(c.Node(2).DB(), "n2")
-		put(c, 2, key, 1)
-		get(c, 2, key, 1)
-		get(c, 0, key, 1)
+		time.Sleep(sim.NoticeClock)
+		key := sim.KeyOf(c.Node(2).DB(), "n2")
+		sim.Put(c, 2, key, 1)
+		sim.Get(c, 2, key, 1)
+		sim.Get(c, 0, key, 1)
 		c.Skew(2, 0)
-		time.Sleep(noticeClock)
+		time.Sleep(sim.NoticeClock)
 		c.Check()
 	})
 }

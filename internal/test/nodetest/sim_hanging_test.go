@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -24,7 +25,7 @@ var causalCalls = []struct {
 	count func(db *kvstore.DB, key string) (int, error)
 }{
 	{"Update", func(ctx context.Context, db *kvstore.DB, key string, _ int, level kvstore.Consistency) error {
-		_, err := db.Update(ctx, key, increment, level)
+		_, err := db.Update(ctx, key, sim.Increment, level)
 		return err
 	}, func(db *kvstore.DB, key string) (n int, err error) {
 		it, err := db.Get(ctx, key)
@@ -82,7 +83,7 @@ func TestSimHangingOwner(t *testing.T) {
 		{"disk", func(c *kvtest.Cluster, i int) {
 			c.SlowDisk(i, hangs)
 			key := "other"
-			for ownersOf(c, key)[0] != i {
+			for sim.OwnersOf(c, key)[0] != i {
 				key += "."
 			}
 			_, err := c.Node((i+1)%3).DB().Put(ctx, key, []byte("v")) // which is how it finds out
@@ -98,14 +99,14 @@ func TestSimHangingOwner(t *testing.T) {
 		for _, nodes := range []int{3, 5} {
 			for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum} {
 				t.Run(fmt.Sprintf("%s, %d nodes, %v", fault.name, nodes, level), func(t *testing.T) {
-					simulate(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
-						waitMembers(c, nodes)
+					sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
+						sim.AwaitMembers(c, nodes)
 						c.Settle()
-						sick := ownersOf(c, causalCalls[0].name)[0]
+						sick := sim.OwnersOf(c, causalCalls[0].name)[0]
 						var keys []string
 						for i, call := range causalCalls { // all have the same first owner
 							key := call.name
-							for n := 0; ownersOf(c, key)[0] != sick; n++ {
+							for n := 0; sim.OwnersOf(c, key)[0] != sick; n++ {
 								key = fmt.Sprint(call.name, n)
 							}
 							keys = append(keys, key)
@@ -152,10 +153,10 @@ func TestSimHangingOwner(t *testing.T) {
 // nodes. Those calls wait that it had taken already, up to their deadlines, and no others;
 // what was acknowledged counts once, and what failed at most once.
 func TestSimHangsMidway(t *testing.T) {
-	fewer(t, 16, func(t *testing.T, seed uint64) {
+	sim.Fewer(t, 16, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = 1500 * time.Millisecond }}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 1))
 			const clients = 4 // at each healthy node
@@ -221,11 +222,11 @@ func TestSimHangsMidway(t *testing.T) {
 // TestSimHangingOwnerKeeps: without the question the owner that hangs is given the write, and
 // keeps it.
 func TestSimHangingOwnerKeeps(t *testing.T) {
-	off(t, "Probe")
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Off(t, "Probe")
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sick := ownersOf(c, "k")[0]
+		sick := sim.OwnersOf(c, "k")[0]
 		c.Freeze(sick, 5*time.Second)
 		start := c.Now()
 		require.NoError(c.T, c.Node((sick+1)%3).DB().Counter("k").Add(ctx, 1, kvstore.LocalQuorum)) // which is causal
@@ -237,8 +238,8 @@ func TestSimHangingOwnerKeeps(t *testing.T) {
 // at One, and says at Quorum that time ran out.
 func TestSimHangsOfTwo(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read, o.MaxRequest = kvstore.One, 3*time.Second }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for _, call := range causalCalls {
 			require.NoError(c.T, call.do(ctx, c.Node(0).DB(), call.name, -1, kvstore.All))

@@ -17,31 +17,11 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/ring"
 )
-
-// twoRounds is within what two rounds take, the margin of the horizon included.
-const twoRounds = 90 * time.Second
-
-// tombstones counts the deletes that the running nodes still have, after they purged
-// what they may.
-func tombstones(c *kvtest.Cluster) (n int) {
-	c.T.Helper()
-	for i, node := range c.Nodes() {
-		if node.DB() == nil {
-			continue
-		}
-		require.NoError(c.T, probe.Compact(node.DB()))
-		for _, held := range holds(c, i) {
-			if held.Tombstone {
-				n++
-			}
-		}
-	}
-	return n
-}
 
 // zombies counts reads of deleted keys, at One and at Quorum of each node, that do
 // not say that there is nothing.
@@ -60,11 +40,11 @@ func zombies(c *kvtest.Cluster, keys []string) (n int) {
 
 // deleteAll puts keys, lets a node go, and deletes them.
 func deleteAll(c *kvtest.Cluster, keys int, away int) (deleted []string) {
-	waitMembers(c, len(c.Nodes()))
+	sim.AwaitMembers(c, len(c.Nodes()))
 	c.Settle()
 	for i := range keys {
-		put(c, i%3, fmt.Sprint("key", i), i)
-		put(c, i%3, fmt.Sprint("kept", i), i)
+		sim.Put(c, i%3, fmt.Sprint("key", i), i)
+		sim.Put(c, i%3, fmt.Sprint("kept", i), i)
 	}
 	time.Sleep(time.Second)
 	if away >= 0 {
@@ -88,36 +68,36 @@ func deleteAll(c *kvtest.Cluster, keys int, away int) (deleted []string) {
 func TestSimTombstonesGo(t *testing.T) {
 	for _, nodes := range []int{1, 3, 4} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			simulate(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
 				if nodes == 1 {
 					c.Settle()
 					for i := range 50 {
-						put(c, 0, fmt.Sprint("key", i), i)
+						sim.Put(c, 0, fmt.Sprint("key", i), i)
 						require.NoError(c.T, c.Node(0).Delete(ctx, fmt.Sprint("key", i)))
 					}
-					require.Equal(c.T, 50, tombstones(c))
-					time.Sleep(twoRounds)
-					require.Zero(c.T, tombstones(c))
+					require.Equal(c.T, 50, sim.Tombstones(c))
+					time.Sleep(sim.TwoRounds)
+					require.Zero(c.T, sim.Tombstones(c))
 					return
 				}
 				away := nodes - 1
 				deleted := deleteAll(c, 100, away)
 				time.Sleep(time.Second)
-				require.Equal(c.T, buried(c, deleted, -1), tombstones(c), "no round has had time")
-				for _, d := range []time.Duration{twoRounds, 10 * time.Minute} {
+				require.Equal(c.T, buried(c, deleted, -1), sim.Tombstones(c), "no round has had time")
+				for _, d := range []time.Duration{sim.TwoRounds, 10 * time.Minute} {
 					time.Sleep(d)
-					require.Equal(c.T, buried(c, deleted, away), tombstones(c))
+					require.Equal(c.T, buried(c, deleted, away), sim.Tombstones(c))
 				}
 				c.Restart(away)
 				c.Settle()
-				require.Subset(c.T, slices.Collect(maps.Keys(holds(c, 0))), owned(c, deleted, 0, away))
-				time.Sleep(twoRounds)
-				require.Zero(c.T, tombstones(c))
+				require.Subset(c.T, slices.Collect(maps.Keys(sim.Holds(c, 0))), owned(c, deleted, 0, away))
+				time.Sleep(sim.TwoRounds)
+				require.Zero(c.T, sim.Tombstones(c))
 				require.Zero(c.T, zombies(c, deleted))
 				for i := range 100 {
-					get(c, i%nodes, fmt.Sprint("kept", i), i, kvstore.All)
+					sim.Get(c, i%nodes, fmt.Sprint("kept", i), i, kvstore.All)
 				}
-				require.Empty(c.T, apart(c, check.Purged))
+				require.Empty(c.T, sim.Differences(c, check.Purged))
 			})
 		})
 	}
@@ -126,7 +106,7 @@ func TestSimTombstonesGo(t *testing.T) {
 // owned are those of the keys that all of the nodes own.
 func owned(c *kvtest.Cluster, keys []string, nodes ...int) (all []string) {
 	for _, key := range keys {
-		owners := ownersOf(c, key)
+		owners := sim.OwnersOf(c, key)
 		if !slices.ContainsFunc(nodes, func(n int) bool { return !slices.Contains(owners, n) }) {
 			all = append(all, key)
 		}
@@ -152,7 +132,7 @@ func buried(c *kvtest.Cluster, deleted []string, away int) (n int) {
 // TestSimRoundsBesideDamage: one partition is damaged at all owners, so that nobody can
 // bring it back. Tombstones of the others, of the same owners, go all the same.
 func TestSimRoundsBesideDamage(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		deleted := deleteAll(c, 100, -1)
 		time.Sleep(time.Second)
 		lost := 0
@@ -161,8 +141,8 @@ func TestSimRoundsBesideDamage(t *testing.T) {
 			require.NoError(c.T, err)
 			lost = 1 + with
 		}
-		time.Sleep(twoRounds)
-		require.Equal(c.T, 3, incomplete(c))
+		time.Sleep(sim.TwoRounds)
+		require.Equal(c.T, 3, sim.Incomplete(c))
 		for _, n := range c.Nodes() {
 			require.NoError(c.T, probe.Compact(n.DB()))
 			require.Equal(c.T, lost, int(n.DB().Metrics().Engine.Tombstones))
@@ -176,14 +156,14 @@ func TestSimRoundsBesideDamage(t *testing.T) {
 // through the year, write and delete: each day is 12 seconds, and then their clocks
 // are put forward to the next one.
 func TestSimAwayForAYear(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	const days, day = 365, 24 * time.Hour
-	off(t, "Hints")
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Off(t, "Hints")
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for i := range days {
-			put(c, i%3, fmt.Sprint("day", i), i)
+			sim.Put(c, i%3, fmt.Sprint("day", i), i)
 		}
 		deleted := deleteAll(c, 100, 2)
 		for i := range days {
@@ -193,13 +173,13 @@ func TestSimAwayForAYear(t *testing.T) {
 			time.Sleep(12*time.Second + 41)
 			deleted = append(deleted, fmt.Sprint("day", i))
 			require.NoError(c.T, c.Node(i%2).Delete(ctx, fmt.Sprint("day", i)))
-			put(c, i%2, fmt.Sprint("written", i), i)
+			sim.Put(c, i%2, fmt.Sprint("written", i), i)
 			if i%10 > 0 {
 				deleted = append(deleted, fmt.Sprint("written", i-1)) // which the node never saw
 				require.NoError(c.T, c.Node(i%2).Delete(ctx, fmt.Sprint("written", i-1)))
 			}
 			if i%50 == 0 {
-				require.Equal(c.T, 2*len(deleted), tombstones(c))
+				require.Equal(c.T, 2*len(deleted), sim.Tombstones(c))
 			}
 		}
 		c.Skew(2, days*day)
@@ -207,20 +187,20 @@ func TestSimAwayForAYear(t *testing.T) {
 		c.Settle()
 		require.Zero(c.T, tombstonesWhile(c, deleted))
 		for i := range 100 {
-			get(c, i%3, fmt.Sprint("kept", i), i, kvstore.All)
+			sim.Get(c, i%3, fmt.Sprint("kept", i), i, kvstore.All)
 		}
 		for i := 9; i < days; i += 10 {
-			get(c, i%3, fmt.Sprint("written", i), i, kvstore.All)
+			sim.Get(c, i%3, fmt.Sprint("written", i), i, kvstore.All)
 		}
-		require.Empty(c.T, apart(c, check.Purged))
+		require.Empty(c.T, sim.Differences(c, check.Purged))
 	})
 }
 
 // tombstonesWhile watches the deleted keys until the tombstones are gone, two rounds
 // later, and gives how many are left.
 func tombstonesWhile(c *kvtest.Cluster, deleted []string) int {
-	for start := c.Now(); c.Now()-start < twoRounds; time.Sleep(3*time.Second + 41) {
-		tombstones(c)
+	for start := c.Now(); c.Now()-start < sim.TwoRounds; time.Sleep(3*time.Second + 41) {
+		sim.Tombstones(c)
 		quorum := 0
 		for _, key := range deleted[:10] {
 			if _, err := c.Node(2).DB().Get(ctx, key); err == nil {
@@ -229,7 +209,7 @@ func tombstonesWhile(c *kvtest.Cluster, deleted []string) int {
 		}
 		require.Zero(c.T, quorum)
 	}
-	n := tombstones(c)
+	n := sim.Tombstones(c)
 	require.Zero(c.T, zombies(c, deleted))
 	return n
 }
@@ -240,10 +220,10 @@ func TestSimLateHint(t *testing.T) {
 	for _, promise := range []bool{true, false} {
 		t.Run(fmt.Sprint("promise ", promise), func(t *testing.T) {
 			if !promise {
-				off(t, "Promise")
+				sim.Off(t, "Promise")
 			}
-			simulate(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-				waitMembers(c, 4)
+			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 4)
 				c.Settle()
 				r := c.Node(0).DB().Ring()
 				key, owner, keeper := "", 0, 0 // a key whose first fallback is node 3
@@ -261,18 +241,18 @@ func TestSimLateHint(t *testing.T) {
 				}
 				c.Crash(owner)
 				time.Sleep(20 * time.Second)
-				put(c, 0, key, 1)
+				sim.Put(c, 0, key, 1)
 				time.Sleep(30 * time.Second)
 				require.NotZero(c.T, c.Node(keeper).DB().Metrics().PendingHints)
 				c.Stop(keeper)
 				c.Restart(owner)
 				time.Sleep(time.Minute) // exchanges bring it
 				require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
-				time.Sleep(twoRounds + 30*time.Second)
-				require.Zero(c.T, tombstones(c))
+				time.Sleep(sim.TwoRounds + 30*time.Second)
+				require.Zero(c.T, sim.Tombstones(c))
 				c.Restart(keeper)
 				c.Settle()
-				waitHints(c, time.Minute)
+				sim.AwaitHints(c, time.Minute)
 				_, err := c.Node(owner).DB().Get(ctx, key, kvstore.One)
 				if promise {
 					require.ErrorIs(c.T, err, kvstore.ErrNotFound)
@@ -288,15 +268,15 @@ func TestSimLateHint(t *testing.T) {
 // TestSimNoMerge: rounds in which the owners do not merge bring back what was
 // deleted, so the tests above can fail.
 func TestSimNoMerge(t *testing.T) {
-	off(t, "Hints")
-	off(t, "Exchange")
-	off(t, "Merge")
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Off(t, "Hints")
+	sim.Off(t, "Exchange")
+	sim.Off(t, "Merge")
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		deleted := deleteAll(c, 20, 2)
 		c.Restart(2)
 		c.Settle()
-		time.Sleep(twoRounds)
-		require.Zero(c.T, tombstones(c))
+		time.Sleep(sim.TwoRounds)
+		require.Zero(c.T, sim.Tombstones(c))
 		require.NotZero(c.T, zombies(c, deleted))
 	})
 }
@@ -305,8 +285,8 @@ func TestSimNoMerge(t *testing.T) {
 // plainly or as siblings, agrees with those that have not yet: reads go on, and
 // nothing is written back to it.
 func TestSimExpiredSiblings(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		keys := []string{"plain", "siblings"}
 		_, err := c.Node(0).Put(ctx, keys[0], []byte("v"), kvstore.All, kvstore.TTL(time.Second))
@@ -315,11 +295,11 @@ func TestSimExpiredSiblings(t *testing.T) {
 			_, err = c.Node(i).Put(ctx, keys[1], []byte("v"), kvstore.All, kvstore.TTL(time.Second), kvstore.Replaces(kvstore.Version{}))
 			require.NoError(c.T, err)
 		}
-		time.Sleep(twoRounds)
-		require.Len(c.T, holds(c, 0), 2)
+		time.Sleep(sim.TwoRounds)
+		require.Len(c.T, sim.Holds(c, 0), 2)
 		require.NoError(c.T, probe.Compact(c.Node(0).DB()))
-		require.Empty(c.T, holds(c, 0))
-		require.Len(c.T, holds(c, 1), 2)
+		require.Empty(c.T, sim.Holds(c, 0))
+		require.Len(c.T, sim.Holds(c, 1), 2)
 		writeBacks := func() (n uint64) {
 			for _, node := range c.Nodes() {
 				n += node.DB().Metrics().WriteBacks
@@ -339,14 +319,14 @@ func TestSimExpiredSiblings(t *testing.T) {
 		bytes, err := probe.Exchange(c.Node(1).DB())
 		require.NoError(c.T, err)
 		require.Less(c.T, bytes, 1<<10)
-		require.Empty(c.T, holds(c, 0))
+		require.Empty(c.T, sim.Holds(c, 0))
 	})
 }
 
 // TestSimRoutineBytes: a routine exchange of what is equal and behind the horizon moves
 // next to nothing and reads no table.
 func TestSimRoutineBytes(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	keys := 50_000
 	if os.Getenv("KVSTORE_TORTURE") != "" {
 		keys = 1_000_000
@@ -361,11 +341,11 @@ func TestSimRoutineBytes(t *testing.T) {
 			return nil
 		})
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 2)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 2)
 		c.Settle()
 		sameTables(c, keys)
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		require.NotZero(c.T, tableReads.Load(), "they are counted")
 		tableReads.Store(0)
 		most := 0
@@ -383,29 +363,29 @@ func TestSimRoutineBytes(t *testing.T) {
 // TestSimStormHorizon: storms over few keys, with rounds, purges and a node that is
 // away now and then: what is deleted stays so, what was acknowledged is there.
 func TestSimStormHorizon(t *testing.T) {
-	long(t)
-	fewer(t, 10, func(t *testing.T, seed uint64) {
+	sim.Long(t)
+	sim.Fewer(t, 10, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: 0.02, Configure: func(_ int, o *kvstore.Options) {
 			o.MaxRequest, o.MemoryBytes = time.Second, 1<<20
 		}}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
-			w := &crowd{c: c, keys: 10, nodes: []int{0, 1, 2}, think: 200 * time.Millisecond}
-			w.start(4)
-			defer w.leave()
+			w := &sim.Crowd{C: c, Keys: 10, Nodes: []int{0, 1, 2}, Think: 200 * time.Millisecond}
+			w.Start(4)
+			defer w.Leave()
 			for range 6 {
 				c.Storm(20 * time.Second)
 				time.Sleep(25 * time.Second)
-				tombstones(c)
+				sim.Tombstones(c)
 			}
-			w.leave()
+			w.Leave()
 			time.Sleep(2 * time.Second) // a write whose answer was lost becomes a hint only after MaxRequest
 			c.Settle()
-			for start := c.Now(); tombstones(c) > 0; time.Sleep(7 * time.Second) { // messages are lost, rounds too
+			for start := c.Now(); sim.Tombstones(c) > 0; time.Sleep(7 * time.Second) { // messages are lost, rounds too
 				require.Less(c.T, c.Now()-start, 10*time.Minute)
 			}
-			converge(c, 2*time.Minute)
-			require.Empty(c.T, apart(c, check.Purged))
+			sim.Converge(c, 2*time.Minute)
+			require.Empty(c.T, sim.Differences(c, check.Purged))
 			c.Check()
 		})
 	})
@@ -414,8 +394,8 @@ func TestSimStormHorizon(t *testing.T) {
 // TestSimSessionAfterPurge: a session that has seen a value, and the delete, goes on
 // when the delete is forgotten.
 func TestSimSessionAfterPurge(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		session := kvstore.WithSession(ctx)
 		db := c.Node(0).DB()
@@ -424,8 +404,8 @@ func TestSimSessionAfterPurge(t *testing.T) {
 		require.NoError(c.T, db.Delete(ctx, "key"))
 		_, err = db.Get(session, "key", kvstore.Quorum)
 		require.ErrorIs(c.T, err, kvstore.ErrNotFound)
-		time.Sleep(twoRounds)
-		require.Zero(c.T, tombstones(c))
+		time.Sleep(sim.TwoRounds)
+		require.Zero(c.T, sim.Tombstones(c))
 		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.All} {
 			for _, n := range c.Nodes() {
 				_, err = n.DB().Get(session, "key", level)
@@ -438,9 +418,9 @@ func TestSimSessionAfterPurge(t *testing.T) {
 // TestSimLateSibling: a causal write that was made of what its coordinator had read before a
 // round, and comes after it, brings back no sibling that was deleted and forgotten.
 func TestSimLateSibling(t *testing.T) {
-	off(t, "Hints")
-	off(t, "Exchange")
-	off(t, "Rounds")           // the test drives them
+	sim.Off(t, "Hints")
+	sim.Off(t, "Exchange")
+	sim.Off(t, "Rounds")       // the test drives them
 	var stall [3]atomic.Bool   // the next read of a table
 	slowFrom, slowTo := -1, -1 // a link on which messages take 8 s
 	o := &kvtest.Options{
@@ -459,8 +439,8 @@ func TestSimLateSibling(t *testing.T) {
 			return 0
 		},
 	}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		order := []int{0, 1, 2} // late drives the rounds, so it is the last to record
 		slices.SortFunc(order, func(x, y int) int {
@@ -469,7 +449,7 @@ func TestSimLateSibling(t *testing.T) {
 		late, first, second := order[0], order[1], order[2]
 		key := ""
 		for i := 0; key == ""; i++ { // the others ask each other before late
-			if k := fmt.Sprint("key", i); ownersOf(c, k)[2] == late {
+			if k := fmt.Sprint("key", i); sim.OwnersOf(c, k)[2] == late {
 				key = k
 			}
 		}
@@ -508,20 +488,20 @@ func TestSimLateSibling(t *testing.T) {
 		time.Sleep(10 * time.Second) // the write comes to second
 		it, err := c.Node(first).DB().Get(ctx, key, kvstore.One)
 		require.NoError(c.T, err)
-		require.Equal(c.T, []string{"new"}, values(it))
+		require.Equal(c.T, []string{"new"}, sim.Values(it))
 		c.Crash(late)
 		time.Sleep(20 * time.Second)
 		it, err = c.Node(first).DB().Get(ctx, key, kvstore.Quorum)
 		require.NoError(c.T, err)
-		require.Equal(c.T, []string{"new"}, values(it))
+		require.Equal(c.T, []string{"new"}, sim.Values(it))
 	})
 }
 
 // TestSimEpochWaits: a node that enters a new epoch takes nothing more that was admitted in
 // the one before, whichever way it comes. Such a write is done when that is over.
 func TestSimEpochWaits(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		writes := map[string]func(db *kvstore.DB, key string) error{
 			"put": func(db *kvstore.DB, key string) error {

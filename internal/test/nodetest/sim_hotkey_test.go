@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -46,8 +47,8 @@ func TestSimHotKeyFromAfar(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, 1, apart, func(c *kvtest.Cluster) {
-				waitMembers(c, 3)
+			sim.Run(t, 1, apart, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 3)
 				c.Settle()
 				var near sync.WaitGroup
 				var done atomic.Bool

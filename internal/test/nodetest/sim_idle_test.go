@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -44,22 +45,22 @@ func TestSimIdleWritesNothing(t *testing.T) {
 		"sloppy":          func(o *kvstore.Options) { o.SloppyQuorum = true },
 	} {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, 1, &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { set(o) }}, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { set(o) }}, func(c *kvtest.Cluster) {
 				c.Settle()
 				time.Sleep(40 * time.Second)
 				requireNoWrites(c)
 
 				db := c.Node(0).DB()
 				tableBytes := func(m kvstore.Metrics) uint64 { return m.Engine.TableBytes }
-				fill(c.T, db, "kept", 10, 10, kvstore.TTL(1000*time.Hour))
-				fill(c.T, db, "expiring", 100, data/100, kvstore.TTL(3*time.Minute))
+				sim.Fill(c.T, db, "kept", 10, 10, kvstore.TTL(1000*time.Hour))
+				sim.Fill(c.T, db, "expiring", 100, data/100, kvstore.TTL(3*time.Minute))
 				require.NoError(c.T, db.Delete(ctx, "kept0"))
-				time.Sleep(twoRounds)
+				time.Sleep(sim.TwoRounds)
 				requireNoWrites(c)
-				require.Zero(c.T, tombstones(c))
+				require.Zero(c.T, sim.Tombstones(c))
 				require.Greater(c.T, sumOf(c, tableBytes), uint64(3*data*9/10))
 
-				time.Sleep(20*time.Second + twoRounds)
+				time.Sleep(20*time.Second + sim.TwoRounds)
 				require.Less(c.T, sumOf(c, tableBytes), uint64(3*data/4))
 				requireNoWrites(c)
 			})
@@ -70,7 +71,7 @@ func TestSimIdleWritesNothing(t *testing.T) {
 // TestSimIdleOutdatesCopies: a cluster does not come to rest at the promise that first covered a
 // write, since a copy of a directory with that promise may lack the write.
 func TestSimIdleOutdatesCopies(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 3, MinDelay: 20 * time.Millisecond, MaxDelay: 20 * time.Millisecond}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Nodes: 3, MinDelay: 20 * time.Millisecond, MaxDelay: 20 * time.Millisecond}, func(c *kvtest.Cluster) {
 		c.Settle()
 		time.Sleep(time.Minute)
 		for i := range 3 {
@@ -90,13 +91,13 @@ func TestSimIdleOutdatesCopies(t *testing.T) {
 // TestSimIdleRoundsTakeTurns: an idle node with many groups drives only a few rounds at a time, and
 // all that are needed as soon as there are writes.
 func TestSimIdleRoundsTakeTurns(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 8, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 128 }}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Nodes: 8, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 128 }}, func(c *kvtest.Cluster) {
 		c.Settle()
 		driver := slices.MinFunc(c.Running(), func(a, b *kvtest.Node) int { // it drives all rounds that it takes part in
 			return cmp.Compare(probe.Store(a.DB()).Self.UID, probe.Store(b.DB()).Self.UID)
 		}).DB()
 		require.Greater(c.T, len(probe.Cluster(driver).View().Groups()), 12)
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		before := driver.Metrics().Rounds
 		time.Sleep(30 * time.Second)
 		require.InDelta(c.T, 6, driver.Metrics().Rounds-before, 2)
@@ -104,8 +105,8 @@ func TestSimIdleRoundsTakeTurns(t *testing.T) {
 		for i := range 100 {
 			require.NoError(c.T, driver.Delete(ctx, fmt.Sprint("key", i)))
 		}
-		time.Sleep(twoRounds)
-		require.Zero(c.T, tombstones(c))
+		time.Sleep(sim.TwoRounds)
+		require.Zero(c.T, sim.Tombstones(c))
 	})
 }
 
@@ -113,7 +114,7 @@ func TestSimIdleRoundsTakeTurns(t *testing.T) {
 // away, also over a restart, and the status tells of it then.
 func TestSimHorizonAge(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 30*time.Second }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
 		status := func() kvstore.Status {
 			s, err := c.Node(0).DB().Status(ctx)
@@ -121,7 +122,7 @@ func TestSimHorizonAge(t *testing.T) {
 			require.Equal(c.T, s.HorizonAge.Round(time.Minute), c.Node(0).DB().Metrics().HorizonAge.Round(time.Minute))
 			return s
 		}
-		put(c, 0, "key", 1)
+		sim.Put(c, 0, "key", 1)
 		time.Sleep(5 * time.Minute)
 		require.Less(c.T, status().HorizonAge, time.Minute)
 		require.NotContains(c.T, status().String(), "horizon")
@@ -134,20 +135,20 @@ func TestSimHorizonAge(t *testing.T) {
 		require.Greater(c.T, status().HorizonAge, 31*time.Minute)
 
 		c.Restart(2)
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		require.Less(c.T, status().HorizonAge, time.Minute)
 	})
 }
 
 // TestSimMoveAge: it grows while a joiner copies its partitions, and ends with that.
 func TestSimMoveAge(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	o := &kvtest.Options{Spares: 1, Configure: func(_ int, o *kvstore.Options) {
 		o.GossipInterval, o.SuspectAfter, o.MoveBytesPerSecond = 5*time.Second, 30*time.Second, 1000
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
-		fill(c.T, c.Node(0).DB(), "key", 30, 100_000)
+		sim.Fill(c.T, c.Node(0).DB(), "key", 30, 100_000)
 		c.Restart(3)
 		joiner := c.Node(3).DB()
 		time.Sleep(31 * time.Minute)
@@ -167,7 +168,7 @@ func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.GossipInterval, o.SuspectAfter, o.HintBytes = 5*time.Second, 30*time.Second, 1 // every hint becomes a mark
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
 		status := func(node int) kvstore.Status {
 			s, err := c.Node(node).DB().Status(ctx)
@@ -177,7 +178,7 @@ func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
 			return s
 		}
 		c.Stop(2)
-		put(c, 0, "key", 1)
+		sim.Put(c, 0, "key", 1)
 		time.Sleep(31 * time.Minute)
 		require.Contains(c.T, status(0).String(), "n0 has kept hints for 31m0s")
 
@@ -188,7 +189,7 @@ func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
 		require.Contains(c.T, status(2).String(), "n2 has been catching up for 31m0s")
 
 		c.Restart(1)
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		require.Zero(c.T, status(2).CatchUpAge)
 	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -32,33 +33,33 @@ func TestSimLazyKillCost(t *testing.T) {
 					return nil
 				})
 			}}
-			simulate(t, 1, o, func(c *kvtest.Cluster) {
-				waitMembers(c, 3)
+			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 3)
 				c.Settle()
 				now := time.Now()
 				for _, n := range c.Nodes() {
 					require.NoError(c.T, probe.FillNoise(n.DB(), now, stored, size))
 					require.NoError(c.T, probe.Compact(n.DB()))
 				}
-				time.Sleep(twoRounds)
+				time.Sleep(sim.TwoRounds)
 				for i := range 10 {
-					put(c, 0, fmt.Sprint("key", i), i)
+					sim.Put(c, 0, fmt.Sprint("key", i), i)
 					require.NoError(c.T, c.Node(0).Set(fmt.Sprint("set", i)).Add(ctx, "a"))
 				}
-				flush(c, 0, 1)
+				sim.Flush(c, 0, 1)
 				for _, i := range victims {
 					c.Crash(i)
 				}
 				for _, i := range victims {
 					c.Restart(i)
 				}
-				require.NotZero(c.T, incomplete(c))
+				require.NotZero(c.T, sim.Incomplete(c))
 				read.Store(0)
-				heal(c, time.Minute)
+				sim.AwaitComplete(c, time.Minute)
 				scrubs := len(victims) * stored * size // each start reads its tables once, in the background
 				require.Less(c.T, read.Load(), int64(scrubs+stored*size/2))
 				require.NotZero(c.T, probe.HorizonOf(c.Node(2).DB(), "key0").Recorded)
-				same(c, 0, 2)
+				sim.RequireSame(c, 0, 2)
 			})
 		})
 	}
@@ -78,13 +79,13 @@ func TestSimLazySnapshot(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		heal(c, time.Minute)
-		return alive(c, 2, keys)
+		sim.AwaitComplete(c, time.Minute)
+		return sim.Alive(c, 2, keys)
 	}
 	t.Run("rounds have passed", func(t *testing.T) {
 		needed(t, "SameHorizon", o, func(c *kvtest.Cluster) int {
 			fillTables(c, keys)
-			time.Sleep(twoRounds)
+			time.Sleep(sim.TwoRounds)
 			snapshot := c.Node(2).Disk().CrashSynced()
 			deleteAndPurge(c, keys)
 			return putBack(c, snapshot)
@@ -92,12 +93,12 @@ func TestSimLazySnapshot(t *testing.T) {
 	})
 	t.Run("between a promise and its merge", func(t *testing.T) {
 		needed(t, "SameHorizon", o, func(c *kvtest.Cluster) int {
-			waitMembers(c, 3)
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			for i := range keys {
-				put(c, 0, fmt.Sprint("key", i), i)
+				sim.Put(c, 0, fmt.Sprint("key", i), i)
 			}
-			time.Sleep(twoRounds)
+			time.Sleep(sim.TwoRounds)
 			for i := range keys {
 				require.NoError(c.T, probe.DeleteQuietly(fmt.Sprint("key", i), c.Node(0).DB(), c.Node(1).DB()))
 			}

@@ -17,6 +17,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/vclock"
 )
@@ -27,7 +28,7 @@ import (
 // one never goes back where R is a majority: a write that was not acknowledged counts,
 // too, once it was read. Elsewhere some are seen to.
 func TestSimClassicLevels(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	for _, tt := range []struct {
 		name        string
 		write, read kvstore.Consistency
@@ -45,9 +46,9 @@ func TestSimClassicLevels(t *testing.T) {
 			missed, back, calls := 0, 0, 0
 			for seed := uint64(1); seed <= 6; seed++ {
 				o := &kvtest.Options{Loss: 0.02, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
-				simulate(t, seed, o, func(c *kvtest.Cluster) {
+				sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 					c.Ready()
-					waitMembers(c, 3)
+					sim.AwaitMembers(c, 3)
 					leave := levelCrowd(c, tt.write, tt.read)
 					defer leave()
 					c.Storm(4 * time.Second)
@@ -146,15 +147,15 @@ func levelCrowd(c *kvtest.Cluster, write, read kvstore.Consistency) (leave func(
 // TestSimSessions: at level One, through any node and whatever fails, the calls of
 // a session never go back (K3). The same calls without a session do.
 func TestSimSessions(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	for _, session := range []bool{true, false} {
 		t.Run(fmt.Sprint("session ", session), func(t *testing.T) {
 			broken, reads, failed := 0, 0, 0
 			for seed := uint64(1); seed <= 10; seed++ {
 				o := &kvtest.Options{Loss: 0.05, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
-				simulate(t, seed, o, func(c *kvtest.Cluster) {
+				sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 					c.Ready()
-					waitMembers(c, 3)
+					sim.AwaitMembers(c, 3)
 					var clients sync.WaitGroup
 					over := make(chan struct{})
 					leave := sync.OnceFunc(func() { close(over); clients.Wait() })
@@ -223,9 +224,9 @@ func TestSimSessions(t *testing.T) {
 // TestSessionLimit: a session that has seen 1,000 keys makes its calls for others
 // at Quorum, and still reads what it wrote.
 func TestSessionLimit(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
-		waitMembers(c, 3)
+		sim.AwaitMembers(c, 3)
 		s := kvstore.WithSession(ctx)
 		for i := range 1000 {
 			_, err := c.Node(0).DB().Put(s, fmt.Sprint("key", i), []byte("v"), kvstore.One)
@@ -274,8 +275,8 @@ func TestSimTwoDataCentres(t *testing.T) {
 			return 0
 		},
 	}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 6)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 6)
 		c.Settle()
 		took := func(call func() error) time.Duration {
 			c.T.Helper()
@@ -341,17 +342,17 @@ func TestSimTwoDataCentres(t *testing.T) {
 		}
 		c.Restart(1)
 		c.Settle()
-		c.T.Logf("both hold the same after %v", converge(c, 2*time.Minute))
+		c.T.Logf("both hold the same after %v", sim.Converge(c, 2*time.Minute))
 		for key, id := range map[string]int{"cut0": 116, "cut1": 119, "local1": 17, "local3": 19, "each": 19, "causal": 19} {
 			for i := range 6 {
 				for _, level := range []kvstore.Consistency{kvstore.One, kvstore.LocalQuorum, kvstore.EachQuorum, kvstore.All} {
 					it, err := c.Node(i).Get(ctx, key, level)
 					require.NoError(c.T, err)
-					require.Contains(c.T, values(it), string(check.Value(key, id, 60)))
+					require.Contains(c.T, sim.Values(it), string(check.Value(key, id, 60)))
 				}
 			}
 		}
-		require.Empty(c.T, apart(c, check.Exchanged))
+		require.Empty(c.T, sim.Differences(c, check.Exchanged))
 	})
 }
 
@@ -361,8 +362,8 @@ func TestSimSixDataCentres(t *testing.T) {
 	o := &kvtest.Options{Nodes: 18, Configure: func(i int, o *kvstore.Options) {
 		o.DataCenter, o.Write = fmt.Sprint("dc", i%6), kvstore.AtLeast(18)
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 18)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 18)
 		c.Settle()
 		value := check.Value("key", 1, 2000)
 		_, err := c.Node(0).Put(ctx, "key", value)
@@ -406,8 +407,8 @@ const (
 // says, one that was not applied is nowhere, then or later, and an unknown one is
 // somewhere or not (C12).
 func TestSimLossPatterns(t *testing.T) {
-	off(t, "SharedTime") // so that an owner whose clock is behind refuses stamps
-	off(t, "Probe")      // so that the first owner is given the write, though nothing reaches it
+	sim.Off(t, "SharedTime") // so that an owner whose clock is behind refuses stamps
+	sim.Off(t, "Probe")      // so that the first owner is given the write, though nothing reaches it
 	const maxRequest = 500 * time.Millisecond
 	for _, causal := range []bool{false, true} {
 		for place := range 4 { // of the coordinator among the owners; the last is none
@@ -423,11 +424,11 @@ func TestSimLossPatterns(t *testing.T) {
 					},
 				}
 				outcomes := map[string]int{}
-				simulate(t, uint64(place+1), o, func(c *kvtest.Cluster) {
-					waitMembers(c, 4)
+				sim.Run(t, uint64(place+1), o, func(c *kvtest.Cluster) {
+					sim.AwaitMembers(c, 4)
 					c.Settle()
-					next := keysLike(c, keyOf(c.Node(0).DB(), "n0", "n1", "n2"))
-					owners := ownersOf(c, next())
+					next := keysLike(c, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"))
+					owners := sim.OwnersOf(c, next())
 					owners = append(owners, 3)
 					// links are those that have fates; the owner that coordinates has none.
 					var links [3][2]int
@@ -553,11 +554,11 @@ func acknowledged(how [3]fate, place int, causal bool) (n int) {
 // keysLike gives one key after the other that has the same owners as a given one, in
 // the same order.
 func keysLike(c *kvtest.Cluster, key string) (next func() string) {
-	owners, i := ownersOf(c, key), 0
+	owners, i := sim.OwnersOf(c, key), 0
 	return func() string {
 		for {
 			i++
-			if k := fmt.Sprint("like", i); slices.Equal(owners, ownersOf(c, k)) {
+			if k := fmt.Sprint("like", i); slices.Equal(owners, sim.OwnersOf(c, k)) {
 				return k
 			}
 		}
@@ -586,12 +587,12 @@ func TestSimNotApplied(t *testing.T) {
 	for away := 1; away < 8; away++ {
 		t.Run(fmt.Sprintf("away %03b", away), func(t *testing.T) {
 			outcomes := map[kvstore.Outcome]int{}
-			simulate(t, uint64(away), &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-				waitMembers(c, 4)
+			sim.Run(t, uint64(away), &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 4)
 				c.Settle()
-				next := keysLike(c, keyOf(c.Node(0).DB(), "n0", "n1", "n2"))
+				next := keysLike(c, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"))
 				var there []int
-				for i, owner := range ownersOf(c, next()) {
+				for i, owner := range sim.OwnersOf(c, next()) {
 					if away>>i&1 == 1 {
 						c.Crash(owner)
 					} else {
@@ -642,7 +643,7 @@ func TestSimNotApplied(t *testing.T) {
 					}
 				}
 				c.Check()
-				converge(c, 2*time.Minute)
+				sim.Converge(c, 2*time.Minute)
 				for key, value := range absent {
 					require.Zero(c.T, holders(c, key, value))
 				}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -28,14 +29,14 @@ func TestHungLogsAndListenersHoldNoNodeUp(t *testing.T) {
 		o.Logger = slog.New(slog.NewTextHandler(pipe, nil))
 		o.Events = &kvstore.EventListener{MemberChanged: func(kvstore.MemberInfo) { <-pipe }, EpochLearned: func(kvstore.EpochInfo) { <-pipe }}
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		defer close(pipe)
 		c.Settle()
 		c.Stop(2)
-		put(c, 0, "k", 1)
+		sim.Put(c, 0, "k", 1)
 		c.Restart(2)
 		c.Settle()
-		get(c, 2, "k", 1, kvstore.All)
+		sim.Get(c, 2, "k", 1, kvstore.All)
 		require.Zero(t, c.Node(0).DB().Metrics().DroppedLogLines, "they wait for the reader")
 	})
 }

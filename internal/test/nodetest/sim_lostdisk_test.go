@@ -12,54 +12,45 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/topology"
 )
 
-// loseDisk has node i start with an empty disk.
-func loseDisk(c *kvtest.Cluster, i int) {
-	c.T.Helper()
-	if c.Node(i).Runs() {
-		c.Crash(i)
-	}
-	c.LoseDisk(i)
-	c.Restart(i)
-}
-
 // TestSimLostDisk: a node that comes back under load with an empty disk takes its place
 // again when the others have found out that it was gone. It answers for nothing until it
 // has all of it, deletes included, and no write is lost.
 func TestSimLostDisk(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
 			fillTables(c, keys)
-			w := &crowd{c: c, keys: keys / 4, nodes: []int{0, 1, 2}, think: 20 * time.Millisecond}
-			w.start(4)
-			defer w.leave()
+			w := &sim.Crowd{C: c, Keys: keys / 4, Nodes: []int{0, 1, 2}, Think: 20 * time.Millisecond}
+			w.Start(4)
+			defer w.Leave()
 			time.Sleep(time.Second)
 			lost := int(seed % 3)
 			if lost == 0 { // it has no seeds, so it would form a cluster of its own
 				lost = 1
 			}
-			loseDisk(c, lost)
+			sim.LoseDisk(c, lost)
 			c.Settle()
-			require.NotZero(c.T, incomplete(c))
-			heal(c, time.Minute)
+			require.NotZero(c.T, sim.Incomplete(c))
+			sim.AwaitComplete(c, time.Minute)
 			require.Equal(c.T, uint64(1), c.Node(lost).DB().Metrics().Damages)
 			time.Sleep(time.Second)
-			w.leave()
+			w.Leave()
 			c.Settle()
-			converge(c, time.Minute)
+			sim.Converge(c, time.Minute)
 			for k := range keys {
 				_, err := c.Node(lost).Get(ctx, fmt.Sprint("key", k), kvstore.All)
 				if err != nil {
 					require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 				}
 			}
-			time.Sleep(twoRounds)
-			require.Zero(c.T, tombstones(c))
+			time.Sleep(sim.TwoRounds)
+			require.Zero(c.T, sim.Tombstones(c))
 			c.Check()
 		})
 	})
@@ -69,8 +60,8 @@ func TestSimLostDisk(t *testing.T) {
 // last one is whole, until nobody has the disk it began with; now and then one loses the
 // new disk too, or power, before it is whole.
 func TestSimLostDiskAgain(t *testing.T) {
-	long(t)
-	fewer(t, 5, func(t *testing.T, seed uint64) {
+	sim.Long(t)
+	sim.Fewer(t, 5, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(i int, o *kvstore.Options) {
 			o.MaxRequest, o.Seeds = 2*time.Second, nil
 			for j := range 5 {
@@ -79,15 +70,15 @@ func TestSimLostDiskAgain(t *testing.T) {
 				}
 			}
 		}}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 5)
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 5)
 			c.Settle()
-			w := &crowd{c: c, keys: 20, nodes: []int{0, 1, 2, 3, 4}, think: 20 * time.Millisecond}
-			w.start(5)
-			defer w.leave()
+			w := &sim.Crowd{C: c, Keys: 20, Nodes: []int{0, 1, 2, 3, 4}, Think: 20 * time.Millisecond}
+			w.Start(5)
+			defer w.Leave()
 			for i := 1; i < 5; i++ {
 				time.Sleep(time.Second)
-				loseDisk(c, i)
+				sim.LoseDisk(c, i)
 				switch (int(seed) + i) % 3 {
 				case 0:
 					time.Sleep(13 * time.Second) // it may have been taken in by now
@@ -95,13 +86,13 @@ func TestSimLostDiskAgain(t *testing.T) {
 					c.Restart(i)
 				case 1:
 					time.Sleep(12 * time.Second)
-					loseDisk(c, i)
+					sim.LoseDisk(c, i)
 				}
 				c.Settle()
-				heal(c, 2*time.Minute)
+				sim.AwaitComplete(c, 2*time.Minute)
 			}
-			w.leave()
-			converge(c, time.Minute)
+			w.Leave()
+			sim.Converge(c, time.Minute)
 			c.Check()
 		})
 	})
@@ -115,17 +106,17 @@ func TestSimLostDiskCentres(t *testing.T) {
 		lost []int
 	}{{1, []int{1}}, {3, []int{3}}} {
 		o := &kvtest.Options{Nodes: 3 * tt.n, Configure: func(i int, o *kvstore.Options) { o.N, o.DataCenter = tt.n, fmt.Sprint("dc", i%3) }}
-		simulate(t, 1, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 3*tt.n)
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3*tt.n)
 			c.Settle()
-			put(c, 0, "key", 1)
+			sim.Put(c, 0, "key", 1)
 			for _, i := range tt.lost {
-				loseDisk(c, i)
+				sim.LoseDisk(c, i)
 			}
 			c.Settle()
-			heal(c, time.Minute)
+			sim.AwaitComplete(c, time.Minute)
 			for _, i := range tt.lost {
-				get(c, i, "key", 1, kvstore.LocalOne)
+				sim.Get(c, i, "key", 1, kvstore.LocalOne)
 			}
 		})
 	}
@@ -140,12 +131,12 @@ func TestSimCentreCutOff(t *testing.T) {
 			o.NodeID, o.DataCenter = []string{"n1", "n3"}[i-6], "dc1"
 		}
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		for i := range 6 {
 			c.Restart(i)
 		}
 		c.Settle()
-		waitRunning(c, 6)
+		sim.AwaitRunning(c, 6)
 		c.Partition([]int{1, 3})
 		for k := range 10 {
 			key := fmt.Sprint("key", k)
@@ -162,7 +153,7 @@ func TestSimCentreCutOff(t *testing.T) {
 		c.Heal()
 		time.Sleep(time.Minute)
 		for k := range 10 {
-			get(c, 5, fmt.Sprint("key", k), k, kvstore.LocalQuorum)
+			sim.Get(c, 5, fmt.Sprint("key", k), k, kvstore.LocalQuorum)
 		}
 	})
 }
@@ -170,35 +161,35 @@ func TestSimCentreCutOff(t *testing.T) {
 // TestSimLostDiskFound: the disk that was given up turns up again, when another one has
 // its place. It is told so, and answers for nothing any more.
 func TestSimLostDiskFound(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for k := range 20 {
-			put(c, k%3, fmt.Sprint("key", k), k)
+			sim.Put(c, k%3, fmt.Sprint("key", k), k)
 		}
 		c.Crash(2)
 		old := c.Node(2).Disk()
-		loseDisk(c, 2)
+		sim.LoseDisk(c, 2)
 		c.Settle()
-		heal(c, time.Minute)
+		sim.AwaitComplete(c, time.Minute)
 		for k := range 20 {
-			put(c, k%3, fmt.Sprint("key", k), 100+k)
+			sim.Put(c, k%3, fmt.Sprint("key", k), 100+k)
 		}
 		c.Stop(2)
 		c.PutDisk(2, old)
 		c.Restart(2)
-		require.Error(c.T, readyError(c, 2))
+		require.Error(c.T, sim.ReadyError(c, 2))
 		_, err := c.Node(2).DB().Put(ctx, "other", nil, kvstore.One)
 		require.ErrorIs(c.T, err, kvstore.ErrNotReady)
 		require.False(c.T, kvstore.Retryable(err))
-		err = readyError(c, 2)
+		err = sim.ReadyError(c, 2)
 		require.ErrorIs(c.T, err, kvstore.ErrJoinRefused)
 		require.ErrorIs(c.T, err, topology.ErrNameTaken)
 		c.Crash(2)
 		c.Restart(2) // that is known now
-		require.ErrorIs(c.T, readyError(c, 2), topology.ErrNameTaken)
+		require.ErrorIs(c.T, sim.ReadyError(c, 2), topology.ErrNameTaken)
 		for k := range 20 {
-			get(c, k%2, fmt.Sprint("key", k), 100+k)
+			sim.Get(c, k%2, fmt.Sprint("key", k), 100+k)
 		}
 	})
 }
@@ -206,10 +197,10 @@ func TestSimLostDiskFound(t *testing.T) {
 // TestSimLostDiskHints: what was kept for the node that lost its disk, counted hints too,
 // reaches the one that took its place.
 func TestSimLostDiskHints(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.SloppyQuorum = true }}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 5)
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 5)
 			c.Settle()
 			away := []int{1, 2}
 			for _, i := range away {
@@ -227,11 +218,11 @@ func TestSimLostDiskHints(t *testing.T) {
 				c.Restart(i)
 			}
 			c.Settle()
-			heal(c, time.Minute)
-			waitHints(c, time.Minute)
-			converge(c, time.Minute)
+			sim.AwaitComplete(c, time.Minute)
+			sim.AwaitHints(c, time.Minute)
+			sim.Converge(c, time.Minute)
 			for k := range 40 {
-				get(c, 1, fmt.Sprint("key", k), k, kvstore.All)
+				sim.Get(c, 1, fmt.Sprint("key", k), k, kvstore.All)
 			}
 			c.Check()
 		})
@@ -241,8 +232,8 @@ func TestSimLostDiskHints(t *testing.T) {
 // lostDisk has a write known to the first owner and to one that then loses its disk; it
 // is read through the one that missed it.
 func lostDisk(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
-		waitMembers(c, 3)
+	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		c.Partition([]int{1})
 		for k := range 10 {
@@ -253,10 +244,10 @@ func lostDisk(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		c.Crash(2)
 		c.Heal()
 		c.LoseDisk(2)
-		time.Sleep(redialed)
+		time.Sleep(sim.Redialed)
 		c.Restart(2)
 		c.Settle()
-		time.Sleep(redialed)
+		time.Sleep(sim.Redialed)
 		c.Crash(0)
 		for k := range 10 {
 			_, _ = c.Node(1).Get(ctx, fmt.Sprint("key", k))
@@ -271,17 +262,17 @@ func lostDisk(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 // which can have its data back only when the old directory of the second is there again.
 func TestSimLostDiskTwo(t *testing.T) {
 	o := &kvtest.Options{Nodes: 5, Configure: func(i int, o *kvstore.Options) { o.MaxRequest = 2 * time.Second }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 5)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 5)
 		c.Settle()
 		for k := range 40 {
-			put(c, 0, fmt.Sprint("key", k), k)
+			sim.Put(c, 0, fmt.Sprint("key", k), k)
 		}
 		c.Crash(1)
 		c.Crash(2)
 		old := map[int]*vfs.Mem{1: c.Node(1).Disk(), 2: c.Node(2).Disk()}
-		loseDisk(c, 2)
-		loseDisk(c, 1)
+		sim.LoseDisk(c, 2)
+		sim.LoseDisk(c, 1)
 		wait := func(what string, ok func() bool) {
 			for start := c.Now(); !ok(); time.Sleep(100 * time.Millisecond) {
 				require.Less(c.T, c.Now()-start, 2*time.Minute, what)
@@ -291,7 +282,7 @@ func TestSimLostDiskTwo(t *testing.T) {
 		wait("one is let in, the other one not", func() bool {
 			let = 0
 			for _, i := range []int{1, 2} {
-				if err := readyError(c, i); err == nil {
+				if err := sim.ReadyError(c, i); err == nil {
 					let++
 				} else if errors.Is(err, topology.ErrTooManyLost) {
 					denied = i
@@ -299,15 +290,15 @@ func TestSimLostDiskTwo(t *testing.T) {
 			}
 			return denied > 0 && let == 1
 		})
-		require.NotZero(c.T, incomplete(c))
+		require.NotZero(c.T, sim.Incomplete(c))
 		c.Crash(denied)
 		c.PutDisk(denied, old[denied])
 		c.Restart(denied)
 		c.Settle()
-		heal(c, time.Minute)
-		converge(c, time.Minute)
+		sim.AwaitComplete(c, time.Minute)
+		sim.Converge(c, time.Minute)
 		for k := range 40 {
-			get(c, 3-denied, fmt.Sprint("key", k), k, kvstore.All)
+			sim.Get(c, 3-denied, fmt.Sprint("key", k), k, kvstore.All)
 		}
 		c.Check()
 	})
@@ -317,33 +308,33 @@ func TestSimLostDiskTwo(t *testing.T) {
 // also when the table is lost in which it had noted that.
 func TestSimLostDiskMark(t *testing.T) {
 	o := &kvtest.Options{Nodes: 5, Configure: func(i int, o *kvstore.Options) { o.MaxRequest = 2 * time.Second }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 5)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 5)
 		c.Settle()
 		for k := range 40 {
-			put(c, 0, fmt.Sprint("key", k), k)
+			sim.Put(c, 0, fmt.Sprint("key", k), k)
 		}
 		c.Crash(1) // a whole owner less than it takes
-		loseDisk(c, 2)
-		require.NoError(c.T, readyError(c, 2))
+		sim.LoseDisk(c, 2)
+		require.NoError(c.T, sim.ReadyError(c, 2))
 		time.Sleep(20 * time.Second)
-		flush(c, 2)
+		sim.Flush(c, 2)
 		for range 2 {
 			require.True(c.T, probe.Replacing(c.Node(2).DB()))
 			c.Stop(2)
-			for _, name := range tables(c, 2) {
+			for _, name := range sim.Tables(c, 2) {
 				require.NoError(c.T, c.Node(2).Disk().Remove(name))
 			}
 			c.Restart(2)
-			require.NoError(c.T, readyError(c, 2))
+			require.NoError(c.T, sim.ReadyError(c, 2))
 			time.Sleep(20 * time.Second) // it writes its own state again
 		}
 		require.True(c.T, probe.Replacing(c.Node(2).DB()))
 		c.Restart(1)
 		c.Settle()
-		heal(c, 2*time.Minute)
+		sim.AwaitComplete(c, 2*time.Minute)
 		require.False(c.T, probe.Replacing(c.Node(2).DB()))
-		converge(c, time.Minute)
+		sim.Converge(c, time.Minute)
 		c.Check()
 	})
 }
@@ -353,9 +344,9 @@ func putShared(c *kvtest.Cluster) (keys []string) {
 	c.T.Helper()
 	for i := 0; len(keys) < 5; i++ {
 		key := fmt.Sprint("key", i)
-		if owners := ownersOf(c, key); slices.Contains(owners, 0) && slices.Contains(owners, 1) && slices.Contains(owners, 2) {
+		if owners := sim.OwnersOf(c, key); slices.Contains(owners, 0) && slices.Contains(owners, 1) && slices.Contains(owners, 2) {
 			keys = append(keys, key)
-			put(c, 0, key, i)
+			sim.Put(c, 0, key, i)
 		}
 	}
 	return keys
@@ -370,28 +361,28 @@ func TestSimLostDiskApart(t *testing.T) {
 			o.NodeID, o.Seeds = "n2", []string{"n3:1", "n4:1"}
 		}
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		for i := range 7 {
 			c.Restart(i)
 		}
 		c.Settle()
-		waitRunning(c, 7)
+		sim.AwaitRunning(c, 7)
 		keys := putShared(c)
 		c.Partition([]int{0, 1, 2})
 		time.Sleep(20 * time.Second)
 		c.Restart(7)
-		require.NoError(c.T, readyError(c, 7))
+		require.NoError(c.T, sim.ReadyError(c, 7))
 		for _, key := range keys {
 			require.NoError(c.T, c.Node(0).Delete(ctx, key))
 		}
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		for _, key := range keys {
 			require.Greater(c.T, probe.HorizonOf(c.Node(0).DB(), key).Recorded, probe.HorizonOf(c.Node(7).DB(), key).Promised)
 		}
 		c.Crash(2) // nobody's node any more
 		c.Heal()
 		c.Settle()
-		heal(c, 2*time.Minute)
+		sim.AwaitComplete(c, 2*time.Minute)
 		for _, key := range keys {
 			h := probe.HorizonOf(c.Node(7).DB(), key)
 			require.NotZero(c.T, h.Recorded)
@@ -420,12 +411,12 @@ func followed(t *testing.T, seed uint64, set func(*kvstore.Options), names ...st
 			o.NodeID = names[i-5]
 		}
 	}}
-	return play(t, seed, o, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.Play(t, seed, o, set, func(c *kvtest.Cluster) []check.Violation {
 		for i := range 5 {
 			c.Restart(i)
 		}
 		c.Settle()
-		waitRunning(c, 5)
+		sim.AwaitRunning(c, 5)
 		keys := putShared(c)
 		c.Partition([]int{1, 2})
 		time.Sleep(20 * time.Second)
@@ -440,10 +431,10 @@ func followed(t *testing.T, seed uint64, set func(*kvstore.Options), names ...st
 			}
 		}
 		c.Heal()
-		time.Sleep(redialed)
+		time.Sleep(sim.Redialed)
 		for i := range names { // of two with one name one has no place any more
 			for _, node := range []int{2 - i, 5 + i} {
-				if readyError(c, node) != nil {
+				if sim.ReadyError(c, node) != nil {
 					c.Crash(node)
 				}
 			}
@@ -465,10 +456,10 @@ func TestSimLostDiskMoved(t *testing.T) {
 			}
 		}
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		put(c, 0, "k", 1)
+		sim.Put(c, 0, "k", 1)
 		for i := range 3 {
 			c.Stop(i)
 		}
@@ -477,9 +468,9 @@ func TestSimLostDiskMoved(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		loseDisk(c, 1)
+		sim.LoseDisk(c, 1)
 		c.Settle()
-		heal(c, time.Minute)
+		sim.AwaitComplete(c, time.Minute)
 		_, err := c.Node(1).Get(ctx, "k", kvstore.All)
 		require.NoError(c.T, err)
 		c.Check()

@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -60,7 +61,7 @@ func counterStorm(t *testing.T, seed uint64, ids bool) (wrong int64) {
 //
 //	go test ./internal/test/nodetest -run TestSimCounter -seeds 1000
 func TestSimCounter(t *testing.T) {
-	manySeeds(t, 12, func(t *testing.T, seed uint64) {
+	sim.ManySeeds(t, 12, func(t *testing.T, seed uint64) {
 		require.Zero(t, counterStorm(t, seed, true))
 	})
 }
@@ -80,11 +81,11 @@ func TestSimCounterWithout(t *testing.T) {
 	t.Run("turns", func(t *testing.T) {
 		for _, locks := range []bool{true, false} {
 			if !locks {
-				off(t, "KeyLocks")
+				sim.Off(t, "KeyLocks")
 			}
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
-				waitMembers(c, 3)
+				sim.AwaitMembers(c, 3)
 				var wg sync.WaitGroup
 				for i := range 30 {
 					wg.Go(func() {
@@ -108,10 +109,10 @@ func TestSimCounterWithout(t *testing.T) {
 // TestSimCounterOnce: without faults that fail a call, each Add counts once, also without an
 // id, whatever the network duplicates.
 func TestSimCounterOnce(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
-		simulate(t, seed, &kvtest.Options{Duplicate: 0.3}, func(c *kvtest.Cluster) {
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, &kvtest.Options{Duplicate: 0.3}, func(c *kvtest.Cluster) {
 			c.Ready()
-			waitMembers(c, 3)
+			sim.AwaitMembers(c, 3)
 			var wg sync.WaitGroup
 			for i := range 6 {
 				wg.Go(func() {
@@ -121,7 +122,7 @@ func TestSimCounterOnce(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			require.Equal(c.T, int64(120), value(c.T, c.Node(0).DB().Counter("n")))
+			require.Equal(c.T, int64(120), sim.Count(c.T, c.Node(0).DB().Counter("n")))
 		})
 	})
 }
@@ -140,7 +141,7 @@ type setCall struct {
 func TestSimRegister(t *testing.T) {
 	const registers = 4
 	last, gone, runs := 0, 0, 0
-	manySeeds(t, 6, func(t *testing.T, seed uint64) {
+	sim.ManySeeds(t, 6, func(t *testing.T, seed uint64) {
 		var mu sync.Mutex
 		calls := map[string][]setCall{} // of each register
 		register := func(db *kvstore.DB, name string) kvstore.Register { return db.Map("map").Register(name) }
@@ -190,9 +191,9 @@ func TestSimMergeablePartition(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.Read, o.Write, o.MaxValueBytes = kvstore.One, kvstore.One, 1000
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
-		waitMembers(c, 3)
+		sim.AwaitMembers(c, 3)
 		db := func(i int) *kvstore.DB { return c.Node(i).DB() }
 		ok := func(errs ...error) {
 			c.T.Helper()
@@ -217,8 +218,8 @@ func TestSimMergeablePartition(t *testing.T) {
 		c.Heal()
 		c.Settle()
 		for i := range 3 {
-			require.Equal(c.T, int64(-889), value(c.T, db(i).Counter("n"), kvstore.All))
-			require.Equal(c.T, int64(5), value(c.T, db(i).Counter("twice"), kvstore.All))
+			require.Equal(c.T, int64(-889), sim.Count(c.T, db(i).Counter("n"), kvstore.All))
+			require.Equal(c.T, int64(5), sim.Count(c.T, db(i).Counter("twice"), kvstore.All))
 			require.Equal(c.T, []string{"left", "right", "y"}, elements(c.T, db(i).Set("s"), kvstore.All))
 			require.Equal(c.T, []string{"u"}, elements(c.T, db(i).Map("m").Set("tags"), kvstore.All))
 			values, err := db(i).Map("m").Register("r").Values(ctx, kvstore.All)
@@ -245,7 +246,7 @@ func TestSimMergeablePartition(t *testing.T) {
 		require.Equal(c.T, []string{large("b"), "c"}, elements(c.T, db(2).Set("large"), kvstore.All))
 
 		ok(db(0).Counter("over").Add(ctx, -1), db(1).Counter("n").Add(ctx, 0), db(2).Map("m").Register("r").Put(ctx, []byte("one")))
-		require.Equal(c.T, int64(math.MaxInt64), value(c.T, db(2).Counter("over"), kvstore.All))
+		require.Equal(c.T, int64(math.MaxInt64), sim.Count(c.T, db(2).Counter("over"), kvstore.All))
 		it, err := db(2).Get(ctx, "n", kvstore.All)
 		ok(err)
 		require.Nil(c.T, it.Siblings(), "a change stores what was merged")
@@ -258,11 +259,11 @@ func TestSimMergeablePartition(t *testing.T) {
 // TestSimMergeableAfterDelete: a change that is coordinated by an owner which missed an
 // acknowledged Delete, or Remove, starts from nothing all the same.
 func TestSimMergeableAfterDelete(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
-		waitMembers(c, 3)
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		first := ownersOf(c, "n")[0]
+		first := sim.OwnersOf(c, "n")[0]
 		other := c.Node((first + 1) % 3).DB()
 		require.NoError(c.T, other.Counter("n").Add(ctx, 100, kvstore.All))
 		c.Cut(first, (first+1)%3) // what it is told arrives nowhere, and it is told nothing
@@ -273,7 +274,7 @@ func TestSimMergeableAfterDelete(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		require.NoError(c.T, other.Counter("n").Add(ctx, 1))
 		for i := range 3 {
-			require.Equal(c.T, int64(1), value(c.T, c.Node(i).DB().Counter("n")))
+			require.Equal(c.T, int64(1), sim.Count(c.T, c.Node(i).DB().Counter("n")))
 		}
 	})
 }

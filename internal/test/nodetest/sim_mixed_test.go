@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -22,7 +23,7 @@ import (
 func TestSimMixed(t *testing.T) {
 	const storms, storm, quiet = 2, 8 * time.Second, 75 * time.Second
 	var tally tally
-	manySeeds(t, 12, func(t *testing.T, seed uint64) {
+	sim.ManySeeds(t, 12, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{
 			Nodes:     3 + int(seed%5),
 			Loss:      []float64{0, 0, 0.01, 0.05}[seed%4],
@@ -33,20 +34,20 @@ func TestSimMixed(t *testing.T) {
 				o.MemoryBytes = 1 << (20 + 2*(seed/3%2)) // with 1 MiB memtables of 128 KiB: some are flushed
 			},
 		}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
 			var phases []check.Phase
-			w := &crowd{c: c, keys: 3 + int(seed%20), alone: true}
+			w := &sim.Crowd{C: c, Keys: 3 + int(seed%20), Alone: true}
 			for i := range c.Nodes() {
-				w.nodes = append(w.nodes, i)
+				w.Nodes = append(w.Nodes, i)
 			}
 			// stay has n clients call while something happens.
 			stay := func(n int, think time.Duration, p check.Phase, happens func()) {
-				w.think, p.From = think, c.Now()
-				w.start(n)
-				defer w.leave()
+				w.Think, p.From = think, c.Now()
+				w.Start(n)
+				defer w.Leave()
 				happens()
-				w.leave()
+				w.Leave()
 				p.To = c.Now()
 				phases = append(phases, p)
 			}
@@ -57,12 +58,12 @@ func TestSimMixed(t *testing.T) {
 			for range storms {
 				stay(4+int(seed%5), think, check.Phase{Name: "storm", Calls: 20, Success: 0.02}, func() { c.Storm(storm) })
 				c.Settle()
-				time.Sleep(redialed)
+				time.Sleep(sim.Redialed)
 				stay(2, 2*time.Second, still, func() { time.Sleep(quiet) })
 			}
-			report(c, check.Liveness(c.History(), check.Expected{Phases: phases}))
-			heal(c, 2*time.Minute)
-			converge(c, 2*time.Minute) // before Check reads, which repairs
+			sim.Report(c, check.Liveness(c.History(), check.Expected{Phases: phases}))
+			sim.AwaitComplete(c, 2*time.Minute)
+			sim.Converge(c, 2*time.Minute) // before Check reads, which repairs
 			treesAgree(c)
 			c.Check()
 			tally.add(c, phases)
@@ -80,18 +81,6 @@ func TestSimMixed(t *testing.T) {
 	}
 	t.Logf("%d seeds: %+v", tally.seeds, tally.sometimes())
 	t.Logf("%.3f of the calls in storms succeeded, %.3f in quiet times", tally.success("storm"), tally.success("quiet"))
-}
-
-// redialed is when a node has a connection to another one again at the latest, if no
-// message is lost: an attempt that was made in vain takes 5 s.
-const redialed = 6 * time.Second
-
-// report fails the test for each violation.
-func report(c *kvtest.Cluster, violations []check.Violation) {
-	c.T.Helper()
-	for _, v := range violations {
-		c.T.Error(v)
-	}
 }
 
 // A tally adds up what the nodes did, over the seeds, since their latest start.

@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -24,11 +25,11 @@ func TestSimOlderCopyNeverCounts(t *testing.T) {
 	const keys, old = 8, 2
 	for _, tt := range []struct{ nodes, upBefore int }{{3, 2}, {3, 0}, {5, 4}} {
 		t.Run(fmt.Sprintf("%d of %d run", tt.upBefore, tt.nodes), func(t *testing.T) {
-			simulate(t, 1, &kvtest.Options{Nodes: tt.nodes}, func(c *kvtest.Cluster) {
-				waitMembers(c, tt.nodes)
+			sim.Run(t, 1, &kvtest.Options{Nodes: tt.nodes}, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, tt.nodes)
 				c.Settle()
 				for i := range keys {
-					put(c, 0, fmt.Sprint("key", i), i)
+					sim.Put(c, 0, fmt.Sprint("key", i), i)
 				}
 				c.Settle()
 				c.Stop(old)
@@ -96,13 +97,13 @@ func TestSimReadSpansPurge(t *testing.T) {
 	}, Configure: func(_ int, o *kvstore.Options) { o.MaxClockOffset = 2 * time.Second }}
 	// run reports whether the read has given the deleted value.
 	run := func(c *kvtest.Cluster) bool {
-		waitMembers(c, 4)
+		sim.AwaitMembers(c, 4)
 		c.Settle()
 		key := "key"
-		for i := 0; !slices.Equal(ownersOf(c, key), []int{stale, purging, third}); i++ {
+		for i := 0; !slices.Equal(sim.OwnersOf(c, key), []int{stale, purging, third}); i++ {
 			key = fmt.Sprint("key", i)
 		}
-		put(c, reader, key, 0)
+		sim.Put(c, reader, key, 0)
 		c.Settle()
 		require.NoError(c.T, probe.DeleteQuietly(key, c.Node(purging).DB(), c.Node(third).DB()))
 
@@ -120,7 +121,7 @@ func TestSimReadSpansPurge(t *testing.T) {
 		}
 		return err == nil
 	}
-	simulate(t, 1, apart, func(c *kvtest.Cluster) { require.False(c.T, run(c)) })
-	off(t, "Disputed")
-	simulate(t, 1, apart, func(c *kvtest.Cluster) { require.True(c.T, run(c), "the rule is not needed") })
+	sim.Run(t, 1, apart, func(c *kvtest.Cluster) { require.False(c.T, run(c)) })
+	sim.Off(t, "Disputed")
+	sim.Run(t, 1, apart, func(c *kvtest.Cluster) { require.True(c.T, run(c), "the rule is not needed") })
 }

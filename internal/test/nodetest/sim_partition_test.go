@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -19,10 +20,10 @@ import (
 func TestSimPartition(t *testing.T) {
 	for _, o := range []kvtest.Options{{Nodes: 3}, {Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.N = 5 }}} {
 		t.Run(fmt.Sprint(o.Nodes, " nodes"), func(t *testing.T) {
-			simulate(t, 1, &o, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, &o, func(c *kvtest.Cluster) {
 				c.Ready()
 				for k := range 20 {
-					put(c, k%o.Nodes, fmt.Sprint("key", k), k)
+					sim.Put(c, k%o.Nodes, fmt.Sprint("key", k), k)
 				}
 				minority := []int{0}
 				if o.Nodes == 5 {
@@ -47,8 +48,8 @@ func TestSimPartition(t *testing.T) {
 					outcomes[outcome]++
 					_, err = c.Node(0).Get(ctx, key)
 					require.True(c.T, errors.Is(err, kvstore.ErrUnavailable) || errors.Is(err, kvstore.ErrPartial) || errors.Is(err, kvstore.ErrTimeout), "%v", err)
-					put(c, 1, key, 100+k)
-					get(c, 2, key, 100+k)
+					sim.Put(c, 1, key, 100+k)
+					sim.Get(c, 2, key, 100+k)
 				}
 				require.NotZero(c.T, outcomes[kvstore.NotApplied])
 				require.NotZero(c.T, outcomes[kvstore.Unknown])
@@ -56,14 +57,14 @@ func TestSimPartition(t *testing.T) {
 				c.Settle()
 				for k := range 20 {
 					key := fmt.Sprint("key", k)
-					put(c, 2, key, 200+k) // above whatever the minority kept
+					sim.Put(c, 2, key, 200+k) // above whatever the minority kept
 					for i := range c.Nodes() {
-						get(c, i, key, 200+k)
+						sim.Get(c, i, key, 200+k)
 					}
-					get(c, k%o.Nodes, key, 200+k, kvstore.All)
+					sim.Get(c, k%o.Nodes, key, 200+k, kvstore.All)
 					time.Sleep(50 * time.Millisecond) // repair is not waited for beyond a quorum
 					for i := range c.Nodes() {
-						get(c, i, key, 200+k, kvstore.One)
+						sim.Get(c, i, key, 200+k, kvstore.One)
 					}
 				}
 				c.Check()
@@ -82,10 +83,10 @@ func TestSimOneWayCut(t *testing.T) {
 				continue
 			}
 			t.Run(fmt.Sprintf("%d to %d", from, to), func(t *testing.T) {
-				simulate(t, 1, nil, func(c *kvtest.Cluster) {
+				sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 					c.Ready()
 					for k := range 10 {
-						put(c, 0, fmt.Sprint("key", k), k)
+						sim.Put(c, 0, fmt.Sprint("key", k), k)
 					}
 					c.Cut(from, to)
 					for i := range 60 {
@@ -95,7 +96,7 @@ func TestSimOneWayCut(t *testing.T) {
 						require.Less(c.T, c.Now()-started, 11*time.Second)
 						if node != from && node != to {
 							require.NoError(c.T, err)
-							get(c, node, key, 100+i)
+							sim.Get(c, node, key, 100+i)
 						}
 					}
 					c.Heal()

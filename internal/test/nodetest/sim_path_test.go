@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -92,7 +93,7 @@ func TestSimMergedCounterStays(t *testing.T) {
 		_, err := b.Update(ctx, "n", func(it kvstore.Item) ([]byte, error) { return it.Value, nil }, kvstore.TTL(time.Hour))
 		require.NoError(c.T, err)
 		c.Heal()
-		converge(c, time.Minute)
+		sim.Converge(c, time.Minute)
 		require.NoError(c.T, a.Counter("n").Add(ctx, 1))
 		it, err := a.Get(ctx, "n", kvstore.All)
 		require.NoError(c.T, err)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -29,14 +30,14 @@ func tableBytes(c *kvtest.Cluster) (tables uint64, segments int) {
 // triggers, and the log keeps to the segments that it may have. KVSTORE_TORTURE=1 does
 // it with a million keys.
 func TestSimPutsAndDeletes(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	keys := 50_000
 	if os.Getenv("KVSTORE_TORTURE") != "" {
 		keys = 1_000_000
 	}
 	o := &kvtest.Options{Nodes: 3, Stall: 2 * time.Minute}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		draw := rand.NewChaCha8([32]byte{}) // nothing that compresses
 		peak, most := uint64(0), 0
@@ -64,7 +65,7 @@ func TestSimPutsAndDeletes(t *testing.T) {
 		}
 		done := c.Now()
 		rounds := c.Node(0).DB().Metrics().Rounds
-		for look() > peak/100 && c.Now()-done < twoRounds {
+		for look() > peak/100 && c.Now()-done < sim.TwoRounds {
 			time.Sleep(time.Second)
 		}
 		c.T.Logf("%d keys: %d bytes of tables, at their peak %d, %v and %d rounds after the last delete; at most %d segments of a log",

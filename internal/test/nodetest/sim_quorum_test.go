@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -20,8 +21,8 @@ import (
 // one node of three crashes and comes back. Only calls that the crashed node was
 // coordinating fail.
 func TestSimOneOfThreeDown(t *testing.T) {
-	fewer(t, 5, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Fewer(t, 5, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
 			var calls, crashed atomic.Int64
 			var over atomic.Bool
@@ -81,18 +82,18 @@ func serves(n *kvtest.Node) bool {
 // TestSimLossAndReordering: with 5 % loss, duplicates and messages that overtake
 // each other, every call that succeeds keeps its promise, and most succeed.
 func TestSimLossAndReordering(t *testing.T) {
-	few(t, 3, func(t *testing.T, seed uint64) {
+	sim.Few(t, 3, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Loss: 0.05, Duplicate: 0.05, MaxDelay: 20 * time.Millisecond}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
-			w := &crowd{c: c, keys: 10, nodes: []int{0, 1, 2, 3, 4}, think: 20 * time.Millisecond}
-			w.start(8)
-			defer w.leave()
+			w := &sim.Crowd{C: c, Keys: 10, Nodes: []int{0, 1, 2, 3, 4}, Think: 20 * time.Millisecond}
+			w.Start(8)
+			defer w.Leave()
 			time.Sleep(20 * time.Second)
-			w.leave()
+			w.Leave()
 			c.Check()
-			require.Greater(c.T, w.ok[check.Put].Load(), 4*w.failed[check.Put].Load())
-			require.Greater(c.T, w.ok[check.Get].Load(), 4*w.failed[check.Get].Load())
+			require.Greater(c.T, w.OK[check.Put].Load(), 4*w.Failed[check.Put].Load())
+			require.Greater(c.T, w.OK[check.Get].Load(), 4*w.Failed[check.Get].Load())
 		})
 	})
 }
@@ -102,9 +103,9 @@ func TestSimLossAndReordering(t *testing.T) {
 func TestSimReadNeverGoesBack(t *testing.T) {
 	seen := 0
 	for seed := range uint64(30) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
-			put(c, 1, "k", 1)
+			sim.Put(c, 1, "k", 1)
 			// Node 0 writes where nobody hears it.
 			c.Partition([]int{0})
 			_, err := c.Node(0).Put(ctx, "k", check.Value("k", 2, 80))
@@ -136,12 +137,12 @@ func TestSimReadNeverGoesBack(t *testing.T) {
 // TestSimCloseDuringTraffic: nodes are closed while clients call them. Calls end,
 // and no goroutine is left: else the bubble would not end.
 func TestSimCloseDuringTraffic(t *testing.T) {
-	few(t, 10, func(t *testing.T, seed uint64) {
-		simulate(t, seed, nil, func(c *kvtest.Cluster) {
+	sim.Few(t, 10, func(t *testing.T, seed uint64) {
+		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
-			w := &crowd{c: c, keys: 5, nodes: []int{0, 1, 2}, think: time.Millisecond}
-			w.start(10)
-			defer w.leave()
+			w := &sim.Crowd{C: c, Keys: 5, Nodes: []int{0, 1, 2}, Think: time.Millisecond}
+			w.Start(10)
+			defer w.Leave()
 			draw := rand.New(rand.NewPCG(seed, 99))
 			for range 10 {
 				time.Sleep(time.Duration(draw.Int64N(int64(200 * time.Millisecond))))
@@ -153,7 +154,7 @@ func TestSimCloseDuringTraffic(t *testing.T) {
 				require.NoError(c.T, db.Close(), "Close may be called twice")
 				c.Restart(i)
 			}
-			w.leave()
+			w.Leave()
 			c.Check()
 		})
 	})

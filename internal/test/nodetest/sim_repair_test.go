@@ -9,37 +9,22 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
-
-// repair runs DB.Repair on a node and adds up what it tells.
-func repair(c *kvtest.Cluster, node int, opts ...kvstore.RepairOption) (sum kvstore.Progress) {
-	c.T.Helper()
-	for p, err := range c.Node(node).DB().Repair(ctx, opts...) {
-		require.NoError(c.T, err)
-		require.NotEmpty(c.T, p.String())
-		sum.Partitions, sum.Total = p.Partitions, p.Total
-		sum.Differed += p.Differed
-		sum.Sent += p.Sent
-		sum.Received += p.Received
-		sum.Bytes += p.Bytes
-	}
-	require.Equal(c.T, sum.Total, sum.Partitions)
-	return sum
-}
 
 // TestSimRepairBytes: the cost of a comparison follows the difference: of many equal
 // keys next to nothing; with ten planted differences, ten records and little else;
 // with 1 % different, less than twice the bytes that differ. KVSTORE_TORTURE=1 does it
 // with a million keys.
 func TestSimRepairBytes(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	keys, size := 100_000, 512
 	if os.Getenv("KVSTORE_TORTURE") != "" {
 		keys = 1_000_000
 	}
-	off(t, "Exchange")
-	off(t, "Rounds")
+	sim.Off(t, "Exchange")
+	sim.Off(t, "Rounds")
 	for _, tt := range []struct {
 		name   string
 		differ int
@@ -50,8 +35,8 @@ func TestSimRepairBytes(t *testing.T) {
 		{"1 % differ", keys / 100, 2 * keys / 100 * (size + 16)},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			simulate(t, 1, &kvtest.Options{Nodes: 2, Stall: 2 * time.Minute, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}, func(c *kvtest.Cluster) {
-				waitMembers(c, 2)
+			sim.Run(t, 1, &kvtest.Options{Nodes: 2, Stall: 2 * time.Minute, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 2)
 				c.Settle()
 				every := 3 * keys
 				if tt.differ > 0 {
@@ -76,14 +61,14 @@ func TestSimRepairBytes(t *testing.T) {
 						return stamp
 					}))
 				}
-				p := repair(c, 0)
+				p := sim.Repair(c, 0)
 				c.T.Logf("%d keys: %v", keys, p)
 				require.Equal(c.T, tt.differ, p.Differed)
 				require.Equal(c.T, kinds[0], p.Received)
 				require.Equal(c.T, kinds[1]+kinds[2], p.Sent)
 				require.Less(c.T, p.Bytes, tt.bytes)
-				same(c, 0, 1)
-				again := repair(c, 1, kvstore.RepairWith(c.Node(0).ID()))
+				sim.RequireSame(c, 0, 1)
+				again := sim.Repair(c, 1, kvstore.RepairWith(c.Node(0).ID()))
 				require.Zero(c.T, again.Differed+again.Sent+again.Received)
 			})
 		})
@@ -93,10 +78,10 @@ func TestSimRepairBytes(t *testing.T) {
 // TestSimRepairTells: a repair with a node that is down tells so and goes on, and one
 // that is given up ends.
 func TestSimRepairTells(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		put(c, 0, "key", 1)
+		sim.Put(c, 0, "key", 1)
 		c.Crash(1)
 		var failed, done []string
 		for p, err := range c.Node(0).DB().Repair(ctx) {
@@ -120,11 +105,11 @@ func TestSimRepairTells(t *testing.T) {
 // TestSimRepairEndsWithClose: a node that is closed does not wait for the repair that
 // it is busy with.
 func TestSimRepairEndsWithClose(t *testing.T) {
-	off(t, "Exchange")
-	off(t, "Rounds")
+	sim.Off(t, "Exchange")
+	sim.Off(t, "Rounds")
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 2)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 2)
 		c.Settle()
 		db := c.Node(0).DB()
 		require.NoError(c.T, probe.Fill(db, time.Now(), 30_000, 1000, func(k int, stamp uint64) uint64 { return stamp })) // some 2 s

@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -47,11 +48,11 @@ func changes(c *kvtest.Cluster, node int) (s sizes) {
 // TestSimRestartsLeaveNothing: nodes that start again and again leave nothing behind in what
 // they change, but for a few rounds; counts are exact, and all hold the same.
 func TestSimRestartsLeaveNothing(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			simulate(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
-				waitMembers(c, nodes)
+			sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, nodes)
 				c.Settle()
 				first := changes(c, 0)
 				const starts = 100
@@ -70,7 +71,7 @@ func TestSimRestartsLeaveNothing(t *testing.T) {
 					time.Sleep(20 * time.Second)
 				}
 				c.T.Logf("first %+v, at most %+v and %+v", first, early, late)
-				time.Sleep(twoRounds)
+				time.Sleep(sim.TwoRounds)
 				last := changes(c, 0)
 				c.T.Logf("after two rounds %+v", last)
 				for _, s := range [][3]int{{first.version, early.version, late.version}, {first.counter, early.counter, late.counter}, {first.set, early.set, late.set}, {first.fields, early.fields, late.fields}} {
@@ -95,8 +96,8 @@ func TestSimRestartsLeaveNothing(t *testing.T) {
 //
 //	go test ./internal/test/nodetest -run TestSimCountsTakenOver -seeds 1000
 func TestSimCountsTakenOver(t *testing.T) {
-	long(t)
-	manySeeds(t, 6, func(t *testing.T, seed uint64) {
+	sim.Long(t)
+	sim.ManySeeds(t, 6, func(t *testing.T, seed uint64) {
 		lose := seed%3 == 0
 		o := &kvtest.Options{Nodes: 3, Loss: 0.02, Duplicate: 0.02, LoseDisks: lose, Configure: func(i int, o *kvstore.Options) {
 			o.MaxRequest, o.MemoryBytes = 2*time.Second, 1<<20
@@ -107,8 +108,8 @@ func TestSimCountsTakenOver(t *testing.T) {
 				o.DataCenter = "far"
 			}
 		}}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			var sum [2]atomic.Int64
 			var wg sync.WaitGroup
@@ -117,7 +118,7 @@ func TestSimCountsTakenOver(t *testing.T) {
 				wg.Go(func() {
 					draw := rand.New(rand.NewPCG(c.Seed, uint64(client)))
 					pause := func() { time.Sleep(time.Duration(draw.ExpFloat64() * float64(500*time.Millisecond))) }
-					for i := 0; !closed(over); i++ {
+					for i := 0; !sim.Closed(over); i++ {
 						pause()
 						id, delta, field := kvstore.RequestID(fmt.Sprint(client, "/", i)), draw.Int64N(200)-50, draw.IntN(2)
 						sum[field].Add(delta)
@@ -143,7 +144,7 @@ func TestSimCountsTakenOver(t *testing.T) {
 			close(over)
 			wg.Wait()
 			c.Settle()
-			time.Sleep(2 * twoRounds)
+			time.Sleep(2 * sim.TwoRounds)
 			for i := range 3 {
 				for field := range sum {
 					n := insist(c, i, func(db *kvstore.DB) (int64, error) {
@@ -155,8 +156,8 @@ func TestSimCountsTakenOver(t *testing.T) {
 					require.Equal(c.T, sum[field].Load(), n, "node %d, field %d", i, field)
 				}
 			}
-			same(c, 0, 1)
-			same(c, 0, 2)
+			sim.RequireSame(c, 0, 1)
+			sim.RequireSame(c, 0, 2)
 		})
 	})
 }
@@ -165,12 +166,12 @@ func TestSimCountsTakenOver(t *testing.T) {
 // gets well while the one is away that is to take over what its former life counted. That one
 // hears late of the lost count, from a hint, and does not count twice what came before it.
 func TestSimCountsTakenOverLate(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	o := &kvtest.Options{Nodes: 6, Configure: func(_ int, o *kvstore.Options) { o.N, o.MaxRequest, o.Read = 5, time.Minute, kvstore.One }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 6)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 6)
 		c.Settle()
-		owners := ownersOf(c, "counter")
+		owners := sim.OwnersOf(c, "counter")
 		away, loses, rest := owners[0], owners[1], owners[2:]
 		keeps := 15 - away - loses - rest[0] - rest[1] - rest[2] // hints: it is no owner
 		add := func(node int, n int64, level kvstore.Consistency) {
@@ -183,12 +184,12 @@ func TestSimCountsTakenOverLate(t *testing.T) {
 		time.Sleep(100 * time.Second) // a horizon passes that
 		old := c.Node(loses).Disk().CrashSynced()
 		time.Sleep(10 * time.Second)
-		put(c, loses, "later", 1)
+		sim.Put(c, loses, "later", 1)
 		time.Sleep(5 * time.Second) // the others know that there was more
 		c.Partition([]int{loses, keeps}, rest, []int{away})
 		time.Sleep(20 * time.Second) // they take each other for dead
 		add(loses, 10, kvstore.One)
-		require.Eventually(c.T, func() bool { return status(c, keeps).Members[away].Kept.Hints > 0 }, time.Minute, time.Second)
+		require.Eventually(c.T, func() bool { return sim.Status(c, keeps).Members[away].Kept.Hints > 0 }, time.Minute, time.Second)
 		c.Crash(loses)
 		c.PutDisk(loses, old)
 		c.Heal()
@@ -208,7 +209,7 @@ func TestSimCountsTakenOverLate(t *testing.T) {
 		add(away, 1, kvstore.One)
 		time.Sleep(time.Second)
 		c.Heal()
-		time.Sleep(2 * twoRounds)
+		time.Sleep(2 * sim.TwoRounds)
 		for _, i := range owners {
 			n, err := c.Node(i).DB().Counter("counter").Value(ctx, kvstore.All)
 			require.NoError(c.T, err)

@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/vclock"
 )
@@ -23,10 +24,10 @@ func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, pass
 	var delay atomic.Int64
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = partitions
-		slowReads(o, &delay)
+		sim.SlowReads(o, &delay)
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 2)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 2)
 		c.Settle()
 		now := time.Now()
 		for _, n := range c.Nodes() {
@@ -63,8 +64,8 @@ func TestSimRoundsOfLargeStore(t *testing.T) {
 	}
 	largeStore(t, partitions, restarting(partitions))
 	t.Run("the rule is needed", func(t *testing.T) {
-		long(t)
-		off(t, "ShortRounds")
+		sim.Long(t)
+		sim.Off(t, "ShortRounds")
 		largeStore(t, partitions, restarting(0))
 	})
 }
@@ -73,12 +74,12 @@ func TestSimRoundsOfLargeStore(t *testing.T) {
 func TestSimRepairAcrossRound(t *testing.T) {
 	const keys, missing = 3000, 10
 	var delay atomic.Int64
-	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { slowReads(o, &delay) }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 2)
+	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &delay) }}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 2)
 		c.Settle()
-		put(c, 0, "key", 1)
-		time.Sleep(twoRounds)
+		sim.Put(c, 0, "key", 1)
+		time.Sleep(sim.TwoRounds)
 		old := time.Now().Add(-time.Minute)
 		for i, n := range c.Nodes() {
 			require.NoError(c.T, probe.Fill(n.DB(), old, keys, 500, func(k int, stamp uint64) uint64 {
@@ -99,7 +100,7 @@ func TestSimRepairAcrossRound(t *testing.T) {
 			require.NoError(c.T, err)
 		}
 		require.NoError(c.T, <-driven)
-		same(c, 0, 1)
+		sim.RequireSame(c, 0, 1)
 	})
 }
 
@@ -124,7 +125,7 @@ func TestSimRoundOfLargePartition(t *testing.T) {
 
 // TestSimMergeEndsWithItsEpoch: no work goes into a round that cannot be recorded any more.
 func TestSimMergeEndsWithItsEpoch(t *testing.T) {
-	off(t, "Exchange") // so that all exchanges are of merges
+	sim.Off(t, "Exchange") // so that all exchanges are of merges
 	largeStore(t, 1, func(c *kvtest.Cluster, _ func() int) {
 		exchangesIn := func(d time.Duration) uint64 {
 			count := func() uint64 { return c.Node(0).DB().Metrics().Exchanges + c.Node(1).DB().Metrics().Exchanges }
@@ -144,8 +145,8 @@ func TestSimMergeEndsWithItsEpoch(t *testing.T) {
 
 // TestSimRoundsWaitForHints: beside clients a round lets hints go first, but not for ever.
 func TestSimRoundsWaitForHints(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 3}, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, &kvtest.Options{Nodes: 3}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		driver := slices.MinFunc(c.Nodes(), func(a, b *kvtest.Node) int {
 			return cmp.Compare(probe.Store(a.DB()).Self.UID, probe.Store(b.DB()).Self.UID)

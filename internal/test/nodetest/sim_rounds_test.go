@@ -7,7 +7,6 @@ import (
 	"math"
 	"os"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,42 +16,22 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
-	"example.com/kvstore/lsm/vfs"
 )
-
-// slowReads has every read of a table take d, once the node is told so.
-func slowReads(o *kvstore.Options, d *atomic.Int64) {
-	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
-		if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") {
-			time.Sleep(time.Duration(d.Load()))
-		}
-		return nil
-	})
-}
-
-// same requires that two nodes hold the same.
-func same(c *kvtest.Cluster, a, b int) {
-	c.T.Helper()
-	left, err := probe.HoldsSum(c.Node(a).DB())
-	require.NoError(c.T, err)
-	right, err := probe.HoldsSum(c.Node(b).DB())
-	require.NoError(c.T, err)
-	require.Equal(c.T, left, right)
-}
 
 // TestSimExchangePieces: what takes longer to read than a request may is compared piece
 // by piece, also within one partition, and so are the reads of what differs.
 func TestSimExchangePieces(t *testing.T) {
-	off(t, "Exchange")
-	off(t, "Rounds")
+	sim.Off(t, "Exchange")
+	sim.Off(t, "Rounds")
 	var delay atomic.Int64
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) {
 		o.MaxRequest, o.Partitions, o.MemoryBytes = time.Second, 1, 4<<20
-		slowReads(o, &delay)
+		sim.SlowReads(o, &delay)
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 2)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 2)
 		c.Settle()
 		const keys, missing = 30_000, 1000
 		now := time.Now()
@@ -76,22 +55,22 @@ func TestSimExchangePieces(t *testing.T) {
 		require.Equal(c.T, missing, differed)
 		require.Greater(c.T, steps, 2)
 		delay.Store(0)
-		same(c, 0, 1)
+		sim.RequireSame(c, 0, 1)
 	})
 }
 
 // TestSimLaggingRound: a replica that lacks more than one comparison holds, and merges
 // before the other one does, gets it in rounds, and they finish.
 func TestSimLaggingRound(t *testing.T) {
-	long(t)
-	off(t, "Exchange")
+	sim.Long(t)
+	sim.Off(t, "Exchange")
 	keys := 150_000 // in two pieces
 	if os.Getenv("KVSTORE_TORTURE") != "" {
 		keys = 600_000
 	}
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 2)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 2)
 		c.Settle()
 		full := 0
 		if probe.UID(c.Node(0).DB()) < probe.UID(c.Node(1).DB()) {
@@ -104,19 +83,19 @@ func TestSimLaggingRound(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		c.T.Logf("after %v: %+v", c.Now()-start, exchanged(c))
-		same(c, 0, 1)
+		sim.RequireSame(c, 0, 1)
 	})
 }
 
 // TestSimManyRounds: with more owners than one node serves at a time every pair has
 // its turn: no round and no exchange is refused.
 func TestSimManyRounds(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	o := &kvtest.Options{Nodes: 7, MinDelay: 20 * time.Millisecond, MaxDelay: 60 * time.Millisecond}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		deleteAll(c, 200, -1)
-		time.Sleep(twoRounds)
-		require.Zero(c.T, tombstones(c))
+		time.Sleep(sim.TwoRounds)
+		require.Zero(c.T, sim.Tombstones(c))
 		for _, n := range c.Nodes() {
 			m := n.DB().Metrics()
 			require.NotZero(c.T, m.Rounds)
@@ -132,12 +111,12 @@ func TestSimRoundsDespiteNews(t *testing.T) {
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
 		o.Proxy = i == 3
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		deleteAll(c, 50, -1)
 		for i := range 3 {
 			c.SlowDisk(i, 4*time.Second)
 		}
-		for start := c.Now(); c.Now()-start < 2*twoRounds; time.Sleep(time.Second) {
+		for start := c.Now(); c.Now()-start < 2*sim.TwoRounds; time.Sleep(time.Second) {
 			c.Crash(3)
 			time.Sleep(time.Second)
 			c.Restart(3)
@@ -152,7 +131,7 @@ func TestSimRoundsDespiteNews(t *testing.T) {
 // nextRound waits until a node has recorded a new horizon for a key. The owners are kept from being
 // idle, or there would be none.
 func nextRound(c *kvtest.Cluster, node int, key string) {
-	for _, i := range ownersOf(c, key) {
+	for _, i := range sim.OwnersOf(c, key) {
 		probe.Stamp(c.Node(i).DB())
 	}
 	recorded := func() uint64 { return probe.HorizonOf(c.Node(node).DB(), key).Recorded }
@@ -164,22 +143,22 @@ func nextRound(c *kvtest.Cluster, node int, key string) {
 // others, but while that is under way a put takes its place at the first one, and a round
 // passes. What was deleted stays so.
 func TestSimRoundNewer(t *testing.T) {
-	off(t, "Exchange")   // it would bring the delete to the others at once
-	var far atomic.Int64 // how long a message from node 3 takes
+	sim.Off(t, "Exchange") // it would bring the delete to the others at once
+	var far atomic.Int64   // how long a message from node 3 takes
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy = i == 3 }, Distance: func(from, _ int) time.Duration {
 		if from == 3 {
 			return time.Duration(far.Load())
 		}
 		return 0
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 4)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 4)
 		c.Settle()
 		key := "key"
-		for i := 0; ownersOf(c, key)[0] != 2; i++ { // reads ask the first two
+		for i := 0; sim.OwnersOf(c, key)[0] != 2; i++ { // reads ask the first two
 			key = fmt.Sprint("key", i)
 		}
-		put(c, 3, key, 0)
+		sim.Put(c, 3, key, 0)
 		nextRound(c, 0, key)
 		nextRound(c, 0, key) // which has the put behind it
 		time.Sleep(time.Second)
@@ -204,7 +183,7 @@ func TestSimRoundNewer(t *testing.T) {
 		<-done
 		require.ErrorIs(c.T, read, kvstore.ErrNotFound)
 		c.Partition([]int{2, 3})
-		get(c, 0, key, 1)
+		sim.Get(c, 0, key, 1)
 		c.Heal()
 		c.Check()
 	})
@@ -215,15 +194,15 @@ func TestSimRoundNewer(t *testing.T) {
 // disk, for every i. No owner has a horizon that another one has not promised, no deleted
 // value comes back, and the deletes are forgotten by a later round.
 func TestSimRoundCrashes(t *testing.T) {
-	long(t)
-	off(t, "Hints")
-	off(t, "Exchange")
+	sim.Long(t)
+	sim.Off(t, "Hints")
+	sim.Off(t, "Exchange")
 	for place, name := range []string{"the driver", "who missed the deletes"} {
 		t.Run(name, func(t *testing.T) {
 			steps := 0
 			for over := false; !over; steps++ {
 				o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
-				simulate(t, 1, o, func(c *kvtest.Cluster) { over = crashInRound(c, place, steps+1) })
+				sim.Run(t, 1, o, func(c *kvtest.Cluster) { over = crashInRound(c, place, steps+1) })
 			}
 			t.Logf("%d steps", steps-1)
 			require.Greater(t, steps, 10)
@@ -235,7 +214,7 @@ func TestSimRoundCrashes(t *testing.T) {
 // of the driver, or of the next one by UID, which has missed deletes. It reports whether the
 // round was over before.
 func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
-	waitMembers(c, 3)
+	sim.AwaitMembers(c, 3)
 	c.Settle()
 	nodes := []int{0, 1, 2}
 	slices.SortFunc(nodes, func(a, b int) int {
@@ -255,12 +234,12 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 	time.Sleep(17*time.Second - c.Now()) // the round begins within the next 40 ms
 	crashes := nodes[place]
 	off := c.CrashAt(crashes, i)
-	for !over && !closed(off) {
+	for !over && !sim.Closed(off) {
 		time.Sleep(100 * time.Microsecond)
 		over = !slices.ContainsFunc(c.Nodes(), func(n *kvtest.Node) bool { return n.DB().Metrics().Rounds == 0 })
 	}
 	c.Crash(crashes)
-	tombstones(c) // the others forget what they may
+	sim.Tombstones(c) // the others forget what they may
 	c.Restart(crashes)
 	c.Settle()
 	for start := c.Now(); ; time.Sleep(time.Second) {
@@ -272,21 +251,11 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 			}
 			require.LessOrEqual(c.T, recorded, promised)
 		}
-		if tombstones(c) == 0 {
+		if sim.Tombstones(c) == 0 {
 			break
 		}
-		require.Less(c.T, c.Now()-start, twoRounds)
+		require.Less(c.T, c.Now()-start, sim.TwoRounds)
 	}
 	require.Zero(c.T, zombies(c, deleted))
 	return over
-}
-
-// closed reports whether a channel is closed, to which nobody sends.
-func closed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -29,11 +30,11 @@ func TestSimDoomstone(t *testing.T) {
 		{"create", "handoff", "reap"}, {"handoff", "reap", "create"}, {"handoff", "create", "reap"},
 	} {
 		t.Run(fmt.Sprint(order), func(t *testing.T) {
-			simulate(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-				waitMembers(c, 4)
+			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, 4)
 				c.Settle()
-				key := keyOf(c.Node(0).DB(), "n0", "n1", "n2")
-				put(c, 0, key, 1)
+				key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+				sim.Put(c, 0, key, 1)
 				c.Crash(2)
 				time.Sleep(20 * time.Second)
 				require.NoError(c.T, c.Node(0).Delete(ctx, key))
@@ -46,8 +47,8 @@ func TestSimDoomstone(t *testing.T) {
 				for _, event := range order {
 					switch event {
 					case "reap":
-						time.Sleep(twoRounds + 30*time.Second)
-						require.Zero(c.T, tombstones(c))
+						time.Sleep(sim.TwoRounds + 30*time.Second)
+						require.Zero(c.T, sim.Tombstones(c))
 					case "create":
 						_, err := c.Node(2).Put(ctx, key, check.Value(key, 2, 80), kvstore.Replaces(kvstore.Version{}))
 						require.NoError(c.T, err)
@@ -55,7 +56,7 @@ func TestSimDoomstone(t *testing.T) {
 					case "handoff":
 						c.Restart(3)
 						c.Settle()
-						waitHints(c, time.Minute)
+						sim.AwaitHints(c, time.Minute)
 					}
 					for i := range 3 {
 						it, err := c.Node(i).Get(ctx, key)
@@ -68,9 +69,9 @@ func TestSimDoomstone(t *testing.T) {
 					}
 				}
 				if order[2] != "create" {
-					time.Sleep(twoRounds)
+					time.Sleep(sim.TwoRounds)
 				}
-				require.Empty(c.T, apart(c, check.Exchanged))
+				require.Empty(c.T, sim.Differences(c, check.Exchanged))
 			})
 		})
 	}
@@ -80,10 +81,10 @@ func TestSimDoomstone(t *testing.T) {
 // again. A call succeeds whenever its coordinator and a quorum hear each other, once
 // that is known, and nothing that any call promised is broken.
 func TestSimReachability(t *testing.T) {
-	few(t, 2, func(t *testing.T, seed uint64) {
+	sim.Few(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.N, o.MaxRequest = 5, time.Second }}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 5)
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 5)
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 11))
 			epoch := c.Node(0).DB().Ring().Epoch()
@@ -119,7 +120,7 @@ func TestSimReachability(t *testing.T) {
 					_, _ = c.Node((i+1)%5).Get(ctx, key)
 				}
 				c.Heal()
-				time.Sleep(redialed)
+				time.Sleep(sim.Redialed)
 			}
 			require.Greater(c.T, served, 30)
 			c.Settle()
@@ -133,16 +134,16 @@ func TestSimReachability(t *testing.T) {
 // stand still for 30 s, each of these on every seed, while clients write and delete.
 // Nothing acknowledged is lost, nothing goes back, nothing deleted comes back.
 func TestSimClocks(t *testing.T) {
-	long(t)
-	few(t, 2, func(t *testing.T, seed uint64) {
+	sim.Long(t)
+	sim.Few(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 12))
-			w := &crowd{c: c, keys: 10, nodes: []int{0, 1, 2}, think: 100 * time.Millisecond}
-			w.start(4)
-			defer w.leave()
+			w := &sim.Crowd{C: c, Keys: 10, Nodes: []int{0, 1, 2}, Think: 100 * time.Millisecond}
+			w.Start(4)
+			defer w.Leave()
 			faults := []func(i int){
 				func(i int) { c.Skew(i, time.Hour) },
 				func(i int) { c.Skew(i, -time.Hour) },
@@ -155,14 +156,14 @@ func TestSimClocks(t *testing.T) {
 				faults[f](i)
 				time.Sleep(40 * time.Second)
 				c.Skew(i, 0)
-				tombstones(c)
+				sim.Tombstones(c)
 				time.Sleep(20 * time.Second)
 			}
-			w.leave()
-			require.Greater(c.T, w.ok[check.Put].Load(), int64(1000))
+			w.Leave()
+			require.Greater(c.T, w.OK[check.Put].Load(), int64(1000))
 			time.Sleep(time.Hour) // what was stamped ahead does not spread before its time
 			c.Settle()
-			converge(c, 5*time.Minute)
+			sim.Converge(c, 5*time.Minute)
 			c.Check()
 		})
 	})
@@ -174,12 +175,12 @@ func TestSimClocks(t *testing.T) {
 // is told to be written is what it reads next, if it reads before it writes again: no
 // write is lost below an earlier one.
 func TestSimHappensBefore(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	const writes = 8000
-	few(t, 1, func(t *testing.T, seed uint64) {
+	sim.Few(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 13))
 			bounds := func() {
@@ -273,9 +274,9 @@ func restamps(c *kvtest.Cluster) (n uint64) {
 // The first call succeeds within 10 s, and after a minute all is as before. What the
 // nodes send each other besides is no more than exchanges at their steady pace.
 func TestSimHerd(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	t.Run("15 nodes", func(t *testing.T) {
-		few(t, 1, func(t *testing.T, seed uint64) { herd(t, seed, 15, 1000) })
+		sim.Few(t, 1, func(t *testing.T, seed uint64) { herd(t, seed, 15, 1000) })
 	})
 	t.Run("50 nodes", func(t *testing.T) {
 		if os.Getenv("KVSTORE_TORTURE") == "" {
@@ -287,11 +288,11 @@ func TestSimHerd(t *testing.T) {
 
 func herd(t *testing.T, seed uint64, nodes, clients int) {
 	const exchangeEvery, exchangeBytes = 5 * time.Second, 64 << 10
-	simulate(t, seed, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
-		waitMembers(c, nodes)
+	sim.Run(t, seed, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, nodes)
 		c.Settle()
 		for i := range 200 {
-			put(c, i%nodes, fmt.Sprint("key", i), i)
+			sim.Put(c, i%nodes, fmt.Sprint("key", i), i)
 		}
 		for i := range nodes {
 			c.Stop(i)
@@ -303,14 +304,14 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 			starts.Go(func() { c.Restart(i) })
 		}
 		starts.Wait()
-		w := &crowd{c: c, keys: 200, think: 5 * time.Second, first: 1}
+		w := &sim.Crowd{C: c, Keys: 200, Think: 5 * time.Second, First: 1}
 		for i := range nodes {
-			w.nodes = append(w.nodes, i)
+			w.Nodes = append(w.Nodes, i)
 		}
-		w.start(clients)
-		defer w.leave()
+		w.Start(clients)
+		defer w.Leave()
 		time.Sleep(70 * time.Second)
-		w.leave()
+		w.Leave()
 		background := uint64(0)
 		for _, n := range c.Nodes() {
 			m := n.DB().Metrics()
@@ -333,7 +334,7 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 			first-start, len(p99), p99[max(len(p99)*99/100-1, 0)], background, bound)
 		require.NotZero(c.T, background)
 		require.Less(c.T, background, bound)
-		report(c, check.Liveness(c.History(), check.Expected{Phases: []check.Phase{
+		sim.Report(c, check.Liveness(c.History(), check.Expected{Phases: []check.Phase{
 			{Name: "10 s after the start", From: start, To: start + 10*time.Second, Calls: 100, Success: 0.01},
 			{Name: "a minute after", From: start + time.Minute, To: start + 69*time.Second, Calls: 100, Success: 0.98, Within: 50 * time.Millisecond, Quantile: 0.99},
 		}}))
@@ -378,7 +379,7 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 		ill    = 30 * time.Second
 		retry  = 10 * time.Millisecond
 	)
-	waitMembers(c, 3)
+	sim.AwaitMembers(c, 3)
 	c.Settle()
 	var clients sync.WaitGroup
 	var attempts atomic.Int64
@@ -469,11 +470,11 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 
 // TestSimRetryStorm (H5): see retryStorm.
 func TestSimRetryStorm(t *testing.T) {
-	long(t)
-	few(t, 1, func(t *testing.T, seed uint64) {
+	sim.Long(t)
+	sim.Few(t, 1, func(t *testing.T, seed uint64) {
 		logs := slowLogs{bandwidth: 512 << 10}
-		simulate(t, seed, &kvtest.Options{Configure: logs.configure}, func(c *kvtest.Cluster) {
-			report(c, retryStorm(c, &logs))
+		sim.Run(t, seed, &kvtest.Options{Configure: logs.configure}, func(c *kvtest.Cluster) {
+			sim.Report(c, retryStorm(c, &logs))
 			c.Check()
 		})
 	})
@@ -482,17 +483,17 @@ func TestSimRetryStorm(t *testing.T) {
 // stormOfRetries is TestSimRetryStorm as a scenario.
 func stormOfRetries(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
 	logs := slowLogs{bandwidth: 512 << 10}
-	return play(t, seed, kvtest.Options{Configure: logs.configure}, set, func(c *kvtest.Cluster) []check.Violation { return retryStorm(c, &logs) })
+	return sim.Play(t, seed, kvtest.Options{Configure: logs.configure}, set, func(c *kvtest.Cluster) []check.Violation { return retryStorm(c, &logs) })
 }
 
 // TestSimRetryStormApart (H5): clients that try again until they succeed meet a node that
 // is slow for 30 s, and for 5 s no quorum. When all is well again, it is so at once.
 func TestSimRetryStormApart(t *testing.T) {
-	long(t)
-	few(t, 1, func(t *testing.T, seed uint64) {
+	sim.Long(t)
+	sim.Few(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
-		simulate(t, seed, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			var clients sync.WaitGroup
 			var over atomic.Bool
@@ -523,7 +524,7 @@ func TestSimRetryStormApart(t *testing.T) {
 			well := c.Now()
 			time.Sleep(15 * time.Second)
 			leave()
-			report(c, check.Liveness(c.History(), check.Expected{Phases: []check.Phase{
+			sim.Report(c, check.Liveness(c.History(), check.Expected{Phases: []check.Phase{
 				{Name: "before", From: 0, To: slow, Calls: 100, Success: 0.99, Within: 50 * time.Millisecond, Quantile: 0.99},
 				{Name: "after", From: well + 5*time.Second, To: well + 14*time.Second, Calls: 100, Success: 0.99, Within: 50 * time.Millisecond, Quantile: 0.99},
 			}}))

@@ -10,6 +10,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -24,9 +25,9 @@ func begin(c *kvtest.Cluster, wrong time.Duration) {
 	for i := range c.Nodes() {
 		c.Restart(i)
 	}
-	waitMembers(c, len(c.Nodes()))
+	sim.AwaitMembers(c, len(c.Nodes()))
 	c.Settle()
-	time.Sleep(noticeClock)
+	time.Sleep(sim.NoticeClock)
 }
 
 // everyCall makes each kind of call at one node, and expects what it should give.
@@ -34,10 +35,10 @@ func everyCall(c *kvtest.Cluster, node, id int) {
 	c.T.Helper()
 	n, key := c.Node(node), fmt.Sprint("key", id)
 	fail := func(err error) { c.T.Helper(); require.NoError(c.T, err, "node %d, turn %d", node, id) }
-	v := put(c, node, key, id)
-	get(c, node, key, id)
-	get(c, node, key, id, kvstore.All)
-	get(c, node, key, id, kvstore.One)
+	v := sim.Put(c, node, key, id)
+	sim.Get(c, node, key, id)
+	sim.Get(c, node, key, id, kvstore.All)
+	sim.Get(c, node, key, id, kvstore.One)
 	_, err := n.Put(ctx, key, check.Value(key, id+1, 80), kvstore.Replaces(v))
 	fail(err)
 	_, err = n.Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
@@ -94,15 +95,15 @@ func expires(c *kvtest.Cluster, node int) {
 // one after the other. No call fails, neither then nor after restarts; values expire when
 // they should, and deletes are forgotten.
 func TestSimClocksPutRight(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	for _, nodes := range []int{1, 2, 3, 5} {
 		for _, wrong := range corrected {
-			for _, pause := range []time.Duration{0, time.Second, noticeClock} {
+			for _, pause := range []time.Duration{0, time.Second, sim.NoticeClock} {
 				if nodes == 1 && pause > 0 {
 					continue
 				}
 				t.Run(fmt.Sprint(nodes, " nodes, ", wrong, ", ", pause), func(t *testing.T) {
-					simulate(t, 1, &kvtest.Options{Nodes: nodes, Stopped: true}, func(c *kvtest.Cluster) {
+					sim.Run(t, 1, &kvtest.Options{Nodes: nodes, Stopped: true}, func(c *kvtest.Cluster) {
 						begin(c, wrong)
 						id := 0
 						calls := func() {
@@ -156,7 +157,7 @@ func TestSimJoinAhead(t *testing.T) {
 	for _, wrong := range corrected {
 		for _, restarted := range []bool{false, true} {
 			t.Run(fmt.Sprint(wrong, ", restarted ", restarted), func(t *testing.T) {
-				simulate(t, 1, &kvtest.Options{Stopped: true}, func(c *kvtest.Cluster) {
+				sim.Run(t, 1, &kvtest.Options{Stopped: true}, func(c *kvtest.Cluster) {
 					c.Skew(0, wrong)
 					c.Restart(0)
 					c.Ready()
@@ -171,7 +172,7 @@ func TestSimJoinAhead(t *testing.T) {
 							c.Restart(i)
 						}
 					}
-					waitMembers(c, 3)
+					sim.AwaitMembers(c, 3)
 					c.Settle()
 					for turn := range 4 {
 						for i := range 3 {
@@ -194,10 +195,10 @@ func TestSimJoinAhead(t *testing.T) {
 func TestSimTombstonesGoAhead(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
-			simulate(t, 1, &kvtest.Options{Nodes: nodes, Stopped: true}, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, &kvtest.Options{Nodes: nodes, Stopped: true}, func(c *kvtest.Cluster) {
 				begin(c, time.Hour)
 				for id := range 20 {
-					put(c, 0, fmt.Sprint("key", id), id)
+					sim.Put(c, 0, fmt.Sprint("key", id), id)
 				}
 				for i := range nodes {
 					c.Skew(i, 0)
@@ -205,9 +206,9 @@ func TestSimTombstonesGoAhead(t *testing.T) {
 				for id := range 20 {
 					require.NoError(c.T, c.Node(id%nodes).Delete(ctx, fmt.Sprint("key", id)))
 				}
-				require.NotZero(c.T, tombstones(c))
-				time.Sleep(2 * twoRounds)
-				require.Zero(c.T, tombstones(c))
+				require.NotZero(c.T, sim.Tombstones(c))
+				time.Sleep(2 * sim.TwoRounds)
+				require.Zero(c.T, sim.Tombstones(c))
 				c.Check()
 			})
 		})

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -20,10 +21,10 @@ func keepSiblings() *kvtest.Options {
 // TestSimExpiredRivals: what expired is nobody's rival. However many short-lived values
 // were put, and however large, the key takes every kind of write, and shows what lives.
 func TestSimExpiredRivals(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	for size, puts := range map[int]int{1: 3 * kvstore.MaxSiblings, 600 << 10: 20} {
 		t.Run(fmt.Sprint(size, " bytes"), func(t *testing.T) {
-			simulate(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
+			sim.Run(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
 				c.Ready()
 				c.Skew(1, 200*time.Millisecond)
 				c.Skew(2, -200*time.Millisecond)
@@ -65,7 +66,7 @@ func TestSimExpiredRivals(t *testing.T) {
 					require.NoError(c.T, db.Counter(key).Add(ctx, 2))
 				}
 				c.Settle()
-				converge(c, 5*time.Minute)
+				sim.Converge(c, 5*time.Minute)
 			})
 		})
 	}
@@ -74,7 +75,7 @@ func TestSimExpiredRivals(t *testing.T) {
 // TestSimNearlyExpiredSibling: a value whose deadline has passed by the clock of who
 // writes beside it stays for those by whose clocks it has not.
 func TestSimNearlyExpiredSibling(t *testing.T) {
-	simulate(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
+	sim.Run(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
 		c.Ready()
 		c.Skew(0, 200*time.Millisecond)
 		c.Skew(1, -200*time.Millisecond)
@@ -97,7 +98,7 @@ func TestSimNearlyExpiredSibling(t *testing.T) {
 
 // TestSimDeletedSiblings: nor are deletes that have seen nothing rivals of what is put.
 func TestSimDeletedSiblings(t *testing.T) {
-	simulate(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
+	sim.Run(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
 		c.Ready()
 		for range 2 * kvstore.MaxSiblings {
 			require.NoError(c.T, c.Node(0).DB().Delete(ctx, "k", kvstore.Replaces(kvstore.Version{})))
@@ -113,20 +114,20 @@ func TestSimDeletedSiblings(t *testing.T) {
 // TestSimSiblingsOfLeaptClock: a value is not lost because somebody whose clock leapt ahead just
 // now, which nobody has noticed, writes beside it.
 func TestSimSiblingsOfLeaptClock(t *testing.T) {
-	simulate(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		time.Sleep(noticeClock)
+		time.Sleep(sim.NoticeClock)
 		for i := range 30 { // at all times between two looks at the clocks
 			key := fmt.Sprint("key", i)
 			_, err := c.Node(1).DB().Put(ctx, key, []byte("lives"), kvstore.TTL(30*time.Minute))
 			require.NoError(c.T, err)
-			node := ownersOf(c, key)[0]
+			node := sim.OwnersOf(c, key)[0]
 			c.Skew(node, time.Hour)
 			_, err = c.Node(node).DB().Put(ctx, key, []byte("beside"))
 			require.NoError(c.T, err)
 			c.Skew(node, 0)
-			time.Sleep(noticeClock + 70*time.Millisecond)
+			time.Sleep(sim.NoticeClock + 70*time.Millisecond)
 			it, err := c.Node(1).DB().Get(ctx, key)
 			require.NoError(c.T, err)
 			require.Len(c.T, it.Siblings(), 2, "key %d", i)
@@ -136,11 +137,11 @@ func TestSimSiblingsOfLeaptClock(t *testing.T) {
 
 // TestSimCounterOfLeaptClock: nor does a counter with a TTL begin anew at such a node.
 func TestSimCounterOfLeaptClock(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{}, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, &kvtest.Options{}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
-		time.Sleep(noticeClock)
-		node := ownersOf(c, "k")[0]
+		time.Sleep(sim.NoticeClock)
+		node := sim.OwnersOf(c, "k")[0]
 		db := c.Node(node).DB()
 		require.NoError(c.T, db.Counter("k").Add(ctx, 100))
 		_, err := db.Update(ctx, "k", func(it kvstore.Item) ([]byte, error) { return it.Value, nil }, kvstore.TTL(30*time.Minute))

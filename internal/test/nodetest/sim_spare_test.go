@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -35,11 +36,11 @@ func TestSimHungDisk(t *testing.T) {
 			var delay atomic.Int64
 			o := &kvtest.Options{Nodes: nodes, Configure: func(i int, o *kvstore.Options) {
 				if i == 0 {
-					slowReads(o, &delay)
+					sim.SlowReads(o, &delay)
 				}
 			}}
-			simulate(t, 1, o, func(c *kvtest.Cluster) {
-				waitMembers(c, nodes)
+			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+				sim.AwaitMembers(c, nodes)
 				c.Settle()
 				sameTables(c, 1000)
 				delay.Store(int64(time.Minute))
@@ -66,13 +67,13 @@ func TestSimHungDisk(t *testing.T) {
 // TestSimGetManyHungOwner: an owner that hangs costs a GetMany one spare message to
 // another owner, not the time of the call, and not a message for each key.
 func TestSimGetManyHungOwner(t *testing.T) {
-	simulate(t, 1, &kvtest.Options{Nodes: 5}, func(c *kvtest.Cluster) {
-		waitMembers(c, 5)
+	sim.Run(t, 1, &kvtest.Options{Nodes: 5}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 5)
 		c.Settle()
 		var keys []string
 		for i := range 300 {
 			keys = append(keys, fmt.Sprint("key", i))
-			put(c, i%5, keys[i], i)
+			sim.Put(c, i%5, keys[i], i)
 		}
 		time.Sleep(time.Second)
 		c.Freeze(3, 3*time.Second)
@@ -94,7 +95,7 @@ func TestSimGetManyHungOwner(t *testing.T) {
 // take no more than twice as long as before, but for a hundredth of them; and when its disk
 // is well again it is asked again.
 func TestSimSlowOwner(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	const keys = 20_000
 	run := func(t *testing.T) (before, slow time.Duration) {
 		var delay atomic.Int64
@@ -102,11 +103,11 @@ func TestSimSlowOwner(t *testing.T) {
 			o.MemoryBytes = 64 << 20
 			if i == 2 {
 				o.MemoryBytes = 8 << 20 // or its cache would soon hold all keys
-				slowReads(o, &delay)
+				sim.SlowReads(o, &delay)
 			}
 		}}
-		simulate(t, 1, o, func(c *kvtest.Cluster) {
-			waitMembers(c, 3)
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+			sim.AwaitMembers(c, 3)
 			c.Settle()
 			sameTables(c, keys)
 			draw := rand.New(rand.NewPCG(1, 1))
@@ -169,7 +170,7 @@ func TestSimSlowOwner(t *testing.T) {
 	before, slow := run(t)
 	require.LessOrEqual(t, slow, 2*before)
 	t.Run("without the rule", func(t *testing.T) {
-		off(t, "SlowLast")
+		sim.Off(t, "SlowLast")
 		before, slow := run(t)
 		require.Greater(t, slow, 2*before)
 	})
@@ -193,9 +194,9 @@ func degraded(c *kvtest.Cluster, n *kvtest.Node) (ids []string) {
 func TestSimScanHungOwner(t *testing.T) {
 	const keys = 5000 // several pages
 	var delays [3]atomic.Int64
-	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) { slowReads(o, &delays[i]) }}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) { sim.SlowReads(o, &delays[i]) }}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		sameTables(c, keys)
 		scan := func() (spares uint64, took time.Duration) {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -24,12 +25,12 @@ func makeUneven(c *kvtest.Cluster, step int) {
 // TestSimCatchesUpUnderLoad: on disks whose latency varies, the log never seems to have room. A node gets what it
 // has missed all the same, in little more than the time that it was away, while the writes go on.
 func TestSimCatchesUpUnderLoad(t *testing.T) {
-	long(t)
+	sim.Long(t)
 	const tick, keysOfTick, outage = 50 * time.Millisecond, 4, 30 * time.Second
 	for how, hintBytes := range map[string]int64{"hints": 0, "comparisons": 1} {
 		t.Run(how, func(t *testing.T) {
 			o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes, o.HintBytes = 128<<20, hintBytes }}
-			simulate(t, 1, o, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 				c.Ready()
 				ticks, slowest := 0, time.Duration(0)
 				write := func() {
@@ -57,7 +58,7 @@ func TestSimCatchesUpUnderLoad(t *testing.T) {
 				c.T.Logf("whole after %v; the slowest write took %v", c.Now()-back, slowest)
 				require.Less(c.T, slowest, 50*time.Millisecond)
 				c.Settle()
-				require.Len(c.T, holds(c, 2), ticks*keysOfTick)
+				require.Len(c.T, sim.Holds(c, 2), ticks*keysOfTick)
 			})
 		})
 	}
@@ -78,7 +79,7 @@ func TestSimWeek(t *testing.T) {
 		o.GossipInterval, o.SuspectAfter = 5*time.Second, 30*time.Second
 		o.MemoryBytes, o.HintBytes = 4<<20, 256<<10 // half of an outage leaves hints, and the rest marks
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
 		draw, steps, usual := rand.NewChaCha8([32]byte{}), 0, map[string]uint64{}
 		for day := range days {

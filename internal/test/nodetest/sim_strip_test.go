@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -49,7 +50,7 @@ func heldAfterCompaction(c *kvtest.Cluster, node int, key string) int {
 
 // TestSimOneClockStripsNothing: a clock that leaps costs no value, whether or not its node can reach others.
 func TestSimOneClockStripsNothing(t *testing.T) {
-	off(t, "Rounds") // so that the horizon is old enough for stripping
+	sim.Off(t, "Rounds") // so that the horizon is old enough for stripping
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Settle()
 		_, err := c.Node(0).DB().Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(time.Hour), kvstore.All)
@@ -119,7 +120,7 @@ func TestSimNothingStrippedWhileAllAreUp(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			require.NoError(c.T, db.Delete(c.T.Context(), "k2")) // an idle cluster repeats its horizon
 			size := heldAfterCompaction(c, 0, "k")
-			if _, held := holds(c, 0)["k"]; !held {
+			if _, held := sim.Holds(c, 0)["k"]; !held {
 				return
 			}
 			require.Equal(c.T, 1000, size)

@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
@@ -45,7 +46,7 @@ func TestSimSumsReadNothing(t *testing.T) {
 				countRepairReads(o, &read)
 			}
 		}}
-		simulate(t, 1, o, func(c *kvtest.Cluster) {
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			c.Ready()
 			random, value, n := rand.NewChaCha8([32]byte{}), make([]byte, valueBytes), 0
 			write := func(seconds int) {
@@ -77,7 +78,7 @@ func TestSimSumsReadNothing(t *testing.T) {
 	}
 	require.Zero(t, reread(t))
 	t.Run("the rule is needed", func(t *testing.T) {
-		off(t, "Sums")
+		sim.Off(t, "Sums")
 		require.Greater(t, reread(t), 4.0)
 	})
 }
@@ -86,7 +87,7 @@ func TestSimSumsReadNothing(t *testing.T) {
 // stop reading all the same once they have found their records equal, and still notice the next write that one misses.
 func TestSimSumsOfTwo(t *testing.T) {
 	var read atomic.Int64
-	simulate(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { countRepairReads(o, &read) }}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { countRepairReads(o, &read) }}, func(c *kvtest.Cluster) {
 		c.Ready()
 		c.Crash(2)
 		db, round := c.Node(0).DB(), 0
@@ -94,7 +95,7 @@ func TestSimSumsOfTwo(t *testing.T) {
 			before := read.Load()
 			for range 6 {
 				round++
-				fill(c.T, db, fmt.Sprint("key", round, "/"), 20, 100)
+				sim.Fill(c.T, db, fmt.Sprint("key", round, "/"), 20, 100)
 				require.NoError(c.T, probe.Flush(db))
 				time.Sleep(5 * time.Second)
 			}
@@ -109,7 +110,7 @@ func TestSimSumsOfTwo(t *testing.T) {
 
 		require.NoError(c.T, probe.Take(db, "missed", []byte("value"), vclock.NewStamp(time.Now())))
 		write()
-		require.Contains(c.T, holds(c, 1), "missed")
+		require.Contains(c.T, sim.Holds(c, 1), "missed")
 		require.Zero(c.T, write())
 	})
 }
@@ -117,16 +118,16 @@ func TestSimSumsOfTwo(t *testing.T) {
 // TestSimSumsOfAllWrites: owners sum causal and strong writes, deletes and overwrites alike, so that their
 // rounds merge nothing.
 func TestSimSumsOfAllWrites(t *testing.T) {
-	off(t, "Exchange") // so that all exchanges are of merges
+	sim.Off(t, "Exchange") // so that all exchanges are of merges
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
 		if i%2 == 1 {
 			o.Conflicts = kvstore.KeepSiblings
 		}
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
-		time.Sleep(twoRounds)
-		before, horizon := exchanged(c), probe.HorizonOf(c.Node(ownersOf(c, "key0")[0]).DB(), "key0").Recorded
+		time.Sleep(sim.TwoRounds)
+		before, horizon := exchanged(c), probe.HorizonOf(c.Node(sim.OwnersOf(c, "key0")[0]).DB(), "key0").Recorded
 		for i := range 90 {
 			db, key := c.Node(i%4).DB(), fmt.Sprint("key", i%7)
 			_, err := db.Put(ctx, key, []byte("value"), kvstore.All, kvstore.TTL(time.Minute))
@@ -138,7 +139,7 @@ func TestSimSumsOfAllWrites(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		require.Greater(c.T, probe.HorizonOf(c.Node(ownersOf(c, "key0")[0]).DB(), "key0").Recorded, horizon)
+		require.Greater(c.T, probe.HorizonOf(c.Node(sim.OwnersOf(c, "key0")[0]).DB(), "key0").Recorded, horizon)
 		require.Equal(c.T, before.Exchanges, exchanged(c).Exchanges)
 	})
 }
@@ -146,8 +147,8 @@ func TestSimSumsOfAllWrites(t *testing.T) {
 // TestSimSumsUnknown: an owner misses deletes, and then all sums are emptied. The next round must not
 // take them for equal, or the others would purge the deletes.
 func TestSimSumsUnknown(t *testing.T) {
-	off(t, "Hints")
-	off(t, "Exchange")
+	sim.Off(t, "Hints")
+	sim.Off(t, "Exchange")
 	for name, upset := range map[string]func(c *kvtest.Cluster){
 		"restarts": func(c *kvtest.Cluster) {
 			for i := range 2 {
@@ -162,7 +163,7 @@ func TestSimSumsUnknown(t *testing.T) {
 		},
 	} {
 		stale := func(t *testing.T) (n int) {
-			simulate(t, 1, nil, func(c *kvtest.Cluster) {
+			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
 				_, err := c.Node(0).DB().Put(ctx, "key", []byte("value"), kvstore.All)
 				require.NoError(c.T, err)
@@ -174,15 +175,15 @@ func TestSimSumsUnknown(t *testing.T) {
 				time.Sleep(11 * time.Second) // so that nothing is sent again
 				c.Heal()
 				upset(c)
-				time.Sleep(2 * twoRounds)
-				require.Zero(c.T, tombstones(c))
-				n = len(holds(c, 2))
+				time.Sleep(2 * sim.TwoRounds)
+				require.Zero(c.T, sim.Tombstones(c))
+				n = len(sim.Holds(c, 2))
 			})
 			return n
 		}
 		t.Run(name, func(t *testing.T) {
 			require.Zero(t, stale(t))
-			off(t, "UnknownSums")
+			sim.Off(t, "UnknownSums")
 			require.Positive(t, stale(t), "the rule is not needed")
 		})
 	}
@@ -193,7 +194,7 @@ func TestSimSumsUnknown(t *testing.T) {
 func TestSimHorizonKeepsUp(t *testing.T) {
 	const rate, ticks = 1000, 10
 	keepsUp := func(t *testing.T) {
-		simulate(t, 1, &kvtest.Options{Stall: time.Minute}, func(c *kvtest.Cluster) {
+		sim.Run(t, 1, &kvtest.Options{Stall: time.Minute}, func(c *kvtest.Cluster) {
 			c.Ready()
 			db := c.Node(0).DB()
 			for i := range 150 * ticks {
@@ -208,10 +209,10 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 			}
 		})
 	}
-	long(t)
+	sim.Long(t)
 	keepsUp(t)
 	t.Run("without sums", func(t *testing.T) {
-		off(t, "Sums")
+		sim.Off(t, "Sums")
 		keepsUp(t)
 	})
 }
@@ -222,11 +223,11 @@ func TestSimBackgroundBytes(t *testing.T) {
 	const seconds = 60
 	// rate is what all exchanges, and questions for sums, send in a second.
 	rate := func(t *testing.T) (bytes uint64) {
-		simulate(t, 1, &kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
+		sim.Run(t, 1, &kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
 			o.Partitions, o.Zone = 4096, fmt.Sprint("zone", i%3)
 		}}, func(c *kvtest.Cluster) {
 			c.Ready()
-			time.Sleep(twoRounds)
+			time.Sleep(sim.TwoRounds)
 			before := exchanged(c)
 			for i := range 10 * seconds {
 				_, err := c.Node(i%6).DB().Put(ctx, fmt.Sprint("key", i), make([]byte, 100))
@@ -241,8 +242,8 @@ func TestSimBackgroundBytes(t *testing.T) {
 	}
 	require.Less(t, rate(t), uint64(3000))
 	t.Run("merges without sums", func(t *testing.T) {
-		off(t, "Sums")
-		off(t, "Exchange")
+		sim.Off(t, "Sums")
+		sim.Off(t, "Exchange")
 		require.Less(t, rate(t), uint64(5000))
 	})
 }

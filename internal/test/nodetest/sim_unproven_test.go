@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
@@ -31,7 +32,7 @@ func TestSimBackAfterMerge(t *testing.T) {
 				return nil
 			})
 		}}
-		simulate(t, 1, o, func(c *kvtest.Cluster) {
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			first, noise := c.Node(0).DB(), rand.NewChaCha8([32]byte{})
 			each := func(do func(*kvstore.DB) error) {
 				for _, n := range c.Nodes() {
@@ -51,10 +52,10 @@ func TestSimBackAfterMerge(t *testing.T) {
 				now := time.Now()
 				return func() bool { return probe.Store(first).Horizons.Floor(0).Stamp > vclock.NewStamp(now) }
 			}
-			waitMembers(c, 3)
+			sim.AwaitMembers(c, 3)
 			overwrite(keys)
 			each(probe.Compact)
-			until(c, 5*time.Minute, "a round", overwrite(keys/7))
+			sim.Until(c, 5*time.Minute, "a round", overwrite(keys/7))
 			each(probe.Flush)
 			passed := overwrite(written)
 			each(probe.Flush)
@@ -65,7 +66,7 @@ func TestSimBackAfterMerge(t *testing.T) {
 
 			read.Store(0)
 			c.Restart(2)
-			until(c, 5*time.Minute, "a round after the outage", passed)
+			sim.Until(c, 5*time.Minute, "a round after the outage", passed)
 			bytes = read.Load()
 		})
 		return bytes

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -27,16 +28,16 @@ func TestSimReadyBesideVerification(t *testing.T) {
 			}
 			return nil
 		})
-		slowReads(o, &delay)
+		sim.SlowReads(o, &delay)
 	}}
-	simulate(t, 18, o, func(c *kvtest.Cluster) { // with this seed a comparison begins within the first hour
+	sim.Run(t, 18, o, func(c *kvtest.Cluster) { // with this seed a comparison begins within the first hour
 		c.Ready()
 		now := time.Now()
 		for _, n := range c.Nodes() {
 			require.NoError(c.T, probe.FillNoise(n.DB(), now, 2000, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
-		time.Sleep(2 * twoRounds)
+		time.Sleep(2 * sim.TwoRounds)
 		delay.Store(int64(2 * time.Second))
 		defer delay.Store(0)
 
@@ -71,18 +72,18 @@ func TestSimReadyBesideVerification(t *testing.T) {
 // TestSimRepairOfSlowDisk: the rests that a busy owner takes after slow reads do not make its answers late.
 func TestSimRepairOfSlowDisk(t *testing.T) {
 	var delay atomic.Int64
-	simulate(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { slowReads(o, &delay) }}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &delay) }}, func(c *kvtest.Cluster) {
 		c.Ready()
 		now := time.Now()
 		for _, n := range c.Nodes() {
 			require.NoError(c.T, probe.FillNoise(n.DB(), now, 1500, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
-		time.Sleep(twoRounds)
+		time.Sleep(sim.TwoRounds)
 		delay.Store(int64(200 * time.Millisecond))
 		defer delay.Store(0)
 		done := make(chan error, 1)
-		put(c, 0, "key", 0)
+		sim.Put(c, 0, "key", 0)
 		go func() {
 			var failed error
 			for _, err := range c.Node(0).DB().Repair(ctx) {
@@ -91,7 +92,7 @@ func TestSimRepairOfSlowDisk(t *testing.T) {
 			done <- failed
 		}()
 		for i := 1; len(done) == 0; i++ {
-			put(c, 0, "key", i)
+			sim.Put(c, 0, "key", i)
 			time.Sleep(200 * time.Millisecond)
 		}
 		require.NoError(c.T, <-done)

@@ -13,20 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
-
-// fill puts n values that do not compress.
-func fill(t testing.TB, db *kvstore.DB, name string, n, size int, opts ...kvstore.PutOption) {
-	t.Helper()
-	value := make([]byte, size)
-	for i := range n {
-		rand.Read(value)
-		_, err := db.Put(t.Context(), fmt.Sprint(name, i), value, opts...)
-		require.NoError(t, err)
-	}
-}
 
 // TestSpaceComesBack: what was deleted, replaced or has expired is gone from the disk within a
 // minute, though nobody writes any more, however large the values are. The log and the reserve
@@ -35,7 +25,7 @@ func TestSpaceComesBack(t *testing.T) {
 	const data = 5 << 20
 	deleted := func(n, size int) func(*testing.T, *kvstore.DB) {
 		return func(t *testing.T, db *kvstore.DB) {
-			fill(t, db, "k", data/size, size)
+			sim.Fill(t, db, "k", data/size, size)
 			for i := range n {
 				require.NoError(t, db.Delete(t.Context(), fmt.Sprint("k", i)))
 			}
@@ -50,20 +40,20 @@ func TestSpaceComesBack(t *testing.T) {
 		{"deleted", 1 << 20, deleted(data/10000, 10000), 0},
 		{"half deleted", 1 << 20, deleted(data/10000/2, 10000), data / 2},
 		{"replaced", 1 << 20, func(t *testing.T, db *kvstore.DB) {
-			fill(t, db, "k", data/10000, 10000)
-			fill(t, db, "k", data/10000, 10)
+			sim.Fill(t, db, "k", data/10000, 10000)
+			sim.Fill(t, db, "k", data/10000, 10)
 		}, 0},
 		{"a few large values, deleted", 1 << 20, func(t *testing.T, db *kvstore.DB) {
-			fill(t, db, "small", 1000, 10)
+			sim.Fill(t, db, "small", 1000, 10)
 			deleted(10, data/10)(t, db)
 		}, 0},
 		{"a few large values, expired", 1 << 20, func(t *testing.T, db *kvstore.DB) {
-			fill(t, db, "small", 1000, 10)
-			fill(t, db, "k", 10, data/10, kvstore.TTL(time.Second))
+			sim.Fill(t, db, "small", 1000, 10)
+			sim.Fill(t, db, "k", 10, data/10, kvstore.TTL(time.Second))
 		}, 0},
 		{"expired, beside some that have not", 1 << 20, func(t *testing.T, db *kvstore.DB) {
-			fill(t, db, "small", 100, 10, kvstore.TTL(10000*time.Hour))
-			fill(t, db, "k", data/10000, 10000, kvstore.TTL(time.Second))
+			sim.Fill(t, db, "small", 100, 10, kvstore.TTL(10000*time.Hour))
+			sim.Fill(t, db, "k", data/10000, 10000, kvstore.TTL(time.Second))
 		}, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -183,7 +173,7 @@ func TestOpenWithoutRoom(t *testing.T) {
 				o := &kvstore.Options{FS: disk, MemoryBytes: 2 << 20, Sync: policy}
 				db, err := kvstore.Open("d", o)
 				require.NoError(t, err)
-				fill(t, db, "k", 1000, 1000)
+				sim.Fill(t, db, "k", 1000, 1000)
 				require.NoError(t, db.Counter("c").Add(t.Context(), 7))
 				require.NoError(t, db.Close())
 				for range 3 {
@@ -210,7 +200,7 @@ func TestOpenWithoutRoom(t *testing.T) {
 				disk.SetCapacity(1 << 30)
 				time.Sleep(5 * time.Second)
 				require.NoError(t, db.Counter("c").Add(t.Context(), 1))
-				fill(t, db, "more", 1000, 1000)
+				sim.Fill(t, db, "more", 1000, 1000)
 			})
 		})
 	}
@@ -227,8 +217,8 @@ func TestFullVolumesTakeDeletes(t *testing.T) {
 		}
 		o.FS, o.MemoryBytes = disks[i], 1<<20
 	}}
-	simulate(t, 1, o, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		c.Settle()
 		value, keys := make([]byte, 1000), 0
 		for refused := 0; refused < 10; {

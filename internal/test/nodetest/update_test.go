@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -19,8 +21,8 @@ import (
 // TestUpdateTurns: updates of a key through one node take turns, so that fn runs
 // once for each and none meets another.
 func TestUpdateTurns(t *testing.T) {
-	db := open(t, t.TempDir(), nil)
-	ready(t, db)
+	db := launch.Open(t, t.TempDir(), nil)
+	launch.Ready(t, db)
 	const callers, each = 32, 10
 	var runs atomic.Int64
 	var wg sync.WaitGroup
@@ -29,7 +31,7 @@ func TestUpdateTurns(t *testing.T) {
 			for range each {
 				_, err := db.Update(ctx, "n", func(it kvstore.Item) ([]byte, error) {
 					runs.Add(1)
-					return increment(it)
+					return sim.Increment(it)
 				})
 				if err != nil {
 					t.Error(err)
@@ -50,8 +52,8 @@ func TestSimUpdateContention(t *testing.T) {
 	for _, slow := range []time.Duration{0, 20 * time.Millisecond} {
 		for node := range 3 {
 			t.Run(fmt.Sprintf("node %d takes %v", node, slow), func(t *testing.T) {
-				simulate(t, uint64(node+1), nil, func(c *kvtest.Cluster) {
-					waitMembers(c, 3)
+				sim.Run(t, uint64(node+1), nil, func(c *kvtest.Cluster) {
+					sim.AwaitMembers(c, 3)
 					const callers = 4
 					end := c.Now() + time.Second
 					var updates, runs [3]atomic.Int64
@@ -65,7 +67,7 @@ func TestSimUpdateContention(t *testing.T) {
 										if n == node {
 											time.Sleep(slow)
 										}
-										return increment(it)
+										return sim.Increment(it)
 									})
 									if err != nil {
 										c.T.Error(err)
@@ -94,8 +96,8 @@ func TestSimUpdateContention(t *testing.T) {
 // TestSimUpdateHangs: a function that hangs holds up other updates of its key for its
 // ballot's hold. What it returns after its deadline is not written.
 func TestSimUpdateHangs(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		db := c.Node(0).DB()
 		hangs, wake, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 		began := c.Now()
@@ -110,16 +112,16 @@ func TestSimUpdateHangs(t *testing.T) {
 		<-hangs
 		short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 		defer cancel()
-		_, err := db.Update(short, "n", increment)
+		_, err := db.Update(short, "n", sim.Increment)
 		require.ErrorIs(c.T, err, kvstore.ErrTimeout)
 		require.ErrorContains(c.T, err, "earlier calls of the key")
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 
 		_, err = db.Put(ctx, "n", []byte("7"))
 		require.NoError(c.T, err)
-		_, err = c.Node(1).DB().Update(ctx, "n", increment)
+		_, err = c.Node(1).DB().Update(ctx, "n", sim.Increment)
 		require.NoError(c.T, err)
-		_, err = db.Update(ctx, "n", increment)
+		_, err = db.Update(ctx, "n", sim.Increment)
 		require.NoError(c.T, err)
 		require.Less(c.T, c.Now()-began, 250*time.Millisecond)
 		time.Sleep(10 * time.Second) // MaxRequest of the one that hangs
@@ -136,22 +138,22 @@ func TestSimUpdateHangs(t *testing.T) {
 // TestSimUpdateGivenUp: a node that was refused, and does not come back, holds up
 // the updates of others for a moment, once.
 func TestSimUpdateGivenUp(t *testing.T) {
-	simulate(t, 1, nil, func(c *kvtest.Cluster) {
-		waitMembers(c, 3)
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 3)
 		stop := errors.New("stop")
 		_, err := c.Node(0).DB().Update(ctx, "n", func(it kvstore.Item) ([]byte, error) {
 			if it.Found() {
 				return nil, stop
 			}
-			_, err := c.Node(1).DB().Update(ctx, "n", increment)
+			_, err := c.Node(1).DB().Update(ctx, "n", sim.Increment)
 			require.NoError(c.T, err)
-			return increment(it)
+			return sim.Increment(it)
 		})
 		require.ErrorIs(c.T, err, stop)
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		began := c.Now()
 		for range 10 {
-			_, err = c.Node(2).DB().Update(ctx, "n", increment)
+			_, err = c.Node(2).DB().Update(ctx, "n", sim.Increment)
 			require.NoError(c.T, err)
 		}
 		require.Less(c.T, c.Now()-began, 200*time.Millisecond)
@@ -164,7 +166,7 @@ func TestCloseInUpdate(t *testing.T) {
 	fs := vfs.NewMem(1)
 	db, err := kvstore.Open("d", &kvstore.Options{FS: fs})
 	require.NoError(t, err)
-	ready(t, db)
+	launch.Ready(t, db)
 	_, err = db.Put(ctx, "k", []byte("old"))
 	require.NoError(t, err)
 	_, err = db.Update(ctx, "k", func(kvstore.Item) ([]byte, error) {
@@ -177,8 +179,8 @@ func TestCloseInUpdate(t *testing.T) {
 	})
 	require.ErrorIs(t, err, kvstore.ErrClosed)
 	require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
-	db = open(t, "d", &kvstore.Options{FS: fs})
-	ready(t, db)
+	db = launch.Open(t, "d", &kvstore.Options{FS: fs})
+	launch.Ready(t, db)
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "old", string(it.Value))

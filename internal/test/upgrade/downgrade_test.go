@@ -45,7 +45,7 @@ func testRefusedChanges(t *testing.T, before, after build) {
 	awaitSettled(t, nodes)
 	later := fill(t, nodes[4], "later")
 	for _, n := range nodes {
-		require.NoError(t, n.kill())
+		n.kill()
 	}
 	startAll(t, nodes, before)
 	old.check(t, nodes[0])

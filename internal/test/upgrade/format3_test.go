@@ -33,7 +33,7 @@ func testNewCluster(t *testing.T, before, after build) {
 	roll(t, nodes, after, nodes[1])
 	nodes[1].checkCopiesRefused(t, before)
 	for _, n := range nodes {
-		require.NoError(t, n.kill())
+		n.kill()
 		n.checkIncompatible(t, before)
 	}
 }
@@ -63,7 +63,7 @@ func testFormat3Begins(t *testing.T, before, after build) {
 	roll(t, nodes, after, late)
 	upgraded := fill(t, late, "upgraded")
 	for _, n := range nodes {
-		require.NoError(t, n.kill())
+		n.kill()
 	}
 	startAll(t, nodes, before)
 	upgraded.check(t, nodes[0])

@@ -38,7 +38,7 @@ func testGrownCluster(t *testing.T, before, after build) {
 	upgraded := fill(t, nodes[3], "upgraded")
 
 	for _, n := range nodes {
-		require.NoError(t, n.kill())
+		n.kill()
 	}
 	startAll(t, nodes, before)
 	for i, c := range []contents{old, mixed, upgraded} {

@@ -48,7 +48,7 @@ func testWaitingJoiners(t *testing.T, before, after build) {
 		if i%2 == 0 {
 			n.stop(t)
 		} else {
-			require.NoError(t, n.kill())
+			n.kill()
 		}
 		n.checkIncompatible(t, before)
 	}

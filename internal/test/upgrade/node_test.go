@@ -3,16 +3,9 @@
 package upgrade
 
 import (
-	"bufio"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
-	"net"
-	"os"
 	"os/exec"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -20,6 +13,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/launch"
 )
 
 // A question and its answer are those of testdata/node.
@@ -44,43 +39,19 @@ type node struct {
 	Memory          int64
 	Partitions      int
 
-	port net.Listener // keeps Listen free until the first start
-	log  *os.File
-	mu   sync.Mutex
-	cmd  *exec.Cmd
-	in   io.WriteCloser
-	out  *json.Decoder
+	mu      sync.Mutex
+	process *launch.Process // nil while the node is down
+	out     *json.Decoder
 }
 
 var errDown = errors.New("the node is down")
 
-var crashed = regexp.MustCompile(`(?m)^(panic|fatal error): .*`)
-
 // cluster gives n nodes that know each other, on free ports. None may panic.
 func cluster(t *testing.T, n int) []*node {
 	t.Helper()
-	nodes := make([]*node, n)
-	for i := range nodes {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		log, err := os.Create(filepath.Join(t.TempDir(), "log"))
-		require.NoError(t, err)
-		nodes[i] = &node{Dir: t.TempDir(), ID: fmt.Sprint("n", i), Listen: l.Addr().String(), Memory: 32 << 20, port: l, log: log}
-		if i > 0 {
-			nodes[i].Seeds = []string{nodes[0].Listen}
-		}
-		t.Cleanup(func() {
-			_ = nodes[i].kill()
-			_ = l.Close()
-			b, _ := os.ReadFile(log.Name())
-			if crash := crashed.Find(b); crash != nil {
-				t.Errorf("%s: %s", nodes[i].ID, crash)
-			}
-			if t.Failed() {
-				t.Logf("log of %s:\n%s", nodes[i].ID, b[max(0, len(b)-4000):])
-			}
-			_ = log.Close()
-		})
+	var nodes []*node
+	for _, place := range launch.Nodes(t, n) {
+		nodes = append(nodes, &node{Dir: place.Dir, ID: place.ID, Listen: place.Addr, Seeds: place.Seeds, Memory: 32 << 20})
 	}
 	return nodes
 }
@@ -107,18 +78,8 @@ func (n *node) start(t *testing.T, b build) {
 	t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.port != nil && n.Listen != "" {
-		_ = n.port.Close()
-	}
-	var err error
-	n.cmd = n.command(t, b)
-	n.cmd.Stderr = n.log
-	n.in, err = n.cmd.StdinPipe()
-	require.NoError(t, err)
-	out, err := n.cmd.StdoutPipe()
-	require.NoError(t, err)
-	n.out = json.NewDecoder(bufio.NewReader(out))
-	require.NoError(t, n.cmd.Start())
+	n.process = launch.Start(t, n.ID, n.command(t, b))
+	n.out = json.NewDecoder(n.process.Out)
 }
 
 // stop closes the node and waits for its process.
@@ -126,34 +87,31 @@ func (n *node) stop(t *testing.T) {
 	t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	require.NoError(t, n.in.Close())
-	require.NoError(t, n.cmd.Wait())
-	n.cmd = nil
+	require.NoError(t, n.process.In.Close())
+	require.NoError(t, n.process.Wait())
+	n.process = nil
 }
 
 // kill ends the process as it is.
-func (n *node) kill() error {
+func (n *node) kill() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.cmd == nil {
-		return nil
+	if n.process != nil {
+		n.process.Kill()
+		n.process = nil
 	}
-	err := errors.Join(n.cmd.Process.Kill(), n.in.Close())
-	_ = n.cmd.Wait() // it was killed
-	n.cmd = nil
-	return err
 }
 
 // ask asks one question; an error is that there was no answer.
 func (n *node) ask(q question) (a answer, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.cmd == nil {
+	if n.process == nil {
 		return a, errDown
 	}
 	b, err := json.Marshal(q)
 	if err == nil {
-		_, err = n.in.Write(append(b, '\n'))
+		_, err = n.process.In.Write(append(b, '\n'))
 	}
 	if err == nil {
 		err = n.out.Decode(&a)

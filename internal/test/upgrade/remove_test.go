@@ -14,15 +14,15 @@ import (
 // A member dies with the old version, and starts with it again after its removal.
 func testDeadOldMember(t *testing.T, before, after build) {
 	testRemoval(t, before, after,
-		func(n *node) { require.NoError(t, n.kill()) },
+		func(n *node) { n.kill() },
 		func(n *node) { n.start(t, before) })
 }
 
 // A member that was only frozen wakes up ready, in an epoch that is over.
 func testFrozenOldMember(t *testing.T, before, after build) {
 	testRemoval(t, before, after,
-		func(n *node) { require.NoError(t, n.cmd.Process.Signal(syscall.SIGSTOP)) },
-		func(n *node) { require.NoError(t, n.cmd.Process.Signal(syscall.SIGCONT)) })
+		func(n *node) { require.NoError(t, n.process.Process.Signal(syscall.SIGSTOP)) },
+		func(n *node) { require.NoError(t, n.process.Process.Signal(syscall.SIGCONT)) })
 }
 
 // The upgraded members remove an old one that is away. When it is back it acknowledges nothing and

@@ -26,7 +26,7 @@ func testLostDisks(t *testing.T, before, after build) {
 
 	lost := map[*node]string{}
 	replace := func(n, seed *node, b build) {
-		require.NoError(t, n.kill())
+		n.kill()
 		lost[n], n.Dir, n.Seeds = n.Dir, t.TempDir(), []string{seed.Listen}
 		n.start(t, b)
 		n.must(t, question{Do: "member"})

@@ -8,8 +8,6 @@ package upgrade
 import (
 	"os"
 	"testing"
-
-	"github.com/stretchr/testify/require"
 )
 
 func TestUpgrade(t *testing.T) {
@@ -73,7 +71,7 @@ func testLoneNode(t *testing.T, before, after build) {
 	n.start(t, before)
 	n.must(t, question{Do: "ready", Delta: 1})
 	killed := fill(t, n, "killed")
-	require.NoError(t, n.kill())
+	n.kill()
 
 	n.start(t, after)
 	n.must(t, question{Do: "ready", Delta: 1})

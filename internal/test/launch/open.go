@@ -1,0 +1,59 @@
+package launch
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+)
+
+// Open opens a node that is closed with the test.
+func Open(t testing.TB, dir string, o *kvstore.Options) *kvstore.DB {
+	t.Helper()
+	db, err := kvstore.Open(dir, o)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	return db
+}
+
+// Ready waits until all the nodes are ready.
+func Ready(t testing.TB, dbs ...*kvstore.DB) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	for _, db := range dbs {
+		require.NoError(t, db.Ready(ctx))
+	}
+}
+
+// OpenThree opens three nodes on loopback sockets and real disks.
+func OpenThree(t testing.TB, configure func(*kvstore.Options)) []*kvstore.DB {
+	t.Helper()
+	var dbs []*kvstore.DB
+	var seeds []string
+	for i := range 3 {
+		o := &kvstore.Options{NodeID: fmt.Sprint("n", i), Listen: "127.0.0.1:0", Seeds: seeds, GossipInterval: 50 * time.Millisecond,
+			MaxRequest: time.Minute} // for a disk that others keep busy
+		if configure != nil {
+			configure(o)
+		}
+		db := Open(t, t.TempDir(), o)
+		if i == 0 {
+			seeds = []string{db.Addr()}
+		}
+		dbs = append(dbs, db)
+	}
+	Ready(t, dbs...)
+	return dbs
+}
+
+// AddrOf is the address of the first member that a node knows.
+func AddrOf(t *testing.T, db *kvstore.DB) string {
+	s, err := db.Status(t.Context())
+	require.NoError(t, err)
+	return s.Members[0].Addr
+}

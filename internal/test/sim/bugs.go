@@ -1,0 +1,95 @@
+package sim
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/defences"
+)
+
+// mostSeeds is how many seeds may pass before a seeded bug is found.
+const mostSeeds = 200
+
+// A Bug is a defence switched off, or a setting that promises less.
+type Bug struct {
+	Name string
+	Find Scenario
+	// Off are the defences that are off, but for those that back up the first: these
+	// are off as well when nothing may be found.
+	Off     string
+	Backups []string
+	Set     func(*kvstore.Options)
+	Rule    string // is broken
+	Seed    uint64 // by this seed, that is known
+}
+
+// Find requires that with one defence switched off, the scenarios that are survived with
+// all of them break the promise that the defence is for, and the checkers notice.
+//
+// Each bug is looked for with the seed that was known to find it when it was written
+// down, then with the others; under KVSTORE_TORTURE=1 with the seeds from 1 on, and
+// the number that it takes is printed.
+func Find(t *testing.T, bugs []Bug) {
+	Long(t)
+	torture := os.Getenv("KVSTORE_TORTURE") != ""
+	var table []string
+	for _, b := range bugs {
+		t.Run(b.Name, func(t *testing.T) {
+			for _, backup := range b.Backups {
+				Off(t, backup)
+			}
+			for i := range mostSeeds + 1 {
+				seed := uint64(i)
+				switch {
+				case i == 0 && torture:
+					continue
+				case i == 0: // a change elsewhere makes other traces of the seeds
+					seed = b.Seed
+				}
+				found := b.withBug(t, seed)
+				if v := slices.IndexFunc(found, func(v check.Violation) bool { return v.Rule == b.Rule }); v >= 0 {
+					t.Logf("seed %d: %v", seed, found[v])
+					require.Empty(t, b.Find(t, seed, nil), "without the bug")
+					table = append(table, fmt.Sprintf("%-52s %s  seed %d", b.Name, b.Rule, seed))
+					return
+				}
+			}
+			t.Errorf("%s holds for %d seeds", b.Rule, mostSeeds)
+		})
+	}
+	t.Logf("%d seeded bugs, what they break, and the seed that shows it:\n%s", len(table), strings.Join(table, "\n"))
+}
+
+// withBug runs the bug's scenario while the defence is off.
+func (b *Bug) withBug(t *testing.T, seed uint64) []check.Violation {
+	if b.Off != "" {
+		rule := defences.Switch(b.Off)
+		*rule = false
+		defer func() { *rule = true }()
+	}
+	return b.Find(t, seed, b.Set)
+}
+
+// Off switches a rule of the product off until the test ends. In a build in which rules are
+// constants the test is left out.
+func Off(t testing.TB, rule string) {
+	NeedSwitches(t)
+	on := defences.Switch(rule)
+	before := *on
+	t.Cleanup(func() { *on = before })
+	*on = false
+}
+
+// NeedSwitches leaves a test out that switches rules of the product off, where that cannot be.
+func NeedSwitches(t testing.TB) {
+	if defences.Switch("Hints") == nil {
+		t.Skip("go test -tags=invariants runs it: a rule is switched off")
+	}
+}

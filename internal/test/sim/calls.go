@@ -1,0 +1,196 @@
+package sim
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/check"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/ring"
+)
+
+var ctx = context.Background()
+
+// Put stores a value that tells its key and number, at Quorum, without an error.
+func Put(c *kvtest.Cluster, node int, key string, id int) kvstore.Version {
+	c.T.Helper()
+	v, err := c.Node(node).Put(ctx, key, check.Value(key, id, 80))
+	require.NoError(c.T, err)
+	return v
+}
+
+// Get reads, at Quorum if not told otherwise, and expects a value that Put
+// stored.
+func Get(c *kvtest.Cluster, node int, key string, id int, opts ...kvstore.GetOption) {
+	c.T.Helper()
+	it, err := c.Node(node).Get(ctx, key, opts...)
+	require.NoError(c.T, err)
+	require.Equal(c.T, string(check.Value(key, id, 80)), string(it.Value))
+}
+
+// Status is what node i says of the cluster.
+func Status(c *kvtest.Cluster, i int) kvstore.Status {
+	c.T.Helper()
+	s, err := c.Node(i).DB().Status(ctx)
+	require.NoError(c.T, err)
+	return s
+}
+
+// UnsafeToStop are the members that must not be stopped now.
+func UnsafeToStop(s kvstore.Status) string {
+	var names []string
+	for _, m := range s.Members {
+		if !m.SafeToStop {
+			names = append(names, m.ID)
+		}
+	}
+	return strings.Join(names, " ")
+}
+
+// ReadyError is what Ready of a node returns within a minute.
+func ReadyError(c *kvtest.Cluster, node int) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	return c.Node(node).DB().Ready(ctx)
+}
+
+// Repair runs DB.Repair on a node and adds up what it tells.
+func Repair(c *kvtest.Cluster, node int, opts ...kvstore.RepairOption) (sum kvstore.Progress) {
+	c.T.Helper()
+	for p, err := range c.Node(node).DB().Repair(ctx, opts...) {
+		require.NoError(c.T, err)
+		require.NotEmpty(c.T, p.String())
+		sum.Partitions, sum.Total = p.Partitions, p.Total
+		sum.Differed += p.Differed
+		sum.Sent += p.Sent
+		sum.Received += p.Received
+		sum.Bytes += p.Bytes
+	}
+	require.Equal(c.T, sum.Total, sum.Partitions)
+	return sum
+}
+
+// PutNoise puts the keys k0, k1 and so on, with values that do not compress.
+func PutNoise(c *kvtest.Cluster, keys, size int, level kvstore.Consistency) {
+	random := rand.NewChaCha8([32]byte{})
+	for i := 0; i < keys; time.Sleep(20 * time.Millisecond) {
+		var b kvstore.Batch
+		for ; i < keys && b.Len() < 100; i++ {
+			value := make([]byte, size)
+			random.Read(value)
+			b.Put(fmt.Sprint("k", i), value)
+		}
+		require.NoError(c.T, c.Node(0).DB().Apply(c.T.Context(), &b, level))
+	}
+}
+
+// Fill puts n values that do not compress.
+func Fill(t testing.TB, db *kvstore.DB, name string, n, size int, opts ...kvstore.PutOption) {
+	t.Helper()
+	value, random := make([]byte, size), rand.NewChaCha8(sha256.Sum256([]byte(name)))
+	for i := range n {
+		random.Read(value)
+		_, err := db.Put(t.Context(), fmt.Sprint(name, i), value, opts...)
+		require.NoError(t, err)
+	}
+}
+
+// ApplyAll has each key from one number to before another put with a text, or deleted.
+func ApplyAll(t testing.TB, db *kvstore.DB, from, to int, put bool) {
+	for from < to {
+		var b kvstore.Batch
+		for ; from < to && b.Len() < 500; from++ {
+			if key := fmt.Sprint("key", from); put {
+				b.Put(key, fmt.Appendf(nil, `{"id":%d,"price":%d,"stock":%d}`, from*7919, from*from%100003, from*31%997))
+			} else {
+				b.Delete(key)
+			}
+		}
+		require.NoError(t, db.Apply(ctx, &b))
+	}
+}
+
+// Values gives an item's siblings as text, sorted newest first, or its one value.
+func Values(it kvstore.Item) []string {
+	if !it.Found() {
+		return nil
+	}
+	if it.Siblings() == nil {
+		return []string{string(it.Value)}
+	}
+	var all []string
+	for _, s := range it.Siblings() {
+		all = append(all, string(s.Value))
+	}
+	return all
+}
+
+// Count reads a counter.
+func Count(t testing.TB, c kvstore.Counter, opts ...kvstore.GetOption) int64 {
+	t.Helper()
+	n, err := c.Value(ctx, opts...)
+	require.NoError(t, err)
+	return n
+}
+
+// Increment adds one to a decimal value.
+func Increment(it kvstore.Item) ([]byte, error) {
+	n := 0
+	if it.Found() {
+		var err error
+		if n, err = strconv.Atoi(string(it.Value)); err != nil {
+			return nil, err
+		}
+	}
+	return strconv.AppendInt(nil, int64(n+1), 10), nil
+}
+
+// KeyOf is a key with these nodes among its owners.
+func KeyOf(db *kvstore.DB, nodes ...string) string {
+	r := db.Ring()
+	for i := 0; ; i++ {
+		key := fmt.Sprint("key", i)
+		owners := map[string]bool{}
+		for _, o := range r.Owners(r.Partition(ring.Token(key))) {
+			owners[r.Nodes()[o].ID] = true
+		}
+		if !slices.ContainsFunc(nodes, func(id string) bool { return !owners[id] }) {
+			return key
+		}
+	}
+}
+
+// OwnersOf gives the owners of a key as indexes of nodes, the first owner first.
+func OwnersOf(c *kvtest.Cluster, key string) (owners []int) {
+	up := slices.IndexFunc(c.Nodes(), (*kvtest.Node).Runs)
+	r := c.Node(up).DB().Ring()
+	for _, i := range r.Owners(r.Partition(ring.Token(key))) {
+		for _, n := range c.Nodes() {
+			if n.ID() == r.Nodes()[i].ID {
+				owners = append(owners, n.Index)
+			}
+		}
+	}
+	return owners
+}
+
+// OwnerIDs are the owners of a key.
+func OwnerIDs(c *kvtest.Cluster) func(key string) []string {
+	r := c.Running()[0].DB().Ring()
+	return func(key string) (ids []string) {
+		for _, x := range r.Owners(r.Partition(ring.Token(key))) {
+			ids = append(ids, r.Nodes()[x].ID)
+		}
+		return ids
+	}
+}

@@ -1,0 +1,154 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/check"
+	"example.com/kvstore/kvtest"
+)
+
+// A Crowd is a number of clients that call nodes at random until they are told
+// to go.
+type Crowd struct {
+	C       *kvtest.Cluster
+	clients sync.WaitGroup
+	gone    atomic.Bool
+	// OK and Failed count the calls by kind.
+	OK, Failed [3]atomic.Int64
+	// Nodes are those that the clients call.
+	Nodes []int
+	Keys  int
+	// First is the number of the first client: they differ between crowds.
+	First int
+	turns int           // how often the clients have come
+	Think time.Duration // on average between calls
+	// Sloppy lets writes count hints.
+	Sloppy bool
+	// Alone gives each client a key that only it writes, and others read.
+	Alone bool
+}
+
+// Start lets n clients begin. It may be called again when they are gone.
+func (w *Crowd) Start(n int) {
+	w.gone.Store(false)
+	turn := w.turns
+	w.turns++
+	for client := w.First; client < w.First+n; client++ {
+		w.clients.Go(func() {
+			draw := rand.New(rand.NewPCG(w.C.Seed, uint64(turn)<<32|uint64(client)))
+			ctx := kvtest.WithClient(ctx, client)
+			doubt := turn > 0 // what the client's own key has
+			for i := turn << 16; !w.gone.Load(); i++ {
+				time.Sleep(time.Duration(draw.ExpFloat64() * float64(w.Think)))
+				node := w.C.Node(w.Nodes[draw.IntN(len(w.Nodes))])
+				key, owner := fmt.Sprint("key", draw.IntN(w.Keys)), -1
+				if w.Alone && draw.IntN(4) == 0 {
+					owner = w.First + draw.IntN(n)
+					key = fmt.Sprint("own", owner)
+				}
+				kind, err := w.call(ctx, draw, node, key, client<<20|i, owner < 0 || owner == client && !doubt)
+				if owner == client {
+					doubt = err != nil && (doubt || kvstore.OutcomeOf(err) == kvstore.Unknown)
+				}
+				if err != nil {
+					w.Failed[kind].Add(1)
+				} else {
+					w.OK[kind].Add(1)
+				}
+			}
+		})
+	}
+}
+
+func (w *Crowd) call(ctx context.Context, draw *rand.Rand, n *kvtest.Node, key string, id int, writes bool) (kind check.Kind, err error) {
+	if draw.IntN(4) == 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(draw.Int64N(int64(500*time.Millisecond))))
+		defer cancel()
+	}
+	switch p := draw.IntN(100); {
+	case p < 45 || !writes:
+		kind = check.Get
+		if _, err = n.Get(ctx, key); errors.Is(err, kvstore.ErrNotFound) {
+			err = nil // no value is an answer too
+		}
+	case p < 92:
+		kind = check.Put
+		var opts []kvstore.PutOption
+		if w.Sloppy {
+			opts = append(opts, kvstore.Sloppy)
+		}
+		_, err = n.Put(ctx, key, check.Value(key, id, 40+draw.IntN(2000)), opts...)
+	default:
+		kind = check.Delete
+		var opts []kvstore.DeleteOption
+		if w.Sloppy {
+			opts = append(opts, kvstore.Sloppy)
+		}
+		err = n.Delete(ctx, key, opts...)
+	}
+	return kind, err
+}
+
+// Leave waits until all clients are gone. It may be called again.
+func (w *Crowd) Leave() {
+	w.gone.Store(true)
+	w.clients.Wait()
+}
+
+// CausalCrowdEvery starts n clients that read and write a few keys causally, with a mean pause
+// between their calls. If plain is set they make plain puts too.
+func CausalCrowdEvery(c *kvtest.Cluster, n int, plain bool, think time.Duration) (leave func()) {
+	var clients sync.WaitGroup
+	over := make(chan struct{})
+	for client := range n {
+		clients.Go(func() {
+			draw := rand.New(rand.NewPCG(c.Seed, uint64(client)))
+			ctx := kvtest.WithClient(ctx, client)
+			versions := map[string]kvstore.Version{}
+			for i := 0; ; i++ {
+				select {
+				case <-over:
+					return
+				case <-time.After(time.Duration(draw.ExpFloat64() * float64(think))):
+				}
+				node := c.Node(draw.IntN(len(c.Nodes())))
+				key := fmt.Sprint("key", draw.IntN(4))
+				value := check.Value(key, client<<20|i, 40+draw.IntN(200))
+				switch p := draw.IntN(100); {
+				case p < 35:
+					if it, err := node.Get(ctx, key); err == nil || errors.Is(err, kvstore.ErrNotFound) {
+						versions[key] = it.Version
+					}
+				case p < 75:
+					if v, err := node.Put(ctx, key, value, kvstore.Replaces(versions[key])); err == nil {
+						versions[key] = v
+					}
+				case p < 82:
+					_ = node.Delete(ctx, key, kvstore.Replaces(versions[key]))
+				case p < 94:
+					again := 0
+					it, err := node.Update(ctx, key, func(kvstore.Item) ([]byte, error) {
+						again++
+						return check.Value(key, client<<20|i|again<<26, 60), nil
+					})
+					if err == nil {
+						versions[key] = it.Version
+					}
+				case plain:
+					if v, err := node.Put(ctx, key, value); err == nil {
+						versions[key] = v
+					}
+				}
+			}
+		})
+	}
+	return sync.OnceFunc(func() { close(over); clients.Wait() })
+}

@@ -1,0 +1,107 @@
+package sim
+
+import (
+	"errors"
+	"path"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// A SickDisk is full, or fails to sync, while it is told to.
+type SickDisk struct{ Full, Broken atomic.Bool }
+
+func (s *SickDisk) Hook(op vfs.Op) error {
+	switch {
+	case s.Full.Load() && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpAllocate || op.Kind == vfs.OpCreate):
+		return vfs.ErrNoSpace
+	case s.Broken.Load() && op.Kind.Syncs():
+		return ErrDisk
+	}
+	return nil
+}
+
+// Disk puts the sickness into node i of a simulated cluster.
+func (s *SickDisk) Disk(i int) func(int, *kvstore.Options) {
+	return func(j int, o *kvstore.Options) {
+		if i == j {
+			o.FS = vfs.Faulty(o.FS, s.Hook)
+		}
+	}
+}
+
+// ErrDisk is the error of a sync that fails.
+var ErrDisk = errors.New("input/output error")
+
+// SlowReads has every read of a table take d, once the node is told so.
+func SlowReads(o *kvstore.Options, d *atomic.Int64) {
+	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
+		if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") {
+			time.Sleep(time.Duration(d.Load()))
+		}
+		return nil
+	})
+}
+
+// LoseDisk has node i start with an empty disk.
+func LoseDisk(c *kvtest.Cluster, i int) {
+	c.T.Helper()
+	if c.Node(i).Runs() {
+		c.Crash(i)
+	}
+	c.LoseDisk(i)
+	c.Restart(i)
+}
+
+// Tables are the names of a node's table files.
+func Tables(c *kvtest.Cluster, node int) (names []string) {
+	c.T.Helper()
+	dir := probe.DataDir("/node")
+	all, err := c.Node(node).Disk().List(dir)
+	require.NoError(c.T, err)
+	for _, name := range all {
+		if strings.HasSuffix(name, ".table") {
+			names = append(names, path.Join(dir, name))
+		}
+	}
+	return names
+}
+
+// Flush brings all that the nodes hold to tables.
+func Flush(c *kvtest.Cluster, nodes ...int) {
+	c.T.Helper()
+	for _, i := range nodes {
+		require.NoError(c.T, probe.Flush(c.Node(i).DB()))
+	}
+}
+
+// Rot flips a bit in every 32 bytes of a file.
+func Rot(c *kvtest.Cluster, node int, name string) {
+	c.T.Helper()
+	disk := c.Node(node).Disk()
+	size := int64(len(ReadFile(c, disk, name)))
+	for off := int64(0); off < size; off += 32 {
+		require.NoError(c.T, disk.Corrupt(name, off, 1<<(off/32%8)))
+	}
+}
+
+// ReadFile gives a file of a disk.
+func ReadFile(c *kvtest.Cluster, disk *vfs.Mem, name string) []byte {
+	c.T.Helper()
+	f, err := disk.Open(name)
+	require.NoError(c.T, err)
+	size, err := f.Size()
+	require.NoError(c.T, err)
+	text := make([]byte, size)
+	_, err = f.ReadAt(text, 0)
+	require.NoError(c.T, err)
+	require.NoError(c.T, f.Close())
+	return text
+}

@@ -1,0 +1,129 @@
+package sim
+
+import (
+	"fmt"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
+)
+
+// Holds is what a node's own copy has.
+func Holds(c *kvtest.Cluster, node int) map[string]check.Holding {
+	c.T.Helper()
+	all, err := probe.Holds(c.Node(node).DB())
+	require.NoError(c.T, err)
+	return all
+}
+
+// Remains are what the nodes that run have on their disks, and keep for each
+// other.
+func Remains(c *kvtest.Cluster) (all []check.Remains) {
+	c.T.Helper()
+	for _, n := range c.Running() {
+		r := check.Remains{Node: n.ID(), Held: Holds(c, n.Index)}
+		s, err := n.DB().Status(ctx)
+		require.NoError(c.T, err)
+		for _, m := range s.Members {
+			r.Hints += m.Kept.Hints
+			r.Marks += m.Kept.Partitions
+		}
+		all = append(all, r)
+	}
+	return all
+}
+
+// Differences is what K5 finds wrong with what the nodes have.
+func Differences(c *kvtest.Cluster, after check.Settled) []check.Violation {
+	c.T.Helper()
+	return check.Convergence(Remains(c), OwnerIDs(c), after)
+}
+
+// RequireSame requires that two nodes hold the same.
+func RequireSame(c *kvtest.Cluster, a, b int) {
+	c.T.Helper()
+	left, err := probe.HoldsSum(c.Node(a).DB())
+	require.NoError(c.T, err)
+	right, err := probe.HoldsSum(c.Node(b).DB())
+	require.NoError(c.T, err)
+	require.Equal(c.T, left, right)
+}
+
+// Stale counts the keys of which a node's own copy is not the given version.
+func Stale(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
+	for key, id := range ids {
+		it, err := c.Node(node).DB().Get(ctx, key, kvstore.One)
+		if err != nil || string(it.Value) != string(check.Value(key, id, 80)) {
+			n++
+		}
+	}
+	return n
+}
+
+// Alive counts those of the keys of which a node holds a value.
+func Alive(c *kvtest.Cluster, node, keys int) (n int) {
+	c.T.Helper()
+	for i := range keys {
+		own, err := probe.Store(c.Node(node).DB()).Read(fmt.Append(nil, "key", i))
+		require.NoError(c.T, err)
+		if own.Found() && !own.Tombstone {
+			n++
+		}
+	}
+	return n
+}
+
+// Tombstones counts the deletes that the running nodes still have, after they purged
+// what they may.
+func Tombstones(c *kvtest.Cluster) (n int) {
+	c.T.Helper()
+	for i, node := range c.Nodes() {
+		if node.DB() == nil {
+			continue
+		}
+		require.NoError(c.T, probe.Compact(node.DB()))
+		for _, held := range Holds(c, i) {
+			if held.Tombstone {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// Incomplete is the number of partitions of which the running nodes lack data.
+func Incomplete(c *kvtest.Cluster) (n int) {
+	for _, node := range c.Nodes() {
+		if db := node.DB(); db != nil {
+			n += db.Metrics().Incomplete
+		}
+	}
+	return n
+}
+
+// PendingHints are the hints, and partitions marked, that all nodes keep.
+func PendingHints(c *kvtest.Cluster) (hints, partitions int) {
+	for _, n := range c.Nodes() {
+		if n.DB() == nil {
+			continue
+		}
+		s, err := n.DB().Status(ctx)
+		require.NoError(c.T, err)
+		for _, m := range s.Members {
+			hints += m.Kept.Hints
+			partitions += m.Kept.Partitions
+		}
+	}
+	return hints, partitions
+}
+
+// Report fails the test for each violation.
+func Report(c *kvtest.Cluster, violations []check.Violation) {
+	c.T.Helper()
+	for _, v := range violations {
+		c.T.Error(v)
+	}
+}

@@ -1,0 +1,105 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"runtime/debug"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/check"
+	"example.com/kvstore/kvtest"
+)
+
+// Main runs the tests of a package, fails if they leave a goroutine behind, and tells what they simulated.
+func Main(m *testing.M) {
+	debug.SetGCPercent(400) // Heaps are small, and each file has a large buffer.
+	// The parallel tests wait for real time and need no core each. The command line, which is
+	// parsed later, may say otherwise.
+	if err := flag.Set("test.parallel", "12"); err != nil {
+		panic(err)
+	}
+	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
+		tellSimulated()
+		os.Exit(code)
+	}))
+}
+
+// Run runs a scenario on nodes that have just been started.
+func Run(t *testing.T, seed uint64, o *kvtest.Options, scenario func(c *kvtest.Cluster)) {
+	t.Helper()
+	if testing.Short() && strings.HasPrefix(t.Name(), "TestSim") {
+		t.Skip("a simulation")
+	}
+	kvtest.Run(t, seed, o, func(c *kvtest.Cluster) {
+		defer func() { simulated(t, c) }()
+		scenario(c)
+	})
+}
+
+// Settled runs a scenario with seed 1, once the nodes are ready and see each other.
+func Settled(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvtest.Cluster)) {
+	t.Helper()
+	Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		scenario(c.T.(*testing.T), c)
+	})
+}
+
+// A Scenario makes a history with a seed, and judges it. set changes the options of
+// the nodes, and may be nil.
+type Scenario func(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation
+
+// Play runs a scenario on a cluster, and gives what it found.
+func Play(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Options), scene func(c *kvtest.Cluster) []check.Violation) (found []check.Violation) {
+	each := o.Configure
+	o.Configure = func(i int, o *kvstore.Options) {
+		o.MaxRequest = time.Second
+		if each != nil {
+			each(i, o)
+		}
+		if set != nil {
+			set(o)
+		}
+	}
+	Run(t, seed, &o, func(c *kvtest.Cluster) { found = scene(c) })
+	return found
+}
+
+// Also runs set after more.
+func Also(set, more func(*kvstore.Options)) func(*kvstore.Options) {
+	return func(o *kvstore.Options) {
+		more(o)
+		if set != nil {
+			set(o)
+		}
+	}
+}
+
+// RunFar runs a cluster whose nodes are 80 ms apart, there and back, unless they are at the same site.
+func RunFar(t *testing.T, o kvtest.Options, site func(node int) int, test func(c *kvtest.Cluster)) {
+	o.MinDelay, o.MaxDelay, o.Stall = 100*time.Microsecond, 200*time.Microsecond, time.Minute
+	o.Distance = func(a, b int) time.Duration {
+		if site(a) == site(b) {
+			return 0
+		}
+		return 40 * time.Millisecond
+	}
+	configure := o.Configure
+	o.Configure = func(i int, opts *kvstore.Options) {
+		opts.Seeds, opts.Expect, opts.MemoryBytes = nil, o.Nodes, 64<<20
+		for n := range o.Nodes {
+			opts.Seeds = append(opts.Seeds, fmt.Sprintf("n%d:1", n))
+		}
+		configure(i, opts)
+	}
+	Run(t, 1, &o, func(c *kvtest.Cluster) {
+		c.Settle()
+		test(c)
+	})
+}

@@ -1,0 +1,141 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
+)
+
+// NoticeClock is how long after a jump of a clock its node surely knows.
+const NoticeClock = 5 * time.Second
+
+// TwoRounds is within what two rounds take, the margin of the horizon included.
+const TwoRounds = 90 * time.Second
+
+// Redialed is when a node has a connection to another one again at the latest, if no
+// message is lost: an attempt that was made in vain takes 5 s.
+const Redialed = 6 * time.Second
+
+// SettleEvery is the pause between two looks at a cluster that comes to rest.
+const SettleEvery = time.Second + 37
+
+// Until waits for a condition, in virtual time.
+func Until(c *kvtest.Cluster, most time.Duration, what string, met func() bool) {
+	c.T.Helper()
+	for start := c.Now(); !met(); time.Sleep(min(10*time.Millisecond+(c.Now()-start)/10, time.Second) + 13) {
+		if c.Now()-start > most {
+			for _, n := range c.Running() {
+				s, _ := n.DB().Status(ctx)
+				c.T.Logf("ready: %v\n%v", s.Ready, s)
+			}
+			c.T.Fatalf("waited %v for %s", most, what)
+		}
+	}
+}
+
+// AwaitMembers waits until all nodes know one epoch of n members.
+func AwaitMembers(c *kvtest.Cluster, n int) {
+	c.T.Helper()
+	for deadline := c.Now() + 2*time.Minute; ; time.Sleep(50 * time.Millisecond) {
+		epochs := map[uint64]bool{}
+		agreed := true
+		for _, node := range c.Nodes() {
+			s, err := node.DB().Status(ctx)
+			require.NoError(c.T, err)
+			epochs[s.Epoch] = true
+			agreed = agreed && len(s.Members) == n
+		}
+		if agreed && len(epochs) == 1 {
+			return
+		}
+		require.Less(c.T, c.Now(), deadline, "epochs %v", epochs)
+	}
+}
+
+// AwaitRunning waits until the first n nodes are the members.
+func AwaitRunning(c *kvtest.Cluster, n int) {
+	c.T.Helper()
+	for deadline := c.Now() + time.Minute; ; time.Sleep(50 * time.Millisecond) {
+		all := true
+		for i := range n {
+			s, err := c.Node(i).DB().Status(ctx)
+			require.NoError(c.T, err)
+			all = all && len(s.Members) == n
+		}
+		if all {
+			return
+		}
+		require.Less(c.T, c.Now(), deadline)
+	}
+}
+
+// AwaitChanges waits until the nodes that run are the members, are ready, and change no more.
+func AwaitChanges(c *kvtest.Cluster) {
+	c.T.Helper()
+	Until(c, 10*time.Minute, "the end of all changes", func() bool { return Unchanging(c) })
+}
+
+func Unchanging(c *kvtest.Cluster) bool {
+	first := probe.Store(c.Running()[0].DB()).Place()
+	return !slices.ContainsFunc(c.Running(), func(n *kvtest.Node) bool {
+		place := probe.Store(n.DB()).Place()
+		return !probe.Cluster(n.DB()).Ready() || place.Number != first.Number || !place.Settled() || len(place.Members) != len(c.Running())
+	})
+}
+
+// AwaitHints waits until nobody keeps a hint and gives how long that took.
+func AwaitHints(c *kvtest.Cluster, most time.Duration) time.Duration {
+	c.T.Helper()
+	start := c.Now()
+	for {
+		hints, partitions := PendingHints(c)
+		if hints+partitions == 0 {
+			return c.Now() - start
+		}
+		if c.Now()-start > most {
+			c.T.Fatalf("after %v: %d hints and %d marked partitions are kept", most, hints, partitions)
+		}
+		time.Sleep(50*time.Millisecond + 31*time.Nanosecond)
+	}
+}
+
+// AwaitComplete waits until no node lacks anything.
+func AwaitComplete(c *kvtest.Cluster, most time.Duration) {
+	c.T.Helper()
+	for start := c.Now(); Incomplete(c) > 0; time.Sleep(time.Second + 37) {
+		if c.Now()-start > most {
+			c.T.Fatalf("after %v %d partitions are incomplete", most, Incomplete(c))
+		}
+	}
+}
+
+// Converge waits until K5 holds, and gives how long that took.
+func Converge(c *kvtest.Cluster, most time.Duration) time.Duration {
+	c.T.Helper()
+	start := c.Now()
+	for {
+		violations := Differences(c, check.Exchanged)
+		if len(violations) == 0 {
+			return c.Now() - start
+		}
+		if c.Now()-start > most {
+			c.T.Fatalf("after %v %d violations: %v", most, len(violations), violations[0])
+		}
+		time.Sleep(SettleEvery)
+	}
+}
+
+// Closed reports whether a channel is closed, to which nobody sends.
+func Closed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
