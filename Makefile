@@ -37,10 +37,11 @@ bench-engine:
 
 # The long forms of the tests: all crash points, many seeds, large clusters, real
 # processes. Takes hours; prints what it did, and says what it could not run on this machine.
-# First what CI abridges: builds for other platforms, the demo, the engine under the detector.
+# First what CI abridges: builds for other platforms, the demo, the long tests under the detector.
 torture:
 	DEMO_FILES=0 bash .ci/run crossbuild demo
-	go test -race -count=1 -timeout 2h ./lsm/...
+	go test -race -count=1 -timeout 2h -run . ./lsm/...
+	go test -race -short -tags=invariants -count=1 -timeout 2h -run . ./...
 	go test -C cmd/kvctl -race -count=1 ./...
 	KVSTORE_TORTURE=1 go test -C cmd/kvctl -count=1 -timeout 1h -v -run TestPlatform . -handover 1000
 	KVSTORE_TORTURE=1 go test -C bench/cluster -tags peers -count=1 .

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -23,6 +24,7 @@ func scenario(t *testing.T, nodes int, f func(w *world)) {
 }
 
 func TestFollowsTheLoad(t *testing.T) {
+	effort.Long(t)
 	scenario(t, 3, func(w *world) {
 		w.policy.Max, w.policy.CoolDown = 5, 15*time.Second
 		w.scaleAll()
@@ -57,6 +59,7 @@ func TestFollowsTheLoad(t *testing.T) {
 }
 
 func TestAnotherMemberCarriesOn(t *testing.T) {
+	effort.Long(t)
 	for _, c := range []struct {
 		name     string
 		from, to int
@@ -98,6 +101,7 @@ func TestAnotherMemberCarriesOn(t *testing.T) {
 
 // After each of these the order is given up, and the next one succeeds.
 func TestStartComesToNothing(t *testing.T) {
+	effort.Long(t)
 	allTries := append(slices.Repeat([]step{start}, maxTries), slices.Repeat([]step{stop}, maxTries)...)
 	wrongly := func(tune func(*kvstore.Options)) func(*world, call, func()) error {
 		return func(w *world, _ call, do func()) error { w.tune.set(tune); do(); return nil }
@@ -151,6 +155,7 @@ func TestStartComesToNothing(t *testing.T) {
 func slowMoves(o *kvstore.Options) { o.MoveBytesPerSecond = 100 }
 
 func TestSlowJoinIsNotGivenUp(t *testing.T) {
+	effort.Long(t)
 	scenario(t, 3, func(w *world) {
 		w.policy.Min, w.policy.Timeout = 4, 8*time.Second
 		w.tune.set(slowMoves)
@@ -163,6 +168,7 @@ func TestSlowJoinIsNotGivenUp(t *testing.T) {
 
 // A node is never stopped before its data is handed over, however long that takes.
 func TestLeaveIsInterrupted(t *testing.T) {
+	effort.Long(t)
 	scenario(t, 4, func(w *world) {
 		w.policy.Timeout = 8 * time.Second
 		w.tune.set(slowMoves)
@@ -202,6 +208,7 @@ func TestLeaveIsGivenUp(t *testing.T) {
 }
 
 func TestDecidesNothingInTrouble(t *testing.T) {
+	effort.Long(t)
 	for why, trouble := range map[string]func(w *world) (mend func()){
 		"n2 does not tell its load": func(w *world) func() {
 			w.Crash(2)
@@ -269,6 +276,7 @@ func TestDataCentresScaleApart(t *testing.T) {
 
 // Members crash and are cut off at random, and calls fail before and after their effect.
 func TestRandomFaults(t *testing.T) {
+	effort.Long(t)
 	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) { inWorld(t, seed, 3, randomFaults) })
 }
 

@@ -13,11 +13,13 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
 // Of the standbys one is dead and one is a proxy. The others become owners under load, and stand by again after it.
 func TestSimStandbys(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}

@@ -19,6 +19,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	judging "example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/transport"
@@ -122,6 +123,7 @@ func TestGrantsNameCertificates(t *testing.T) {
 
 // The hidden values fill many pages, so most pages end at a hidden key.
 func TestScansAndTheirCursorsShowOnlyGrantedKeys(t *testing.T) {
+	effort.Long(t)
 	db := open(t, kvstore.Options{Grants: []kvstore.Grant{shop}})
 	hidden, want := map[uint64]bool{}, []string{kvstore.Group("cart/g").Key("x")}
 	for i := range 30 {

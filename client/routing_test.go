@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	"example.com/kvstore/gateway"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
@@ -167,6 +168,7 @@ func TestRoutingScyllaDB(t *testing.T) {
 }
 
 func TestRoutingRiak(t *testing.T) {
+	effort.Long(t)
 	sim.Settled(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
 		var clients []*client.Client
 		var gateways []http.Handler

@@ -3,20 +3,18 @@ package crdt
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/vclock"
 )
 
 // The tests below let a few replicas mutate and merge at random, and compare what they
 // show with what follows from the history of operations alone.
-
-var torture = os.Getenv("KVSTORE_TORTURE") != ""
 
 // maxOps is how many operations a run may have: a replica's past is a bit for each.
 const maxOps = 64
@@ -367,11 +365,7 @@ func (r *run) converge() error {
 // merges in any order, late messages, replicas that start anew and replicas that lost what
 // they knew.
 func TestOracle(t *testing.T) {
-	runs := 50
-	if torture {
-		runs = 7500
-	}
-	require.NoError(t, oracle(runs, nil))
+	require.NoError(t, oracle(effort.Of(10, 50, 7500), nil))
 }
 
 // TestOracleSees: the test above fails for a merge that does not look at what was
@@ -409,10 +403,7 @@ func pool(kind Kind, seed uint64) []State {
 // TestLaws: Merge is commutative, associative and idempotent, and never takes anything
 // back; equal states have equal bytes; the encoding is the only one.
 func TestLaws(t *testing.T) {
-	rounds := 40
-	if torture {
-		rounds *= 20
-	}
+	rounds := effort.Of(8, 40, 800)
 	for _, k := range []Kind{CounterKind, SetKind, MapKind} {
 		for round := range rounds {
 			states := pool(k, uint64(round))

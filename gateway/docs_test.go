@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/admin"
+	"example.com/kvstore/internal/test/effort"
 )
 
 func read(t *testing.T, name string) string {
@@ -23,6 +24,7 @@ func read(t *testing.T, name string) string {
 
 // TestCurlExamples runs the commands of the page in one shell. "..." stands for anything in a line.
 func TestCurlExamples(t *testing.T) {
+	effort.Long(t)
 	for _, program := range []string{"sh", "curl"} {
 		if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") == "" {
 			t.Skip(err)

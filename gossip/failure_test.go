@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // tally counts changes to a state, by all nodes about running others.
@@ -25,6 +27,7 @@ func (w *world) tally() tally {
 // At 10 % loss nobody is declared dead: of 100 nodes for five minutes, under
 // KVSTORE_THOROUGH for an hour, in torture of 1,000.
 func TestNoFalseDeaths(t *testing.T) {
+	effort.Long(t)
 	count, span := 100, time.Hour
 	if !thorough() {
 		span = 5 * time.Minute
@@ -49,6 +52,7 @@ func TestNoFalseDeaths(t *testing.T) {
 
 // A crashed node is suspect, then dead everywhere, and stays so.
 func TestCrashIsFound(t *testing.T) {
+	effort.Long(t)
 	for _, c := range []struct {
 		count         int
 		loss          float64
@@ -86,6 +90,7 @@ func TestCrashIsFound(t *testing.T) {
 // A starved node, one that handles everything late, does not accuse the others.
 // Without the local health it does.
 func TestStarvedNodeDoesNotAccuse(t *testing.T) {
+	effort.Long(t)
 	starve := map[string]func(n *node){
 		// The process runs for a moment every 8 s; what came in waits.
 		"slow process": func(n *node) {
@@ -193,6 +198,7 @@ func TestPartitionHeals(t *testing.T) {
 // Reachability that is neither full nor symmetric. Where news still gets around,
 // nobody is accused; where it does not, states settle and stay.
 func TestPartialPartitions(t *testing.T) {
+	effort.Long(t)
 	type mask struct {
 		name  string
 		cut   func(from, to *node) bool

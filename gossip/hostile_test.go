@@ -14,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // forge builds a message that claims to come from the given member.
@@ -31,6 +33,7 @@ func forge(k kind, from *member, about ...*member) []byte {
 // false addresses, replays and torn messages. No node is removed, 10 s after the
 // liar stops all live nodes are alive everywhere, and soon known as they are.
 func TestLiar(t *testing.T) {
+	effort.Long(t)
 	seeds := uint64(3)
 	if torture() {
 		seeds = 200

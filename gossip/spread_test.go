@@ -2,16 +2,17 @@ package gossip
 
 import (
 	"math"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
-func torture() bool { return os.Getenv("KVSTORE_TORTURE") != "" }
+func torture() bool { return effort.Torture() }
 
-func thorough() bool { return torture() || os.Getenv("KVSTORE_THOROUGH") != "" }
+func thorough() bool { return effort.Thorough() }
 
 // rounds until news (a changed meta) of one node has reached count-1 others.
 func spreadRounds(t *testing.T, count int, loss float64) (rounds float64, bytesPerNode float64) {

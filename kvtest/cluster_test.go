@@ -9,12 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
 var ctx = context.Background()
 
 func TestCluster(t *testing.T) {
+	effort.Long(t)
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		t.Log("ready at", c.Now())

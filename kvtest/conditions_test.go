@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -67,6 +68,7 @@ func TestCheckKnowsConditionsAndRenewals(t *testing.T) {
 
 // TestConditionsInStorms: Check has nothing against strong calls among all others.
 func TestConditionsInStorms(t *testing.T) {
+	effort.Long(t)
 	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) {
 		conflicts := []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings}[seed%2]
 		o := kvtest.Options{Loss: 0.01, Configure: func(_ int, o *kvstore.Options) { o.Conflicts = conflicts }}

@@ -74,5 +74,17 @@ func (c *Cluster) named(name string) *Node {
 
 // schedule runs one delivery at its time.
 func (c *Cluster) schedule(at time.Time, run func()) {
-	time.AfterFunc(time.Until(at), run)
+	time.AfterFunc(time.Until(at), func() {
+		growStack(0)
+		run()
+	})
+}
+
+// growStack makes room for a delivery while the goroutine's stack is still short. Growing it
+// step by step, deep in a handler, takes a tenth of a simulation's time.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [9 << 10]byte
+	return frame[i]
 }

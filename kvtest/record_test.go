@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -67,6 +68,7 @@ func TestCheckKnowsThatCountersExpire(t *testing.T) {
 
 // TestExpiryInStorms: values expire and are forgotten while clocks are wrong and nodes crash.
 func TestExpiryInStorms(t *testing.T) {
+	effort.Long(t)
 	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) {
 		conflicts := []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings}[seed%2]
 		o := kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Conflicts = conflicts }}

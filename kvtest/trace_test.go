@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"sync"
 	"testing"
 	"time"
@@ -13,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 )
 
 // chaos is a scenario with everything in it: clients on all nodes at once, while
@@ -59,9 +59,10 @@ func runChaos(t *testing.T, seed uint64) (hash uint64, lines []string) {
 // middle of an instant, and the Go scheduler then goes on with another goroutine; of a
 // thousand runs one or two are met by that. So -seeds does not change how many there are.
 func TestTrace(t *testing.T) {
+	effort.Long(t)
 	const runs, mayDiffer = 3, 1
 	seeds := 6
-	if os.Getenv("KVSTORE_THOROUGH") != "" || os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Thorough() {
 		seeds = 20
 	}
 	seen := map[uint64]uint64{}

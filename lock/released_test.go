@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lock"
 )
 
@@ -36,6 +37,7 @@ func buildReleasedContender(t *testing.T) string {
 
 // Contenders of version 0.3.0 know nothing of the queue, and share a lock with contenders that do.
 func TestOneHolderBesideReleasedContenders(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("it builds a released version")
 	}

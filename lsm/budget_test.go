@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -70,6 +71,7 @@ func TestDivide(t *testing.T) {
 // the Go heap all the while. (Of the process one cannot tell: other tests were in
 // it.)
 func TestBudgetHolds(t *testing.T) {
+	effort.Long(t)
 	const budget, keys = 8 << 20, 20_000
 	before := offheap.Live()
 	tree, err := Open(t.TempDir(), &Options{MemoryBytes: budget, Sync: SyncNever})

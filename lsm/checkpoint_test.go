@@ -18,6 +18,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/lsm/vfs"
@@ -55,6 +56,7 @@ func (noLinks) Link(string, string) error { return errors.ErrUnsupported }
 // TestCheckpoint tries every fault while a checkpoint is made, of tables, memtable
 // and log. There is a whole one or none.
 func TestCheckpoint(t *testing.T) {
+	effort.Long(t)
 	sweep(t)
 	disk, c := damagedDisk(t, 60)
 	for what, options := range map[string]func(vfs.FS) *Options{
@@ -237,6 +239,7 @@ func reversed(s []string) []string {
 
 // TestRestoreCrash cuts the power at each operation of a restore.
 func TestRestoreCrash(t *testing.T) {
+	effort.Long(t)
 	sweep(t)
 	disk, c := checkpoint(t)
 	var points atomic.Int64 // operations come from several goroutines

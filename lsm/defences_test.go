@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/lsm/vfs"
@@ -332,6 +333,7 @@ func swappedBlocks(t testing.TB) {
 // TestMisplacedWrites lets one write, of each in turn, go astray: lost, or
 // to another place of its file. It is reported, or does no harm, or was the last one and is taken for torn (S5).
 func TestMisplacedWrites(t *testing.T) {
+	effort.Long(t)
 	sweep(t)
 	misplacedWrites(t)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -37,6 +38,7 @@ import (
 // acknowledged after a failed sync of the log, and nothing that was acknowledged
 // may be lost, whatever the kernel does with the pages.
 func TestFailedSync(t *testing.T) {
+	effort.Long(t)
 	step := sized(1, 1, 5)
 	failedSyncs(t, vfs.PagesDropped, step, 200)
 	failedSyncs(t, vfs.PagesKept, step, 2000)

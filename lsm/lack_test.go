@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -19,6 +20,7 @@ import (
 // memory, while there is everything to do. Reads tell the truth, nothing is taken for
 // damaged, and all goes on by itself.
 func TestExhausted(t *testing.T) {
+	effort.Long(t)
 	sweep(t)
 	opens := func(op vfs.Op) bool {
 		switch op.Kind {

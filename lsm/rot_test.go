@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/wal"
@@ -181,6 +182,7 @@ func contentOf(t testing.TB, fs vfs.FS, name string) []byte {
 // of it (I8). After a kill the last group of the log may be taken for torn: nothing
 // is left behind it to say otherwise.
 func TestEveryBit(t *testing.T) {
+	effort.Long(t)
 	sweep(t)
 	everyBit(t, sized(1, 3, 37), newSpecimen(t, false))
 	everyBit(t, sized(1, 7, 37), newSpecimen(t, true))

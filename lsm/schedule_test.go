@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
@@ -226,6 +227,7 @@ func schedule(t testing.TB, seed uint64) {
 // records are spread over memtable and tables, also two of one dot that differ,
 // Read gives the join of all.
 func TestEarlyEnd(t *testing.T) {
+	effort.Long(t)
 	for range 5 {
 		earlyEnd(t)
 	}

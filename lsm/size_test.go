@@ -1,15 +1,16 @@
 package lsm
 
 import (
-	"os"
 	"testing"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // torture asks for the long versions of the tests.
-var torture = os.Getenv("KVSTORE_TORTURE") != ""
+var torture = effort.Torture()
 
 // thorough asks for the versions that CI runs.
-var thorough = os.Getenv("KVSTORE_THOROUGH") != ""
+var thorough = effort.Thorough()
 
 // sized gives the steps or rounds of a test: all there are under KVSTORE_TORTURE, many under
 // KVSTORE_THOROUGH, else a few.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -54,6 +55,7 @@ func hotShare(tree *Tree) float64 {
 // TestColdBottomShare: under uniform overwrites about a tenth is hot, also where merges are done in
 // pieces. No table is written twice to get to the cold directory.
 func TestColdBottomShare(t *testing.T) {
+	effort.Long(t)
 	for piece, most := range map[uint64]float64{pieceBytes: 0.12, testPiece: 0.15} {
 		synctest.Test(t, func(t *testing.T) {
 			o := tiered(vfs.NewMem(1))
@@ -80,6 +82,7 @@ func TestColdBottomThrottles(t *testing.T) {
 
 // TestColdBottomFaults tries every fault while cold bottoms and hot runs become new cold bottoms.
 func TestColdBottomFaults(t *testing.T) {
+	effort.Long(t)
 	options := func(fs vfs.FS) *Options {
 		o := tiered(fs)
 		o.Slices, o.pick = 2, neverPick
@@ -110,6 +113,7 @@ func TestColdBottomFaults(t *testing.T) {
 // TestColdBottomOutage: while the cold volume is full, failing or gone, writes go on. Afterwards
 // nothing is lost, and the bottoms are cold again.
 func TestColdBottomOutage(t *testing.T) {
+	effort.Long(t)
 	writes := func(op vfs.Op) bool { return op.Kind == vfs.OpCreate || op.Kind == vfs.OpWrite }
 	for name, x := range map[string]struct {
 		hits func(vfs.Op) bool

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )
@@ -66,6 +67,7 @@ func TestTrim(t *testing.T) {
 // even if another program has used up the rest of the volume. To get the space back it needs
 // room for one table, which the reserve of such a volume may not have.
 func TestDropWhenFull(t *testing.T) {
+	effort.Long(t)
 	sweep(t)
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
 		for _, brim := range []bool{false, true} {

@@ -10,12 +10,15 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // TestSmallVolume fills a real volume of 64 MiB, again and again: row S3. Reads go on,
 // writes are refused with ErrNoSpace, and they and flushes succeed within 5
 // seconds of there being room.
 func TestSmallVolume(t *testing.T) {
+	effort.Long(t)
 	sweep(t)
 	volume := t.TempDir()
 	if err := syscall.Mount("tmpfs", volume, "tmpfs", 0, "size=64m"); err != nil {

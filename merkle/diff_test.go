@@ -8,11 +8,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // TestExhaustive compares all pairs of replicas of up to three keys, each absent or
 // of one of two versions, in all shapes of a small range.
 func TestExhaustive(t *testing.T) {
+	effort.Long(t)
 	keys := []record{{token: 10}, {token: 10, key: 1}, {token: 29}}
 	var all []replica
 	for n := range 27 {

@@ -3,10 +3,11 @@ package merkle
 import (
 	"fmt"
 	"math"
-	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // expectedBytes is the formula of the package comment: what a comparison of n records
@@ -36,6 +37,7 @@ func expectedBytes(s Shape, n, k float64) float64 {
 
 // TestFigures: the bytes that comparisons of a million records move.
 func TestFigures(t *testing.T) {
+	effort.Long(t)
 	const n = 1_000_000
 	mine := random(1, n, everything)
 	s := NewShape(0, 1<<64-1, n)
@@ -43,7 +45,7 @@ func TestFigures(t *testing.T) {
 	t.Logf("%d records, depth %d, %.2f records a leaf, tree of %.1f MiB", n, s.Depth, float64(n)/float64(s.leaves()), float64(len(tree.nodes)*DigestBytes)/(1<<20))
 	t.Logf("%10s %8s %10s %10s %8s %12s", "differing", "requests", "asked", "answered", "expected", "per record")
 	counts := []int{0, 1, 10, n / 100}
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		counts = []int{0, 1, 10, 100, 1000, n / 100, n / 10, n}
 	}
 	for _, k := range counts {
@@ -79,6 +81,7 @@ func TestFigures(t *testing.T) {
 
 // TestManyPartitions: the same records as 4096 partitions.
 func TestManyPartitions(t *testing.T) {
+	effort.Long(t)
 	const n, q = 1_000_000, 4096
 	mine := random(1, n, everything)
 	theirs := mine.changed(2, 10)
@@ -113,6 +116,7 @@ func TestManyPartitions(t *testing.T) {
 
 // TestOneToken: hostile keys that all have one token.
 func TestOneToken(t *testing.T) {
+	effort.Long(t)
 	const n = 1_000_000
 	mine := one(1<<40, n)
 	s := NewShape(0, 1<<64-1, n)
@@ -139,6 +143,7 @@ func TestOneToken(t *testing.T) {
 // TestReplyLimit: a reply ends where the next leaf would not fit, and the rest is
 // asked for again.
 func TestReplyLimit(t *testing.T) {
+	effort.Long(t)
 	s := Shape{everything, 2}
 	var mine replica
 	for i := range s.leaves() {

@@ -3,12 +3,12 @@ package replica_test
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -341,7 +341,7 @@ func TestSearchQuorum(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := quorumSearch{rules: quorumRules{true, true, true}, writes: tt.writes, reads: tt.reads, last: firstStamps + 1}
-			if os.Getenv("KVSTORE_TORTURE") != "" && tt.writes == 2 {
+			if effort.Torture() && tt.writes == 2 {
 				s.last = lastStamp
 			}
 			if tt.holds {

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"hash/maphash"
 	"math/bits"
-	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -116,7 +116,7 @@ func (s *walk[S]) add(n S) {
 // longSearch skips a search that takes seconds, unless it was asked for.
 func longSearch(t *testing.T) {
 	t.Helper()
-	if os.Getenv("KVSTORE_THOROUGH") == "" && os.Getenv("KVSTORE_TORTURE") == "" {
+	if !effort.Thorough() {
 		t.Skip("a long search; runs with KVSTORE_THOROUGH=1")
 	}
 }
@@ -572,6 +572,7 @@ func (s *search) round(at searchState) {
 // A put and a delete, a round, and beside damage a read that repairs. Under
 // KVSTORE_TORTURE=1 any owner may lose data, else the first.
 func TestSearchDamage(t *testing.T) {
+	effort.Long(t)
 	for _, tt := range []struct {
 		name          string
 		holds         bool
@@ -590,7 +591,7 @@ func TestSearchDamage(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := search{rules: allRules, writes: 2, rounds: 1, reads: tt.reads, damage: tt.damage, hints: tt.hints}
-			s.anyHurt = os.Getenv("KVSTORE_TORTURE") != "" || !tt.holds
+			s.anyHurt = effort.Torture() || !tt.holds
 			if tt.holds {
 				longSearch(t)
 			}
@@ -624,7 +625,7 @@ func TestSearchHorizon(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := search{rules: allRules, writes: tt.writes, rounds: tt.rounds, reads: tt.reads}
-			if os.Getenv("KVSTORE_TORTURE") != "" && tt.holds {
+			if effort.Torture() && tt.holds {
 				s.reads = 2
 			}
 			if tt.holds {

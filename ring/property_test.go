@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 func drawNodes(t *rapid.T, least int) []Node {
@@ -203,6 +205,7 @@ func TestDataCentres(t *testing.T) {
 
 // How often a join moves replicas between old nodes (go test -v -run JoinStrays).
 func TestJoinStrays(t *testing.T) {
+	effort.Long(t)
 	for zones := 1; zones <= 5; zones++ {
 		r, err := New(4096, 3, named(3, zones))
 		require.NoError(t, err)

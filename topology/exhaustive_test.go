@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // The search below walks every state that two proposers and three acceptors with two
@@ -259,6 +261,7 @@ func (s *paxosSearch) run() {
 }
 
 func TestPaxosExhaustive(t *testing.T) {
+	effort.Long(t)
 	spaces := [][paxosProposers]uint8{{1, 1}, {2, 1}, {1, 2}}
 	if thorough {
 		spaces = append(spaces, [paxosProposers]uint8{2, 2})

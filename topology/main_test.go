@@ -1,9 +1,11 @@
 package topology
 
-import "os"
+import (
+	"example.com/kvstore/internal/test/effort"
+)
 
 // torture runs the long versions of the tests.
-var torture = os.Getenv("KVSTORE_TORTURE") == "1"
+var torture = effort.Torture()
 
 // thorough runs the versions that CI runs, at least.
-var thorough = torture || os.Getenv("KVSTORE_THOROUGH") != ""
+var thorough = effort.Thorough()

@@ -2,12 +2,12 @@ package topology
 
 import (
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/ring"
 )
 
@@ -32,7 +32,7 @@ func TestRolesAreEncoded(t *testing.T) {
 func TestFoundingUnderPolicy(t *testing.T) {
 	const silent = 1 << 4
 	step, founded := 251, 0
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		step = 1
 	}
 	for n := 0; n < 1<<16; n += step {

@@ -1,12 +1,13 @@
 package vclock
 
 import (
-	"os"
 	"slices"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // torture is set for the long runs.
-var torture = os.Getenv("KVSTORE_TORTURE") == "1"
+var torture = effort.Torture()
 
 // A naive set keeps every dot it has seen and every sibling alive, one by one.
 // It is what Set stands for.

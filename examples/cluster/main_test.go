@@ -16,6 +16,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // asProgram in the environment makes the test binary the program itself.
@@ -31,7 +33,7 @@ func TestMain(m *testing.M) {
 
 // patience bounds the life of a program, and so every wait for it.
 func patience() time.Duration {
-	if os.Getenv("KVSTORE_TORTURE") != "" { // those tours move all partitions three times
+	if effort.Torture() { // those tours move all partitions three times
 		return 8 * time.Minute
 	}
 	return 2 * time.Minute

@@ -7,10 +7,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 func torture(t *testing.T) {
-	if os.Getenv("KVSTORE_TORTURE") == "" {
+	if !effort.Torture() {
 		t.Skip("takes a while; set KVSTORE_TORTURE=1")
 	}
 }
@@ -39,6 +41,7 @@ func TestAutoscale(t *testing.T) {
 
 // Ctrl-C while nodes are being added leaves nothing behind.
 func TestInterruptResize(t *testing.T) {
+	effort.Long(t)
 	if runtime.GOOS == "windows" || testing.Short() {
 		t.Skip("takes seconds, and needs signals")
 	}

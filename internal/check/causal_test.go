@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/vclock"
 )
 
@@ -140,6 +141,7 @@ func drop(o *check.Op, i int) {
 // TestCausalHistories: every planted violation of a history with causal writes is
 // found, and no clean one is called broken.
 func TestCausalHistories(t *testing.T) {
+	effort.Long(t)
 	plants := []struct {
 		rule, name string
 		plant      func(f *family) bool

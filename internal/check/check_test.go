@@ -2,7 +2,6 @@ package check_test
 
 import (
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -10,13 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/vclock"
 )
 
 // histories is how many clean ones, and how many with each planted violation,
 // are judged.
 func histories() int {
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		return 1000
 	}
 	return 100
@@ -120,6 +120,7 @@ func (r *register) before(o check.Op) int {
 type plant func(r *register) bool
 
 func TestHistories(t *testing.T) {
+	effort.Long(t)
 	plants := []struct {
 		rule, name string
 		plant      plant

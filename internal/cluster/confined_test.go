@@ -3,11 +3,11 @@ package cluster
 import (
 	"fmt"
 	"math/bits"
-	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -147,8 +147,9 @@ func (m centresSearch) run() (states int, fault string) {
 
 // TestSearchConfined: no deleted key returns and no condition is decided twice, and both happen without the rule.
 func TestSearchConfined(t *testing.T) {
+	effort.Long(t)
 	layouts := []ownerSet{0b11_111}
-	if os.Getenv("KVSTORE_THOROUGH") != "" {
+	if effort.Thorough() {
 		layouts = append(layouts, 0b111_111)
 	} else if testing.Short() {
 		t.Skip("it has one goroutine")

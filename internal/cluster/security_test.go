@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/transport"
 )
@@ -36,6 +37,7 @@ func TestClusterKey(t *testing.T) {
 
 // TestJoinRefused: a node with the name of a member that runs is refused.
 func TestJoinRefused(t *testing.T) {
+	effort.Long(t)
 	t.Parallel() // it waits
 	dbs := launch.OpenThree(t, nil)
 	_, err := dbs[0].Put(ctx, "k", []byte("v"))

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -42,6 +43,7 @@ func requireHealthy(c *kvtest.Cluster, nodes ...int) {
 // TestSimCentreStandsAlone: with the link down, the nodes of a centre restart in turn and all at once, and serve the local
 // levels but no condition. When it is back all stay healthy, and the deletes of both sides hold.
 func TestSimCentreStandsAlone(t *testing.T) {
+	effort.Long(t)
 	inTwoCentres(t, 0, func(o *kvstore.Options) { o.HintBytes = 1 }, func(c *kvtest.Cluster) {
 		sim.PutNoise(c, 5, 10, kvstore.All)
 		c.Partition(westCentre)
@@ -142,6 +144,7 @@ func forEach(do func(node int), nodes ...int) {
 
 // TestSimCutDuringStart: a centre becomes ready at whichever point of its start the link goes down.
 func TestSimCutDuringStart(t *testing.T) {
+	effort.Long(t)
 	for _, after := range []time.Duration{100, 200, 900} {
 		inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
 			sim.PutNoise(c, 5, 10, kvstore.All)
@@ -181,6 +184,7 @@ func TestSimRecoveryWhileConfined(t *testing.T) {
 // TestSimWrongClocksInOneCentre: two clocks of six do not move the time of a centre that is alone, be they wrong from
 // its start or later.
 func TestSimWrongClocksInOneCentre(t *testing.T) {
+	effort.Long(t)
 	for _, after := range []time.Duration{0, 20 * time.Second} {
 		inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
 			sim.PutNoise(c, 5, 10, kvstore.All)

@@ -2,7 +2,6 @@ package cluster_test
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -11,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -21,9 +21,9 @@ import (
 // TestSimClockSample: in a large cluster a node asks only a few others for their time. Wrong
 // clocks, older copies and duplicates are found all the same.
 func TestSimClockSample(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	nodes := 30
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		nodes = 90 // a node then has readings of no majority
 	}
 	tap := &clockTap{}

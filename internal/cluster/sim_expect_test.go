@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -111,6 +112,7 @@ func TestSimExpectLostDisks(t *testing.T) {
 
 // TestExpect: three nodes on loopback, whose seeds are not the addresses that they advertise.
 func TestExpect(t *testing.T) {
+	effort.Long(t)
 	t.Parallel() // it waits
 	var seeds []string
 	var ports []net.Listener

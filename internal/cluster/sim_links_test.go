@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -69,6 +70,7 @@ func TestSimOnlyBridge(t *testing.T) {
 
 // TestSimBurstOverLongLinks: of more puts than fit on the links, each succeeds or is refused without an effect.
 func TestSimBurstOverLongLinks(t *testing.T) {
+	effort.Long(t)
 	sim.RunFar(t, kvtest.Options{Nodes: 3, Configure: func(int, *kvstore.Options) {}}, func(node int) int { return node }, func(c *kvtest.Cluster) {
 		sim.PutNoise(c, 1, 10, kvstore.All)
 		var puts sync.WaitGroup

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -29,6 +30,7 @@ func noFormer(c *kvtest.Cluster, node int) {
 // TestSimRejoin: a node that is no member any more joins again with its directory, and brings
 // nothing of it back. Here it is the first node, which has no seeds.
 func TestSimRejoin(t *testing.T) {
+	effort.Long(t)
 	for _, how := range []string{"left", "removed", "removed, and nobody is there", "replaced"} {
 		t.Run(how, func(t *testing.T) {
 			configured(t, kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
@@ -123,6 +125,7 @@ func TestSimRejoinBounded(t *testing.T) {
 // TestSimRejoinCrash: the power fails at any step of setting a directory aside. The next start has
 // the old name and no data, and forms no cluster.
 func TestSimRejoinCrash(t *testing.T) {
+	effort.Long(t)
 	configured(t, kvtest.Options{Nodes: 2}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
 		set[1] = rejoining
 		for round := range 2 { // the second has an older one to remove

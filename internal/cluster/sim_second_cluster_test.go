@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -77,6 +78,7 @@ func hasItsPlace(c *kvtest.Cluster, node int) {
 // TestSimClaimed: a member that has lost its disk forms a cluster by itself. It stops when the
 // others call, be they there at once or an hour later, and takes its place at its next start.
 func TestSimClaimed(t *testing.T) {
+	effort.Long(t)
 	all := []string{"n0:1", "n1:1", "n2:1"}
 	for name, options := range map[string]func(*kvstore.Options){
 		"no seeds":        seeded(),
@@ -212,6 +214,7 @@ func TestSimCalledHome(t *testing.T) {
 // TestSimSeedsOfTwo: an empty node whose seeds are of two clusters names them. No cluster lists it,
 // or only the one that it had asked before the other was there.
 func TestSimSeedsOfTwo(t *testing.T) {
+	effort.Long(t)
 	for _, how := range []string{"both there", "Expect", "Bootstrap", "one slow", "one later", "both later"} {
 		t.Run(how, func(t *testing.T) {
 			configured(t, kvtest.Options{Nodes: 4, Stopped: true}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {

@@ -25,6 +25,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/transport"
 )
@@ -149,6 +150,7 @@ func TestTLSByName(t *testing.T) {
 // TestTLSSeedByName: the DNS gives addresses for the name of a seed, and the certificate is
 // for the name.
 func TestTLSSeedByName(t *testing.T) {
+	effort.Long(t)
 	a := newAuthority(t, "ours")
 	o := kvstore.Options{Listen: "localhost:0", GossipInterval: 50 * time.Millisecond,
 		TLS: &tls.Config{RootCAs: a.pool, Certificates: []tls.Certificate{a.certificate("localhost")}}}

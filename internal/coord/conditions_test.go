@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -60,6 +61,7 @@ func TestSimConditions(t *testing.T) {
 }
 
 func TestSimDeadlines(t *testing.T) {
+	effort.Long(t)
 	everyRoute(t, func(t *testing.T, kv store, key string) {
 		require.ErrorIs(t, kv.Touch(ctx, key, time.Minute), kvstore.ErrNotFound)
 		v := put(t, kv, key, "1", kvstore.TTL(time.Second), kvstore.IfAbsent)

@@ -3,13 +3,13 @@ package coord
 import (
 	"fmt"
 	"math/bits"
-	"os"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/replica"
 )
 
@@ -34,7 +34,7 @@ func allMoves() []moved {
 		}
 	}
 	return slices.DeleteFunc(all, func(m moved) bool {
-		return m.old == 0 || m.next == 0 || bits.Len64(m.old|m.next) > 7 && m.far != 0 && os.Getenv("KVSTORE_TORTURE") == ""
+		return m.old == 0 || m.next == 0 || bits.Len64(m.old|m.next) > 7 && m.far != 0 && !effort.Torture()
 	})
 }
 

@@ -5,7 +5,6 @@ package coord_test
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"syscall"
 	"testing"
 	"time"
@@ -14,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 )
@@ -26,11 +26,12 @@ func TestMain(m *testing.M) {
 // TestProcessesLinearizable: Porcupine finds an order for the calls of every key, while three real
 // processes are killed and frozen in turn. Only this shows real threads, sockets and disks.
 func TestProcessesLinearizable(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("runs processes")
 	}
 	faults := 4
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		faults = 300
 	}
 	nodes := launch.Nodes(t, 3)

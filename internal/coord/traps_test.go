@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/paxos"
 	local "example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -63,6 +64,7 @@ func (tr trap) run(t *testing.T) (err error) {
 }
 
 func TestSimTraps(t *testing.T) {
+	effort.Long(t)
 	for name, tr := range traps {
 		t.Run(name, func(t *testing.T) { require.NoError(t, tr.run(t)) })
 	}

@@ -2,7 +2,6 @@ package fleet
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/topology"
 )
@@ -193,8 +193,9 @@ func (s *state) broken(final bool) string {
 
 // TestSearch goes through all orders of some stops, failures and returns.
 func TestSearch(t *testing.T) {
+	effort.Long(t)
 	sizes := [][3]int{{0, 3, 0}, {1, 1, 1}, {2, 2, 0}}
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		sizes = append(sizes, [3]int{0, 3, 1}, [3]int{1, 1, 2}, [3]int{2, 2, 1}, [3]int{2, 1, 2}, [3]int{3, 3, 0})
 	}
 	for _, size := range sizes {

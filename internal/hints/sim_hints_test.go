@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -23,7 +24,7 @@ import (
 // acknowledged. When it is back it catches up in less time than it was away, though
 // no client asks for anything.
 func TestSimHints(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

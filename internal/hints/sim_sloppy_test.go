@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -35,7 +36,7 @@ func asStrict(history []check.Op) []check.Violation {
 // do not see sloppy writes for certain, as the same history shows when it is judged as
 // if they did.
 func TestSimSloppy(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	seeds, stale := 0, 0
 	sim.Fewer(t, 20, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: allowSloppy, Loss: []float64{0, 0.01}[seed%2]}
@@ -164,6 +165,7 @@ func TestSimSloppyRefused(t *testing.T) {
 // TestSimSloppyRounds: deletes are forgotten where hints may count, but not while a
 // member is away, owner or not, or keeps such a hint.
 func TestSimSloppyRounds(t *testing.T) {
+	effort.Long(t)
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: allowSloppy}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -21,7 +22,7 @@ import (
 // clients' writes to it take a fraction of the time that they take without the throttle,
 // and the node catches up all the same.
 func TestSimYield(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	const bandwidth = 4 << 20 // of the log, bytes a second
 	for _, how := range []string{"hints", "exchange"} {
 		t.Run(how, func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -40,6 +41,7 @@ func fillBulk(c *kvtest.Cluster, deleted int) {
 
 // TestSimFillByBlocks: what the horizon covers comes as it is stored, and the deletes above it come too.
 func TestSimFillByBlocks(t *testing.T) {
+	effort.Long(t)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Partitions = 8 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
@@ -61,6 +63,7 @@ func TestSimFillByBlocks(t *testing.T) {
 // TestSimMoveLosesDeletes: a new owner gets values in blocks and their deletes beside them. It loses the
 // deletes, and meanwhile the old owners have purged both.
 func TestSimMoveLosesDeletes(t *testing.T) {
+	effort.Long(t)
 	const deleted, joiner = 20, 3
 	scene := func(t *testing.T) (back int) {
 		amongSeven(func(s *stage) []check.Violation {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -142,6 +143,7 @@ func TestSimStartSmall(t *testing.T) {
 // TestSimChangeAsPlanned: nodes that come a minute apart get their data in one move, the one that
 // Plan has told, and its progress shows in the loop, in Status and in events.
 func TestSimChangeAsPlanned(t *testing.T) {
+	effort.Long(t)
 	var events atomic.Int64
 	withData(t, &kvtest.Options{Spares: 2, Configure: func(i int, o *kvstore.Options) {
 		slowMoves(i, o)
@@ -219,6 +221,7 @@ func TestSimAbortChange(t *testing.T) {
 
 // TestSimLeaveOverRestarts: a change goes on after a power cut everywhere, from where it was.
 func TestSimLeaveOverRestarts(t *testing.T) {
+	effort.Long(t)
 	withData(t, &kvtest.Options{Nodes: 4, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 1 << 10 }}, func(c *kvtest.Cluster) {
 		soon, cancel := context.WithTimeout(ctx, 12*time.Second)
 		defer cancel()
@@ -283,6 +286,7 @@ func TestSimChangeByOptions(t *testing.T) {
 
 // TestSimChangeWaits: a change says whom it waits for, and goes on when its advice is followed.
 func TestSimChangeWaits(t *testing.T) {
+	effort.Long(t)
 	t.Run("a dead member", func(t *testing.T) {
 		withData(t, &kvtest.Options{Spares: 1}, func(c *kvtest.Cluster) {
 			c.Retire(0)
@@ -348,7 +352,7 @@ func TestSimChangeWaits(t *testing.T) {
 
 // TestSimGrowWhenFull: members whose volumes are full get room by more members.
 func TestSimGrowWhenFull(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	withData(t, &kvtest.Options{Spares: 3}, func(c *kvtest.Cluster) {
 		value, random := make([]byte, 32<<10), rand.NewChaCha8([32]byte{})
 		fill := func(i int) error {

@@ -2,13 +2,13 @@ package move_test
 
 import (
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -18,8 +18,8 @@ import (
 // atEachStep runs a scene for the steps 1, 2, … until it reports that the victim had no such step.
 // But for torture it takes only every stride-th one.
 func atEachStep(t *testing.T, o kvtest.Options, stride int, scene func(s *stage, step int) (crashed bool)) {
-	sim.Long(t)
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	effort.Long(t)
+	if effort.Torture() {
 		stride = 1
 	}
 	crashes := 0
@@ -61,7 +61,7 @@ func (s *stage) comeBack(node int) {
 	})
 }
 
-// TestSimJoinerCrashes: a joiner loses power at each step from its start to its vote (M1).
+// TestSimJoinerCrashes: a joiner loses power at each step from its start to its vote.
 func TestSimJoinerCrashes(t *testing.T) {
 	atEachStep(t, kvtest.Options{Nodes: 3, Spares: 1}, 7, func(s *stage, step int) bool {
 		s.delete(0, s.keys[:5], kvstore.All)
@@ -96,7 +96,7 @@ func TestSimJoinerKeepsWrites(t *testing.T) {
 }
 
 // TestSimSourceCrashes: an old owner, which also drives the change, loses power at each step from
-// the admission of a joiner to the end of its drop (M1).
+// the admission of a joiner to the end of its drop.
 func TestSimSourceCrashes(t *testing.T) {
 	atEachStep(t, kvtest.Options{Nodes: 3, Spares: 1}, 7, func(s *stage, step int) bool {
 		sim.Flush(s.Cluster, 0)
@@ -142,7 +142,7 @@ func TestSimJoinersVanish(t *testing.T) {
 // atEachPhase has a fault hit each victim before the copies, after them, and after the end of a move
 // in which node 3 joins three. Clients are at work.
 func atEachPhase(t *testing.T, set func(*kvstore.Options), fault func(s *stage, victim int)) {
-	sim.Long(t)
+	effort.Long(t)
 	for _, victim := range []int{1, 3} {
 		for phase, name := range []string{"held", "copied", "ended"} {
 			t.Run(fmt.Sprint("node ", victim, " ", name), func(t *testing.T) {
@@ -170,7 +170,7 @@ func atEachPhase(t *testing.T, set func(*kvstore.Options), fault func(s *stage, 
 	}
 }
 
-// TestSimMoveLostDisk: the epoch that gives a lost directory's place away carries the move on (M12).
+// TestSimMoveLostDisk: the epoch that gives a lost directory's place away carries the move on.
 func TestSimMoveLostDisk(t *testing.T) {
 	atEachPhase(t, nil, func(s *stage, victim int) {
 		move := s.place(0).MoveID()
@@ -209,7 +209,7 @@ func TestSimMoveDamaged(t *testing.T) {
 	})
 }
 
-// TestSimJoinerFull: a move does not end while the joiner has no room, and the cluster serves (M1).
+// TestSimJoinerFull: a move does not end while the joiner has no room, and the cluster serves.
 func TestSimJoinerFull(t *testing.T) {
 	var volume sim.SickDisk
 	staged(t, 1, kvtest.Options{Nodes: 3, Spares: 1, Configure: volume.Disk(3)}, nil, func(s *stage) {

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -182,6 +183,7 @@ func TestSimOneSlowDiskIsUnhealthy(t *testing.T) {
 
 // TestSimPlannedBytes compares a plan with the move, for data whose size on disk misleads.
 func TestSimPlannedBytes(t *testing.T) {
+	effort.Long(t)
 	random := func(n int) []byte {
 		b := make([]byte, n)
 		_, _ = rand.NewChaCha8([32]byte{}).Read(b)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -20,9 +21,9 @@ import (
 
 // TestSimHintsFollow: hints are kept for an owner that is then replaced, alive or dead, and get
 // through before the move, before or after its copies, or after its end. All owners get every write,
-// no hint is left, and horizons rise again. Counted hints are the only copies of their writes (C10).
+// no hint is left, and horizons rise again. Counted hints are the only copies of their writes.
 func TestSimHintsFollow(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	o := kvtest.Options{Nodes: 4, Spares: 1, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.SloppyQuorum = i == 3, true }}
 	for _, counted := range []bool{false, true} {
 		for phase, name := range []string{"before", "held", "copied", "ended", "dead"} {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -96,7 +97,7 @@ func TestSimJointThreeToSix(t *testing.T) {
 
 // TestSimJointTwoCentres: both data centres replace an owner, and one has an old owner down.
 func TestSimJointTwoCentres(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	o := kvtest.Options{Nodes: 6, Spares: 2, Configure: func(i int, o *kvstore.Options) { o.DataCenter = fmt.Sprint("dc", i%2) }}
 	eachLevel(t, 4, func(t *testing.T, level kvstore.Consistency) {
 		staged(t, 1, o, nil, func(s *stage) {

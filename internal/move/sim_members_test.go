@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -30,9 +30,9 @@ func twentyChanges(s *stage) {
 	}
 }
 
-// TestSimWritesWhileMoving: clients read and write through twenty changes, and messages are lost (M2).
+// TestSimWritesWhileMoving: clients read and write through twenty changes, and messages are lost.
 func TestSimWritesWhileMoving(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Few(t, 1, func(t *testing.T, seed uint64) {
 		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 1, Loss: 0.02, Duplicate: 0.02}, nil, func(s *stage) {
 			w := &sim.Crowd{C: s.Cluster, Keys: 30, Nodes: []int{0, 1, 2, 3}, Think: 50 * time.Millisecond, Alone: true}
@@ -49,7 +49,7 @@ func TestSimWritesWhileMoving(t *testing.T) {
 // TestSimKnownOutcomes: without a fault no change leaves the outcome of a call unknown. Calls fail
 // only at nodes that are not members yet or any more, and counts are exact.
 func TestSimKnownOutcomes(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	calls := []func(db *kvstore.DB, i int) error{
 		func(db *kvstore.DB, _ int) error { return db.Counter("counter").Add(ctx, 1) },
 		func(db *kvstore.DB, _ int) error { _, err := db.Update(ctx, "sum", sim.Increment); return err },
@@ -96,7 +96,7 @@ func TestSimKnownOutcomes(t *testing.T) {
 }
 
 // TestSimChangesAtOnce: two to five nodes join and one leaves while the network splits in ever
-// other places. All get their way, in one chain of epochs (M3).
+// other places. All get their way, in one chain of epochs.
 func TestSimChangesAtOnce(t *testing.T) {
 	sim.Few(t, 4, func(t *testing.T, seed uint64) {
 		joiners, draw := 2+int(seed%4), rand.New(rand.NewPCG(seed, 3))
@@ -127,7 +127,7 @@ func TestSimChangesAtOnce(t *testing.T) {
 
 // TestSimCoordinatorBehind: a coordinator learns no epoch for a minute, in which the owners change
 // three times. Nobody serves it, not even at One. One that has only missed the news
-// catches up within its next call (M4).
+// catches up within its next call.
 func TestSimCoordinatorBehind(t *testing.T) {
 	amongSeven(func(s *stage) []check.Violation {
 		s.ignore(replica.OpTopology, bystander)
@@ -158,7 +158,7 @@ func TestSimCoordinatorBehind(t *testing.T) {
 }
 
 // TestSimRemovedReturns: a member that was removed while it was away comes back with keys that are
-// deleted and forgotten. It serves nothing, is told why, and brings nothing back (M5).
+// deleted and forgotten. It serves nothing, is told why, and brings nothing back.
 func TestSimRemovedReturns(t *testing.T) {
 	for _, how := range []string{"healed", "restarted", "at another address"} {
 		t.Run(how, func(t *testing.T) {
@@ -222,9 +222,9 @@ func TestSimRestartsAfterMove(t *testing.T) {
 }
 
 // TestSimFlapping: a node is cut off and back every two seconds for ten minutes. No epoch comes of
-// it, no write fails, and neither hints nor traffic pile up (M8).
+// it, no write fails, and neither hints nor traffic pile up.
 func TestSimFlapping(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	staged(t, 1, kvtest.Options{Nodes: 3}, nil, func(s *stage) {
 		epoch := s.place(0).Number
 		perMinute := func(minutes int, flaps bool) int64 {
@@ -250,7 +250,7 @@ func TestSimFlapping(t *testing.T) {
 
 // TestSimLongMove: epochs that come during a slow move neither restart it nor have much sent twice.
 func TestSimLongMove(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	const keys, size, rate = 600, 1000, 10_000
 	o := kvtest.Options{Nodes: 3, Spares: 2, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.MoveBytesPerSecond, o.Partitions = i == 4, rate, 2 }}
 	staged(t, 1, o, nil, func(s *stage) {
@@ -279,11 +279,11 @@ func TestSimLongMove(t *testing.T) {
 
 // TestSimReplacedActors: owners are replaced again and again while each of twenty keys gets
 // concurrent values through several nodes. Reads give just the values that nobody has
-// seen, and versions name only the owners and those that left since the last round (C6).
+// seen, and versions name only the owners and those that left since the last round.
 func TestSimReplacedActors(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	replacements := 10
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		replacements = 200
 	}
 	staged(t, 1, kvtest.Options{Nodes: 3, Spares: 1}, func(o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings }, func(s *stage) {

@@ -15,6 +15,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -28,6 +29,7 @@ import (
 //
 //	go test ./internal/test/nodetest -run TestSimMoves -seeds 300
 func TestSimMoves(t *testing.T) {
+	effort.Long(t)
 	done := map[string]int{}
 	sim.ManySeeds(t, 8, func(t *testing.T, seed uint64) {
 		for _, v := range changingCluster(t, seed, done) {

@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -76,7 +77,7 @@ func flood(c *kvtest.Cluster, n int, call func(i int) error) (done int, refused 
 // TestSimFullQueues fills every bounded queue of a node. What is beyond the bound is
 // refused, at once and without a trace; the rest is done, and then there is room again.
 func TestSimFullQueues(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	const more = 50
 	key := func(i int) string { return fmt.Sprintf("key-%012d", i) }
 	// full requires that a queue had its bound, and that no refused write left anything.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"hash/maphash"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -73,11 +73,12 @@ var scenes = []scene{
 // TestSearch: in every state of every scene, the answers so far and what any later ballot may find are
 // those of one copy of the key. It takes some walks, and all states under KVSTORE_THOROUGH.
 func TestSearch(t *testing.T) {
+	effort.Long(t)
 	total := 0
 	for _, sc := range scenes {
 		t.Run(sc.name, func(t *testing.T) {
 			s := newSearch(sc)
-			if os.Getenv("KVSTORE_THOROUGH") != "" {
+			if effort.Thorough() {
 				s.explore(s.start(), nil)
 			}
 			for walk := range uint64(300) {

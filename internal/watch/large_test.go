@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -37,6 +38,7 @@ func distant(t *testing.T, delay time.Duration, watchBytes int64, test func(c *k
 
 // TestLargeFirstState: it takes at most twice as long as a scan, and is not stale although that is long.
 func TestLargeFirstState(t *testing.T) {
+	effort.Long(t)
 	const keys = 40_000
 	distant(t, 45*time.Millisecond, 0, func(c *kvtest.Cluster) {
 		fill(c, flags.Key, keys, []byte("1"))

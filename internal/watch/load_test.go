@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
@@ -46,6 +47,7 @@ func TestLoadFromOwnersThatDiffer(t *testing.T) {
 
 // TestLoadBesideMissedDeletes: what one owner has failed to delete does not make a group too large.
 func TestLoadBesideMissedDeletes(t *testing.T) {
+	effort.Long(t)
 	const keys, proxy = 4000, 3
 	configure := func(i int, o *kvstore.Options) { o.Proxy, o.WatchBytes, o.MemoryBytes = i == proxy, 1<<20, 64<<20 }
 	for behind := range 3 {
@@ -149,6 +151,7 @@ func TestLoadWithALatePage(t *testing.T) {
 
 // TestLoadBehindSlowReads: a load whose pages wait for seconds until the keys before them are read is not stale.
 func TestLoadBehindSlowReads(t *testing.T) {
+	effort.Long(t)
 	const keys, proxy = 2500, 3
 	o := &kvtest.Options{Nodes: 4, Stall: time.Minute, MinDelay: 50 * time.Millisecond, MaxDelay: 50 * time.Millisecond,
 		Configure: func(i int, o *kvstore.Options) { o.Proxy, o.WatchBytes, o.MemoryBytes = i == proxy, 4<<20, 64<<20 }}

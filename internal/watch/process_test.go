@@ -5,7 +5,6 @@ package watch_test
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,6 +17,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 )
@@ -31,9 +31,9 @@ func TestMain(m *testing.M) {
 // at a time. Watches stay at each of them, and others turn from one to the next.
 func TestProcesses(t *testing.T) {
 	rounds := 6
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		rounds = 60
-	} else if os.Getenv("KVSTORE_THOROUGH") == "" {
+	} else if !effort.Thorough() {
 		t.Skip("it takes half a minute; runs with KVSTORE_THOROUGH=1")
 	}
 	nodes := launch.Nodes(t, 3)

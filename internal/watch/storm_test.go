@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/older"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -24,11 +25,7 @@ import (
 //	go test ./internal/watch -run TestStorms -seeds 300
 func TestStorms(t *testing.T) {
 	seen := map[string]int{}
-	seeds := 40
-	if testing.Short() {
-		seeds = 4
-	}
-	kvtest.Seeds(t, seeds, func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.Of(2, 20, 40), func(t *testing.T, seed uint64) {
 		for _, v := range storm(t, seed, seen) {
 			t.Error(v)
 		}

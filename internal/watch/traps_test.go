@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
@@ -271,6 +272,7 @@ func (s *stage) deleteAndPurge() {
 }
 
 func TestTraps(t *testing.T) {
+	effort.Long(t)
 	for _, trap := range traps {
 		t.Run(trap.name, func(t *testing.T) { require.Empty(t, trap.run(t)) })
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
@@ -55,11 +56,12 @@ var sample = [][2]string{
 
 // TestAdviceLeadsToAServingCluster takes all states with KVSTORE_TORTURE=1.
 func TestAdviceLeadsToAServingCluster(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}
 	cases := sample
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		cases = nil
 		for _, state := range states() {
 			cases = append(cases, [2]string{state, "status"})

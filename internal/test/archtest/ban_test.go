@@ -106,8 +106,9 @@ var permits = map[string]permit{
 
 	"internal/settings/environment.go": {[]string{"os"}, "the variables of Options.FromEnv, and the files that they name"},
 
-	"internal/test/sim/...":    {[]string{"time", "os"}, "helpers of tests, like kvtest"},
-	"internal/test/launch/...": {[]string{"*"}, "helpers of tests that start real processes"},
+	"internal/test/effort/effort.go": {[]string{"os"}, "the variables that size the tests"},
+	"internal/test/sim/...":          {[]string{"time", "os"}, "helpers of tests, like kvtest"},
+	"internal/test/launch/...":       {[]string{"*"}, "helpers of tests that start real processes"},
 
 	"examples/...": {[]string{"*"}, "programs: they own their process"},
 	"cmd/...":      {[]string{"*"}, "programs: they own their process"},

@@ -143,8 +143,9 @@ var graph = map[string]edges{
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "crdt", "internal/defences", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
+	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
-	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
+	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
 	"internal/test/nodetest":       {tests: wholeNodes},
 	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
 }
@@ -193,7 +194,7 @@ func checkImports(s source, module string, requires []requirement) []string {
 	for _, imported := range s.imports() {
 		switch inside, isInside := within(imported, module); {
 		case isInside:
-			if inside == pkg || inside == everywhere || slices.Contains(allowed.imports, inside) || s.test() && slices.Contains(allowed.tests, inside) {
+			if inside == pkg || inside == everywhere || s.test() && inside == "internal/test/effort" || slices.Contains(allowed.imports, inside) || s.test() && slices.Contains(allowed.tests, inside) {
 				continue
 			}
 			if inside == "." && !matches(pkg, aboveRoot) {

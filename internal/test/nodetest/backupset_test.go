@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -235,6 +236,7 @@ func TestCheckHalfCopied(t *testing.T) {
 // partitions have no complete owner. The directories still restore whole: no key is lost, and
 // none returns that was deleted between two of the backups.
 func TestRestoreAfterAllWerePutBack(t *testing.T) {
+	effort.Long(t)
 	for _, policy := range []kvstore.SyncPolicy{kvstore.SyncAlways, kvstore.SyncEvery(time.Second)} {
 		testAllPutBack(t, policy)
 	}
@@ -294,6 +296,7 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 
 // Backups that were taken together are put back, and the cluster serves.
 func TestAllBackupsOfOneMomentPutBack(t *testing.T) {
+	effort.Long(t)
 	withShelf(t, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, s *shelf) {
 		for i := range 40 {
 			sim.Put(c, 0, fmt.Sprint("key", i), 1)

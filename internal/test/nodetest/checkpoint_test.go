@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 )
@@ -22,6 +23,7 @@ import (
 // TestCheckpoint: a copy has what was there before, opens as the node, and is refused
 // when anything of it is missing or wrong.
 func TestCheckpoint(t *testing.T) {
+	effort.Long(t)
 	dir := t.TempDir()
 	db := launch.Open(t, filepath.Join(dir, "node"), &kvstore.Options{NodeID: "n"})
 	launch.Ready(t, db)
@@ -179,6 +181,7 @@ func whole(t *testing.T, db, like *kvstore.DB) {
 // TestDeletedTable: somebody deletes a table of a node that is down. It comes back, and
 // what was acknowledged by it is there.
 func TestDeletedTable(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("waits for real time")
 	}
@@ -207,6 +210,7 @@ func TestDeletedTable(t *testing.T) {
 // TestRestoredDirectory: a node is restored from a checkpoint while the others have gone
 // on. It finds out that its data is old before it is read, and no write is lost.
 func TestRestoredDirectory(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("waits for real time")
 	}
@@ -308,6 +312,7 @@ func TestIdentityWithoutData(t *testing.T) {
 // TestIdentityRefills: a member of several whose data is gone keeps its name and gets the data
 // from the others, if it is told who they are.
 func TestIdentityRefills(t *testing.T) {
+	effort.Long(t)
 	t.Parallel() // it waits
 	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 	dbs := make([]*kvstore.DB, 3)

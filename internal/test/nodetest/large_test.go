@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -17,6 +18,7 @@ import (
 // TestLargeValues: values at the limit cross the log, the network and a restart,
 // many at a time.
 func TestLargeValues(t *testing.T) {
+	effort.Long(t)
 	size := 8 << 20
 	if raceEnabled { // which watches every byte that is copied
 		size = 1 << 20

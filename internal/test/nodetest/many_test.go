@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -237,6 +238,7 @@ func TestScan(t *testing.T) {
 // TestSimScan: a scan through any node gives all that was acknowledged, while one
 // owner is away, and what a quorum has when owners differ.
 func TestSimScan(t *testing.T) {
+	effort.Long(t)
 	sim.Few(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 4)
@@ -288,6 +290,7 @@ func TestSimScan(t *testing.T) {
 // that scans or another one crashes or is closed in the middle of a part, and starts
 // again. It gives each key once, in the order of tokens, though values change meanwhile.
 func TestSimScanRestarts(t *testing.T) {
+	effort.Long(t)
 	sim.Few(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)

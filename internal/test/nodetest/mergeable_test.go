@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -176,6 +177,7 @@ func TestMergeableTogether(t *testing.T) {
 // TestMergeableLaws: the merge of encoded values is fit for replicas, as a merge function
 // of an application has to be.
 func TestMergeableLaws(t *testing.T) {
+	effort.Long(t)
 	if raceEnabled {
 		t.Skip("one goroutine merges")
 	}

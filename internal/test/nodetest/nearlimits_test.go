@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -39,6 +40,7 @@ func putRandom(db *kvstore.DB, from, count, size int) error {
 }
 
 func TestDiskIsNearBeforePutsAreRefused(t *testing.T) {
+	effort.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		disk := vfs.NewMem(1)
@@ -68,6 +70,7 @@ func TestDiskIsNearBeforePutsAreRefused(t *testing.T) {
 }
 
 func TestIndexesAreNearUntilMemoryIsRaised(t *testing.T) {
+	effort.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &kvstore.Options{FS: vfs.NewMem(1), Seed: 1, Partitions: 8, MemoryBytes: 32 << 20}
 		db, err := kvstore.Open("node", o)

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -14,6 +15,7 @@ import (
 // TestOpenFilesStay runs a node where files that are open can be neither renamed nor removed:
 // on Windows.
 func TestOpenFilesStay(t *testing.T) {
+	effort.Long(t)
 	disk := vfs.Windows(vfs.NewMem(1))
 	options := &kvstore.Options{FS: disk, MemoryBytes: 1 << 20}
 	written := 0

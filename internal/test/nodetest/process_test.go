@@ -20,6 +20,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 )
 
@@ -450,12 +451,13 @@ func (c *processCluster) disturb(t *testing.T, r *rand.Rand) (kills, stops int) 
 // random order under load. No acknowledged write is lost, no byte is wrong, and
 // what a quorum read has seen stays (I1, I4, I8).
 func TestProcesses(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("starts processes")
 	}
 	t.Parallel() // it waits
 	signals := 20
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		signals = 1000
 	}
 	seed := rand.Uint64()

@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -230,6 +231,7 @@ func TestFullVolumeLazily(t *testing.T) {
 
 // TestLazyPressure: callers that write faster than the log wait for it, and are not refused.
 func TestLazyPressure(t *testing.T) {
+	effort.Long(t)
 	db, err := kvstore.Open(t.TempDir(), &kvstore.Options{Sync: kvstore.SyncNever, MemoryBytes: 16 << 20})
 	require.NoError(t, err)
 	defer db.Close()

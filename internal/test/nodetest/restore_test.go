@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -270,6 +271,7 @@ func TestRestoreInterrupted(t *testing.T) {
 // TestRestoreBesideCluster, on real files: a restored node with a member's name, and the
 // running cluster as its seed, stays apart. Later one survivor is enough.
 func TestRestoreBesideCluster(t *testing.T) {
+	effort.Long(t)
 	dir := t.TempDir()
 	in := func(name string) string { return filepath.Join(dir, name) }
 	dbs, _ := three(t, dir)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -26,6 +27,7 @@ func syncLazily(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Sec
 
 // TestSimAhead: writes at One that outrun the other owners slow their caller, and leave no hints.
 func TestSimAhead(t *testing.T) {
+	effort.Long(t)
 	sim.Run(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk

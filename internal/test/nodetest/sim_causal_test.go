@@ -16,6 +16,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -59,6 +60,7 @@ func causalStorm(t *testing.T, seed uint64, d time.Duration, set func(*kvstore.O
 //
 //	go test ./internal/test/nodetest -run TestSimCausalMixed -seeds 1000
 func TestSimCausalMixed(t *testing.T) {
+	effort.Long(t)
 	sim.ManySeeds(t, 16, func(t *testing.T, seed uint64) {
 		for _, v := range causalStorm(t, seed, 8*time.Second, nil) {
 			t.Error(v)
@@ -96,8 +98,9 @@ func TestSimCausalNotShadowed(t *testing.T) {
 
 // TestSimAlternateWriters: two clients write in turns, each with what its own last
 // write gave it. There are never more siblings than clients, and one write that
-// has seen both leaves one (C5).
+// has seen both leaves one.
 func TestSimAlternateWriters(t *testing.T) {
+	effort.Long(t)
 	for _, spread := range []bool{false, true} {
 		t.Run(fmt.Sprint("through all nodes ", spread), func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
@@ -193,7 +196,7 @@ func TestSimTooManySiblings(t *testing.T) {
 	})
 }
 
-// TestSimCounterReuse is kv679 (C3): a node that coordinated causal writes loses some of
+// TestSimCounterReuse is kv679: a node that coordinated causal writes loses some of
 // them: what its disk had not synced, the last records of its log, a table, a block of
 // one, or all since an older copy of its directory. What it writes afterwards with no
 // version, an old one or a fresh one, before anything is repaired, hides nothing that was
@@ -201,6 +204,7 @@ func TestSimTooManySiblings(t *testing.T) {
 // its former life it does then; what the engine misses it does not take for nothing, so
 // another owner coordinates.
 func TestSimCounterReuse(t *testing.T) {
+	effort.Long(t)
 	const writes = 5
 	type loss struct {
 		name  string
@@ -374,12 +378,13 @@ func TestSimCausalTurns(t *testing.T) {
 	}
 }
 
-// TestSimCoordinatorDies (C11): the coordinator of a write, plain or causal, an owner or
+// TestSimCoordinatorDies: the coordinator of a write, plain or causal, an owner or
 // not, or the owner that a causal write was handed to, loses its power in the place of
 // the i-th message that it sends or change or sync of its disk, for every i, and when
 // it has answered. What was acknowledged is there; what was not may be there, and once
 // it was read at Quorum it stays.
 func TestSimCoordinatorDies(t *testing.T) {
+	effort.Long(t)
 	for _, tt := range []struct {
 		name            string
 		causal          bool
@@ -449,6 +454,7 @@ func TestSimCoordinatorDies(t *testing.T) {
 // TestSimForwardedOutcomes: what a node says of a causal write that it forwards, or of a
 // plain one because its clock is wrong, is true, whatever is cut.
 func TestSimForwardedOutcomes(t *testing.T) {
+	effort.Long(t)
 	t.Run("causal", func(t *testing.T) { forwardedOutcomes(t, 0, kvstore.Replaces(kvstore.Version{})) })
 	t.Run("wrong clock", func(t *testing.T) { forwardedOutcomes(t, -10*time.Second) })
 }
@@ -576,7 +582,7 @@ func TestSimUpdateTakenBack(t *testing.T) {
 // TestSimCloseTells: a node that is closed in good order answers what others had handed to it,
 // and gets nothing more, so that no Update is left with an unknown outcome.
 func TestSimCloseTells(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Few(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)

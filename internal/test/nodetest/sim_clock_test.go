@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -115,7 +116,7 @@ func putError(c *kvtest.Cluster, node int) error {
 // elsewhere, neither before the node has noticed nor after, nor when its clock is put right;
 // and no stamp follows it.
 func TestSimClockFarAhead(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	for _, wrong := range wrongClocks {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
@@ -153,7 +154,7 @@ func TestSimClockFarAhead(t *testing.T) {
 // again at once; and what a node has told of its stamps does not make it doubt its own
 // directory after a clean restart.
 func TestSimClockLeaps(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		sim.Put(c, 0, "k", 0)
@@ -235,6 +236,7 @@ func TestSimForwardedAhead(t *testing.T) {
 // TestSimStampsAfterPause: a node whose process stood still does not take the time that its
 // questions were under way for a difference of the clocks: its writes are taken at once.
 func TestSimStampsAfterPause(t *testing.T) {
+	effort.Long(t)
 	for pause := 500 * time.Millisecond; pause < 8*time.Second; pause += 700 * time.Millisecond {
 		sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)

@@ -17,6 +17,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -64,6 +65,7 @@ func fillTables(c *kvtest.Cluster, keys int) {
 // Nobody reads anything wrong or nothing from it; the node gets the data back from the
 // others, and from then on counts again.
 func TestSimDamagedTable(t *testing.T) {
+	effort.Long(t)
 	sim.Few(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
@@ -557,7 +559,7 @@ func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violatio
 // TestSimDamageDefences: each rule of damage, switched off, is missed by a run that goes
 // well with it.
 func TestSimDamageDefences(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	var far atomic.Int64 // how long a message from node 3 to node 1 takes
 	apart := kvtest.Options{Nodes: 4, Distance: func(from, to int) time.Duration {
 		if from == 3 && to == 1 {
@@ -649,6 +651,7 @@ func TestSimDamagedLog(t *testing.T) {
 // TestSimDamagedStorm: tables of one node rot again and again while everything else goes
 // wrong too.
 func TestSimDamagedStorm(t *testing.T) {
+	effort.Long(t)
 	const storms = 3
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {

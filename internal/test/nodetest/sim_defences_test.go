@@ -183,7 +183,7 @@ func frozen(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 }
 
 // counterReuse has a node that coordinated causal writes lose what was not synced, and
-// write again (C3).
+// write again.
 func counterReuse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
 	set = sim.Also(set, func(o *kvstore.Options) { o.Sync = kvstore.SyncNever })
 	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
@@ -17,6 +18,7 @@ import (
 // TestSimOutOfDescriptors: a node that could open no file for a while, in which its log filled and an
 // epoch was proposed, takes part again by itself.
 func TestSimOutOfDescriptors(t *testing.T) {
+	effort.Long(t)
 	for _, policy := range []kvstore.SyncPolicy{kvstore.SyncAlways, kvstore.SyncEvery(time.Second)} {
 		var exhausted atomic.Bool
 		configure := func(i int, o *kvstore.Options) {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -139,7 +139,7 @@ func TestSimExchangeAfterMarks(t *testing.T) {
 // TestSimExchangeIdle: while clients write, exchanges move next to nothing that was
 // not missed; when all is quiet and equal they move nothing at all.
 func TestSimExchangeIdle(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -163,13 +163,13 @@ func TestSimExchangeIdle(t *testing.T) {
 	})
 }
 
-// TestSimStaleKey (C15): clients write 1,000 times a second while exchanges and rounds go
+// TestSimStaleKey: clients write 1,000 times a second while exchanges and rounds go
 // on. One stale key among many is found within two rounds, and next to nothing is sent that
 // was not missed. KVSTORE_TORTURE=1 does it with a million keys.
 func TestSimStaleKey(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	keys := 50_000
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		keys = 1_000_000
 	}
 	const twoPeriods = time.Minute // of rounds

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -17,6 +18,7 @@ import (
 // TestSimFill: a lost disk comes back as tables, without a lookup of any record, and quickly although
 // clients keep the other owners busy.
 func TestSimFill(t *testing.T) {
+	effort.Long(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 5000
 		sim.AwaitMembers(c, 3)

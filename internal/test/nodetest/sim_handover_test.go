@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -20,6 +21,7 @@ var wrongClocks = []time.Duration{10 * time.Second, -10 * time.Second, time.Hour
 // healthy members coordinate their calls: reads, plain and causal writes, and all that is
 // made of these. Values expire when they should, and sessions go forward.
 func TestSimHandOver(t *testing.T) {
+	effort.Long(t)
 	for _, wrong := range wrongClocks {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {

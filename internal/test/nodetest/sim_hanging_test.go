@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -74,6 +75,7 @@ func siblings(db *kvstore.DB, key string) (int, error) {
 // of a second, and the rest no longer than ever. When the node goes on everything was done
 // once.
 func TestSimHangingOwner(t *testing.T) {
+	effort.Long(t)
 	const hangs, calls = 8 * time.Second, 20
 	for _, fault := range []struct {
 		name  string
@@ -153,6 +155,7 @@ func TestSimHangingOwner(t *testing.T) {
 // nodes. Those calls wait that it had taken already, up to their deadlines, and no others;
 // what was acknowledged counts once, and what failed at most once.
 func TestSimHangsMidway(t *testing.T) {
+	effort.Long(t)
 	sim.Fewer(t, 16, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = 1500 * time.Millisecond }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -66,6 +66,7 @@ func deleteAll(c *kvtest.Cluster, keys int, away int) (deleted []string) {
 // key is away every other owner keeps it, however long; those of other keys go. Within
 // two rounds after all owners are up none is left. What was not deleted stays.
 func TestSimTombstonesGo(t *testing.T) {
+	effort.Long(t)
 	for _, nodes := range []int{1, 3, 4} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
@@ -156,7 +157,7 @@ func TestSimRoundsBesideDamage(t *testing.T) {
 // through the year, write and delete: each day is 12 seconds, and then their clocks
 // are put forward to the next one.
 func TestSimAwayForAYear(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	const days, day = 365, 24 * time.Hour
 	sim.Off(t, "Hints")
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
@@ -326,9 +327,9 @@ func TestSimExpiredSiblings(t *testing.T) {
 // TestSimRoutineBytes: a routine exchange of what is equal and behind the horizon moves
 // next to nothing and reads no table.
 func TestSimRoutineBytes(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	keys := 50_000
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		keys = 1_000_000
 	}
 	var tableReads atomic.Int64
@@ -363,7 +364,7 @@ func TestSimRoutineBytes(t *testing.T) {
 // TestSimStormHorizon: storms over few keys, with rounds, purges and a node that is
 // away now and then: what is deleted stays so, what was acknowledged is there.
 func TestSimStormHorizon(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Fewer(t, 10, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: 0.02, Configure: func(_ int, o *kvstore.Options) {
 			o.MaxRequest, o.MemoryBytes = time.Second, 1<<20

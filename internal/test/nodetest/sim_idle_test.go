@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -38,6 +39,7 @@ func requireNoWrites(c *kvtest.Cluster) {
 // TestSimIdleWritesNothing: not when the cluster is empty, nor after puts and deletes, nor while
 // values wait for their expiry. Their space comes back all the same.
 func TestSimIdleWritesNothing(t *testing.T) {
+	effort.Long(t)
 	const data = 1 << 20
 	for name, set := range map[string]func(*kvstore.Options){
 		"plain":           func(*kvstore.Options) {},
@@ -91,6 +93,7 @@ func TestSimIdleOutdatesCopies(t *testing.T) {
 // TestSimIdleRoundsTakeTurns: an idle node with many groups drives only a few rounds at a time, and
 // all that are needed as soon as there are writes.
 func TestSimIdleRoundsTakeTurns(t *testing.T) {
+	effort.Long(t)
 	sim.Run(t, 1, &kvtest.Options{Nodes: 8, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 128 }}, func(c *kvtest.Cluster) {
 		c.Settle()
 		driver := slices.MinFunc(c.Running(), func(a, b *kvtest.Node) int { // it drives all rounds that it takes part in
@@ -142,7 +145,7 @@ func TestSimHorizonAge(t *testing.T) {
 
 // TestSimMoveAge: it grows while a joiner copies its partitions, and ends with that.
 func TestSimMoveAge(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	o := &kvtest.Options{Spares: 1, Configure: func(_ int, o *kvstore.Options) {
 		o.GossipInterval, o.SuspectAfter, o.MoveBytesPerSecond = 5*time.Second, 30*time.Second, 1000
 	}}
@@ -165,6 +168,7 @@ func TestSimMoveAge(t *testing.T) {
 
 // TestSimAgesOfHintsAndCatchingUp: each age grows while its work waits for a member, and ends with that work.
 func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
+	effort.Long(t)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.GossipInterval, o.SuspectAfter, o.HintBytes = 5*time.Second, 30*time.Second, 1 // every hint becomes a mark
 	}}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -19,6 +20,7 @@ import (
 // TestSimLazyKillCost: after a crash under a lazy policy, of one node or of all, the tables that lie
 // behind the horizon are not compared, and what was written lately comes back.
 func TestSimLazyKillCost(t *testing.T) {
+	effort.Long(t)
 	const stored, size = 2000, 2000
 	for _, victims := range [][]int{{2}, {0, 1, 2}} {
 		t.Run(fmt.Sprint(len(victims), " crash"), func(t *testing.T) {

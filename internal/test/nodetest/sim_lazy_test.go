@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -54,7 +55,7 @@ func TestSimLazyPowerCut(t *testing.T) {
 // TestSimLazyStorm: the same while clients read and write: one node after the other loses
 // power, and the next when the one before is whole again. Nothing acknowledged is lost.
 func TestSimLazyStorm(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Fewer(t, 6, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: []float64{0, 0.02}[seed%2], Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {

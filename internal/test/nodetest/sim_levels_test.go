@@ -16,6 +16,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -28,7 +29,7 @@ import (
 // one never goes back where R is a majority: a write that was not acknowledged counts,
 // too, once it was read. Elsewhere some are seen to.
 func TestSimClassicLevels(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	for _, tt := range []struct {
 		name        string
 		write, read kvstore.Consistency
@@ -147,7 +148,7 @@ func levelCrowd(c *kvtest.Cluster, write, read kvstore.Consistency) (leave func(
 // TestSimSessions: at level One, through any node and whatever fails, the calls of
 // a session never go back (K3). The same calls without a session do.
 func TestSimSessions(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	for _, session := range []bool{true, false} {
 		t.Run(fmt.Sprint("session ", session), func(t *testing.T) {
 			broken, reads, failed := 0, 0, 0
@@ -405,7 +406,7 @@ const (
 //
 // What the call says is true: one that was applied is at as many owners as the level
 // says, one that was not applied is nowhere, then or later, and an unknown one is
-// somewhere or not (C12).
+// somewhere or not.
 func TestSimLossPatterns(t *testing.T) {
 	sim.Off(t, "SharedTime") // so that an owner whose clock is behind refuses stamps
 	sim.Off(t, "Probe")      // so that the first owner is given the write, though nothing reaches it
@@ -584,6 +585,7 @@ func holders(c *kvtest.Cluster, key string, value []byte) (n int) {
 // was not applied, through any node, and nobody ever sees it; with enough of them it
 // is applied.
 func TestSimNotApplied(t *testing.T) {
+	effort.Long(t)
 	for away := 1; away < 8; away++ {
 		t.Run(fmt.Sprintf("away %03b", away), func(t *testing.T) {
 			outcomes := map[kvstore.Outcome]int{}

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -22,6 +23,7 @@ import (
 // again when the others have found out that it was gone. It answers for nothing until it
 // has all of it, deletes included, and no write is lost.
 func TestSimLostDisk(t *testing.T) {
+	effort.Long(t)
 	sim.Few(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
@@ -60,7 +62,7 @@ func TestSimLostDisk(t *testing.T) {
 // last one is whole, until nobody has the disk it began with; now and then one loses the
 // new disk too, or power, before it is whole.
 func TestSimLostDiskAgain(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Fewer(t, 5, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(i int, o *kvstore.Options) {
 			o.MaxRequest, o.Seeds = 2*time.Second, nil

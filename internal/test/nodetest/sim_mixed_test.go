@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -21,6 +22,7 @@ import (
 //
 //	go test ./internal/test/nodetest -run TestSimMixed -seeds 1000
 func TestSimMixed(t *testing.T) {
+	effort.Long(t)
 	const storms, storm, quiet = 2, 8 * time.Second, 75 * time.Second
 	var tally tally
 	sim.ManySeeds(t, 12, func(t *testing.T, seed uint64) {

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -22,6 +23,7 @@ import (
 // deleted and purged, and these have restarted since. No call sees such a key, from its first
 // moment on, in whichever order the nodes start.
 func TestSimOlderCopyNeverCounts(t *testing.T) {
+	effort.Long(t)
 	const keys, old = 8, 2
 	for _, tt := range []struct{ nodes, upBefore int }{{3, 2}, {3, 0}, {5, 4}} {
 		t.Run(fmt.Sprintf("%d of %d run", tt.upBefore, tt.nodes), func(t *testing.T) {

@@ -3,13 +3,13 @@ package nodetest
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -30,9 +30,9 @@ func tableBytes(c *kvtest.Cluster) (tables uint64, segments int) {
 // triggers, and the log keeps to the segments that it may have. KVSTORE_TORTURE=1 does
 // it with a million keys.
 func TestSimPutsAndDeletes(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	keys := 50_000
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		keys = 1_000_000
 	}
 	o := &kvtest.Options{Nodes: 3, Stall: 2 * time.Minute}

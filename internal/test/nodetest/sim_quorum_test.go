@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -21,6 +22,7 @@ import (
 // one node of three crashes and comes back. Only calls that the crashed node was
 // coordinating fail.
 func TestSimOneOfThreeDown(t *testing.T) {
+	effort.Long(t)
 	sim.Fewer(t, 5, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
@@ -101,6 +103,7 @@ func TestSimLossAndReordering(t *testing.T) {
 // TestSimReadNeverGoesBack: a write that reached one owner only is seen by all
 // later reads once one read has seen it, through whichever node.
 func TestSimReadNeverGoesBack(t *testing.T) {
+	effort.Long(t)
 	seen := 0
 	for seed := range uint64(30) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {

@@ -1,13 +1,13 @@
 package nodetest
 
 import (
-	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -18,9 +18,9 @@ import (
 // with 1 % different, less than twice the bytes that differ. KVSTORE_TORTURE=1 does it
 // with a million keys.
 func TestSimRepairBytes(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	keys, size := 100_000, 512
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		keys = 1_000_000
 	}
 	sim.Off(t, "Exchange")

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -48,7 +49,7 @@ func changes(c *kvtest.Cluster, node int) (s sizes) {
 // TestSimRestartsLeaveNothing: nodes that start again and again leave nothing behind in what
 // they change, but for a few rounds; counts are exact, and all hold the same.
 func TestSimRestartsLeaveNothing(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
@@ -96,7 +97,7 @@ func TestSimRestartsLeaveNothing(t *testing.T) {
 //
 //	go test ./internal/test/nodetest -run TestSimCountsTakenOver -seeds 1000
 func TestSimCountsTakenOver(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.ManySeeds(t, 6, func(t *testing.T, seed uint64) {
 		lose := seed%3 == 0
 		o := &kvtest.Options{Nodes: 3, Loss: 0.02, Duplicate: 0.02, LoseDisks: lose, Configure: func(i int, o *kvstore.Options) {
@@ -166,7 +167,7 @@ func TestSimCountsTakenOver(t *testing.T) {
 // gets well while the one is away that is to take over what its former life counted. That one
 // hears late of the lost count, from a hint, and does not count twice what came before it.
 func TestSimCountsTakenOverLate(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	o := &kvtest.Options{Nodes: 6, Configure: func(_ int, o *kvstore.Options) { o.N, o.MaxRequest, o.Read = 5, time.Minute, kvstore.One }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 6)

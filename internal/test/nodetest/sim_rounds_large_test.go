@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -50,6 +51,7 @@ func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, pass
 // TestSimRoundsOfLargeStore: rounds end where a comparison of everything takes far longer than
 // the nodes run between two restarts.
 func TestSimRoundsOfLargeStore(t *testing.T) {
+	effort.Long(t)
 	const partitions = 16
 	restarting := func(want int) func(c *kvtest.Cluster, passed func() int) {
 		return func(c *kvtest.Cluster, passed func() int) {
@@ -64,7 +66,7 @@ func TestSimRoundsOfLargeStore(t *testing.T) {
 	}
 	largeStore(t, partitions, restarting(partitions))
 	t.Run("the rule is needed", func(t *testing.T) {
-		sim.Long(t)
+		effort.Long(t)
 		sim.Off(t, "ShortRounds")
 		largeStore(t, partitions, restarting(0))
 	})
@@ -107,6 +109,7 @@ func TestSimRepairAcrossRound(t *testing.T) {
 // TestSimRoundOfLargePartition: the merge of one partition takes as long as it needs, and goes on
 // where it was when the network has been down.
 func TestSimRoundOfLargePartition(t *testing.T) {
+	effort.Long(t)
 	largeStore(t, 1, func(c *kvtest.Cluster, passed func() int) {
 		time.Sleep(100 * time.Second)
 		c.Partition([]int{0})
@@ -145,6 +148,7 @@ func TestSimMergeEndsWithItsEpoch(t *testing.T) {
 
 // TestSimRoundsWaitForHints: beside clients a round lets hints go first, but not for ever.
 func TestSimRoundsWaitForHints(t *testing.T) {
+	effort.Long(t)
 	sim.Run(t, 1, &kvtest.Options{Nodes: 3}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -15,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -62,10 +62,10 @@ func TestSimExchangePieces(t *testing.T) {
 // TestSimLaggingRound: a replica that lacks more than one comparison holds, and merges
 // before the other one does, gets it in rounds, and they finish.
 func TestSimLaggingRound(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Off(t, "Exchange")
 	keys := 150_000 // in two pieces
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		keys = 600_000
 	}
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
@@ -90,7 +90,7 @@ func TestSimLaggingRound(t *testing.T) {
 // TestSimManyRounds: with more owners than one node serves at a time every pair has
 // its turn: no round and no exchange is refused.
 func TestSimManyRounds(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	o := &kvtest.Options{Nodes: 7, MinDelay: 20 * time.Millisecond, MaxDelay: 60 * time.Millisecond}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		deleteAll(c, 200, -1)
@@ -194,7 +194,7 @@ func TestSimRoundNewer(t *testing.T) {
 // disk, for every i. No owner has a horizon that another one has not promised, no deleted
 // value comes back, and the deletes are forgotten by a later round.
 func TestSimRoundCrashes(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Off(t, "Hints")
 	sim.Off(t, "Exchange")
 	for place, name := range []string{"the driver", "who missed the deletes"} {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -16,15 +15,17 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
 )
 
-// TestSimDoomstone (C4): a delete that a fallback keeps for an owner comes late, in
+// TestSimDoomstone: a delete that a fallback keeps for an owner comes late, in
 // every order with the purge of that delete elsewhere and with a new value. The new
 // value stays.
 func TestSimDoomstone(t *testing.T) {
+	effort.Long(t)
 	for _, order := range [][]string{
 		{"reap", "create", "handoff"}, {"reap", "handoff", "create"}, {"create", "reap", "handoff"},
 		{"create", "handoff", "reap"}, {"handoff", "reap", "create"}, {"handoff", "create", "reap"},
@@ -77,10 +78,11 @@ func TestSimDoomstone(t *testing.T) {
 	}
 }
 
-// TestSimReachability (M7): which node hears which is drawn at random, again and
+// TestSimReachability: which node hears which is drawn at random, again and
 // again. A call succeeds whenever its coordinator and a quorum hear each other, once
 // that is known, and nothing that any call promised is broken.
 func TestSimReachability(t *testing.T) {
+	effort.Long(t)
 	sim.Few(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.N, o.MaxRequest = 5, time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
@@ -130,11 +132,11 @@ func TestSimReachability(t *testing.T) {
 	})
 }
 
-// TestSimClocks (M9): clocks jump by an hour either way, drift by 5 % either way, and nodes
+// TestSimClocks: clocks jump by an hour either way, drift by 5 % either way, and nodes
 // stand still for 30 s, each of these on every seed, while clients write and delete.
 // Nothing acknowledged is lost, nothing goes back, nothing deleted comes back.
 func TestSimClocks(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Few(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
@@ -169,13 +171,13 @@ func TestSimClocks(t *testing.T) {
 	})
 }
 
-// TestSimHappensBefore (C7): one client writes in sequence, through one node after the
+// TestSimHappensBefore: one client writes in sequence, through one node after the
 // other, plainly and with what its last write gave it, while one clock after the other is
 // 10 s or an hour wrong, or drifts by 5 %, and all are as far apart as they may be. What it
 // is told to be written is what it reads next, if it reads before it writes again: no
 // write is lost below an earlier one.
 func TestSimHappensBefore(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	const writes = 8000
 	sim.Few(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
@@ -270,16 +272,16 @@ func restamps(c *kvtest.Cluster) (n uint64) {
 	return n
 }
 
-// TestSimHerd (H4): all nodes are stopped and start at once, with many clients waiting.
+// TestSimHerd: all nodes are stopped and start at once, with many clients waiting.
 // The first call succeeds within 10 s, and after a minute all is as before. What the
 // nodes send each other besides is no more than exchanges at their steady pace.
 func TestSimHerd(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	t.Run("15 nodes", func(t *testing.T) {
 		sim.Few(t, 1, func(t *testing.T, seed uint64) { herd(t, seed, 15, 1000) })
 	})
 	t.Run("50 nodes", func(t *testing.T) {
-		if os.Getenv("KVSTORE_TORTURE") == "" {
+		if !effort.Torture() {
 			t.Skip("takes a minute; set KVSTORE_TORTURE=1")
 		}
 		herd(t, 1, 50, 10_000)
@@ -468,9 +470,9 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 	return found
 }
 
-// TestSimRetryStorm (H5): see retryStorm.
+// TestSimRetryStorm: see retryStorm.
 func TestSimRetryStorm(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Few(t, 1, func(t *testing.T, seed uint64) {
 		logs := slowLogs{bandwidth: 512 << 10}
 		sim.Run(t, seed, &kvtest.Options{Configure: logs.configure}, func(c *kvtest.Cluster) {
@@ -486,10 +488,10 @@ func stormOfRetries(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 	return sim.Play(t, seed, kvtest.Options{Configure: logs.configure}, set, func(c *kvtest.Cluster) []check.Violation { return retryStorm(c, &logs) })
 }
 
-// TestSimRetryStormApart (H5): clients that try again until they succeed meet a node that
+// TestSimRetryStormApart: clients that try again until they succeed meet a node that
 // is slow for 30 s, and for 5 s no quorum. When all is well again, it is so at once.
 func TestSimRetryStormApart(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	sim.Few(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -95,7 +96,7 @@ func expires(c *kvtest.Cluster, node int) {
 // one after the other. No call fails, neither then nor after restarts; values expire when
 // they should, and deletes are forgotten.
 func TestSimClocksPutRight(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	for _, nodes := range []int{1, 2, 3, 5} {
 		for _, wrong := range corrected {
 			for _, pause := range []time.Duration{0, time.Second, sim.NoticeClock} {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -21,7 +22,7 @@ func keepSiblings() *kvtest.Options {
 // TestSimExpiredRivals: what expired is nobody's rival. However many short-lived values
 // were put, and however large, the key takes every kind of write, and shows what lives.
 func TestSimExpiredRivals(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	for size, puts := range map[int]int{1: 3 * kvstore.MaxSiblings, 600 << 10: 20} {
 		t.Run(fmt.Sprint(size, " bytes"), func(t *testing.T) {
 			sim.Run(t, 1, keepSiblings(), func(c *kvtest.Cluster) {

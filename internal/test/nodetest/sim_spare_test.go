@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -95,7 +96,7 @@ func TestSimGetManyHungOwner(t *testing.T) {
 // take no more than twice as long as before, but for a hundredth of them; and when its disk
 // is well again it is asked again.
 func TestSimSlowOwner(t *testing.T) {
-	sim.Long(t)
+	effort.Long(t)
 	const keys = 20_000
 	run := func(t *testing.T) (before, slow time.Duration) {
 		var delay atomic.Int64

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -16,6 +17,7 @@ import (
 
 // TestSimSessionsWhileAway: with a node away the horizon stands still, but expired values do not pile up.
 func TestSimSessionsWhileAway(t *testing.T) {
+	effort.Long(t)
 	const ttl, seconds, perSecond, size = 20 * time.Second, 600, 10, 4000
 	few := func(_ int, o *kvstore.Options) { o.HintBytes = 1 << 20 }
 	kvtest.Run(t, 1, &kvtest.Options{Configure: few, Stall: time.Minute}, func(c *kvtest.Cluster) {
@@ -72,6 +74,7 @@ func TestSimOneClockStripsNothing(t *testing.T) {
 
 // TestSimMostClocksStripNothing: nor do most clocks together, as long as the horizon does not follow them.
 func TestSimMostClocksStripNothing(t *testing.T) {
+	effort.Long(t)
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Settle()
 		_, err := c.Node(0).DB().Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(time.Hour), kvstore.All)

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -37,6 +38,7 @@ func countRepairReads(o *kvstore.Options, read *atomic.Int64) {
 // TestSimSumsReadNothing: replicas that agree prove it without reading what they have written, in a
 // new cluster and also after a restart. Without sums they read it many times.
 func TestSimSumsReadNothing(t *testing.T) {
+	effort.Long(t)
 	const keys, valueBytes, seconds = 20, 1000, 65
 	// reread is the ratio of the bytes that a node reads for that to those that were put.
 	reread := func(t *testing.T) (ratio float64) {
@@ -209,7 +211,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 			}
 		})
 	}
-	sim.Long(t)
+	effort.Long(t)
 	keepsUp(t)
 	t.Run("without sums", func(t *testing.T) {
 		sim.Off(t, "Sums")
@@ -220,6 +222,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 // TestSimBackgroundBytes: six nodes that take ten puts a second send little to find that they agree. Nor
 // does a merge send the horizons of the partitions that it does not compare.
 func TestSimBackgroundBytes(t *testing.T) {
+	effort.Long(t)
 	const seconds = 60
 	// rate is what all exchanges, and questions for sums, send in a second.
 	rate := func(t *testing.T) (bytes uint64) {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -21,6 +22,7 @@ import (
 // TestSimBackAfterMerge: while an owner is away the others merge their bottoms, and hold writes that
 // no round has passed. What they read for its return does not grow with what they store.
 func TestSimBackAfterMerge(t *testing.T) {
+	effort.Long(t)
 	const written = 200
 	cost := func(keys int) (bytes int64) {
 		var read atomic.Int64

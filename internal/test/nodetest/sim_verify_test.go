@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -19,6 +20,7 @@ import (
 // TestSimReadyBesideVerification: a node that has missed a few writes is healthy as soon as it has them,
 // although it is in the middle of its daily comparison of all data, which takes far longer.
 func TestSimReadyBesideVerification(t *testing.T) {
+	effort.Long(t)
 	var delay, verifier atomic.Int64
 	o := &kvtest.Options{Stall: time.Minute, Configure: func(i int, o *kvstore.Options) {
 		o.HintBytes = 1000
@@ -71,6 +73,7 @@ func TestSimReadyBesideVerification(t *testing.T) {
 
 // TestSimRepairOfSlowDisk: the rests that a busy owner takes after slow reads do not make its answers late.
 func TestSimRepairOfSlowDisk(t *testing.T) {
+	effort.Long(t)
 	var delay atomic.Int64
 	sim.Run(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &delay) }}, func(c *kvtest.Cluster) {
 		c.Ready()

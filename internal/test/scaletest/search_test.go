@@ -9,8 +9,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/topology"
+)
+
+// The least effort at which a scenario is searched.
+const (
+	plain = iota
+	thorough
+	torture
 )
 
 type scenario struct {
@@ -109,7 +117,7 @@ var scenarios = []scenario{
 func TestSearch(t *testing.T) {
 	for _, sc := range scenarios {
 		t.Run(sc.name, func(t *testing.T) {
-			if sc.effort > effort() {
+			if sc.effort > effort.Of(plain, thorough, torture) {
 				t.Skip("a long search")
 			}
 			s := explore(t, sc, "")

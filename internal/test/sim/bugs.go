@@ -2,7 +2,6 @@ package sim
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +11,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/test/effort"
 )
 
 // mostSeeds is how many seeds may pass before a seeded bug is found.
@@ -37,8 +37,8 @@ type Bug struct {
 // down, then with the others; under KVSTORE_TORTURE=1 with the seeds from 1 on, and
 // the number that it takes is printed.
 func Find(t *testing.T, bugs []Bug) {
-	Long(t)
-	torture := os.Getenv("KVSTORE_TORTURE") != ""
+	effort.Long(t)
+	torture := effort.Torture()
 	var table []string
 	for _, b := range bugs {
 		t.Run(b.Name, func(t *testing.T) {

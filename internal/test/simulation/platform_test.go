@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -18,7 +19,7 @@ import (
 // machines among the other faults. Nobody plays the operator.
 func TestSimPlatform(t *testing.T) {
 	done := map[string]int{}
-	kvtest.Seeds(t, 10, func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.Of(1, 10, 10), func(t *testing.T, seed uint64) {
 		simulate(t, seed, drawPlatform, func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {

@@ -2,19 +2,20 @@ package simulation
 
 import (
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 )
 
 // TestSimService has the seeds take turns at the scenarios. Each ends with three owners, and with all that was written.
 func TestSimService(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}
@@ -254,11 +255,12 @@ func stopTwo(s *service) {
 
 // Standbys that have come and gone leave nothing behind. Under KVSTORE_TORTURE=1 they are 1,000.
 func TestSimStandbysLeaveNothing(t *testing.T) {
+	effort.Long(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}
 	many := 30
-	if os.Getenv("KVSTORE_TORTURE") != "" {
+	if effort.Torture() {
 		many = 990
 	}
 	scenario{instances: 3, play: func(s *service) {

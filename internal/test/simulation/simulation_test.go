@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 )
@@ -24,7 +25,7 @@ import (
 //	go test ./internal/test/simulation -run TestSimEverything -seeds 2000
 func TestSimEverything(t *testing.T) {
 	done := map[string]int{}
-	kvtest.Seeds(t, 20, func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.Of(10, 20, 20), func(t *testing.T, seed uint64) {
 		simulate(t, seed, drawWorld, func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // A build is the program in testdata/node, built with one version of the module.
@@ -64,7 +66,7 @@ func sourceOf(t *testing.T, version string) string {
 // skipUnlessThorough skips a test that builds released versions, which takes minutes.
 func skipUnlessThorough(t *testing.T) {
 	t.Helper()
-	if os.Getenv("KVSTORE_THOROUGH") == "" && os.Getenv("KVSTORE_TORTURE") == "" {
+	if !effort.Thorough() {
 		t.Skip("it builds released versions; runs with KVSTORE_THOROUGH=1")
 	}
 }

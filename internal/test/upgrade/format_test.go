@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/older"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
@@ -212,6 +213,7 @@ func TestUpgradeDuringMove(t *testing.T) {
 
 // Whenever a node loses power while the format begins, its directory has it before its epoch does.
 func TestUpgradeCrash(t *testing.T) {
+	effort.Long(t)
 	for _, nodes := range []int{1, 3} {
 		for step := 1; step <= 12; step++ {
 			old := allOld(nodes)

@@ -6,8 +6,9 @@
 package upgrade
 
 import (
-	"os"
 	"testing"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 func TestUpgrade(t *testing.T) {
@@ -50,7 +51,7 @@ func TestUpgrade(t *testing.T) {
 		{"0.3.0 conditions and locks", third, testExclusion, false},
 	} {
 		t.Run(s.name, func(t *testing.T) {
-			if s.torture && os.Getenv("KVSTORE_TORTURE") == "" {
+			if s.torture && !effort.Torture() {
 				t.Skip("runs with KVSTORE_TORTURE=1")
 			}
 			t.Parallel()
@@ -63,7 +64,6 @@ func TestUpgrade(t *testing.T) {
 // opens what the new one has written.
 func testLoneNode(t *testing.T, before, after build) {
 	n := &node{Dir: t.TempDir(), ID: "lone", Memory: 32 << 20}
-	t.Cleanup(func() { _ = n.kill() })
 	n.start(t, before)
 	n.must(t, question{Do: "ready", Delta: 1})
 	closed := fill(t, n, "closed")

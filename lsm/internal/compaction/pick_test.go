@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // runs makes idle runs of a level, all of one size.
@@ -278,6 +280,7 @@ func (s *simulation) reset() {
 // table bytes written for each byte flushed, runs, and table bytes for each byte
 // of live data.
 func TestSimulation(t *testing.T) {
+	effort.Long(t)
 	const (
 		perFlush = 50 // keys of a slice in a memtable
 		flushes  = 30

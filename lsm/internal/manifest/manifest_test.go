@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/lsm/vfs"
@@ -199,6 +200,7 @@ func TestRewrite(t *testing.T) {
 
 // Any sequence of edits, reopened at any time, is what a map of tables says.
 func TestAgainstMap(t *testing.T) {
+	effort.Long(t)
 	rapid.Check(t, func(t *rapid.T) {
 		mem := vfs.NewMem(1)
 		require.NoError(t, mem.MkdirAll(dir))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/vclock"
@@ -52,6 +53,7 @@ func unmix(x uint64) uint64 {
 }
 
 func TestAgainstMap(t *testing.T) {
+	effort.Long(t)
 	require.Equal(t, uint64(12345), unmix(base.Mix(12345)))
 	for name, token := range spaces {
 		t.Run(name, func(t *testing.T) {

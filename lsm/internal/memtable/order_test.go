@@ -8,12 +8,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 )
 
 // TestCursorAgainstView: whatever was written since the order was made, a cursor gives what a view of
 // the same instant has.
 func TestCursorAgainstView(t *testing.T) {
+	effort.Long(t)
 	for name, token := range spaces {
 		t.Run(name, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(1, 2))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
@@ -97,6 +98,7 @@ func inspect(t testing.TB, f vfs.File, m Meta, want []base.Record) error {
 // Every bit flipped and every truncation is found (S4), and never a wrong
 // record given out.
 func TestEveryBitAndEveryLength(t *testing.T) {
+	effort.Long(t)
 	recs := everyFeature()[2:16]
 	for _, o := range []WriterOptions{{BlockBytes: 256}, {BlockBytes: 256, Compression: None}, {BlockBytes: 256, Compression: Zstd}} {
 		f, m := build(t, o, recs)
