@@ -54,6 +54,7 @@ require (
 )
 
 require (
+	example.com/kvstore/bench/internal v0.0.0
 	example.com/kvstore/contrib/resp v0.0.0
 	github.com/antithesishq/antithesis-sdk-go v0.9.0-default-no-op // indirect
 	github.com/armon/go-metrics v0.4.1 // indirect
@@ -133,3 +134,5 @@ require (
 replace example.com/kvstore => ../..
 
 replace example.com/kvstore/contrib/resp => ../../contrib/resp
+
+replace example.com/kvstore/bench/internal => ../internal

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,9 +10,7 @@ import (
 )
 
 func TestLasting(t *testing.T) {
-	if os.Getenv("KVSTORE_TORTURE") == "" {
-		t.Skip("waits for real rounds; set KVSTORE_TORTURE=1")
-	}
+	long(t)
 	results, err := brief(t, t.TempDir(), "-suite", "lasting", "-workloads", "half-rate", "-time", "9s")
 	require.NoError(t, err)
 	require.Positive(t, results[0].Figures.values("", "until rest, s")[0])

@@ -7,6 +7,7 @@ import (
 )
 
 func TestListing(t *testing.T) {
+	t.Parallel()
 	o := parse([]string{"-list", "200", "-rounds", "1", "-warm", "0", "-time", "50ms", "-dir", t.TempDir()})
 	results, err := measureListings(t.Context(), o)
 	require.NoError(t, err)

@@ -12,3 +12,10 @@ func TestMain(m *testing.M) {
 	}
 	os.Exit(m.Run())
 }
+
+// long skips a test that takes many seconds, unless KVSTORE_TORTURE is set.
+func long(t *testing.T) {
+	if os.Getenv("KVSTORE_TORTURE") == "" {
+		t.Skip("takes long; set KVSTORE_TORTURE=1")
+	}
+}

@@ -12,6 +12,7 @@ import (
 )
 
 func TestSeconds(t *testing.T) {
+	t.Parallel()
 	results, err := brief(t, t.TempDir(), "-suite", "seconds", "-systems", "clients", "-workloads", "lazy-first,lazy-later")
 	require.NoError(t, err)
 	require.Contains(t, tabulate(results), contrasts[0].name)
@@ -22,6 +23,7 @@ func TestSeconds(t *testing.T) {
 }
 
 func TestOutage(t *testing.T) {
+	t.Parallel()
 	out := t.TempDir()
 	results, err := brief(t, out, "-suite", "phases", "-systems", "kvstore", "-workloads", "outage")
 	require.NoError(t, err)
@@ -36,6 +38,7 @@ func TestOutage(t *testing.T) {
 }
 
 func TestJoinUnderArrivals(t *testing.T) {
+	long(t)
 	results, err := brief(t, t.TempDir(), "-suite", "phases", "-systems", "clients", "-workloads", "join")
 	require.NoError(t, err)
 	require.NotZero(t, results[0].Figures.values(phaseJoined, "max ms")[0])

@@ -8,6 +8,7 @@ import (
 )
 
 func TestStrongSuites(t *testing.T) {
+	t.Parallel()
 	self, err := os.Executable()
 	require.NoError(t, err)
 	for name, args := range map[string][]string{
@@ -19,6 +20,9 @@ func TestStrongSuites(t *testing.T) {
 		"released":       {"-systems", "released", "-released", self, "-workloads", "update,get-updated-restarted"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name == "busy" || name == "released" {
+				long(t)
+			}
 			t.Parallel()
 			results, err := brief(t, t.TempDir(), append(args, "-suite", name)...)
 			require.NoError(t, err)

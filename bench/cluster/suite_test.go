@@ -37,16 +37,17 @@ func brief(t *testing.T, out string, args ...string) ([]result, error) {
 
 // A benchmark that does not run measures nothing. With the tag "peers" this covers them too.
 func TestSystems(t *testing.T) {
+	t.Parallel()
 	for name := range systems {
 		if slices.Contains([]string{"clients", "client-1", "client-4", "client-8", "apart-unbundled", "dragonboat-spread", "redis-nowait", releasedSystem}, name) {
 			continue // they differ from another in one option
 		}
 		t.Run(name, func(t *testing.T) {
-			if _, err := exec.LookPath("redis-server"); name == "redis" && err != nil && os.Getenv("CI") == "" {
-				t.Skip(err)
-			}
-			if _, err := exec.LookPath("valkey-server"); name == "valkey" && err != nil {
-				t.Skip(err)
+			if name == "redis" || name == "valkey" {
+				long(t) // Their clusters take seconds to form.
+				if _, err := exec.LookPath(name + "-server"); err != nil {
+					t.Skip(err)
+				}
 			}
 			t.Parallel()
 			results, err := brief(t, t.TempDir(), "-systems", name, "-workloads", "get-one,mixed-50")
@@ -64,6 +65,7 @@ func TestSystems(t *testing.T) {
 }
 
 func TestFailure(t *testing.T) {
+	t.Parallel()
 	results, err := brief(t, t.TempDir(), "-suite", "failure", "-systems", "kvstore", "-workloads", "kill", "-warm", "400ms")
 	require.NoError(t, err)
 	require.NotZero(t, results[0].Figures.values("", "acknowledged")[0])
@@ -71,12 +73,14 @@ func TestFailure(t *testing.T) {
 }
 
 func TestBurst(t *testing.T) {
+	t.Parallel()
 	results, err := brief(t, t.TempDir(), "-suite", "burst", "-workloads", "get-after-burst")
 	require.NoError(t, err)
 	require.Contains(t, tabulate(results), "second 1 / before")
 }
 
 func TestFailedCellsAreSkippedAndResumed(t *testing.T) {
+	t.Parallel()
 	if _, err := exec.LookPath("sh"); err != nil && os.Getenv("CI") == "" {
 		t.Skip(err)
 	}

@@ -9,6 +9,7 @@ import (
 )
 
 func TestWatching(t *testing.T) {
+	t.Parallel()
 	o := parse([]string{"-watch", "20", "-rounds", "1", "-warm", "0", "-time", "500ms", "-callers", "3", "-keys", "100", "-dir", t.TempDir()})
 	results, err := measureWatches(t.Context(), o)
 	for err != nil && strings.Contains(err.Error(), "no put was told") && o.time < 4*time.Second { // a busy machine

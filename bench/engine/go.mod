@@ -14,6 +14,7 @@ require (
 )
 
 require (
+	example.com/kvstore/bench/internal v0.0.0
 	github.com/DataDog/zstd v1.5.7 // indirect
 	github.com/RaduBerinde/axisds v0.1.0 // indirect
 	github.com/RaduBerinde/btreemap v0.0.0-20250419174037-3d62b7205d54 // indirect
@@ -58,3 +59,5 @@ require (
 )
 
 replace example.com/kvstore => ../..
+
+replace example.com/kvstore/bench/internal => ../internal

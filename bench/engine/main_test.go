@@ -31,6 +31,7 @@ func TestMain(m *testing.M) {
 
 // Every adapter must do what the benchmark takes for granted.
 func TestAdapters(t *testing.T) {
+	t.Parallel()
 	for _, p := range peers {
 		if p.name == "nothing" {
 			continue
@@ -137,11 +138,15 @@ func testAdapter(t *testing.T, p peer, synced bool) {
 var tiny = profile{rounds: 1, time: 30 * time.Millisecond, warm: 5 * time.Millisecond, overwrite: 600 * time.Millisecond, limit: time.Second,
 	quiet: 20 * time.Millisecond, keys: 2_000, many: 3_000, most: 4_000, fillBytes: 1 << 20, bigBytes: 1 << 20, cacheBytes: 1 << 20, memtableBytes: 1 << 20}
 
-// Every workload runs with our engine, and all its answers are right, also after
-// it was closed and opened again.
+// Workloads run with our engine, and all its answers are right, also after
+// it was closed and opened again. With KVSTORE_TORTURE=1 that covers every workload.
 func TestRound(t *testing.T) {
+	t.Parallel()
 	out := filepath.Join(t.TempDir(), "results", "tiny")
 	o := options{profile: tiny, dir: t.TempDir(), engines: "kvstore,bbolt", verify: true, out: out}
+	if os.Getenv("KVSTORE_TORTURE") == "" {
+		o.workloads = "fill/8KiB-16,ycsb/A,ycsb/E,reopen/killed,overwrite"
+	}
 	results, err := measure(t.Context(), o)
 	require.NoError(t, err)
 	var scanned []string
@@ -184,6 +189,7 @@ func TestRound(t *testing.T) {
 
 // The large workloads find every key, also in stores that were kept and grown.
 func TestLarge(t *testing.T) {
+	t.Parallel()
 	o := options{profile: tiny, dir: t.TempDir(), keep: t.TempDir(), verify: true, large: 1000, largeValue: 100, largeMemory: 4 << 20}
 	o.rounds = 0
 	_, err := measure(t.Context(), o)

@@ -9,6 +9,7 @@ require (
 )
 
 require (
+	example.com/kvstore/bench/internal v0.0.0
 	github.com/bits-and-blooms/bitset v1.24.2 // indirect
 	github.com/bits-and-blooms/bloom/v3 v3.7.1 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
@@ -17,3 +18,5 @@ require (
 )
 
 replace example.com/kvstore => ../..
+
+replace example.com/kvstore/bench/internal => ../internal

@@ -8,6 +8,7 @@ require (
 )
 
 require (
+	example.com/kvstore/bench/internal v0.0.0
 	github.com/klauspost/compress v1.20.3 // indirect
 	golang.org/x/net v0.60.0 // indirect
 	golang.org/x/sys v0.49.0 // indirect
@@ -17,3 +18,5 @@ require (
 )
 
 replace example.com/kvstore => ../..
+
+replace example.com/kvstore/bench/internal => ../internal
