@@ -159,6 +159,7 @@ type osFile struct {
 	raw  syscall.RawConn
 	// mustWait says that the page cache cannot be asked by itself: see readCached.
 	mustWait atomic.Bool
+	direct   directWriter
 }
 
 func openOS(name string, flag int) (File, error) {
@@ -187,7 +188,11 @@ func (f *osFile) WriteAt(p []byte, off int64) (int, error) {
 	return n, osError(err)
 }
 
-func (f *osFile) Close() error              { return osError(f.file.Close()) }
+func (f *osFile) Close() error {
+	f.direct.close()
+	return osError(f.file.Close())
+}
+
 func (f *osFile) Sync() error               { return osError(fsync(f.file)) }
 func (f *osFile) SyncData() error           { return osError(f.syncData()) }
 func (f *osFile) WriteBack(off, n int64)    { f.writeBack(off, n) }

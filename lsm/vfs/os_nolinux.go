@@ -26,3 +26,8 @@ func memoryBytes() int64 { return 0 }
 func (f *osFile) allocate(off, n int64) error { return f.writeZeros(off + n) }
 
 func (f *osFile) readCached([]byte, int64) bool { return false }
+
+// A directWriter is empty, since all writes go through the system's cache here.
+type directWriter struct{}
+
+func (*directWriter) close() {}

@@ -15,7 +15,8 @@ import (
 //     large folios, and each group would make a whole one dirty.
 //   - So is what lies behind, a little at a time. To drop a whole segment when it is recycled would
 //     take a core for 10 ms.
-//   - A page is written whole before a group ends in it. Otherwise it is read from the disk first.
+//   - A group goes past that cache where the file allows it. Elsewhere a page is written whole before
+//     a group ends in it, or it would be read from the disk first.
 //
 // Invariant: zeros go only behind the last group, and only to space that the segment has.
 
@@ -28,6 +29,30 @@ var zeros [aheadBytes]byte
 
 // pageOf gives the offset of the page that holds the byte at off.
 func pageOf(off int64) int64 { return off - off%pageBytes }
+
+// pageAfter gives the offset of the first page that holds no byte before off.
+func pageAfter(off int64) int64 { return pageOf(off + pageBytes - 1) }
+
+// A directFile can append in whole pages, past the system's cache.
+type directFile interface {
+	AppendDirect(p []byte, off int64) (taken bool, err error)
+}
+
+// writeGroup writes a sealed group behind the last one.
+func (w *Writer) writeGroup(b []byte) error {
+	end := w.off + int64(len(b))
+	if f, ok := w.file.(directFile); ok && w.o.Ahead && pageAfter(end) <= w.size {
+		taken, err := f.AppendDirect(b, w.off)
+		if taken {
+			return err
+		}
+	}
+	if err := w.clearPage(end); err != nil {
+		return err
+	}
+	_, err := w.file.WriteAt(b, w.off)
+	return err
+}
 
 // clearPage zeroes the last page of the next group, which ends at end, unless the last group
 // reaches into that page.
@@ -46,12 +71,12 @@ func (w *Writer) fill() error {
 		return nil
 	}
 	w.filled, w.zeroed = min(pageOf(w.off+aheadBytes), w.size), true
-	return w.zero(w.off, w.filled)
+	return w.zero(pageAfter(w.off), w.filled)
 }
 
 // zero writes zeros to [from, to). Without room the groups do without.
 func (w *Writer) zero(from, to int64) error {
-	if to > w.size {
+	if from >= to || to > w.size {
 		return nil
 	}
 	if _, err := w.file.WriteAt(zeros[:to-from], from); err != nil && !vfs.Lacking(err) {

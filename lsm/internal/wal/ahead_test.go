@@ -54,3 +54,29 @@ func TestZerosStayAhead(t *testing.T) {
 		want = append(want, p)
 	}
 }
+
+// TestGroupsOnARealDisk: small groups, which may be written directly, mix with large ones and outgrow the segment.
+func TestGroupsOnARealDisk(t *testing.T) {
+	dir := t.TempDir()
+	w := aheadWriter(t, vfs.OS, dir, 2*aheadBytes+100)
+	want := []string{""}
+	for i := 0; w.Bytes() < w.o.SegmentBytes+2*pageBytes; i++ {
+		n := i * 997 % (2 * pageBytes)
+		if i == 10 {
+			n = aheadBytes
+		}
+		want = append(want, strings.Repeat(string(rune('a'+i%26)), n))
+		require.NoError(t, w.Write(group1(want[i+1])))
+		require.NoError(t, w.Sync())
+		size, err := w.file.Size()
+		require.NoError(t, err)
+		require.Equal(t, max(w.o.SegmentBytes, w.Bytes()), size)
+	}
+	var got []string
+	_, err := Replay(vfs.OS, dir, 1, base.LogEnd{}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
+		got = append(got, string(b))
+		return nil
+	})
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+}

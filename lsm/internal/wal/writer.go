@@ -353,11 +353,7 @@ func (w *Writer) Write(b []byte) error {
 		return err
 	}
 	g.seal(b, w.number, w.off)
-	if err := w.clearPage(w.off + int64(len(b))); err != nil {
-		w.err = err
-		return err
-	}
-	if _, err := w.file.WriteAt(b, w.off); err != nil {
+	if err := w.writeGroup(b); err != nil {
 		err = fmt.Errorf("lsm: writing the log: %w", err)
 		if !vfs.Lacking(err) {
 			w.err = err
