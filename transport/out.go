@@ -4,6 +4,8 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+
+	"example.com/kvstore/internal/prefetch"
 )
 
 // out is the writing half of a connection: a double buffer that senders append
@@ -156,6 +158,7 @@ func (o *out) put(head, body []byte, lazy, offered bool) error {
 		return ErrBusy
 	}
 	o.mu.buf = appendFrame(o.mu.buf, sum, head, body)
+	prefetch.ToAppend(o.mu.buf, size)
 	o.mu.frames++
 	o.chargeLocked()
 	if !lazy && !o.mu.writing && o.mu.nc != nil && !o.held.Load() && !o.gatherLocked() {

@@ -3,6 +3,8 @@ package transport
 import (
 	"math"
 	"sync/atomic"
+
+	"example.com/kvstore/internal/prefetch"
 )
 
 // Completion is told how a call ended.
@@ -130,6 +132,9 @@ func (p *pending) search(c Completion, tag uint64, deadline int64) (uint64, bool
 		s.c, s.tag = c, tag
 		s.deadline.Store(deadline)
 		s.id.Store(id)
+		if next := p.slot(id + 1); next != nil {
+			prefetch.ToWrite(next)
+		}
 		if u := &p.used[id&mask/blockSlots]; !u.Load() {
 			u.Store(true)
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/prefetch"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -89,6 +90,11 @@ func (v *votes) note(token uint64, d vclock.Dot) {
 func (v *votes) has(token uint64, d vclock.Dot) bool {
 	hash := hashOf(token, d)
 	return v.slot(hash).Load() == hash
+}
+
+// PrefetchVote makes the Objection to a write cheaper, if that follows within microseconds.
+func (a *Acceptor) PrefetchVote(token uint64, d vclock.Dot) {
+	prefetch.ToWrite(a.votes.slot(hashOf(token, d)))
 }
 
 // hasVoted reports whether the owner remembers a vote for the plain write d, or a copy that stands for one.

@@ -282,6 +282,7 @@ func (s *Store) logAnsweredBefore(t time.Time) bool {
 func (w *Write) finish(err error) {
 	client := w.Origin != Background
 	if client {
+		w.store.Ballots.PrefetchVote(w.batch[0].Token, w.batch[0].Max)
 		w.store.Throttle.Ended(w.Began, w.batch, err)
 	}
 	w.InGroup = w.InGroup && err == nil // the log refuses on any goroutine

@@ -1,6 +1,9 @@
 package sums
 
-import "example.com/kvstore/replica"
+import (
+	"example.com/kvstore/internal/prefetch"
+	"example.com/kvstore/replica"
+)
 
 // bufferTerms is how many terms a Table collects before it adds them up.
 const bufferTerms = 256
@@ -45,6 +48,9 @@ func (t *Table) Slots(partition int) *Slots {
 }
 
 func (t *Table) drain() {
+	for _, x := range t.buffer {
+		prefetch.ToWrite(&t.newest[x.Partition])
+	}
 	for _, x := range t.buffer {
 		newest, added := &t.newest[x.Partition], slot{x.Stamp, x.Stamp, x.Sum}
 		if newest.low != 0 && newest.low/t.width == x.Stamp/t.width {

@@ -3,8 +3,8 @@ package cache
 import (
 	"sync/atomic"
 
+	"example.com/kvstore/internal/prefetch"
 	"example.com/kvstore/lsm/internal/base"
-	"example.com/kvstore/lsm/internal/prefetch"
 )
 
 // PrefetchSlot asks the processor for what Get and Update of a token look at first.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/prefetch"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/vclock"
@@ -107,6 +108,8 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 		t.some.Store(true)
 	}
 	s := t.shard(r.Token)
+	x := s.index.Load()
+	prefetch.ToWrite(&x.chains[x.chain(r.Token)])
 	s.mu.Lock()
 	if s.mu.top.Less(r.Max) {
 		s.mu.top = r.Max

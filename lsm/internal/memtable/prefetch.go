@@ -1,8 +1,8 @@
 package memtable
 
 import (
+	"example.com/kvstore/internal/prefetch"
 	"example.com/kvstore/lsm/internal/base"
-	"example.com/kvstore/lsm/internal/prefetch"
 )
 
 // PrefetchSlot asks the processor for the part of the index where a token is looked for.

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"unsafe"
 
+	"example.com/kvstore/internal/prefetch"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/vclock"
 )
@@ -150,6 +151,7 @@ func (s *shard) writeLocked(r *base.Record, drafted bool) ref {
 		put(all[last][off:off+n], r)
 	}
 	s.mu.room -= min((n+7)&^7, s.mu.room)
+	prefetch.ToAppend(all[last][:off+n], n)
 	return makeRef(last, off)
 }
 

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"unsafe"
 
+	"example.com/kvstore/internal/prefetch"
 	"example.com/kvstore/lsm/internal/base"
-	"example.com/kvstore/lsm/internal/prefetch"
 )
 
 // A View lists the records of a memtable at one instant, in (token, key) order.

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/prefetch"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/offheap"
 )
@@ -183,6 +184,7 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 	for i := range e.Batch {
 		g.Bytes = base.AppendRecord(g.Bytes, &e.Batch[i])
 	}
+	prefetch.ToAppend(g.Bytes, size)
 	g.Entries = append(g.Entries, e)
 	b.mu.urgent = b.mu.urgent || !e.Applied || len(g.Bytes) >= min(dozeBytes, b.limit/4)
 	wake := b.mu.asleep && (b.mu.urgent || !b.mu.dozing)

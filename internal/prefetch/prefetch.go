@@ -19,3 +19,15 @@ func Head(b []byte) {
 		Word(&b[i])
 	}
 }
+
+// ToWrite asks for the beginning of *p, which is about to be changed. A store does not wait for its
+// line, but the next lock or atomic operation does.
+func ToWrite[T any](p *T) { lineToWrite(unsafe.Pointer(p)) }
+
+// ToAppend asks for the first lines that an append of n bytes to b will change, as far as b has room.
+func ToAppend(b []byte, n int) {
+	room := b[len(b):cap(b)]
+	for i := lineBytes - 1; i < min(len(room), n+lineBytes, (headLines+1)*lineBytes); i += lineBytes {
+		ToWrite(&room[i])
+	}
+}
