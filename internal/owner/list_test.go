@@ -1,17 +1,18 @@
-package owner
+package owner_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/owner"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
-func listed(firm bool) Listed {
+func listed(firm bool) owner.Listed {
 	record := replica.KeyRecord{Key: []byte("k"), Record: replica.Record{Dot: vclock.Dot{Stamp: 7, Actor: 1}, Value: []byte("v")}}
-	return Listed{replica.ScanReply{Reply: replica.Reply{Status: replica.OK}, More: true, Last: record.Key, Records: []replica.KeyRecord{record}}, firm}
+	return owner.Listed{ScanReply: replica.ScanReply{Reply: replica.Reply{Status: replica.OK}, More: true, Last: record.Key, Records: []replica.KeyRecord{record}}, Firm: firm}
 }
 
 func TestListedIsAPageAndOneByte(t *testing.T) {
@@ -19,27 +20,27 @@ func TestListedIsAPageAndOneByte(t *testing.T) {
 		p := listed(firm)
 		page := p.ScanReply.Append(nil)
 		require.Equal(t, append(page, byte(last)), p.Append(nil))
-		got, err := DecodeListed(p.Append(nil))
+		got, err := owner.DecodeListed(p.Append(nil))
 		require.NoError(t, err)
 		require.Equal(t, firm, got.Firm)
 		require.Equal(t, p.Records, got.Records)
 		for _, bad := range [][]byte{nil, page, append(page, 2)} {
-			_, err := DecodeListed(bad)
+			_, err := owner.DecodeListed(bad)
 			require.ErrorIs(t, err, replica.ErrMalformed)
 		}
 	}
 }
 
 func FuzzDecodeListed(f *testing.F) {
-	for _, p := range []Listed{listed(false), listed(true)} {
+	for _, p := range []owner.Listed{listed(false), listed(true)} {
 		f.Add(p.Append(nil))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		p, err := DecodeListed(b)
+		p, err := owner.DecodeListed(b)
 		if err != nil || p.Status != replica.OK {
 			return
 		}
-		again, err := DecodeListed(p.Append(nil))
+		again, err := owner.DecodeListed(p.Append(nil))
 		require.NoError(t, err)
 		require.Equal(t, p, again)
 	})

@@ -70,7 +70,7 @@ var graph = map[string]edges{
 	},
 
 	// Between nodes.
-	"internal/group":          {imports: []string{"ring"}, modules: []string{xxhash}, tests: []string{".", "kvtest"}},
+	"internal/group":          {imports: []string{"ring"}, modules: []string{xxhash}},
 	"internal/names":          {},
 	"internal/older":          {},
 	"internal/journal":        {},

@@ -1,7 +1,6 @@
-package group_test
+package coord_test
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -11,8 +10,6 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/kvtest"
 )
-
-var ctx = context.Background()
 
 // fill stores n names in a group, and gives them.
 func fill(t *testing.T, kv kvstore.KV, g kvstore.Group, n int) (names []string) {
