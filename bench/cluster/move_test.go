@@ -9,7 +9,7 @@ import (
 
 // The values are too large to be fetched ahead, so each has to be asked for twice.
 func TestMove(t *testing.T) {
-	t.Parallel()
+	long(t)
 	o := options{move: "fresh", nodes: 3, callers: 3, keys: 40, valueBytes: 300_000, rounds: 1, warm: time.Second, dir: t.TempDir()}
 	lines, table, err := measureMoves(t.Context(), o)
 	require.NoError(t, err)

@@ -230,6 +230,9 @@ func TestPlan(t *testing.T) {
 
 // An engine that hangs or fills the disk is waited for once, and the others go on.
 func TestLimits(t *testing.T) {
+	if os.Getenv("KVSTORE_TORTURE") == "" {
+		t.Skip("waits for real timeouts; set KVSTORE_TORTURE=1")
+	}
 	run := func(hang string, o options) ([]result, error) {
 		t.Setenv(hangVariable, hang)
 		o.profile, o.dir = tiny, t.TempDir()
