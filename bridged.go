@@ -1,12 +1,16 @@
 package kvstore
 
 import (
+	"bytes"
 	"context"
+	"time"
 
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/archive"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/replica"
 )
 
 // bridged is a DB as package bridge gives it to contrib/resp.
@@ -15,6 +19,11 @@ type bridged struct{ db *DB }
 var _ bridge.Node[Item, Consistency] = bridged{}
 
 func init() {
+	archive.ItemOf = func(r *replica.KeyRecord, at time.Time) (any, error) {
+		rec := r.Record
+		rec.Value = bytes.Clone(rec.Value)
+		return LastWriterWins.item(string(r.Key), rec, func() time.Time { return at })
+	}
 	bridge.Wrap = func(db any) any { return bridged{db.(*DB)} }
 	cluster.ViewOf = func(db any) *cluster.View { return bridged{db.(*DB)}.View() }
 }

@@ -78,7 +78,7 @@ func (o *Options) validate() error {
 		return errs.Invalidf("{Options.Write|--write}: %v", bare(err))
 	}
 	config := o.clusterConfig(nil)
-	return cmp.Or(o.validateOwners(), config.Validate())
+	return cmp.Or(o.validateOwners(), o.Archive.validate(), o.RestoreFrom.validate(), config.Validate())
 }
 
 func (o *Options) validateOwners() error {
@@ -141,7 +141,7 @@ func (db *DB) checkFormed(v *cluster.View, given *Options) error {
 func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 	_, volatile := o.FS.(ownMemory)
 	return store.Config{
-		Dir: dir, FS: o.FS, Sync: o.Sync, MemoryBytes: o.MemoryBytes, ColdDir: o.ColdDir, ColdAfter: o.ColdAfter, ColdBottom: o.ColdBottom, Zstd: o.Zstd,
+		Dir: dir, FS: o.FS, Sync: o.Sync, MemoryBytes: o.MemoryBytes - o.archiveBytes(), ColdDir: o.ColdDir, ColdAfter: o.ColdAfter, ColdBottom: o.ColdBottom, Zstd: o.Zstd,
 		NodeID: o.NodeID, Cluster: o.Cluster, Listen: o.Listen, N: o.N, Seed: o.Seed,
 		Rejoin: o.Rejoin, HasSeeds: len(o.Seeds) > 0, Volatile: volatile, GroupDone: groupDone,
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/archiver"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/errs"
@@ -44,6 +45,9 @@ type DB struct {
 	access  *access.Judge
 	limits  limits.Monitor
 	closed  chan error // capacity 1; holds the result of Close from its end on
+
+	archiver *archiver.Archiver // nil without Options.Archive
+	restorer *archiver.Restorer
 
 	log, audit *outlet.Outlet // the same, unless Options.Audit is set
 	journal    journal.Journal
@@ -97,7 +101,7 @@ func start(dir string, o *Options) (*DB, error) {
 	db.life = run.NewLife(run.Settings{Clock: db.opts.Clock, SystemClock: given.Clock == nil, Logger: db.opts.Logger,
 		MaxRequest: db.opts.MaxRequest, MaxClockOffset: db.opts.MaxClockOffset})
 	if err := db.open(cmp.Or(dir, "/kvstore"), &given); err != nil {
-		return nil, errors.Join(errs.Public(err), db.release())
+		return nil, errors.Join(errs.Public(err), db.release(func() {}))
 	}
 	db.store.Start()
 	db.clients.Start()
@@ -109,8 +113,12 @@ func start(dir string, o *Options) (*DB, error) {
 	db.move.Start()
 	db.watches.Start()
 	db.watchLimits()
-	if given.Owners > 0 && !given.Persistent && given.Listen != "" {
-		db.opts.Logger.Warn(wording.Of("kvstore: without {Options.Persistent|--persistent} the data lasts only while instances run; make backups"))
+	db.restorer.Start()
+	if db.archiver != nil {
+		db.archiver.Start()
+	}
+	if given.Owners > 0 && !given.Persistent && given.Listen != "" && given.Archive == nil {
+		db.opts.Logger.Warn(wording.Of("kvstore: without {Options.Persistent|--persistent} the data lasts only while instances run; make backups, best with {Options.Archive|--archive}"))
 	}
 	return db, nil
 }
@@ -121,7 +129,11 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	if db.store, err = store.Open(life, o.storeConfig(dir, replies.Flush)); err != nil {
 		return err
 	}
-	db.cluster = cluster.New(life, db.store, o.clusterConfig(func(v *cluster.View) error { return db.checkFormed(v, given) }))
+	db.restorer = archiver.NewRestorer(life, db.store)
+	config := o.clusterConfig(func(v *cluster.View) error { return db.checkFormed(v, given) })
+	config.Origin = db.restorer
+	db.cluster = cluster.New(life, db.store, config)
+	db.openArchive()
 	ow := owner.New(life, db.store, db.cluster, replies)
 	if db.hints, err = hints.Open(life, db.store, db.cluster, o.HintBytes); err != nil {
 		return errs.FromOpen(dir, err)
@@ -180,10 +192,14 @@ func (db *DB) Addr() string { return db.cluster.Addr() }
 //
 // The function of an Update and the body of a loop over Scan may call Close, which does
 // not wait for them. A merge function and an EventListener must not.
-func (db *DB) Close() error { return db.closeAfter(0) }
+//
+// With Options.Archive it gives the last upload 5 s. If that fails it warns, and the next start makes up for it.
+func (db *DB) Close() error {
+	return db.closeAfter(0, func() { _ = db.closeArchive(run.Forever) })
+}
 
 // closeAfter first gives running calls so long to end. After its goodbye the node learns no epoch that they may need.
-func (db *DB) closeAfter(patience time.Duration) error {
+func (db *DB) closeAfter(patience time.Duration, lastUpload func()) error {
 	db.await("calls of clients", db.clients.Drain)
 	if db.life.Calls.Shut() {
 		if patience > 0 {
@@ -192,15 +208,16 @@ func (db *DB) closeAfter(patience time.Duration) error {
 		db.cluster.Goodbye()
 		db.life.Closing.Store(true)
 		db.await("calls that are running", func() { <-db.life.Calls.Drained })
-		db.closed <- db.release()
+		db.closed <- db.release(lastUpload)
 	}
 	err := <-db.closed
 	db.closed <- err
 	return err
 }
 
-// release ends those parts of the node that were opened, from the top down.
-func (db *DB) release() error {
+// release ends those parts of the node that were opened, from the top down. It calls lastUpload when nothing
+// writes any more.
+func (db *DB) release(lastUpload func()) error {
 	defer db.log.Flush()
 	if db.audit != db.log {
 		defer db.audit.Flush()
@@ -217,6 +234,7 @@ func (db *DB) release() error {
 		defer db.repair.Close()
 	}
 	db.life.Workers.Wait()
+	lastUpload()
 	return errors.Join(errs.Public(err), errs.Public(db.store.Close()))
 }
 

@@ -102,6 +102,14 @@ type Options struct {
 	// 30 s. The Limit "handover" warns when an owner has too much data for it.
 	StopWithin time.Duration
 
+	// Surviving the loss of all disks: see docs/backup.md.
+
+	// Archive keeps an encrypted copy of the cluster in a bucket, about a second behind; default none. It takes a
+	// quarter of MemoryBytes, up to 64 MiB.
+	Archive *Archive
+	// RestoreFrom gives a new cluster, of any size, the data of an archive or of backups.
+	RestoreFrom *RestoreFrom
+
 	// Security. A Listen address beyond loopback needs ClusterKey or TLS.
 
 	// ClusterKey is a secret that all nodes share, at least 16 bytes; it
@@ -348,6 +356,7 @@ func (o Options) String() string {
 		{"NodeID", e.NodeID}, {"Cluster", e.Cluster}, {"Listen", e.Listen}, {"Advertise", e.Advertise},
 		{"Zone", e.Zone}, {"DataCenter", e.DataCenter}, {"Seeds", e.Seeds}, {"Expect", e.Expect}, {"Bootstrap", e.Bootstrap}, {"Rejoin", e.Rejoin},
 		{"Owners", e.Owners}, {"Persistent", e.Persistent}, {"ReplaceAfter", e.ReplaceAfter}, {"StopWithin", e.StopWithin},
+		{"Archive", e.Archive != nil}, {"RestoreFrom", e.RestoreFrom != nil},
 		{"N", e.N}, {"SloppyQuorum", e.SloppyQuorum}, {"Read", e.Read}, {"Write", e.Write}, {"Conflicts", e.Conflicts}, {"Partitions", e.Partitions}, {"Weight", e.Weight}, {"Proxy", e.Proxy},
 		{"Sync", e.Sync}, {"MemoryBytes", e.MemoryBytes}, {"HintBytes", e.HintBytes}, {"WatchBytes", e.WatchBytes}, {"MoveBytesPerSecond", e.MoveBytesPerSecond}, {"ColdDir", e.ColdDir}, {"ColdAfter", e.ColdAfter}, {"ColdBottom", e.ColdBottom}, {"Zstd", e.Zstd}, {"MaxKeyBytes", e.MaxKeyBytes}, {"MaxValueBytes", e.MaxValueBytes},
 		{"MaxClockOffset", e.MaxClockOffset}, {"MaxRequest", e.MaxRequest}, {"GossipInterval", e.GossipInterval},

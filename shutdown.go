@@ -3,8 +3,10 @@ package kvstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wording"
 )
 
@@ -18,6 +20,9 @@ import (
 //     at a time closes, when the others lack nothing. If all are stopping, or most are down, it closes at
 //     once. Before format 4 there is no turn, and it waits as AwaitSafeToStop does.
 //
+// With Options.Archive it reserves 5 s, or half of its time, for the last upload, and fails if that does. If all
+// owners are stopping, the upload takes the place of the handover.
+//
 // It always closes. If ctx ends first, the error is ErrNotReady and says what remained unsafe. A ctx
 // without a deadline ends after nine tenths of Options.StopWithin.
 func (db *DB) Shutdown(ctx context.Context) error {
@@ -29,18 +34,47 @@ func (db *DB) Shutdown(ctx context.Context) error {
 		ctx, cancel = context.WithTimeout(ctx, db.opts.StopWithin/10*9)
 		defer cancel()
 	}
-	var unsafe error
+	deadline, _ := ctx.Deadline()
+	if db.archiver != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(lastUploadTime, deadline.Sub(run.Now())/2)))
+		defer cancel()
+	}
+	var unsafe, unarchived error
+	fullStop := false
 	_ = db.life.Background(ctx, func(ctx context.Context) error { // it fails only if the node is closed already
 		unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
 		if unsafe == nil && db.takesDataAlong() {
 			unsafe = wording.Errorf("it has not handed its data over, which needs other members, all with the same {Options.Owners and Persistent|--owners and --persistent}")
 		}
+		fullStop = db.takesDataAlong() && db.allAreStopping()
 		return nil
 	})
+	if errors.Is(ctx.Err(), context.Canceled) {
+		deadline = run.Now()
+	}
+	closed := db.closeAfter(time.Second, func() { unarchived = db.closeArchive(deadline) })
+	switch {
+	case unarchived != nil:
+		unsafe = errors.Join(unsafe, fmt.Errorf("its last writes may not be in the archive: %v", unarchived))
+	case fullStop && db.archiver != nil && db.archiver.Counts():
+		unsafe = nil
+	}
 	if unsafe != nil {
 		unsafe = notReadyf("the node has closed before that was safe: %w", unsafe)
 	}
-	return errors.Join(unsafe, db.closeAfter(time.Second))
+	return errors.Join(unsafe, closed)
+}
+
+// allAreStopping reports whether no other owner is going to stay.
+func (db *DB) allAreStopping() bool {
+	v := db.cluster.View()
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; !n.Local() && n.Up() && v.Standing(i).Stop == 0 && v.HoldsData(i) {
+			return false
+		}
+	}
+	return true
 }
 
 // takesDataAlong reports whether this node holds data of a cluster on a disk that goes with its instance.

@@ -60,6 +60,8 @@ type Status struct {
 	// GrantsFault says why the node could not use the last change of its grants. The earlier ones are then
 	// still in force, with any token that the change was to revoke.
 	GrantsFault string
+	// Archive tells until when the cluster could be restored.
+	Archive ArchiveStatus
 	// Members are sorted by ID.
 	Members []MemberStatus
 	// Links tell how the members that answer reach the others. Above 16 members they are only the node's
@@ -163,6 +165,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	if !v.Settled() && v.Self >= 0 {
 		asking.Go(func() { s.Change = new(progressOf(db.move.Progress(ctx, v))) })
 	}
+	asking.Go(func() { s.Archive = db.archiveStatus(ctx, v) })
 	conditions, atRisk, noQuorum := db.inspect.Conditions(ctx, v)
 	asking.Wait()
 	s.AtRisk, s.NoQuorum, s.EstimatedKeys = atRisk, noQuorum, db.inspect.Keys(v, conditions)
@@ -266,6 +269,7 @@ func (s Status) String() string {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
 	}
 	b.WriteString(s.behind())
+	b.WriteString(s.Archive.String())
 	if s.Change != nil {
 		fmt.Fprintf(&b, "changing: %v\n", s.Change)
 	}

@@ -1,4 +1,6 @@
-// Package backup judges copies of nodes before the day on which they are needed.
+// Package backup reads archives and copies of nodes, without a node.
+//
+// Open gives an Archive, which shows the keys of any time, takes bad writes back, and checks itself.
 //
 // kvstore.DB.Backup copies one node, which holds only its own partitions and may have missed writes.
 // Check tells whether some copies together hold a whole cluster, and kvstore.Restore makes one of them.

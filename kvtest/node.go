@@ -137,6 +137,10 @@ func (c *Cluster) Restart(i int) {
 	if o.Clock != nil {
 		o.Clock = c.measured(o.Clock)
 	}
+	if o.Archive != nil && o.Archive.Bucket != nil {
+		o.Archive = new(*o.Archive)
+		o.Archive.Bucket = poweredBucket{o.Archive.Bucket, n, b}
+	}
 	n.conflicts.Store(&o.Conflicts)
 	db, err := kvstore.Open("/node", o)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 
+	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/vclock"
 )
 
@@ -94,4 +95,31 @@ func (f *tableFile) appendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byt
 	}
 	dst, end, err = o.AppendExcerpt(dst, lo, hi, limit)
 	return dst, end, errors.Join(f.hurt(err), o.release())
+}
+
+// Records gives those of the blocks that count. They ascend within each excerpt, and a key may be in several. A
+// record's slices are valid until the next step.
+func (b Blocks) Records() iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) {
+		var memory table.Block
+		for encoded := b.Encoded; len(encoded) > 0; {
+			e, rest, err := table.CutExcerpt(encoded)
+			if err != nil {
+				yield(Record{}, errors.Join(ErrInvalid, err))
+				return
+			}
+			for block, err := range e.Blocks(&memory) {
+				if err != nil {
+					yield(Record{}, errors.Join(ErrInvalid, err))
+					return
+				}
+				for _, r := range block.Records {
+					if b.Lo <= r.Token && r.Token <= b.Hi && !yield(r, nil) {
+						return
+					}
+				}
+			}
+			encoded = rest
+		}
+	}
 }

@@ -53,7 +53,7 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 // applyDelta gives the encoding that delta was made of, or nil if it is damaged or does not
 // fit base. The result is to be decoded and checked like one that came whole.
 func applyDelta(base *Epoch, delta []byte) []byte {
-	r, e := &reader{rest: delta}, &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Ballots: base.Ballots, Roles: base.Roles, Policy: base.Policy, Intent: base.Intent}
+	r, e := &reader{rest: delta}, &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Ballots: base.Ballots, Roles: base.Roles, Policy: base.Policy, Origin: base.Origin, Intent: base.Intent}
 	hash := r.bytes(sha256.Size)
 	copy(e.Prev[:], r.bytes(sha256.Size))
 	if e.Ring = r.ringDelta(base); r.flag() {

@@ -16,6 +16,8 @@ import (
 // epochMagics are by format.
 var epochMagics = [...]string{1: "kve1", 2: "kve2", 3: "kve3", 4: "kve4"}
 
+const hasOrigin = 2
+
 // maxEpochBytes leaves room in a message for all but the epoch.
 const maxEpochBytes = MaxMessageBytes - 4<<10
 
@@ -34,13 +36,18 @@ const maxEpochBytes = MaxMessageBytes - 4<<10
 // Format 3 has "kve3", and before the checksum: movable 1 [| what format 2 has there].
 //
 // Format 4 has "kve4", and a policy before movable: owners 8 | persistent 1 | replace after 8, in nanoseconds.
-// Each node's former UIDs are followed by: standby 1 | stop 8 | turn 1.
+// Each node's former UIDs are followed by: standby 1 | stop 8 | turn 1. If sloppy has the bit hasOrigin, an
+// origin blob follows it.
 func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
 	start := len(b)
 	b = append(append(b, epochMagics[e.Format()]...), e.Cluster[:]...)
 	b = binary.LittleEndian.AppendUint64(b, e.Number)
 	b = append(b, e.Prev[:]...)
 	b = appendFlag(b, e.Sloppy)
+	if e.Origin != "" {
+		b[len(b)-1] |= hasOrigin
+		b = appendBlob(b, []byte(e.Origin))
+	}
 	b = appendRing(appendString(b, e.Name), e.Ring)
 	for _, m := range e.Members {
 		b = appendString(b, m.Addr)
@@ -139,7 +146,13 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 	copy(e.Cluster[:], r.bytes(16))
 	e.Number = r.uint64()
 	copy(e.Prev[:], r.bytes(32))
-	e.Sloppy, e.Name = r.flag(), r.string()
+	flags := r.byte()
+	if e.Roles && flags&hasOrigin != 0 {
+		e.Origin, flags = string(r.blob()), flags&^hasOrigin
+		r.bad = r.bad || e.Origin == ""
+	}
+	r.bad = r.bad || flags > 1
+	e.Sloppy, e.Name = flags == 1, r.string()
 	if e.Ring, err = ring.Decode(r.blob()); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}

@@ -35,6 +35,7 @@ type Epoch struct {
 	Ballots bool       // owners keep promises for single keys. That is format 3, and stays
 	Roles   bool       // only members with data vote. That is format 4, needs Ballots, and stays
 	Policy  Policy     // zero without Roles
+	Origin  string     // what the cluster was restored from; not interpreted here. It needs Roles, and stays
 	Ring    *ring.Ring // who has the data; during a Move, the old owners
 
 	// The rest is zero until the epochs are Movable.
@@ -95,7 +96,7 @@ func (e *Epoch) next(more []Member) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Ring: r}, nil
+	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Origin: e.Origin, Ring: r}, nil
 }
 
 // succeeded returns the epoch after e in which other directories have taken the places of
@@ -121,7 +122,7 @@ func (e *Epoch) succeeded(replacements []Member) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Ring: r}, nil
+	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Origin: e.Origin, Ring: r}, nil
 }
 
 // Member returns the member of that id.

@@ -25,6 +25,7 @@ type Terms struct {
 	Partitions, N int // as in ring.New
 	Sloppy        bool
 	Policy        Policy
+	Source        uint64 // that of the latest Survey
 }
 
 // A Survey is what the owner of an Agent knows about the seeds.
@@ -32,6 +33,10 @@ type Survey struct {
 	Addrs  []string // all that the seeds name, each once, this node's too
 	Member bool     // one of them is a member of a cluster
 	Wait   error    // why nothing may be founded now, or nil
+	// Origin is that of the first epoch if this node proposes it. Source is the same at nodes that can load
+	// each other's Origin, and 0 without one.
+	Origin string
+	Source uint64
 }
 
 // A founding is the state of a node that agrees on the first epoch with others. The votes
@@ -178,10 +183,14 @@ func (a *Agent) advanceFirst() {
 func (a *Agent) firstEpoch() (_ []byte, err error) {
 	f, terms := &a.founding, a.cfg.Terms
 	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.everyone(f.voters)}
-	if terms.Policy.Owners > 0 { // only the voters are known to have the same terms
+	if terms.Policy.Owners > 0 || terms.Source != 0 { // only the voters are known to have the same terms
 		e.Members = f.voters
 	}
 	e.Ballots, e.Roles = f.allRead(e.Members, 3), f.allRead(e.Members, 4)
+	if f.survey.Origin != "" && !e.Roles {
+		return nil, errors.New("topology: a restore needs format 4, which some of the nodes cannot read; upgrade them")
+	}
+	e.Origin = f.survey.Origin
 	if e.Roles {
 		e.Policy, e.Members = terms.Policy, terms.Policy.firstOwners(e.Members)
 	}

@@ -136,6 +136,9 @@ func (m *message) encode() []byte {
 	}
 	if m.format4 && m.kind == kindPresent {
 		b = appendPolicy(b, m.terms.Policy)
+		if m.terms.Source != 0 {
+			b = binary.LittleEndian.AppendUint64(b, m.terms.Source)
+		}
 	}
 	return b
 }
@@ -199,6 +202,9 @@ func decodeMessage(b []byte) (*message, error) {
 	m.format4 = m.format3 && len(r.rest) > 0 && r.byte() == 1
 	if m.format4 && m.kind == kindPresent {
 		m.terms.Policy = r.policy()
+		if len(r.rest) >= 8 {
+			m.terms.Source = r.uint64()
+		}
 	}
 	if r.bad || m.from.ID == "" || m.from.UID == 0 {
 		return nil, errMessage

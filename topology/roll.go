@@ -41,6 +41,7 @@ func (a *Agent) callRoll() {
 		return
 	}
 	r.next, r.survey = a.now.Add(callEvery), a.cfg.Survey()
+	a.cfg.Terms.Source = r.survey.Source
 	maps.DeleteFunc(r.told, func(_ string, at time.Time) bool { return a.now.Sub(at) > presentFor })
 	maps.DeleteFunc(r.answers, func(_ string, p presence) bool { return a.now.Sub(p.at) > presentFor })
 	r.answers[a.cfg.Self.Addr] = presence{Member: a.cfg.Self, terms: a.cfg.Terms, at: a.now, format: a.reads()}
@@ -106,6 +107,8 @@ func (a *Agent) electorate() (voters []Member, err error) {
 		case !r.present(addr):
 		case p.terms.Expect == 0:
 			return nil, wording.Errorf("topology: the seed %s has no {Expect|--expect}, or was a member and has lost its data; set {Expect|--expect} at all seeds, or start the other members", addr)
+		case p.terms.Source != terms.Source:
+			return nil, wording.Errorf("topology: the seed %s does not restore the same as this node, so far; if that lasts, see its log, and give all nodes the same {RestoreFrom and Archive|--restore-from, --at and --archive}", addr)
 		case p.terms != terms:
 			return nil, fmt.Errorf("topology: the seed %s has %+v and this node %+v; give all nodes the same", addr, p.terms, terms)
 		case same < 0:

@@ -31,6 +31,7 @@ type Clock struct {
 
 	oldCeiling uint64        // the one that this start found
 	resumed    uint64        // where stamps went on from: that, or a higher promise
+	inherited  atomic.Uint64 // see Inherit
 	reached    atomic.Uint64 // see Reached
 	used       atomic.Bool   // stamps were issued, or writes taken, since the ceiling last rose
 
@@ -71,6 +72,12 @@ func (c *Clock) OldCeiling() uint64 { return c.oldCeiling }
 func (c *Clock) Resume(promised uint64) {
 	c.resumed = max(c.resumed, promised)
 	c.stamps.Adopt(c.resumed)
+}
+
+// Inherit has stamps go on above those of the cluster that this one is restored from, whatever the clocks show.
+func (c *Clock) Inherit(ceiling uint64) {
+	c.inherited.Store(ceiling)
+	c.stamps.Adopt(ceiling)
 }
 
 // Resumed is where the stamps of this start went on from.

@@ -53,7 +53,7 @@ func later(a, b time.Time) time.Time {
 func (c *Clock) Share(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
 
 // Position is where this node's stamps stand, and whether others share that time. Until
-// they do it is where the stamps stood when the node last ended, or 0 for a new node.
+// they do it is where the stamps stood when the node last ended, or for a new node 0 or what it has inherited.
 func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 	switch {
 	case ready:
@@ -61,7 +61,7 @@ func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 	case c.shared.Load() != nil:
 		return c.In(0), true
 	case c.resumed == 0:
-		return 0, false
+		return c.inherited.Load(), false
 	}
 	return vclock.NewStamp(vclock.StampTime(c.resumed).Add(-ceilingAhead)), false
 }

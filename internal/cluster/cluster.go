@@ -45,6 +45,8 @@ type Config struct {
 
 	// Policy is that of a cluster which this node forms.
 	Policy topology.Policy
+	// Origin says which data that cluster begins with.
+	Origin Origin
 	// LocalLevels says that the default levels of reads and writes need only this data centre.
 	LocalLevels bool
 	// BeforeFormat3 is for tests: see package older.
@@ -157,7 +159,7 @@ func (c *Cluster) identity() transport.Identity {
 
 // Start has the node take part.
 func (c *Cluster) Start() {
-	c.opened, c.mayFound = run.Now(), c.members.first != nil || !c.members.askUntil.IsZero() || c.cfg.Rejoin && c.View() != nil
+	c.opened, c.mayFound = run.Now(), c.members.first != nil || c.loading() || !c.members.askUntil.IsZero() || c.cfg.Rejoin && c.View() != nil
 	c.started.Store(true)
 	c.life.Go(c.members.loop)
 	c.members.seeds.watch(c.life)

@@ -55,7 +55,7 @@ func (m *members) checkConfined() {
 	if v == nil || !m.Confined() && m.admitted {
 		return
 	}
-	confined := !m.admitted && m.undisputed() && m.fatal.Load() == nil && !m.departing()
+	confined := !m.admitted && m.undisputed() && !m.loading() && m.fatal.Load() == nil && !m.departing()
 	if !m.Confined() {
 		confined = confined && run.Since(m.opened) > m.cfg.SuspectAfter && v.SpansCentres() && !m.store.Self.FromCopy &&
 			m.clocks.knowsCentre(v) && m.clocks.uncompared() == nil // in this order: readings arrive meanwhile

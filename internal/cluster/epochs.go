@@ -96,7 +96,7 @@ func (m *members) carryOut(e topology.Effects) (err error) {
 func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
 	old := m.View()
 	joined, chain := old == nil, m.agent.Chain(0)
-	if err := m.store.Enter(chain, state, m.publish); err != nil {
+	if err := m.store.Enter(chain, state, m.enter); err != nil {
 		return err
 	}
 	m.learned = run.Now()

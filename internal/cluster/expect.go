@@ -19,6 +19,7 @@ func (m *members) terms() topology.Terms {
 // survey tells the agent what names and handshakes say about the seeds.
 func (m *members) survey() topology.Survey {
 	var s topology.Survey
+	s.Origin, s.Source, s.Wait = m.cfg.Origin.Choose(false)
 	if m.seeds.missing() { // first: a name may be found meanwhile
 		s.Wait = errors.New("the seeds cannot be counted until each name has an address")
 	}

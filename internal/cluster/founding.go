@@ -46,11 +46,15 @@ func (m *members) prepareFounding(self topology.Member) ([]*topology.Epoch, erro
 		m.first = first
 		return nil, nil
 	}
+	first.Origin, _, err = m.cfg.Origin.Choose(true)
+	if err != nil {
+		return nil, err
+	}
 	if err := m.store.RaiseFormat(first.Format()); err != nil {
 		return nil, err
 	}
 	chain := []*topology.Epoch{first}
-	return chain, m.store.SaveEpochs(nil, chain)
+	return chain, m.store.SaveFirst(chain)
 }
 
 // found forms the cluster that Options.Bootstrap asks for, unless a seed is a member of one.
@@ -82,11 +86,12 @@ func (m *members) found(t time.Time) error {
 			silent = true
 		}
 	}
-	if silent && t.Before(m.foundAt) {
+	origin, _, unknown := m.cfg.Origin.Choose(false)
+	if silent && t.Before(m.foundAt) || unknown != nil {
 		return nil
 	}
 	first := m.first
-	m.first = nil
+	m.first, first.Origin = nil, origin
 	return m.apply(m.agent.Found(t, first))
 }
 

@@ -30,6 +30,7 @@ const (
 type members struct {
 	*Cluster
 	confinedAt time.Time // owned by the loop
+	hasLoaded  bool      // this start has loaded restored data
 	admitted   bool      // a majority of all voters has made this node ready
 	// inbox has capacity inboxLen and is never closed. There is one for all messages because
 	// a select picks at random among ready channels, and a seed must give one trace.
@@ -113,7 +114,7 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 		return nil
 	}
 	m.askIfGrown(chain[len(chain)-1])
-	m.publish()
+	m.enter()
 	v := m.View()
 	m.wasLeaving = v.Self >= 0 && v.Standing(int(v.Self)).Leaving
 	if m.claim = m.standingClaim(); m.claim != nil {
@@ -225,6 +226,9 @@ func (m *members) tick() error {
 		return err
 	}
 	m.noteWhyOutside()
+	if err := m.checkOrigin(); err != nil {
+		return err
+	}
 	// A disk that hangs keeps the loop here, so that the others take the node for dead.
 	if err := m.store.Clock.Refresh(); !cannotWrite(err) {
 		return err

@@ -29,7 +29,7 @@ func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 // long as it takes to give a node up. It then serves reads at level One, which may be stale
 // anyway, so that what is left of a cluster can be got out (rule: stranded).
 func (c *Cluster) Stranded() bool {
-	return !c.Ready() && run.Since(c.opened) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.undisputed() && !c.departing()
+	return !c.Ready() && !c.loading() && run.Since(c.opened) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.undisputed() && !c.departing()
 }
 
 // departing reports whether this node has handed its data over and waits to be dismissed.
@@ -102,7 +102,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 		return nil
 	case err != nil:
 		return fmt.Errorf("%w: %w", c.NotReady(), ctx.Err())
-	case fatal != nil && errors.Is(*fatal, errs.JoinRefused):
+	case fatal != nil && (errors.Is(*fatal, errs.JoinRefused) || errors.As(*fatal, new(restoreFailure))):
 		return *fatal
 	}
 	return c.NotReady()
@@ -114,7 +114,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 func (m *members) checkReady() {
 	m.clocks.compareHorizons() // also those of members that answer later
 	v := m.View()
-	if m.Ready() && !m.Confined() || v == nil || v.Self < 0 || m.mayHaveGrown(v) {
+	if m.Ready() && !m.Confined() || v == nil || v.Self < 0 || m.loading() || m.mayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())
@@ -131,6 +131,9 @@ func (m *members) checkReady() {
 	serving, starting := m.clocks.answering()
 	// In a larger cluster a majority of the voters need not be one of each key's owners.
 	if len(starting) > 0 && m.awaitsStarters() && m.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
+		return
+	}
+	if len(starting) > 0 && m.hasLoaded { // the other founders are still loading
 		return
 	}
 	alive := 0
@@ -188,7 +191,13 @@ func (c *Cluster) NotReady() error {
 	if v == nil {
 		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMember())
 	}
-
+	if c.loading() {
+		return fmt.Errorf("%w: %w", errs.NotReady, c.cfg.Origin.Progress())
+	}
+	if _, starting := c.clocks.answering(); v.Origin != "" && c.Trusted() && len(starting) > 0 {
+		slices.Sort(starting)
+		return fmt.Errorf("%w: waiting for members that are starting or restoring: %s", errs.NotReady, strings.Join(starting, ", "))
+	}
 	if r := m.currentRival(); r != nil {
 		return fmt.Errorf("%w: %w", errs.NotReady, r)
 	}

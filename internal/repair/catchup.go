@@ -37,7 +37,7 @@ func (r *Repair) catchUpLoop() {
 		purpose := r.awaitTurn(turn)
 		turn = run.Now().Add(turnEvery)
 		v := r.cluster.View()
-		if v == nil || r.life.Stopped() {
+		if v == nil || r.store.Loading.Pending() != nil || r.life.Stopped() {
 			continue
 		}
 		maps.DeleteFunc(all, func(uid uint64, _ *partner) bool { return v.Shared(uid) == nil || purpose == afterHeal })

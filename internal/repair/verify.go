@@ -27,7 +27,7 @@ func (r *Repair) verifyLoop() {
 	all, draw := map[uint64]*verification{}, r.store.Self.Rand(run.Mix(r.store.Self.Actor))
 	for r.life.Pause(verifyPoll + r.store.Self.Jitter()) {
 		v := r.cluster.View()
-		if v == nil {
+		if v == nil || r.store.Loading.Pending() != nil {
 			continue
 		}
 		maps.DeleteFunc(all, func(uid uint64, _ *verification) bool { return v.Shared(uid) == nil })

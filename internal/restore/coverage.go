@@ -70,7 +70,7 @@ func (v *Verdict) count(copies []*store.Contents, byMember [][]*store.Contents) 
 	var moments []time.Time
 	for p := range r.Partitions() {
 		short := false
-		for _, owners := range quorums(r, p) {
+		for _, owners := range Quorums(r, p) {
 			var taken []time.Time // of the newest copy of each owner
 			for _, i := range owners {
 				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.Contents) bool {
@@ -100,9 +100,9 @@ func (v *Verdict) count(copies []*store.Contents, byMember [][]*store.Contents) 
 	}
 }
 
-// quorums are the groups of a partition's owners of which a majority may have acknowledged a
+// Quorums are the groups of a partition's owners of which a majority may have acknowledged a
 // write: all of them, and for LocalQuorum those in each data centre.
-func quorums(r *ring.Ring, p int) [][]int32 {
+func Quorums(r *ring.Ring, p int) [][]int32 {
 	owners, nodes := r.Owners(p), r.Nodes()
 	all := [][]int32{owners}
 	for _, i := range owners {

@@ -90,38 +90,14 @@ func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
 
 // fill fills an empty store. The sources get working directories under copies.
 func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies string, o Options) error {
-	var sources []*source
-	var contents []*store.Contents
-	for i, dir := range Distinct(from) {
-		src := &source{dir: dir}
-		defer src.close()
-		if err := src.open(life, fsys, o.ColdDir, path.Join(copies, fmt.Sprint(i))); err != nil {
-			return store.ExplainSource(src.dir, err)
-		}
-		sources, contents = append(sources, src), append(contents, src.contents)
-		life.Logger.Info("kvstore: restoring", "source", dir, "node", src.contents.Node, "taken", src.contents.Taken)
-	}
-	if err := admit(contents, o, life.Logger); err != nil {
+	var c Copies
+	defer c.Close()
+	err := c.open(life, fsys, s, from, copies, o.ColdDir, func(contents []*store.Contents) error { return admit(contents, o, life.Logger) })
+	if err != nil {
 		return err
 	}
-	newest := store.Newest(contents)
-	old := newest.Place.Epoch
-	for _, src := range sources {
-		src.proven = src.contents.Owned(newest)
-	}
-	// Hints are not stored in the order of their keys. The new engine sorts them, and is
-	// then one more source, so that horizons apply to them too.
-	for _, src := range sources {
-		if err := src.copyHints(s); err != nil {
-			return store.ExplainSource(src.dir, err)
-		}
-	}
-	if err := s.Compact(); err != nil {
-		return err
-	}
-	sources = append(sources, &source{dir: s.Dir(), store: s, proven: old.Ring.NewSet()})
+	sources, old := c.sources, c.Epoch
 	var ceiling uint64
-	var err error
 	// One slice of the engine at a time, since Ingest keeps the indexes of all its tables.
 	const width = 1 << 64 / store.IdleSlices
 	for i := range uint64(store.IdleSlices) {
@@ -141,9 +117,7 @@ func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies stri
 	}
 	// A fencing token is a stamp, and may have been given out for a record that no source has.
 	if format >= 3 {
-		for _, src := range sources {
-			ceiling = max(ceiling, src.store.Ceiling())
-		}
+		ceiling = max(ceiling, c.Ceiling())
 	}
 	return s.FoundLike(old, format, ceiling)
 }

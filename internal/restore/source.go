@@ -29,6 +29,7 @@ type source struct {
 	dir      string
 	lock     io.Closer
 	store    *store.Idle
+	borrowed bool // somebody else closes the store
 	contents *store.Contents
 	proven   ring.Set // the partitions in which its horizon counts
 	outdated ring.Set // those that it has handed over and not yet dropped
@@ -85,7 +86,7 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 }
 
 func (src *source) close() {
-	if src.store != nil {
+	if src.store != nil && !src.borrowed {
 		src.store.Close() // what it wrote is thrown away
 	}
 	if src.lock != nil {

@@ -28,7 +28,7 @@ type aloneState struct {
 // finds a higher one. They follow the stamps, so they rise when the wall clock was put back.
 func (h *Horizons) AdvanceAlone() {
 	s := h.store
-	if !s.Fence.data.Load() || !defences.Rounds {
+	if !s.Fence.data.Load() || s.Loading.Pending() != nil || !defences.Rounds {
 		return // others may still join, and there is nothing to purge
 	}
 	t, partitions := h.current(), s.Place().Owned.Without(s.Damage.Incomplete())

@@ -65,6 +65,9 @@ func (s *Store) contents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err err
 	s.place.Store(c.Place)
 	s.Moves.load(c.Place)
 	c.Horizons, c.Incomplete, c.Lost = s.provenHorizons(damaged), touched(c.Place, damaged), s.lostSynced(damaged)
+	if unloaded := ring.Set(s.Keys.Get(keyLoading)); unloaded.Len() > 0 {
+		c.Incomplete, c.Lost = c.Incomplete.Union(unloaded), c.Lost.Union(unloaded)
+	}
 
 	missed := c.Place.Ring.NewSet()
 	for _, digits := range s.Keys.Under(KeyExchange) {

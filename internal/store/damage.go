@@ -144,6 +144,9 @@ func (d *Damage) Assess() (Loss, error) {
 		partitions = partitions.Without(s.Place().Owned.Without(d.LostSynced()))
 	}
 	err := s.Horizons.Forget(partitions)
+	if err == nil && partitions.Len() > 0 { // a heal does not bring back the deletes that others have purged
+		err = s.Hold.Release()
+	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if err == nil {

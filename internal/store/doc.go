@@ -7,6 +7,8 @@
 //	Sums        what was logged above the horizons     sums.go
 //	Damage      what may be missing here               damage.go, salvage.go, older.go
 //	Moves       partitions that come and go            moves.go, intake.go
+//	Loading     what a restore has yet to bring         loading.go
+//	Tap, Hold   what an archive sees, and may lack      observe.go, hold.go
 //	Clock       stamps that never run backwards        package clock
 //	Throttle    how fast background work may go        package throttle
 //	Self, Keys  who the node is, and its own state     self.go, identity.go, keys.go
@@ -16,7 +18,7 @@
 //
 // Rules:
 //   - Nothing else writes to the engine, and every user record enters it through Take.
-//     Only Idle and Moves.Ingest, which fill what has no horizon, write tables directly.
+//     Only Idle, Loading and Moves.Ingest, which fill what has no horizon, write tables directly.
 //   - Take checks a record and hands it to the log within one run.Passage. Whoever
 //     changes an epoch, a promise or a horizon drains the passage and then syncs. So all
 //     that was accepted under the old state is durable before the new one is told.

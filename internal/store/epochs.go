@@ -87,6 +87,11 @@ func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(epochSettings(state, epochs)...))
 }
 
+// SaveFirst makes the epoch durable with which this node forms a cluster of its own, before Resume.
+func (s *Store) SaveFirst(chain []*topology.Epoch) error {
+	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), s.Loading.begin(newPlace(chain, s.Self.UID))...)...))
+}
+
 func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) {
 	if state != nil {
 		settings = append(settings, Setting{keyTopology, state})
@@ -108,6 +113,7 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(chain)
 	s.place.Store(newPlace(chain, s.Self.UID))
 	s.Moves.load(s.Place())
+	s.Loading.resume(s.Place())
 	err := s.Damage.CheckReplacing()
 	if err == nil && s.Damage.KeysLost() {
 		err = s.Keys.setOrDefer(append(epochSettings(state, chain), s.Moves.state.Load().settings()...)...)
@@ -134,6 +140,7 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 		if more, err = s.Damage.beginReplacing(place); err != nil {
 			return err
 		}
+		more = append(more, s.Loading.begin(place)...)
 	} else if !place.Movable() {
 		learned = chain[old.Number:]
 	}

@@ -180,6 +180,9 @@ func (h *Horizons) purgeable(token uint64) vclock.Dot {
 		return vclock.Dot{}
 	}
 	stamp := t.purgeable[token>>t.shift].Load()
+	if held := h.store.Hold.Point(); held != nil && len(held.Horizons) == len(t.purgeable) {
+		stamp = min(stamp, held.Horizons[token>>t.shift])
+	}
 	// What a running call may have read must not go before that call has ended.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle

@@ -83,6 +83,16 @@ func (s *Store) Read(key []byte) (Copy, error) {
 	return c, errs.FromEngine(err)
 }
 
+// ReadWhole gives the record of a key that ScanAbove has found, with the siblings that this may have left out.
+func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
+	whole, exists, err := s.tree.ReadToken(found.Token, found.Key)
+	if !exists {
+		return found, err
+	}
+	whole.Token, whole.Key = found.Token, found.Key
+	return whole, err
+}
+
 // BeginScan must precede a scan whose result counts as an owner's answer. The function that it
 // returns must follow, and fails if the node did not hold all of the tokens all the time.
 func (s *Store) BeginScan(lo, hi uint64) (end func() error) {

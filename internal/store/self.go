@@ -33,6 +33,8 @@ type Self struct {
 	// FromCopy says that the directory was a checkpoint or a backup, and no earlier start has
 	// called ConfirmCopy.
 	FromCopy bool
+	// Newcomer says that no earlier start of the directory was a member, so it has no data.
+	Newcomer bool
 
 	causalActor atomic.Uint64
 	// formerActorsUpTo is a stamp above which no earlier causal actor of this node wrote.

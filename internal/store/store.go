@@ -61,12 +61,15 @@ type Store struct {
 	Damage   Damage
 	Moves    Moves
 	Ballots  Ballots
+	Hold     Hold
+	Loading  Loading
 	Throttle throttle.Throttle
 
 	life    *run.Life
 	cfg     Config
 	tree    *lsm.Tree
 	readers *run.Workers
+	tap     func(lsm.Record) // see Tap
 
 	place         atomic.Pointer[Place] // nil before the first epoch is known
 	logAnswered   atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
@@ -101,6 +104,7 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s.Moves.tables = run.NewSemaphore(1)
 	s.Horizons.store, s.Sums.store, s.Moves.store, s.Ballots.store = s, s, s, s
 	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
+	s.Hold.store, s.Hold.saving, s.Loading.store = s, run.NewSemaphore(1), s
 	s.Horizons.opened = run.Now()
 	var cores *run.IdleMeter
 	if cfg.Seed == 0 { // else the run has to be repeatable, whatever the machine does
@@ -183,6 +187,7 @@ func (s *Store) load() error {
 	if err := s.resumeCopy(); err != nil { // before identify, which may refuse the options
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
+	s.Self.Newcomer = s.Keys.Get(epochKey(1)) == nil && s.Keys.Get(keyNewest) == nil && !s.Damage.KeysLost()
 	s.recallFormer()
 	if err := s.identify(); err != nil {
 		return err

@@ -186,7 +186,7 @@ func (s *Store) check(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record,
 		return rec, status
 	case w.Origin != Local && s.Clock.ObserveRecord(&r.Record) != nil:
 		return rec, replica.ClockSkew
-	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p), s.Moves.Leftover().Has(p):
+	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p), s.Moves.Leftover().Has(p), s.Loading.Pending() != nil:
 		return rec, replica.NotReady
 	case w.Source == replica.Fresh && s.Ballots.Waits(rec.Token, rec.Max.Stamp):
 		return rec, replica.NotReady

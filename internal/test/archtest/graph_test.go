@@ -112,18 +112,20 @@ var graph = map[string]edges{
 	"internal/fleet":         {imports: []string{"topology"}, tests: []string{"ring"}},
 	"internal/series":        {imports: part("lsm/vfs")},
 	"internal/restore":       {imports: part("internal/series", "internal/store", "lsm", "lsm/vfs", "topology")},
+	"internal/archive":       {imports: part("internal/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
+	"internal/archiver":      {imports: part("internal/archive", "internal/cluster", "internal/pace", "internal/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "kvtest", "lock", "transport"}},
 	"internal/wire":          {imports: part("internal/access", "internal/session", "internal/coord")},
 	"internal/watch":         {imports: part("internal/siblings", "internal/cluster", "internal/coord", "internal/group", "internal/owner", "internal/store", "internal/wire", "lsm"), tests: []string{".", "client", "internal/check", "internal/test/nodetest/probe", "internal/older", "kvtest"}},
 	"internal/serve":         {imports: part("internal/access", "internal/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
-	".": {imports: part("internal/fleet", "internal/settings", "topology", "internal/access", "internal/limits", "internal/journal", "internal/bridge", "internal/session", "internal/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/restore", "internal/hints", "internal/inspect", "internal/move", "internal/older", "internal/outlet", "internal/owner",
+	".": {imports: part("internal/archive", "internal/archiver", "internal/fleet", "internal/settings", "topology", "internal/access", "internal/limits", "internal/journal", "internal/bridge", "internal/session", "internal/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/restore", "internal/hints", "internal/inspect", "internal/move", "internal/older", "internal/outlet", "internal/owner",
 		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
 	"client":       {imports: part("internal/access", "internal/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "kvtest", "lsm/vfs"}},
 	"admin":        {imports: []string{".", "internal/access", "internal/group", "internal/itemjson", "internal/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "kvtest"}},
-	"backup":       {imports: part("internal/restore", "internal/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"."}},
+	"backup":       {imports: part(".", "crdt", "internal/archive", "internal/restore", "internal/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/outlet", "internal/run", "ring"}, tests: []string{"internal/check", "kvtest"}},
 	"gateway":      {imports: []string{".", "crdt", "internal/access", "internal/group", "internal/itemjson", "internal/pause", "internal/room", "internal/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
 	"lock":         {imports: []string{".", "client", "internal/coord", "internal/errs", "internal/run"}, tests: []string{"internal/test/nodetest/probe", "kvtest"}},
@@ -142,7 +144,7 @@ var graph = map[string]edges{
 	"internal/test/upgrade":        {tests: []string{".", "backup", "client", "internal/test/nodetest/probe", "internal/older", "internal/store", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
-	"internal/test/simulation":     {tests: []string{".", "crdt", "internal/defences", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
+	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/defences", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/nodetest":       {tests: part(".", "backup", "crdt", "internal/check", "internal/test/nodetest/probe", "internal/older", "kvtest", "lsm/vfs", "topology", "transport")},
 	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
 }

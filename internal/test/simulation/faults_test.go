@@ -40,6 +40,7 @@ const (
 	placement             // of the keys
 	tombstones
 	latency // of all disks
+	bucket  // of the archive
 )
 
 // After a pause a node answers at once. A broken connection is there again when an attempt that
@@ -212,9 +213,9 @@ func unevenDisks(s *sim, _ *harm) func() {
 	}
 }
 
-// calm reports whether all faults have ended.
+// calm reports whether all faults of the cluster have ended.
 func (s *sim) calm() bool {
-	return !slices.ContainsFunc(s.harms, func(h *harm) bool { return h.end != nil })
+	return !slices.ContainsFunc(s.harms, func(h *harm) bool { return h.end != nil && h.hits != bucket })
 }
 
 // canSpareCopy reports whether each key has three copies, of which one may be destroyed.

@@ -35,6 +35,7 @@ type key struct {
 	inMap bool
 
 	ops      []*op
+	restored []*op          // what an archive has shown of it
 	unknown  int            // writes among them whose outcome is
 	known    []kvstore.Item // what calls at a majority have read or written
 	elements []string       // that calls have tried to add

@@ -38,6 +38,7 @@ var promises = []promise{
 
 func (s *sim) judge() []violation {
 	for _, k := range s.keys {
+		s.judgeRestored(k)
 		ops := slices.DeleteFunc(slices.Clone(k.ops), s.misledByOwnClock)
 		for _, p := range promises {
 			if len(ops) > 0 && slices.Contains(p.on, k.kind) {

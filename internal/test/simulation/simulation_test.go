@@ -25,7 +25,7 @@ import (
 func TestSimEverything(t *testing.T) {
 	done := map[string]int{}
 	kvtest.Seeds(t, 20, func(t *testing.T, seed uint64) {
-		simulate(t, seed, drawWorld, func(s *sim) {
+		simulate(t, seed, archived(drawWorld, seed, 3), func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {
 				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
@@ -91,10 +91,14 @@ func simulate(t *testing.T, seed uint64, draw func(dice) world, end func(*sim)) 
 		}
 		for range acts {
 			s.play(s.drawAct())
+			s.afterAct()
 		}
 		s.mendAll()
 		s.awaitWhole()
 		s.readAll()
+		if s.archive != nil {
+			s.readArchive()
+		}
 		end(s)
 	})
 }
@@ -223,6 +227,10 @@ func (s *sim) readAll() {
 // count adds up the calls that succeeded and the faults, by name.
 func (s *sim) count(done map[string]int) {
 	done["seeds"]++
+	if s.archive != nil {
+		done["restored states"] += s.archive.states
+		done["refused times"] += s.archive.refused
+	}
 	for _, k := range s.keys {
 		for _, o := range k.ops {
 			done["calls"]++

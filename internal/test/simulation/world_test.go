@@ -48,6 +48,7 @@ type world struct {
 	faults                          []fault
 	clients                         bool
 	platform                        *platform // nil if an operator runs the nodes
+	archive                         *archive  // or nil
 }
 
 const (
@@ -119,6 +120,9 @@ func (w *world) options() *kvtest.Options {
 				}
 			}
 			started[i] = true
+			if w.archive != nil && !w.archive.late {
+				o.Archive = &w.archive.Archive
+			}
 		},
 	}
 	if w.platform != nil {

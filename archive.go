@@ -1,0 +1,217 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/archiver"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/limits"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// A Bucket holds the objects of an archive. DirBucket gives one, and so does the module contrib/s3; kvtest.CheckBucket
+// tests your own. Its methods are called concurrently. A call that outlasts its context is left behind.
+type Bucket interface {
+	// Put stores an object durably, whole or not at all. Once it has returned, Get and List find the object. It must not
+	// keep data. Names have letters, digits, dashes and dots.
+	Put(ctx context.Context, name string, data []byte) error
+	// Get reads length bytes from an offset, or fewer if the object ends before. If there is no such object, the error
+	// matches fs.ErrNotExist.
+	Get(ctx context.Context, name string, offset int64, length int) ([]byte, error)
+	// List gives the next names after the given one, in ascending order: any number, but none only at the end. A bucket
+	// that cannot be read must fail, and not look empty.
+	List(ctx context.Context, after string) ([]string, error)
+	// Delete removes an object, and succeeds if there is none.
+	Delete(ctx context.Context, name string) error
+}
+
+// DirBucket is a directory that all nodes share. It is created if the one above it exists.
+func DirBucket(dir string) Bucket { return &archive.Dir{FS: vfs.OS, Path: dir} }
+
+// An Archive is a continuous backup, from which a cluster can be restored to any time: see docs/backup.md. All nodes
+// need the same. Writes never wait for it.
+type Archive struct {
+	// Bucket is for this cluster alone, and those that are restored in its place.
+	Bucket Bucket
+	// Keys are random secrets of 32 bytes or more. The first one encrypts, and all decrypt. White space around one
+	// does not count. Without the key nothing can be restored.
+	Keys [][]byte
+	// Unencrypted allows an archive without Keys.
+	Unencrypted bool
+	// Keep is how far back any time can be restored; default 7 days. The latest state stays for ever, and a deleted
+	// value for about twice Keep.
+	Keep time.Duration
+	// Every is how often a node uploads its writes, and so about what is lost with all disks; default 1 s, at most
+	// a minute. A longer time costs fewer requests.
+	Every time.Duration
+}
+
+// RestoreFrom names the data that a new cluster begins with. Give the same to all nodes that form it. Each loads its
+// own partitions, which Ready waits for, and goes on after a crash. Members and nodes that join ignore it.
+//
+// Ready, or Open without Seeds, fails with ErrIncompatible for a wrong key or cluster, ErrCorrupt for an object that is
+// needed and missing or damaged, and ErrDataLoss for a time that is not covered. Errors name the nearest time that works.
+type RestoreFrom struct {
+	// Bucket and Keys are those of an Archive. If the new cluster has the same one it goes on writing there, and is
+	// not formed while the old one still does.
+	Bucket Bucket
+	Keys   [][]byte
+	// Backups are sources as for Restore, in the place of a Bucket. They must be a whole cluster.
+	Backups []string
+	// At is the time to go back to; default the latest. For Backups it is RestoreOptions.Before.
+	At time.Time
+	// IfArchived forms an empty cluster if the Bucket is empty, so that the options can be the same at every start.
+	IfArchived bool
+	// ClusterID chooses between two clusters that have written to the Bucket side by side. The error names them.
+	ClusterID string
+}
+
+// An ArchiveStatus tells what could be restored if all disks were lost now.
+type ArchiveStatus struct {
+	// Enabled says that the node has Options.Archive.
+	Enabled bool
+	// ClusterID is what the names of this cluster's objects begin with.
+	ClusterID string
+	// RestorableFrom and RestorableUntil bound the times of this cluster that can be restored, and are zero if there are
+	// none yet. RestorableUntil follows the clock while nothing is written.
+	RestorableFrom, RestorableUntil time.Time
+	// Behind is the age of RestorableUntil or, while that is zero, of the node's start.
+	Behind time.Duration
+	// Gaps are the latest spans in between that cannot be restored. They are found within about a minute.
+	Gaps []Gap
+	// Fault says what is wrong with the archive at some member, and what to do. It is for people.
+	Fault string
+	// Restored is the time that the restore has reached with which this cluster began, or zero.
+	Restored time.Time
+}
+
+// A Gap lies between two times that an archive covers.
+type Gap struct{ After, Before time.Time }
+
+// String has a line for each thing that there is to tell.
+func (s ArchiveStatus) String() (lines string) {
+	format := func(t time.Time) string { return archive.Format(t.UnixMilli()) }
+	if !s.Restored.IsZero() {
+		lines += fmt.Sprintf("the cluster began with a restore that reached %s\n", format(s.Restored))
+	}
+	if !s.RestorableUntil.IsZero() {
+		lines += fmt.Sprintf("the archive is restorable until %s (%v ago), from %s\n", format(s.RestorableUntil), s.Behind.Round(time.Second), format(s.RestorableFrom))
+	} else if s.Enabled {
+		lines += "the archive cannot be restored yet\n"
+	}
+	if n := len(s.Gaps); n > 0 {
+		lines += fmt.Sprintf("gaps in the archive: %d, the last between %s and %s\n", n, format(s.Gaps[n-1].After), format(s.Gaps[n-1].Before))
+	}
+	if s.Fault != "" {
+		lines += "warning: archive: " + s.Fault + "\n"
+	}
+	return lines
+}
+
+func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus {
+	origin, _ := archive.ParseOrigin(v.Origin) // one that does not decode tells no time
+	s := ArchiveStatus{Enabled: db.archiver != nil, ClusterID: archive.ClusterOf(v.Epoch), Restored: archive.Time(origin.Reached)}
+	if s.Enabled {
+		found := db.archiver.Status(ctx, v)
+		s.RestorableFrom, s.RestorableUntil, s.Behind, s.Fault = archive.Time(found.From), archive.Time(found.Until), found.Behind, found.Fault
+		for _, g := range found.Gaps {
+			s.Gaps = append(s.Gaps, Gap{archive.Time(g.From), archive.Time(g.Through)})
+		}
+	}
+	return s
+}
+
+func (a *Archive) validate() error {
+	switch {
+	case a == nil:
+		return nil
+	case a.Bucket == nil:
+		return errs.Invalidf("Options.Archive needs a Bucket, such as a DirBucket")
+	case a.Unencrypted == (len(a.Keys) > 0):
+		return errs.Invalidf("an archive needs either {Archive.Keys|--archive-key-file}, a random secret of 32 bytes or more, or {Unencrypted|--archive-unencrypted}")
+	case a.Keep != 0 && (a.Keep < time.Second || a.Keep > 50*365*24*time.Hour):
+		return errs.Invalidf("{Archive.Keep|--archive-keep} is %v; use a duration from 1s to 50 years, such as 168h", a.Keep)
+	case a.Every != 0 && (a.Every < 10*time.Millisecond || a.Every > time.Minute):
+		return errs.Invalidf("{Archive.Every|--archive-every} is %v; use 10ms to 1m", a.Every)
+	}
+	_, err := archive.NewKeys(a.Keys)
+	return err
+}
+
+func (r *RestoreFrom) validate() error {
+	switch {
+	case r == nil:
+		return nil
+	case (r.Bucket == nil) == (len(r.Backups) == 0):
+		return errs.Invalidf("Options.RestoreFrom needs either a Bucket or Backups")
+	case r.Bucket == nil && (r.IfArchived || r.ClusterID != ""):
+		return errs.Invalidf("{RestoreFrom.IfArchived and ClusterID|--if-archived and --cluster-id} are for an archive, not for backups")
+	case r.IfArchived && (!r.At.IsZero() || r.ClusterID != ""):
+		return errs.Invalidf("{RestoreFrom.IfArchived excludes At and ClusterID|--if-archived excludes --at and --cluster-id}, since every full stop would go back there; restore once without it")
+	}
+	_, err := archive.NewKeys(r.Keys)
+	return err
+}
+
+// archiveBytes is the archive's part of MemoryBytes. The smallest budgets have nothing to spare.
+func (o *Options) archiveBytes() int64 {
+	if o.Archive == nil || o.MemoryBytes < 8<<20 {
+		return 0
+	}
+	return min(o.MemoryBytes/4, 64<<20)
+}
+
+// openArchive hands the options, which are valid, to the archiver and the restorer.
+func (db *DB) openArchive() {
+	o := &db.opts
+	remote := func(b Bucket, secrets [][]byte) *archive.Remote {
+		keys, _ := archive.NewKeys(secrets)
+		return archive.NewRemote(b, keys)
+	}
+	if a := o.Archive; a != nil {
+		db.archiver = archiver.New(db.life, db.store, db.cluster, archiver.Config{Remote: remote(a.Bucket, a.Keys), DiskIsShort: db.diskIsShort,
+			Keep: cmp.Or(a.Keep, 7*24*time.Hour), Every: cmp.Or(a.Every, time.Second), BufferBytes: int(max(o.archiveBytes()*3/16, 1<<20))})
+	}
+	db.restorer.Cluster, db.restorer.Archiver = db.cluster, db.archiver
+	if r := o.RestoreFrom; r != nil {
+		source := &archiver.Source{Backups: slices.Clone(r.Backups), FS: o.FS, At: archive.MillisOf(r.At), ClusterID: r.ClusterID, IfArchived: r.IfArchived}
+		if r.Bucket != nil {
+			source.Remote = remote(r.Bucket, r.Keys)
+		}
+		db.restorer.Source = source
+	}
+}
+
+func (db *DB) diskIsShort() bool {
+	return db.store.Engine().Refuses() || slices.ContainsFunc(db.limits.Readings(), func(r limits.Reading) bool {
+		return r.Near && (r.Resource == "disk" || r.Resource == "cold disk")
+	})
+}
+
+// lastUploadTime is how long Close waits for the bucket, and the most that Shutdown reserves for it.
+const lastUploadTime = 5 * time.Second
+
+// closeArchive makes the last upload. With a deadline it tries until then.
+func (db *DB) closeArchive(deadline time.Time) error {
+	if db.archiver == nil {
+		return nil
+	}
+	within := lastUploadTime
+	if !deadline.IsZero() {
+		within = max(-run.Since(deadline), lastUploadTime/10)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), within)
+	defer cancel()
+	err := db.archiver.Close(ctx, !deadline.IsZero())
+	if err != nil {
+		db.opts.Logger.Warn("kvstore: the archive may lack the last writes of this node until it starts again", "err", err)
+	}
+	return err
+}

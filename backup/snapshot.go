@@ -1,0 +1,156 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"iter"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/group"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+// A Snapshot is a read-only kvstore.KV with the keys of one time, by which it also judges expiries. Levels mean
+// nothing to it, and of siblings it shows the newest.
+type Snapshot struct {
+	archive *Archive
+	at      time.Time
+	view    atomic.Pointer[archive.View] // from the first call on
+}
+
+var _ kvstore.KV = (*Snapshot)(nil)
+
+// At gives the keys as they were at a time. The zero time stands for what a restore would give now. If the time
+// is not covered, the calls fail. For one that has only just passed they wait some seconds.
+func (a *Archive) At(t time.Time) *Snapshot { return &Snapshot{archive: a, at: t} }
+
+func (s *Snapshot) open(ctx context.Context) (*archive.View, error) {
+	if s.view.Load() == nil || ctx == nil {
+		v, err := s.archive.view(ctx, s.at)
+		if err != nil {
+			return nil, err
+		}
+		s.view.CompareAndSwap(nil, v)
+	}
+	return s.view.Load(), nil
+}
+
+// Reached is the time up to which the snapshot has every write that a quorum acknowledged. It is before the time
+// that was asked for only if the archive ends with nodes that were idle.
+func (s *Snapshot) Reached(ctx context.Context) (time.Time, error) {
+	v, err := s.open(ctx)
+	if err != nil {
+		return time.Time{}, err
+	}
+	return archive.Time(v.Reached), nil
+}
+
+var errEnough = errors.New("the caller has ended the loop")
+
+// items gives the keys from the token lo to hi that match, also those without a value.
+func (s *Snapshot) items(ctx context.Context, lo, hi uint64, matches func(key []byte) bool) iter.Seq2[kvstore.Item, error] {
+	return func(yield func(kvstore.Item, error) bool) {
+		at := s.at
+		if at.IsZero() {
+			at = run.Now()
+		}
+		v, err := s.open(ctx)
+		if err == nil {
+			err = v.Scan(ctx, lo, hi, func(r *replica.KeyRecord) error {
+				if !matches(r.Key) {
+					return nil
+				}
+				it, err := archive.ItemOf(r, at)
+				if err == nil && !yield(it.(kvstore.Item), nil) {
+					return errEnough
+				}
+				return err
+			})
+		}
+		if err != nil && err != errEnough {
+			yield(kvstore.Item{}, err)
+		}
+	}
+}
+
+// under is items for the keys with a prefix, behind a cursor.
+func (s *Snapshot) under(ctx context.Context, call kvstore.Call) iter.Seq2[kvstore.Item, error] {
+	prefix, after := []byte(call.Prefix), []byte(call.Cursor)
+	lo, hi := group.Tokens(call.Prefix)
+	if call.Cursor != "" {
+		lo = max(lo, ring.Token(string(call.Cursor)))
+	}
+	return s.items(ctx, lo, hi, func(key []byte) bool {
+		return bytes.HasPrefix(key, prefix) && (len(after) == 0 || store.CompareKeys(after, key) < 0)
+	})
+}
+
+// Get is kvstore.DB.Get. It reads one page of each upload that may have the key.
+func (s *Snapshot) Get(ctx context.Context, key string, _ ...kvstore.GetOption) (kvstore.Item, error) {
+	if key == "" {
+		return kvstore.Item{}, errs.Invalidf("empty key")
+	}
+	for it, err := range s.items(ctx, ring.Token(key), ring.Token(key), func(k []byte) bool { return string(k) == key }) {
+		if err == nil && !it.Found() {
+			err = kvstore.ErrNotFound
+		}
+		return it, err
+	}
+	return kvstore.Item{Key: key}, kvstore.ErrNotFound
+}
+
+// GetMany is kvstore.DB.GetMany, and costs as much as a Get of each key.
+func (s *Snapshot) GetMany(ctx context.Context, keys []string, _ ...kvstore.GetOption) ([]kvstore.Item, error) {
+	items, failed := make([]kvstore.Item, len(keys)), make([]error, len(keys))
+	for i, key := range keys {
+		items[i], failed[i] = s.Get(ctx, key)
+		if errors.Is(failed[i], kvstore.ErrNotFound) {
+			failed[i] = nil
+		}
+	}
+	return items, kvstore.NewBatchError(keys, failed, true)
+}
+
+// Scan is kvstore.DB.Scan, but every error ends it. Unless it is of a Group it reads as much as a restore.
+func (s *Snapshot) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+	call, bad := kvstore.CallOf(opts)
+	return func(yield func(kvstore.Item, error) bool) {
+		if bad != nil {
+			yield(kvstore.Item{}, bad)
+			return
+		}
+		for it, err := range s.under(ctx, call) {
+			if (err != nil || it.Found()) && !yield(it, err) {
+				return
+			}
+		}
+	}
+}
+
+var errReadOnly = errs.Invalidf("an archive can only be read; write to the cluster")
+
+// Put fails with kvstore.ErrInvalid.
+func (*Snapshot) Put(context.Context, string, []byte, ...kvstore.PutOption) (kvstore.Version, error) {
+	return kvstore.Version{}, errReadOnly
+}
+
+// Delete fails with kvstore.ErrInvalid.
+func (*Snapshot) Delete(context.Context, string, ...kvstore.DeleteOption) error { return errReadOnly }
+
+// Update fails with kvstore.ErrInvalid.
+func (*Snapshot) Update(context.Context, string, func(kvstore.Item) ([]byte, error), ...kvstore.PutOption) (kvstore.Item, error) {
+	return kvstore.Item{}, errReadOnly
+}
+
+// Apply fails with kvstore.ErrInvalid.
+func (*Snapshot) Apply(context.Context, *kvstore.Batch, ...kvstore.BatchOption) error {
+	return errReadOnly
+}

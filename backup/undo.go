@@ -1,0 +1,227 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+)
+
+// undoAtOnce is how many keys are written concurrently.
+const undoAtOnce = 16
+
+// An Action is what Undo does about a key.
+type Action string
+
+const (
+	// Restored: the key gets its earlier value and expiry.
+	Restored Action = "restored"
+	// Deleted: the key had no value before, or that would have expired by now.
+	Deleted Action = "deleted"
+	// Skipped: the key stays as it is.
+	Skipped Action = "skipped"
+)
+
+// Undone tells of one key that has changed in the window.
+type Undone struct {
+	Key    string
+	Action Action
+	// Why says, for people, why it is Skipped.
+	Why string
+}
+
+// Undo takes back what was written to a kvstore.Group or kvstore.Prefix after since and up to until, while the cluster
+// serves. Each key gets a new write on the condition that it has not changed since until. Others are skipped, and so
+// are counters, sets, maps and keys with siblings. Keys that have their earlier value are not listed.
+//
+// It is not atomic. After an error it tells what it has done, and it is safe to repeat.
+func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
+	return (&undo{Archive: a, kv: kv, since: since, until: until}).run(ctx, keys)
+}
+
+// PlanUndo is the dry run of Undo: it reads the same, and writes nothing.
+func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
+	return (&undo{Archive: a, kv: kv, since: since, until: until, dry: true}).run(ctx, keys)
+}
+
+type undo struct {
+	*Archive
+	kv           kvstore.KV
+	since, until time.Time
+	dry          bool
+
+	pending []*change
+	done    []Undone
+}
+
+// A change is a key at both ends of the window.
+type change struct {
+	before, after kvstore.Item
+	Undone
+	err error
+}
+
+func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, error) {
+	call, err := kvstore.CallOf([]kvstore.ScanOption{keys})
+	u.until = run.Earlier(u.until, run.Now())
+	switch {
+	case ctx == nil || u.kv == nil:
+		return nil, errs.Invalidf("Undo needs a context and the cluster")
+	case err != nil || call.Prefix == "":
+		return nil, errs.Invalidf("an undo needs {a Group or a Prefix|--group or a --prefix} that is not empty, so that locks and other data stay as they are")
+	case u.since.IsZero() || !u.since.Before(u.until):
+		return nil, errs.Invalidf("an undo needs two times; {since|--since} must be in the past, and before {until|--until}")
+	}
+	before, after := u.At(u.since), u.At(u.until)
+	if _, err := after.Reached(ctx); err != nil {
+		return nil, err
+	}
+	if err := u.checkCluster(ctx); err != nil {
+		return nil, err
+	}
+	err = pairs(before.under(ctx, call), after.under(ctx, call), func(c *change) error {
+		expired := !c.after.Found() && !c.before.Expires.IsZero() && !c.before.Expires.After(u.until)
+		if !same(c.before, c.after) && !expired {
+			u.pending = append(u.pending, c)
+		}
+		if len(u.pending) < undoAtOnce {
+			return nil
+		}
+		return u.flush(ctx)
+	})
+	if err == nil {
+		err = u.flush(ctx)
+	}
+	return u.done, err
+}
+
+// checkCluster refuses the archive of another cluster, if kv tells which one it is.
+func (u *undo) checkCluster(ctx context.Context) error {
+	node, ok := u.kv.(interface {
+		Status(context.Context) (kvstore.Status, error)
+	})
+	if !ok {
+		return nil
+	}
+	s, err := node.Status(ctx)
+	if err == nil && u.catalog.Load().History(s.Archive.ClusterID) == nil {
+		return fmt.Errorf("%w: this is the archive of another cluster than that of %s; name the one that this cluster writes to", kvstore.ErrInvalid, s.NodeID)
+	}
+	return err
+}
+
+// pairs visits each key of two scans once.
+func pairs(before, after iter.Seq2[kvstore.Item, error], visit func(*change) error) error {
+	next, stop := iter.Pull2(before)
+	defer stop()
+	old, err, more := next()
+	// pass visits the keys that only the first scan has, up to a key or else to its end.
+	pass := func(key string) error {
+		for ; err == nil && more && (key == "" || store.CompareKeys([]byte(old.Key), []byte(key)) < 0); old, err, more = next() {
+			if err := visit(&change{before: old, after: kvstore.Item{Key: old.Key}}); err != nil {
+				return err
+			}
+		}
+		return err
+	}
+	for it, failed := range after {
+		if failed != nil {
+			return failed
+		}
+		if err := pass(it.Key); err != nil {
+			return err
+		}
+		c := &change{after: it}
+		if more && old.Key == it.Key {
+			c.before = old
+			old, err, more = next()
+		}
+		if err := visit(c); err != nil {
+			return err
+		}
+	}
+	return pass("")
+}
+
+// same reports whether two items have one value and expiry. An expiry that a client has set is late by its way.
+func same(a, b kvstore.Item) bool {
+	if !a.Found() || !b.Found() {
+		return a.Found() == b.Found()
+	}
+	return bytes.Equal(a.Value, b.Value) && a.Expires.Sub(b.Expires).Abs() < time.Second && len(a.Siblings()) == len(b.Siblings())
+}
+
+func (u *undo) flush(ctx context.Context) (err error) {
+	run.Each(undoAtOnce, u.pending, func(c *change) { c.Action, c.Why, c.err = u.revert(ctx, c.before, c.after) })
+	for _, c := range u.pending {
+		c.Key = c.after.Key
+		if c.err != nil {
+			err = cmp.Or(err, fmt.Errorf("%w (at the key %s; the undo is safe to repeat)", c.err, kvstore.QuoteKey(c.Key)))
+		} else if c.Action != "" {
+			u.done = append(u.done, c.Undone)
+		}
+	}
+	u.pending = nil
+	return err
+}
+
+// revert takes one change back. It gives no action if there is nothing to do.
+func (u *undo) revert(ctx context.Context, before, after kvstore.Item) (_ Action, why string, err error) {
+	const changedSince = "it has changed since"
+	if isMergeable(before) || isMergeable(after) {
+		return Skipped, "it is a counter, set or map", nil
+	}
+	now, err := u.kv.Get(ctx, after.Key, kvstore.Quorum)
+	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
+		return "", "", err
+	}
+	if hasExpired(before) {
+		before = kvstore.Item{}
+	}
+	var condition kvstore.WriteOption = kvstore.IfAbsent
+	unchanged := !after.Found() && !now.Modified.After(u.until)
+	if hasExpired(after) { // a call that finds a value expired may delete it, so only an earlier delete is a change
+		unchanged = !now.Modified.After(u.until) || !now.Modified.Before(after.Expires)
+	}
+	if now.Found() {
+		condition, unchanged = kvstore.IfUnchanged(now.Version), now.Version.Clock().Max() == after.Version.Clock().Max() && len(now.Siblings()) == len(after.Siblings())
+	}
+	action := Deleted
+	if before.Found() {
+		action = Restored
+	}
+	switch {
+	case same(before, now):
+		return "", "", nil
+	case !unchanged:
+		return Skipped, changedSince, nil
+	case before.Siblings() != nil:
+		return Skipped, "it had several values", nil
+	case u.dry:
+		return action, "", nil
+	case action == Restored:
+		_, err = u.kv.Put(ctx, after.Key, before.Value, condition, kvstore.ExpiresAt(before.Expires))
+	default:
+		err = u.kv.Delete(ctx, after.Key, condition)
+	}
+	if conflict, ok := errors.AsType[*kvstore.ConflictError](err); ok && conflict.Refused {
+		return Skipped, changedSince, nil
+	}
+	return action, "", err
+}
+
+func hasExpired(it kvstore.Item) bool { return !it.Expires.IsZero() && !it.Expires.After(run.Now()) }
+
+func isMergeable(it kvstore.Item) bool {
+	state, err := crdt.Decode(it.Value)
+	return err == nil && state.Kind() != 0
+}

@@ -1,0 +1,84 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+)
+
+// longestLag is by how much the writes of some node may be ahead of what a sound archive covers.
+const longestLag = time.Minute
+
+// Verify reads every page of an upload, and calls rest after each.
+func (r *Remote) Verify(ctx context.Context, u *Upload, rest func() error) error {
+	f := r.newFetchers(ctx)
+	defer f.Close()
+	for c := f.open(u, everything, partBytes); !c.done; {
+		if err := c.next(0); err != nil {
+			return err
+		}
+		if err := rest(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Check reads every object. It gives what they cover, their number and size, and an error unless all are sound and
+// the latest state can be restored.
+func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects int, bytes int64, err error) {
+	c, err = r.Empty().Refresh(ctx)
+	if err != nil {
+		return r.Empty(), 0, 0, err
+	}
+	flaws := map[Name]*Flaw{}
+	for _, n := range c.headNames() {
+		u, err := c.heads[n], error(nil)
+		if u == nil {
+			u, err = r.head(ctx, n)
+		}
+		if err == nil {
+			objects, bytes = objects+1+len(u.Parts), bytes+u.Bytes+int64(preambleBytes+n.N)
+			err = r.Verify(ctx, u, ctx.Err)
+		}
+		if flaw, ok := errors.AsType[*Flaw](err); ok {
+			flaws[n.part(0)] = flaw
+		} else if err != nil {
+			return c, objects, bytes, err
+		}
+	}
+	if len(flaws) > 0 {
+		c.condemned = flaws
+		judged, err := c.Refresh(ctx)
+		if err != nil {
+			return c, objects, bytes, err
+		}
+		c = judged
+	}
+	return c, objects, bytes, c.verdict(cluster)
+}
+
+func (c *Catalog) verdict(cluster string) error {
+	v, err := c.View(cluster, 0, 0)
+	if err != nil {
+		return err
+	}
+	flaws := c.Flaws
+	for _, n := range c.headNames() { // the catalog reads no copy whose original is sound
+		if f := c.condemned[n.part(0)]; f != nil {
+			flaws = append(flaws, f)
+		}
+	}
+	for _, f := range flaws {
+		if strings.HasPrefix(f.name.Cluster, cluster) {
+			return refusef(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, Format(v.Reached))
+		}
+	}
+	if written := Millis(v.history.highest); written > v.history.presumed.Last()+longestLag.Milliseconds() {
+		return refusef(errs.DataLoss, "the archive has writes until %s, but too few owners have archived theirs; the nearest time that works is %s", Format(written), Format(v.Reached))
+	}
+	return nil
+}

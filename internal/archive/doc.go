@@ -1,0 +1,19 @@
+// Package archive is the format of an archive, and all that can be done with one without a node.
+//
+//	Bucket, Dir     where the objects are                  bucket.go, dir.go
+//	Name, Upload    what they are called, and say           name.go, upload.go, origin.go
+//	Keys            how they are sealed                     seal.go
+//	Buffer, Writer  records on their way there              record.go, writer.go
+//	Catalog         what a bucket holds, and lacks          catalog.go, history.go, check.go
+//	                which times that covers                 coverage.go, spans.go
+//	View, Reader    the keys at one time                    view.go, reader.go, pages.go, merge.go
+//	Need            what an owner has to upload             need.go
+//	Fold, Prune     fewer objects, and no old ones          fold.go, prune.go
+//
+// Rules:
+//   - Objects never change. An upload exists from the moment at which its head does.
+//   - Readers, uploaders and pruning all go by the one judgement in coverage.go.
+//   - Times are Unix milliseconds, by the clock that stamps follow.
+//
+// DESIGN.md has the reasons and FORMAT.md the bytes. Packages archiver and backup call it.
+package archive

@@ -1,0 +1,74 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/store"
+)
+
+const (
+	// FoldTails is how many tails of one level become one of the next.
+	FoldTails = 16
+	// A fold has at most foldBytes, and the pages that it reads at once take at most foldMemory.
+	foldBytes, foldMemory = 1 << 30, 4 << 20
+)
+
+// Grace is how much longer than keep the archive covers. Folds span no more, so that they can be pruned in time.
+func Grace(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) }
+
+// NextFold chooses tails of one stream that are to become one, or gives nil. The levels of a stream that has ended
+// do not matter, since no more tails will come.
+func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
+	for first := range tails {
+		n, bytes, memory, full := 0, int64(0), 0, false
+		for _, u := range tails[first:] {
+			if n > 0 && (u.From != tails[first+n-1].Through || u.Level != tails[first].Level && !ended) {
+				break
+			}
+			bytes, memory = bytes+u.Bytes, memory+u.Widest
+			full = bytes > foldBytes || memory > foldMemory || bytes > 0 && u.Through-tails[first].From > max(Grace(keep), time.Minute).Milliseconds()
+			if full || n == FoldTails {
+				break
+			}
+			n++
+		}
+		if n == FoldTails || n >= 3 && (full || ended) {
+			return tails[first : first+n]
+		}
+	}
+	return nil
+}
+
+// Fold uploads one tail with all records of several, and reads it back. It deletes nothing.
+func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, rest func() error) (*Upload, error) {
+	last := tails[len(tails)-1]
+	name := last.Name
+	name.From, name.Random, name.N = tails[0].From, random, 0
+	w, f := r.NewWriter(ctx, name), r.newFetchers(ctx)
+	defer w.Abandon()
+	defer f.Close()
+	w.ReadBack, w.Rest = true, rest
+	w.Header = Header{Began: last.Began, Idle: last.Idle, Closed: last.Closed, Every: last.Every, Scanned: last.Scanned}
+	w.Level = 1 + slices.MaxFunc(tails, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
+	var cursors []*cursor
+	for _, u := range tails {
+		w.Marks, w.Clock = appendMarks(w.Marks, u.Marks), max(w.Clock, u.Clock)
+		cursors = append(cursors, f.open(u, everything, foldMemory/FoldTails))
+	}
+	if err := merge(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
+		return nil, err
+	}
+	return w.Finish()
+}
+
+// Delete removes an upload, its head first.
+func (r *Remote) Delete(ctx context.Context, u *Upload) error {
+	err := r.delete(ctx, u.String())
+	for i := 0; i < len(u.Parts) && err == nil; i++ {
+		err = r.delete(ctx, u.part(i).String())
+	}
+	return err
+}

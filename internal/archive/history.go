@@ -1,0 +1,203 @@
+package archive
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/topology"
+)
+
+// Heartbeat is the time between the tails of an idle node.
+const Heartbeat = 20 * time.Minute
+
+// A History is what an archive has of one cluster.
+type History struct {
+	Cluster string
+	Origin  Origin
+	// Epoch is that of the newest placement.
+	Epoch *topology.Epoch
+	// Tails are in the order of their Through, like all lists of uploads.
+	Tails []*Upload
+	// Covered are the times that can be restored.
+	Covered Spans
+
+	presumed   Spans     // Covered, if the nodes that were idle have stayed so
+	parent     *History  // whose state it began with, if the archive still has that
+	scans      []*Upload // bases and patches
+	placements map[uint64]*topology.Epoch
+	epochs     map[uint64]uint64   // the placement of each epoch that a tail has marked
+	chains     map[uint64][]*chain // by UID, in order
+	classes    []*class
+	classOf    []*class // by partition
+	highest    uint64   // of the stamps in tails and patches
+	born       int64    // when it was founded, or 0 if no tail tells
+}
+
+// A chain is a sequence of tails without a gap.
+type chain struct {
+	first, last *Upload
+	marks       []Mark
+}
+
+// entered is when the node was first in that epoch or a later one.
+func (c *chain) entered(epoch uint64) int64 {
+	if i := slices.IndexFunc(c.marks, func(m Mark) bool { return m.Epoch >= epoch }); i >= 0 {
+		return c.marks[i].Time
+	}
+	return never
+}
+
+// appendMarks adds those of the next tail, but for repetitions.
+func appendMarks(marks, next []Mark) []Mark {
+	for _, m := range next {
+		if len(marks) == 0 || m.Epoch > marks[len(marks)-1].Epoch {
+			marks = append(marks, m)
+		}
+	}
+	return marks
+}
+
+// newHistory sorts the uploads of a cluster. It leaves out the tails whose placements are missing.
+func newHistory(uploads []*Upload) (h *History, flaws []*Flaw) {
+	h = &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, epochs: map[uint64]uint64{}, chains: map[uint64][]*chain{}}
+	for _, u := range uploads {
+		if u.Kind != Placement || h.Epoch != nil && h.Epoch.Ring.Partitions() != u.epoch.Ring.Partitions() {
+			continue
+		}
+		h.placements[u.Stream] = u.epoch
+		if h.Epoch == nil || u.epoch.Number > h.Epoch.Number {
+			h.Epoch = u.epoch
+			h.Origin, _ = ParseOrigin(u.epoch.Origin) // decode has checked it
+		}
+	}
+	for _, u := range uploads {
+		unknown := slices.IndexFunc(u.Marks, func(m Mark) bool { return h.Epoch == nil || m.Epoch > 0 && h.placements[m.Placement] == nil })
+		switch {
+		case unknown >= 0:
+			n := Name{Cluster: h.Cluster, Kind: Placement, Stream: u.Marks[unknown].Placement, Through: u.Through}
+			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object with the placement of epoch %d is missing", n.Stream), errs.Corrupt})
+		case u.Kind == Tail:
+			h.addTail(u)
+		case u.Kind != Placement:
+			h.scans = append(h.scans, u)
+		}
+		h.highest = max(h.highest, u.Highest)
+	}
+	return h, flaws
+}
+
+func (h *History) addTail(u *Upload) {
+	h.Tails = append(h.Tails, u)
+	i := slices.IndexFunc(h.chains[u.UID], func(c *chain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
+	if i < 0 {
+		i = len(h.chains[u.UID])
+		h.chains[u.UID] = append(h.chains[u.UID], &chain{first: u})
+	}
+	c := h.chains[u.UID][i]
+	c.last, c.marks = u, appendMarks(c.marks, u.Marks)
+	for _, m := range u.Marks {
+		if m.Epoch > 0 {
+			h.epochs[m.Epoch] = m.Placement
+		}
+		if m.Epoch > 0 && m.Placement == 1 && c.marks[0].Epoch == 0 {
+			h.born = min(cmp.Or(h.born, never), m.Time)
+		}
+	}
+}
+
+// judge sets the classes and the times that are covered.
+func (h *History) judge() {
+	placements := slices.Compact(slices.Sorted(maps.Values(h.epochs)))
+	bySignature := map[uint64]*class{}
+	h.Covered, h.presumed = between(1, never), between(1, never)
+	for p := range h.Epoch.Ring.Partitions() {
+		signature := h.signature(p, placements)
+		c := bySignature[signature]
+		if c == nil {
+			c = h.newClass(p, placements)
+			bySignature[signature], h.classes = c, append(h.classes, c)
+			h.Covered, h.presumed = intersection(h.Covered, c.covered), intersection(h.presumed, c.presumed)
+		}
+		h.classOf = append(h.classOf, c)
+	}
+}
+
+// signature is a hash of all that the judgement of a partition depends on.
+func (h *History) signature(p int, placements []uint64) (sum uint64) {
+	for _, number := range placements {
+		e := h.placements[number]
+		sum = run.Mix(sum ^ e.Ring.Changed(p))
+		for _, owners := range [][]int32{e.Ring.Owners(p), e.Target().Owners(p)} {
+			for _, i := range owners {
+				sum += run.Mix(e.Members[i].UID) // their order does not matter
+			}
+			sum = run.Mix(sum)
+		}
+	}
+	for _, u := range h.scans {
+		if x := u.extent(p); x != nil {
+			sum = run.Mix(run.Mix(sum^u.Random) ^ x.Floor)
+			if x.Bridges {
+				sum++
+			}
+		}
+	}
+	return sum
+}
+
+// absent names the uploads that others refer to, and that pruning cannot have deleted.
+func (h *History) absent() (flaws []*Flaw) {
+	prunable := int64(never)
+	for _, c := range h.classes {
+		var highest uint64
+		for _, b := range c.bases {
+			highest = max(highest, b.horizon)
+		}
+		prunable = min(prunable, Millis(highest))
+	}
+	for uid, chains := range h.chains {
+		for i, c := range chains {
+			n := c.first.Name
+			n.From, n.Through = c.first.Began, c.first.From
+			if i > 0 {
+				n.From = max(n.From, chains[i-1].last.Through)
+			}
+			if n.From < n.Through && (i > 0 || n.Through >= prunable) {
+				flaws = append(flaws, &Flaw{n, fmt.Sprintf("the objects with the writes of node %s from %s to %s are missing", h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt})
+			}
+		}
+		scanned := chains[len(chains)-1].last.Scanned
+		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.scans, func(u *Upload) bool { return u.UID == uid && u.Through == scanned }) {
+			n := Name{Cluster: h.Cluster, Kind: Base, UID: uid, Through: scanned}
+			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing", h.nodeID(uid), Format(scanned)), errs.Corrupt})
+		}
+	}
+	return flaws
+}
+
+func (h *History) nodeID(uid uint64) string {
+	for _, e := range h.placements {
+		if i := slices.IndexFunc(e.Members, func(m topology.Member) bool { return m.UID == uid }); i >= 0 {
+			return e.Members[i].ID
+		}
+	}
+	return fmt.Sprintf("%016x", uid)
+}
+
+// end is the latest time that any node has archived.
+func (h *History) end() int64 { return h.Tails[len(h.Tails)-1].Through }
+
+// LastTail is the newest one of a node, or nil.
+func (h *History) LastTail(uid uint64) *Upload {
+	for _, u := range slices.Backward(h.Tails) {
+		if u.UID == uid {
+			return u
+		}
+	}
+	return nil
+}

@@ -1,0 +1,125 @@
+package archive
+
+import (
+	"context"
+	"math"
+	"sync"
+)
+
+// end is the token of a cursor that has no more records. No key has it.
+const end = math.MaxUint64
+
+// fetchers are the goroutines that fetch pages for one reader.
+type fetchers struct {
+	remote  *Remote
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+}
+
+func (r *Remote) newFetchers(ctx context.Context) *fetchers {
+	f := &fetchers{remote: r}
+	f.ctx, f.cancel = context.WithCancel(ctx)
+	return f
+}
+
+// open begins to fetch an upload. The cursor holds two windows, and stands before its first record.
+func (f *fetchers) open(u *Upload, wanted Wanted, windowBytes int) *cursor {
+	ctx, cancel := context.WithCancel(f.ctx)
+	c := &cursor{pages: pages{ctx: ctx, upload: u, windows: make(chan window)}, close: cancel}
+	f.running.Go(func() { f.remote.fetch(ctx, u, wanted, windowBytes, c.windows) })
+	return c
+}
+
+// Close ends all requests.
+func (f *fetchers) Close() {
+	f.cancel()
+	f.running.Wait()
+}
+
+// A cursor reads the records of an upload in the order of their tokens.
+type cursor struct {
+	record
+	pages
+	rest  []byte // of the page, behind the record
+	close func()
+	// cut is the time after which records do not count.
+	cut int64
+}
+
+// advance goes to the next record with a token at or above from. It does not leave the page of a base, whose
+// blocks the caller has to deal with.
+func (c *cursor) advance(from uint64) error {
+	for {
+		for len(c.rest) == 0 || c.hi < from {
+			if c.done || c.upload.Kind == Base {
+				c.token = end
+				return nil
+			}
+			if err := c.next(from); err != nil {
+				return err
+			}
+			c.rest = c.records
+		}
+		before := c.token
+		decoded := c.decode(c.rest)
+		if !decoded || c.token < max(before, c.lo) || c.token > c.hi {
+			return c.damaged()
+		}
+		c.rest = c.rest[len(c.encoded):]
+		if c.token >= from {
+			return nil
+		}
+	}
+}
+
+// merge calls visit with the cursor of each record from lo to hi, in the order of the tokens.
+func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
+	h := make(heap, 0, len(cursors))
+	for i, c := range cursors {
+		if c.encoded == nil || c.token < lo {
+			if err := c.advance(lo); err != nil {
+				return err
+			}
+		}
+		if c.token <= hi {
+			h = append(h, head{c.token, i})
+		}
+	}
+	for i := len(h)/2 - 1; i >= 0; i-- {
+		h.sink(i)
+	}
+	for len(h) > 0 && h[0].token <= hi {
+		c := cursors[h[0].cursor]
+		if err := visit(c); err != nil {
+			return err
+		}
+		if err := c.advance(lo); err != nil {
+			return err
+		}
+		h[0].token = c.token
+		h.sink(0)
+	}
+	return nil
+}
+
+// A heap has the cursor with the lowest token first. It does without container/heap, whose calls through an
+// interface would cost as much as decoding a record.
+type heap []head
+
+type head struct {
+	token  uint64
+	cursor int
+}
+
+func (h heap) sink(i int) {
+	for child := 2*i + 1; child < len(h); i, child = child, 2*child+1 {
+		if child+1 < len(h) && h[child+1].token < h[child].token {
+			child++
+		}
+		if h[i].token <= h[child].token {
+			return
+		}
+		h[i], h[child] = h[child], h[i]
+	}
+}

@@ -1,0 +1,84 @@
+package archive
+
+import (
+	"slices"
+	"time"
+)
+
+// A base is renewed when reading what a new one would spare costs more than reading the base and slackBytes. Each
+// upload costs its size, and requestBytes for its requests.
+const slackBytes, requestBytes = 8 << 20, 64 << 10
+
+// A Need is what an owner has to know of a partition's newest base.
+type Need struct {
+	// Based says that there is one that tails can be joined with, and Horizon is its horizon.
+	Based   bool
+	Horizon uint64
+	// Uploaded says that some owner has read the partition, and it is not just the state that the cluster began with.
+	Uploaded bool
+	// Vouching are the owners whose newest tails count.
+	Vouching []uint64
+	// Recovering says that no base would count before a forced recovery has ended.
+	Recovering bool
+	// Outdated says that a new base is due, since the old one is outweighed, old, or sealed with a former key.
+	Outdated bool
+	// Stale says that one will be due when the horizon has risen.
+	Stale bool
+}
+
+// Needs gives a function that tells the Need of a partition, at an owner with that horizon.
+func (c *Catalog) Needs(h *History, now int64, keep time.Duration) func(p int, horizon uint64) Need {
+	type question struct {
+		*class
+		horizon uint64
+	}
+	answers := map[question]Need{}
+	return func(p int, horizon uint64) Need {
+		q := question{h.classOf[p], horizon}
+		if _, known := answers[q]; !known {
+			answers[q] = q.need(horizon, now-keep.Milliseconds(), c.remote.keys[0])
+		}
+		return answers[q]
+	}
+}
+
+func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
+	if len(c.bases) == 0 || len(c.terms) == 0 {
+		return Need{}
+	}
+	b := &c.bases[len(c.bases)-1]
+	n := Need{Horizon: b.horizon, Uploaded: b.upload != nil, Vouching: b.vouching, Recovering: c.terms[len(c.terms)-1].forced}
+	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.forced && b.epoch < t.next })
+
+	// Sizes are scaled to a node's share of the partitions, which is what a tail has.
+	r := c.Epoch.Ring
+	token, _ := r.Range(c.partition)
+	p, owners := c.planWith(b, token, never), 0
+	for _, m := range c.Epoch.Members {
+		if m.Weight > 0 {
+			owners++
+		}
+	}
+	share := int64(r.Partitions() * len(r.Owners(0)) / max(owners, 1))
+	var cost, spared int64
+	if p.base != nil {
+		cost = p.base.Bytes * share / p.base.partitions()
+	}
+	rekey := p.base != nil && p.base.key.id != newest.id
+	for _, s := range p.sources {
+		if s.Highest <= horizon {
+			spared += s.Bytes + requestBytes
+		}
+	}
+	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || rekey || b.upload == nil && c.parent != nil)
+	n.Outdated = horizon > b.horizon && (spared > cost+slackBytes || n.Stale) || n.Stale && rekey
+	return n
+}
+
+// partitions is how many a base has, and at least 1.
+func (h *Header) partitions() (n int64) {
+	for _, x := range h.Extents {
+		n += int64(x.Last - x.First + 1)
+	}
+	return max(n, 1)
+}

@@ -1,0 +1,142 @@
+package archive
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+)
+
+// maxSkipped is the most that a request fetches in vain to spare another one.
+const maxSkipped = 256 << 10
+
+// A Wanted reports whether any token from lo to hi is to be read.
+type Wanted func(lo, hi uint64) bool
+
+func everything(_, _ uint64) bool { return true }
+
+// Between wants one range of tokens.
+func Between(first, last uint64) Wanted {
+	return func(lo, hi uint64) bool { return lo <= last && hi >= first }
+}
+
+// A window is what one request has fetched: some pages of one object, or an error.
+type window struct {
+	name    Name
+	part    int
+	entries []entry
+	offset  int // of data among the pages
+	data    []byte
+	err     error
+}
+
+// fetch sends the wanted pages of an upload in windows of about size bytes, until ctx ends.
+func (r *Remote) fetch(ctx context.Context, u *Upload, wanted Wanted, size int, windows chan<- window) {
+	defer close(windows)
+	for i := range len(u.Parts) + 1 {
+		if i < len(u.Parts) && !wanted(u.Parts[i].Lo, u.Parts[i].Hi) {
+			continue
+		}
+		name, start, entries, err := r.index(ctx, u, i)
+		entries = slices.DeleteFunc(entries, func(e entry) bool { return !wanted(e.lo, e.hi) })
+		for len(entries) > 0 || err != nil {
+			w := window{name: name, part: i, err: err}
+			if err == nil {
+				n, end := fitting(entries, size)
+				w.offset, w.entries, entries = entries[0].offset, entries[:n], entries[n:]
+				w.data, w.err = r.get(ctx, name, start+w.offset, end-w.offset)
+			}
+			select {
+			case windows <- w:
+			case <-ctx.Done():
+				return
+			}
+			if w.err != nil {
+				return
+			}
+		}
+	}
+}
+
+// fitting tells how many of the pages go into one window, and where they end.
+func fitting(entries []entry, size int) (n, end int) {
+	for _, e := range entries {
+		if n > 0 && (e.offset+e.size-entries[0].offset > size || e.offset-end > maxSkipped) {
+			break
+		}
+		n, end = n+1, e.offset+e.size
+	}
+	return n, end
+}
+
+// index gives the pages of an upload's i-th part, the head being the last, and where they start in its object.
+func (r *Remote) index(ctx context.Context, u *Upload, i int) (name Name, start int, entries []entry, err error) {
+	name, start = u.Name, preambleBytes+u.N
+	index, opened := u.Index, true
+	if i < len(u.Parts) {
+		name, start = u.part(i), 0
+		sealed, err := r.get(ctx, name, u.Parts[i].Bytes, u.Parts[i].IndexBytes)
+		if err != nil {
+			return name, 0, nil, err
+		}
+		index, opened = u.sealer.open(nil, sealed, placeOf(i, u.Parts[i].Bytes))
+	}
+	entries, decoded := decodeIndex(index)
+	if !opened || !decoded {
+		return name, 0, nil, flawOf(name, isDamaged)
+	}
+	return name, start, entries, nil
+}
+
+// pages reads the pages of one upload in order, while a goroutine fetches the next window.
+type pages struct {
+	ctx     context.Context
+	upload  *Upload
+	windows chan window // unbuffered; fetch closes it
+	window  window
+	plain   []byte
+
+	// The present page. After the last one, done is set.
+	entry
+	blocks, records []byte
+	done            bool
+}
+
+// next goes to the next page that has a token at or above from.
+func (p *pages) next(from uint64) error {
+	for found := false; !found; {
+		if len(p.window.entries) == 0 {
+			p.window = <-p.windows
+		}
+		if p.window.err != nil {
+			return p.window.err
+		}
+		if len(p.window.entries) == 0 {
+			p.done, p.plain, p.blocks, p.records = true, nil, nil, nil
+			return p.ctx.Err()
+		}
+		p.entry, p.window.entries = p.window.entries[0], p.window.entries[1:]
+		found = p.hi >= from
+	}
+	var ok bool
+	sealed := p.window.data[p.offset-p.window.offset:][:p.size]
+	p.plain, ok = p.upload.sealer.open(slices.Grow(p.plain[:0], p.size), sealed, placeOf(p.window.part, p.offset))
+	if ok {
+		p.blocks, p.records, ok = decodePage(p.plain, p.records)
+	}
+	if !ok {
+		return p.damaged()
+	}
+	return nil
+}
+
+func (p *pages) damaged() error { return flawOf(p.window.name, isDamaged) }
+
+// decodePage splits a page, and decompresses its records into memory.
+func decodePage(page, memory []byte) (blocks, records []byte, ok bool) {
+	if len(page) < 4 || uint64(binary.LittleEndian.Uint32(page)) > uint64(len(page)-4) {
+		return nil, nil, false
+	}
+	end := 4 + int(binary.LittleEndian.Uint32(page))
+	records, ok = unpack(memory, page[end:], maxPageBytes)
+	return page[4:end], records, ok
+}

@@ -1,0 +1,147 @@
+package archive
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// A record is encoded as
+//
+//	kind 1 | actor 8 | stamp 8, big-endian | lag | deadline | key length | value length | key | value
+//
+// with four unsigned varints. lag is how many milliseconds after its stamp the node has logged it.
+const fixedBytes = 17
+
+// Millis is the time of a stamp.
+func Millis(stamp uint64) int64 { return vclock.StampTime(stamp).UnixMilli() }
+
+func appendRecord(b []byte, r *lsm.Record, logged int64) []byte {
+	b = binary.LittleEndian.AppendUint64(append(b, byte(r.Kind)), r.Max.Actor)
+	b = binary.BigEndian.AppendUint64(b, r.Max.Stamp) // what records have in common comes first, and so compresses
+	b = binary.AppendUvarint(b, uint64(max(logged-Millis(r.Max.Stamp), 0)))
+	b = binary.AppendUvarint(b, uint64(r.Deadline))
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(len(r.Key))), uint64(len(r.Value)))
+	return append(append(b, r.Key...), r.Value...)
+}
+
+func stampOf(encoded []byte) uint64 { return binary.BigEndian.Uint64(encoded[9:]) }
+
+// A record is a decoded one. It aliases the encoding.
+type record struct {
+	replica.KeyRecord
+	token   uint64
+	lag     int64
+	encoded []byte
+}
+
+// decode reads the record at the start of b, and reports whether there is one.
+func (r *record) decode(b []byte) bool {
+	if len(b) < fixedBytes || b[0] < byte(lsm.Value) || b[0] > byte(lsm.Causal) {
+		return false
+	}
+	var fields [4]uint64
+	rest := b[fixedBytes:]
+	for i := range fields {
+		field, n := binary.Uvarint(rest)
+		if n <= 0 {
+			return false
+		}
+		fields[i], rest = field, rest[n:]
+	}
+	keyEnd, end := fields[2], fields[2]+fields[3]
+	if keyEnd > lsm.MaxKeyBytes || end < keyEnd || end > uint64(len(rest)) {
+		return false
+	}
+	r.Dot = vclock.Dot{Stamp: stampOf(b), Actor: binary.LittleEndian.Uint64(b[1:])}
+	r.Causal, r.Tombstone = b[0] == byte(lsm.Causal), b[0] == byte(lsm.Tombstone)
+	r.lag, r.Deadline, r.Key, r.Value = int64(fields[0]), int64(fields[1]), rest[:keyEnd], rest[keyEnd:end]
+	r.token, r.encoded = lsm.Token(r.Key), b[:len(b)-len(rest)+int(end)]
+	return true
+}
+
+// A Buffer takes records in any order. Its memory is in chunks, so that it grows without copying.
+type Buffer struct {
+	chunks [][]byte // behind its length are those of earlier uses
+	slots  []slot
+	bytes  int
+}
+
+type slot struct {
+	token         uint64
+	size          uint32
+	chunk, offset uint16
+}
+
+const chunkBytes, slotBytes = 64 << 10, 16
+
+// Add copies a record that was logged at the given time.
+func (b *Buffer) Add(r *lsm.Record, logged int64) {
+	most, n := fixedBytes+4*binary.MaxVarintLen64+len(r.Key)+len(r.Value), len(b.chunks)
+	if n == 0 || len(b.chunks[n-1])+most > chunkBytes {
+		b.chunks = slices.Grow(b.chunks, 1)[:n+1]
+		b.chunks[n] = slices.Grow(b.chunks[n][:0], max(most, chunkBytes))
+		b.bytes += cap(b.chunks[n])
+		n++
+	}
+	offset := len(b.chunks[n-1])
+	b.chunks[n-1] = appendRecord(b.chunks[n-1], r, logged)
+	b.slots = append(b.slots, slot{r.Token, uint32(len(b.chunks[n-1]) - offset), uint16(n - 1), uint16(offset)})
+	b.bytes += slotBytes
+}
+
+// Bytes is the memory in use.
+func (b *Buffer) Bytes() int { return b.bytes }
+
+// Reset empties the buffer. It keeps the chunks of the usual size.
+func (b *Buffer) Reset() {
+	for i, chunk := range b.chunks {
+		if cap(chunk) > chunkBytes {
+			b.chunks[i] = nil
+		}
+	}
+	b.chunks, b.slots, b.bytes = b.chunks[:0], b.slots[:0], 0
+}
+
+// sorted yields the tokens and the encoded records, in the order of the tokens.
+func (b *Buffer) sorted(yield func(uint64, []byte) bool) {
+	sortSlots(b.slots, 56)
+	for _, s := range b.slots {
+		if !yield(s.token, b.chunks[s.chunk][s.offset:][:s.size]) {
+			return
+		}
+	}
+}
+
+// sortSlots is a radix sort in place, from the byte at shift downwards. Every write pays for this sort, and
+// hashes need only two passes.
+func sortSlots(slots []slot, shift int) {
+	if len(slots) < 48 || shift < 0 {
+		slices.SortFunc(slots, func(a, b slot) int { return cmp.Compare(a.token, b.token) })
+		return
+	}
+	var next, end [256]int
+	for _, s := range slots {
+		end[byte(s.token>>shift)]++
+	}
+	for digit := 1; digit < 256; digit++ {
+		next[digit] = end[digit-1]
+		end[digit] += next[digit]
+	}
+	start := 0
+	for digit := range 256 {
+		for i := next[digit]; i < end[digit]; i = next[digit] {
+			home := &next[byte(slots[i].token>>shift)]
+			slots[i], slots[*home] = slots[*home], slots[i]
+			*home++
+		}
+		if end[digit]-start > 1 {
+			sortSlots(slots[start:end[digit]], shift-8)
+		}
+		start = end[digit]
+	}
+}

@@ -1,0 +1,75 @@
+package archive
+
+import (
+	"cmp"
+	"slices"
+)
+
+// never is after all times, and leaves room to add to it.
+const never = 1 << 62
+
+// A Span is the times from From through Through.
+type Span struct{ From, Through int64 }
+
+// Spans ascend, and neither overlap nor touch.
+type Spans []Span
+
+func between(from, through int64) Spans {
+	if from > through || from >= never {
+		return nil
+	}
+	return Spans{{from, through}}
+}
+
+// atLeast gives the times that n of the sets have, n being 1 or more.
+func atLeast(n int, sets ...Spans) (found Spans) {
+	type edge struct {
+		at   int64
+		step int
+	}
+	var edges []edge
+	for _, set := range sets {
+		for _, s := range set {
+			edges = append(edges, edge{s.From, 1}, edge{s.Through + 1, -1})
+		}
+	}
+	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.at, b.at), b.step-a.step) })
+	depth, from := 0, int64(0)
+	for _, e := range edges {
+		depth += e.step
+		if e.step > 0 && depth == n {
+			from = e.at
+		} else if e.step < 0 && depth == n-1 && from < e.at {
+			found = append(found, Span{from, e.at - 1})
+		}
+	}
+	return found
+}
+
+func union(sets ...Spans) Spans        { return atLeast(1, sets...) }
+func intersection(sets ...Spans) Spans { return atLeast(len(sets), sets...) }
+
+func (s Spans) has(t int64) bool { return t > 0 && s.upTo(t) == t }
+
+func (s Spans) includes(other Spans) bool { return slices.Equal(intersection(s, other), other) }
+
+// upTo is the latest of the times that is not after t, or 0.
+func (s Spans) upTo(t int64) (latest int64) {
+	for _, span := range s {
+		if span.From <= t {
+			latest = min(span.Through, t)
+		}
+	}
+	return latest
+}
+
+// Last is the latest of the times, or 0.
+func (s Spans) Last() int64 { return s.upTo(never) }
+
+// Gaps are the times between the spans, each with the covered time at either end.
+func (s Spans) Gaps() (gaps Spans) {
+	for i := 1; i < len(s); i++ {
+		gaps = append(gaps, Span{s[i-1].Through, s[i].From})
+	}
+	return gaps
+}

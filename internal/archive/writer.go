@@ -1,0 +1,159 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/klauspost/compress/s2"
+
+	"example.com/kvstore/lsm"
+)
+
+// PageBytes is the usual size of a page's records, which a reader of one key has to fetch from each upload.
+const PageBytes = 60 << 10
+
+// partBytes is the size from which pages become an object.
+const partBytes = 4 << 20
+
+// A Writer makes one upload. Its caller fills in the Header, and Through, before Finish.
+type Writer struct {
+	Upload
+	// ReadBack has each object compared with what the bucket has stored.
+	ReadBack bool
+	// Rest is called after each page, and ends the upload if it fails.
+	Rest func() error
+
+	*writerMemory
+	ctx    context.Context
+	remote *Remote
+	page   entry // the tokens of records
+	part   Part  // the tokens of object
+}
+
+type writerMemory struct{ records, plain, object []byte }
+
+var writerMemories = sync.Pool{New: func() any { return new(writerMemory) }}
+
+// NewWriter begins an upload.
+func (r *Remote) NewWriter(ctx context.Context, n Name) *Writer {
+	return &Writer{Upload: Upload{Name: n, key: r.keys[0], sealer: r.keys[0].sealer(n)}, Rest: func() error { return nil },
+		writerMemory: writerMemories.Get().(*writerMemory), ctx: ctx, remote: r}
+}
+
+// Add puts a record into the open page, in the order of tokens. It never waits, so a scan may call it.
+func (w *Writer) Add(r *lsm.Record) {
+	w.note(r.Token, r.Max.Stamp)
+	w.records = appendRecord(w.records, r, 0)
+}
+
+func (w *Writer) note(token, stamp uint64) {
+	if len(w.records) == 0 {
+		w.page.lo = token
+	}
+	w.page.hi, w.Highest = token, max(w.Highest, stamp)
+}
+
+// Pending is the size of the open page's records.
+func (w *Writer) Pending() int { return len(w.records) }
+
+// AddBuffer writes all records of a buffer.
+func (w *Writer) AddBuffer(b *Buffer) error {
+	for token, encoded := range b.sorted {
+		if err := w.addEncoded(token, encoded); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *Writer) addEncoded(token uint64, encoded []byte) error {
+	w.note(token, stampOf(encoded))
+	w.records = append(w.records, encoded...)
+	if w.Pending() < PageBytes {
+		return nil
+	}
+	return w.EndPage(lsm.Blocks{})
+}
+
+// EndPage closes the open page. If it has blocks, their range includes the tokens of its records.
+func (w *Writer) EndPage(blocks lsm.Blocks) error {
+	if len(blocks.Encoded) > 0 {
+		w.page.lo, w.page.hi = blocks.Lo, blocks.Hi
+	} else if w.Pending() == 0 {
+		return nil
+	}
+	w.plain = append(binary.LittleEndian.AppendUint32(w.plain[:0], uint32(len(blocks.Encoded))), blocks.Encoded...)
+	w.plain = slices.Grow(w.plain, s2.MaxEncodedLen(w.Pending()))
+	packed := s2.Encode(w.plain[len(w.plain):cap(w.plain)], w.records)
+	w.plain = w.plain[:len(w.plain)+len(packed)]
+	w.page.size = len(w.plain) + w.sealer.overhead()
+	if max(w.page.size, w.Pending()) > maxPageBytes {
+		return errors.New("kvstore: the records of one token are too large for a page of the archive")
+	}
+	if len(w.object) > 0 && len(w.object)+w.page.size > partBytes {
+		if err := w.endPart(); err != nil {
+			return err
+		}
+	}
+	if len(w.object) == 0 {
+		w.part.Lo = w.page.lo
+	}
+	w.object = w.sealer.seal(slices.Grow(w.object, w.page.size), w.plain, placeOf(len(w.Parts), len(w.object)))
+	w.part.Hi, w.Index = w.page.hi, w.page.append(w.Index)
+	w.Bytes, w.Widest = w.Bytes+int64(w.page.size), max(w.Widest, len(blocks.Encoded)+w.Pending())
+	w.records = w.records[:0]
+	return w.Rest()
+}
+
+func (w *Writer) endPart() error {
+	number := len(w.Parts)
+	w.part.Bytes, w.part.IndexBytes = len(w.object), len(w.Index)+w.sealer.overhead()
+	object := w.sealer.seal(w.object, w.Index, placeOf(number, len(w.object)))
+	w.Parts, w.Index, w.object = append(w.Parts, w.part), nil, object[:0]
+	return w.store(w.Name.part(number), object)
+}
+
+// Finish stores the head. After an error the upload may exist all the same.
+func (w *Writer) Finish() (*Upload, error) {
+	if err := w.EndPage(lsm.Blocks{}); err != nil {
+		return nil, err
+	}
+	text, err := json.Marshal(&w.Header)
+	if err != nil {
+		return nil, err
+	}
+	packed := s2.Encode(nil, text)
+	w.N = len(packed) + w.sealer.overhead()
+	w.object = slices.Insert(w.object, 0, w.sealer.seal(w.key.appendPreamble(nil), packed, []byte(w.String()))...)
+	if err := w.store(w.Name, w.object); err != nil {
+		return nil, err
+	}
+	w.object = w.object[:0]
+	writerMemories.Put(w.writerMemory)
+	return new(w.Upload), nil
+}
+
+// Abandon deletes the parts of an upload that has failed before its head was sent. Pruning removes what stays.
+func (w *Writer) Abandon() {
+	var err error
+	for i := 0; i < len(w.Parts) && w.N == 0 && err == nil; i++ {
+		err = w.remote.delete(w.ctx, w.Name.part(i).String())
+	}
+}
+
+func (w *Writer) store(n Name, object []byte) error {
+	if err := w.remote.put(w.ctx, n.String(), object); err != nil || !w.ReadBack {
+		return err
+	}
+	stored, err := w.remote.get(w.ctx, n, 0, len(object))
+	if _, flawed := errors.AsType[*Flaw](err); flawed || err == nil && !bytes.Equal(stored, object) {
+		_ = w.remote.delete(w.ctx, n.String()) // else readers report it as damaged
+		return &BucketError{"written", errors.New("the bucket gives back other bytes than it was sent")}
+	}
+	return err
+}

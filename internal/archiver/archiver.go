@@ -1,0 +1,159 @@
+package archiver
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+)
+
+// A Config has the settings of kvstore.Archive.
+type Config struct {
+	Remote      *archive.Remote
+	Keep, Every time.Duration
+	// BufferBytes bounds the tail that is being filled. One more may be on its way.
+	BufferBytes int
+	// DiskIsShort reports whether the node needs the room that deleted keys take.
+	DiskIsShort func() bool
+}
+
+// An Archiver writes one node's share of an archive.
+type Archiver struct {
+	Config
+	life    *run.Life
+	store   *store.Store
+	cluster *cluster.Cluster
+
+	collector collector
+	tails     tails
+	upkeep    upkeep
+	draws     atomic.Uint64
+	opened    time.Time
+
+	mu struct {
+		sync.Mutex
+		last    *archive.Upload   // the newest tail of this start
+		fresh   []*archive.Upload // the tails that upkeep has not taken yet
+		verdict verdict           // of the last survey
+		faults  [stages]error
+		told    int64 // the highest Status.Until since that survey
+	}
+}
+
+// A stage is a part of the work that can fail by itself.
+type stage int
+
+const (
+	sending stage = iota
+	mending
+	surveying
+	tidying
+	stages
+)
+
+// New begins to collect what the node logs. It must precede cluster.Listen.
+func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
+	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
+	a.tails = tails{Archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), left: st.Hold.Resume(), spare: new(batch)}
+	a.upkeep = upkeep{Archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
+	a.collector.init(a, a.tails.left.Through)
+	st.Tap(a.collector.see)
+	cl.HandleAll(opArchive, a.answer)
+	return a
+}
+
+// Start begins the background work.
+func (a *Archiver) Start() {
+	a.life.Go(a.tails.loop)
+	a.life.Go(a.upkeep.loop)
+	a.life.Go(a.spareDisk)
+}
+
+// Close uploads what is left, once the node has stopped and logs nothing more. It gives up when ctx ends or, unless
+// it is to insist, at the first error.
+func (a *Archiver) Close(ctx context.Context, insist bool) error {
+	a.store.AwaitLogged()
+	if !a.collector.hasHeld() || a.store.Loading.Pending() != nil {
+		return nil
+	}
+	for {
+		err := a.tails.flush(ctx, ifWritten)
+		if err == nil {
+			err = a.upkeep.mendAtClose(ctx)
+		}
+		if err == nil {
+			err = a.tails.flush(ctx, closing)
+		}
+		if !insist || !errors.Is(err, errs.Unavailable) {
+			return err
+		}
+		if late := run.Pause(ctx, firstRetry); late != nil {
+			return err
+		}
+	}
+}
+
+// spareDisk lets go of the deletes that the archive lacks when the disk runs short. New bases make up for them.
+func (a *Archiver) spareDisk() {
+	const every = 10 * time.Second
+	var before *store.HoldPoint
+	for a.life.Pause(every + a.store.Self.Jitter()) {
+		held := a.store.Hold.Point()
+		stuck := held != nil && held == before && (a.fault(sending) != nil || held.Stream != a.lastTail().Stream)
+		if stuck && a.DiskIsShort() {
+			err := a.store.Hold.Release()
+			a.life.Logger.Warn("kvstore: the disk runs short while the archive is behind; deleted keys are purged, and the archive will need new bases", "err", err)
+		}
+		before = held
+	}
+}
+
+// draw gives a number for a name, which no other call on any node is likely to give.
+func (a *Archiver) draw() uint64 { return run.Mix(a.store.Self.Actor + a.draws.Add(1)) }
+
+func (a *Archiver) name(kind archive.Kind, stream uint64, from int64) archive.Name {
+	return archive.Name{Cluster: archive.ClusterOf(a.store.Place().Epoch), Kind: kind, From: from, Through: from, UID: a.store.Self.UID, Stream: stream, Random: a.draw()}
+}
+
+// lastTail is the newest one of this start, or an empty one.
+func (a *Archiver) lastTail() *archive.Upload {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.mu.last == nil {
+		return &archive.Upload{}
+	}
+	return a.mu.last
+}
+
+func (a *Archiver) fault(s stage) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.mu.faults[s]
+}
+
+// note records how a stage has ended, and logs when it begins or ceases to fail.
+func (a *Archiver) note(s stage, err error) {
+	if a.life.Stopped() || errs.Is(err, errInterrupted, errs.Stale) {
+		return
+	}
+	a.mu.Lock()
+	before := a.mu.faults[s]
+	a.mu.faults[s] = err
+	a.mu.Unlock()
+	switch log := a.life.Logger; {
+	case (err == nil) == (before == nil):
+	case err == nil:
+		log.Info("kvstore: a trouble of the archive is over", "was", before)
+	case s == tidying:
+		log.Warn("kvstore: the archive keeps more objects than it needs", "err", err)
+	default:
+		log.Error("kvstore: the archive is in trouble", "err", err)
+	}
+}

@@ -1,0 +1,200 @@
+package archiver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/restore"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+const (
+	// Partitions are stored together until they have chunkBytes or have taken chunkTime. A crash costs one chunk.
+	chunkBytes, chunkTime = 256 << 20, 2 * time.Second
+	loadRetry             = time.Second
+)
+
+// Entered is part of cluster.Origin.
+func (r *Restorer) Entered(e *topology.Epoch) {
+	if r.Store.Loading.Pending() != nil {
+		origin, _ := archive.ParseOrigin(e.Origin) // load reports it
+		r.Store.Clock.Inherit(origin.Ceiling)
+	}
+	if r.Archiver != nil {
+		r.Archiver.Entered()
+	}
+	r.member.Set()
+}
+
+// Progress is part of cluster.Origin.
+func (r *Restorer) Progress() error {
+	owned := r.Store.Place().Owned.Len()
+	err := fmt.Errorf("restoring: %d of this node's %d partitions are loaded", owned-r.Store.Loading.Pending().Len(), owned)
+	if trouble := r.progress.Load(); trouble != nil {
+		return fmt.Errorf("%w; it tries again after: %v", err, *trouble)
+	}
+	return err
+}
+
+// Start has the node load its partitions if it is, or becomes, a founder of a restored cluster.
+func (r *Restorer) Start() {
+	r.Life.Go(func() {
+		ctx := r.Life.Context()
+		if _, err := run.Wait(ctx, run.Forever, r.member); err != nil {
+			return
+		}
+		if r.Store.Loading.Pending() == nil {
+			if r.Source != nil && !r.Source.IfArchived && r.Store.Place().Origin == "" {
+				r.Life.Logger.Warn(wording.Of("kvstore: nothing is restored, since this node is a member of a cluster; {Options.RestoreFrom|--restore-from} is for empty nodes that form a new one"))
+			}
+			return
+		}
+		if err := r.load(ctx); err != nil && !r.Life.Stopped() {
+			r.Cluster.FailRestore(fmt.Errorf("%w (the restore goes on at the next start; for another time or source, start all nodes with empty directories)", errs.Public(err)))
+		}
+	})
+}
+
+// load tries until the node has its partitions, or an error shows that it cannot get them.
+func (r *Restorer) load(ctx context.Context) error {
+	origin, err := archive.ParseOrigin(r.Store.Place().Origin)
+	if err != nil {
+		return err
+	}
+	if r.Source == nil || r.Source.At != origin.Asked || (r.Source.Remote == nil) != (origin.At == 0) {
+		return errs.Invalidf("this node's cluster is being restored to %s; start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with", archive.Format(origin.Reached))
+	}
+	l := loader{Restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
+	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached), "partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
+	for {
+		if r.Source.Remote == nil {
+			err = r.withBackups(l.fromBackups)
+		} else {
+			err = l.fromArchive(ctx)
+		}
+		if !errs.Is(err, errs.NotReady, errs.Unavailable, errs.Overloaded, errs.NoSpace) {
+			break
+		}
+		r.progress.Store(new(err))
+		if err := run.Pause(ctx, loadRetry); err != nil {
+			return err
+		}
+	}
+	if err == nil && origin.At != 0 && origin.Reached < origin.Asked {
+		r.Life.Logger.Warn("kvstore: the archive ends before the time that was asked for, with nodes that were idle; any writes since then have not reached it", "reached", archive.Format(origin.Reached))
+	}
+	return err
+}
+
+// A loader stores the pending partitions.
+type loader struct {
+	*Restorer
+	place  *store.Place
+	origin archive.Origin
+	view   *archive.View
+	began  time.Time
+	bytes  int64
+}
+
+func (l *loader) fromBackups(copies *restore.Copies) error {
+	if l.originOf(copies) != l.origin {
+		return fmt.Errorf("%w: these are other backups than the restore began with; give all nodes the same", errs.Incompatible)
+	}
+	return l.ingest(func(in *lsm.Intake, lo, hi uint64) error {
+		return copies.Read(lo, hi, func(rec lsm.Record) error {
+			l.Store.Clock.Adopt(rec.Max.Stamp)
+			l.bytes += int64(len(rec.Key) + len(rec.Value))
+			return in.Add(rec)
+		})
+	})
+}
+
+func (l *loader) fromArchive(ctx context.Context) error {
+	if l.view == nil {
+		catalog, err := l.Source.Remote.Empty().Refresh(ctx)
+		if err == nil {
+			l.view, err = catalog.ViewOf(l.origin)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for err := l.fromView(ctx); err != nil; err = l.fromView(ctx) {
+		view, err := l.view.Despite(ctx, err)
+		if err != nil {
+			return err
+		}
+		l.view = view
+	}
+	for _, flaw := range l.view.Flaws() {
+		l.Life.Logger.Error("kvstore: the archive has a flaw; other objects had all that the restore needed", "err", flaw)
+	}
+	return nil
+}
+
+func (l *loader) fromView(ctx context.Context) error {
+	pending, partitions := l.Store.Loading.Pending(), l.place.Ring
+	reader := l.view.NewReader(ctx, func(lo, hi uint64) bool {
+		p := partitions.Partition(lo)
+		for p < partitions.Partition(hi) && !pending.Has(p) {
+			p++
+		}
+		return pending.Has(p)
+	})
+	defer reader.Close()
+	return l.ingest(func(in *lsm.Intake, lo, hi uint64) error {
+		return reader.Read(lo, hi, archive.Sink{
+			Record: func(r *replica.KeyRecord) error {
+				rec, err := store.EngineRecord(r)
+				if err != nil {
+					return err
+				}
+				l.bytes += int64(len(rec.Key) + len(rec.Value))
+				return in.Add(rec)
+			},
+			Blocks: func(b lsm.Blocks) error {
+				l.bytes += int64(len(b.Encoded))
+				_, err := in.AddBlocks(b)
+				return err
+			},
+		})
+	})
+}
+
+// ingest stores what read gives for the tokens of each pending partition.
+func (l *loader) ingest(read func(in *lsm.Intake, lo, hi uint64) error) error {
+	loading, log := &l.Store.Loading, l.Life.Logger
+	for loading.Pending() != nil {
+		done, enough, until := l.place.Ring.NewSet(), l.bytes+chunkBytes, run.Now().Add(chunkTime)
+		err := loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
+			for p := range loading.Pending().All() {
+				lo, hi := l.place.Tokens(p)
+				if err := read(in, lo, hi); err != nil {
+					return nil, err
+				}
+				done.Add(p)
+				if l.bytes >= enough || run.Now().After(until) || l.Life.Stopped() {
+					break
+				}
+			}
+			return done, nil
+		})
+		if err != nil || l.Life.Stopped() {
+			return errors.Join(err, run.Ended(l.Life.Context()))
+		}
+		l.progress.Store(nil)
+		log.Info("kvstore: "+l.Progress().Error(), "bytes", l.bytes)
+	}
+	log.Info("kvstore: restored", "reached", archive.Format(l.origin.Reached), "bytes", l.bytes, "took", run.Since(l.began).Round(time.Millisecond))
+	return nil
+}

@@ -1,0 +1,241 @@
+package archiver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/pace"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// The tails of other owners may yet make this node's count, so it waits for patience and one of their intervals.
+	patience = 2 * time.Second
+	// A store of more than smallBytes waits up to roundWithin for a round before its first base. Behind the
+	// horizon one copy is enough.
+	smallBytes, roundWithin = 4 << 20, time.Minute
+)
+
+// A survey is the archive and the members as this node has found them.
+type survey struct {
+	*cluster.View
+	self    uint64
+	history *archive.History
+	able    []uint64         // the members that could upload a base, ascending
+	gap     *store.HoldPoint // where the tails broke off, if a patch can still bridge that
+	shared  bool             // all members that archive do so here
+}
+
+// A verdict is what a survey has found, for Status.
+type verdict struct {
+	situation
+	// since is a time from which on this node's tails count for all its partitions, or 0 if they do not.
+	since   int64
+	at      int64
+	covered archive.Spans
+}
+
+func (a *Archiver) verdict() verdict {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.mu.verdict
+}
+
+// Counts reports whether the archive has all that it needs of this node, up to its last tail.
+func (a *Archiver) Counts() bool {
+	known := a.verdict()
+	return known.since != 0 && known.situation == a.situation()
+}
+
+var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
+
+// survey reads what is new in the archive. The reports are in the order of v.Nodes, and may be missing.
+func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) (*survey, error) {
+	err := u.tails.flush(ctx, always)
+	last := u.lastTail()
+	now := situation{last.Stream, archive.PlacementOf(v.Epoch)}
+	if now != u.surveyed {
+		u.surveyed, u.unsoundAt, u.bridged, u.own = now, run.Now(), nil, nil
+	}
+	u.unfinished = false
+	if err != nil {
+		return nil, err
+	}
+	catalog, err := u.catalog.Refresh(ctx)
+	if err != nil {
+		return nil, err
+	}
+	u.catalog = catalog
+	s := &survey{View: v, self: u.store.Self.UID, history: catalog.History(last.Cluster), shared: true}
+	if s.history == nil || !slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == last.Stream && t.Through >= last.Through }) {
+		u.tails.connected.Store(false) // so that it sends its placement again
+		u.conclude(nil, false)
+		return nil, errVanished
+	}
+	u.own = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
+	if held := u.store.Hold.Point(); held != nil && held.Stream != last.Stream {
+		s.gap = held
+	}
+	u.note(surveying, cmp.Or(s.meet(reports), u.trouble(s.history)))
+	return s, nil
+}
+
+// meet finds the members that are able, and fails if one writes to another bucket.
+func (s *survey) meet(reports []report) (err error) {
+	s.able = []uint64{s.self}
+	for i, r := range reports {
+		switch n, last := &s.Nodes[i], s.history.LastTail(s.Nodes[i].UID); {
+		case n.Local() || r.Through == 0 || !s.HoldsData(i):
+		case last == nil || last.Through < r.Through:
+			s.shared = false
+			err = wording.Errorf("kvstore: what %s has archived cannot be read here; give all members the same {Options.Archive|--archive and key}, on a volume that they share", n.ID)
+		case r.Able:
+			s.able = append(s.able, n.UID)
+		}
+	}
+	slices.Sort(s.able)
+	return err
+}
+
+// trouble is what an operator should know of the archive as a whole.
+func (u *upkeep) trouble(h *archive.History) error {
+	c := u.catalog
+	switch newest := c.Histories[len(c.Histories)-1]; {
+	case c.Forked() != nil:
+		return c.Forked()
+	case newest != h:
+		return wording.Errorf("kvstore: another cluster, %s, was restored from this archive and writes to it; stop one of the two, or give this one an archive of its own", newest.Cluster)
+	case len(c.Flaws) > 0:
+		return c.Flaws[len(c.Flaws)-1]
+	}
+	return nil
+}
+
+func (s *survey) isJanitor() bool { return s.able[0] == s.self && s.Owned.Len() > 0 }
+
+// isChosen reports whether this node is to make the base of partition p, out of its able owners but some. Each gets
+// a range of tokens, so that a restore finds long runs of one node's blocks.
+func (s *survey) isChosen(p int, but []uint64) bool {
+	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
+		return uid != s.self && (!slices.Contains(s.able, uid) || slices.Contains(but, uid))
+	})
+	slices.Sort(owners)
+	return owners[p*len(owners)/s.Ring.Partitions()] == s.self
+}
+
+// A chore is the partitions for which this node has to upload something.
+type chore struct {
+	kind       archive.Kind
+	job        pace.Job
+	gap        *store.HoldPoint // that a patch is to bridge
+	partitions ring.Set
+}
+
+// mend makes one upload for the most urgent chore, if there is any.
+func (u *upkeep) mend(ctx context.Context, s *survey) error {
+	chores, sound := u.chores(s)
+	u.conclude(s.history, sound && s.shared)
+	for _, c := range chores {
+		if c.partitions.Len() == 0 {
+			continue
+		}
+		done, err := u.scan(ctx, s.Place, c)
+		if c.gap != nil {
+			u.bridged = u.bridged.Union(done)
+		}
+		u.unfinished = err == nil
+		return err
+	}
+	return nil
+}
+
+// chores decides what to upload, and reports whether this node's tails count for all that it owns.
+func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
+	bridge, patch := chore{archive.Patch, pace.Heal, s.gap, s.Ring.NewSet()}, chore{archive.Patch, pace.Heal, nil, s.Ring.NewSet()}
+	base, renewal := chore{archive.Base, pace.Heal, nil, s.Ring.NewSet()}, chore{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
+	needOf, incomplete := u.catalog.Needs(s.history, u.collector.now(), u.Keep), u.store.Damage.Incomplete()
+	waited, closing := run.Since(cmp.Or(u.unsoundAt, run.Now())), u.life.Stopped()
+	engine, began := u.store.Engine().Metrics(), u.lastTail().Began
+	waits := !s.Alone() && (closing || waited < patience+u.Every)
+	awaitsRound := !s.Alone() && waited < roundWithin && int64(engine.TableBytes)+engine.MemtableBytes > smallBytes &&
+		!slices.ContainsFunc(s.Nodes, func(n cluster.Node) bool { return !n.Up() })
+	sound = true
+	for p := range s.Owned.All() {
+		horizon := u.store.Horizons.At(p).Recorded
+		need := needOf(p, horizon)
+		counts := need.Based && slices.Contains(need.Vouching, s.self)
+		sound = sound && counts
+		switch {
+		case incomplete.Has(p) || need.Recovering:
+		case counts && need.Outdated && !closing && s.isChosen(p, nil):
+			renewal.partitions.Add(p)
+		case counts && need.Stale:
+			u.wakeRounds()
+		case counts:
+		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.bridged.Has(p):
+			bridge.partitions.Add(p)
+		case waits:
+		case awaitsRound && !need.Uploaded && archive.Millis(horizon) <= began:
+			u.wakeRounds()
+		case need.Based && need.Uploaded && horizon <= need.Horizon:
+			patch.partitions.Add(p)
+		case s.isChosen(p, need.Vouching):
+			base.partitions.Add(p)
+		}
+	}
+	if bridge.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
+		u.tails.mended.Store(u.surveyed.stream)
+	}
+	return []chore{bridge, patch, base, renewal}, sound
+}
+
+// wakeRounds has the horizons rise although nobody writes, and this node look at them soon.
+func (u *upkeep) wakeRounds() {
+	u.store.Clock.Use()
+	u.wroteAt = run.Now()
+}
+
+// conclude publishes the verdict of a survey.
+func (u *upkeep) conclude(h *archive.History, sound bool) {
+	old, next := u.verdict(), verdict{situation: u.surveyed, at: u.collector.now()}
+	if h != nil {
+		next.covered = h.Covered
+	}
+	u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
+	if sound {
+		u.unsoundAt, next.since = time.Time{}, h.Tails[len(h.Tails)-1].Through
+	}
+	if sound && old.situation == next.situation {
+		next.since = cmp.Or(old.since, next.since)
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.mu.verdict = next
+	if !sound && (h == nil || len(u.catalog.Flaws) > 0) {
+		u.mu.told = 0
+	}
+}
+
+// mendAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone.
+func (u *upkeep) mendAtClose(ctx context.Context) error {
+	if u.Counts() || !u.cluster.TrustedHere() {
+		return nil
+	}
+	for {
+		s, err := u.survey(ctx, u.cluster.View(), nil)
+		if err == nil {
+			err = u.mend(ctx, s)
+		}
+		if err != nil || !u.unfinished {
+			return err
+		}
+	}
+}

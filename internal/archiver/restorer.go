@@ -1,0 +1,218 @@
+package archiver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/restore"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+const (
+	// chooseEvery is the time between two looks at the archive while no cluster is formed.
+	chooseEvery = 2 * time.Second
+	// lookWithin is how long a cluster that restores nothing waits for a bucket to say that it is in use.
+	lookWithin = 2 * time.Second
+	// dialFor is how long the members of the archived cluster get to answer.
+	dialFor = time.Second
+)
+
+// A Source has the settings of kvstore.RestoreFrom.
+type Source struct {
+	Remote     *archive.Remote // nil for backups
+	Backups    []string
+	FS         vfs.FS
+	At         int64
+	ClusterID  string
+	IfArchived bool
+}
+
+// A Restorer is the cluster.Origin of a node. Its exported fields are set before cluster.Listen.
+type Restorer struct {
+	Life     *run.Life
+	Store    *store.Store
+	Cluster  *cluster.Cluster
+	Source   *Source   // or nil
+	Archiver *Archiver // or nil
+
+	choosing sync.Once
+	choice   atomic.Pointer[choice]
+	catalog  *archive.Catalog // owned by whoever chooses
+	quietAt  int64            // the end of the archive when it was last seen to stand still
+	progress atomic.Pointer[error]
+	backups  run.Semaphore // held while they are open, since they have one working directory
+	member   run.Signal
+}
+
+// NewRestorer returns one without a source.
+func NewRestorer(life *run.Life, st *store.Store) *Restorer {
+	return &Restorer{Life: life, Store: st, backups: run.NewSemaphore(1), member: run.NewSignal()}
+}
+
+type choice struct {
+	origin archive.Origin
+	err    error
+}
+
+// A delay is a reason to wait, and so errs.NotReady.
+type delay struct{ error }
+
+func (d delay) Unwrap() []error { return []error{d.error, errs.NotReady} }
+
+// Choose is part of cluster.Origin.
+func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error) {
+	if r.Source == nil && r.Archiver == nil {
+		return "", 0, nil
+	}
+	r.choosing.Do(func() {
+		r.choice.Store(&choice{err: delay{errors.New("it is looking at the archive or the backups")}})
+		if mayWait {
+			r.choose()
+		} else {
+			r.Life.Go(r.chooseLoop)
+		}
+	})
+	c := r.choice.Load()
+	if c.err != nil || c.origin.Cluster == "" {
+		return "", 0, c.err
+	}
+	return c.origin.String(), ring.Token(fmt.Sprint(c.origin.Cluster, " ", c.origin.Asked, c.origin.Generation)) | 1, nil
+}
+
+// chooseLoop keeps the choice current, since the other founders may come much later. Backups do not change.
+func (r *Restorer) chooseLoop() {
+	for r.Store.Place() == nil && !r.Life.Stopped() {
+		r.choose()
+		if r.choice.Load().err == nil && (r.Source == nil || r.Source.Remote == nil) {
+			return
+		}
+		r.Life.Pause(chooseEvery + r.Store.Self.Jitter())
+	}
+}
+
+func (r *Restorer) choose() {
+	var c choice
+	ctx := r.Life.Context()
+	switch {
+	case r.Source == nil:
+	case r.Source.Remote == nil:
+		c.origin, c.err = r.ofBackups()
+	default:
+		c.origin, c.err = r.ofArchive(ctx)
+	}
+	if c.err == nil && r.Archiver != nil {
+		c.err = r.checkTarget(ctx, c.origin)
+	}
+	r.choice.Store(&c)
+}
+
+// checkTarget refuses to form a cluster whose archive is known to be of no use to it.
+func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error {
+	ctx, cancel := context.WithTimeout(ctx, lookWithin)
+	defer cancel()
+	listing, err := r.Archiver.Remote.List(ctx)
+	if err == nil {
+		err = listing.Admits(ctx, "", origin)
+	}
+	if errors.Is(err, errs.Incompatible) {
+		return err
+	}
+	return nil
+}
+
+func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
+	r.backups.Lock()
+	defer r.backups.Unlock()
+	copies, err := restore.OpenWhole(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At), path.Join(r.Store.Dir(), "sources.tmp"))
+	if errors.Is(err, errs.Locked) { // another founder may be reading a stopped node
+		return delay{err}
+	} else if err != nil {
+		return err
+	}
+	defer copies.Close()
+	return use(copies)
+}
+
+func (r *Restorer) ofBackups() (o archive.Origin, err error) {
+	err = r.withBackups(func(c *restore.Copies) error {
+		o = r.originOf(c)
+		return nil
+	})
+	return o, err
+}
+
+func (r *Restorer) originOf(c *restore.Copies) archive.Origin {
+	return archive.Origin{Cluster: archive.ClusterOf(c.Epoch), Asked: r.Source.At, Reached: max(c.AsOf.UnixMilli(), 0), Ceiling: c.Ceiling()}
+}
+
+func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) {
+	if r.catalog == nil {
+		r.catalog = r.Source.Remote.Empty()
+	}
+	catalog, err := r.catalog.RefreshFor(ctx, r.Source.At, r.Life.Clock)
+	if err != nil || catalog.IsEmpty() && r.Source.IfArchived {
+		return o, err
+	}
+	r.catalog = catalog
+	view, err := catalog.View(r.Source.ClusterID, r.Source.At, r.Life.Clock().UnixMilli())
+	if err != nil {
+		return o, err
+	}
+	o = view.Origin(false)
+	if r.Archiver != nil {
+		target, err := r.Archiver.Remote.List(ctx)
+		if err != nil {
+			return o, err
+		}
+		o = view.Origin(target.Newest(func(n archive.Name) bool { return n.Cluster == o.Cluster }).Cluster != "")
+	}
+	o.Asked = r.Source.At
+	if o.Generation > 0 {
+		err = r.checkEnded(ctx)
+	}
+	return o, err
+}
+
+// checkEnded fails if a cluster of the archive still runs: if one of its members answers, or a tail arrives.
+func (r *Restorer) checkEnded(ctx context.Context) error {
+	const advice = "it is not restored a second time: stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}"
+	h := r.catalog.Histories[len(r.catalog.Histories)-1]
+	isOpen := func(m topology.Member) bool {
+		return m.Weight > 0 && (h.LastTail(m.UID) == nil || !h.LastTail(m.UID).Closed)
+	}
+	isTail := func(n archive.Name) bool { return n.Kind == archive.Tail }
+	end, began := r.catalog.Newest(isTail).Through, run.Now()
+	if end == r.quietAt || !slices.ContainsFunc(h.Epoch.Members, isOpen) {
+		return nil
+	}
+	if r.choice.Load().err == nil {
+		r.choice.Store(&choice{err: delay{errors.New("it is looking whether a cluster still writes to the archive")}})
+	}
+	if addr := r.Cluster.FindMember(ctx, h.Epoch, dialFor); addr != "" {
+		return delay{wording.Errorf("a cluster that answers at %s still writes to the archive, and "+advice, addr)}
+	}
+	_ = run.Pause(ctx, r.catalog.Silence()-run.Since(began))
+	listing, err := r.Source.Remote.List(ctx)
+	if err != nil {
+		return err
+	}
+	if listing.Newest(isTail).Through != end {
+		return delay{wording.Errorf("a cluster still writes to the archive, and " + advice)}
+	}
+	r.quietAt = end
+	return nil
+}

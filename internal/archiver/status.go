@@ -1,0 +1,160 @@
+package archiver
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/replica"
+)
+
+// opArchive asks a member how far it has archived. The request is a read request, whose key is a time of 8 bytes
+// through which the member is to upload a tail. The reply head is followed by a report in JSON.
+const opArchive replica.Op = 52
+
+const (
+	reportWait = 500 * time.Millisecond
+	// maxSpans bounds the covered times in a report. The oldest ones are left out.
+	maxSpans = 32
+)
+
+// A report is what a member says of its part. Its times are those of package archive.
+type report struct {
+	// Through is the end of its last tail. Current is that, or the present time if it has been idle since.
+	Through, Current int64
+	// Since is as in a verdict, if that still holds, and Placement is what it holds for.
+	Since     int64
+	Placement uint64
+	// Able says that it could upload a base.
+	Able bool
+	// Covered is what it has found at the time Surveyed.
+	Covered  archive.Spans
+	Surveyed int64
+	Fault    string
+}
+
+func (a *Archiver) report() report {
+	last, known := a.lastTail(), a.verdict()
+	r := report{Through: last.Through, Current: last.Through, Placement: known.placement, Surveyed: known.at,
+		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
+	if last.Idle {
+		now := a.collector.now() // first, so that no write before it is overlooked
+		if !a.collector.hasNews() && a.lastTail() == last {
+			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
+		}
+	}
+	if known.stream == last.Stream {
+		r.Since = known.since
+	}
+	failed := cmp.Or(a.fault(sending), a.fault(mending))
+	r.Able = failed == nil && !a.store.Damage.Any()
+	if fault := cmp.Or(failed, a.fault(surveying), a.fault(tidying)); fault != nil {
+		r.Fault = strings.TrimPrefix(fault.Error(), "kvstore: ")
+	}
+	return r
+}
+
+func (a *Archiver) answer(_ *cluster.View, key []byte) []byte {
+	if len(key) == 8 {
+		a.want(int64(binary.LittleEndian.Uint64(key)))
+	}
+	head := a.store.Head(replica.OK)
+	text, _ := json.Marshal(a.report()) // it never fails
+	return append(head.AppendHead(nil), text...)
+}
+
+// want has this node upload a tail through a time, unless that is ahead of all clocks.
+func (a *Archiver) want(through int64) {
+	if last := a.lastTail().Through; last != 0 && through > max(last, a.tails.wanted.Load()) {
+		a.tails.wanted.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
+		a.tails.wake.Set()
+	}
+}
+
+// ask gives the reports in the order of v.Nodes. That of a member which does not answer is empty.
+func (a *Archiver) ask(ctx context.Context, v *cluster.View, wanted int64) []report {
+	key, own := binary.LittleEndian.AppendUint64(nil, uint64(wanted)), make(chan cluster.Answer, 1)
+	own <- cluster.Answer{Body: a.answer(v, key)}
+	reports := make([]report, len(v.Nodes))
+	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportWait+a.cluster.Distance(v)))(ctx) {
+		_, text, err := replica.CutReply(answer.Body)
+		if answer.Err == errs.Older && v.HoldsData(i) {
+			reports[i].Fault = wording.For(ctx).Of("it keeps no archive; give all members the same {Options.Archive|--archive}")
+		} else if answer.Err == nil && err == nil {
+			_ = json.Unmarshal(text, &reports[i]) // what does not decode stays empty
+		}
+	}
+	return reports
+}
+
+// A Status is kvstore.ArchiveStatus.
+type Status struct {
+	From, Until int64
+	Behind      time.Duration
+	Gaps        archive.Spans
+	Fault       string
+}
+
+// Status asks the members. It makes no request to the bucket.
+func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
+	reports := a.ask(ctx, v, 0)
+	covered := slices.MaxFunc(reports, func(x, y report) int { return cmp.Compare(x.Surveyed, y.Surveyed) }).Covered
+	placement, since := archive.PlacementOf(v.Epoch), int64(1)
+	for i := range reports {
+		r := &reports[i]
+		if r.Placement != placement {
+			r.Since = 0
+		}
+		since = max(since, r.Since)
+		if r.Fault != "" && (s.Fault == "" || v.Nodes[i].Local()) {
+			s.Fault = fmt.Sprintf("%s: %s", v.Nodes[i].ID, r.Fault)
+		}
+	}
+	until := testified(v, reports, since)
+	a.mu.Lock()
+	a.mu.told = max(a.mu.told, until)
+	s.Until, s.Gaps = max(a.mu.told, covered.Last()), covered.Gaps()
+	a.mu.Unlock()
+	s.From, s.Behind = min(since, s.Until), max(a.store.Clock.Time().Sub(archive.Time(s.Until)), 0)
+	if len(covered) > 0 {
+		s.From = covered[0].From
+	}
+	if s.Until == 0 {
+		s.Behind = run.Since(a.opened)
+	}
+	return s
+}
+
+// testified is the latest time for which enough owners of every partition vouch, if their tails have reached since.
+func testified(v *cluster.View, reports []report, since int64) int64 {
+	until := int64(math.MaxInt64)
+	var times []int64
+	for p := range v.Ring.Partitions() {
+		for _, owners := range append(v.Quorums(v.Ring.Owners(p)), v.Target().Owners(p)) {
+			times = times[:0]
+			for _, i := range owners {
+				if r := &reports[i]; r.Since != 0 && r.Through >= since {
+					times = append(times, r.Current)
+				}
+			}
+			spare := len(times) - archive.Witnesses(len(owners))
+			if spare < 0 {
+				return 0
+			}
+			slices.Sort(times)
+			until = min(until, times[spare])
+		}
+	}
+	return until
+}

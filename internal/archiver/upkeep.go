@@ -1,0 +1,192 @@
+package archiver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/pace"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// A survey reads the new heads of all owners, so the time between two is so long for each owner.
+	busySurvey, idleSurvey = 15 * time.Second, 2 * time.Hour
+	// While its tails do not count, a node surveys after a quarter of that time, within these bounds.
+	soonestSurvey, latestSurvey = 250 * time.Millisecond, time.Minute
+	// A node counts as busy for so long after a write, by when the horizon has passed that.
+	busyFor = 2 * time.Minute
+)
+
+// errInterrupted ends routine work when a survey is more urgent.
+var errInterrupted = errors.New("kvstore: interrupted")
+
+// A situation is what a survey's verdict holds for.
+type situation struct{ stream, placement uint64 }
+
+// upkeep does all but tails. Its fields are owned by loop, and after that by Close.
+type upkeep struct {
+	*Archiver
+	wake    run.Signal
+	catalog *archive.Catalog
+	pruner  archive.Pruner
+
+	surveyed   situation
+	surveyedAt time.Time
+	unsoundAt  time.Time // since when some tails of this node do not count, or zero
+	wroteAt    time.Time
+	unfinished bool              // the last survey has left work
+	bridged    ring.Set          // the partitions with a patch that leads to the surveyed stream
+	own        []*archive.Upload // the tails of that stream
+}
+
+func (a *Archiver) situation() situation {
+	return situation{a.lastTail().Stream, a.collector.placement()}
+}
+
+func (u *upkeep) loop() {
+	ctx := u.life.Context()
+	for next := run.Forever; ; next = u.nextSurvey() {
+		_, _ = run.Wait(ctx, next, u.wake)
+		if u.life.Stopped() {
+			return
+		}
+		if u.situation() != u.surveyed || !run.Now().Before(next) {
+			u.attend(ctx)
+		}
+		u.takeFresh()
+		if u.fault(tidying) == nil { // else a bucket that refuses deletes would get every record again at each level
+			var err error
+			u.own, err = u.fold(ctx, u.own, false)
+			u.noteTidying(ctx, err)
+		}
+	}
+}
+
+func (u *upkeep) nextSurvey() time.Time {
+	owners := time.Duration(u.store.Place().Voters())
+	pause := idleSurvey * owners
+	switch {
+	case u.unfinished:
+		pause = 0
+	case !u.unsoundAt.IsZero():
+		pause = min(max(u.surveyedAt.Sub(u.unsoundAt)/4, soonestSurvey), latestSurvey)
+	case u.surveyedAt.Sub(u.wroteAt) < busyFor:
+		pause = busySurvey * owners
+	}
+	return u.surveyedAt.Add(min(pause, max(archive.Grace(u.Keep), time.Second)) + u.store.Self.Jitter())
+}
+
+// attend surveys the archive and does a bounded part of what it needs.
+func (u *upkeep) attend(ctx context.Context) {
+	defer func() { u.surveyedAt = run.Now() }()
+	v := u.cluster.View()
+	reports := u.ask(ctx, v, u.collector.now())
+	s, err := u.survey(ctx, v, reports)
+	if err == nil {
+		err = u.mend(ctx, s)
+	}
+	u.note(mending, err)
+	if err != nil {
+		u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
+		return
+	}
+	if u.unfinished || !u.unsoundAt.IsZero() {
+		return
+	}
+	u.ask(ctx, v, u.verdict().since) // idle members have yet to testify for that time
+	if s.isJanitor() {
+		err = u.tidy(ctx, v, s.history)
+	}
+	u.noteTidying(ctx, err)
+}
+
+// noteTidying has the next survey make up for an object that a fold or pruning has found flawed.
+func (u *upkeep) noteTidying(ctx context.Context, err error) {
+	if flaw, ok := errors.AsType[*archive.Flaw](err); ok {
+		var without *archive.Catalog
+		without, err = u.catalog.Without(ctx, flaw)
+		u.catalog, u.own, u.unfinished = cmp.Or(without, u.catalog), nil, err == nil
+	}
+	u.note(tidying, err)
+}
+
+// tidy prunes the archive, and folds the tails of streams that have ended.
+func (u *upkeep) tidy(ctx context.Context, v *cluster.View, h *archive.History) error {
+	u.pruner.Rest = u.rest(ctx, pace.Routine)
+	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.collector.now()); err != nil {
+		return err
+	}
+	ended := map[uint64][]*archive.Upload{}
+	for _, t := range h.Tails {
+		if v.Node(t.UID) == nil || h.LastTail(t.UID).Stream != t.Stream {
+			ended[t.Stream] = append(ended[t.Stream], t)
+		}
+	}
+	for _, stream := range slices.Sorted(maps.Keys(ended)) {
+		if _, err := u.fold(ctx, ended[stream], true); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeFresh adds the tails since the last survey to own.
+func (u *upkeep) takeFresh() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, t := range u.mu.fresh {
+		if t.Stream == u.surveyed.stream && (len(u.own) == 0 || t.From >= u.own[len(u.own)-1].Through) {
+			u.own = append(u.own, t)
+		}
+		if t.Bytes > 0 {
+			u.wroteAt = run.Now()
+		}
+	}
+	u.mu.fresh = nil
+}
+
+// fold makes fewer of the tails of one stream, and gives those.
+func (u *upkeep) fold(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
+	for {
+		some := archive.NextFold(tails, ended, u.Keep)
+		if some == nil {
+			return tails, nil
+		}
+		folded, err := u.Remote.Fold(ctx, some, u.draw(), u.rest(ctx, pace.Routine))
+		if err != nil {
+			return tails, err
+		}
+		for i := 0; i < len(some) && err == nil; i++ {
+			err = u.Remote.Delete(ctx, some[i])
+		}
+		first := slices.Index(tails, some[0])
+		tails = slices.Replace(tails, first, first+len(some), folded)
+		if err != nil || !ended && !u.unfinished && run.Now().After(u.nextSurvey()) {
+			return tails, err
+		}
+	}
+}
+
+// rest gives what a job calls between its steps, to pause as the scheduler says.
+func (u *upkeep) rest(ctx context.Context, job pace.Job) func() error {
+	// A step that has taken longer was waiting for the bucket, and a shorter one is not worth a timer.
+	const shortestStep, longestStep = 500 * time.Microsecond, 4 * time.Millisecond
+	since := run.Now()
+	return func() error {
+		if u.situation() != u.surveyed {
+			return errInterrupted
+		}
+		if worked := run.Since(since); worked >= shortestStep && !u.life.Stopped() {
+			_ = run.Pause(ctx, u.store.Throttle.Rest(job, min(worked, longestStep)))
+			since = run.Now()
+		}
+		return run.Ended(ctx)
+	}
+}

@@ -1,0 +1,81 @@
+package store
+
+import (
+	"sync/atomic"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/ring"
+)
+
+// keyLoading holds the partitions that are Pending, a bit each.
+const keyLoading = "restore/pending"
+
+// Loading is the part of a restored cluster's data that this founder has yet to load. Until it has all, it takes no
+// writes and is not read (rule: load-first).
+type Loading struct {
+	store   *Store
+	pending atomic.Pointer[ring.Set]
+}
+
+// Pending are the partitions that are left, or nil.
+func (l *Loading) Pending() ring.Set {
+	if set := l.pending.Load(); set != nil {
+		return *set
+	}
+	return nil
+}
+
+func (l *Loading) set(pending ring.Set) {
+	if pending.Len() == 0 {
+		l.pending.Store(nil)
+	} else {
+		l.pending.Store(&pending)
+	}
+}
+
+// begin gives what has to be saved with a directory's first epoch. A restored cluster has data from the start, so
+// only its founders and the replacements of lost directories own anything then.
+func (l *Loading) begin(first *Place) []Setting {
+	s := l.store
+	if first.Origin == "" {
+		return nil
+	}
+	s.Fence.HasData()
+	if first.Predecessors(s.Self.UID) != nil {
+		return nil
+	}
+	l.set(first.Owned)
+	return []Setting{{keyLoading, first.Owned}}
+}
+
+func (l *Loading) resume(place *Place) {
+	if place.Origin != "" {
+		l.store.Fence.HasData()
+		l.set(l.store.Keys.Get(keyLoading))
+	}
+}
+
+// Ingest stores all that fill gives to the intake, and then notes that the partitions which it names are loaded.
+// After a crash between the two they are loaded again, which changes nothing.
+func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
+	s := l.store
+	var loaded ring.Set
+	err := s.tree.Import(func(in *lsm.Intake) (err error) {
+		loaded, err = fill(in)
+		return err
+	})
+	if err != nil {
+		return errs.FromEngine(err)
+	}
+	if _, err := s.Clock.Next(s.life.Context(), 0, run.Forever); err != nil { // it saves a ceiling above the loaded stamps
+		return err
+	}
+	rest := l.Pending().Without(loaded)
+	if err := s.Keys.Set(Setting{keyLoading, rest}); err != nil {
+		return errs.FromEngine(err)
+	}
+	l.set(rest)
+	return nil
+}

@@ -1,0 +1,198 @@
+package simulation
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/backup"
+	"example.com/kvstore/kvtest"
+)
+
+// TestSimArchive is TestSimEverything and TestSimPlatform with an archive in every world, and more of the faults
+// that it has to make up for.
+//
+//	go test ./internal/test/simulation -run TestSimArchive -v -seeds 500
+func TestSimArchive(t *testing.T) {
+	done := map[string]int{}
+	kvtest.Seeds(t, 3, func(t *testing.T, seed uint64) {
+		draw := func(d dice) world {
+			w := oneOf(d, drawWorld, drawWorld, drawPlatform)(d)
+			hard := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool {
+				byOperator := w.platform == nil && (f.hits == disk || f.hits == placement)
+				return w.nodes < f.nodes || !byOperator && f.hits != tombstones && f.name != "power cut"
+			})
+			w.faults = append(w.faults, someOf(d, hard)...)
+			return w
+		}
+		simulate(t, seed, archived(draw, seed, 1), func(s *sim) {
+			s.count(done)
+			if found := s.judge(); len(found) > 0 {
+				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
+			}
+		})
+	})
+	t.Log(done)
+	require.Positive(t, done["restored states"])
+}
+
+// An archive is the part of a world that has one.
+type archive struct {
+	kvstore.Archive
+	bucket *kvtest.Bucket
+	// late says that the nodes get the option only after the first act, when they have data.
+	late bool
+
+	copies          []copyOfBucket
+	states, refused int
+}
+
+// A copyOfBucket is what would be left if all disks were lost at some moment, just after a status has promised a time.
+type copyOfBucket struct {
+	*kvtest.Bucket
+	promised time.Time
+}
+
+var bucketFaults = []fault{
+	{"slow bucket", 1, 10 * time.Second, 0, bucket, spoil(kvtest.BucketFaults{Delay: 700 * time.Millisecond})},
+	{"bucket away", 1, time.Minute, 0, bucket, spoil(kvtest.BucketFaults{Away: true})},
+	{"full bucket", 1, 10 * time.Second, 0, bucket, spoil(kvtest.BucketFaults{Full: true})},
+	{"bucket loses answers", 1, 3 * time.Second, 0, bucket, spoil(kvtest.BucketFaults{LosesAnswers: true})},
+}
+
+func spoil(how kvtest.BucketFaults) func(*sim, *harm) func() {
+	return func(s *sim, h *harm) func() {
+		h.nodes = nil
+		s.archive.bucket.SetFaults(how)
+		return func() { s.archive.bucket.SetFaults(kvtest.BucketFaults{}) }
+	}
+}
+
+// archived gives one in so many worlds an archive. It has dice of its own, so the other worlds stay as they are.
+func archived(draw func(dice) world, seed uint64, oneIn int) func(dice) world {
+	return func(others dice) world {
+		w, d := draw(others), dice{rand.New(rand.NewPCG(seed, 1))}
+		if d.oneIn(oneIn) {
+			a := &archive{bucket: new(kvtest.Bucket), late: w.platform == nil && d.oneIn(5)}
+			a.Archive = kvstore.Archive{Bucket: a.bucket, Keys: [][]byte{[]byte("a secret of at least thirty-two bytes")},
+				Keep: oneOf(d, 0, 15*time.Second), Every: oneOf(d, 0, 200*time.Millisecond)}
+			w.archive, w.faults = a, append(w.faults, someOf(d, bucketFaults)...)
+		}
+		return w
+	}
+}
+
+// afterAct keeps a copy of the bucket, or restarts the nodes so that they begin to archive.
+func (s *sim) afterAct() {
+	a := s.archive
+	switch {
+	case a == nil || len(s.Running()) == 0 && !a.late:
+	case a.late:
+		s.mendAll()
+		a.late = false
+		for _, n := range s.Running() {
+			s.Stop(n.Index)
+			s.startAgain(n.Index)
+		}
+	default:
+		status, _ := oneOf(s.dice, s.Running()...).DB().Status(s.T.Context())
+		a.copies = append(a.copies, copyOfBucket{a.bucket.Clone(), status.Archive.RestorableUntil})
+	}
+}
+
+// readArchive waits until the archive has caught up. It then reads all keys at many times, and restores a node.
+func (s *sim) readArchive() {
+	a, ctx, end := s.archive, s.T.Context(), time.Now().Add(s.slack())
+	for ; ; time.Sleep(500 * time.Millisecond) {
+		status, err := s.Running()[0].DB().Status(ctx)
+		if err == nil && status.Archive.RestorableUntil.After(end) {
+			a.copies = append(a.copies, copyOfBucket{a.bucket.Clone(), status.Archive.RestorableUntil})
+			break
+		}
+		require.Less(s.T, time.Since(end), 2*time.Minute, "the archive does not catch up\n%v\n%v\n%s", status, s.world, s.story(nil, 0, never))
+	}
+	for _, c := range a.copies {
+		if !c.promised.IsZero() {
+			s.readCopy(c)
+		}
+	}
+	last := a.copies[len(a.copies)-1].Bucket
+	db, err := kvstore.Open("", &kvstore.Options{Partitions: oneOf(s.dice, 4, 64), MemoryBytes: 1 << 20, Seed: s.Seed, RestoreFrom: &kvstore.RestoreFrom{Bucket: last, Keys: a.Keys}})
+	require.NoError(s.T, err)
+	defer db.Close()
+	require.NoError(s.T, db.Ready(ctx))
+	s.compare("restored", db, end, time.Now())
+}
+
+func (s *sim) readCopy(c copyOfBucket) {
+	ctx, story := s.T.Context(), fmt.Sprint(s.world, "\n", s.story(nil, 0, never))
+	opened, err := backup.Open(ctx, c.Bucket, s.archive.Keys)
+	require.NoError(s.T, err, story)
+	_, err = opened.Check(ctx)
+	require.NotErrorIs(s.T, err, kvstore.ErrCorrupt, story)
+	times := []time.Time{c.promised}
+	for range 12 {
+		if k := oneOf(s.dice, s.keys...); len(k.ops) > 0 {
+			times = append(times, s.epoch.Add(oneOf(s.dice, k.ops...).end+s.slack()+time.Millisecond))
+		}
+		times = append(times, c.promised.Add(-s.dice.upTo(c.promised.Sub(s.epoch).Abs()+1)))
+	}
+	time.Sleep(min(time.Until(c.promised), 5*time.Second))
+	for i, at := range times {
+		if at.After(c.promised) {
+			continue
+		}
+		snapshot := opened.At(at)
+		reached, err := snapshot.Reached(ctx)
+		if i > 0 && errors.Is(err, kvstore.ErrDataLoss) {
+			s.archive.refused++
+			continue
+		}
+		require.NoError(s.T, err, "the status has promised %v\n%s", c.promised, story)
+		if i == 0 { // the status knows that the nodes have stayed idle
+			reached = at
+		}
+		s.compare("archived", snapshot, reached, at)
+	}
+}
+
+// slack is by how much the archive's times may differ from the true ones.
+func (s *sim) slack() time.Duration { return 3*time.Millisecond + s.margin().early }
+
+// compare judges each key of a state like a read at Quorum that has lasted from one time to another.
+func (s *sim) compare(name string, kv kvstore.KV, from, to time.Time) {
+	items := map[string]kvstore.Item{}
+	for it, err := range kv.Scan(s.T.Context()) {
+		require.NoError(s.T, err)
+		items[it.Key] = it
+	}
+	for _, k := range s.keys {
+		if len(k.ops) == 0 || k.kind == mutex {
+			continue
+		}
+		o := &op{name: name, key: k, node: byClient, level: kvstore.Quorum, start: from.Sub(s.epoch) - s.slack(), end: to.Sub(s.epoch) + s.slack(), waits: true, lagging: true}
+		o.saw, o.outcome = (&caller{s: s}).see(o, items[k.name]), kvstore.Applied
+		k.restored = append(k.restored, o)
+		s.archive.states++
+	}
+}
+
+// judgeRestored holds the states of a key against its calls. They are in no order with these, since a state may
+// have a write that no majority has seen.
+func (s *sim) judgeRestored(k *key) {
+	for _, p := range promises {
+		if k.restored != nil && slices.Contains(p.on, k.kind) && p.name != "order" && p.name != "progress" {
+			p.judge(s, slices.Concat(k.ops, k.restored), func(o *op, why string) {
+				if slices.Contains(k.restored, o) {
+					s.violates(o, "archive: "+p.name, why)
+				}
+			})
+		}
+	}
+}

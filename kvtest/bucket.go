@@ -1,0 +1,165 @@
+package kvtest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore"
+)
+
+// A Bucket is a kvstore.Bucket in memory that can fail. The zero value is empty and sound.
+type Bucket struct {
+	mu      sync.Mutex
+	objects map[string][]byte
+	faults  BucketFaults
+	traffic BucketTraffic
+}
+
+// BucketFaults are what is wrong with a Bucket.
+type BucketFaults struct {
+	// Delay is how long each request takes.
+	Delay time.Duration
+	// Away fails all requests, Full fails puts, and Locked deletes.
+	Away, Full, Locked bool
+	// LosesAnswers carries puts and deletes out, and fails them all the same.
+	LosesAnswers bool
+}
+
+// BucketTraffic is what a Bucket has been asked so far.
+type BucketTraffic struct{ Requests, Deletes, BytesRead, BytesWritten int64 }
+
+// bucketPage is how many names a List gives, as in S3.
+const bucketPage = 1000
+
+// SetFaults replaces the faults. The zero value mends the bucket.
+func (b *Bucket) SetFaults(f BucketFaults) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.faults = f
+}
+
+// Traffic gives the counts.
+func (b *Bucket) Traffic() BucketTraffic {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.traffic
+}
+
+// Objects gives the present contents by name, whatever the faults. They must not be modified.
+func (b *Bucket) Objects() map[string][]byte {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return maps.Clone(b.objects)
+}
+
+// Clone gives a sound bucket with the present contents.
+func (b *Bucket) Clone() *Bucket { return &Bucket{objects: b.Objects()} }
+
+// serve carries a request out under the lock.
+func (b *Bucket) serve(ctx context.Context, changes bool, do func() error) error {
+	b.mu.Lock()
+	delay := b.faults.Delay
+	b.traffic.Requests++
+	b.mu.Unlock()
+	if delay > 0 {
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.faults.Away {
+		return errors.New("kvtest: the bucket is away")
+	}
+	err := do()
+	if changes && b.faults.LosesAnswers {
+		return errors.New("kvtest: the bucket's answer is lost")
+	}
+	return err
+}
+
+// Put is that of kvstore.Bucket.
+func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
+	return b.serve(ctx, true, func() error {
+		if b.faults.Full {
+			return errors.New("kvtest: the bucket is full")
+		}
+		if b.objects == nil {
+			b.objects = map[string][]byte{}
+		}
+		b.objects[name] = bytes.Clone(data)
+		b.traffic.BytesWritten += int64(len(data))
+		return nil
+	})
+}
+
+// Get is that of kvstore.Bucket.
+func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int) (data []byte, err error) {
+	err = b.serve(ctx, false, func() error {
+		object, ok := b.objects[name]
+		if !ok {
+			return fmt.Errorf("kvtest: %s: %w", name, fs.ErrNotExist)
+		}
+		object = object[min(offset, int64(len(object))):]
+		data = bytes.Clone(object[:min(length, len(object))])
+		b.traffic.BytesRead += int64(len(data))
+		return nil
+	})
+	return data, err
+}
+
+// List is that of kvstore.Bucket.
+func (b *Bucket) List(ctx context.Context, after string) (names []string, err error) {
+	err = b.serve(ctx, false, func() error {
+		names = slices.DeleteFunc(slices.Collect(maps.Keys(b.objects)), func(name string) bool { return name <= after })
+		return nil
+	})
+	slices.Sort(names)
+	return names[:min(len(names), bucketPage)], err
+}
+
+// Delete is that of kvstore.Bucket.
+func (b *Bucket) Delete(ctx context.Context, name string) error {
+	return b.serve(ctx, true, func() error {
+		if b.faults.Locked {
+			return errors.New("kvtest: the bucket is locked")
+		}
+		delete(b.objects, name)
+		b.traffic.Deletes++
+		return nil
+	})
+}
+
+// A poweredBucket is an archive's bucket as one start of a node reaches it: late while the node is frozen, and
+// not at all once it has crashed.
+type poweredBucket struct {
+	kvstore.Bucket
+	node *Node
+	boot *boot
+}
+
+func (b poweredBucket) change(do func() error) error {
+	b.boot.step()
+	time.Sleep(b.node.thaw())
+	if b.boot.dead.Load() {
+		return errPowerOff
+	}
+	return do()
+}
+
+func (b poweredBucket) Put(ctx context.Context, name string, data []byte) error {
+	return b.change(func() error { return b.Bucket.Put(ctx, name, data) })
+}
+
+func (b poweredBucket) Delete(ctx context.Context, name string) error {
+	return b.change(func() error { return b.Bucket.Delete(ctx, name) })
+}
