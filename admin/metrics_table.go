@@ -30,6 +30,9 @@ var clusterRows = []row[*clusterReading]{
 	{"safe_to_stop", "Whether all keys keep their quorum without this node.", func(r *clusterReading) any { return r.self.SafeToStop }},
 	{"change_running", "Whether the members are being changed.", func(r *clusterReading) any { return r.Change != nil }},
 	{"change_waiting", "Whether something holds that change up.", func(r *clusterReading) any { return r.Change != nil && r.Change.Waiting != "" }},
+	{"archive_restorable_until_timestamp_seconds", "The latest time that the archive can be restored to; 0 if there is none.", func(r *clusterReading) any { return max(r.Archive.RestorableUntil.Unix(), 0) }},
+	{"archive_behind_seconds", "Time whose writes could be lost with all disks; 0 without an archive.", func(r *clusterReading) any { return r.Archive.Behind.Seconds() }},
+	{"archive_faulty", "Whether some member has trouble with the archive; the status says which.", func(r *clusterReading) any { return r.Archive.Fault != "" }},
 	{"grants_faulty", "Whether this node keeps its earlier grants, since it could not use the last change.", func(r *clusterReading) any { return r.GrantsFault != "" }},
 }
 

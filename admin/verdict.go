@@ -36,7 +36,7 @@ const expiryNotice = 14 * 24 * time.Hour
 
 // judge answers "is it well?". There is at least one finding, and the worst is first.
 func judge(s *kvstore.Status, members []member, metrics []Metric, now time.Time) []finding {
-	all := slices.Concat(judgeQuorums(s, members), judgeMembers(members), judgeLinks(s), judgeLimits(s), judgeGrants(s), judgeChange(s, members), judgeCertificates(metrics, now))
+	all := slices.Concat(judgeQuorums(s, members), judgeMembers(members), judgeLinks(s), judgeLimits(s), judgeGrants(s), judgeArchive(&s.Archive), judgeChange(s, members), judgeCertificates(metrics, now))
 	if len(all) == 0 {
 		return []finding{allIsWell(s, members)}
 	}
@@ -110,6 +110,22 @@ func judgeGrants(s *kvstore.Status) (all []finding) {
 		all = append(all, finding{warn, says, "Give all members the same. Until then a token that one has revoked may work at another."})
 	}
 	return all
+}
+
+// archiveNotice is how far the archive may be behind before the console warns.
+const archiveNotice = time.Minute
+
+func judgeArchive(a *kvstore.ArchiveStatus) []finding {
+	remedy := cmp.Or(sentence(a.Fault), "Most owners of every key, in each data centre, must run and reach the bucket.")
+	switch {
+	case a.Enabled && a.RestorableUntil.IsZero() && a.Fault == "":
+		return []finding{{busy, "The archive cannot be restored yet.", "The members are uploading their data."}}
+	case a.Behind > archiveNotice:
+		return []finding{{warn, fmt.Sprintf("The archive is %v behind.", a.Behind.Round(time.Second)), remedy}}
+	case a.Fault != "":
+		return []finding{{warn, "The archive needs your help.", remedy}}
+	}
+	return nil
 }
 
 // judgeLimits leaves the indexes out: a large node is at that limit for good, and only reads more.

@@ -31,6 +31,7 @@ type config struct {
 	currentTLS                  func() *tls.Config // nil without TLS
 	clientCA                    string
 	grants                      grantsFile
+	archive                     archiveConfig
 	scaling                     *autoscale.Policy // nil without --autoscale
 	drain                       time.Duration
 	logLevel                    slog.Level
@@ -61,6 +62,8 @@ func (c *config) flags() *pflag.FlagSet {
 	f.DurationVar(&o.ReplaceAfter, "replace-after", 0, "with --owners: how long a dead member keeps its place (default 5m)")
 	f.DurationVar(&o.StopWithin, "stop-within", 0, "with --owners: the time from SIGTERM until the platform kills the node (default 30s)")
 	f.Var(parsedBy(&c.scaling, "policy", parseScaling), "autoscale", "with --owners: promote and demote standbys by load, as in "+scalingExample)
+
+	c.archive.addFlags(f)
 
 	secretFlags(f, &c.clusterKey, "cluster-key", "the `secret` that nodes share, at least 16 bytes")
 	secretFlags(f, &o.ClientToken, "token", "the `secret` of clients, on all three ports")
@@ -142,6 +145,9 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 	}
 	c.node.ClusterKey, c.expectGiven = []byte(c.clusterKey), flags.Changed("expect")
 	c.doubtValues(flags)
+	if err := c.archive.apply(&c.node); err != nil {
+		return err
+	}
 	return c.loadGrants()
 }
 

@@ -58,8 +58,8 @@ Counters, sets and maps are shown as JSON.`,
   kvctl get greeting --level one -o json`,
 	}
 	level, group := addLevel(cmd), addGroup(cmd)
-	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		it, err := r.Get(ctx, group.key(args[0]), *level)
+	return withKeys(cmd, out, func(ctx context.Context, _ *remote, kv kvstore.KV, args []string) error {
+		it, err := kv.Get(ctx, group.key(args[0]), *level)
 		if errors.Is(err, kvstore.ErrNotFound) {
 			return fmt.Errorf("%w: %s", err, kvstore.QuoteKey(group.key(args[0])))
 		} else if err != nil {
@@ -179,7 +179,7 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 	afterGroup := addGroupAs(cmd, "after-group", "the `group` of that key, in a scan of all keys")
 	limit := f.Uint("limit", 0, "stop after so many keys")
 	keysOnly := f.Bool("keys-only", false, "leave the values out")
-	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) (err error) {
+	return withKeys(cmd, out, func(ctx context.Context, r *remote, kv kvstore.KV, args []string) (err error) {
 		selected, err := group.orPrefix(cmp.Or(append(args, *prefix)...))
 		if err != nil {
 			return err
@@ -189,7 +189,7 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 		}
 		w, n := bufio.NewWriter(out.stdout), uint(0)
 		defer func() { err = cmp.Or(err, w.Flush()) }()
-		for it, err := range r.retrier(out).scan(ctx, r, *level, selected, afterGroup.key(*after)) {
+		for it, err := range r.retrier(out).scan(ctx, kv, *level, selected, afterGroup.key(*after)) {
 			if err != nil {
 				return err
 			}

@@ -33,6 +33,9 @@ func restoreCommand(out *output) *cobra.Command {
 			if dir == "" {
 				return usagef("name the new directory with --dir")
 			}
+			if backupsAt(sources[0]) == nil {
+				return usagef("an archive is restored by the new nodes themselves: start them with 'kvctl serve --restore-from URL'")
+			}
 			signal.Reset() // Restore has no context, and is safe to kill
 			o.Logger = out.logger(slog.LevelWarn)
 			if err := kvstore.Restore(dir, expandSets(sources), &o); err != nil {
@@ -102,21 +105,26 @@ func checkCommand(out *output) *cobra.Command {
 	var (
 		dir    string
 		o      backup.Options
+		access archiveAccess
 		strict bool
 		maxAge time.Duration
 	)
 	cmd := &cobra.Command{
-		Use: "check DIR...", Short: "Verify backups or stopped nodes, and tell whether they hold a whole cluster",
-		Long: `Verify backups, checkpoints or stopped nodes, and tell whether they hold a
-whole cluster. It starts no node and writes nothing.
+		Use: "check URL | DIR...", Short: "Verify an archive, backups or stopped nodes, and tell whether they hold a whole cluster",
+		Long: `Verify an archive, backups, checkpoints or stopped nodes, and tell whether they
+hold a whole cluster. It starts no node and writes nothing.
 
-They are whole if no write that a quorum acknowledged can have missed them all.
+Of the archive at a URL it reads every object, and tells which times it covers.
+The exit code is 0 only if all are sound and it can be restored.
+
+Copies are whole if no write that a quorum acknowledged can have missed them all.
 If they are not, the exit code is 9. Of a single copy that is only a warning,
 unless --strict is given. The DIR of 'backup --all' stands for its copies, and
 that of 'backup --keep' for the newest backup of each node.`,
-		Example: `  kvctl check copy
+		Example: `  kvctl check $ARCHIVE --max-age 1h
+  kvctl check copy
   kvctl check tonight --max-age 26h`,
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
 			signal.Reset() // the check has no context, and only reads
 			if dir != "" && len(args) == 0 {
 				args = []string{dir}
@@ -124,7 +132,13 @@ that of 'backup --keep' for the newest backup of each node.`,
 			if len(args) == 0 || maxAge < 0 {
 				return usagef("name a checkpoint or the --dir of a node, or several, and no --max-age below 0")
 			}
+			if len(args) == 1 && backupsAt(args[0]) == nil {
+				return checkArchive(cmd.Context(), out, &access, args[0], maxAge)
+			}
 			dirs := expandSets(args)
+			if len(args) == 1 {
+				dirs = backupsAt(args[0])
+			}
 			set, err := backup.Check(dirs, &o)
 			if len(set.Copies) == 0 {
 				return err
@@ -141,6 +155,7 @@ that of 'backup --keep' for the newest backup of each node.`,
 	f.Var(parsedBy(&o.Before, "time", parseBefore), "before", beforeHelp)
 	f.BoolVar(&strict, "strict", false, "fail unless a single directory holds a whole cluster")
 	f.DurationVar(&maxAge, "max-age", 0, "fail if writes that are older than this may be missing; implies --strict")
+	access.addFlags(f)
 	return cmd
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/archive"
 )
 
 const retryPause = 200 * time.Millisecond
@@ -53,7 +54,7 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 
 // suggestOne adds the way out to the error of a read that too few replicas answered.
 func suggestOne(err error, level kvstore.Consistency) error {
-	if level == kvstore.One || !errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout) {
+	if level == kvstore.One || errors.As(err, new(*archive.BucketError)) || !errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout) {
 		return err
 	}
 	return fmt.Errorf("%w\n--level one needs only one replica of a key, but may miss recent writes and deletions", err)

@@ -271,6 +271,19 @@ tests:
       - {eval_time: 6m, expr: 'count(ALERTS{alertname="KvstoreLogLinesDropped",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 30m, expr: 'count(ALERTS{alertname="KvstoreLogLinesDropped",alertstate="firing"})', exp_samples: []}
 
+  - name: the bucket of the archive is away, and comes back
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_archive_behind_seconds{job="db",instance="n1"}', values: 1x4 60+60x14 0x10}
+      - {series: 'kvstore_archive_faulty{job="db",instance="n1"}', values: 0x4 1x14 0x10}
+    promql_expr_test:
+      - {eval_time: 7m, expr: 'count(ALERTS{alertname="KvstoreArchiveBehind",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 17m, expr: 'count(ALERTS{alertname="KvstoreArchiveBehind",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 22m, expr: 'count(ALERTS{alertname="KvstoreArchiveBehind",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 7m, expr: 'count(ALERTS{alertname="KvstoreArchiveFaulty",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 17m, expr: 'count(ALERTS{alertname="KvstoreArchiveFaulty",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 22m, expr: 'count(ALERTS{alertname="KvstoreArchiveFaulty",alertstate="firing"})', exp_samples: []}
+
   - name: a file of grants is faulty, and is mended
     interval: 1m
     input_series:
