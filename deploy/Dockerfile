@@ -1,14 +1,16 @@
-# An image that holds a static kvctl and nothing else. Build it in the root of the repository:
+# An image that holds a static kvctl, and the public authorities for an archive in S3. Build it in
+# the root of the repository:
 #
 #   docker build -f deploy/Dockerfile -t kvstore .
 
 FROM docker.io/library/golang:1.26 AS build
 WORKDIR /src
 COPY . .
-RUN CGO_ENABLED=0 go build -C cmd/kvctl -o "$PWD/bin/kvctl" . && mkdir bin/empty
+RUN CGO_ENABLED=0 go build -C cmd/kvctl -o "$PWD/bin/kvctl" . && mkdir bin/empty && cp /etc/ssl/certs/ca-certificates.crt bin
 
 FROM scratch
 COPY --from=build /src/bin/kvctl /usr/local/bin/kvctl
+COPY --from=build /src/bin/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 # A new volume takes its owner from this directory, so that the node can write to it.
 COPY --from=build --chown=65532:65532 /src/bin/empty /var/lib/kvstore
 ENV PATH=/usr/local/bin KVSTORE_DIR=/var/lib/kvstore
