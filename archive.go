@@ -133,7 +133,7 @@ func (a *Archive) validate() error {
 	case a == nil:
 		return nil
 	case a.Bucket == nil:
-		return errs.Invalidf("Options.Archive needs a Bucket, such as a DirBucket")
+		return errs.Invalidf("{Options.Archive needs a Bucket, such as a DirBucket|--archive needs a URL}")
 	case a.Unencrypted == (len(a.Keys) > 0):
 		return errs.Invalidf("an archive needs either {Archive.Keys|--archive-key-file}, a random secret of 32 bytes or more, or {Unencrypted|--archive-unencrypted}")
 	case a.Keep != 0 && (a.Keep < time.Second || a.Keep > 50*365*24*time.Hour):
@@ -150,7 +150,7 @@ func (r *RestoreFrom) validate() error {
 	case r == nil:
 		return nil
 	case (r.Bucket == nil) == (len(r.Backups) == 0):
-		return errs.Invalidf("Options.RestoreFrom needs either a Bucket or Backups")
+		return errs.Invalidf("{Options.RestoreFrom needs either a Bucket or Backups|--restore-from needs a URL or a directory}")
 	case r.Bucket == nil && (r.IfArchived || r.ClusterID != ""):
 		return errs.Invalidf("{RestoreFrom.IfArchived and ClusterID|--if-archived and --cluster-id} are for an archive, not for backups")
 	case r.IfArchived && (!r.At.IsZero() || r.ClusterID != ""):

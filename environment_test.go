@@ -41,3 +41,17 @@ func TestFromEnvMissesSeeds(t *testing.T) {
 	_, err = (&Options{Owners: 3}).FromEnv()
 	require.ErrorContains(t, err, "KVSTORE_SEEDS")
 }
+
+func TestArchiveFromEnv(t *testing.T) {
+	for name, value := range map[string]string{"ARCHIVE": "s3://b/p", "RESTORE_FROM": "s3://b/p", "IF_ARCHIVED": "true", "ARCHIVE_KEY": "secret"} {
+		t.Setenv("KVSTORE_"+name, value)
+	}
+	_, err := new(Options).FromEnv()
+	require.ErrorContains(t, err, "s3.Open")
+	given := DirBucket("given")
+	o := Options{Archive: &Archive{Bucket: given}}
+	_, err = o.FromEnv()
+	require.NoError(t, err)
+	require.Equal(t, &RestoreFrom{Bucket: given, Keys: [][]byte{[]byte("secret")}, IfArchived: true}, o.RestoreFrom)
+	require.Equal(t, o.RestoreFrom.Keys, o.Archive.Keys)
+}

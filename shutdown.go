@@ -29,6 +29,9 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	if ctx == nil {
 		return errors.Join(errNoContext, db.Close())
 	}
+	if db.store.Loading.Pending() != nil { // it has taken no write
+		return db.Close()
+	}
 	if _, bounded := ctx.Deadline(); !bounded {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, db.opts.StopWithin/10*9)

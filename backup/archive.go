@@ -24,7 +24,7 @@ type Archive struct {
 // Open reads the list of an archive's contents. keys is nil only for one that is not encrypted.
 func Open(ctx context.Context, b kvstore.Bucket, keys [][]byte) (*Archive, error) {
 	if ctx == nil || b == nil {
-		return nil, errs.Invalidf("backup.Open needs a context and a bucket")
+		return nil, errs.Invalidf("reading an archive needs a context and a bucket")
 	}
 	checked, err := archive.NewKeys(keys)
 	if err != nil {

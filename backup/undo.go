@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/archive"
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
@@ -82,10 +83,11 @@ func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, erro
 		return nil, errs.Invalidf("an undo needs two times; {since|--since} must be in the past, and before {until|--until}")
 	}
 	before, after := u.At(u.since), u.At(u.until)
-	if _, err := after.Reached(ctx); err != nil {
+	reached, err := after.Reached(ctx)
+	if err != nil {
 		return nil, err
 	}
-	if err := u.checkCluster(ctx); err != nil {
+	if err := u.checkCluster(ctx, reached); err != nil {
 		return nil, err
 	}
 	err = pairs(before.under(ctx, call), after.under(ctx, call), func(c *change) error {
@@ -104,8 +106,8 @@ func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, erro
 	return u.done, err
 }
 
-// checkCluster refuses the archive of another cluster, if kv tells which one it is.
-func (u *undo) checkCluster(ctx context.Context) error {
+// checkCluster refuses the archive of another cluster, and one that only looks idle, if kv has a status.
+func (u *undo) checkCluster(ctx context.Context, reached time.Time) error {
 	node, ok := u.kv.(interface {
 		Status(context.Context) (kvstore.Status, error)
 	})
@@ -115,6 +117,9 @@ func (u *undo) checkCluster(ctx context.Context) error {
 	s, err := node.Status(ctx)
 	if err == nil && u.catalog.Load().History(s.Archive.ClusterID) == nil {
 		return fmt.Errorf("%w: this is the archive of another cluster than that of %s; name the one that this cluster writes to", kvstore.ErrInvalid, s.NodeID)
+	}
+	if err == nil && max(reached.UnixMilli(), s.Archive.RestorableUntil.Add(time.Second).UnixMilli()) < u.until.UnixMilli() {
+		return fmt.Errorf("%w: the archive is behind the cluster, whose status says why; the nearest time that works is %s", kvstore.ErrNotReady, archive.Format(reached.UnixMilli()))
 	}
 	return err
 }

@@ -52,4 +52,6 @@
 // In a Storm nodes crash: a call on one that is down gives ErrDown, and one that a crash
 // interrupts ErrCrashed. A client of your service would go to another node then, and so
 // should the workload. Cluster.Client gives a client that does so by itself.
+//
+// A Bucket is one for kvstore.Archive that can be slow, away or full, or lose its answers.
 package kvtest

@@ -111,8 +111,8 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	case c.to == "" && (c.archive.Keep != 0 || c.archive.Every != 0):
 		return usagef("--archive-keep and --archive-every need --archive")
 	}
-	keys, badKeys := c.keys()
 	if c.to != "" {
+		keys, badKeys := c.keys()
 		o.Archive, c.archive.Keys, c.archive.Unencrypted = &c.archive, keys, c.unencrypted
 		c.archive.Bucket, err = openBucket("--archive", c.to)
 		err = cmp.Or(err, badKeys)
@@ -124,9 +124,9 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	if c.restore.Backups != nil {
 		return nil
 	}
-	c.restore.Keys = keys
+	c.restore.Keys = settings.Keys(c.key, c.secondKey)
 	c.restore.Bucket, err = openBucket("--restore-from", c.from)
-	return cmp.Or(err, badKeys)
+	return err
 }
 
 // backupsAt gives the copies of nodes that a directory or its URL stands for, or nil for an archive.

@@ -33,10 +33,14 @@ type Remote struct {
 	bucket   Bucket
 	keys     Keys
 	requests run.Semaphore
+	// gets queues the reads before their time begins to run, and leaves some requests to the tails.
+	gets run.Semaphore
 }
 
 // NewRemote returns one that seals with the first of the keys. Without keys it reads and writes plain text.
-func NewRemote(b Bucket, keys Keys) *Remote { return &Remote{b, keys, run.NewSemaphore(maxRequests)} }
+func NewRemote(b Bucket, keys Keys) *Remote {
+	return &Remote{b, keys, run.NewSemaphore(maxRequests), run.NewSemaphore(maxRequests * 3 / 4)}
+}
 
 // A BucketError says that a request has failed, which tells nothing about the archive. It is errs.Unavailable.
 type BucketError struct {
@@ -105,6 +109,10 @@ func (r *Remote) delete(ctx context.Context, name string) error {
 
 // get gives exactly the bytes that are asked for, or a Flaw if the object does not have them.
 func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte, error) {
+	if err := r.gets.LockBefore(ctx, run.Forever); err != nil {
+		return nil, err
+	}
+	defer r.gets.Unlock()
 	data, err := request(ctx, r, "read", length, func(ctx context.Context) ([]byte, error) {
 		return r.bucket.Get(ctx, name.String(), int64(offset), length)
 	})

@@ -70,7 +70,9 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 			spared += s.Bytes + requestBytes
 		}
 	}
-	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || rekey || b.upload == nil && c.parent != nil)
+	// Tails stay while a base's horizon has not passed them, with their deleted values and their need of a key.
+	pins := slices.ContainsFunc(c.Tails, func(u *Upload) bool { return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id) })
+	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || b.upload == nil && c.parent != nil)
 	n.Outdated = horizon > b.horizon && (spared > cost+slackBytes || n.Stale) || n.Stale && rekey
 	return n
 }

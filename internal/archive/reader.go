@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 
+	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -133,8 +134,11 @@ func (r *Reader) turnPage(c *cursor, token uint64) error {
 	}
 	err := merge([]*cursor{c}, 0, store.LastToken, func(c *cursor) error {
 		rec, err := store.EngineRecord(&c.KeyRecord)
+		if err != nil {
+			return c.damaged()
+		}
 		r.sorter.Add(&rec, 0)
-		return err
+		return nil
 	})
 	c.records = c.records[:0]
 	for _, encoded := range r.sorter.sorted {
@@ -218,8 +222,10 @@ func (r *Reader) flush() error {
 
 // forget removes the siblings that a tail has carried along although the base has purged them (I5).
 func (r *Reader) forget(k *versions) error {
-	if lowest, err := store.LowestStamp(&k.all); err != nil || lowest > r.horizon {
-		return err
+	if lowest, err := store.LowestStamp(&k.all); err != nil {
+		return errors.Join(errs.Corrupt, err)
+	} else if lowest > r.horizon {
+		return nil
 	}
 	if r.inside == nil {
 		r.inside = map[string]replica.Record{}

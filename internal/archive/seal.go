@@ -73,6 +73,8 @@ func (keys Keys) find(n Name, preamble []byte) (key, error) {
 		return key{}, flawOf(n, isDamaged)
 	case string(preamble[:4]) != magic:
 		why = "is of a newer format; use a newer version"
+	case keys[0].secret == nil:
+		why = "is encrypted; give its key {in Keys|as --archive-key-file}"
 	case [8]byte(preamble[4:]) == [8]byte{}:
 		why = "is not encrypted; give no key for this archive"
 	}

@@ -75,17 +75,22 @@ func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) 
 	}
 	u.catalog = catalog
 	s := &survey{View: v, self: u.store.Self.UID, history: catalog.History(last.Cluster), shared: true}
-	if s.history == nil || !slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == last.Stream && t.Through >= last.Through }) {
+	if s.history == nil || !s.has(last.Stream, last.Through) {
 		u.tails.connected.Store(false) // so that it sends its placement again
 		u.conclude(nil, false)
 		return nil, errVanished
 	}
 	u.own = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
-	if held := u.store.Hold.Point(); held != nil && held.Stream != last.Stream {
+	if held := u.store.Hold.Point(); held != nil && held.Stream != last.Stream && s.has(held.Stream, held.Through) {
 		s.gap = held
 	}
 	u.note(surveying, cmp.Or(s.meet(reports), u.trouble(s.history)))
 	return s, nil
+}
+
+// has reports whether a stream in the archive reaches a time.
+func (s *survey) has(stream uint64, through int64) bool {
+	return slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
 
 // meet finds the members that are able, and fails if one writes to another bucket.
@@ -167,7 +172,7 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 	waits := !s.Alone() && (closing || waited < patience+u.Every)
 	awaitsRound := !s.Alone() && waited < roundWithin && int64(engine.TableBytes)+engine.MemtableBytes > smallBytes &&
 		!slices.ContainsFunc(s.Nodes, func(n cluster.Node) bool { return !n.Up() })
-	sound = true
+	sound, wakes := true, false
 	for p := range s.Owned.All() {
 		horizon := u.store.Horizons.At(p).Recorded
 		need := needOf(p, horizon)
@@ -178,18 +183,21 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 		case counts && need.Outdated && !closing && s.isChosen(p, nil):
 			renewal.partitions.Add(p)
 		case counts && need.Stale:
-			u.wakeRounds()
+			wakes = true
 		case counts:
 		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.bridged.Has(p):
 			bridge.partitions.Add(p)
 		case waits:
 		case awaitsRound && !need.Uploaded && archive.Millis(horizon) <= began:
-			u.wakeRounds()
+			wakes = true
 		case need.Based && need.Uploaded && horizon <= need.Horizon:
 			patch.partitions.Add(p)
 		case s.isChosen(p, need.Vouching):
 			base.partitions.Add(p)
 		}
+	}
+	if wakes && !closing {
+		u.wakeRounds()
 	}
 	if bridge.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
 		u.tails.mended.Store(u.surveyed.stream)
@@ -199,7 +207,7 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 
 // wakeRounds has the horizons rise although nobody writes, and this node look at them soon.
 func (u *upkeep) wakeRounds() {
-	u.store.Clock.Use()
+	_, _ = u.store.Clock.Next(u.life.Context(), 0, run.Now().Add(u.life.MaxRequest)) // the next survey tries again
 	u.wroteAt = run.Now()
 }
 

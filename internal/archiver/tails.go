@@ -40,6 +40,7 @@ type tails struct {
 	wanted  atomic.Int64  // a member waits for a tail through this time
 	scanned atomic.Int64  // see archive.Header
 	mended  atomic.Uint64 // the stream before which no gap is left to bridge
+	failed  atomic.Bool   // an upload has failed since the last survey, so the bucket may have changed
 	// connected says that the bucket has admitted this node, and has the placement called placed.
 	connected atomic.Bool
 
@@ -73,6 +74,7 @@ func (t *tails) loop() {
 		case errs.Is(err, errs.Incompatible):
 			t.life.Pause(refusedRetry)
 		default:
+			t.failed.Store(true)
 			t.life.Pause(retry)
 			retry = min(2*retry, lastRetry)
 		}

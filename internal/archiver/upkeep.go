@@ -57,7 +57,8 @@ func (u *upkeep) loop() {
 		if u.life.Stopped() {
 			return
 		}
-		if u.situation() != u.surveyed || !run.Now().Before(next) {
+		failed := u.tails.failed.Swap(false)
+		if failed || u.situation() != u.surveyed || !run.Now().Before(next) {
 			u.attend(ctx)
 		}
 		u.takeFresh()

@@ -66,14 +66,14 @@ func (c *Cluster) FindMember(ctx context.Context, of *topology.Epoch, within tim
 		if c.mux != nil && m.Addr != "" && m.Addr != c.mux.Addr() && !slices.Contains(c.members.seeds.addrs(), m.Addr) {
 			addrs = append(addrs, m.Addr)
 			c.mux.Peer(m.Addr).Dial()
-			defer c.mux.Peer(m.Addr).Close()
+			c.members.hear(m.Addr, 0) // so that the connection is closed some day, unless this node joins there
 		}
 	}
 	if addrs != nil {
 		_ = run.Pause(ctx, within)
 	}
 	for _, addr := range addrs {
-		if c.mux.Peer(addr).Remote().Cluster == of.Cluster {
+		if p := c.mux.Peer(addr); p.Up() && p.Remote().Cluster == of.Cluster {
 			return addr
 		}
 	}

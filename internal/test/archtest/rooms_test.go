@@ -9,7 +9,7 @@ import (
 
 // nodePackages are the root and the parts of a node.
 var nodePackages = []string{".", "internal/errs", "internal/run", "internal/store", "internal/cluster",
-	"internal/owner", "internal/hints", "internal/repair", "internal/coord", "internal/paxos", "internal/coord/keylock", "internal/session", "internal/siblings", "internal/clock", "internal/throttle", "internal/inspect", "internal/move", "internal/restore", "internal/serve", "internal/watch", "internal/wire"}
+	"internal/owner", "internal/hints", "internal/repair", "internal/coord", "internal/paxos", "internal/coord/keylock", "internal/session", "internal/siblings", "internal/clock", "internal/throttle", "internal/inspect", "internal/move", "internal/restore", "internal/archive", "internal/archiver", "internal/serve", "internal/watch", "internal/wire"}
 
 // engineReads are the methods of lsm.Tree that store may offer to others.
 var engineReads = []string{"Scan", "ScanAbove", "Export", "Salvage", "SalvageAbove", "Latest", "Overwritten", "Refuses", "Spare", "Expired", "EstimatedKeys", "Metrics"}

@@ -1,0 +1,218 @@
+package archiver_test
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
+)
+
+func TestTheBulkIsStoredOnce(t *testing.T) {
+	simulate(t, func(w *world) {
+		const size = 4400 * 1000
+		later := w.archive
+		w.archive = nil
+		w.found(0, 1, 2)
+		w.put("k", 4400, 1000)
+		for i := range 3 {
+			w.NoError(probe.Compact(w.Node(i).DB()))
+			w.Stop(i)
+		}
+		w.archive = later
+		w.found(0, 1, 2)
+		w.archived(time.Minute)
+		w.Less(w.size(), size*12/10)
+		w.put("k", 100, 10)
+		w.delete("k200")
+		w.archived(3 * time.Second)
+		w.covers()
+		for _, object := range w.bucket.Objects() {
+			w.False(bytes.Contains(object, []byte(w.model["k300"][:16])), "a value is in plain text")
+		}
+		// Litestream 393: all was uploaded again after a restore.
+		w.loseAll()
+		w.found(3)
+		w.holds(w.db(), w.model)
+		w.archived(3 * time.Second)
+		w.Less(w.size(), size*12/10)
+	})
+}
+
+func TestAnArchiveBeginsWithANodeDown(t *testing.T) {
+	simulate(t, func(w *world) {
+		later := w.archive
+		w.archive = nil
+		w.found(0, 1, 2)
+		w.Stop(0)
+		w.put("missed", 30, 10)
+		w.Stop(1)
+		w.Retire(2)
+		w.archive = later
+		w.Restart(0)
+		w.Restart(1)
+		w.archived(30 * time.Second)
+		w.covers()
+	})
+}
+
+// Litestream 266: a restore that got slower with each small upload. Litestream 1307: files that were deleted under it.
+func TestFoldsKeepReadsShortAndWorking(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.found(0)
+		w.put("k", 10, 10)
+		early := w.now()
+		w.archived(3 * time.Second)
+		planned, before := w.open().At(early.at), w.names("-tail-")
+		w.holds(planned, early.model)
+		for range 300 {
+			w.put("k", 3, 10)
+			time.Sleep(time.Second)
+		}
+		w.NotContains(w.names(""), before[0])
+		w.holds(planned, early.model)
+		requests := w.bucket.Traffic().Requests
+		it, err := w.open().At(time.Time{}).Get(w.ctx, "k9")
+		w.NoError(err)
+		w.Equal(w.model["k9"], string(it.Value))
+		w.Less(w.bucket.Traffic().Requests-requests, int64(60))
+	})
+}
+
+// Medusa 447 and 862: the objects of nodes that had left stayed for ever, or went too early. Litestream 1333 and
+// WAL-G 230: an idle database was never pruned, or pruned of all.
+func TestPruningKeepsEveryTimeWithinKeep(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.archive = &kvstore.Archive{Bucket: w.bucket, Unencrypted: true, Keep: 40 * time.Second, Every: 3 * time.Second}
+		w.found(0, 1, 2, 3)
+		w.put("secret", 1, 40)
+		secret, left := []byte(w.model["secret0"]), fmt.Sprintf("%016x", probe.Store(w.Node(3).DB()).Self.UID)
+		stored := func() bool {
+			return slices.ContainsFunc(slices.Collect(maps.Values(w.bucket.Objects())), func(b []byte) bool { return bytes.Contains(b, secret) })
+		}
+		w.archived(10 * time.Second)
+		w.True(stored())
+		w.delete("secret0")
+		w.NoError(w.Node(3).DB().Leave(w.ctx))
+		w.Stop(3)
+		var moments []moment
+		for range 12 {
+			w.put("k", 20, 10)
+			moments = append(moments, w.now())
+			time.Sleep(9 * time.Second)
+			w.covers(moments[max(len(moments)-4, 0):]...)
+		}
+		w.await("pruning", 5*time.Minute, func() bool {
+			return !stored() && !slices.ContainsFunc(w.names("-tail-"), func(name string) bool { return slices.Contains(w.names(left), name) }) && len(w.names("-base-")) <= 3
+		})
+		w.covers()
+		w.check()
+		_, err := contents(w.ctx, w.open().At(moments[0].at))
+		w.ErrorContains(err, "the nearest time that works is")
+	})
+}
+
+func TestNothingIsPrunedForADamagedBase(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.archive.Keep = 30 * time.Second
+		w.found(0)
+		w.put("k", 20, 10)
+		w.await("base", 2*time.Minute, func() bool { return len(w.names("-base-")) > 0 })
+		name := w.names("-base-")[0]
+		w.NoError(w.bucket.Put(w.ctx, name, flipLast(w.bucket.Objects()[name])))
+		for range 10 {
+			time.Sleep(20 * time.Second)
+			w.covers()
+		}
+		w.NotEqual([]string{name}, w.names("-base-"), "another one has taken its place")
+	})
+}
+
+func TestALockedBucketIsAWarning(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.bucket.SetFaults(kvtest.BucketFaults{Locked: true})
+		w.found(0)
+		for range 70 {
+			w.put("k", 3, 10)
+			w.archived(3 * time.Second)
+		}
+		w.Contains(w.status().Fault, "cannot be pruned")
+		w.covers()
+		w.check()
+		w.bucket.SetFaults(kvtest.BucketFaults{})
+		w.await("pruning", time.Minute, func() bool { return len(w.names("")) < 25 && w.status().Fault == "" })
+	})
+}
+
+// Litestream 251: uploads that went on although the snapshot under them was gone.
+func TestAnEmptiedBucketIsFilledAgain(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.found(0, 1, 2)
+		w.put("k", 20, 10)
+		w.archived(3 * time.Second)
+		for _, name := range w.names("") {
+			w.NoError(w.bucket.Delete(w.ctx, name))
+		}
+		w.await("bases", 3*time.Minute, func() bool { return len(w.names("-base-")) >= 3 })
+		w.archived(time.Minute)
+		w.covers()
+	})
+}
+
+func TestAForcedRecoveryIsFinal(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.found(0, 1, 2)
+		w.put("k", 20, 10)
+		kept := w.now()
+		w.Stop(2)
+		w.put("given up", 20, 10)
+		before := w.now()
+		w.archived(5 * time.Second)
+		w.loseAll()
+		w.Restart(2)
+		time.Sleep(20 * time.Second)
+		_, err := w.db().ForceRecoverWithDataLoss(w.ctx, "n0", "n1")
+		w.NoError(err)
+		w.model = kept.model
+		w.archived(10 * time.Second)
+		w.covers(before)
+	})
+}
+
+func TestOneKeyReplacesAnother(t *testing.T) {
+	simulate(t, func(w *world) {
+		next := []byte("another secret of thirty-two bytes")
+		w.archive.Keep = 30 * time.Second
+		w.found(0)
+		w.put("k", 20, 10)
+		w.purge()
+		w.Stop(0)
+
+		// NATS 4301: a wrong key was taken for damage, and the data deleted.
+		before := w.bucket.Objects()
+		w.archive.Keys = [][]byte{next}
+		w.found(0)
+		w.purge()
+		w.Contains(w.status().Fault, "another key")
+		w.Stop(0)
+		w.Equal(before, w.bucket.Objects())
+
+		w.archive.Keys = [][]byte{next, keys[0]}
+		w.found(0)
+		w.await("end of the old key", 5*time.Minute, func() bool {
+			a, err := backup.Open(w.ctx, w.bucket, [][]byte{next})
+			if err == nil {
+				_, err = a.Check(w.ctx)
+			}
+			return err == nil
+		})
+		w.archive.Keys = [][]byte{next}
+		w.covers()
+	})
+}
