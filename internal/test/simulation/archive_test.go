@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
 
@@ -21,7 +22,7 @@ import (
 //	go test ./internal/test/simulation -run TestSimArchive -v -seeds 500
 func TestSimArchive(t *testing.T) {
 	done := map[string]int{}
-	kvtest.Seeds(t, 3, func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.Of(1, 10, 10), func(t *testing.T, seed uint64) {
 		draw := func(d dice) world {
 			w := oneOf(d, drawWorld, drawWorld, drawPlatform)(d)
 			hard := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool {
