@@ -10,6 +10,7 @@ import (
 	"example.com/kvstore/internal/archive"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 )
@@ -112,6 +113,20 @@ func (a *Archiver) spareDisk() {
 			a.life.Logger.Warn("kvstore: the disk runs short while the archive is behind; deleted keys are purged, and the archive will need new bases", "err", err)
 		}
 		before = held
+	}
+}
+
+// pacer gives what a job calls between its steps, to pause as the scheduler says.
+func (a *Archiver) pacer(ctx context.Context) func(pace.Job) error {
+	// A step that has taken longer was waiting for the bucket, and a shorter one is not worth a timer.
+	const shortestStep, longestStep = 250 * time.Microsecond, 4 * time.Millisecond
+	since := run.Now()
+	return func(job pace.Job) error {
+		if worked := run.Since(since); worked >= shortestStep && !a.life.Stopped() {
+			_ = run.Pause(ctx, a.store.Throttle.Rest(job, min(worked, longestStep)))
+			since = run.Now()
+		}
+		return run.Ended(ctx)
 	}
 }
 

@@ -3,8 +3,10 @@ package archiver
 import (
 	"cmp"
 	"sync"
+	"time"
 
 	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/topology"
@@ -12,6 +14,9 @@ import (
 
 // maxMarks bounds the epochs of one batch. Beyond it the batch counts as full.
 const maxMarks = 256
+
+// readingLasts is for how long records share one reading of the clock, which costs more than copying them.
+const readingLasts = 250 * time.Microsecond
 
 // A batch is what the node has logged from the time of its first mark through a later one.
 type batch struct {
@@ -30,7 +35,8 @@ type collector struct {
 	mu struct {
 		sync.Mutex
 		batch     *batch
-		time      int64 // the last reading of the clock
+		time      int64     // the last reading of the clock
+		readAt    time.Time // when a record has last caused one
 		place     *store.Place
 		placement uint64
 		held      bool // the node has stored some partition
@@ -49,7 +55,11 @@ func (c *collector) see(r lsm.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.markLocked()
-	b, now := c.mu.batch, c.nowLocked()
+	b := c.mu.batch
+	if archive.Millis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > readingLasts {
+		c.nowLocked()
+		c.mu.readAt = run.Now()
+	}
 	if b.through != 0 {
 		return
 	}
@@ -57,7 +67,7 @@ func (c *collector) see(r lsm.Record) {
 		c.endLocked()
 		return
 	}
-	b.Add(&r, now)
+	b.Add(&r, c.mu.time)
 	if c.mu.asleep || b.Bytes() >= c.a.BufferBytes/3 {
 		c.mu.asleep = false
 		c.a.tails.wake.Set()
@@ -103,6 +113,7 @@ func (c *collector) markLocked() {
 		b.marks, b.epochs = append(b.marks, archive.Mark{}), append(b.epochs, nil)
 	}
 	c.mu.place, c.mu.placement, c.mu.held = place, archive.PlacementOf(place.Epoch), c.mu.held || place.Held.Len() > 0
+	c.mu.readAt = time.Time{} // so that the next record dates the mark
 	if len(b.marks) >= maxMarks {
 		c.endLocked()
 	}
@@ -154,6 +165,13 @@ func (c *collector) hasNews() bool {
 }
 
 func (b *batch) hasNews() bool { return b.Bytes() > 0 || len(b.marks) > 1 || !b.follows }
+
+// isFilling reports whether so much has come that the next tail is soon due by its size.
+func (c *collector) isFilling() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.batch.Bytes() >= c.a.BufferBytes/8
+}
 
 func (c *collector) hasHeld() bool {
 	c.mu.Lock()

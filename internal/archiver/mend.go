@@ -164,8 +164,8 @@ func (u *upkeep) mend(ctx context.Context, s *survey) error {
 
 // chores decides what to upload, and reports whether this node's tails count for all that it owns.
 func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
-	bridge, patch := chore{archive.Patch, pace.Heal, s.gap, s.Ring.NewSet()}, chore{archive.Patch, pace.Heal, nil, s.Ring.NewSet()}
-	base, renewal := chore{archive.Base, pace.Heal, nil, s.Ring.NewSet()}, chore{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
+	bridge, patch := chore{archive.Patch, pace.Archive, s.gap, s.Ring.NewSet()}, chore{archive.Patch, pace.Archive, nil, s.Ring.NewSet()}
+	base, renewal := chore{archive.Base, pace.Archive, nil, s.Ring.NewSet()}, chore{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
 	needOf, incomplete := u.catalog.Needs(s.history, u.collector.now(), u.Keep), u.store.Damage.Incomplete()
 	waited, closing := run.Since(cmp.Or(u.unsoundAt, run.Now())), u.life.Stopped()
 	engine, began := u.store.Engine().Metrics(), u.lastTail().Began

@@ -143,7 +143,16 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 func testified(v *cluster.View, reports []report, since int64) int64 {
 	until := int64(math.MaxInt64)
 	var times []int64
+	seen := map[uint64]bool{}
 	for p := range v.Ring.Partitions() {
+		var owners uint64
+		for _, i := range v.Ring.Owners(p) {
+			owners += run.Mix(uint64(i))
+		}
+		if seen[owners] && !v.Moving(p) {
+			continue
+		}
+		seen[owners] = true
 		for _, owners := range append(v.Quorums(v.Ring.Owners(p)), v.Target().Owners(p)) {
 			times = times[:0]
 			for _, i := range owners {

@@ -2,13 +2,13 @@ package archiver
 
 import (
 	"context"
-	"runtime"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/archive"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/pace"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 )
@@ -172,9 +172,12 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	w.Through = b.through
 	w.Header = archive.Header{Began: t.stream.Began, Marks: b.marks, Idle: empty == emptyTails && !closed, Closed: closed,
 		Every: t.Every.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.store.Clock.Last()}
-	w.Rest = func() error { // A tail never rests, since its debt grows with the writes. But calls need not wait for all of it.
-		runtime.Gosched()
-		return nil
+	pause := t.pacer(ctx)
+	w.Rest = func() error {
+		if t.collector.isFilling() { // an overflow would cost the writers more
+			return nil
+		}
+		return pause(pace.Archive)
 	}
 	if err := w.AddBuffer(&b.Buffer); err != nil {
 		return err

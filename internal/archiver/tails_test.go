@@ -3,12 +3,12 @@ package archiver_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 )
@@ -171,10 +171,8 @@ func TestMembersWithOtherArchivesAreNoticed(t *testing.T) {
 // Litestream 1171: an idle database that kept making requests.
 func TestIdleNodesAreQuietAndCurrent(t *testing.T) {
 	simulate(t, func(w *world) {
-		nodes, hours := []int{0}, 1
-		if os.Getenv("KVSTORE_TORTURE") != "" {
-			nodes, hours = []int{0, 1, 2}, 13
-		}
+		// The time includes a survey and a fold, whose 16 deletes come together.
+		nodes, hours := effort.Of([]int{0}, []int{0}, []int{0, 1, 2}), 7
 		w.configure = func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 20*time.Second }
 		w.found(nodes...)
 		w.put("k", 10, 10)

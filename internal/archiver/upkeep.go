@@ -175,19 +175,19 @@ func (u *upkeep) fold(ctx context.Context, tails []*archive.Upload, ended bool) 
 	}
 }
 
-// rest gives what a job calls between its steps, to pause as the scheduler says.
+// rest is a pacer that also ends the job when a survey is more urgent, and hurries it while tails wait to be folded.
 func (u *upkeep) rest(ctx context.Context, job pace.Job) func() error {
-	// A step that has taken longer was waiting for the bucket, and a shorter one is not worth a timer.
-	const shortestStep, longestStep = 500 * time.Microsecond, 4 * time.Millisecond
-	since := run.Now()
+	pause := u.pacer(ctx)
 	return func() error {
 		if u.situation() != u.surveyed {
 			return errInterrupted
 		}
-		if worked := run.Since(since); worked >= shortestStep && !u.life.Stopped() {
-			_ = run.Pause(ctx, u.store.Throttle.Rest(job, min(worked, longestStep)))
-			since = run.Now()
+		u.mu.Lock()
+		waiting := len(u.mu.fresh)
+		u.mu.Unlock()
+		if waiting > archive.FoldTails {
+			return pause(pace.Archive)
 		}
-		return run.Ended(ctx)
+		return pause(job)
 	}
 }

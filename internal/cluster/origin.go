@@ -2,12 +2,15 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
 	"example.com/kvstore/topology"
+	"example.com/kvstore/transport"
 )
 
 // An Origin decides which data a new cluster begins with, and loads it. Package archiver has the only one.
@@ -58,24 +61,22 @@ func (m *members) checkOrigin() error {
 	return restoreFailure{err}
 }
 
-// FindMember dials the members of another cluster for a while, and gives the address of one that answers, or "".
-// It leaves out the seeds, whose cluster this node would join.
+// FindMember calls the members of another cluster, and gives the address of one that answers in time, or "". It
+// leaves out the seeds, whose cluster this node would join.
 func (c *Cluster) FindMember(ctx context.Context, of *topology.Epoch, within time.Duration) string {
-	var addrs []string
+	deadline, answers := run.Now().Add(within), make(chan string, len(of.Members)) // never closed
 	for _, m := range of.Members {
-		if c.mux != nil && m.Addr != "" && m.Addr != c.mux.Addr() && !slices.Contains(c.members.seeds.addrs(), m.Addr) {
-			addrs = append(addrs, m.Addr)
-			c.mux.Peer(m.Addr).Dial()
-			c.members.hear(m.Addr, 0) // so that the connection is closed some day, unless this node joins there
+		if c.mux == nil || m.Addr == "" || m.Addr == c.mux.Addr() || slices.Contains(c.members.seeds.addrs(), m.Addr) {
+			continue
 		}
+		c.members.hear(m.Addr, 0) // so that the connection is closed some day, unless this node joins there
+		p := c.mux.Peer(m.Addr)
+		_ = p.Call(replica.OpClock, deadline, []byte{askLogDelay}, nil, completion(func(_ []byte, err error) {
+			if (err == nil || errors.As(err, new(*transport.RemoteError))) && p.Remote().Cluster == of.Cluster {
+				answers <- m.Addr
+			}
+		}), 0)
 	}
-	if addrs != nil {
-		_ = run.Pause(ctx, within)
-	}
-	for _, addr := range addrs {
-		if p := c.mux.Peer(addr); p.Up() && p.Remote().Cluster == of.Cluster {
-			return addr
-		}
-	}
-	return ""
+	addr, _ := run.Wait(ctx, deadline, answers)
+	return addr
 }

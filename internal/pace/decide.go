@@ -18,6 +18,8 @@ const (
 	CatchUp
 	// Round is the merge that lets a horizon rise.
 	Round
+	// Archive uploads what the archive lacks: tails, patches and first bases.
+	Archive
 
 	jobs
 )
@@ -35,6 +37,7 @@ var terms = [jobs]struct {
 	Heal:    {0, 0.5}, // a replica is missing
 	CatchUp: {30 * time.Second, 1},
 	Round:   {40 * time.Second, 1}, // ten seconds after the round was due
+	Archive: {0, 0.5},              // until then, writes could be lost with all disks
 }
 
 const (
