@@ -32,7 +32,8 @@ type Bucket interface {
 	Delete(ctx context.Context, name string) error
 }
 
-// DirBucket is a directory that all nodes share. It is created if the one above it exists.
+// DirBucket is a directory that all nodes share. It is created if the one above it exists. So put it two levels
+// below a mount point: a volume that is not mounted is then an error, and does not look like an empty archive.
 func DirBucket(dir string) Bucket { return &archive.Dir{FS: vfs.OS, Path: dir} }
 
 // An Archive is a continuous backup, from which a cluster can be restored to any time: see docs/backup.md. All nodes
@@ -46,7 +47,7 @@ type Archive struct {
 	// Unencrypted allows an archive without Keys.
 	Unencrypted bool
 	// Keep is how far back any time can be restored; default 7 days. The latest state stays for ever, and a deleted
-	// value for about twice Keep.
+	// value for about twice Keep. What was written with a longer Keep stays for that long.
 	Keep time.Duration
 	// Every is how often a node uploads its writes, and so about what is lost with all disks; default 1 s, at most
 	// a minute. A longer time costs fewer requests.
@@ -69,6 +70,9 @@ type RestoreFrom struct {
 	At time.Time
 	// IfArchived forms an empty cluster if the Bucket is empty, so that the options can be the same at every start.
 	IfArchived bool
+	// AllowPartial restores all that is left although writes after the time reached are known to be missing, as when
+	// a data centre was away or an object is damaged.
+	AllowPartial bool
 	// ClusterID chooses between two clusters that have written to the Bucket side by side. The error names them.
 	ClusterID string
 }
@@ -79,7 +83,7 @@ type ArchiveStatus struct {
 	Enabled bool
 	// ClusterID is what the names of this cluster's objects begin with.
 	ClusterID string
-	// RestorableFrom and RestorableUntil bound the times of this cluster that can be restored, and are zero if there are
+	// RestorableFrom and RestorableUntil bound the times that can be restored, and are zero if there are
 	// none yet. RestorableUntil follows the clock while nothing is written.
 	RestorableFrom, RestorableUntil time.Time
 	// Behind is the age of RestorableUntil or, while that is zero, of the node's start.
@@ -104,7 +108,7 @@ func (s ArchiveStatus) String() (lines string) {
 	if !s.RestorableUntil.IsZero() {
 		lines += fmt.Sprintf("the archive is restorable until %s (%v ago), from %s\n", format(s.RestorableUntil), s.Behind.Round(time.Second), format(s.RestorableFrom))
 	} else if s.Enabled {
-		lines += "the archive cannot be restored yet\n"
+		lines += "the archive is not known to be restorable yet\n"
 	}
 	if n := len(s.Gaps); n > 0 {
 		lines += fmt.Sprintf("gaps in the archive: %d, the last between %s and %s\n", n, format(s.Gaps[n-1].After), format(s.Gaps[n-1].Before))
@@ -151,8 +155,8 @@ func (r *RestoreFrom) validate() error {
 		return nil
 	case (r.Bucket == nil) == (len(r.Backups) == 0):
 		return errs.Invalidf("{Options.RestoreFrom needs either a Bucket or Backups|--restore-from needs a URL or a directory}")
-	case r.Bucket == nil && (r.IfArchived || r.ClusterID != ""):
-		return errs.Invalidf("{RestoreFrom.IfArchived and ClusterID|--if-archived and --cluster-id} are for an archive, not for backups")
+	case r.Bucket == nil && (r.IfArchived || r.AllowPartial || r.ClusterID != ""):
+		return errs.Invalidf("{RestoreFrom.IfArchived, AllowPartial and ClusterID|--if-archived, --allow-partial and --cluster-id} are for an archive, not for backups")
 	case r.IfArchived && (!r.At.IsZero() || r.ClusterID != ""):
 		return errs.Invalidf("{RestoreFrom.IfArchived excludes At and ClusterID|--if-archived excludes --at and --cluster-id}, since every full stop would go back there; restore once without it")
 	}
@@ -181,7 +185,7 @@ func (db *DB) openArchive() {
 	}
 	db.restorer.Cluster, db.restorer.Archiver = db.cluster, db.archiver
 	if r := o.RestoreFrom; r != nil {
-		source := &archiver.Source{Backups: slices.Clone(r.Backups), FS: o.FS, At: archive.MillisOf(r.At), ClusterID: r.ClusterID, IfArchived: r.IfArchived}
+		source := &archiver.Source{Backups: slices.Clone(r.Backups), FS: o.FS, At: archive.MillisOf(r.At), ClusterID: r.ClusterID, IfArchived: r.IfArchived, AllowPartial: r.AllowPartial}
 		if r.Bucket != nil {
 			source.Remote = remote(r.Bucket, r.Keys)
 		}
@@ -212,6 +216,8 @@ func (db *DB) closeArchive(deadline time.Time) error {
 	err := db.archiver.Close(ctx, !deadline.IsZero())
 	if err != nil {
 		db.opts.Logger.Warn("kvstore: the archive may lack the last writes of this node until it starts again", "err", err)
+		return err
 	}
-	return err
+	db.opts.Logger.Info("kvstore: the archive has the last writes of this node")
+	return nil
 }

@@ -124,6 +124,7 @@ func (o *Options) archiveFromEnv() error {
 		settings.Fill(&r.Bucket, "RESTORE_FROM", bucket),
 		settings.Fill(&r.At, "AT", settings.Time),
 		settings.Fill(&r.IfArchived, "IF_ARCHIVED", settings.Bool),
+		settings.Fill(&r.AllowPartial, "ALLOW_PARTIAL", settings.Bool),
 		settings.Fill(&r.ClusterID, "CLUSTER_ID", settings.Text),
 	)
 	if a.Keys == nil {

@@ -39,6 +39,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	}
 	deadline, _ := ctx.Deadline()
 	if db.archiver != nil {
+		db.opts.Logger.Info("kvstore: waiting until the cluster can do without this node; the last upload follows in any case", "deadline", deadline.Round(time.Second))
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(lastUploadTime, deadline.Sub(run.Now())/2)))
 		defer cancel()
@@ -69,11 +70,11 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	return errors.Join(unsafe, closed)
 }
 
-// allAreStopping reports whether no other owner is going to stay.
+// allAreStopping reports whether all other owners have said that they stop.
 func (db *DB) allAreStopping() bool {
 	v := db.cluster.View()
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; !n.Local() && n.Up() && v.Standing(i).Stop == 0 && v.HoldsData(i) {
+		if !v.Nodes[i].Local() && v.Standing(i).Stop == 0 && v.HoldsData(i) {
 			return false
 		}
 	}

@@ -44,7 +44,8 @@ type Undone struct {
 // serves. Each key gets a new write on the condition that it has not changed since until. Others are skipped, and so
 // are counters, sets, maps and keys with siblings. Keys that have their earlier value are not listed.
 //
-// It is not atomic. After an error it tells what it has done, and it is safe to repeat.
+// It is not atomic. After an error it tells what it has done, and it is safe to repeat. The names of the keys are
+// held in memory.
 func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
 	return (&undo{Archive: a, kv: kv, since: since, until: until}).run(ctx, keys)
 }
@@ -60,6 +61,7 @@ type undo struct {
 	since, until time.Time
 	dry          bool
 
+	deleted map[string]time.Time // the keys that were deleted after until, and when
 	pending []*change
 	done    []Undone
 }
@@ -87,7 +89,11 @@ func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := u.checkCluster(ctx, reached); err != nil {
+	cluster, err := u.checkCluster(ctx, reached)
+	if err == nil {
+		err = u.findDeletes(ctx, before, cluster, call)
+	}
+	if err != nil {
 		return nil, err
 	}
 	err = pairs(before.under(ctx, call), after.under(ctx, call), func(c *change) error {
@@ -106,20 +112,48 @@ func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, erro
 	return u.done, err
 }
 
-// checkCluster refuses the archive of another cluster, and one that only looks idle, if kv has a status.
-func (u *undo) checkCluster(ctx context.Context, reached time.Time) error {
+// checkCluster refuses the archive of another cluster, and one that only looks idle, if kv has a status. It then
+// gives the id of the cluster.
+func (u *undo) checkCluster(ctx context.Context, reached time.Time) (string, error) {
 	node, ok := u.kv.(interface {
 		Status(context.Context) (kvstore.Status, error)
 	})
 	if !ok {
-		return nil
+		return "", nil
 	}
 	s, err := node.Status(ctx)
 	if err == nil && u.catalog.Load().History(s.Archive.ClusterID) == nil {
-		return fmt.Errorf("%w: this is the archive of another cluster than that of %s; name the one that this cluster writes to", kvstore.ErrInvalid, s.NodeID)
+		return "", fmt.Errorf("%w: this is the archive of another cluster than that of %s; name the one that this cluster writes to", kvstore.ErrInvalid, s.NodeID)
 	}
 	if err == nil && max(reached.UnixMilli(), s.Archive.RestorableUntil.Add(time.Second).UnixMilli()) < u.until.UnixMilli() {
-		return fmt.Errorf("%w: the archive is behind the cluster, whose status says why; the nearest time that works is %s", kvstore.ErrNotReady, archive.Format(reached.UnixMilli()))
+		return "", fmt.Errorf("%w: the archive is behind the cluster, whose status says why; the nearest time that works is %s", kvstore.ErrNotReady, archive.Format(reached.UnixMilli()))
+	}
+	return s.Archive.ClusterID, err
+}
+
+// findDeletes sets deleted. The cluster cannot tell, since it soon forgets a deleted key.
+func (u *undo) findDeletes(ctx context.Context, before *Snapshot, cluster string, call kvstore.Call) error {
+	since, err := before.open(ctx)
+	if err != nil {
+		return err
+	}
+	catalog, err := u.catalog.Load().Refresh(ctx)
+	if err != nil {
+		return err
+	}
+	views, err := catalog.Onwards(since, cluster)
+	u.deleted = map[string]time.Time{}
+	for _, v := range views {
+		onwards := u.At(time.Time{})
+		onwards.view.Store(v)
+		for it, err := range onwards.under(ctx, call) {
+			if err != nil {
+				return err
+			}
+			if !it.Found() && it.Modified.After(u.until) {
+				u.deleted[it.Key] = it.Modified
+			}
+		}
 	}
 	return err
 }
@@ -188,6 +222,9 @@ func (u *undo) revert(ctx context.Context, before, after kvstore.Item) (_ Action
 	now, err := u.kv.Get(ctx, after.Key, kvstore.Quorum)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
 		return "", "", err
+	}
+	if deleted := u.deleted[after.Key]; deleted.After(now.Modified) {
+		now.Modified = deleted
 	}
 	if hasExpired(before) {
 		before = kvstore.Item{}

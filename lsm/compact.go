@@ -147,6 +147,9 @@ func (j *job) rawBytes() (n int64) {
 // compactNext carries out the most urgent compaction, if there is one.
 func (t *Tree) compactNext() (again bool, err error) {
 	t.answerMerges()
+	if t.o.Loading != nil && t.o.Loading() && t.pressure() < 1 && !t.crowded() {
+		return false, nil
+	}
 	j, err := t.begin()
 	if j == nil {
 		t.answerMerges() // there may have been nothing to do for one

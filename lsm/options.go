@@ -178,6 +178,9 @@ type Options struct {
 	// worked for so long. It lets a program pace them together with its own background work. It must not block.
 	// Default: beside busy readers or writers they get a sixteenth of the time.
 	Rest func(worked time.Duration) time.Duration
+	// Loading reports whether the tree is being filled by Import, and serves nobody yet. Compactions then wait until
+	// they are urgent, or until the next HorizonMoved after it. It must not block.
+	Loading func() bool
 	// GroupDone is called after the completions of a group have run, on the goroutine
 	// that committed it: the log's, or that of a lone writer. It must not block.
 	GroupDone func()

@@ -23,7 +23,7 @@ import (
 
 const urlForms = "file:///DIR or s3://BUCKET/PREFIX?endpoint=URL"
 
-func isURL(s string) bool { return strings.Contains(s, "://") }
+func isURL(s string) bool { return strings.Contains(s, "://") || strings.HasPrefix(s, "file:/") }
 
 func openBucket(flag, url string) (kvstore.Bucket, error) {
 	if strings.HasPrefix(url, "s3://") {
@@ -100,6 +100,7 @@ func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&c.from, "restore-from", "", "give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
 	f.Var(parsedBy(&c.restore.At, "time", settings.Time), "at", "with --restore-from: the time to go back to, such as 2026-01-02T09:00:00Z (default the latest)")
 	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if the archive is")
+	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false, "with --restore-from: take all that is left, although some writes are known to be missing")
 	c.archiveAccess.addFlags(f)
 }
 

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -97,7 +98,15 @@ type server struct {
 
 func (s *server) run(ctx context.Context, out *output) error {
 	c := s.config
-	if err := firstFree("listen", listenChoices(&c.node), s.openNode); err != nil {
+	// A node without seeds decides on a restore within Open, which has no context. A signal must still prevent that.
+	opened := context.AfterFunc(ctx, func() {
+		if c.node.RestoreFrom != nil && len(c.node.Seeds) == 0 {
+			os.Exit(exitInterrupted)
+		}
+	})
+	err := firstFree("listen", listenChoices(&c.node), s.openNode)
+	opened()
+	if err != nil {
 		return err
 	}
 	// Grants can be revoked also while the node waits for its cluster, and while it drains.

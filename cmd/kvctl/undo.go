@@ -38,8 +38,11 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 	access.addFlags(f)
 	return withRemote(cmd, func(ctx context.Context, r *remote, _ []string) error {
 		selected, err := group.orPrefix(*prefix)
-		if err != nil || selected == "" || *from == "" || since.IsZero() || until.IsZero() {
-			return cmp.Or(err, usagef("give --from, --since and --until, and either --prefix or --group"))
+		switch {
+		case err != nil || selected == "":
+			return cmp.Or(err, usagef("name the keys with --prefix or --group, so that locks and other data stay as they are"))
+		case since.IsZero() || until.IsZero():
+			return usagef("give both --since and --until, each as a time or as how long ago; 0s is now")
 		}
 		opened, err := access.open(ctx, "--from", *from)
 		if err != nil {

@@ -132,6 +132,9 @@ func (r *Remote) List(ctx context.Context) (*Catalog, error) {
 // IsEmpty reports whether the bucket has no object of an archive.
 func (c *Catalog) IsEmpty() bool { return len(c.listed) == 0 }
 
+// Has reports whether the bucket had an object.
+func (c *Catalog) Has(n Name) bool { return c.listed[n] }
+
 // Newest is the name of the latest head that matches, or the zero Name.
 func (c *Catalog) Newest(matches func(Name) bool) (newest Name) {
 	for _, n := range c.headNames() {
@@ -229,7 +232,7 @@ func (c *Catalog) judge(uploads []*Upload) {
 		return cmp.Or(a.Origin.Generation-b.Origin.Generation, cmp.Compare(a.Cluster, b.Cluster))
 	})
 	for _, h := range c.Histories { // parents come first
-		if parent := c.History(h.Origin.Cluster); parent != nil && h.Origin.Generation > 0 && parent.Covered.has(h.Origin.Reached) {
+		if parent := c.History(h.Origin.Cluster); parent != nil && h.Origin.Generation > 0 && parent.Covered.upTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.has(h.Origin.Reached) {
 			h.parent = parent
 		}
 		h.judge()

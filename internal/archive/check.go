@@ -4,13 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
-	"time"
-
-	"example.com/kvstore/internal/errs"
 )
-
-// longestLag is by how much the writes of some node may be ahead of what a sound archive covers.
-const longestLag = time.Minute
 
 // Verify reads every page of an upload, and calls rest after each.
 func (r *Remote) Verify(ctx context.Context, u *Upload, rest func() error) error {
@@ -76,9 +70,6 @@ func (c *Catalog) verdict(cluster string) error {
 		if strings.HasPrefix(f.name.Cluster, cluster) {
 			return refusef(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, Format(v.Reached))
 		}
-	}
-	if written := Millis(v.history.highest); written > v.history.presumed.Last()+longestLag.Milliseconds() {
-		return refusef(errs.DataLoss, "the archive has writes until %s, but too few owners have archived theirs; the nearest time that works is %s", Format(written), Format(v.Reached))
 	}
 	return nil
 }

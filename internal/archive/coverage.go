@@ -12,6 +12,15 @@ import (
 // This file judges at which times a base and the uploads above its horizon have every write that a quorum has
 // acknowledged (rule: archive-covers). DESIGN.md has the argument.
 
+// An assumption is how far the last tail of a node is taken to reach.
+type assumption int
+
+const (
+	asUploaded assumption = iota
+	asIdle                // an idle node stays so until its next heartbeat
+	asClosed              // and a closed one stays closed
+)
+
 // A class is the partitions that have had the same owners, bases and patches, and so get the same judgement.
 type class struct {
 	*History
@@ -62,8 +71,8 @@ func (h *History) newClass(p int, placements []uint64) *class {
 	}
 	for i := range c.bases {
 		b := &c.bases[i]
-		b.covered, b.vouching = c.cover(b, 0)
-		presumed, _ := c.cover(b, (Heartbeat + time.Minute).Milliseconds())
+		b.covered, b.vouching = c.cover(b, asUploaded)
+		presumed, _ := c.cover(b, asIdle)
 		c.covered, c.presumed = union(c.covered, b.covered), union(c.presumed, presumed)
 	}
 	return c
@@ -89,8 +98,8 @@ func (c *class) addTerm(e *topology.Epoch) {
 	c.terms = append(c.terms, t)
 }
 
-// cover gives the times that b covers, if an idle node is taken to stay idle for so many milliseconds.
-func (c *class) cover(b *base, idleFor int64) (covered Spans, vouching []uint64) {
+// cover gives the times that b covers, under an assumption.
+func (c *class) cover(b *base, assumed assumption) (covered Spans, vouching []uint64) {
 	ended := b.ended
 	if b.upload == nil {
 		covered, ended = between(max(c.born, 1), c.born), 0
@@ -108,7 +117,7 @@ func (c *class) cover(b *base, idleFor int64) (covered Spans, vouching []uint64)
 		vouching = nil
 		for _, owner := range t.epoch.Ring.Owners(c.partition) {
 			uid := t.epoch.Members[owner].UID
-			held[owner], logged[owner] = c.testimony(uid, t, b, idleFor)
+			held[owner], logged[owner] = c.testimony(uid, t, b, assumed)
 			if last := c.LastTail(uid); last != nil && (held[owner].has(last.Through) || logged[owner].has(last.Through) && settled.has(never)) {
 				vouching = append(vouching, uid)
 			}
@@ -121,7 +130,7 @@ func (c *class) cover(b *base, idleFor int64) (covered Spans, vouching []uint64)
 		if i+1 < len(c.terms) && c.terms[i+1].follows {
 			lasted = between(t.began, c.terms[i+1].began-1)
 		} else if t.epoch.Moving(c.partition) || i+1 < len(c.terms) {
-			lasted = intersection(lasted, c.stillIn(t, idleFor))
+			lasted = intersection(lasted, c.stillIn(t, assumed))
 		}
 		covered = union(covered, intersection(settled, lasted, between(ended, never)))
 	}
@@ -146,13 +155,13 @@ func Witnesses(n int) int { return n - replica.Majority(n) + 1 }
 
 // stillIn gives the times at which enough of a term's new owners have not left it. The old owners of a move may not
 // know that it has ended.
-func (c *class) stillIn(t *term, idleFor int64) Spans {
+func (c *class) stillIn(t *term, assumed assumption) Spans {
 	var each []Spans
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64
 		for _, ch := range c.chains[t.epoch.Members[owner].UID] {
 			if ch.marks[0].Epoch < t.next {
-				last = max(last, min(c.reach(ch, idleFor), ch.entered(t.next)))
+				last = max(last, min(c.reach(ch, assumed), ch.entered(t.next)))
 			}
 		}
 		each = append(each, between(0, last))
@@ -161,16 +170,19 @@ func (c *class) stillIn(t *term, idleFor int64) Spans {
 }
 
 // reach is the last time of a chain.
-func (h *History) reach(ch *chain, idleFor int64) int64 {
-	if ch.last.Idle && ch.last == h.LastTail(ch.last.UID) {
-		return ch.last.Through + idleFor
+func (h *History) reach(ch *chain, assumed assumption) int64 {
+	if ch.last.Closed && assumed == asClosed && ch.last == h.LastTail(ch.last.UID) {
+		return never
+	}
+	if ch.last.Idle && assumed != asUploaded && ch.last == h.LastTail(ch.last.UID) {
+		return ch.last.Through + (Heartbeat + time.Minute).Milliseconds()
 	}
 	return ch.last.Through
 }
 
 // testimony gives the times at which the archive has all that an owner held above the base's horizon, and those
 // at which it has at least all that the owner had logged in the term.
-func (c *class) testimony(uid uint64, t *term, b *base, idleFor int64) (held, logged Spans) {
+func (c *class) testimony(uid uint64, t *term, b *base, assumed assumption) (held, logged Spans) {
 	type since struct{ held, logged int64 }
 	chains, wasIn := c.chains[uid], false
 	all := make([]since, len(chains))
@@ -203,7 +215,7 @@ func (c *class) testimony(uid uint64, t *term, b *base, idleFor int64) (held, lo
 				}
 			}
 		}
-		through := c.reach(ch, idleFor)
+		through := c.reach(ch, assumed)
 		if ch.entered(t.next) < never { // the owner has left the term, and logs nothing more of it
 			through = never
 		}

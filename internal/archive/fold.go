@@ -12,7 +12,7 @@ import (
 const (
 	// FoldTails is how many tails of one level become one of the next.
 	FoldTails = 16
-	// A fold has at most foldBytes, and the pages that it reads at once take at most foldMemory.
+	// A fold has at most foldBytes, and fetches foldMemory ahead.
 	foldBytes, foldMemory = 1 << 30, 4 << 20
 )
 
@@ -23,13 +23,13 @@ func Grace(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) 
 // do not matter, since no more tails will come.
 func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 	for first := range tails {
-		n, bytes, memory, full := 0, int64(0), 0, false
+		n, bytes, full := 0, int64(0), false
 		for _, u := range tails[first:] {
 			if n > 0 && (u.From != tails[first+n-1].Through || u.Level != tails[first].Level && !ended) {
 				break
 			}
-			bytes, memory = bytes+u.Bytes, memory+u.Widest
-			full = bytes > foldBytes || memory > foldMemory || bytes > 0 && u.Through-tails[first].From > max(Grace(keep), time.Minute).Milliseconds()
+			bytes += u.Bytes
+			full = bytes > foldBytes || bytes > 0 && u.Through-tails[first].From > max(Grace(keep), time.Minute).Milliseconds()
 			if full || n == FoldTails {
 				break
 			}
@@ -56,6 +56,7 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, rest 
 	var cursors []*cursor
 	for _, u := range tails {
 		w.Marks, w.Clock = appendMarks(w.Marks, u.Marks), max(w.Clock, u.Clock)
+		w.Keep = max(w.Keep, u.Keep)
 		cursors = append(cursors, f.open(u, everything, foldMemory/FoldTails))
 	}
 	if err := merge(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {

@@ -3,10 +3,13 @@ package archive
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/klauspost/compress/s2"
 	"github.com/stretchr/testify/require"
@@ -191,4 +194,23 @@ func FuzzArchive(f *testing.F) {
 		c, _, _, _ := l.Check(t.Context(), "")
 		c.needless(5, 1)
 	})
+}
+
+func TestLargeValuesAreFoldedInLittleMemory(t *testing.T) {
+	l, value := newLone(t), make([]byte, 2<<20)
+	var tails []*Upload
+	for i := range int64(FoldTails) {
+		tails = append(tails, l.finish(l.begin(Tail, i+1, i+2), plain(fmt.Sprint("large", i), i+1, value), plain(fmt.Sprint("small", i), i+1, nil)))
+	}
+	_, err := l.Fold(t.Context(), NextFold(tails, false, time.Hour), 99, func() error {
+		var memory runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&memory)
+		require.Less(t, memory.HeapAlloc, uint64(24<<20))
+		return nil
+	})
+	require.NoError(t, err)
+	found, err := l.read(0)
+	require.NoError(t, err)
+	require.Len(t, found, 2*FoldTails)
 }

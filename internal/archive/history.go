@@ -76,14 +76,14 @@ func newHistory(uploads []*Upload) (h *History, flaws []*Flaw) {
 		}
 	}
 	for _, u := range uploads {
-		unknown := slices.IndexFunc(u.Marks, func(m Mark) bool { return h.Epoch == nil || m.Epoch > 0 && h.placements[m.Placement] == nil })
+		unknown := slices.IndexFunc(u.Marks, func(m Mark) bool { return m.Epoch > 0 && h.placements[m.Placement] == nil })
 		switch {
 		case unknown >= 0:
 			n := Name{Cluster: h.Cluster, Kind: Placement, Stream: u.Marks[unknown].Placement, Through: u.Through}
-			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object with the placement of epoch %d is missing", n.Stream), errs.Corrupt})
-		case u.Kind == Tail:
+			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt})
+		case u.Kind == Tail && h.Epoch != nil:
 			h.addTail(u)
-		case u.Kind != Placement:
+		case u.Kind == Base || u.Kind == Patch:
 			h.scans = append(h.scans, u)
 		}
 		h.highest = max(h.highest, u.Highest)
@@ -168,7 +168,8 @@ func (h *History) absent() (flaws []*Flaw) {
 				n.From = max(n.From, chains[i-1].last.Through)
 			}
 			if n.From < n.Through && (i > 0 || n.Through >= prunable) {
-				flaws = append(flaws, &Flaw{n, fmt.Sprintf("the objects with the writes of node %s from %s to %s are missing", h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt})
+				flaws = append(flaws, &Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
+					n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt})
 			}
 		}
 		scanned := chains[len(chains)-1].last.Scanned

@@ -42,24 +42,36 @@ type cursor struct {
 	record
 	pages
 	rest  []byte // of the page, behind the record
+	shut  bool   // the page is not open, and token is not above its first one that counts
 	close func()
 	// cut is the time after which records do not count.
 	cut int64
 }
 
 // advance goes to the next record with a token at or above from. It does not leave the page of a base, whose
-// blocks the caller has to deal with.
+// blocks the caller has to deal with. At a new page it stops before the first record, so that only the pages at the
+// present token take memory.
 func (c *cursor) advance(from uint64) error {
-	for {
+	if c.shut && c.hi >= from {
+		if err := c.open(); err != nil {
+			return err
+		}
+		c.rest, c.token = c.records, 0
+	}
+	for c.shut = false; ; {
 		for len(c.rest) == 0 || c.hi < from {
 			if c.done || c.upload.Kind == Base {
 				c.token = end
 				return nil
 			}
-			if err := c.next(from); err != nil {
+			c.rest, c.record = nil, record{token: c.token}
+			if err := c.seek(from); err != nil {
 				return err
 			}
-			c.rest = c.records
+			if !c.done {
+				c.token, c.shut = max(c.lo, from), true
+				return nil
+			}
 		}
 		before := c.token
 		decoded := c.decode(c.rest)
@@ -77,7 +89,7 @@ func (c *cursor) advance(from uint64) error {
 func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
 	h := make(heap, 0, len(cursors))
 	for i, c := range cursors {
-		if c.encoded == nil || c.token < lo {
+		if c.encoded == nil && !c.shut || c.token < lo {
 			if err := c.advance(lo); err != nil {
 				return err
 			}
@@ -91,8 +103,10 @@ func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
 	}
 	for len(h) > 0 && h[0].token <= hi {
 		c := cursors[h[0].cursor]
-		if err := visit(c); err != nil {
-			return err
+		if !c.shut {
+			if err := visit(c); err != nil {
+				return err
+			}
 		}
 		if err := c.advance(lo); err != nil {
 			return err

@@ -14,6 +14,8 @@ type Origin struct {
 	Reached int64 `json:"reached"`
 	// Ceiling is at or above all stamps of the archive, also those after At, so that no fencing token goes back.
 	Ceiling uint64 `json:"ceiling"`
+	// Partial is kvstore.RestoreFrom.AllowPartial.
+	Partial bool `json:"partial,omitempty"`
 	// Generation is above that of all clusters in the archive if the new one continues it, and else 0.
 	Generation int `json:"generation,omitempty"`
 }

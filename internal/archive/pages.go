@@ -27,6 +27,8 @@ type window struct {
 	offset  int // of data among the pages
 	data    []byte
 	err     error
+	// late fetches data, if that is too large to be held ahead.
+	late func() ([]byte, error)
 }
 
 // fetch sends the wanted pages of an upload in windows of about size bytes, until ctx ends.
@@ -43,7 +45,11 @@ func (r *Remote) fetch(ctx context.Context, u *Upload, wanted Wanted, size int, 
 			if err == nil {
 				n, end := fitting(entries, size)
 				w.offset, w.entries, entries = entries[0].offset, entries[:n], entries[n:]
-				w.data, w.err = r.get(ctx, name, start+w.offset, end-w.offset)
+				offset, length := start+w.offset, end-w.offset
+				w.late = func() ([]byte, error) { return r.get(ctx, name, offset, length) }
+				if length <= max(size, 2*PageBytes) {
+					w.data, w.err = w.late()
+				}
 			}
 			select {
 			case windows <- w:
@@ -101,8 +107,19 @@ type pages struct {
 	done            bool
 }
 
-// next goes to the next page that has a token at or above from.
+// next reads the next page that has a token at or above from.
 func (p *pages) next(from uint64) error {
+	if err := p.seek(from); err != nil || p.done {
+		return err
+	}
+	return p.open()
+}
+
+// seek goes to that page without opening it.
+func (p *pages) seek(from uint64) error {
+	if cap(p.records) > 4*PageBytes && p.upload.Kind != Base {
+		p.plain, p.blocks, p.records = nil, nil, nil
+	}
 	for found := false; !found; {
 		if len(p.window.entries) == 0 {
 			p.window = <-p.windows
@@ -116,6 +133,16 @@ func (p *pages) next(from uint64) error {
 		}
 		p.entry, p.window.entries = p.window.entries[0], p.window.entries[1:]
 		found = p.hi >= from
+	}
+	return nil
+}
+
+func (p *pages) open() (err error) {
+	if p.window.data == nil {
+		p.window.data, err = p.window.late()
+	}
+	if err != nil {
+		return err
 	}
 	var ok bool
 	sealed := p.window.data[p.offset-p.window.offset:][:p.size]

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 )
 
 // abandonedAfter is how long parts may be seen without a head before their upload is taken to have failed.
@@ -21,6 +22,8 @@ type Pruner struct {
 	// Rest is called between pages and between deletes, and ends the work if it fails.
 	Rest func() error
 
+	first    int64 // the time of the first call
+	firstAt  time.Time
 	verified map[Name]int64   // when
 	orphans  map[string]int64 // since when
 }
@@ -32,7 +35,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return f.kind == errs.Incompatible }) {
 		return nil
 	}
-	needless, relied := c.needless(now-(p.Keep+Grace(p.Keep)).Milliseconds(), Grace(p.Keep).Milliseconds())
+	needless, relied := c.needless(p.keepFrom(c, now), Grace(p.Keep).Milliseconds())
 	if len(needless) == 0 {
 		relied = nil
 	}
@@ -59,6 +62,25 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		}
 	}
 	return nil
+}
+
+// keepFrom is the earliest time to keep. It honours the Keep that each tail was written with, so that a node
+// which lacks the option deletes no history. Nor does a clock that leaps ahead while this node runs.
+func (p *Pruner) keepFrom(c *Catalog, now int64) int64 {
+	if p.first == 0 {
+		p.first, p.firstAt = now, run.Now()
+	}
+	now = min(now, p.first+run.Since(p.firstAt).Milliseconds())
+	before := func(keep time.Duration) int64 { return now - (keep + Grace(keep)).Milliseconds() }
+	from := before(p.Keep)
+	for _, h := range c.Histories {
+		for _, u := range h.Tails {
+			if own := before(time.Duration(u.Keep) * time.Millisecond); u.Through >= own {
+				from = min(from, max(own, u.From))
+			}
+		}
+	}
+	return from
 }
 
 func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
@@ -97,7 +119,11 @@ func (p *Pruner) abandoned(c *Catalog, now int64) (names []string) {
 	seen := map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seen[name] = cmp.Or(p.orphans[name], now)
-		if now-seen[name] > abandonedAfter.Milliseconds() || now-orphans[name].From > (3*p.Keep+abandonedAfter).Milliseconds() {
+		patience := abandonedAfter
+		if now-orphans[name].From > (3*p.Keep + abandonedAfter).Milliseconds() { // nodes may never run for a whole day
+			patience = time.Hour
+		}
+		if now-seen[name] > patience.Milliseconds() {
 			names = append(names, name)
 		}
 	}
@@ -123,7 +149,7 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 				kept[b.upload], oldest = true, min(oldest, Millis(b.horizon))
 			}
 		}
-		if kept[nil] && h.parent != nil {
+		if keepsFirstState := kept[nil]; keepsFirstState && h.parent != nil {
 			inherited[h.parent] = min(cmp.Or(inherited[h.parent], never), h.Origin.Reached)
 		}
 		for _, n := range heads {
@@ -134,6 +160,7 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 			case n.Kind == Placement && u != nil && h.refersTo(n.Stream, oldest):
 				relied = append(relied, u)
 			case n.Kind == Placement && slices.ContainsFunc(relied, func(u *Upload) bool { return u.includes(n) && u.Through-n.Through < spacing }):
+				// The copies of other nodes stay, in case the one that is read gets damaged.
 			case n.Through < oldest, n.Kind == Base && slices.Contains(h.scans, u):
 				names = append(names, n)
 			}

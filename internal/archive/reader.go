@@ -55,7 +55,7 @@ func (v *View) NewReader(ctx context.Context, wanted Wanted) *Reader {
 func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 	r.sink = sink
 	for hi = min(hi, store.LastToken); lo <= hi; {
-		plan := r.view.history.plan(lo, r.view.Reached, r.view.At)
+		plan := r.view.plan(lo)
 		if err := r.readPlan(&plan, lo, min(hi, plan.hi)); err != nil {
 			return err
 		}

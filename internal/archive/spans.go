@@ -63,6 +63,9 @@ func (s Spans) upTo(t int64) (latest int64) {
 	return latest
 }
 
+// Through gives the times that are not after t.
+func (s Spans) Through(t int64) Spans { return intersection(s, between(0, t)) }
+
 // Last is the latest of the times, or 0.
 func (s Spans) Last() int64 { return s.upTo(never) }
 

@@ -42,6 +42,8 @@ type Header struct {
 	Closed bool `json:"closed,omitempty"`
 	// Every is the node's interval between tails, in milliseconds.
 	Every int64 `json:"every,omitempty"`
+	// Keep is the node's, in milliseconds. No pruner cuts it short.
+	Keep int64 `json:"keep,omitempty"`
 	// Scanned is the Through of the node's latest base or patch, so that its loss can be seen.
 	Scanned int64 `json:"scanned,omitempty"`
 	// Level counts how often the records were folded.
@@ -60,9 +62,8 @@ type Header struct {
 	// Highest is the highest stamp of a record outside of blocks, and Clock the highest that the node had seen.
 	Highest uint64 `json:"highest,omitempty"`
 	Clock   uint64 `json:"clock,omitempty"`
-	// Bytes is the size of all pages as they are stored, and Widest that of the largest one in memory.
-	Bytes  int64 `json:"bytes,omitempty"`
-	Widest int   `json:"widest,omitempty"`
+	// Bytes is the size of all pages as they are stored.
+	Bytes int64 `json:"bytes,omitempty"`
 	// Parts come first in the order of tokens, and then the pages of the head, which Index lists.
 	Parts []Part `json:"parts,omitempty"`
 	Index []byte `json:"index,omitempty"`

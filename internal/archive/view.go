@@ -22,6 +22,9 @@ type View struct {
 
 	catalog *Catalog
 	history *History
+	exact   bool // At was asked for, and is covered
+	partial bool // see PartialView
+	onwards bool // see Onwards
 }
 
 // ItemOf gives package backup the kvstore.Item of a record at a time. The root package sets it.
@@ -40,31 +43,74 @@ func refusef(kind error, format string, a ...any) error {
 // View gives the state at a time, or for 0 all that the archive has. cluster is the beginning of an id, and is
 // needed only after a fork.
 func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
+	v, err := c.PartialView(cluster, at, now)
+	if err != nil {
+		return nil, err
+	}
+	v.partial = false
+	if err := v.checkFlaws(cluster); err != nil || at != 0 {
+		return v, err
+	}
+	return v, v.checkLag()
+}
+
+// PartialView is View that also gives a state of which later writes are known to be missing.
+func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	histories, err := c.lineage(cluster)
 	if err != nil {
 		return nil, err
 	}
-	newest := histories[len(histories)-1]
 	for _, h := range slices.Backward(histories) {
 		if h.Covered.has(at) {
-			return &View{at, at, c, h}, nil
+			return &View{At: at, Reached: at, catalog: c, history: h, partial: true, exact: true}, nil
 		}
 	}
-	v := &View{at, newest.Covered.upTo(cmp.Or(at, never)), c, newest}
-	if at == 0 {
-		v.At = newest.end()
-	}
-	if v.Reached == 0 || at != 0 && (at > now || !newest.presumed.has(at)) || v.flawed(cluster) {
+	h, upTo := histories[len(histories)-1], cmp.Or(at, never)
+	v := &View{At: min(upTo, h.end()), Reached: h.Covered.upTo(upTo), catalog: c, history: h, partial: true}
+	if v.Reached == 0 || at != 0 && (at > now || !h.presumed.has(at)) {
 		return nil, c.uncovered(histories, at)
 	}
 	return v, nil
 }
 
-// flawed reports whether a flaw may be the reason why the view has not reached a later time.
-func (v *View) flawed(cluster string) bool {
-	return slices.ContainsFunc(v.catalog.Flaws, func(f *Flaw) bool {
-		return f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster)
-	})
+// longestLag is by how much, beyond Catalog.Silence, the writes of some node may be ahead of what is covered.
+const longestLag = 10 * time.Second
+
+// lacks is the error for a state that may lack writes after the time nearest.
+func lacks(kind error, cause string, nearest int64) error {
+	return refusef(kind, "in the archive, %s; the nearest time that works is %s, or restore all that is left {with AllowPartial|with --allow-partial}", cause, Format(nearest))
+}
+
+// checkFlaws fails if an object is flawed whose records have no proven copy: those after the time reached, of this
+// cluster or of one whose state it still builds on.
+func (v *View) checkFlaws(cluster string) error {
+	for _, f := range v.catalog.Flaws {
+		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
+			return lacks(f.kind, f.text, v.Reached)
+		}
+	}
+	h, o := v.history, v.history.Origin
+	inherits := slices.ContainsFunc(h.classes, func(c *class) bool { return c.baseFor(v.Reached, v.At).upload == nil })
+	switch {
+	case h.parent == nil || !inherits || o.Partial:
+		return nil
+	case h.parent.end() < o.At && len(v.catalog.Flaws) == 0:
+		return lacks(errs.Corrupt, "the last objects of cluster "+o.Cluster+" are missing", o.Reached)
+	}
+	_, err := v.catalog.ViewOf(o)
+	return err
+}
+
+// checkLag fails if some nodes have gone on writing long after others, which have not closed, fell silent.
+func (v *View) checkLag() error {
+	written := Millis(v.history.highest)
+	enough := written - (longestLag + v.catalog.Silence()).Milliseconds()
+	for _, c := range v.history.classes {
+		if covered, _ := c.cover(c.baseFor(v.Reached, v.At), asClosed); covered.Last() < enough {
+			return lacks(errs.DataLoss, "there are writes until "+Format(written)+", but too few owners have archived theirs", v.Reached)
+		}
+	}
+	return nil
 }
 
 // lineage gives the histories that a reader may choose from, of which there is at least one.
@@ -72,7 +118,9 @@ func (c *Catalog) lineage(cluster string) ([]*History, error) {
 	named := slices.DeleteFunc(slices.Clone(c.Histories), func(h *History) bool { return !strings.HasPrefix(h.Cluster, cluster) })
 	switch {
 	case c.IsEmpty():
-		return nil, refusef(errs.Invalid, "the archive is empty; check its address")
+		return nil, refusef(errs.Invalid, "the archive is empty, or not there; check its address")
+	case len(c.Flaws) == 0 && c.Newest(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
+		return nil, refusef(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; if its cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
 		return nil, c.uncovered(nil, 0)
 	case cluster == "":
@@ -118,12 +166,15 @@ func (c *Catalog) uncovered(histories []*History, at int64) error {
 			kind, cause = f.kind, f.text
 		}
 	}
+	if kind == errs.Incompatible {
+		nearest += " with this key"
+	}
 	return refusef(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
 
 // Origin describes the view for a cluster that begins with it.
 func (v *View) Origin(continues bool) Origin {
-	o := Origin{Cluster: v.history.Cluster, At: v.At, Reached: v.Reached}
+	o := Origin{Cluster: v.history.Cluster, At: v.At, Reached: v.Reached, Partial: v.partial}
 	for _, h := range v.catalog.Histories {
 		o.Ceiling = max(o.Ceiling, h.Origin.Ceiling, h.highest)
 		for _, u := range slices.Concat(h.Tails, h.scans) {
@@ -142,11 +193,30 @@ func (c *Catalog) ViewOf(o Origin) (*View, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := &View{o.At, o.Reached, c, histories[0]}
-	if !v.history.Covered.has(o.Reached) || o.At > o.Reached && v.flawed(o.Cluster) {
-		return nil, c.uncovered(histories, o.At)
+	v := &View{At: o.At, Reached: o.Reached, catalog: c, history: histories[0], partial: o.Partial, exact: o.At == o.Reached}
+	switch {
+	case !v.history.Covered.has(o.Reached):
+		return nil, c.uncovered(c.Histories, o.At)
+	case o.Partial:
+		return v, nil
 	}
-	return v, nil
+	return v, v.checkFlaws(o.Cluster)
+}
+
+// Onwards gives views that together have all records since v's time which the named cluster builds on, with the
+// deletes that later bases have purged. It fails if a restore has left v's time behind.
+func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
+	at := int64(never)
+	for h := c.History(cmp.Or(cluster, v.history.Cluster)); h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
+		if since := intersection(h.Covered, between(v.Reached, at)); since != nil {
+			views = append(views, &View{At: at, Reached: since[0].From, catalog: c, history: h, partial: true, onwards: true})
+		}
+		if h.Cluster == v.history.Cluster {
+			return views, nil
+		}
+		at = h.Origin.At
+	}
+	return nil, refusef(errs.Invalid, "the state of %s is not one that this cluster had, since a restore has gone back before it; name another time", Format(v.At))
 }
 
 // Flaws are those that the view does without.
@@ -162,7 +232,11 @@ func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.ViewOf(v.Origin(false))
+	next, err := c.ViewOf(v.Origin(false))
+	if err == nil {
+		next.onwards = v.onwards
+	}
+	return next, err
 }
 
 // Scan visits each key from the token lo to hi once, in order, also if objects are folded meanwhile.
@@ -201,20 +275,27 @@ type source struct {
 	cut int64
 }
 
-// plan takes the newest base that covers a time from reached to at. The history covers reached.
-func (h *History) plan(token uint64, reached, at int64) plan {
-	c := h.classOf[h.Epoch.Ring.Partition(token)]
+func (v *View) plan(token uint64) plan {
+	c, basedBy := v.history.classOf[v.history.Epoch.Ring.Partition(token)], v.At
+	if v.onwards {
+		basedBy = v.Reached
+	}
+	return c.planWith(c.baseFor(v.Reached, basedBy), token, v.At)
+}
+
+// baseFor gives the newest base that covers a time from reached to at. The class covers reached.
+func (c *class) baseFor(reached, at int64) *base {
 	i := len(c.bases) - 1
 	for c.bases[i].covered.upTo(at) < reached {
 		i--
 	}
-	return c.planWith(&c.bases[i], token, at)
+	return &c.bases[i]
 }
 
 func (c *class) planWith(b *base, token uint64, at int64) plan {
 	p := plan{hi: store.LastToken, base: b.upload, horizon: b.horizon, ended: b.ended}
 	if b.upload == nil && c.parent != nil {
-		p = c.parent.plan(token, c.Origin.Reached, c.Origin.At)
+		p = (&View{At: c.Origin.At, Reached: c.Origin.Reached, history: c.parent}).plan(token)
 	}
 	_, hi := c.Epoch.Ring.Range(c.Epoch.Ring.Partition(token))
 	p.hi, p.sources = min(p.hi, hi), append(p.sources, c.sources(b, at)...)

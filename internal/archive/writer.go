@@ -72,6 +72,11 @@ func (w *Writer) AddBuffer(b *Buffer) error {
 }
 
 func (w *Writer) addEncoded(token uint64, encoded []byte) error {
+	if len(encoded) >= PageBytes { // in a page of its own, a reader holds it only while it is at that token
+		if err := w.EndPage(lsm.Blocks{}); err != nil {
+			return err
+		}
+	}
 	w.note(token, stampOf(encoded))
 	w.records = append(w.records, encoded...)
 	if w.Pending() < PageBytes {
@@ -105,7 +110,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	}
 	w.object = w.sealer.seal(slices.Grow(w.object, w.page.size), w.plain, placeOf(len(w.Parts), len(w.object)))
 	w.part.Hi, w.Index = w.page.hi, w.page.append(w.Index)
-	w.Bytes, w.Widest = w.Bytes+int64(w.page.size), max(w.Widest, len(blocks.Encoded)+w.Pending())
+	w.Bytes += int64(w.page.size)
 	w.records = w.records[:0]
 	return w.Rest()
 }

@@ -26,7 +26,7 @@ type batch struct {
 	through int64             // 0 while it takes more
 	// follows says that nothing was logged between the batch before and this one.
 	follows bool
-	hold    *store.HoldPoint // from before its end, or nil
+	hold    *store.HoldPoint // where the hold may move once the batch is stored, or nil
 }
 
 // A collector gathers what the node logs. When its batch is full it drops records, and the next one does not follow.

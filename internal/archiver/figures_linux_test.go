@@ -1,6 +1,7 @@
 package archiver_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"flag"
@@ -24,6 +25,8 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/ring"
 )
 
 // These tests measure real nodes in one process, with a directory as their bucket. DESIGN.md of package archive has
@@ -44,8 +47,10 @@ func record(i int) (string, []byte) {
 		binary.LittleEndian.PutUint64(value[at:], dice.Uint64())
 	}
 	clear(value[50:])
-	return "key" + strconv.FormatInt(1e12+int64(i), 10), value
+	return keyOf(i), value
 }
+
+func keyOf(i int) string { return "key" + strconv.FormatInt(1e12+int64(i), 10) }
 
 // A rack is the directories and addresses of some nodes.
 type rack struct {
@@ -195,6 +200,48 @@ func TestFiguresOfRestores(t *testing.T) {
 	r.remove(t)
 	t.Run("after the load", func(t *testing.T) { measureRestore(t, tails, records) })
 	t.Run("from bases", func(t *testing.T) { measureRestore(t, bases, records) })
+}
+
+// TestFiguresOfLargeRestores has one node archive records that were written straight into its tables, which takes a
+// fraction of the time of a load.
+func TestFiguresOfLargeRestores(t *testing.T) {
+	if *megabytes == 0 {
+		t.Skip("a measurement; give -megabytes")
+	}
+	records, bases := *megabytes*(1_000_000/recordBytes), t.TempDir()
+	r := newRack(t, 1).open(t, kvstore.Options{})
+	version, err := r.nodes[0].Put(t.Context(), "clock", nil)
+	require.NoError(t, err)
+	r.close(t)
+	type place struct {
+		token uint64
+		i     int
+	}
+	shares := make([][]place, 1<<14)
+	for i := range records {
+		token := ring.Token(keyOf(i))
+		shares[token>>50] = append(shares[token>>50], place{token, i})
+	}
+	tree, err := lsm.Open(probe.DataDir(filepath.Join(r.dir, "0")), nil)
+	require.NoError(t, err)
+	require.NoError(t, tree.Ingest(func(yield func(lsm.Record) bool) {
+		for _, share := range shares {
+			slices.SortFunc(share, func(a, b place) int { return cmp.Or(cmp.Compare(a.token, b.token), a.i-b.i) })
+			for _, p := range share {
+				key, value := record(p.i)
+				dot := version.Clock().Max()
+				dot.Stamp -= uint64(p.i) << 8
+				if !yield(lsm.Record{Token: p.token, Key: []byte(key), Value: value, Kind: lsm.Value, Min: dot, Max: dot}) {
+					return
+				}
+			}
+		}
+	}))
+	require.NoError(t, tree.Close())
+	r.open(t, kvstore.Options{Archive: &kvstore.Archive{Bucket: kvstore.DirBucket(bases), Keys: keys}}).awaitArchive(t)
+	t.Logf("one replica has %d MB of tables", r.nodes[0].Metrics().Engine.TableBytes/1e6)
+	r.remove(t)
+	measureRestore(t, bases, records)
 }
 
 // A countingBucket counts what a reader asks for.

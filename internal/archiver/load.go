@@ -54,15 +54,24 @@ func (r *Restorer) Start() {
 			return
 		}
 		if r.Store.Loading.Pending() == nil {
-			if r.Source != nil && !r.Source.IfArchived && r.Store.Place().Origin == "" {
-				r.Life.Logger.Warn(wording.Of("kvstore: nothing is restored, since this node is a member of a cluster; {Options.RestoreFrom|--restore-from} is for empty nodes that form a new one"))
-			}
+			r.tellWhyNot()
 			return
 		}
 		if err := r.load(ctx); err != nil && !r.Life.Stopped() {
 			r.Cluster.FailRestore(fmt.Errorf("%w (the restore goes on at the next start; for another time or source, start all nodes with empty directories)", errs.Public(err)))
 		}
 	})
+}
+
+// tellWhyNot warns if a node with a source does not get its data.
+func (r *Restorer) tellWhyNot() {
+	switch place := r.Store.Place(); {
+	case r.Source == nil || place.Origin != "" && r.Store.Self.Newcomer:
+	case !r.Source.IfArchived:
+		r.Life.Logger.Warn(wording.Of("kvstore: nothing is restored, since this node is a member of a cluster; {Options.RestoreFrom|--restore-from} is for empty nodes that form a new one"))
+	case r.Store.Self.Newcomer && place.Number == 1:
+		r.Life.Logger.Warn("kvstore: the archive is empty, so this cluster begins without data; unless this is its first deploy, check the archive's address and volume")
+	}
 }
 
 // load tries until the node has its partitions, or an error shows that it cannot get them.

@@ -126,11 +126,11 @@ func (u *upkeep) trouble(h *archive.History) error {
 
 func (s *survey) isJanitor() bool { return s.able[0] == s.self && s.Owned.Len() > 0 }
 
-// isChosen reports whether this node is to make the base of partition p, out of its able owners but some. Each gets
+// isChosen reports whether this node is to make the base of partition p, among the able owners that are not excused. Each gets
 // a range of tokens, so that a restore finds long runs of one node's blocks.
-func (s *survey) isChosen(p int, but []uint64) bool {
+func (s *survey) isChosen(p int, excused []uint64) bool {
 	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
-		return uid != s.self && (!slices.Contains(s.able, uid) || slices.Contains(but, uid))
+		return uid != s.self && (!slices.Contains(s.able, uid) || slices.Contains(excused, uid))
 	})
 	slices.Sort(owners)
 	return owners[p*len(owners)/s.Ring.Partitions()] == s.self
@@ -215,7 +215,7 @@ func (u *upkeep) wakeRounds() {
 func (u *upkeep) conclude(h *archive.History, sound bool) {
 	old, next := u.verdict(), verdict{situation: u.surveyed, at: u.collector.now()}
 	if h != nil {
-		next.covered = h.Covered
+		next.covered = u.catalog.Covered("").Through(h.Covered.Last())
 	}
 	u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
 	if sound {

@@ -33,12 +33,12 @@ const (
 
 // A Source has the settings of kvstore.RestoreFrom.
 type Source struct {
-	Remote     *archive.Remote // nil for backups
-	Backups    []string
-	FS         vfs.FS
-	At         int64
-	ClusterID  string
-	IfArchived bool
+	Remote                   *archive.Remote // nil for backups
+	Backups                  []string
+	FS                       vfs.FS
+	At                       int64
+	ClusterID                string
+	IfArchived, AllowPartial bool
 }
 
 // A Restorer is the cluster.Origin of a node. Its exported fields are set before cluster.Listen.
@@ -52,7 +52,7 @@ type Restorer struct {
 	choosing sync.Once
 	choice   atomic.Pointer[choice]
 	catalog  *archive.Catalog // owned by whoever chooses
-	quietAt  int64            // the end of the archive when it was last seen to stand still
+	quiet    *archive.Catalog // the last one after which no tail was seen to arrive
 	progress atomic.Pointer[error]
 	backups  run.Semaphore // held while they are open, since they have one working directory
 	member   run.Signal
@@ -120,15 +120,18 @@ func (r *Restorer) choose() {
 	r.choice.Store(&c)
 }
 
-// checkTarget refuses to form a cluster whose archive is known to be of no use to it.
+// checkTarget refuses to form a cluster whose archive is known to be of no use to it. Only a restore waits to know.
 func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error {
-	ctx, cancel := context.WithTimeout(ctx, lookWithin)
-	defer cancel()
+	if r.Source == nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, lookWithin)
+		defer cancel()
+	}
 	listing, err := r.Archiver.Remote.List(ctx)
 	if err == nil {
 		err = listing.Admits(ctx, "", origin)
 	}
-	if errors.Is(err, errs.Incompatible) {
+	if r.Source != nil || errors.Is(err, errs.Incompatible) {
 		return err
 	}
 	return nil
@@ -168,7 +171,11 @@ func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) 
 		return o, err
 	}
 	r.catalog = catalog
-	view, err := catalog.View(r.Source.ClusterID, r.Source.At, r.Life.Clock().UnixMilli())
+	viewOf := catalog.View
+	if r.Source.AllowPartial {
+		viewOf = catalog.PartialView
+	}
+	view, err := viewOf(r.Source.ClusterID, r.Source.At, r.Life.Clock().UnixMilli())
 	if err != nil {
 		return o, err
 	}
@@ -194,25 +201,34 @@ func (r *Restorer) checkEnded(ctx context.Context) error {
 	isOpen := func(m topology.Member) bool {
 		return m.Weight > 0 && (h.LastTail(m.UID) == nil || !h.LastTail(m.UID).Closed)
 	}
-	isTail := func(n archive.Name) bool { return n.Kind == archive.Tail }
-	end, began := r.catalog.Newest(isTail).Through, run.Now()
-	if end == r.quietAt || !slices.ContainsFunc(h.Epoch.Members, isOpen) {
+	if !slices.ContainsFunc(h.Epoch.Members, isOpen) {
 		return nil
 	}
-	if r.choice.Load().err == nil {
+	began, wasQuiet := run.Now(), r.quiet != nil && !hasNewTails(r.catalog, r.quiet)
+	if !wasQuiet && r.choice.Load().err == nil {
 		r.choice.Store(&choice{err: delay{errors.New("it is looking whether a cluster still writes to the archive")}})
+	}
+	if !wasQuiet && r.Store.Place() == nil {
+		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.Silence())
 	}
 	if addr := r.Cluster.FindMember(ctx, h.Epoch, dialFor); addr != "" {
 		return delay{wording.Errorf("a cluster that answers at %s still writes to the archive, and "+advice, addr)}
+	}
+	if wasQuiet {
+		return nil
 	}
 	_ = run.Pause(ctx, r.catalog.Silence()-run.Since(began))
 	listing, err := r.Source.Remote.List(ctx)
 	if err != nil {
 		return err
 	}
-	if listing.Newest(isTail).Through != end {
+	if hasNewTails(listing, r.catalog) {
 		return delay{wording.Errorf("a cluster still writes to the archive, and " + advice)}
 	}
-	r.quietAt = end
+	r.quiet = r.catalog
 	return nil
+}
+
+func hasNewTails(now, before *archive.Catalog) bool {
+	return now.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && !before.Has(n) }).Cluster != ""
 }

@@ -197,6 +197,7 @@ func TestFoundersMustAgree(t *testing.T) {
 
 func TestNoRestoreBesideALiveCluster(t *testing.T) {
 	simulate(t, func(w *world) {
+		w.archive.Keep = 3 * time.Minute
 		w.loseAll()
 		w.found(0)
 		w.put("k", 10, 10)
@@ -218,9 +219,8 @@ func TestNoRestoreBesideALiveCluster(t *testing.T) {
 		w.Stop(0)
 		w.Stop(1)
 		objects := w.names(old)
-		w.archive.Keep = 10 * time.Second
 		w.found(1)
-		time.Sleep(2 * time.Minute)
+		time.Sleep(10 * time.Minute)
 		w.Equal(objects, w.names(old))
 		_, err := w.open().Check(w.ctx)
 		w.ErrorContains(err, "side by side")
@@ -233,7 +233,7 @@ func TestNoRestoreBesideALiveCluster(t *testing.T) {
 		w.found(2)
 		w.holds(w.db(), w.model)
 		w.archived(3 * time.Second)
-		w.await("pruning of both", 5*time.Minute, func() bool { return len(w.check().Clusters) == 1 })
+		w.await("pruning of both", 20*time.Minute, func() bool { return len(w.check().Clusters) == 1 })
 		w.covers()
 	})
 }
@@ -332,4 +332,44 @@ func restoreAlone(ctx context.Context, from *kvstore.RestoreFrom) (map[string]st
 		return nil, err
 	}
 	return contents(ctx, db)
+}
+
+func TestWritesAfterOthersHaveClosedAreKept(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.configure = func(_ int, o *kvstore.Options) { o.Write = kvstore.One }
+		w.found(0, 1, 2)
+		w.Stop(1)
+		w.Stop(2)
+		time.Sleep(time.Minute)
+		w.put("k", 10, 10)
+		w.Stop(0)
+		tails, objects := w.names("-tail-"), w.bucket.Objects()
+		w.loseAll()
+		w.found(3)
+		w.Stop(3)
+		w.covers()
+
+		// The new cluster builds on their only copy.
+		name := tails[len(tails)-2]
+		w.NoError(w.bucket.Put(w.ctx, name, flipLast(objects[name])))
+		_, err := restoreAlone(w.ctx, w.restore)
+		w.ErrorContains(err, name+" is damaged")
+	})
+}
+
+func TestAFlawOfTheParentNamesATimeOfThat(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.found(0)
+		w.put("old", 10, 10)
+		w.archived(3 * time.Second)
+		w.put("k", 10, 10)
+		w.Stop(0)
+		tails := w.names("-tail-")
+		w.loseAll()
+		w.found(1)
+		w.Stop(1)
+		name := tails[len(tails)-2]
+		w.NoError(w.bucket.Put(w.ctx, name, flipLast(w.bucket.Objects()[name])))
+		w.refuses(w.bucket, "damaged.*the nearest time", name)
+	})
 }

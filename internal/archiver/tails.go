@@ -171,7 +171,7 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	defer w.Abandon()
 	w.Through = b.through
 	w.Header = archive.Header{Began: t.stream.Began, Marks: b.marks, Idle: empty == emptyTails && !closed, Closed: closed,
-		Every: t.Every.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.store.Clock.Last()}
+		Every: t.Every.Milliseconds(), Keep: t.Keep.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.store.Clock.Last()}
 	pause := t.pacer(ctx)
 	w.Rest = func() error {
 		if t.collector.isFilling() { // an overflow would cost the writers more

@@ -206,9 +206,19 @@ func TestTwoCentresWithOneAway(t *testing.T) {
 		}
 		w.Greater(w.status().Behind, 4*time.Second, "the other centre may be taking writes")
 		w.covers()
-		tails := w.names("-tail-")
+		tails, objects := w.names("-tail-"), w.bucket.Objects()
 		w.NoError(w.bucket.Delete(w.ctx, tails[len(tails)-7]))
 		_, err := contents(w.ctx, w.open().At(time.Time{}))
 		w.ErrorContains(err, "are missing; the nearest time that works is")
+
+		time.Sleep(20 * time.Second)
+		w.put("c", 10, 10)
+		time.Sleep(2 * time.Second)
+		w.NoError(w.bucket.Put(w.ctx, tails[len(tails)-7], objects[tails[len(tails)-7]]))
+		_, err = restoreAlone(w.ctx, &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys})
+		w.ErrorContains(err, "too few owners")
+		found, err := restoreAlone(w.ctx, &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, AllowPartial: true})
+		w.NoError(err)
+		w.Equal(w.model, found)
 	})
 }

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// A survey reads the new heads of all owners, so the time between two is so long for each owner.
+	// A survey reads the new heads of all owners, so the pause between two is one of these times the number of owners.
 	busySurvey, idleSurvey = 15 * time.Second, 2 * time.Hour
-	// While its tails do not count, a node surveys after a quarter of that time, within these bounds.
+	// A node whose tails do not count pauses for a quarter of the time that this has lasted, within these bounds.
 	soonestSurvey, latestSurvey = 250 * time.Millisecond, time.Minute
 	// A node counts as busy for so long after a write, by when the horizon has passed that.
 	busyFor = 2 * time.Minute
@@ -62,7 +62,7 @@ func (u *upkeep) loop() {
 			u.attend(ctx)
 		}
 		u.takeFresh()
-		if u.fault(tidying) == nil { // else a bucket that refuses deletes would get every record again at each level
+		if archive.NextFold(u.own, false, u.Keep) != nil {
 			var err error
 			u.own, err = u.fold(ctx, u.own, false)
 			u.noteTidying(ctx, err)
@@ -103,9 +103,8 @@ func (u *upkeep) attend(ctx context.Context) {
 	}
 	u.ask(ctx, v, u.verdict().since) // idle members have yet to testify for that time
 	if s.isJanitor() {
-		err = u.tidy(ctx, v, s.history)
+		u.noteTidying(ctx, u.tidy(ctx, v, s.history))
 	}
-	u.noteTidying(ctx, err)
 }
 
 // noteTidying has the next survey make up for an object that a fold or pruning has found flawed.

@@ -216,3 +216,43 @@ func TestOneKeyReplacesAnother(t *testing.T) {
 		w.covers()
 	})
 }
+
+func TestAShorterKeepOrALeapOfTheClockPrunesNoHistory(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.found(0)
+		w.put("k", 10, 10)
+		early := w.now()
+		w.put("k", 10, 10)
+		w.Stop(0)
+		w.archive.Keep = 20 * time.Second
+		w.found(0)
+		time.Sleep(2 * time.Minute)
+		w.Skew(0, 30*24*time.Hour)
+		time.Sleep(time.Minute)
+		w.covers(early)
+	})
+}
+
+func TestUndoKnowsOfPurgedDeletesAndRestores(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.found(0)
+		w.put("k", 2, 10)
+		since := w.now()
+		w.delete("k0")
+		w.delete("k1")
+		until := w.now()
+		w.put("k", 1, 10)
+		w.delete("k0")
+		w.purge()
+		done, err := w.open().Undo(w.ctx, w.db(), since.at, until.at, kvstore.Prefix("k"))
+		w.NoError(err)
+		w.ElementsMatch([]backup.Undone{{Key: "k0", Action: backup.Skipped, Why: "it has changed since"}, {Key: "k1", Action: backup.Restored}}, done)
+
+		w.loseAll()
+		w.restore.IfArchived, w.restore.At = false, since.at
+		w.found(1)
+		w.archived(3 * time.Second)
+		_, err = w.open().Undo(w.ctx, w.db(), until.at, time.Now(), kvstore.Prefix("k"))
+		w.ErrorContains(err, "a restore has gone back")
+	})
+}

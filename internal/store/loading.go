@@ -77,5 +77,6 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 		return errs.FromEngine(err)
 	}
 	l.set(rest)
+	s.tree.HorizonMoved() // compactions have waited for the last partition
 	return nil
 }

@@ -154,6 +154,7 @@ func (s *Store) openEngine() (err error) {
 		// Room for a burst of large values, before calls are refused.
 		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
 		Horizon:             s.Horizons.purgeable,
+		Loading:             func() bool { return s.Loading.Pending() != nil },
 		ExpiredBefore:       s.expiredBefore.Load,
 		HeaderBytes:         headerBytes,
 		Vital:               vital,
