@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,9 +10,7 @@ import (
 )
 
 func TestLasting(t *testing.T) {
-	if os.Getenv("KVSTORE_TORTURE") == "" {
-		t.Skip("waits for real rounds; set KVSTORE_TORTURE=1")
-	}
+	long(t)
 	results, err := brief(t, t.TempDir(), "-suite", "lasting", "-workloads", "half-rate", "-time", "9s")
 	require.NoError(t, err)
 	require.Positive(t, results[0].Figures.values("", "until rest, s")[0])
@@ -41,8 +38,8 @@ func TestRunAtRate(t *testing.T) {
 			command: command{Callers: 4, Rate: 100, From: now, Until: now.Add(4 * time.Second)}}
 		got, err := l.run()
 		require.NoError(t, err)
-		require.InDelta(t, 400, got.count(), 4)
-		require.InDelta(t, 600*time.Millisecond, got.quantile(0.9), float64(60*time.Millisecond))
+		require.InDelta(t, 400, got.Count(), 4)
+		require.InDelta(t, 600*time.Millisecond, got.Quantile(0.9), float64(60*time.Millisecond))
 	})
 }
 

@@ -8,15 +8,21 @@ import (
 )
 
 func TestStrongSuites(t *testing.T) {
+	t.Parallel()
 	self, err := os.Executable()
 	require.NoError(t, err)
 	for name, args := range map[string][]string{
 		"strong":         {"-systems", "kvstore"},
 		"strong-failure": {"-systems", "kvstore", "-workloads", "kill", "-warm", "400ms"},
+		"light":          {},
+		"held":           {"-warm", "200ms", "-time", "900ms"},
 		"busy":           {"-systems", "kvstore"},
 		"released":       {"-systems", "released", "-released", self, "-workloads", "update,get-updated-restarted"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name == "busy" || name == "released" {
+				long(t)
+			}
 			t.Parallel()
 			results, err := brief(t, t.TempDir(), append(args, "-suite", name)...)
 			require.NoError(t, err)
