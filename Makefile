@@ -44,7 +44,8 @@ torture:
 	go test -race -short -tags=invariants -count=1 -timeout 2h -run . ./...
 	go test -C cmd/kvctl -race -count=1 ./...
 	KVSTORE_TORTURE=1 go test -C cmd/kvctl -count=1 -timeout 1h -v -run TestPlatform . -handover 1000
-	KVSTORE_TORTURE=1 go test -C bench/cluster -tags peers -count=1 .
+	KVSTORE_TORTURE=1 go test -C bench/cluster -tags peers,dragonboat -count=1 .
+	KVSTORE_TORTURE=1 go test -C bench/engine -count=1 .
 	go test -C contrib/resp -count=1 -timeout 2h -v -run TestGeneratedScripts . -scripts 100000
 	KVSTORE_TORTURE=1 go test -C bench/large -count=1 .
 	KVSTORE_TORTURE=1 go test -v -tags=invariants -count=1 -timeout 24h ./...
