@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 
 	"example.com/kvstore/internal/errs"
@@ -16,12 +17,13 @@ import (
 // fixed addresses and this node's is among them, Expect defaults to their number.
 //
 // It fails with ErrInvalid and names each variable that it cannot use. That includes KVSTORE_CONFIG and
-// KVSTORE_GRANTS, whose files only kvctl reads.
+// KVSTORE_GRANTS, whose files only kvctl reads. For an archive in S3, first set Archive.Bucket to what
+// contrib/s3 makes of KVSTORE_ARCHIVE.
 func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
-	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv())
+	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
 	case err != nil:
 		return "", errs.Invalidf("%w", err)
@@ -95,6 +97,47 @@ func (o *Options) secretsFromEnv() error {
 	)
 	if key != "" {
 		o.ClusterKey = []byte(key)
+	}
+	return err
+}
+
+func (o *Options) archiveFromEnv() error {
+	var key, second string
+	a, r := *cmp.Or(o.Archive, &Archive{}), *cmp.Or(o.RestoreFrom, &RestoreFrom{})
+	bucket := func(url string) (Bucket, error) {
+		if a.Bucket != nil && url == settings.Variable("ARCHIVE") {
+			return a.Bucket, nil
+		}
+		dir, err := settings.Directory(url)
+		if err != nil {
+			return nil, fmt.Errorf("%w; for S3, set the Bucket in the options by s3.Open of contrib/s3", err)
+		}
+		return DirBucket(dir), nil
+	}
+	err := errors.Join(
+		settings.FillSecret(&key, "ARCHIVE_KEY"),
+		settings.FillSecret(&second, "SECOND_ARCHIVE_KEY"),
+		settings.Fill(&a.Bucket, "ARCHIVE", bucket),
+		settings.Fill(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.Bool),
+		settings.Fill(&a.Keep, "ARCHIVE_KEEP", settings.Duration),
+		settings.Fill(&a.Every, "ARCHIVE_EVERY", settings.Duration),
+		settings.Fill(&r.Bucket, "RESTORE_FROM", bucket),
+		settings.Fill(&r.At, "AT", settings.Time),
+		settings.Fill(&r.IfArchived, "IF_ARCHIVED", settings.Bool),
+		settings.Fill(&r.AllowPartial, "ALLOW_PARTIAL", settings.Bool),
+		settings.Fill(&r.ClusterID, "CLUSTER_ID", settings.Text),
+	)
+	if a.Keys == nil {
+		a.Keys = settings.Keys(key, second)
+	}
+	if r.Keys == nil {
+		r.Keys = a.Keys
+	}
+	if a.Bucket != nil {
+		o.Archive = &a
+	}
+	if r.Bucket != nil || r.IfArchived || !r.At.IsZero() {
+		o.RestoreFrom = &r
 	}
 	return err
 }

@@ -20,6 +20,7 @@ module=release.invalid/team/store.git # the suffix spares Go asking the host wha
 version=v0.9.0
 go mod download -C cmd/kvctl
 go mod download -C contrib/resp
+go mod download -C contrib/s3
 go mod download
 cache=$(go env GOMODCACHE)/cache/download
 

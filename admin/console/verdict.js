@@ -38,6 +38,10 @@ export function showFigures(status, past) {
     [`Calls a second at ${status.NodeID}`, past.samples.length > 1 ? figure(rateOf(calls)) : none],
     ["99 % of them within", duration(percentile(calls, 0.99))],
   ];
+  if (status.Archive?.Enabled) {
+    const until = new Date(status.Archive.RestorableUntil);
+    figures.push(["Archive restorable until", until.getTime() > 0 ? until.toLocaleTimeString() : none]);
+  }
   show(find("#verdict .figures"), figures.map(([label, value]) =>
     h("div", null, h("dt", { class: "label" }, label), h("dd", { class: "figure" }, value))));
 }

@@ -46,7 +46,7 @@ func TestScripts(t *testing.T) {
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"start": start, "term": term, "exits": exits, "await": await, "ports": ports, "send": send, "certificate": certificate,
-			"secure": secure, "knock": knock,
+			"secure": secure, "knock": knock, "now": now,
 		},
 	})
 }
@@ -116,6 +116,11 @@ func await(ts *testscript.TestScript, _ bool, args []string) {
 			ts.Fatalf("it never succeeded")
 		}
 	}
+}
+
+// now NAME sets a variable to the time.
+func now(ts *testscript.TestScript, _ bool, args []string) {
+	ts.Setenv(args[0], time.Now().Format(time.RFC3339Nano))
 }
 
 // portsTried keeps scripts that run side by side from getting the same ports.

@@ -191,6 +191,22 @@ groups:
           summary: "{{ $labels.instance }} drops log lines"
           description: "What reads its log is gone or too slow. The node serves as before."
 
+      - alert: KvstoreArchiveBehind
+        expr: kvstore_archive_behind_seconds > 120
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          description: "Newer writes could be lost with all disks. kvctl status says why."
+
+      - alert: KvstoreArchiveFaulty
+        expr: kvstore_archive_faulty == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member of the cluster of {{ $labels.instance }} has trouble with the archive"
+          description: "kvctl status names the member, and what to do."
+
       - alert: KvstoreGrantsFaulty
         expr: kvstore_grants_faulty == 1
         for: 1m

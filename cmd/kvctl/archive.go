@@ -1,0 +1,201 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"example.com/kvstore"
+	"example.com/kvstore/backup"
+	"example.com/kvstore/contrib/s3"
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/series"
+	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/lsm/vfs"
+)
+
+const urlForms = "file:///DIR or s3://BUCKET/PREFIX?endpoint=URL"
+
+func isURL(s string) bool { return strings.Contains(s, "://") || strings.HasPrefix(s, "file:/") }
+
+func openBucket(flag, url string) (kvstore.Bucket, error) {
+	if strings.HasPrefix(url, "s3://") {
+		return s3.Open(url)
+	}
+	dir, err := settings.Directory(url)
+	if err != nil {
+		return nil, usagef("%s takes %s; %v", flag, urlForms, err)
+	}
+	return kvstore.DirBucket(dir), nil
+}
+
+// holdsArchive reports whether a directory has objects of one.
+func holdsArchive(dir string) bool {
+	entries, _ := os.ReadDir(dir) // whoever reads the directory tells why it cannot
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		_, ok := archive.ParseName(e.Name())
+		return ok
+	})
+}
+
+// archiveAccess has the flags of all commands that take the URL of an archive.
+type archiveAccess struct {
+	key, secondKey, clusterID string
+	unencrypted               bool
+	flags                     *pflag.FlagSet
+}
+
+func (a *archiveAccess) addFlags(to *pflag.FlagSet) {
+	f := pflag.NewFlagSet("archive", pflag.ContinueOnError)
+	a.flags, f.SortFlags = f, false
+	secretFlags(f, &a.key, "archive-key", "the `secret` that the archive is encrypted with, at least 32 bytes")
+	secretFlags(f, &a.secondKey, "second-archive-key", "a `secret` that decrypts as well, while one key replaces the other")
+	f.BoolVar(&a.unencrypted, "archive-unencrypted", false, "the archive has no key")
+	f.StringVar(&a.clusterID, "cluster-id", "", "the `id` of the cluster to read, if two have written to the archive side by side")
+	to.AddFlagSet(f)
+}
+
+func (a *archiveAccess) keys() ([][]byte, error) {
+	if a.unencrypted == (a.key != "") {
+		return nil, usagef("an archive needs either --archive-key-file, with a random secret of 32 bytes or more, or --archive-unencrypted")
+	}
+	return settings.Keys(a.key, a.secondKey), nil
+}
+
+func (a *archiveAccess) open(ctx context.Context, flag, url string) (*backup.Archive, error) {
+	if err := fromEnvironment(a.flags); err != nil {
+		return nil, err
+	}
+	bucket, badURL := openBucket(flag, url)
+	keys, badKeys := a.keys()
+	if err := cmp.Or(badURL, badKeys); err != nil {
+		return nil, err
+	}
+	opened, err := backup.Open(ctx, bucket, keys)
+	if err != nil {
+		return nil, err
+	}
+	return opened.Of(a.clusterID), nil
+}
+
+// archiveConfig has the flags of serve.
+type archiveConfig struct {
+	archiveAccess
+	to, from string
+	archive  kvstore.Archive
+	restore  kvstore.RestoreFrom
+}
+
+func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
+	f.StringVar(&c.to, "archive", "", "keep a continuous backup at this `URL`: "+urlForms)
+	f.DurationVar(&c.archive.Keep, "archive-keep", 0, "how far back any time can be restored (default 168h)")
+	f.DurationVar(&c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
+	f.StringVar(&c.from, "restore-from", "", "give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
+	f.Var(parsedBy(&c.restore.At, "time", settings.Time), "at", "with --restore-from: the time to go back to, such as 2026-01-02T09:00:00Z (default the latest)")
+	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if the archive is")
+	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false, "with --restore-from: take all that is left, although some writes are known to be missing")
+	c.archiveAccess.addFlags(f)
+}
+
+// apply sets the node's options.
+func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
+	switch {
+	case c.from == "" && (c.restore.IfArchived || !c.restore.At.IsZero()):
+		return usagef("--at and --if-archived need --restore-from")
+	case c.to == "" && (c.archive.Keep != 0 || c.archive.Every != 0):
+		return usagef("--archive-keep and --archive-every need --archive")
+	}
+	if c.to != "" {
+		keys, badKeys := c.keys()
+		o.Archive, c.archive.Keys, c.archive.Unencrypted = &c.archive, keys, c.unencrypted
+		c.archive.Bucket, err = openBucket("--archive", c.to)
+		err = cmp.Or(err, badKeys)
+	}
+	if c.from == "" || err != nil {
+		return err
+	}
+	o.RestoreFrom, c.restore.ClusterID, c.restore.Backups = &c.restore, c.clusterID, backupsAt(c.from)
+	if c.restore.Backups != nil {
+		return nil
+	}
+	c.restore.Keys = settings.Keys(c.key, c.secondKey)
+	c.restore.Bucket, err = openBucket("--restore-from", c.from)
+	return err
+}
+
+// backupsAt gives the copies of nodes that a directory or its URL stands for, or nil for an archive.
+func backupsAt(source string) []string {
+	dir, err := settings.Directory(source)
+	if !isURL(source) {
+		dir, err = source, nil
+	}
+	if err != nil || holdsArchive(dir) {
+		return nil
+	}
+	dirs := expandSets([]string{dir})
+	if isURL(source) && dirs[0] == dir && !series.Holds(vfs.OS, dir) && !series.IsEngine(vfs.OS, filepath.Join(dir, "data")) {
+		return nil
+	}
+	return dirs
+}
+
+// withKeys is withCluster for a command that only reads keys, and so can take them from an archive.
+func withKeys(cmd *cobra.Command, out *output, run func(ctx context.Context, r *remote, kv kvstore.KV, args []string) error) *cobra.Command {
+	var (
+		access archiveAccess
+		at     time.Time
+	)
+	from := cmd.Flags().String("from", "", "read the archive at this `URL`, without a node: "+urlForms)
+	cmd.Flags().Var(parsedBy(&at, "time", parseBefore), "at", "with --from: as it was at this time, or so long ago (default the latest)")
+	access.addFlags(cmd.Flags())
+	return withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
+		if !cmd.Flags().Changed("from") {
+			if !at.IsZero() {
+				return usagef("--at needs --from: only an archive has earlier values")
+			}
+			if err := r.connect(ctx); err != nil {
+				return err
+			}
+			defer r.Close()
+			return run(ctx, r, r, args)
+		}
+		opened, err := access.open(ctx, "--from", *from)
+		if err != nil {
+			return err
+		}
+		snapshot := opened.At(at)
+		reached, err := snapshot.Reached(ctx)
+		if err != nil {
+			return err
+		}
+		if reached.UnixMilli() != at.UnixMilli() {
+			out.notef("the archive has reached %s", archive.Format(reached.UnixMilli()))
+		}
+		return run(ctx, r, snapshot, args)
+	})
+}
+
+// checkArchive is kvctl check for a URL.
+func checkArchive(ctx context.Context, out *output, access *archiveAccess, url string, maxAge time.Duration) error {
+	opened, err := access.open(ctx, "the check of an archive", url)
+	if err != nil {
+		return err
+	}
+	found, err := opened.Check(ctx)
+	if err == nil && maxAge > 0 && time.Since(found.RestorableUntil) > maxAge {
+		err = exitf(exitDamaged, "the archive is older than --max-age %v; see 'kvctl status', and allow an idle cluster %v", maxAge, archive.Heartbeat)
+	}
+	gaps := []object{}
+	for _, g := range found.Gaps {
+		gaps = append(gaps, object{"after": g.After, "before": g.Before})
+	}
+	return cmp.Or(err, out.result(object{"whole": err == nil, "restorable_from": found.RestorableFrom, "restorable_until": found.RestorableUntil,
+		"gaps": gaps, "clusters": list(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}, found.String()))
+}

@@ -1,0 +1,125 @@
+// Package s3 keeps a kvstore archive in Amazon S3, or in a server that speaks its protocol.
+//
+//	bucket, err := s3.Open("s3://backups/shop?region=eu-west-1")
+//	options.Archive = &kvstore.Archive{Bucket: bucket, Keys: keys}
+//
+// The bucket must exist. Nodes need the rights to put, get, list and delete, and readers those to get and list.
+package s3
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"strings"
+
+	"github.com/minio/minio-go/v7"
+
+	"example.com/kvstore"
+)
+
+// pageNames is the most that S3 lists in one answer.
+const pageNames = 1000
+
+// A Bucket is the objects under one prefix of an S3 bucket.
+type Bucket struct {
+	client       *minio.Client
+	name, prefix string
+}
+
+var _ kvstore.Bucket = (*Bucket)(nil)
+
+// New is Open for a client of your own, such as one with the credentials of a role. The prefix is a directory, so "shop"
+// does not include "shop2".
+func New(client *minio.Client, bucket, prefix string) *Bucket {
+	prefix = strings.Trim(prefix, "/")
+	if prefix != "" {
+		prefix += "/"
+	}
+	return &Bucket{client, bucket, prefix}
+}
+
+// Put sends one request, with the one checksum that all providers take and locked buckets require.
+func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
+	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
+		minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
+	return b.explain(err)
+}
+
+// Get reads a range. An answer that breaks off is an error, and so is not taken for an object that is cut short.
+func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int) ([]byte, error) {
+	var options minio.GetObjectOptions
+	if err := options.SetRange(offset, offset+int64(length)-1); err != nil {
+		return nil, err
+	}
+	body, _, header, err := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, options)
+	switch refusal := minio.ToErrorResponse(err); {
+	case refusal.Code == minio.NoSuchKey:
+		return nil, b.explain(fmt.Errorf("%s: %w", name, fs.ErrNotExist))
+	case refusal.StatusCode == http.StatusRequestedRangeNotSatisfiable:
+		return nil, nil
+	case err != nil:
+		return nil, b.explain(err)
+	}
+	defer body.Close()
+	data := bytes.NewBuffer(make([]byte, 0, length+bytes.MinRead))
+	if _, err := data.ReadFrom(io.LimitReader(body, int64(length))); err != nil {
+		return nil, b.explain(err)
+	}
+	if offset > 0 && data.Len() > 0 && header.Get("Content-Range") == "" {
+		return nil, b.explain(fmt.Errorf("the server ignores the range of a request for %s", name))
+	}
+	return data.Bytes(), nil
+}
+
+// List gives up to a thousand names.
+func (b *Bucket) List(ctx context.Context, after string) (names []string, err error) {
+	options := minio.ListObjectsOptions{Prefix: b.prefix, Recursive: true, MaxKeys: pageNames}
+	if after != "" {
+		options.StartAfter = b.prefix + after
+	}
+	for object := range b.client.ListObjectsIter(ctx, b.name, options) {
+		if object.Err != nil {
+			return nil, b.explain(object.Err)
+		}
+		if name := strings.TrimPrefix(object.Key, b.prefix); name > after { // a console makes an object for the folder itself
+			names = append(names, name)
+		}
+		if len(names) == pageNames {
+			break
+		}
+	}
+	if names == nil && after == "" && ctx.Err() == nil {
+		return nil, b.confirmEmpty()
+	}
+	return names, ctx.Err() // the client ends a cancelled listing without an error
+}
+
+// confirmEmpty wants a list that names the bucket. The client takes any page of XML or HTML for an empty list, and
+// only this call, which has no context, shows the difference.
+func (b *Bucket) confirmEmpty() error {
+	list, err := minio.Core{Client: b.client}.ListObjectsV2(b.name, b.prefix, "", "", "", 1)
+	if err == nil && list.Name == "" {
+		err = errors.New("the answer is no list of this bucket; check the endpoint")
+	}
+	return b.explain(err)
+}
+
+// Delete removes an object.
+func (b *Bucket) Delete(ctx context.Context, name string) error {
+	err := b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{})
+	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+		return nil
+	}
+	return b.explain(err)
+}
+
+func (b *Bucket) explain(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("s3://%s/%s at %s: %w", b.name, b.prefix, b.client.EndpointURL().Host, err)
+}

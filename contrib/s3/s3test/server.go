@@ -1,0 +1,92 @@
+// Package s3test runs a real S3 server for a test: SeaweedFS, on loopback, with static keys.
+package s3test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"example.com/kvstore/contrib/s3"
+)
+
+const accessKey, secretKey = "test", "only-for-tests"
+
+// Start gives the URL of an empty archive, and sets the variables from which s3.Open takes its credentials. It skips
+// the test if the program weed is not in the PATH, unless KVSTORE_S3 is set.
+func Start(t testing.TB) string {
+	t.Helper()
+	if _, err := exec.LookPath("weed"); err != nil && os.Getenv("KVSTORE_S3") == "" {
+		t.Skip("SeaweedFS is not installed")
+	}
+	dir, err := os.MkdirTemp("", "s3") // the path of a socket must be short
+	check(t, err)
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	config := filepath.Join(dir, "s3.json")
+	check(t, os.WriteFile(config, fmt.Appendf(nil,
+		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`, accessKey, secretKey), 0o600))
+	server := exec.Command("weed", "-logdir="+dir, "server", "-dir="+dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false",
+		"-master.volumeSizeLimitMB=256", "-volume.max=64", "-filer.localSocket="+filepath.Join(dir, "filer.sock"),
+		"-s3", "-s3.localSocket="+filepath.Join(dir, "s3.sock"), "-s3.port.iceberg=0", "-s3.config="+config)
+	ports := freePorts(t, 8)
+	for i, service := range []string{"s3", "master", "volume", "filer"} {
+		server.Args = append(server.Args, fmt.Sprintf("-%s.port=%d", service, ports[2*i]), fmt.Sprintf("-%s.port.grpc=%d", service, ports[2*i+1]))
+		t.Cleanup(func() { os.Remove(fmt.Sprintf("/tmp/seaweedfs-%s-grpc-%d.sock", service, ports[2*i+1])) })
+	}
+	server.Dir, server.Env = dir, []string{"HOME=" + dir, "AWS_EC2_METADATA_DISABLED=true"}
+	check(t, server.Start())
+	t.Cleanup(func() {
+		server.Process.Kill()
+		server.Wait()
+	})
+	endpoint := fmt.Sprint("127.0.0.1:", ports[0])
+	makeBucket(t, endpoint)
+	t.Setenv("AWS_ACCESS_KEY_ID", accessKey)
+	t.Setenv("AWS_SECRET_ACCESS_KEY", secretKey)
+	t.Setenv("AWS_SESSION_TOKEN", "")
+	return "s3://test/archive?region=us-east-1&endpoint=http://" + endpoint
+}
+
+// makeBucket tries until the server stores an object.
+func makeBucket(t testing.TB, endpoint string) {
+	client, err := minio.New(endpoint, &minio.Options{Creds: credentials.NewStaticV4(accessKey, secretKey, ""), Region: "us-east-1", MaxRetries: 1})
+	check(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	for range time.Tick(100 * time.Millisecond) {
+		_ = client.MakeBucket(ctx, "test", minio.MakeBucketOptions{}) // the put tells whether it is there
+		err := s3.New(client, "test", "archive2").Put(ctx, "neighbour", make([]byte, 4096))
+		if err == nil || ctx.Err() != nil {
+			check(t, err)
+			return
+		}
+	}
+}
+
+// freePorts are below those that the system hands out by itself, which could be taken before the server starts.
+func freePorts(t testing.TB, n int) (ports []int) {
+	for port := 10000 + os.Getpid()%900*10; len(ports) < n; port++ {
+		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
+		if err == nil {
+			l.Close()
+			ports = append(ports, port)
+		} else if port >= 20000 {
+			t.Fatal(err)
+		}
+	}
+	return ports
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
