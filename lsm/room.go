@@ -70,7 +70,7 @@ func (t *Tree) gauge() {
 }
 
 // awaitGauge waits for roomLoop's next look at the volume. A volume that does not tell its free
-// space holds writers up only once, and then it is left to the file system to refuse them.
+// space in time holds writers up once. Until it answers, only the file system can refuse them.
 func (t *Tree) awaitGauge() {
 	select {
 	case <-t.space.looked: // an earlier look

@@ -55,6 +55,11 @@ func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 		d.file = nil
 		return false, nil
 	}
+	// A shortage may be the device's, after some pages were written, so the caller must not take it for
+	// a refusal. Through the cache, a refusal comes from the write and such a failure from the sync.
+	if Lacking(osError(err)) {
+		return false, nil
+	}
 	if err == nil {
 		copy(pages, pages[used-used%directPage:used])
 		d.end = off + int64(len(p))

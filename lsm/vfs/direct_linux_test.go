@@ -90,3 +90,28 @@ func TestAppendDirectFailsAfterClose(t *testing.T) {
 	_, err = f.AppendDirect([]byte("b"), 1)
 	require.ErrorIs(t, err, os.ErrClosed)
 }
+
+func TestAppendDirectLeavesAShortageToTheCache(t *testing.T) {
+	f, name := createForDirect(t)
+	appendAt := func(text string, off int64) bool {
+		taken, err := f.AppendDirect([]byte(text), off)
+		require.NoError(t, err)
+		return taken
+	}
+	require.True(t, appendAt("a", 0))
+	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+	if err != nil {
+		t.Skip(err)
+	}
+	defer full.Close()
+	device := f.direct.file
+	f.direct.file = full
+	require.False(t, appendAt("b", 1))
+	_, err = f.WriteAt([]byte("b"), 1)
+	require.NoError(t, err)
+	f.direct.file = device
+	require.True(t, appendAt("c", 2))
+	got, err := os.ReadFile(name)
+	require.NoError(t, err)
+	require.Equal(t, "abc", string(bytes.TrimRight(got, "\x00")))
+}
