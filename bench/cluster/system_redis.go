@@ -116,7 +116,8 @@ func (n *redisNode) ready(ctx context.Context) (err error) {
 		}
 		return got
 	}
-	for i := range n.config.Fronts {
+	for i, front := range n.config.Fronts {
+		ask(front, "PONG", 1, "PING") // Redis gives up a MEET that is not answered soon.
 		host, port, bus := redisAddress(n.config, i)
 		ask(own, "OK", 1, "CLUSTER", "MEET", host, port, bus)
 	}

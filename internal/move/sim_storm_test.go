@@ -27,7 +27,7 @@ import (
 // while storms rage and clients of all kinds are at work. Every change ends, no promise is broken,
 // and in the end just the owners of each key have it.
 //
-//	go test ./internal/test/nodetest -run TestSimMoves -seeds 300
+//	go test ./internal/move -run TestSimMoves -seeds 300
 func TestSimMoves(t *testing.T) {
 	effort.Long(t)
 	done := map[string]int{}

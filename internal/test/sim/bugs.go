@@ -70,6 +70,7 @@ func Find(t *testing.T, bugs []Bug) {
 // withBug runs the bug's scenario while the defence is off.
 func (b *Bug) withBug(t *testing.T, seed uint64) []check.Violation {
 	if b.Off != "" {
+		NeedSwitches(t)
 		rule := defences.Switch(b.Off)
 		*rule = false
 		defer func() { *rule = true }()
