@@ -27,7 +27,7 @@ func fixtureValue(i int) string { return fmt.Sprintf("%x", sha256.Sum256(fmt.App
 // fold, and a second cluster that was restored from the first.
 func TestFixture(t *testing.T) {
 	if *rewrite {
-		simulate(t, writeFixture)
+		inWorld(t, writeFixture)
 	}
 	ctx, bucket := t.Context(), kvstore.DirBucket(fixture)
 	a, err := backup.Open(ctx, bucket, keys)

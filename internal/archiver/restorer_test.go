@@ -14,7 +14,9 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
 	"example.com/kvstore/lsm/vfs"
@@ -36,7 +38,7 @@ func (w *world) holdOnlyTheirOwn() {
 
 // Litestream 564 and 631: a restore that failed for an earlier time, or took an older generation.
 func TestRestoreIntoAnySizeAndTime(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0, 1, 2)
 		w.put("k", 100, 10)
 		good := w.now()
@@ -63,7 +65,7 @@ func TestRestoreIntoAnySizeAndTime(t *testing.T) {
 }
 
 func TestRestoreResumes(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0)
 		w.put("k", 200, 10)
 		w.Stop(0)
@@ -97,8 +99,40 @@ func TestRestoreResumes(t *testing.T) {
 	})
 }
 
+// Damage to a node's own keys can take the note of its progress, or uncover an older one.
+func TestRestoreWithLostProgress(t *testing.T) {
+	for name, note := range map[string][]byte{"none": nil, "older": {0xff, 0xff}} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.found(0)
+				w.put("k", 50, 10)
+				w.Stop(0)
+				w.loseAll()
+				w.found(1, 2, 3)
+				w.delete("k1")
+				time.Sleep(sim.TwoRounds)
+				w.Zero(sim.Tombstones(w.Cluster))
+
+				own := probe.Store(w.db())
+				w.NoError(own.Keys.Remove("restore/pending"))
+				if note != nil {
+					w.NoError(own.Keys.Set(store.Bytes("restore/pending", note)))
+				}
+				w.NoError(own.Keys.Set(store.Bytes("node/salvaged", []byte{1})))
+				w.Stop(1)
+				w.Restart(1)
+				w.Equal(16, w.db().Metrics().Incomplete)
+				w.Settle()
+				sim.AwaitComplete(w.Cluster, 5*time.Minute)
+				w.NotContains(sim.Holds(w.Cluster, 1), "k1")
+				w.holds(w.db(), w.model)
+			})
+		})
+	}
+}
+
 func TestRestoreFromBackups(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		shared, later := vfs.NewMem(1), w.archive
 		open := func(dir string, from *kvstore.RestoreFrom) (*kvstore.DB, error) {
 			return kvstore.Open(dir, &kvstore.Options{FS: shared, Partitions: 4, MemoryBytes: 1 << 20, RestoreFrom: from})
@@ -149,7 +183,7 @@ func (w *world) copyTree(from, to vfs.FS, name string) {
 }
 
 func TestAServiceSurvivesAFullStop(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.configure = func(_ int, o *kvstore.Options) { o.Owners, o.StopWithin = 3, 10*time.Second }
 		w.archive.Every = time.Minute // so that only the last upload can have the writes
 		w.loseAll()
@@ -180,7 +214,7 @@ func TestAServiceSurvivesAFullStop(t *testing.T) {
 }
 
 func TestFoundersMustAgree(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0)
 		w.Stop(0)
 		w.loseAll()
@@ -196,7 +230,7 @@ func TestFoundersMustAgree(t *testing.T) {
 }
 
 func TestNoRestoreBesideALiveCluster(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.archive.Keep = 3 * time.Minute
 		w.loseAll()
 		w.found(0)
@@ -240,7 +274,7 @@ func TestNoRestoreBesideALiveCluster(t *testing.T) {
 
 // etcd 16028: revisions that went back with a restore.
 func TestFencingTokensNeverGoBack(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		token := func() uint64 {
 			l, err := lock.Try(w.ctx, w.db(), "lock", time.Minute)
 			w.NoError(err)
@@ -267,7 +301,7 @@ func TestFencingTokensNeverGoBack(t *testing.T) {
 
 // Litestream 224 and 136: a segment that was missing, and one out of sequence.
 func TestEveryFlawIsNamed(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		later := w.archive
 		w.archive = nil
 		w.found(0)
@@ -335,7 +369,7 @@ func restoreAlone(ctx context.Context, from *kvstore.RestoreFrom) (map[string]st
 }
 
 func TestWritesAfterOthersHaveClosedAreKept(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.configure = func(_ int, o *kvstore.Options) { o.Write = kvstore.One }
 		w.found(0, 1, 2)
 		w.Stop(1)
@@ -358,7 +392,7 @@ func TestWritesAfterOthersHaveClosedAreKept(t *testing.T) {
 }
 
 func TestAFlawOfTheParentNamesATimeOfThat(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0)
 		w.put("old", 10, 10)
 		w.archived(3 * time.Second)

@@ -14,7 +14,7 @@ import (
 )
 
 func TestEveryTimeThroughChangesOfMembers(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0, 1, 2)
 		var moments []moment
 		for i, change := range []func(){
@@ -38,7 +38,7 @@ func TestEveryTimeThroughChangesOfMembers(t *testing.T) {
 }
 
 func TestDeletesOutliveAnOutageAndACrash(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0, 1, 2)
 		w.put("k", 100, 1000)
 		before := w.now()
@@ -70,7 +70,7 @@ func TestDeletesOutliveAnOutageAndACrash(t *testing.T) {
 
 func TestWritesNeverWaitForTheBucket(t *testing.T) {
 	for _, faults := range []kvtest.BucketFaults{{Delay: time.Hour}, {Full: true}, {LosesAnswers: true}} {
-		simulate(t, func(w *world) {
+		inWorld(t, func(w *world) {
 			w.found(0)
 			w.archived(3 * time.Second)
 			w.bucket.SetFaults(faults)
@@ -88,7 +88,7 @@ func TestWritesNeverWaitForTheBucket(t *testing.T) {
 }
 
 func TestNewBasesMakeUpForAReleasedHold(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0)
 		w.put("k", 10, 10)
 		w.archived(3 * time.Second)
@@ -122,7 +122,7 @@ func (b meddlingBucket) Put(ctx context.Context, name string, data []byte) error
 
 // Litestream 1165: a process that did not stop until it was killed.
 func TestAMountThatHangsHoldsUpNoStop(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		var hangs atomic.Bool
 		over := make(chan struct{})
 		defer close(over)
@@ -147,7 +147,7 @@ func TestAMountThatHangsHoldsUpNoStop(t *testing.T) {
 
 // Velero 9951: a server that stores other bytes, and reports success.
 func TestABucketThatGarblesIsNoticed(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.archive.Bucket = meddlingBucket{w.bucket, flipLast}
 		w.found(0)
 		w.await("fault", 5*time.Second, func() bool { return w.status().Fault != "" })
@@ -157,7 +157,7 @@ func TestABucketThatGarblesIsNoticed(t *testing.T) {
 }
 
 func TestMembersWithOtherArchivesAreNoticed(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.configure = func(_ int, o *kvstore.Options) { o.Archive = &kvstore.Archive{Bucket: new(kvtest.Bucket), Keys: keys} }
 		w.found(0, 1, 2)
 		w.put("k", 10, 10)
@@ -170,7 +170,7 @@ func TestMembersWithOtherArchivesAreNoticed(t *testing.T) {
 
 // Litestream 1171: an idle database that kept making requests.
 func TestIdleNodesAreQuietAndCurrent(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		// The time includes a survey and a fold, whose 16 deletes come together.
 		nodes, hours := effort.Of([]int{0}, []int{0}, []int{0, 1, 2}), 7
 		w.configure = func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 20*time.Second }
@@ -190,7 +190,7 @@ func TestIdleNodesAreQuietAndCurrent(t *testing.T) {
 }
 
 func TestTwoCentresWithOneAway(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.configure = func(i int, o *kvstore.Options) {
 			o.DataCenter, o.Zone, o.Read, o.Write = fmt.Sprint(i/3), fmt.Sprint(i), kvstore.LocalQuorum, kvstore.LocalQuorum
 		}

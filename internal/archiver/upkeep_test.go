@@ -15,7 +15,7 @@ import (
 )
 
 func TestTheBulkIsStoredOnce(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		const size = 4400 * 1000
 		later := w.archive
 		w.archive = nil
@@ -46,7 +46,7 @@ func TestTheBulkIsStoredOnce(t *testing.T) {
 }
 
 func TestAnArchiveBeginsWithANodeDown(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		later := w.archive
 		w.archive = nil
 		w.found(0, 1, 2)
@@ -64,7 +64,7 @@ func TestAnArchiveBeginsWithANodeDown(t *testing.T) {
 
 // Litestream 266: a restore that got slower with each small upload. Litestream 1307: files that were deleted under it.
 func TestFoldsKeepReadsShortAndWorking(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0)
 		w.put("k", 10, 10)
 		early := w.now()
@@ -88,7 +88,7 @@ func TestFoldsKeepReadsShortAndWorking(t *testing.T) {
 // Medusa 447 and 862: the objects of nodes that had left stayed for ever, or went too early. Litestream 1333 and
 // WAL-G 230: an idle database was never pruned, or pruned of all.
 func TestPruningKeepsEveryTimeWithinKeep(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.archive = &kvstore.Archive{Bucket: w.bucket, Unencrypted: true, Keep: 40 * time.Second, Every: 3 * time.Second}
 		w.found(0, 1, 2, 3)
 		w.put("secret", 1, 40)
@@ -119,7 +119,7 @@ func TestPruningKeepsEveryTimeWithinKeep(t *testing.T) {
 }
 
 func TestNothingIsPrunedForADamagedBase(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.archive.Keep = 30 * time.Second
 		w.found(0)
 		w.put("k", 20, 10)
@@ -135,7 +135,7 @@ func TestNothingIsPrunedForADamagedBase(t *testing.T) {
 }
 
 func TestALockedBucketIsAWarning(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.bucket.SetFaults(kvtest.BucketFaults{Locked: true})
 		w.found(0)
 		for range 70 {
@@ -152,7 +152,7 @@ func TestALockedBucketIsAWarning(t *testing.T) {
 
 // Litestream 251: uploads that went on although the snapshot under them was gone.
 func TestAnEmptiedBucketIsFilledAgain(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0, 1, 2)
 		w.put("k", 20, 10)
 		w.archived(3 * time.Second)
@@ -166,7 +166,7 @@ func TestAnEmptiedBucketIsFilledAgain(t *testing.T) {
 }
 
 func TestAForcedRecoveryIsFinal(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0, 1, 2)
 		w.put("k", 20, 10)
 		kept := w.now()
@@ -186,7 +186,7 @@ func TestAForcedRecoveryIsFinal(t *testing.T) {
 }
 
 func TestOneKeyReplacesAnother(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		next := []byte("another secret of thirty-two bytes")
 		w.archive.Keep = 30 * time.Second
 		w.found(0)
@@ -218,7 +218,7 @@ func TestOneKeyReplacesAnother(t *testing.T) {
 }
 
 func TestAShorterKeepOrALeapOfTheClockPrunesNoHistory(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0)
 		w.put("k", 10, 10)
 		early := w.now()
@@ -234,7 +234,7 @@ func TestAShorterKeepOrALeapOfTheClockPrunesNoHistory(t *testing.T) {
 }
 
 func TestUndoKnowsOfPurgedDeletesAndRestores(t *testing.T) {
-	simulate(t, func(w *world) {
+	inWorld(t, func(w *world) {
 		w.found(0)
 		w.put("k", 2, 10)
 		since := w.now()

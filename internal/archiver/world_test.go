@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -37,10 +38,10 @@ type world struct {
 	model map[string]string // what the cluster has acknowledged
 }
 
-func simulate(t *testing.T, scenario func(w *world)) {
+func inWorld(t *testing.T, scenario func(w *world)) {
 	w := &world{bucket: new(kvtest.Bucket), model: map[string]string{}, dice: rand.NewChaCha8([32]byte{})}
 	w.archive = &kvstore.Archive{Bucket: w.bucket, Keys: keys}
-	kvtest.Run(t, 1, &kvtest.Options{Nodes: 12, Stopped: true, Configure: func(i int, o *kvstore.Options) {
+	sim.Run(t, 1, &kvtest.Options{Nodes: 12, Stopped: true, Configure: func(i int, o *kvstore.Options) {
 		o.Archive, o.RestoreFrom, o.Partitions, o.Seeds = w.archive, w.restore, 16, nil
 		for _, founder := range w.founders {
 			o.Seeds = append(o.Seeds, fmt.Sprintf("n%d:1", founder))

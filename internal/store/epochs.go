@@ -113,8 +113,10 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(chain)
 	s.place.Store(newPlace(chain, s.Self.UID))
 	s.Moves.load(s.Place())
-	s.Loading.resume(s.Place())
-	err := s.Damage.CheckReplacing()
+	err := s.Loading.resume(s.Place())
+	if err == nil {
+		err = s.Damage.CheckReplacing()
+	}
 	if err == nil && s.Damage.KeysLost() {
 		err = s.Keys.setOrDefer(append(epochSettings(state, chain), s.Moves.state.Load().settings()...)...)
 	}

@@ -44,17 +44,30 @@ func (l *Loading) begin(first *Place) []Setting {
 	}
 	s.Fence.HasData()
 	if first.Predecessors(s.Self.UID) != nil {
-		return nil
+		return []Setting{{keyLoading, first.Ring.NewSet()}}
 	}
 	l.set(first.Owned)
 	return []Setting{{keyLoading, first.Owned}}
 }
 
-func (l *Loading) resume(place *Place) {
-	if place.Origin != "" {
-		l.store.Fence.HasData()
-		l.set(l.store.Keys.Get(keyLoading))
+// resume takes up what an earlier start has left to load. If damage may have taken the note that all was loaded,
+// the node heals from the other owners instead: it may lack partitions, and loading again could bring deleted keys back.
+func (l *Loading) resume(place *Place) error {
+	s := l.store
+	if place.Origin == "" {
+		return nil
 	}
+	s.Fence.HasData()
+	pending := ring.Set(s.Keys.Get(keyLoading))
+	if done := pending != nil && pending.Len() == 0; done || !s.Damage.KeysLost() {
+		l.set(pending)
+		return nil
+	}
+	if err := s.tree.Doubt(0, LastToken, false); err != nil {
+		return err
+	}
+	s.Damage.announce()
+	return s.Keys.setOrDefer(Setting{keyLoading, place.Ring.NewSet()})
 }
 
 // Ingest stores all that fill gives to the intake, and then notes that the partitions which it names are loaded.

@@ -113,7 +113,7 @@ var graph = map[string]edges{
 	"internal/series":        {imports: part("lsm/vfs")},
 	"internal/restore":       {imports: part("internal/series", "internal/store", "lsm", "lsm/vfs", "topology")},
 	"internal/archive":       {imports: part("internal/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
-	"internal/archiver":      {imports: part("internal/archive", "internal/cluster", "internal/pace", "internal/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "kvtest", "lock"}},
+	"internal/archiver":      {imports: part("internal/archive", "internal/cluster", "internal/pace", "internal/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock"}},
 	"internal/wire":          {imports: part("internal/access", "internal/session", "internal/coord")},
 	"internal/watch":         {imports: part("internal/siblings", "internal/cluster", "internal/coord", "internal/group", "internal/owner", "internal/store", "internal/wire", "lsm"), tests: wholeNodes},
 	"internal/serve":         {imports: part("internal/access", "internal/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
