@@ -21,6 +21,9 @@ import (
 //
 //	go test ./internal/test/simulation -run TestSimArchive -v -seeds 500
 func TestSimArchive(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a simulation")
+	}
 	done := map[string]int{}
 	kvtest.Seeds(t, effort.Of(1, 10, 10), func(t *testing.T, seed uint64) {
 		draw := func(d dice) world {
