@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -13,7 +14,9 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/vclock"
 )
 
 // TestSimArchive is TestSimEverything and TestSimPlatform with an archive in every world, and more of the faults
@@ -55,6 +58,43 @@ type archive struct {
 
 	copies          []copyOfBucket
 	states, refused int
+	leads           struct {
+		sync.Mutex
+		all []lead
+	}
+}
+
+// A lead says that a call has ended at a time when some node's stamps had already reached a later one. The archive
+// dates records by those stamps, and a contested ballot takes them up to maxLead ahead.
+type lead struct{ at, reached time.Duration }
+
+const maxLead = 50 * time.Millisecond
+
+func (s *sim) noteLead() {
+	if s.archive == nil {
+		return
+	}
+	leads, now := &s.archive.leads, s.Now()
+	leads.Lock()
+	defer leads.Unlock()
+	for _, n := range s.Nodes() {
+		if db := n.DB(); db != nil {
+			reached := vclock.StampTime(probe.Store(db).Clock.Last()).Sub(s.epoch)
+			if reached > now {
+				leads.all = append(leads.all, lead{now, min(reached, now+maxLead)})
+			}
+		}
+	}
+}
+
+// firstAt is the true time at which the nodes' stamps first reached a time.
+func (a *archive) firstAt(t time.Duration) time.Duration {
+	for _, l := range a.leads.all {
+		if l.reached >= t {
+			return min(t, l.at-1)
+		}
+	}
+	return t
 }
 
 // A copyOfBucket is what would be left if all disks were lost at some moment, just after a status has promised a time.
@@ -176,11 +216,12 @@ func (s *sim) compare(name string, kv kvstore.KV, from, to time.Time) {
 		require.NoError(s.T, err)
 		items[it.Key] = it
 	}
+	start := s.archive.firstAt(from.Sub(s.epoch) - s.slack())
 	for _, k := range s.keys {
 		if len(k.ops) == 0 || k.kind == mutex {
 			continue
 		}
-		o := &op{name: name, key: k, node: byClient, level: kvstore.Quorum, start: from.Sub(s.epoch) - s.slack(), end: to.Sub(s.epoch) + s.slack(), waits: true, lagging: true}
+		o := &op{name: name, key: k, node: byClient, level: kvstore.Quorum, start: start, end: to.Sub(s.epoch) + s.slack(), waits: true, lagging: true}
 		o.saw, o.outcome = (&caller{s: s}).see(o, items[k.name]), kvstore.Applied
 		k.restored = append(k.restored, o)
 		s.archive.states++

@@ -97,6 +97,7 @@ func (c *caller) run(o *op, do func(context.Context, *caller, *op) error) {
 // file adds an op that ends now to the history of its key.
 func (c *caller) file(o *op, err error) {
 	o.end, o.err, o.outcome = c.s.Now(), err, kvstore.OutcomeOf(err)
+	c.s.noteLead()
 	if o.end-o.start > c.s.patience() {
 		o.owners = c.s.ownersOf(o.key)
 	}

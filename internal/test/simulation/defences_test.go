@@ -22,15 +22,15 @@ func TestSimRaceDefences(t *testing.T) {
 		seed  uint64
 	}{
 		{"StrictBallots", races, 5},
-		{"Votes", races, 6},
-		{"Seal", races, 41},
-		{"SealVersion", races, 31},
-		{"ContestedReads", races, 16},
-		{"Receipts", races, 1},
-		{"PlainOnce", races, 2},
+		{"Votes", races, 7},
+		{"Seal", races, 103},
+		{"SealVersion", races, 40},
+		{"ContestedReads", races, 17},
+		{"Receipts", races, 2},
+		{"PlainOnce", races, 4},
 		{"Bases", races, 464},
-		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 1},
-		{"LowSeals", among(kvstore.One, "crash", "split"), 723},
+		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 2},
+		{"LowSeals", among(kvstore.One, "crash", "split"), 897},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
 			for seed := bug.seed; seed < bug.seed+500; seed++ {
