@@ -133,15 +133,22 @@ func TestConnectionsFitTheLimitOfOpenFiles(t *testing.T) {
 // A new flag that sets an option fails here until Options.FromEnv knows its variable.
 func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
 	samples := map[string]string{"string": "127.0.0.1:1", "list": "a:1,b:1", "int": "7", "float64": "2.5", "bool": "true",
-		"duration": "3s", "size": "2MiB", "level": "all", "rule": "keep-siblings", "when": "never"}
+		"duration": "3s", "size": "2MiB", "level": "all", "rule": "keep-siblings", "when": "never", "time": "2026-01-02T09:00:00Z"}
 	new(config).flags().VisitAll(func(f *pflag.Flag) {
 		if samples[f.Value.Type()] == "" || strings.Contains(f.Usage, "`file`") {
 			return
 		}
 		t.Run(f.Name, func(t *testing.T) {
 			t.Setenv(variableOf(f), samples[f.Value.Type()])
+			// The other flags of an archive have a meaning only beside these.
+			t.Setenv("KVSTORE_ARCHIVE", "file://"+filepath.ToSlash(t.TempDir()))
+			t.Setenv("KVSTORE_RESTORE_FROM", "file://"+filepath.ToSlash(t.TempDir()))
+			if f.Name != "archive-unencrypted" {
+				t.Setenv("KVSTORE_ARCHIVE_KEY", "secret")
+			}
 			var c config
 			require.NoError(t, fromEnvironment(c.flags()))
+			require.NoError(t, c.archive.apply(&c.node))
 			var o kvstore.Options
 			_, err := o.FromEnv()
 			require.NoError(t, err)
