@@ -202,18 +202,17 @@ func (db *DB) diskIsShort() bool {
 // lastUploadTime is how long Close waits for the bucket, and the most that Shutdown reserves for it.
 const lastUploadTime = 5 * time.Second
 
-// closeArchive makes the last upload. With a deadline it tries until then.
-func (db *DB) closeArchive(deadline time.Time) error {
+// closeArchive makes the last upload. It has the time atLeast, unless ctx has a later deadline.
+func (db *DB) closeArchive(ctx context.Context, atLeast time.Duration) error {
 	if db.archiver == nil {
 		return nil
 	}
-	within := lastUploadTime
-	if !deadline.IsZero() {
-		within = max(-run.Since(deadline), lastUploadTime/10)
+	if deadline, _ := ctx.Deadline(); ctx.Err() != nil || deadline.Before(run.Now().Add(atLeast)) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.Background(), atLeast)
+		defer cancel()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), within)
-	defer cancel()
-	err := db.archiver.Close(ctx, !deadline.IsZero())
+	err := db.archiver.Close(ctx)
 	if err != nil {
 		db.opts.Logger.Warn("kvstore: the archive may lack the last writes of this node until it starts again", "err", err)
 		return err

@@ -195,7 +195,10 @@ func (db *DB) Addr() string { return db.cluster.Addr() }
 //
 // With Options.Archive it gives the last upload 5 s. If that fails it warns, and the next start makes up for it.
 func (db *DB) Close() error {
-	return db.closeAfter(0, func() { _ = db.closeArchive(run.Forever) })
+	if db.archiver != nil {
+		db.archiver.StopRetrying() // a Shutdown may be at its last upload
+	}
+	return db.closeAfter(0, func() { _ = db.closeArchive(context.Background(), lastUploadTime) })
 }
 
 // closeAfter first gives running calls so long to end. After its goodbye the node learns no epoch that they may need.

@@ -37,8 +37,9 @@ func (db *DB) Shutdown(ctx context.Context) error {
 		ctx, cancel = context.WithTimeout(ctx, db.opts.StopWithin/10*9)
 		defer cancel()
 	}
-	deadline, _ := ctx.Deadline()
+	grace := ctx
 	if db.archiver != nil {
+		deadline, _ := grace.Deadline()
 		db.opts.Logger.Info("kvstore: waiting until the cluster can do without this node; the last upload follows in any case", "deadline", deadline.Round(time.Second))
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(lastUploadTime, deadline.Sub(run.Now())/2)))
@@ -54,10 +55,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 		fullStop = db.takesDataAlong() && db.allAreStopping()
 		return nil
 	})
-	if errors.Is(ctx.Err(), context.Canceled) {
-		deadline = run.Now()
-	}
-	closed := db.closeAfter(time.Second, func() { unarchived = db.closeArchive(deadline) })
+	closed := db.closeAfter(time.Second, func() { unarchived = db.closeArchive(grace, lastUploadTime/10) })
 	switch {
 	case unarchived != nil:
 		unsafe = errors.Join(unsafe, fmt.Errorf("its last writes may not be in the archive: %v", unarchived))

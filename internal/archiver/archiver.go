@@ -1,6 +1,7 @@
 package archiver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -37,6 +38,7 @@ type Archiver struct {
 	upkeep    upkeep
 	draws     atomic.Uint64
 	opened    time.Time
+	hurried   atomic.Bool // see StopRetrying
 
 	mu struct {
 		sync.Mutex
@@ -77,13 +79,14 @@ func (a *Archiver) Start() {
 	a.life.Go(a.spareDisk)
 }
 
-// Close uploads what is left, once the node has stopped and logs nothing more. It gives up when ctx ends or, unless
-// it is to insist, at the first error.
-func (a *Archiver) Close(ctx context.Context, insist bool) error {
+// Close uploads what is left, once the node has stopped and logs nothing more. It tries until ctx ends, and then
+// tells what the bucket has said last.
+func (a *Archiver) Close(ctx context.Context) error {
 	a.store.AwaitLogged()
 	if !a.collector.hasHeld() || a.store.Loading.Pending() != nil {
 		return nil
 	}
+	var refusal error
 	for {
 		err := a.tails.flush(ctx, ifWritten)
 		if err == nil {
@@ -92,14 +95,19 @@ func (a *Archiver) Close(ctx context.Context, insist bool) error {
 		if err == nil {
 			err = a.tails.flush(ctx, closing)
 		}
-		if !insist || !errors.Is(err, errs.Unavailable) {
+		switch {
+		case err != nil && ctx.Err() != nil:
+			return cmp.Or(refusal, err)
+		case a.hurried.Load() || !errors.Is(err, errs.Unavailable):
 			return err
 		}
-		if late := run.Pause(ctx, firstRetry); late != nil {
-			return err
-		}
+		refusal = err
+		_ = run.Pause(ctx, firstRetry)
 	}
 }
+
+// StopRetrying has Close give up at its next error.
+func (a *Archiver) StopRetrying() { a.hurried.Store(true) }
 
 // spareDisk lets go of the deletes that the archive lacks when the disk runs short. New bases make up for them.
 func (a *Archiver) spareDisk() {

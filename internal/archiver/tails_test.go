@@ -145,6 +145,30 @@ func TestAMountThatHangsHoldsUpNoStop(t *testing.T) {
 	})
 }
 
+func TestTheLastUploadEndsWhenItIsToldTo(t *testing.T) {
+	for name, end := range map[string]func(db *kvstore.DB, cancel func()){
+		"deadline": func(*kvstore.DB, func()) { time.Sleep(50 * time.Second) },
+		"cancel":   func(_ *kvstore.DB, cancel func()) { cancel() },
+		"Close":    func(db *kvstore.DB, _ func()) { go db.Close() },
+	} {
+		inWorld(t, func(w *world) {
+			w.found(0)
+			w.bucket.SetFaults(kvtest.BucketFaults{Full: true})
+			w.put("k", 10, 10)
+			ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
+			defer cancel()
+			result := make(chan error, 1)
+			go func() { result <- w.db().Shutdown(ctx) }()
+			time.Sleep(10 * time.Second)
+			w.Empty(result)
+			end(w.db(), cancel)
+			told := time.Now()
+			w.ErrorContains(<-result, "the bucket is full", name)
+			w.Less(time.Since(told), time.Second, name)
+		})
+	}
+}
+
 // Velero 9951: a server that stores other bytes, and reports success.
 func TestABucketThatGarblesIsNoticed(t *testing.T) {
 	inWorld(t, func(w *world) {
