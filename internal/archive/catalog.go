@@ -222,10 +222,10 @@ func (c *Catalog) judge(uploads []*Upload) {
 		byCluster[u.Cluster] = append(byCluster[u.Cluster], u)
 	}
 	for _, of := range byCluster {
-		h, flaws := newHistory(of)
-		c.noteAbsent(flaws)
-		if len(h.Tails) > 0 {
+		if h := newHistory(of); len(h.Tails) > 0 {
 			c.Histories = append(c.Histories, h)
+		} else {
+			c.noteAbsent(h.absent())
 		}
 	}
 	slices.SortFunc(c.Histories, func(a, b *History) int {

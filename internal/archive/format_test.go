@@ -138,6 +138,27 @@ func TestTailsBringNothingBackThatABaseHasPurged(t *testing.T) {
 	require.Equal(t, dotAt(7), alive[0].Dot)
 }
 
+func TestAFoldMayBeginInAPrunedPlacement(t *testing.T) {
+	for horizon, isPruned := range map[int64]bool{5: true, 3: false} {
+		l := newLone(t)
+		w := l.begin(Tail, 1, 9)
+		w.Marks = []Mark{{Time: 1, Epoch: 1, Placement: 0}, {Time: 4, Epoch: 2, Placement: 1}}
+		l.finish(w, plain("k", 7, nil))
+		w = l.begin(Base, 6, 6)
+		w.Extend(0, dotAt(horizon).Stamp, false)
+		l.finish(w)
+		_, _, _, err := l.Check(t.Context(), "")
+		if !isPruned {
+			require.ErrorContains(t, err, "-placement-*-0000000000000000-* is missing")
+			continue
+		}
+		require.NoError(t, err)
+		found, err := l.read(8)
+		require.NoError(t, err)
+		require.Contains(t, found, "k")
+	}
+}
+
 func TestSortSlots(t *testing.T) {
 	dice := rand.New(rand.NewPCG(1, 2))
 	for _, mask := range []uint64{end, 1<<32 - 1, 3, 0} {

@@ -32,6 +32,7 @@ type History struct {
 	placements map[uint64]*topology.Epoch
 	epochs     map[uint64]uint64   // the placement of each epoch that a tail has marked
 	chains     map[uint64][]*chain // by UID, in order
+	unplaced   []unplaced
 	classes    []*class
 	classOf    []*class // by partition
 	highest    uint64   // of the stamps in tails and patches
@@ -62,9 +63,16 @@ func appendMarks(marks, next []Mark) []Mark {
 	return marks
 }
 
-// newHistory sorts the uploads of a cluster. It leaves out the tails whose placements are missing.
-func newHistory(uploads []*Upload) (h *History, flaws []*Flaw) {
-	h = &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, epochs: map[uint64]uint64{}, chains: map[uint64][]*chain{}}
+// An unplaced is a tail that refers to a missing placement until some time. That is no flaw if pruning has passed
+// the time: a fold, or a late upload, brings the marks of pruned tails back.
+type unplaced struct {
+	*Flaw
+	until int64
+}
+
+// newHistory sorts the uploads of a cluster.
+func newHistory(uploads []*Upload) *History {
+	h := &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, epochs: map[uint64]uint64{}, chains: map[uint64][]*chain{}}
 	for _, u := range uploads {
 		if u.Kind != Placement || h.Epoch != nil && h.Epoch.Ring.Partitions() != u.epoch.Ring.Partitions() {
 			continue
@@ -76,31 +84,50 @@ func newHistory(uploads []*Upload) (h *History, flaws []*Flaw) {
 		}
 	}
 	for _, u := range uploads {
-		unknown := slices.IndexFunc(u.Marks, func(m Mark) bool { return m.Epoch > 0 && h.placements[m.Placement] == nil })
 		switch {
-		case unknown >= 0:
-			n := Name{Cluster: h.Cluster, Kind: Placement, Stream: u.Marks[unknown].Placement, Through: u.Through}
-			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt})
-		case u.Kind == Tail && h.Epoch != nil:
+		case u.Kind == Tail:
 			h.addTail(u)
 		case u.Kind == Base || u.Kind == Patch:
 			h.scans = append(h.scans, u)
 		}
 		h.highest = max(h.highest, u.Highest)
 	}
-	return h, flaws
+	return h
 }
 
+// placedMarks gives those of a tail after the last one whose placement is missing, and notes that one.
+func (h *History) placedMarks(u *Upload) []Mark {
+	for i, m := range slices.Backward(u.Marks) {
+		if m.Epoch == 0 || h.placements[m.Placement] != nil {
+			continue
+		}
+		rest, until := u.Marks[i+1:], u.Through
+		if len(rest) > 0 {
+			until = rest[0].Time
+		}
+		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
+		flaw := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt}
+		h.unplaced = append(h.unplaced, unplaced{flaw, until})
+		return rest
+	}
+	return u.Marks
+}
+
+// addTail adds one to the chains of its node, as far as its placements are known.
 func (h *History) addTail(u *Upload) {
+	marks := h.placedMarks(u)
+	if len(marks) == 0 || h.Epoch == nil {
+		return
+	}
 	h.Tails = append(h.Tails, u)
 	i := slices.IndexFunc(h.chains[u.UID], func(c *chain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
-	if i < 0 {
+	if i < 0 || len(marks) < len(u.Marks) {
 		i = len(h.chains[u.UID])
 		h.chains[u.UID] = append(h.chains[u.UID], &chain{first: u})
 	}
 	c := h.chains[u.UID][i]
-	c.last, c.marks = u, appendMarks(c.marks, u.Marks)
-	for _, m := range u.Marks {
+	c.last, c.marks = u, appendMarks(c.marks, marks)
+	for _, m := range marks {
 		if m.Epoch > 0 {
 			h.epochs[m.Epoch] = m.Placement
 		}
@@ -159,6 +186,11 @@ func (h *History) absent() (flaws []*Flaw) {
 			highest = max(highest, b.horizon)
 		}
 		prunable = min(prunable, Millis(highest))
+	}
+	for _, u := range h.unplaced {
+		if u.until >= prunable || h.classes == nil {
+			flaws = append(flaws, u.Flaw)
+		}
 	}
 	for uid, chains := range h.chains {
 		for i, c := range chains {
