@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -313,6 +314,7 @@ func TestEveryFlawIsNamed(t *testing.T) {
 			w.archived(3 * time.Second)
 			w.put(fmt.Sprint("k", i), 10, 10)
 		}
+		synctest.Wait() // an upload that Close interrupts would be stored twice
 		w.Stop(0)
 		names, objects := w.names(""), w.bucket.Objects()
 		for i, name := range names {
@@ -377,17 +379,16 @@ func TestWritesAfterOthersHaveClosedAreKept(t *testing.T) {
 		time.Sleep(time.Minute)
 		w.put("k", 10, 10)
 		w.Stop(0)
-		tails, objects := w.names("-tail-"), w.bucket.Objects()
+		tails := w.names("-tail-")
 		w.loseAll()
 		w.found(3)
 		w.Stop(3)
 		w.covers()
 
 		// The new cluster builds on their only copy.
-		name := tails[len(tails)-2]
-		w.NoError(w.bucket.Put(w.ctx, name, flipLast(objects[name])))
+		stem := w.damage(tails[len(tails)-2])
 		_, err := restoreAlone(w.ctx, w.restore)
-		w.ErrorContains(err, name+" is damaged")
+		w.Regexp(stem+`\S* is damaged`, err)
 	})
 }
 
@@ -402,8 +403,7 @@ func TestAFlawOfTheParentNamesATimeOfThat(t *testing.T) {
 		w.loseAll()
 		w.found(1)
 		w.Stop(1)
-		name := tails[len(tails)-2]
-		w.NoError(w.bucket.Put(w.ctx, name, flipLast(w.bucket.Objects()[name])))
-		w.refuses(w.bucket, "damaged.*the nearest time", name)
+		stem := w.damage(tails[len(tails)-2])
+		w.refuses(w.bucket, "damaged.*the nearest time", stem)
 	})
 }

@@ -196,6 +196,16 @@ func (w *world) whyNotReady(i int) error {
 	return w.Node(i).DB().Ready(ctx)
 }
 
+// damage spoils an object with its copies, and gives what their names have in common. An upload that Close has
+// interrupted is made again, though it may have arrived.
+func (w *world) damage(name string) (stem string) {
+	stem = strings.Join(strings.Split(name, "-")[:6], "-")
+	for _, name := range w.names(stem) {
+		w.NoError(w.bucket.Put(w.ctx, name, flipLast(w.bucket.Objects()[name])))
+	}
+	return stem
+}
+
 func flipLast(object []byte) []byte {
 	object = slices.Clone(object)
 	object[len(object)-1] ^= 1
