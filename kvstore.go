@@ -129,7 +129,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	if db.store, err = store.Open(life, o.storeConfig(dir, replies.Flush)); err != nil {
 		return err
 	}
-	db.restorer = archiver.NewRestorer(life, db.store)
+	db.restorer = archiver.NewRestorer(life, db.store, db.opts.MemoryBytes)
 	config := o.clusterConfig(func(v *cluster.View) error { return db.checkFormed(v, given) })
 	config.Origin = db.restorer
 	db.cluster = cluster.New(life, db.store, config)

@@ -15,7 +15,8 @@ type Intake struct {
 	records layer
 	blocks  [maxLayers]layer // by the place of an excerpt in its Blocks
 	block   table.Block
-	unseen  int // bytes since the last look at the volume
+	one     [1]Record // that Add works on; a variable would be allocated for each
+	unseen  int       // bytes since the last look at the volume
 	err     error
 }
 
@@ -61,15 +62,15 @@ func (in *Intake) Add(r Record) error {
 }
 
 func (in *Intake) add(r Record) error {
-	one := [1]Record{r}
-	size, err := in.t.check(one[:])
+	in.one[0] = r
+	size, err := in.t.check(in.one[:])
 	if err != nil {
 		return err
 	}
-	if err := in.advance(&in.records, one[:], size); err != nil {
+	if err := in.advance(&in.records, in.one[:], size); err != nil {
 		return err
 	}
-	return in.records.add(&one[0])
+	return in.records.add(&in.one[0])
 }
 
 // advance notes that a layer gets records, which ascend, if they may follow what it has.

@@ -14,7 +14,7 @@ import (
 )
 
 // readAheadBytes is what a reader's windows of tails take together, and likewise those of bases.
-const readAheadBytes = 16 << 20
+const readAheadBytes = 8 << 20
 
 // A Sink takes the keys of a view in the order of a scan, deleted ones too. It must not keep their memory.
 type Sink struct {
@@ -39,11 +39,10 @@ type Reader struct {
 	keys    []versions // of that token
 }
 
-// versions are the records of one key so far, joined: all of them, and those of the base.
+// versions are the records of one key so far, joined. Until flush, all lacks those of the base.
 type versions struct {
-	all    replica.KeyRecord
-	base   replica.Record
-	tailed bool
+	all  replica.KeyRecord
+	base replica.Record
 }
 
 // NewReader returns one that fetches ahead what is wanted, and can read nothing else.
@@ -150,7 +149,7 @@ func (r *Reader) turnPage(c *cursor, token uint64) error {
 
 // join takes in the record of a cursor, if it counts. One at or below the base's horizon does not: the base has
 // it, or has purged the delete that followed.
-func (r *Reader) join(c *cursor) (err error) {
+func (r *Reader) join(c *cursor) error {
 	inBase := c.upload.Kind == Base
 	if !inBase && (c.Dot.Stamp <= r.horizon || Millis(c.Dot.Stamp)+c.lag > c.cut) {
 		return nil
@@ -162,14 +161,11 @@ func (r *Reader) join(c *cursor) (err error) {
 		r.token = c.token
 	}
 	k := r.versionsOf(c.Key)
+	sum := &k.all.Record
 	if inBase {
-		err = joinInto(&k.base, &c.Record)
+		sum = &k.base
 	}
-	k.tailed = k.tailed || !inBase
-	if err == nil {
-		err = joinInto(&k.all.Record, &c.Record)
-	}
-	if err != nil {
+	if err := joinInto(sum, &c.Record); err != nil {
 		return c.damaged()
 	}
 	return nil
@@ -184,14 +180,14 @@ func (r *Reader) versionsOf(key []byte) *versions {
 	}
 	r.keys = slices.Grow(r.keys, 1)[:len(r.keys)+1]
 	k := &r.keys[len(r.keys)-1]
-	k.all.Key, k.tailed = append(k.all.Key[:0], key...), false
+	k.all.Key = append(k.all.Key[:0], key...)
 	k.all.Record, k.base = replica.Record{Value: k.all.Value[:0]}, replica.Record{Value: k.base.Value[:0]}
 	return k
 }
 
 // joinInto joins a record into one that owns its value. Most records are copies from other owners, and cost nothing.
 func joinInto(sum, r *replica.Record) error {
-	if sum.Dot == r.Dot && sum.Deadline == r.Deadline && sum.Same(*r) {
+	if !r.Found() || sum.Dot == r.Dot && sum.Deadline == r.Deadline && sum.Same(*r) {
 		return nil
 	}
 	joined, err := replica.Join(*sum, *r)
@@ -207,7 +203,13 @@ func (r *Reader) flush() error {
 	}
 	for i := range r.keys {
 		k := &r.keys[i]
-		if k.tailed && k.all.Causal {
+		tailed := k.all.Found()
+		if !tailed {
+			k.all.Record, k.base = k.base, k.all.Record
+		} else if err := joinInto(&k.all.Record, &k.base); err != nil {
+			return errors.Join(errs.Corrupt, err)
+		}
+		if tailed && k.all.Causal {
 			if err := r.forget(k); err != nil {
 				return err
 			}

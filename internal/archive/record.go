@@ -47,6 +47,10 @@ func (r *record) decode(b []byte) bool {
 	var fields [4]uint64
 	rest := b[fixedBytes:]
 	for i := range fields {
+		if len(rest) > 0 && rest[0] < 0x80 {
+			fields[i], rest = uint64(rest[0]), rest[1:]
+			continue
+		}
 		field, n := binary.Uvarint(rest)
 		if n <= 0 {
 			return false

@@ -2,8 +2,9 @@ package archiver
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/archive"
@@ -22,6 +23,8 @@ const (
 	// Partitions are stored together until they have chunkBytes or have taken chunkTime. A crash costs one chunk.
 	chunkBytes, chunkTime = 256 << 20, 2 * time.Second
 	loadRetry             = time.Second
+	// loaderBytes is the memory that is reckoned for each share of a restore. Caches and memtables are empty meanwhile.
+	loaderBytes = 64 << 20
 )
 
 // Entered is part of cluster.Origin.
@@ -87,7 +90,7 @@ func (r *Restorer) load(ctx context.Context) error {
 	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached), "partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
 	for {
 		if r.Source.Remote == nil {
-			err = r.withBackups(l.fromBackups)
+			err = r.withBackups(func(c *restore.Copies) error { return l.fromBackups(ctx, c) })
 		} else {
 			err = l.fromArchive(ctx)
 		}
@@ -99,10 +102,14 @@ func (r *Restorer) load(ctx context.Context) error {
 			return err
 		}
 	}
-	if err == nil && origin.At != 0 && origin.Reached < origin.Asked {
+	if err != nil {
+		return err
+	}
+	r.Life.Logger.Info("kvstore: restored", "reached", archive.Format(origin.Reached), "bytes", l.bytes.Load(), "took", run.Since(l.began).Round(time.Millisecond))
+	if origin.At != 0 && origin.Reached < origin.Asked {
 		r.Life.Logger.Warn("kvstore: the archive ends before the time that was asked for, with nodes that were idle; any writes since then have not reached it", "reached", archive.Format(origin.Reached))
 	}
-	return err
+	return nil
 }
 
 // A loader stores the pending partitions.
@@ -112,20 +119,40 @@ type loader struct {
 	origin archive.Origin
 	view   *archive.View
 	began  time.Time
-	bytes  int64
+	bytes  atomic.Int64
 }
 
-func (l *loader) fromBackups(copies *restore.Copies) error {
+// A readFunc gives an intake the records from the token lo to hi, and tells their size.
+type readFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
+
+// inShares divides the pending partitions into ranges, and loads these side by side. The first error ends them all.
+func (l *loader) inShares(ctx context.Context, load func(context.Context, ring.Set) error) error {
+	pending := l.Store.Loading.Pending().List()
+	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.loaders+1))
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	run.Each(len(shares), shares, func(share []uint32) {
+		if err := load(ctx, l.place.Ring.NewSet(share...)); err != nil {
+			fail(err)
+		}
+	})
+	return context.Cause(ctx)
+}
+
+func (l *loader) fromBackups(ctx context.Context, copies *restore.Copies) error {
 	if l.originOf(copies) != l.origin {
 		return fmt.Errorf("%w: these are other backups than the restore began with; give all nodes the same", errs.Incompatible)
 	}
-	return l.ingest(func(in *lsm.Intake, lo, hi uint64) error {
-		return copies.Read(lo, hi, func(rec lsm.Record) error {
-			l.Store.Clock.Adopt(rec.Max.Stamp)
-			l.bytes += int64(len(rec.Key) + len(rec.Value))
+	read := func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
+		var highest uint64
+		err = copies.Read(lo, hi, func(rec lsm.Record) error {
+			highest, bytes = max(highest, rec.Max.Stamp), bytes+len(rec.Key)+len(rec.Value)
 			return in.Add(rec)
 		})
-	})
+		l.Store.Clock.Adopt(highest)
+		return bytes, err
+	}
+	return l.inShares(ctx, func(ctx context.Context, share ring.Set) error { return l.ingest(ctx, share, read) })
 }
 
 func (l *loader) fromArchive(ctx context.Context) error {
@@ -138,7 +165,7 @@ func (l *loader) fromArchive(ctx context.Context) error {
 			return err
 		}
 	}
-	for err := l.fromView(ctx); err != nil; err = l.fromView(ctx) {
+	for err := l.inShares(ctx, l.fromView); err != nil; err = l.inShares(ctx, l.fromView) {
 		view, err := l.view.Despite(ctx, err)
 		if err != nil {
 			return err
@@ -151,59 +178,61 @@ func (l *loader) fromArchive(ctx context.Context) error {
 	return nil
 }
 
-func (l *loader) fromView(ctx context.Context) error {
-	pending, partitions := l.Store.Loading.Pending(), l.place.Ring
+func (l *loader) fromView(ctx context.Context, share ring.Set) error {
+	partitions := l.place.Ring
 	reader := l.view.NewReader(ctx, func(lo, hi uint64) bool {
 		p := partitions.Partition(lo)
-		for p < partitions.Partition(hi) && !pending.Has(p) {
+		for p < partitions.Partition(hi) && !share.Has(p) {
 			p++
 		}
-		return pending.Has(p)
+		return share.Has(p)
 	})
 	defer reader.Close()
-	return l.ingest(func(in *lsm.Intake, lo, hi uint64) error {
-		return reader.Read(lo, hi, archive.Sink{
+	return l.ingest(ctx, share, func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
+		err = reader.Read(lo, hi, archive.Sink{
 			Record: func(r *replica.KeyRecord) error {
 				rec, err := store.EngineRecord(r)
 				if err != nil {
 					return err
 				}
-				l.bytes += int64(len(rec.Key) + len(rec.Value))
+				bytes += len(rec.Key) + len(rec.Value)
 				return in.Add(rec)
 			},
 			Blocks: func(b lsm.Blocks) error {
-				l.bytes += int64(len(b.Encoded))
+				bytes += len(b.Encoded)
 				_, err := in.AddBlocks(b)
 				return err
 			},
 		})
+		return bytes, err
 	})
 }
 
-// ingest stores what read gives for the tokens of each pending partition.
-func (l *loader) ingest(read func(in *lsm.Intake, lo, hi uint64) error) error {
-	loading, log := &l.Store.Loading, l.Life.Logger
-	for loading.Pending() != nil {
-		done, enough, until := l.place.Ring.NewSet(), l.bytes+chunkBytes, run.Now().Add(chunkTime)
-		err := loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
-			for p := range loading.Pending().All() {
+// ingest stores what read gives for each partition of a share.
+func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) error {
+	for share.Len() > 0 && ctx.Err() == nil {
+		done, bytes, until := l.place.Ring.NewSet(), 0, run.Now().Add(chunkTime)
+		err := l.Store.Loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
+			for p := range share.All() {
 				lo, hi := l.place.Tokens(p)
-				if err := read(in, lo, hi); err != nil {
+				n, err := read(in, lo, hi)
+				if err != nil {
 					return nil, err
 				}
 				done.Add(p)
-				if l.bytes >= enough || run.Now().After(until) || l.Life.Stopped() {
+				bytes += n
+				if bytes >= chunkBytes || run.Now().After(until) || ctx.Err() != nil {
 					break
 				}
 			}
 			return done, nil
 		})
-		if err != nil || l.Life.Stopped() {
-			return errors.Join(err, run.Ended(l.Life.Context()))
+		if err != nil {
+			return err
 		}
+		share = share.Without(done)
 		l.progress.Store(nil)
-		log.Info("kvstore: "+l.Progress().Error(), "bytes", l.bytes)
+		l.Life.Logger.Info("kvstore: "+l.Progress().Error(), "bytes", l.bytes.Add(int64(bytes)))
 	}
-	log.Info("kvstore: restored", "reached", archive.Format(l.origin.Reached), "bytes", l.bytes, "took", run.Since(l.began).Round(time.Millisecond))
-	return nil
+	return run.Ended(ctx)
 }

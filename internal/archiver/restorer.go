@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -49,6 +50,7 @@ type Restorer struct {
 	Source   *Source   // or nil
 	Archiver *Archiver // or nil
 
+	loaders  int // how many shares of the partitions are loaded at once
 	choosing sync.Once
 	choice   atomic.Pointer[choice]
 	catalog  *archive.Catalog // owned by whoever chooses
@@ -59,8 +61,9 @@ type Restorer struct {
 }
 
 // NewRestorer returns one without a source.
-func NewRestorer(life *run.Life, st *store.Store) *Restorer {
-	return &Restorer{Life: life, Store: st, backups: run.NewSemaphore(1), member: run.NewSignal()}
+func NewRestorer(life *run.Life, st *store.Store, memoryBytes int64) *Restorer {
+	loaders := max(min(runtime.GOMAXPROCS(0), int(memoryBytes/loaderBytes)), 2) // one computes while another waits
+	return &Restorer{Life: life, Store: st, loaders: loaders, backups: run.NewSemaphore(1), member: run.NewSignal()}
 }
 
 type choice struct {

@@ -94,7 +94,8 @@ func (c *Copies) Ceiling() (ceiling uint64) {
 	return ceiling
 }
 
-// Read gives add one record for each key with a token from lo to hi, in the engine's order.
+// Read gives add one record for each key with a token from lo to hi, in the engine's order. Several calls
+// may run at once.
 func (c *Copies) Read(lo, hi uint64, add func(lsm.Record) error) error {
 	var refused error
 	err := joinSources(c.sources, c.Epoch.Ring, lo, hi, func(rec lsm.Record) bool {

@@ -123,11 +123,12 @@ func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies stri
 }
 
 // joinSources yields one record for each key with a token from lo to hi, in the engine's order.
-func joinSources(sources []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Record) bool) error {
-	for _, src := range sources {
+func joinSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Record) bool) error {
+	var sources []*cursor
+	for _, src := range all {
 		next, stop := iter.Pull2(src.store.Engine().Salvage(lo, hi))
 		defer stop()
-		src.next, src.used = next, true
+		sources = append(sources, &cursor{source: src, next: next, used: true})
 	}
 	for {
 		var first *lsm.Record
@@ -159,7 +160,7 @@ func joinSources(sources []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.
 
 // joinKey joins the sources' records of a key in partition p, and deletes what a complete
 // owner lacks behind its horizon (I5).
-func joinKey(sources []*source, key []byte, p int) (_ lsm.Record, err error) {
+func joinKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 	var all replica.Record
 	for _, src := range sources {
 		if all, err = replica.Join(all, src.record()); err != nil {

@@ -33,7 +33,11 @@ type source struct {
 	contents *store.Contents
 	proven   ring.Set // the partitions in which its horizon counts
 	outdated ring.Set // those that it has handed over and not yet dropped
+}
 
+// A cursor is one scan of a source.
+type cursor struct {
+	*source
 	next func() (lsm.Record, error, bool)
 	head lsm.Record
 	more bool // there is a head
@@ -95,7 +99,7 @@ func (src *source) close() {
 }
 
 // advance reads the next record into head.
-func (src *source) advance() (err error) {
+func (src *cursor) advance() (err error) {
 	for {
 		src.head, err, src.more = src.next()
 		if err != nil || !src.more || src.outdated == nil || !src.outdated.Has(src.store.Place().Ring.Partition(src.head.Token)) {
@@ -105,7 +109,7 @@ func (src *source) advance() (err error) {
 }
 
 // record is what the source holds of the key that is being joined.
-func (src *source) record() replica.Record {
+func (src *cursor) record() replica.Record {
 	if !src.used {
 		return replica.Record{}
 	}

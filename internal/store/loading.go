@@ -17,6 +17,7 @@ const keyLoading = "restore/pending"
 type Loading struct {
 	store   *Store
 	pending atomic.Pointer[ring.Set]
+	noting  run.Semaphore // held while pending is changed and saved
 }
 
 // Pending are the partitions that are left, or nil.
@@ -71,7 +72,7 @@ func (l *Loading) resume(place *Place) error {
 }
 
 // Ingest stores all that fill gives to the intake, and then notes that the partitions which it names are loaded.
-// After a crash between the two they are loaded again, which changes nothing.
+// After a crash between the two they are loaded again, which changes nothing. Several calls may run at once.
 func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	s := l.store
 	var loaded ring.Set
@@ -85,6 +86,8 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	if _, err := s.Clock.Next(s.life.Context(), 0, run.Forever); err != nil { // it saves a ceiling above the loaded stamps
 		return err
 	}
+	l.noting.Lock()
+	defer l.noting.Unlock()
 	rest := l.Pending().Without(loaded)
 	if err := s.Keys.Set(Setting{keyLoading, rest}); err != nil {
 		return errs.FromEngine(err)

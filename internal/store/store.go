@@ -104,7 +104,8 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s.Moves.tables = run.NewSemaphore(1)
 	s.Horizons.store, s.Sums.store, s.Moves.store, s.Ballots.store = s, s, s, s
 	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
-	s.Hold.store, s.Hold.saving, s.Loading.store = s, run.NewSemaphore(1), s
+	s.Hold.store, s.Hold.saving = s, run.NewSemaphore(1)
+	s.Loading.store, s.Loading.noting = s, run.NewSemaphore(1)
 	s.Horizons.opened = run.Now()
 	var cores *run.IdleMeter
 	if cfg.Seed == 0 { // else the run has to be repeatable, whatever the machine does
