@@ -105,6 +105,7 @@ func start(dir string, o *Options) (*DB, error) {
 	}
 	db.store.Start()
 	db.clients.Start()
+	db.awaitClock()
 	db.cluster.Start() // before anything dials: only now does the node tell who it is
 	db.coord.Owner().Start()
 	db.coord.Start()

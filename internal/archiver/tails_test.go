@@ -145,6 +145,24 @@ func TestAMountThatHangsHoldsUpNoStop(t *testing.T) {
 	})
 }
 
+func TestAJoinAfterCrashesDoesNotShiftTheTimes(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0)
+		for range 2 {
+			w.put("k", 1, 10)
+			w.Crash(0)
+			w.found(0)
+		}
+		w.Restart(1)
+		w.Settle()
+		time.Sleep(6 * time.Second)
+		w.put("k", 1, 10)
+		written := w.now()
+		w.archived(5 * time.Second)
+		w.covers(written)
+	})
+}
+
 func TestTheLastUploadEndsWhenItIsToldTo(t *testing.T) {
 	for name, end := range map[string]func(db *kvstore.DB, cancel func()){
 		"deadline": func(*kvstore.DB, func()) { time.Sleep(50 * time.Second) },

@@ -102,6 +102,24 @@ func (c *Clock) Last() uint64 { return c.stamps.Last() }
 // In is the stamp of the time d from now. d may be negative.
 func (c *Clock) In(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
 
+// Ahead is In for a stamp that is to be issued. Until a time is shared, In counts from the last stamp, so the leads
+// of such stamps would add up.
+func (c *Clock) Ahead(lead time.Duration) uint64 {
+	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
+		return vclock.NewStamp(wall.Add(lead))
+	}
+	return c.In(lead)
+}
+
+// CrashLead is how far a few crashes have left the stamps of a lone node ahead of its clock, since it does not
+// wait as StartsIn says. A longer lead is taken for a clock that was put back, and gives 0.
+func (c *Clock) CrashLead() time.Duration {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.life.Clock()); d <= restartSlack {
+		return max(d, 0)
+	}
+	return 0
+}
+
 // Reached is a stamp that no later start will find its ceiling below. Other members
 // remember it, to expose an older copy of the directory: see RolledBack.
 func (c *Clock) Reached() uint64 { return c.reached.Load() }

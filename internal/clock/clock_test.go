@@ -43,3 +43,13 @@ func TestAStampFarAheadIsRefused(t *testing.T) {
 	require.NoError(t, c.Observe(near))
 	require.Equal(t, near, c.Last())
 }
+
+func TestLeadsDoNotAddUp(t *testing.T) {
+	const lead = 50 * time.Millisecond
+	c := open(t, noon, new(uint64))
+	c.Adopt(c.Ahead(lead))
+	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.Ahead(lead))
+
+	c.Adopt(vclock.NewStamp(noon.Add(time.Hour)))
+	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.Ahead(lead), "the clock was put back")
+}

@@ -204,7 +204,7 @@ func (c *strongCall) chooseBallot(r *round) {
 	default:
 		r.leads = l.trip > 0 || l.failed > 1
 		lead := min(time.Millisecond<<min(l.failed, 16)/4+2*l.trip, maxLead, c.life.MaxClockOffset/4)
-		r.Ballot = paxos.BallotAbove(max(known, c.store.Clock.In(lead)), c.draw()%8)
+		r.Ballot = paxos.BallotAbove(max(known, c.store.Clock.Ahead(lead)), c.draw()%8)
 	}
 }
 

@@ -46,7 +46,9 @@ func TestSimArchive(t *testing.T) {
 		})
 	})
 	t.Log(done)
-	require.Positive(t, done["restored states"])
+	if !effort.Given("seed") { // a world of only locks has no state to compare
+		require.Positive(t, done["restored states"])
+	}
 }
 
 // An archive is the part of a world that has one.
