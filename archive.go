@@ -193,14 +193,6 @@ func (db *DB) openArchive() {
 	}
 }
 
-// awaitClock has a lone node with an archive wait after a crash, as members do, until its clock has passed its
-// stamps. A node that joined earlier would share their lead, and the archive would date writes by it.
-func (db *DB) awaitClock() {
-	if lead := db.store.Clock.CrashLead(); lead > 0 && db.archiver != nil && db.cluster.Listens() && db.store.Place().Alone() {
-		db.life.Pause(lead)
-	}
-}
-
 func (db *DB) diskIsShort() bool {
 	return db.store.Engine().Refuses() || slices.ContainsFunc(db.limits.Readings(), func(r limits.Reading) bool {
 		return r.Near && (r.Resource == "disk" || r.Resource == "cold disk")

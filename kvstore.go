@@ -105,7 +105,6 @@ func start(dir string, o *Options) (*DB, error) {
 	}
 	db.store.Start()
 	db.clients.Start()
-	db.awaitClock()
 	db.cluster.Start() // before anything dials: only now does the node tell who it is
 	db.coord.Owner().Start()
 	db.coord.Start()
@@ -132,7 +131,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	}
 	db.restorer = archiver.NewRestorer(life, db.store, db.opts.MemoryBytes)
 	config := o.clusterConfig(func(v *cluster.View) error { return db.checkFormed(v, given) })
-	config.Origin = db.restorer
+	config.Origin, config.Archives = db.restorer, o.Archive != nil
 	db.cluster = cluster.New(life, db.store, config)
 	db.openArchive()
 	ow := owner.New(life, db.store, db.cluster, replies)

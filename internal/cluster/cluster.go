@@ -47,6 +47,8 @@ type Config struct {
 	Policy topology.Policy
 	// Origin says which data that cluster begins with.
 	Origin Origin
+	// Archives says that the node keeps an archive.
+	Archives bool
 	// LocalLevels says that the default levels of reads and writes need only this data centre.
 	LocalLevels bool
 	// BeforeFormat3 is for tests: see package older.
@@ -108,6 +110,10 @@ func (c *Cluster) Listen() error {
 	}
 	addr := ""
 	if c.cfg.Listen != "" {
+		alone := len(chain) > 0 && len(chain[len(chain)-1].Members) == 1
+		if lead := c.store.Clock.CrashLead(); lead > 0 && alone && c.cfg.Archives {
+			c.life.Pause(lead) // a node that joined earlier would share the lead, and the archive would date writes by it
+		}
 		if err := c.openMux(); err != nil {
 			return fmt.Errorf("%w on %q: %w; choose an address of this machine on which no other process listens", errs.Listen, c.cfg.Listen, err)
 		}
