@@ -55,6 +55,46 @@ func TestZerosStayAhead(t *testing.T) {
 	}
 }
 
+// A pagedFile appends in whole pages, as a real file does past the cache.
+type pagedFile struct {
+	vfs.File
+	appends int
+}
+
+func (f *pagedFile) AppendDirect(p []byte, off int64) (bool, error) {
+	f.appends++
+	pages := make([]byte, pageAfter(off+int64(len(p)))-pageOf(off))
+	_, err := f.ReadAt(pages[:off%pageBytes], pageOf(off))
+	if err == nil {
+		copy(pages[off%pageBytes:], p)
+		_, err = f.WriteAt(pages, pageOf(off))
+	}
+	return true, err
+}
+
+// TestTornDirectAppends: a page that is written again keeps the synced groups in it, if a power cut leaves each
+// sector old or new. DESIGN.md of package lsm states that assumption.
+func TestTornDirectAppends(t *testing.T) {
+	const cutByte, cutSector, headless, someSectors = 0, 1, 5, 6 // the ways of CrashTorn that make up no bytes
+	disk := vfs.NewMem(1)
+	w := aheadWriter(t, disk, "log", aheadBytes)
+	file := &pagedFile{File: w.file}
+	w.file = file
+	want := []string{""}
+	for i := range 30 {
+		want = append(want, strings.Repeat("v", i*997%(2*pageBytes)))
+		require.NoError(t, w.Write(group1(want[i+1])))
+		for _, way := range []int{cutByte, cutSector, headless, someSectors} {
+			got, _, err := replayed(disk.CrashTorn(uint64(i), way), 1)
+			require.NoError(t, err, "group %d, tear %d", i, way)
+			require.Greater(t, len(got), i, "tear %d", way)
+			require.Equal(t, want[:len(got)], got)
+		}
+		require.NoError(t, w.Sync())
+	}
+	require.Equal(t, 30, file.appends)
+}
+
 // TestGroupsOnARealDisk: small groups, which may be written directly, mix with large ones and outgrow the segment.
 func TestGroupsOnARealDisk(t *testing.T) {
 	dir := t.TempDir()
