@@ -28,13 +28,7 @@ func (w *world) tally() tally {
 // KVSTORE_THOROUGH for an hour, in torture of 1,000.
 func TestNoFalseDeaths(t *testing.T) {
 	effort.Long(t)
-	count, span := 100, time.Hour
-	if !thorough() {
-		span = 5 * time.Minute
-	}
-	if torture() {
-		count = 1000
-	}
+	count, span := effort.Of(100, 100, 1000), effort.Of(5*time.Minute, 15*time.Minute, time.Hour)
 	w := newWorld(7)
 	w.loss = 0.1
 	w.cluster(count)

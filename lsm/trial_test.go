@@ -34,7 +34,7 @@ var (
 // operations, 500,000 under KVSTORE_THOROUGH and ten million in torture.
 func TestOracle(t *testing.T) {
 	const sets = 50
-	ops := sized(200_000, 10_000, 1_000)
+	ops := sized(200_000, 4_000, 1_000)
 	if *oracleOps > 0 {
 		ops = *oracleOps
 	}

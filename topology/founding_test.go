@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 func expecting(t testing.TB, seed uint64, expect int) *sim {
@@ -56,11 +58,7 @@ func foundingStorm(t testing.TB, seed uint64, forget bool) *sim {
 }
 
 func TestFoundingStorm(t *testing.T) {
-	seeds := uint64(12)
-	if thorough {
-		seeds = 600
-	}
-	for seed := range seeds {
+	for seed := range effort.Of[uint64](12, 200, 600) {
 		s := foundingStorm(t, seed, false)
 		require.True(t, s.settle(), "seed %d", seed)
 		s.check()

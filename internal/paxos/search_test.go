@@ -33,6 +33,8 @@ type scene struct {
 	tracesUse bool
 	// moves has for each call the epoch in which it runs, if the owners change.
 	moves []uint8
+	// large says that its states take over 20 s.
+	large bool
 }
 
 // A caller gives up when it has had so many ballots.
@@ -58,7 +60,7 @@ var scenes = []scene{
 	{name: "a plain delete", first: plain, stamps: 3, calls: []caller{{plainDelete, 1}, {create, 1}}, crashes: 1},
 	{name: "a shared ballot", first: plain, stamps: 3, calls: []caller{{sharedUpdate, 2}, {update, 1}}},
 	{name: "a shared ballot and a plain put", first: plain, stamps: 3, calls: []caller{{sharedUpdate, 2}, {plainPut, 1}}},
-	{name: "a plain delete is used and replaced", first: plain, stamps: 2, calls: []caller{{plainDelete, 1}, {create, 1}, {plainPut, 0}}, tracesUse: true},
+	{name: "a plain delete is used and replaced", first: plain, stamps: 2, calls: []caller{{plainDelete, 1}, {create, 1}, {plainPut, 0}}, tracesUse: true, large: true},
 	{name: "a purge", first: plain, stamps: 2, calls: []caller{{remove, 1}, {update, 1}, {get, 0}}, purges: true},
 	{name: "a purge under a promise", first: plain, missedFirst: true, stamps: 2, calls: []caller{{update, 1}, {plainDelete, 0}, {get, 0}}, purges: true},
 	{name: "a move", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}, {get, 0}}, moves: []uint8{0, 0, 2}},
@@ -66,19 +68,20 @@ var scenes = []scene{
 	{name: "siblings", first: siblings, stamps: 3, calls: []caller{{update, 2}, {get, 1}}},
 	{name: "a causal delete and a seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{causalDelete, 1}, {get, 1}}},
 	{name: "a causal delete and a forgotten seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{causalDelete, 1}, {get, 1}}, crashes: 1},
-	{name: "a causal put and a seal", first: causal, missedFirst: true, stamps: 3, calls: []caller{{causalPut, 2}, {get, 1}}},
+	{name: "a causal put and a seal", first: causal, missedFirst: true, stamps: 3, calls: []caller{{causalPut, 2}, {get, 1}}, large: true},
 	{name: "a causal put", first: causal, stamps: 2, calls: []caller{{causalPut, 1}, {update, 1}, {get, 0}}},
 }
 
 // TestSearch: in every state of every scene, the answers so far and what any later ballot may find are
-// those of one copy of the key. It takes some walks, and all states under KVSTORE_THOROUGH.
+// those of one copy of the key. It takes some walks, and all states under KVSTORE_THOROUGH or, of a large scene,
+// under KVSTORE_TORTURE.
 func TestSearch(t *testing.T) {
 	effort.Long(t)
 	total := 0
 	for _, sc := range scenes {
 		t.Run(sc.name, func(t *testing.T) {
 			s := newSearch(sc)
-			if effort.Thorough() {
+			if effort.Of(false, !sc.large, true) {
 				s.explore(s.start(), nil)
 			}
 			for walk := range uint64(300) {

@@ -25,7 +25,7 @@ func TestSimRaceDefences(t *testing.T) {
 		{"Votes", races, 7},
 		{"Seal", races, 103},
 		{"SealVersion", races, 40},
-		{"ContestedReads", races, 17},
+		{"ContestedReads", races, 21},
 		{"Receipts", races, 2},
 		{"PlainOnce", races, 4},
 		{"Bases", races, 464},

@@ -47,6 +47,9 @@ func fixtureOptions(bytesPerSecond int64) *kvtest.Options {
 
 // Directories of formats 2 to 4 open, the move goes on where it was, and every owner ends up with its keys.
 func TestFixtures(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it reads all data of each format")
+	}
 	if *rewrite != "" {
 		kvtest.Run(t, 1, fixtureOptions(200), writeFixture)
 	}

@@ -37,6 +37,7 @@ func TestUpgrade(t *testing.T) {
 		{"0.2.0 lone node", second, testLoneNode, false},
 		{"0.2.0 cluster", second, testGrownCluster, false},
 		{"0.2.0 checkpoints", second, testCheckpoints, false},
+		{"0.2.0 watch", second, testWatchDuringUpgrade, false},
 		{"0.2.0 new cluster", second, testNewCluster, false},
 		{"0.2.0 format 3 begins", second, testFormat3Begins, false},
 		{"0.2.0 cluster in format 1", second, testCluster, true},

@@ -19,9 +19,7 @@ import (
 
 // A mirror works on the first upgraded node, whose owners are all older, and through the rest of
 // the upgrade. A client that finds no such node says so, and waits for one.
-func TestWatchDuringUpgrade(t *testing.T) {
-	skipUnlessThorough(t)
-	before, after := buildReleased(t, "0.2.0", "main.go"), buildWith(t, root, "main.go")
+func testWatchDuringUpgrade(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
