@@ -45,6 +45,8 @@ type DB struct {
 	access  *access.Judge
 	limits  limits.Monitor
 	closed  chan error // capacity 1; holds the result of Close from its end on
+	// unarchived is the error of the last upload. Whoever closes sets it before sending to closed.
+	unarchived error
 
 	archiver *archiver.Archiver // nil without Options.Archive
 	restorer *archiver.Restorer
@@ -198,7 +200,7 @@ func (db *DB) Close() error {
 	if db.archiver != nil {
 		db.archiver.StopRetrying() // a Shutdown may be at its last upload
 	}
-	return db.closeAfter(0, func() { _ = db.closeArchive(context.Background(), lastUploadTime) })
+	return db.closeAfter(0, func() { db.unarchived = db.closeArchive(context.Background(), lastUploadTime) })
 }
 
 // closeAfter first gives running calls so long to end. After its goodbye the node learns no epoch that they may need.

@@ -45,7 +45,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(lastUploadTime, deadline.Sub(run.Now())/2)))
 		defer cancel()
 	}
-	var unsafe, unarchived error
+	var unsafe error
 	fullStop := false
 	_ = db.life.Background(ctx, func(ctx context.Context) error { // it fails only if the node is closed already
 		unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
@@ -55,10 +55,10 @@ func (db *DB) Shutdown(ctx context.Context) error {
 		fullStop = db.takesDataAlong() && db.allAreStopping()
 		return nil
 	})
-	closed := db.closeAfter(time.Second, func() { unarchived = db.closeArchive(grace, lastUploadTime/10) })
+	closed := db.closeAfter(time.Second, func() { db.unarchived = db.closeArchive(grace, lastUploadTime/10) })
 	switch {
-	case unarchived != nil:
-		unsafe = errors.Join(unsafe, fmt.Errorf("its last writes may not be in the archive: %v", unarchived))
+	case db.unarchived != nil:
+		unsafe = errors.Join(unsafe, fmt.Errorf("its last writes may not be in the archive: %v", db.unarchived))
 	case fullStop && db.archiver != nil && db.archiver.Counts():
 		unsafe = nil
 	}

@@ -139,16 +139,20 @@ func TestTailsBringNothingBackThatABaseHasPurged(t *testing.T) {
 }
 
 func TestAFoldMayBeginInAPrunedPlacement(t *testing.T) {
-	for horizon, isPruned := range map[int64]bool{5: true, 3: false} {
+	for _, tt := range []struct {
+		horizon, keep int64
+		isPruned      bool
+	}{{5, 1, true}, {3, 1, false}, {5, 6, false}} {
 		l := newLone(t)
 		w := l.begin(Tail, 1, 9)
+		w.Keep = tt.keep
 		w.Marks = []Mark{{Time: 1, Epoch: 1, Placement: 0}, {Time: 4, Epoch: 2, Placement: 1}}
 		l.finish(w, plain("k", 7, nil))
 		w = l.begin(Base, 6, 6)
-		w.Extend(0, dotAt(horizon).Stamp, false)
+		w.Extend(0, dotAt(tt.horizon).Stamp, false)
 		l.finish(w)
 		_, _, _, err := l.Check(t.Context(), "")
-		if !isPruned {
+		if !tt.isPruned {
 			require.ErrorContains(t, err, "-placement-*-0000000000000000-* is missing")
 			continue
 		}

@@ -67,7 +67,7 @@ func appendMarks(marks, next []Mark) []Mark {
 // the time: a fold, or a late upload, brings the marks of pruned tails back.
 type unplaced struct {
 	*Flaw
-	until int64
+	until, keep int64
 }
 
 // newHistory sorts the uploads of a cluster.
@@ -107,7 +107,7 @@ func (h *History) placedMarks(u *Upload) []Mark {
 		}
 		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
 		flaw := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt}
-		h.unplaced = append(h.unplaced, unplaced{flaw, until})
+		h.unplaced = append(h.unplaced, unplaced{flaw, until, u.Keep})
 		return rest
 	}
 	return u.Marks
@@ -188,7 +188,7 @@ func (h *History) absent() (flaws []*Flaw) {
 		prunable = min(prunable, Millis(highest))
 	}
 	for _, u := range h.unplaced {
-		if u.until >= prunable || h.classes == nil {
+		if h.classes == nil || u.until >= min(prunable, h.end()-u.keep) {
 			flaws = append(flaws, u.Flaw)
 		}
 	}

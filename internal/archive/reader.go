@@ -160,6 +160,11 @@ func (r *Reader) join(c *cursor) error {
 		}
 		r.token = c.token
 	}
+	if c.Causal { // flush would no longer know which object has the fault
+		if _, err := store.LowestStamp(&c.KeyRecord); err != nil {
+			return c.damaged()
+		}
+	}
 	k := r.versionsOf(c.Key)
 	sum := &k.all.Record
 	if inBase {
