@@ -205,8 +205,8 @@ func TestMuxStall(t *testing.T) {
 		for range 9 {
 			require.ErrorIs(t, call(), ErrDeadline)
 		}
+		synctest.Wait() // the sweep that has ended the last call closes the connection after that
 		require.ErrorIs(t, call(), ErrDown)
-		synctest.Wait()
 		require.EqualValues(t, 1, a.Metrics().Lost)
 		n.Heal()
 		time.Sleep(8 * time.Second)
