@@ -20,7 +20,7 @@ fuzz:
 sim:
 	bash .ci/run simulation
 
-# Every crash point of the engine, every state of the searches, the rolling upgrade.
+# Every crash point of the engine, the state searches, the rolling upgrade.
 thorough:
 	bash .ci/run thorough
 
