@@ -136,3 +136,10 @@ replace example.com/kvstore => ../..
 replace example.com/kvstore/contrib/resp => ../../contrib/resp
 
 replace example.com/kvstore/bench/internal => ../internal
+
+// The peers ask for later versions of these. The store is measured with those that its users get,
+// and the build cache then has it already.
+replace (
+	github.com/klauspost/compress => github.com/klauspost/compress v1.20.3
+	golang.org/x/sys => golang.org/x/sys v0.49.0
+)
