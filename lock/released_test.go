@@ -18,20 +18,15 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/lock"
 )
 
 // buildReleasedContender builds testdata/contender with the source of version 0.3.0.
 func buildReleasedContender(t *testing.T) string {
-	dir := t.TempDir()
-	out, err := exec.Command("bash", "../tools/released.sh", dir, "0.3.0").CombinedOutput()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 3 {
-		t.Skipf("%s", out)
-	}
-	require.NoError(t, err, "%s", out)
+	dir := launch.Released(t, "0.3.0")
 	require.NoError(t, os.CopyFS(filepath.Join(dir, "contender"), os.DirFS("testdata/contender")))
-	out, err = exec.Command("go", "build", "-C", dir, "-o", "contend", "./contender").CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	launch.Go(t, dir, "build", "-trimpath", "-o", "contend", "./contender")
 	return filepath.Join(dir, "contend")
 }
 

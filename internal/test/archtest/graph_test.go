@@ -128,7 +128,7 @@ var graph = map[string]edges{
 	"backup":       {imports: part(".", "crdt", "internal/archive", "internal/restore", "internal/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/outlet", "internal/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "crdt", "internal/access", "internal/group", "internal/itemjson", "internal/pause", "internal/room", "internal/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
-	"lock":         {imports: []string{".", "client", "internal/coord", "internal/errs", "internal/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "kvtest"}},
+	"lock":         {imports: []string{".", "client", "internal/coord", "internal/errs", "internal/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
 	"typed":        {imports: []string{".", "internal/run"}, tests: []string{"internal/test/sim", "kvtest"}},
 	"internal/web": {imports: []string{"internal/access", "internal/outlet", "internal/run", "internal/secret"}},
 

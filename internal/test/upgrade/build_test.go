@@ -3,17 +3,15 @@
 package upgrade
 
 import (
-	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/launch"
 )
 
 // A build is the program in testdata/node, built with one version of the module.
@@ -25,8 +23,8 @@ type build struct {
 // root is the directory of this module.
 const root = "../../.."
 
-// buildWith builds these files of the program with the module in dir.
-func buildWith(t *testing.T, dir string, files ...string) build {
+// buildWith builds the program with the module in dir. args are flags of the build, and then the files.
+func buildWith(t *testing.T, dir string, args ...string) build {
 	t.Helper()
 	dir, err := filepath.Abs(dir)
 	require.NoError(t, err)
@@ -38,29 +36,16 @@ func buildWith(t *testing.T, dir string, files ...string) build {
 	for name, content := range map[string][]byte{"go.sum": sums, "go.mod": []byte(module)} {
 		require.NoError(t, os.WriteFile(filepath.Join(at, name), content, 0o600))
 	}
-	run(t, at, "go", append([]string{"build", "-mod=mod", "-o", "node"}, files...)...)
+	launch.Go(t, at, append([]string{"build", "-mod=mod", "-o", "node"}, args...)...)
 	return build{bin: filepath.Join(at, "node")}
 }
 
 // buildReleased builds it with a released version.
 func buildReleased(t *testing.T, version string, files ...string) build {
 	t.Helper()
-	b := buildWith(t, sourceOf(t, version), files...)
+	b := buildWith(t, launch.Released(t, version), append([]string{"-trimpath"}, files...)...)
 	b.version = version
 	return b
-}
-
-// sourceOf gives a directory with the source of a released version.
-func sourceOf(t *testing.T, version string) string {
-	t.Helper()
-	at := t.TempDir()
-	out, err := exec.Command("bash", filepath.Join(root, "tools", "released.sh"), at, version).CombinedOutput()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) && exit.ExitCode() == 3 {
-		t.Skipf("%s", out)
-	}
-	require.NoError(t, err, "%s", out)
-	return at
 }
 
 // skipUnlessThorough skips a test that builds released versions, which takes minutes.
@@ -69,12 +54,4 @@ func skipUnlessThorough(t *testing.T) {
 	if !effort.Thorough() {
 		t.Skip("it builds released versions; runs with KVSTORE_THOROUGH=1")
 	}
-}
-
-func run(t *testing.T, dir, name string, args ...string) {
-	t.Helper()
-	cmd := exec.Command(name, args...)
-	cmd.Dir = dir
-	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s %s: %s", name, strings.Join(args, " "), out)
 }

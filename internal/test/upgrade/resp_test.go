@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/launch"
 )
 
 // A program may upgrade the store and keep its contrib/resp, which is a module of its own. The
@@ -20,12 +22,12 @@ func TestReleasedRespBuilds(t *testing.T) {
 	require.NoError(t, err)
 	for _, version := range []string{"0.2.0", "0.3.0"} {
 		t.Run(version, func(t *testing.T) {
-			dir := filepath.Join(sourceOf(t, version), "contrib", "resp")
+			dir := filepath.Join(launch.Released(t, version), "contrib", "resp")
 			sums, err := os.ReadFile(filepath.Join(dir, "go.sum"))
 			require.NoError(t, err)
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "go.sum"), append(sums, storeSums...), 0o600))
-			run(t, dir, "go", "mod", "edit", "-replace", "example.com/kvstore="+store)
-			run(t, dir, "go", "build", "-mod=mod", "./...")
+			launch.Go(t, dir, "mod", "edit", "-replace", "example.com/kvstore="+store)
+			launch.Go(t, dir, "build", "-mod=mod", "./...")
 		})
 	}
 }
