@@ -52,7 +52,8 @@ refuses exists "$version"
 $push -q
 
 export GOPROXY=file://$cache GONOPROXY=$module GOSUMDB=off GOMODCACHE=$work/modules GOBIN=$work/bin GOWORK=off
-GOFLAGS="$(go env GOFLAGS) -modcacherw"
+# With -trimpath the build cache has the other modules from the last run, although they are unpacked anew.
+GOFLAGS="$(go env GOFLAGS) -modcacherw -trimpath"
 export GOFLAGS
 
 # A clone of the release builds from its own files.
