@@ -1,5 +1,3 @@
-//go:build invariants
-
 package watch_test
 
 import (
@@ -16,6 +14,9 @@ func TestSeededBugs(t *testing.T) {
 		for _, name := range trap.needs {
 			t.Run(name, func(t *testing.T) {
 				rule := defences.Switch(name)
+				if rule == nil {
+					t.Skip("go test -tags=invariants runs it: a rule is switched off")
+				}
 				*rule = false
 				defer func() { *rule = true }()
 				found := trap.run(t)

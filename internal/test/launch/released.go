@@ -18,7 +18,7 @@ const noHistory = 3
 func Released(t testing.TB, version string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	root := filepath.Dir(Go(t, ".", "env", "GOMOD"))
+	root := Go(t, ".", "list", "-m", "-f", "{{.Dir}}", "example.com/kvstore")
 	said, err := exec.Command("bash", filepath.Join(root, "tools", "released.sh"), dir, version).CombinedOutput()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == noHistory {
 		t.Skipf("%s", said)
