@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wording"
 )
@@ -48,11 +49,12 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	var unsafe error
 	fullStop := false
 	_ = db.life.Background(ctx, func(ctx context.Context) error { // it fails only if the node is closed already
-		unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
-		if unsafe == nil && db.takesDataAlong() {
+		var v *cluster.View
+		v, unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
+		if unsafe == nil && db.takesDataAlong(v) {
 			unsafe = wording.Errorf("it has not handed its data over, which needs other members, all with the same {Options.Owners and Persistent|--owners and --persistent}")
 		}
-		fullStop = db.takesDataAlong() && db.allAreStopping()
+		fullStop = db.takesDataAlong(v) && allAreStopping(v)
 		return nil
 	})
 	closed := db.closeAfter(time.Second, func() { db.unarchived = db.closeArchive(grace, lastUploadTime/10) })
@@ -69,8 +71,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 }
 
 // allAreStopping reports whether all other owners have said that they stop.
-func (db *DB) allAreStopping() bool {
-	v := db.cluster.View()
+func allAreStopping(v *cluster.View) bool {
 	for i := range v.Nodes {
 		if !v.Nodes[i].Local() && v.Standing(i).Stop == 0 && v.HoldsData(i) {
 			return false
@@ -80,8 +81,7 @@ func (db *DB) allAreStopping() bool {
 }
 
 // takesDataAlong reports whether this node holds data of a cluster on a disk that goes with its instance.
-func (db *DB) takesDataAlong() bool {
-	v := db.cluster.View()
+func (db *DB) takesDataAlong(v *cluster.View) bool {
 	return db.opts.Owners > 0 && !db.opts.Persistent && len(db.opts.Seeds) > 0 && v != nil && v.Self >= 0 && v.HoldsData(int(v.Self))
 }
 

@@ -20,29 +20,40 @@ const standbyWithin = 3 * time.Second
 // Stopping reports whether PrepareStop was called.
 func (m *Mover) Stopping() bool { return m.stop.Load() != 0 }
 
-// PrepareStop returns nil when this node may close: see kvstore.DB.Shutdown. If ctx ends first it tells what
-// it was waiting for. checkSafe is kvstore.Status.CheckSafeToStop of this node.
-func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) error {
+// PrepareStop returns no error when this node may close: see kvstore.DB.Shutdown. If ctx ends first it tells what
+// it was waiting for. The view, which may be nil, is the one that it has judged last. checkSafe is
+// kvstore.Status.CheckSafeToStop of this node.
+func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
 	m.stop.Store(m.store.Self.Actor | 1)
 	var waiting error
 	for began, needed := run.Now(), false; ; {
 		v := m.cluster.View()
 		if v == nil || v.Self < 0 || v.Alone() {
-			return nil
+			return v, nil
 		}
-		needed = needed || v.HoldsData(int(v.Self)) || v.Standing(int(v.Self)).Votes()
 		why := m.stepToStop(ctx, v, checkSafe)
+		// A step can take seconds, in which this node may have been made a successor.
+		latest := m.cluster.View()
+		if why == nil && latest.Number != v.Number {
+			why = errors.New("the members are changing")
+		}
+		needed = needed || isNeeded(v) || isNeeded(latest)
 		if ctx.Err() == nil || waiting == nil { // a step that was cut short tells nothing new
 			waiting = why
 		}
 		switch late := ctx.Err() != nil || run.Since(began) > standbyWithin; {
 		case why == nil && (late || !m.hasHintsToDeliver(v)), late && !needed:
-			return nil
+			return latest, nil
 		case ctx.Err() != nil:
-			return fmt.Errorf("%w; %w", waiting, run.Ended(ctx))
+			return latest, fmt.Errorf("%w; %w", waiting, run.Ended(ctx))
 		}
 		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(min(pollAfter(run.Since(began)), askAgain)+m.store.Self.Jitter()))
 	}
+}
+
+// isNeeded reports whether this node holds data or votes.
+func isNeeded(v *cluster.View) bool {
+	return v.Self >= 0 && (v.HoldsData(int(v.Self)) || v.Standing(int(v.Self)).Votes())
 }
 
 // stepToStop does what is due. It returns nil if the node may close, and else what it waits for.
