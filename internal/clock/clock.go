@@ -20,6 +20,9 @@ import (
 // that time under load, and after a crash a wait of at most that long.
 const ceilingAhead = 2 * time.Second
 
+// leastRaise is how far above the stamps a ceiling is set while these are a whole ceilingAhead ahead of the time.
+const leastRaise = 10 * time.Millisecond
+
 // A Clock issues this node's stamps. It issues none above a durable ceiling, and after a
 // restart it begins at that ceiling. So stamps never run backwards, whatever the wall
 // clock did meanwhile (rule: clock-ceiling).
@@ -111,10 +114,10 @@ func (c *Clock) Ahead(lead time.Duration) uint64 {
 	return c.In(lead)
 }
 
-// CrashLead is how far a few crashes have left the stamps of a lone node ahead of its clock, since it does not
-// wait as StartsIn says. A longer lead is taken for a clock that was put back, and gives 0.
+// CrashLead is how far the last crash has left the stamps ahead of the time. A longer lead than crashes explain is
+// taken for a clock that was put back, and gives 0.
 func (c *Clock) CrashLead() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.life.Clock()); d <= restartSlack {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= restartSlack {
 		return max(d, 0)
 	}
 	return 0
@@ -130,7 +133,7 @@ func (c *Clock) UsedUntil() uint64 {
 	if c.used.Load() {
 		return math.MaxUint64
 	}
-	return ceilingFor(c.reached.Load())
+	return stampAfter(c.reached.Load(), ceilingAhead)
 }
 
 // RolledBack reports whether the directory is older than an earlier start that had
@@ -241,7 +244,7 @@ func (c *Clock) startRaise(above uint64) *raise {
 	if c.mu.raise == nil && c.life.Workers.Run(func() {
 		c.saving.Lock()
 		if needed := max(above, c.stamps.Now()); c.ceiling <= needed {
-			r.err = c.saveLocked(ceilingFor(needed))
+			r.err = c.saveLocked(c.nextCeiling(needed))
 		}
 		c.saving.Unlock()
 		c.mu.Lock()
@@ -259,14 +262,21 @@ func (c *Clock) Refresh() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	stamp := c.stamps.Now()
-	if !c.used.Load() || c.ceiling > stamp+(ceilingFor(stamp)-stamp)/2 {
+	next := c.nextCeiling(stamp)
+	if !c.used.Load() || c.ceiling > stamp+(next-stamp)/2 {
 		return nil
 	}
-	return c.saveLocked(ceilingFor(stamp))
+	return c.saveLocked(next)
 }
 
-func ceilingFor(stamp uint64) uint64 {
-	return vclock.NewStamp(vclock.StampTime(stamp).Add(ceilingAhead))
+// nextCeiling is the one to save for a stamp. It leaves out the lead that the stamps have from the last ceiling.
+// Otherwise quick crashes would add up their leads, which after a restart of all members become the shared time.
+func (c *Clock) nextCeiling(stamp uint64) uint64 {
+	return stampAfter(stamp, max(ceilingAhead-c.CrashLead(), leastRaise))
+}
+
+func stampAfter(stamp uint64, d time.Duration) uint64 {
+	return vclock.NewStamp(vclock.StampTime(stamp).Add(d))
 }
 
 // Close lowers the ceiling to the last stamp, so that the next start need not wait. A

@@ -53,3 +53,26 @@ func TestLeadsDoNotAddUp(t *testing.T) {
 	c.Adopt(vclock.NewStamp(noon.Add(time.Hour)))
 	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.Ahead(lead), "the clock was put back")
 }
+
+func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
+	for name, use := range map[string]func(c *Clock) error{
+		"stamps": func(c *Clock) error {
+			_, err := c.Next(t.Context(), 0, run.Now().Add(time.Minute))
+			return err
+		},
+		"takes writes": func(c *Clock) error {
+			c.Use()
+			return c.Refresh()
+		},
+	} {
+		var ceiling uint64
+		for i := range 5 {
+			wall := noon.Add(time.Duration(i) * 300 * time.Millisecond)
+			c := open(t, wall, &ceiling)
+			position, _ := c.Position(false)
+			require.LessOrEqual(t, position, vclock.NewStamp(wall), "a node that %s", name)
+			require.NoError(t, use(c))
+			require.Equal(t, vclock.NewStamp(wall.Add(ceilingAhead)), ceiling, "a node that %s", name)
+		}
+	}
+}

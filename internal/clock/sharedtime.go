@@ -63,7 +63,7 @@ func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 	case c.resumed == 0:
 		return c.inherited.Load(), false
 	}
-	return vclock.NewStamp(vclock.StampTime(c.resumed).Add(-ceilingAhead)), false
+	return stampAfter(c.resumed, -ceilingAhead), false
 }
 
 // Time is the time that stamps follow.
