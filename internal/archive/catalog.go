@@ -217,15 +217,15 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 // judge sets Histories and completes Flaws.
 func (c *Catalog) judge(uploads []*Upload) {
 	slices.SortStableFunc(uploads, func(a, b *Upload) int { return cmp.Compare(a.Through, b.Through) })
-	byCluster := map[string][]*Upload{}
+	byCluster, latest := map[string][]*Upload{}, int64(0)
 	for _, u := range uploads {
-		byCluster[u.Cluster] = append(byCluster[u.Cluster], u)
+		byCluster[u.Cluster], latest = append(byCluster[u.Cluster], u), u.Through
 	}
 	for _, of := range byCluster {
 		if h := newHistory(of); len(h.Tails) > 0 {
 			c.Histories = append(c.Histories, h)
 		} else {
-			c.noteAbsent(h.absent())
+			c.noteAbsent(h.absent(latest))
 		}
 	}
 	slices.SortFunc(c.Histories, func(a, b *History) int {
@@ -236,7 +236,7 @@ func (c *Catalog) judge(uploads []*Upload) {
 			h.parent = parent
 		}
 		h.judge()
-		c.noteAbsent(h.absent())
+		c.noteAbsent(h.absent(latest))
 	}
 	slices.SortFunc(c.Flaws, func(a, b *Flaw) int {
 		return cmp.Or(cmp.Compare(a.name.Through, b.name.Through), cmp.Compare(a.text, b.text))

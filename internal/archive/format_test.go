@@ -163,6 +163,29 @@ func TestAFoldMayBeginInAPrunedPlacement(t *testing.T) {
 	}
 }
 
+func TestAFoldMayArriveAfterTheNextTailsWerePruned(t *testing.T) {
+	for _, tt := range []struct {
+		horizon, keep int64
+		isPruned      bool
+	}{{7, 2, true}, {4, 2, false}, {7, 8, false}} {
+		l := newLone(t)
+		late := l.begin(Tail, 1, 3)
+		late.Keep = tt.keep
+		l.finish(late)
+		l.finish(l.begin(Tail, 5, 9), plain("k", 8, nil))
+		w := l.begin(Base, 8, 8)
+		w.Epoch = 1
+		w.Extend(0, dotAt(tt.horizon).Stamp, false)
+		l.finish(w)
+		_, _, _, err := l.Check(t.Context(), "")
+		if tt.isPruned {
+			require.NoError(t, err)
+		} else {
+			require.ErrorContains(t, err, "are missing")
+		}
+	}
+}
+
 func TestSortSlots(t *testing.T) {
 	dice := rand.New(rand.NewPCG(1, 2))
 	for _, mask := range []uint64{end, 1<<32 - 1, 3, 0} {

@@ -177,8 +177,8 @@ func (h *History) signature(p int, placements []uint64) (sum uint64) {
 	return sum
 }
 
-// absent names the uploads that others refer to, and that pruning cannot have deleted.
-func (h *History) absent() (flaws []*Flaw) {
+// absent names the uploads that others refer to, and that pruning cannot have deleted by the time now.
+func (h *History) absent(now int64) (flaws []*Flaw) {
 	prunable := int64(never)
 	for _, c := range h.classes {
 		var highest uint64
@@ -188,7 +188,7 @@ func (h *History) absent() (flaws []*Flaw) {
 		prunable = min(prunable, Millis(highest))
 	}
 	for _, u := range h.unplaced {
-		if h.classes == nil || u.until >= min(prunable, h.end()-u.keep) {
+		if h.classes == nil || u.until >= min(prunable, now-u.keep) {
 			flaws = append(flaws, u.Flaw)
 		}
 	}
@@ -196,10 +196,12 @@ func (h *History) absent() (flaws []*Flaw) {
 		for i, c := range chains {
 			n := c.first.Name
 			n.From, n.Through = c.first.Began, c.first.From
-			if i > 0 {
+			prunedUntil := prunable
+			if i > 0 { // Pruning takes the oldest tails first, but a late fold brings some of them back.
 				n.From = max(n.From, chains[i-1].last.Through)
+				prunedUntil = min(prunable, now-chains[i-1].last.Keep)
 			}
-			if n.From < n.Through && (i > 0 || n.Through >= prunable) {
+			if n.From < n.Through && n.Through >= prunedUntil {
 				flaws = append(flaws, &Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
 					n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt})
 			}
