@@ -19,13 +19,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 )
 
 var releaseOf = flag.String("release", "", "VERSION=PROGRAM: write the names of a release's kvctl to testdata/released")
 
-// Scripts, dashboards and clients that were written against a release find all its names: commands
-// and flags, HTTP routes and fields, metrics and their labels, Redis commands.
+// Scripts, dashboards and clients that were written against a release find all its names: commands,
+// flags and variables, HTTP routes and fields, metrics and their labels, Redis commands.
 func TestReleasedNames(t *testing.T) {
 	if version, program, ok := strings.Cut(*releaseOf, "="); ok {
 		text := strings.Join(namesOf(t, program), "\n") + "\n"
@@ -54,6 +55,7 @@ func (s *surface) add(words ...string) { s.names[strings.TrimSpace(strings.Join(
 func namesOf(t *testing.T, program string) []string {
 	s := &surface{t, program, map[string]bool{}}
 	s.commands()
+	s.variables()
 	const port = "127.0.0.1:0"
 	node := s.command("serve", "--dir", t.TempDir(), "--listen", port, "--http", port, "--redis", port, "--partitions", "16", "--memory-bytes", "32MiB")
 	stdout, err := node.StdoutPipe()
@@ -101,7 +103,16 @@ func (s *surface) commands() {
 				s.add("kvctl", command[1], name)
 			}
 		}
+		for _, m := range find(`\$(KVSTORE_\w+)`, command[1]) {
+			s.add("variable of kvctl", command[1], m[1])
+		}
 	}
+}
+
+// variables takes those that the help does not list. TestVariablesMeanTheSameToTheLibrary holds Options.FromEnv to them.
+func (s *surface) variables() {
+	new(config).flags().VisitAll(func(f *pflag.Flag) { s.add("variable of kvctl serve", variableOf(f)) })
+	s.add("variable of kvctl lock", tokenVariable)
 }
 
 // redis takes the commands that COMMAND lists, but for those that are there to be refused.

@@ -141,7 +141,7 @@ var graph = map[string]edges{
 	// Tests of the project itself.
 	"internal/check":               {imports: []string{"vclock", "crdt", "internal/group"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
-	"internal/test/upgrade":        {tests: []string{".", "backup", "client", "internal/test/nodetest/probe", "internal/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
+	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/test/nodetest/probe", "internal/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/defences", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},

@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-var rewrite = flag.String("rewrite", "", "write the fixture of a new release to this file in testdata; the others stay as they are")
+var rewrite = flag.String("rewrite", "", "write the fixtures of a new release under this name in testdata; the others stay as they are")
 
 // Each fixture has the disks of four members and a joiner that has a part of its share.
 const (
@@ -54,10 +54,9 @@ func TestFixtures(t *testing.T) {
 		kvtest.Run(t, 1, fixtureOptions(200), writeFixture)
 	}
 	fixtures, _ := filepath.Glob("testdata/*.zip")
-	require.Contains(t, fixtures, filepath.Join("testdata", "0.2.0.zip"))
-	require.Contains(t, fixtures, filepath.Join("testdata", "0.3.0.zip"))
-	require.Contains(t, fixtures, filepath.Join("testdata", "format3.zip"))
-	require.Contains(t, fixtures, filepath.Join("testdata", "format4.zip"))
+	for _, name := range []string{"0.2.0.zip", "0.3.0.zip", "0.4.0.zip", "format3.zip", "format4.zip"} {
+		require.Contains(t, fixtures, filepath.Join("testdata", name))
+	}
 	for _, name := range fixtures {
 		t.Run(filepath.Base(name), func(t *testing.T) { testFixture(t, name) })
 	}
@@ -158,7 +157,7 @@ func writeFixture(c *kvtest.Cluster) {
 	require.NotEqual(t, fixtureJoiner, keeper)
 	require.True(t, slices.ContainsFunc(e.Replicas, func(r kvstore.ReplicaState) bool { return r.Hints != nil }), "%v", e)
 	c.Crash(keeper)
-	saveDisks(c, filepath.Join("testdata", *rewrite))
+	saveDisks(c, filepath.Join("testdata", *rewrite), nil)
 }
 
 // writeStrong leaves a strong record of each kind. The key "version" holds the version of "touched".

@@ -15,6 +15,7 @@ func TestUpgrade(t *testing.T) {
 	skipUnlessThorough(t)
 	first, second := buildReleased(t, "0.1.0", "main.go"), buildReleased(t, "0.2.0", "main.go", "changes.go")
 	third := buildReleased(t, "0.3.0", "main.go", "changes.go", "strong.go")
+	fourth := buildReleased(t, "0.4.0", "main.go", "changes.go", "strong.go")
 	after := buildWith(t, root, "main.go", "changes.go", "strong.go")
 	for _, s := range []struct {
 		name    string
@@ -50,6 +51,11 @@ func TestUpgrade(t *testing.T) {
 		{"0.3.0 new cluster", third, testNewCluster, true},
 		{"0.3.0 busy key", third, testBusyKey, false},
 		{"0.3.0 conditions and locks", third, testExclusion, false},
+		{"0.4.0 lone node", fourth, testLoneNode, false},
+		{"0.4.0 cluster", fourth, testGrownCluster, false},
+		{"0.4.0 checkpoints", fourth, testCheckpoints, false},
+		{"0.4.0 busy key", fourth, testBusyKey, false},
+		{"0.4.0 conditions and locks", fourth, testExclusion, false},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			if s.torture && !effort.Torture() {
