@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"time"
 
@@ -33,6 +34,22 @@ func (b bridged) View() *cluster.View { return b.db.cluster.View() }
 func (b bridged) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
 	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, fn)
 	return err
+}
+
+func (b bridged) ReadBase(ctx context.Context, key string, level Consistency) (Item, error) {
+	db := b.db
+	if err := db.checkKey(key); err != nil {
+		return Item{Key: key}, err
+	}
+	if err := db.enter(ctx); err != nil {
+		return Item{Key: key}, err
+	}
+	defer db.life.Calls.Leave()
+	base, err := db.coord.ReadBase(ctx, key, &coord.Options{Level: coord.Level(cmp.Or(level, db.opts.Write))})
+	if err != nil {
+		return Item{Key: key}, db.outward(err)
+	}
+	return db.item(key, base)
 }
 
 func (b bridged) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {

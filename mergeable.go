@@ -65,8 +65,8 @@ var (
 // Map do, which are the usual way. Its errors are theirs. Default is Options.Write.
 //
 // At a level of a majority it is one step in the key's order, like an Update. At a lower one it reads
-// key at Options.Read, and an owner applies m to that joined with its own copy. The value keeps
-// its expiry unless m has a TTL. One that is empty or has expired counts as none.
+// key at Options.Read, or at its own level while that cannot be had, and an owner applies m to that joined
+// with its own copy. The value keeps its expiry unless m has a TTL. One that is empty or has expired counts as none.
 func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
 	_, err := db.mutate(ctx, coord.Write{Key: key, Mutation: &m}, level)
 	return err

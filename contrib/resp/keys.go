@@ -33,7 +33,7 @@ func del(rs []*request) error {
 
 // deletePlainly deletes a key without a ballot.
 func (r *request) deletePlainly() (existed bool, err error) {
-	v, err := r.load(r.key, kvstore.Default)
+	v, err := r.loadBase(r.key)
 	if err != nil && !errors.Is(err, kvstore.ErrDataLoss) {
 		return false, err
 	}
@@ -61,7 +61,7 @@ func (r *request) deleteRewritten(deleted uint64) error {
 	if deleted == 0 {
 		return nil
 	}
-	now, err := r.load(r.key, kvstore.Default)
+	now, err := r.loadBase(r.key)
 	if err != nil || fingerprint(now) != deleted {
 		return err
 	}

@@ -52,7 +52,7 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	// This read takes the room for those that follow, and finds the expiry. Update wants that before
 	// it reads, so it starts again for another.
 	r.releaseValues()
-	first, err := r.load(key, kvstore.Default)
+	first, err := r.loadBase(key)
 	if err != nil {
 		return err
 	}
@@ -109,11 +109,8 @@ func overwritten(before, after kvstore.Item) bool {
 
 // yield deletes what an Update wrote if its base was overwritten or deleted meanwhile.
 func (r *request) yield(base, wrote kvstore.Item) error {
-	now, err := r.db.Get(r.ctx, wrote.Key)
-	if errors.Is(err, kvstore.ErrNotFound) {
-		return nil
-	}
-	if err != nil || !overwritten(base, now) || !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
+	now, err := r.node.ReadBase(r.ctx, wrote.Key, r.opts.Write)
+	if err != nil || !now.Found() || !overwritten(base, now) || !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
 		return err
 	}
 	return r.db.Delete(r.ctx, wrote.Key, r.opts.Write, kvstore.Replaces(wrote.Version))
@@ -125,15 +122,12 @@ func (r *request) takeBack(shown kvstore.Item) error {
 	if crdt.Encoded(valueOf(shown).Value) {
 		return nil // they merge, and the attempt may have changes that the other lacks
 	}
-	now, err := r.db.Get(r.ctx, shown.Key)
+	now, err := r.node.ReadBase(r.ctx, shown.Key, r.opts.Write)
 	for _, sibling := range now.Siblings() {
 		same := func(it kvstore.Item) bool { return it.Version.Equal(sibling.Version) }
 		if shown.Version.After(sibling.Version) && shown.Siblings() != nil && !slices.ContainsFunc(shown.Siblings(), same) {
 			return r.db.Delete(r.ctx, shown.Key, r.opts.Write, kvstore.Replaces(sibling.Version))
 		}
-	}
-	if errors.Is(err, kvstore.ErrNotFound) {
-		return nil
 	}
 	return err
 }
@@ -160,7 +154,7 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 	}
 	if r.db.KeepsSiblings() { // no SET is a plain put there, so the node would take an empty string for none
 		r.releaseValues()
-		v, err := r.load(key, kvstore.Default)
+		v, err := r.loadBase(key)
 		if err == nil && v.Found() && len(v.Value) == 0 {
 			_, err = convert(value{Item: kvstore.NewItem(key, nil)}) // which fails as for a plain one
 		}

@@ -16,7 +16,7 @@ func srem(rs []*request) error { return changeSet(rs, false) }
 // again, so that it survives a concurrent removal.
 func changeSet(rs []*request, add bool) error {
 	first, key := rs[0], rs[0].key
-	v, err := first.load(key, kvstore.Default)
+	v, err := first.loadBase(key)
 	_, wrong := asSet(v)
 	if err == nil && add && !v.Expires.IsZero() && !v.exists() {
 		// To clients the key is new, so it must not expire with the empty set.

@@ -2,7 +2,6 @@ package resp
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 	"time"
 
@@ -176,8 +175,8 @@ func (r *request) assign(a assignment) error {
 	}
 	var replaces []kvstore.PutOption
 	if a.keepTTL || r.db.KeepsSiblings() {
-		it, err := r.db.Get(r.claimValues(), r.key)
-		if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
+		it, err := r.node.ReadBase(r.claimValues(), r.key, r.opts.Write)
+		if err != nil {
 			return err
 		}
 		if v := valueOf(it); a.keepTTL && v.exists() {

@@ -86,6 +86,15 @@ func (r *request) load(key string, level kvstore.Consistency) (value, error) {
 	return valueOf(it), err
 }
 
+// loadBase is load for a command that goes on to write the key, and so must work wherever its write does.
+func (r *request) loadBase(key string) (value, error) {
+	if r.draft != nil {
+		return r.draft.value, nil
+	}
+	it, err := r.node.ReadBase(r.claimValues(), key, r.opts.Write)
+	return valueOf(it), err
+}
+
 // loadEach reads keys a window at a time, for a command that runs alone. What each keeps of a value
 // it has to gather. mark is the first byte of the reply.
 func (r *request) loadEach(keys []string, mark byte, each func(value) error) error {

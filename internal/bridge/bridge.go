@@ -24,6 +24,8 @@ type Node[Item, Level any] interface {
 	View() *View
 	// Step is DB.Update as a Step.
 	Step(ctx context.Context, key string, step *Step, fn func(Item) ([]byte, error), level Level) error
+	// ReadBase reads what a write at the level is made from, as DB.Mutate does. A key without a value is no error.
+	ReadBase(ctx context.Context, key string, level Level) (Item, error)
 	// Mutate is DB.MutateAndGet, but an empty value that a put has stored is of the wrong type.
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (Item, error)
 }

@@ -46,7 +46,8 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline)
 		defer cancel()
-		w.base, err = c.readForUpdate(ctx, w.Key)
+		c.probeFirstOwner(w.Key)
+		w.base, err = c.ReadBase(ctx, w.Key, &w.Options)
 	}
 	switch {
 	case err != nil:

@@ -101,7 +101,8 @@ func (u *causalUpdate) takeTurn(ctx context.Context) (err error) {
 		return errs.Closed
 	}
 	defer u.life.Calls.Leave()
-	read, err := u.readForUpdate(ctx, u.key)
+	u.probeFirstOwner(u.key)
+	read, err := u.readForWrite(ctx, u.key)
 	if err == nil {
 		u.held, err = replica.Join(u.held, read)
 	}
@@ -127,9 +128,8 @@ func (u *causalUpdate) runChange(change Change, shown vclock.Set) (Write, error)
 	return change(shown, u.cluster.AgreedTime())
 }
 
-// readForUpdate reads a key that is about to be written. Meanwhile it probes the owner that
-// will get the write, to spare that round trip later.
-func (c *Coordinator) readForUpdate(ctx context.Context, key string) (replica.Record, error) {
+// probeFirstOwner probes the owner that will get the write while the key is read, to spare that round trip later.
+func (c *Coordinator) probeFirstOwner(key string) {
 	if v := c.cluster.View(); v != nil {
 		for _, i := range v.Ring.Owners(v.Partition(bytesOf(key))) {
 			if n := &v.Nodes[i]; n.Up() && !n.Degraded {
@@ -138,20 +138,56 @@ func (c *Coordinator) readForUpdate(ctx context.Context, key string) (replica.Re
 			}
 		}
 	}
-	return c.readForWrite(ctx, key)
 }
 
-// readForWrite reads what a write is made from. A stranded node's copy will not do for that.
+// readForWrite is ReadBase for a write that needs Options.Read.
 func (c *Coordinator) readForWrite(ctx context.Context, key string) (replica.Record, error) {
+	return c.ReadBase(ctx, key, &Options{Level: c.cfg.Read})
+}
+
+// ReadBase reads what a write with these options is made from. It reads at Options.Read, so that the write builds on
+// what a read would show. If that fails or keeps it waiting it reads at the write's own level, since the write
+// must be as available as that level says. A stranded node's copy will not do.
+func (c *Coordinator) ReadBase(ctx context.Context, key string, o *Options) (replica.Record, error) {
 	if c.cluster.Stranded() {
 		return replica.Record{}, c.cluster.NotReady()
 	}
-	level := c.cfg.Read
-	if level == Strong { // what follows is no strong write
-		level = Quorum
+	wanted, least := withoutBallot(c.cfg.Read), withoutBallot(o.Level)
+	switch { // hints count for a sloppy write, and cannot be read
+	case o.Sloppy && least.local():
+		least = LocalOne
+	case o.Sloppy:
+		least = One
 	}
-	got, err := c.getInSession(ctx, key, level)
+	if wanted != least {
+		brief, cancel := context.WithTimeout(ctx, c.patienceForBase(ctx, key))
+		defer cancel()
+		if got, err := c.getInSession(brief, key, wanted); err == nil {
+			return got.Record, nil
+		}
+	}
+	got, err := c.getInSession(ctx, key, least)
 	return got.Record, err
+}
+
+// withoutBallot is the level of a read that no strong write follows.
+func withoutBallot(level Level) Level {
+	if level == Strong {
+		return Quorum
+	}
+	return level
+}
+
+// patienceForBase is how long ReadBase waits for owners that the write does not need, since a split takes
+// seconds to be noticed. It allows for spare owners and a write-back, and leaves the write half of its time.
+func (c *Coordinator) patienceForBase(ctx context.Context, key string) time.Duration {
+	var space targetRoom
+	targets := space[:0]
+	if v := c.cluster.View(); v != nil {
+		targets = v.Targets(targets, v.Partition(bytesOf(key)))
+	}
+	deadline, _ := c.life.Deadline(ctx) // the read tells if it has passed
+	return min(4*patienceFor(targets), deadline.Sub(run.Now())/2)
 }
 
 // shown gives what the function is to see. Some of the values that an earlier attempt
