@@ -27,7 +27,7 @@ type Mergeable interface {
 // wraps it, to record calls for instance.
 type Mutator interface {
 	Get(ctx context.Context, key string, opts ...GetOption) (Item, error)
-	// Mutate applies m to the value at key, and creates it if there is none.
+	// Mutate applies m to the value at key, and creates it if there is none, unless m only removes.
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error
 }
 
@@ -67,12 +67,14 @@ var (
 // At a level of a majority it is one step in the key's order, like an Update. At a lower one it reads
 // key at Options.Read, or at its own level while that cannot be had, and an owner applies m to that joined
 // with its own copy. The value keeps its expiry unless m has a TTL. One that is empty or has expired counts as none.
+// A removal from a key without a value leaves it without one.
 func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
 	_, err := db.mutate(ctx, coord.Write{Key: key, Mutation: &m}, level)
 	return err
 }
 
-// MutateAndGet is Mutate, and gives the value as m left it, without later changes.
+// MutateAndGet is Mutate, and gives the value as m left it, without later changes. After a removal from a key
+// without a value that is an empty set or map, which is not stored.
 func (db *DB) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
 	return db.mutateAndGet(ctx, coord.Write{Key: key, Mutation: &m, StrictType: coord.IsForRedis(ctx)}, level)
 }
@@ -83,7 +85,15 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 	if err != nil {
 		return Item{Key: w.Key}, err
 	}
-	return db.opts.Conflicts.item(w.Key, made, func() time.Time { return time.Time{} }) // even if it has expired since
+	// The value counts even if it has expired since. Only the deletes of ballots have expired at this time.
+	it, err := db.opts.Conflicts.item(w.Key, made, func() time.Time { return time.UnixMilli(1) })
+	if err != nil || it.found {
+		return it, err
+	}
+	// Callers decode what they get, so a removal from nothing gives the empty state, under any dot.
+	empty, err := crdt.State{}.Apply(*w.Mutation, vclock.Dot{Stamp: 1})
+	it.Value, it.found = empty.Append(nil), true
+	return it, err
 }
 
 func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (made replica.Record, err error) {

@@ -69,7 +69,8 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		next, err := c.mutated(w, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 			return paxos.Dot(max(f.Ballot, above+1)), nil, nil
 		})
-		if err != nil {
+		// An expired value has to be superseded, or a node with a slower clock could still build on it.
+		if err != nil || next.Tombstone && !siblings.AllExpired(f.Set, now) {
 			return decision{answer: err}, nil
 		}
 		next.Dot = vclock.Dot{}
@@ -78,6 +79,9 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	out, err := call.run()
 	if err = cmp.Or(err, out.answer); err != nil {
 		return replica.Record{}, err
+	}
+	if out.wrote == nil {
+		return foundAt(out.held, 0).Record, nil
 	}
 	return replica.FromSet(*out.wrote), nil
 }
@@ -134,7 +138,8 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 	return step, nil
 }
 
-// mutated gives the value and the deadline that w's mutation makes of all that a key holds. issue gives the change
+// mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
+// without a value gives a tombstone, since an empty value would never expire. issue gives the change
 // a dot above a stamp, and may tell which actors have ended: see endedActors.
 func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)) (vclock.Sibling, error) {
 	key, m, alive := w.Key, w.Mutation, siblings.Alive(set, now)
@@ -153,6 +158,9 @@ func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue fun
 	if err != nil {
 		return vclock.Sibling{}, errs.FromCRDT(key, err)
 	}
+	if len(alive) == 0 && isEmptyCollection(after) {
+		return vclock.Sibling{Dot: dot, Tombstone: true}, nil
+	}
 	value := after.Append(nil)
 	// What two sides have made too large together may still be made smaller.
 	if n := len(value); n > store.MaxValueBytes || n > c.cfg.MaxValueBytes && n > len(before.Append(nil)) {
@@ -163,6 +171,11 @@ func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue fun
 		next.Deadline = now.Add(m.TTL).UnixMilli()
 	}
 	return next, nil
+}
+
+// isEmptyCollection reports whether s is a set without elements or a map without fields.
+func isEmptyCollection(s crdt.State) bool {
+	return s.Kind() != crdt.CounterKind && len(s.Elements()) == 0 && len(s.Fields()) == 0
 }
 
 // endedActors tells the dots whose counts a step in partition p may take over, or is nil. That
