@@ -65,8 +65,7 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	if took < SpareAfter && h.silent.Load() {
 		h.silent.Store(false)
 	} else if took >= SpareAfter {
-		h.stalled.Store(true)
-		h.stalledAt.Store(now.UnixNano())
+		h.noteStall(now)
 	}
 	if time.Duration(now.UnixNano()-h.answered.Load()).Abs() < sampleEvery {
 		return
@@ -78,6 +77,19 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	}
 	since := float64(max(now.UnixNano()-last, 0))
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
+}
+
+// NoteListing is NoteRead for an answer whose time depends on how many keys the member has passed over. It
+// counts only if it has stalled, and leaves the mean alone.
+func (n *Node) NoteListing(now time.Time, took time.Duration) {
+	if took-n.RoundTrip() >= SpareAfter {
+		n.Health.noteStall(now)
+	}
+}
+
+func (h *Health) noteStall(now time.Time) {
+	h.stalled.Store(true)
+	h.stalledAt.Store(now.UnixNano())
 }
 
 // forgive forgets a stall that is long past, or that a slow disk explains: of that the member tells when it is over.

@@ -97,6 +97,11 @@ func (t *Target) Rank() int {
 	return 2
 }
 
+// CompareStalls is negative if t has stalled a read longer ago than u, or not within shakyFor.
+func (t *Target) CompareStalls(u *Target) int {
+	return cmp.Compare(t.Health.stalledAt.Load(), u.Health.stalledAt.Load())
+}
+
 // before reports whether a read asks t rather than u: by Rank, by distance, by how long ago each has stalled,
 // and by zone.
 func (t *Target) before(u *Target) bool {
@@ -106,8 +111,8 @@ func (t *Target) before(u *Target) bool {
 	if nearer := t.nearerThan(u); nearer || u.nearerThan(t) {
 		return nearer
 	}
-	if a, b := t.Health.stalledAt.Load(), u.Health.stalledAt.Load(); a != b {
-		return a < b
+	if order := t.CompareStalls(u); order != 0 {
+		return order < 0
 	}
 	if t.SameZone != u.SameZone {
 		return t.SameZone

@@ -68,6 +68,7 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 	}
 	var reads []*keyRead
 	var first shares
+	start := run.Now()
 	for _, i := range todo {
 		p := v.Partition(bytesOf(keys[i]))
 		targets, need, err := choose(v, p, &Failure{Op: OpGet, Level: level}, nil)
@@ -75,8 +76,9 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 			left = append(left, i)
 			continue
 		}
+		asked := askedAtFirst(targets, need, v.Moving(p), start)
 		k := &keyRead{Read: replica.NewRead(need, len(targets)), index: i, key: keys[i], targets: targets, holders: holdersNeeded(targets, level, need, false)}
-		for range need.Prefix(len(targets)) {
+		for range asked {
 			k.askNext(len(reads), &first)
 		}
 		reads = append(reads, k)
@@ -100,15 +102,16 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 func leftOut(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded }
 
 // collectReads sends the shares and counts what comes back in time. After each SpareAfter it
-// asks one more owner of every key that is still open. It ends at an answer that the caller has no
-// room for, and gives its size.
+// asks one more owner of every key that is still open, and counts the time against the first owners that are
+// silent, as a single read does. It ends at an answer that the caller has no room for, and gives its size.
 func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first shares, reads []*keyRead, deadline time.Time) (lacksRoom int) {
 	answered := make(chan *share, (1+replica.MaxOwners)*len(v.Nodes)) // all that may be asked
 	c.sendShares(v, replica.OpReadMany, first, answered, deadline)
-	spareAt := run.Now().Add(first.patience())
+	spareAt, silent := run.Now().Add(first.patience()), slices.Clone(first)
 	for outstanding := len(first); outstanding > 0 && slices.ContainsFunc(reads, (*keyRead).pending); {
 		if s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered); err == nil {
 			outstanding--
+			silent = slices.DeleteFunc(silent, func(other *share) bool { return other == s })
 			if n := s.room(); !room.Take(ctx, n) || slices.ContainsFunc(s.reply.Answers, leftOut) && room.Of(ctx).Hurried() {
 				return max(n, 1)
 			}
@@ -122,6 +125,9 @@ func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first s
 			continue
 		} else if ctx.Err() != nil || !spareAt.Before(deadline) {
 			return 0
+		}
+		for _, s := range silent {
+			s.to.NoteRead(run.Now(), run.Since(s.sent))
 		}
 		var spares shares
 		for n, k := range reads {

@@ -88,12 +88,8 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	if c.prepare != nil {
 		c.op, spareAfter = paxos.OpPrepare, spareVoterAfter
 	}
-	switch {
-	case c.asksAll:
-	case c.joint:
-		first = need.Prefix(len(targets))
-	case len(need.Groups) == 0:
-		first = withSlowOwner(targets, need.Count, start)
+	if !c.asksAll {
+		first = askedAtFirst(targets, need, c.joint, start)
 	}
 	if f.stranded {
 		c.op = replica.OpReadStranded
@@ -149,18 +145,6 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.mu.Unlock()
 	out.Found = found(joined, horizon)
 	return out
-}
-
-// withSlowOwner gives how many targets to ask at first: n, or one more if it is time to try a
-// slow owner again. That one is moved up; the call does not wait for it.
-func withSlowOwner(targets []cluster.Target, n int, now time.Time) int {
-	for i := n; i < len(targets); i++ {
-		if targets[i].Slow && targets[i].Health.RetryDue(now) {
-			targets[i], targets[n] = targets[n], targets[i]
-			return n + 1
-		}
-	}
-	return n
 }
 
 // next claims the next target to ask, or returns -1.

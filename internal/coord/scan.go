@@ -156,6 +156,7 @@ func (s *Scan) blame(chosen []cluster.Target, answers []Answer, failed map[uint6
 	for i, a := range answers {
 		if !a.Done {
 			waited = true
+			chosen[i].NoteListing(run.Now(), s.wait)
 		} else if a.Err != nil {
 			failed[chosen[i].UID] = a.Err
 		} else {
@@ -170,7 +171,7 @@ func (s *Scan) blame(chosen []cluster.Target, answers []Answer, failed map[uint6
 }
 
 // choose gives the owners of partition p to ask: no more than the level needs, those with the
-// fewest strikes, in an order that is the same for partitions with the same owners. spare says
+// fewest strikes and stalls, in an order that is the same for partitions with the same owners. spare says
 // that there are others. If too few are left and all the rest are damaged it gives those that
 // are left along with the error, since it matters whether any of them has a good copy.
 func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
@@ -201,7 +202,7 @@ func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failur
 	slices.SortFunc(order, func(i, j int) int {
 		a, b := &targets[i], &targets[j]
 		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(JointRank(a), JointRank(b)),
-			cmp.Compare(a.Rank(), b.Rank()), strings.Compare(a.ID, b.ID))
+			cmp.Compare(a.Rank(), b.Rank()), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {
 		if out>>i&1 == 0 && need.Possible(out|1<<i, len(targets)) {

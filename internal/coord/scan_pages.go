@@ -14,6 +14,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
+// smallPageBytes is the size up to which a page should come as soon as the answer to a read.
+const smallPageBytes = 64 << 10
+
 // A page is one owner's answer to a scan.
 type page struct {
 	replica.ScanReply
@@ -57,6 +60,9 @@ func (s *Scan) ask(v *cluster.View, stretches []*stretch, budget *atomic.Int64, 
 			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: st.lo, Hi: st.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
 			done := func(got replica.ScanReply, err error) {
 				p := page{got, t.Incoming}
+				if err == nil && p.bytes() <= smallPageBytes {
+					t.NoteListing(run.Now(), run.Since(st.asked))
+				}
 				if err == nil && got.More && !advances(&q, got.Last) {
 					err = replica.ErrMalformed // the same page would be asked for without end
 				}

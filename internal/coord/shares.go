@@ -6,6 +6,7 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )
@@ -21,6 +22,7 @@ type share struct {
 	request  replica.ManyRequest
 	slots    []slot // by record
 	keyBytes int
+	sent     time.Time
 
 	// The owner's answer: a reply, or why there is none.
 	reply  replica.ManyReply
@@ -86,7 +88,9 @@ func (s *share) room() (n int) {
 // sendShares sends each share by OpReadMany or OpWriteMany. Each comes back on answered, which
 // must have room, unless the local disk hangs.
 func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, answered chan<- *share, deadline time.Time) {
+	now := run.Now()
 	for _, s := range all {
+		s.sent = now
 		s.request.To, s.request.Epoch, s.request.Stamp = s.to.UID, v.Number, c.store.Clock.Now()
 	}
 	for left := slices.Clone(all); len(left) > 0; {
@@ -94,9 +98,9 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 		left = left[1:]
 		local := func(p replica.ManyReply) {
 			s.reply = p
-			answered <- s
+			s.deliver(op, answered)
 		}
-		remote := func(a cluster.Answer) { answered <- s.withAnswer(a) }
+		remote := func(a cluster.Answer) { s.withAnswer(a).deliver(op, answered) }
 		var err error
 		switch writes := op == replica.OpWriteMany; {
 		case writes && s.to.Local():
@@ -114,6 +118,17 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 			remote(cluster.Answer{Err: err})
 		}
 	}
+}
+
+// deliver hands over a share that has its answer. One that was read counts for its owner's health, even if nobody
+// waits for it any more, and as one read of an average key: a large share does not make its owner slow.
+func (s *share) deliver(op replica.Op, answered chan<- *share) {
+	if op == replica.OpReadMany && s.failed.err == nil {
+		took := run.Since(s.sent)
+		atOwner := max(took-s.to.RoundTrip(), 0)
+		s.to.NoteRead(s.sent.Add(took), took-atOwner+atOwner/time.Duration(max(len(s.slots), 1)))
+	}
+	answered <- s
 }
 
 // writeToCentre sends a share, and those of the others that have the same keys and lie behind the same link, as

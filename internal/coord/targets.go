@@ -50,6 +50,25 @@ func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster
 	return targets, need, nil
 }
 
+// askedAtFirst gives how many targets a read asks at its start. That is one more than it needs if it is time to
+// try a slow owner again. That one is moved up; the read does not wait for it.
+func askedAtFirst(targets []cluster.Target, need replica.Need, moving bool, now time.Time) int {
+	switch {
+	case moving:
+		return need.Prefix(len(targets))
+	case len(need.Groups) > 0:
+		return len(targets)
+	}
+	n := need.Count
+	for i := n; i < len(targets); i++ {
+		if targets[i].Slow && targets[i].Health.RetryDue(now) {
+			targets[i], targets[n] = targets[n], targets[i]
+			return n + 1
+		}
+	}
+	return n
+}
+
 // patienceFor is how long the answers of healthy targets are waited for, if the call can do without them.
 func patienceFor(targets []cluster.Target) time.Duration {
 	return cluster.SpareAfter + cluster.LongestRoundTrip(targets)
