@@ -6,6 +6,7 @@ import (
 
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm/vfs"
 )
 
 // Checkpoint makes a copy of this node's data in another directory, which must be empty
@@ -39,6 +40,7 @@ func (db *DB) Backup(ctx context.Context, dir string) error {
 }
 
 func (db *DB) checkpoint(ctx context.Context, dir string, link bool) error {
+	dir = vfs.Abs(db.opts.FS, dir)
 	return db.copyTo(ctx, dir, func(ctx context.Context, note store.Note) error { return db.store.Checkpoint(ctx, dir, link, note) })
 }
 
@@ -107,6 +109,7 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 	if err := checkKeep(keep); err != nil {
 		return BackupInfo{}, err
 	}
+	dir = vfs.Abs(db.opts.FS, dir)
 	var done store.Increment
 	err := db.copyTo(ctx, dir, func(ctx context.Context, note store.Note) (err error) {
 		if db.cluster.View() == nil { // its empty backups would push others out
@@ -126,6 +129,7 @@ func (db *DB) PruneBackups(ctx context.Context, backup string, keep int) (Backup
 	if err := checkKeep(keep); err != nil {
 		return BackupInfo{}, err
 	}
+	backup = vfs.Abs(db.opts.FS, backup)
 	var done store.Increment
 	err := db.background(ctx, func(ctx context.Context) (err error) {
 		done, err = db.store.PruneBackups(ctx, backup, keep)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"path"
 	"sync/atomic"
 	"time"
 
@@ -62,13 +63,24 @@ type DB struct {
 
 // Open opens the node whose data is in dir, creating it if there is none; dir ""
 // keeps everything in memory. It returns as soon as the node runs; Ready waits
-// until it can serve.
+// until it can serve. Relative directories, also in the options, are resolved once, as by
+// vfs.Abs, so the process may change its working directory afterwards.
 //
 // Errors: ErrInvalid for options that cannot work, or a directory that only has backups
 // in it or is one level off a node's, ErrLocked for one in use, ErrIncompatible for one of
 // a newer format or of another cluster or node, ErrCorrupt for a damaged file, ErrListen
 // for an address that cannot be used.
 func Open(dir string, o *Options) (*DB, error) {
+	full, o := withFullNames(dir, o)
+	db, err := openAt(full, o)
+	if err != nil && full != dir {
+		return nil, &renamedError{err, full, path.Clean(dir)}
+	}
+	return db, err
+}
+
+// openAt is Open for full names.
+func openAt(dir string, o *Options) (*DB, error) {
 	db, err := start(dir, o)
 	if err != nil {
 		return nil, err
@@ -84,7 +96,7 @@ func Open(dir string, o *Options) (*DB, error) {
 
 // start opens a node and has it run.
 func start(dir string, o *Options) (*DB, error) {
-	given := *cmp.Or(o, &Options{})
+	given := *o
 	db := &DB{opts: given.withDefaults(dir), closed: make(chan error, 1)}
 	advertise, err := cluster.Advertised(given.Advertise, given.Listen)
 	if err != nil {

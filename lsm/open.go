@@ -24,7 +24,8 @@ import (
 // fails with ErrLocked while somebody else has it open, with ErrCorrupt when
 // something that was acknowledged is damaged, and with ErrIncompatible when the
 // directory needs a newer version. A tree that is there opens on a full volume, too: reads
-// go on, and writes when there is room. Nil options are all defaults.
+// go on, and writes when there is room. Nil options are all defaults. A relative dir or
+// ColdDir is resolved once, as by vfs.Abs.
 //
 // Nothing irreversible happens before everything has been read: a crash during
 // Open leaves a directory that opens as well as before.
@@ -36,6 +37,7 @@ func Open(dir string, o *Options) (*Tree, error) {
 	if dir == "" {
 		return nil, fmt.Errorf("%w: Open without a directory", ErrInvalid)
 	}
+	dir, opts.ColdDir = vfs.Abs(opts.FS, dir), vfs.Abs(opts.FS, opts.ColdDir)
 	if err := vfs.MakeDir(opts.FS, dir); err != nil {
 		return nil, fmt.Errorf("lsm: creating the directory: %w", err)
 	}

@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+
+	"example.com/kvstore/lsm/vfs"
 )
 
 // Certificates gives a function that tells what the files of a certificate and its key hold now.
@@ -38,7 +40,10 @@ func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
 // renewing gives a function that tells what some PEM files hold now, or nothing if they have no
 // names. While they are missing, half written or do not fit, it tells what they held before.
 func renewing[T any](log *slog.Logger, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
-	r := &renewal[T]{files: files, parse: parse}
+	r := &renewal[T]{parse: parse}
+	for _, file := range files {
+		r.files = append(r.files, vfs.Abs(vfs.OS, file))
+	}
 	if files[0] == "" {
 		return func() (none T) { return none }, nil
 	}

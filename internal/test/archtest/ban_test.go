@@ -77,6 +77,7 @@ var permits = map[string]permit{
 	"internal/names/own.go":     {[]string{"net"}, "the addresses of this machine"},
 	"lsm/clock.go":              {[]string{"time"}, "the default clock of a tree that is used alone"},
 	"lsm/random.go":             {[]string{"crypto/rand"}, "the default source of what nobody may foresee"},
+	"lsm/vfs/abs.go":            {[]string{"os", "path/filepath"}, "the real file system: the working directory"},
 	"lsm/vfs/direct_linux.go":   {[]string{"os", xsys}, "the real file system: writes past the page cache"},
 	"lsm/vfs/memory_linux.go":   {[]string{"os", xsys}, "how much memory there is"},
 	"lsm/vfs/os.go":             {[]string{"os"}, "the real file system"},

@@ -108,7 +108,7 @@ var graph = map[string]edges{
 	"internal/move":          {imports: part("gossip", "internal/fleet", "internal/pace", "internal/cluster", "internal/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
 	"internal/inspect":       {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store"), tests: wholeNodes},
 	"internal/limits":        {imports: part("lsm", "lsm/vfs")},
-	"internal/settings":      {imports: []string{"lsm"}},
+	"internal/settings":      {imports: []string{"lsm", "lsm/vfs"}},
 	"internal/fleet":         {imports: []string{"topology"}, tests: []string{"ring"}},
 	"internal/series":        {imports: part("lsm/vfs")},
 	"internal/restore":       {imports: part("internal/series", "internal/store", "lsm", "lsm/vfs", "topology")},

@@ -1,0 +1,45 @@
+package vfs
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// Abs gives a name that goes on meaning what name means now when the process changes its working
+// directory. Only names of OS depend on that, also behind Faulty and Windows. Those of other file
+// systems are given as they are, and so are "" and a name whose full path the process may not follow.
+func Abs(fsys FS, name string) string {
+	if name == "" || filepath.IsAbs(name) || !isOS(fsys) {
+		return name
+	}
+	full, err := fullName(name)
+	if err != nil {
+		return name
+	}
+	return filepath.ToSlash(full)
+}
+
+func fullName(name string) (string, error) {
+	if filepath.VolumeName(name) != "" || strings.HasPrefix(filepath.ToSlash(name), "/") {
+		return filepath.Abs(name) // on Windows it lacks only a drive, or only a directory
+	}
+	dir, err := os.Getwd()
+	if err != nil {
+		return "", err
+	}
+	// The shell's name of the directory may lead through a link, which has another parent and may be changed.
+	dir, err = filepath.EvalSymlinks(dir)
+	return filepath.Join(dir, name), err
+}
+
+func isOS(fsys FS) bool {
+	switch f := fsys.(type) {
+	case *faultyFS:
+		return isOS(f.fs)
+	case *windowsFS:
+		return isOS(f.FS)
+	}
+	_, is := fsys.(osFS)
+	return is
+}

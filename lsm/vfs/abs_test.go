@@ -1,0 +1,27 @@
+package vfs
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestAbs(t *testing.T) {
+	top, err := filepath.EvalSymlinks(t.TempDir())
+	require.NoError(t, err)
+	target, link := filepath.Join(top, "releases", "1"), filepath.Join(top, "current")
+	require.NoError(t, os.MkdirAll(target, dirMode))
+	if err := os.Symlink(target, link); err != nil {
+		t.Skip(err)
+	}
+	t.Chdir(link)
+	for _, fsys := range []FS{OS, Windows(Faulty(OS, nil))} {
+		require.Equal(t, filepath.ToSlash(filepath.Join(target, "data")), Abs(fsys, "data"))
+		require.Equal(t, filepath.ToSlash(filepath.Join(top, "releases", "data")), Abs(fsys, "../data"))
+		require.Equal(t, link, Abs(fsys, link))
+		require.Empty(t, Abs(fsys, ""))
+	}
+	require.Equal(t, "data", Abs(Faulty(NewMem(1), nil), "data"))
+}
