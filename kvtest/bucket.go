@@ -20,6 +20,9 @@ type Bucket struct {
 	objects map[string][]byte
 	faults  BucketFaults
 	traffic BucketTraffic
+
+	second time.Time // in which it has served so many requests
+	served int
 }
 
 // BucketFaults are what is wrong with a Bucket.
@@ -30,6 +33,10 @@ type BucketFaults struct {
 	Away, Full, Locked bool
 	// LosesAnswers carries puts and deletes out, and fails them all the same.
 	LosesAnswers bool
+	// BytesPerSecond slows each put down by its size; 0 is no limit.
+	BytesPerSecond int
+	// RequestsPerSecond refuses the requests of each second beyond so many; 0 is no limit.
+	RequestsPerSecond int
 }
 
 // BucketTraffic is what a Bucket has been asked so far.
@@ -62,10 +69,13 @@ func (b *Bucket) Objects() map[string][]byte {
 // Clone gives a sound bucket with the present contents.
 func (b *Bucket) Clone() *Bucket { return &Bucket{objects: b.Objects()} }
 
-// serve carries a request out under the lock.
-func (b *Bucket) serve(ctx context.Context, changes bool, do func() error) error {
+// serve carries a request that sends size bytes out under the lock.
+func (b *Bucket) serve(ctx context.Context, changes bool, size int, do func() error) error {
 	b.mu.Lock()
 	delay := b.faults.Delay
+	if rate := b.faults.BytesPerSecond; rate > 0 {
+		delay += time.Duration(size) * time.Second / time.Duration(rate)
+	}
 	b.traffic.Requests++
 	b.mu.Unlock()
 	if delay > 0 {
@@ -80,6 +90,13 @@ func (b *Bucket) serve(ctx context.Context, changes bool, do func() error) error
 	if b.faults.Away {
 		return errors.New("kvtest: the bucket is away")
 	}
+	if time.Since(b.second) >= time.Second {
+		b.second, b.served = time.Now(), 0
+	}
+	b.served++
+	if limit := b.faults.RequestsPerSecond; limit > 0 && b.served > limit {
+		return errors.New("kvtest: the bucket asks to slow down")
+	}
 	err := do()
 	if changes && b.faults.LosesAnswers {
 		return errors.New("kvtest: the bucket's answer is lost")
@@ -89,7 +106,7 @@ func (b *Bucket) serve(ctx context.Context, changes bool, do func() error) error
 
 // Put is that of kvstore.Bucket.
 func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
-	return b.serve(ctx, true, func() error {
+	return b.serve(ctx, true, len(data), func() error {
 		if b.faults.Full {
 			return errors.New("kvtest: the bucket is full")
 		}
@@ -104,7 +121,7 @@ func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 
 // Get is that of kvstore.Bucket.
 func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int) (data []byte, err error) {
-	err = b.serve(ctx, false, func() error {
+	err = b.serve(ctx, false, 0, func() error {
 		object, ok := b.objects[name]
 		if !ok {
 			return fmt.Errorf("kvtest: %s: %w", name, fs.ErrNotExist)
@@ -119,7 +136,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int)
 
 // List is that of kvstore.Bucket.
 func (b *Bucket) List(ctx context.Context, after string) (names []string, err error) {
-	err = b.serve(ctx, false, func() error {
+	err = b.serve(ctx, false, 0, func() error {
 		names = slices.DeleteFunc(slices.Collect(maps.Keys(b.objects)), func(name string) bool { return name <= after })
 		return nil
 	})
@@ -129,7 +146,7 @@ func (b *Bucket) List(ctx context.Context, after string) (names []string, err er
 
 // Delete is that of kvstore.Bucket.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
-	return b.serve(ctx, true, func() error {
+	return b.serve(ctx, true, 0, func() error {
 		if b.faults.Locked {
 			return errors.New("kvtest: the bucket is locked")
 		}

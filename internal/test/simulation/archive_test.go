@@ -20,7 +20,7 @@ import (
 )
 
 // TestSimArchive is TestSimEverything and TestSimPlatform with an archive in every world, and more of the faults
-// that it has to make up for.
+// that it has to make up for. Most worlds also import data while the bucket is in trouble.
 //
 //	go test ./internal/test/simulation -run TestSimArchive -v -seeds 500
 func TestSimArchive(t *testing.T) {
@@ -38,7 +38,7 @@ func TestSimArchive(t *testing.T) {
 			w.faults = append(w.faults, someOf(d, hard)...)
 			return w
 		}
-		simulate(t, seed, archived(draw, seed, 1), func(s *sim) {
+		simulate(t, seed, importing(archived(draw, seed, 1)), func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {
 				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
@@ -57,6 +57,8 @@ type archive struct {
 	bucket *kvtest.Bucket
 	// late says that the nodes get the option only after the first act, when they have data.
 	late bool
+	// imports is nil in a world without any.
+	imports *imports
 
 	copies          []copyOfBucket
 	states, refused int
@@ -147,8 +149,17 @@ func (s *sim) afterAct() {
 			s.startAgain(n.Index)
 		}
 	default:
-		status, _ := oneOf(s.dice, s.Running()...).DB().Status(s.T.Context())
-		a.copies = append(a.copies, copyOfBucket{a.bucket.Clone(), status.Archive.RestorableUntil})
+		s.copyBucket()
+		if a.imports.isDue(s.dice) {
+			s.playImport()
+		}
+	}
+}
+
+func (s *sim) copyBucket() {
+	if running := s.Running(); len(running) > 0 {
+		status, _ := oneOf(s.dice, running...).DB().Status(s.T.Context())
+		s.archive.copies = append(s.archive.copies, copyOfBucket{s.archive.bucket.Clone(), status.Archive.RestorableUntil})
 	}
 }
 
@@ -219,6 +230,7 @@ func (s *sim) compare(name string, kv kvstore.KV, from, to time.Time) {
 		items[it.Key] = it
 	}
 	start := s.archive.firstAt(from.Sub(s.epoch) - s.slack())
+	s.judgeImported(name, items, start, to.Sub(s.epoch)+s.slack())
 	for _, k := range s.keys {
 		if len(k.ops) == 0 || k.kind == mutex {
 			continue

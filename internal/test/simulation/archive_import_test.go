@@ -1,0 +1,135 @@
+package simulation
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
+)
+
+// The callers of an act write their keys again and again, which covers up a write that the archive has dropped, and
+// their values never fill a node's buffer. So an import writes large values, each to a key of its own, and deletes some
+// of them once.
+
+// bufferBytes is what a simulated node buffers for the bucket.
+const bufferBytes = 1 << 20
+
+// imports are those of one world.
+type imports struct {
+	left int // that may yet happen
+	keys []*importedKey
+}
+
+type importedKey struct {
+	name        string
+	value       []byte
+	put, delete importCall
+}
+
+// An importCall has the times at which it began and was acknowledged. Either may be never.
+type importCall struct{ began, acknowledged time.Duration }
+
+// importing gives most worlds with an archive one or two imports.
+func importing(draw func(dice) world) func(dice) world {
+	return func(d dice) world {
+		w := draw(d)
+		w.archive.imports = &imports{left: oneOf(d, 0, 1, 1, 2)}
+		return w
+	}
+}
+
+func (i *imports) isDue(d dice) bool { return i != nil && i.left > 0 && d.oneIn(2) }
+
+var importTroubles = []struct {
+	name string
+	kvtest.BucketFaults
+}{
+	{"a sound bucket", kvtest.BucketFaults{}},
+	{"a bucket that is away", kvtest.BucketFaults{Away: true}},
+	{"a bucket that hangs", kvtest.BucketFaults{Delay: time.Hour}},
+	{"a slow link", kvtest.BucketFaults{BytesPerSecond: 30 << 10}},
+	{"a bucket that throttles", kvtest.BucketFaults{RequestsPerSecond: 1, Delay: 50 * time.Millisecond}},
+	{"a bucket that loses answers", kvtest.BucketFaults{LosesAnswers: true}},
+}
+
+// playImport imports among the world's faults while the bucket is in trouble, which may last until horizons have
+// passed the import. The bucket is copied once more while the nodes make up for that.
+func (s *sim) playImport() {
+	a, trouble := s.archive, oneOf(s.dice, importTroubles...)
+	a.imports.left--
+	s.mendAll()
+	h := &harm{fault: fault{name: "import", hits: bucket}, from: s.Now(), to: never, note: "with " + trouble.name}
+	s.harms = append(s.harms, h)
+	var others []fault
+	if s.dice.oneIn(2) {
+		others = slices.DeleteFunc(slices.Clone(s.faults), func(f fault) bool { return f.hits == bucket })
+	}
+	a.bucket.SetFaults(trouble.BucketFaults)
+	over, d := make(chan time.Time), s.dice.fork()
+	go func() {
+		defer close(over)
+		s.importKeys(d)
+	}()
+	s.storm(others, over)
+	s.mendAll()
+	time.Sleep(oneOf(s.dice, 0, 12*time.Second, 50*time.Second, 50*time.Second))
+	a.bucket.SetFaults(kvtest.BucketFaults{})
+	h.to = s.Now()
+	s.storm(others, time.After(s.dice.upTo(5*time.Second)))
+	s.copyBucket()
+}
+
+// importKeys writes so much that each owner gets about twice its buffer.
+func (s *sim) importKeys(d dice) {
+	const valueBytes = 40 << 10
+	all, pause := s.archive.imports, d.upTo(200*time.Millisecond)
+	for range 2 * bufferBytes / valueBytes * max(s.nodes, 3) / 3 {
+		name := fmt.Sprint("imported/", len(all.keys))
+		k := &importedKey{name: name, value: bytes.Repeat([]byte(name), valueBytes/len(name)), delete: importCall{never, never}}
+		for i := range valueBytes / 8 { // the rest compresses, so that disks and links have little to do
+			k.value[i] = byte(d.Uint32())
+		}
+		all.keys = append(all.keys, k)
+		k.put = s.writeOnce(d, func(kv kvstore.KV) error {
+			_, err := kv.Put(s.T.Context(), k.name, k.value, kvstore.Quorum)
+			return err
+		})
+		if old := oneOf(d, all.keys...); d.oneIn(4) && old.put.acknowledged != never && old.delete.began == never {
+			old.delete = s.writeOnce(d, func(kv kvstore.KV) error { return kv.Delete(s.T.Context(), old.name, kvstore.Quorum) })
+		}
+		time.Sleep(d.upTo(pause))
+	}
+}
+
+func (s *sim) writeOnce(d dice, call func(kvstore.KV) error) importCall {
+	w := importCall{s.Now(), never}
+	if running := s.Running(); len(running) > 0 && call(oneOf(d, running...)) == nil {
+		w.acknowledged = s.Now()
+	}
+	return w
+}
+
+// judgeImported wants a state to have the writes that were acknowledged before one time, and none that began after another.
+func (s *sim) judgeImported(state string, items map[string]kvstore.Item, from, to time.Duration) {
+	if s.archive.imports == nil {
+		return
+	}
+	var wrong []string
+	for _, k := range s.archive.imports.keys {
+		switch it := items[k.name]; {
+		case !it.Found() && k.put.acknowledged < from && k.delete.began > to:
+			wrong = append(wrong, fmt.Sprintf("%s is missing, which was written at %v", k.name, k.put.acknowledged))
+		case !it.Found():
+		case k.delete.acknowledged < from:
+			wrong = append(wrong, fmt.Sprintf("%s is there, which was deleted at %v", k.name, k.delete.acknowledged))
+		case k.put.began > to || !bytes.Equal(it.Value, k.value):
+			wrong = append(wrong, k.name+" has a value that nobody had written")
+		}
+	}
+	if wrong != nil {
+		s.T.Fatalf("BROKEN archive: imports (%d keys) in the state %s between %v and %v: %s\n%v\n%s", len(wrong), state, from, to, wrong[0], s.world, s.story(nil, 0, never))
+	}
+}
