@@ -32,7 +32,7 @@ type Bucket struct {
 
 var _ kvstore.Bucket = (*Bucket)(nil)
 
-// New is Open for a client of your own, such as one with the credentials of a role. The prefix is a directory, so "shop"
+// New is Open for a client of your own, such as one with other credentials. The prefix is a directory, so "shop"
 // does not include "shop2".
 func New(client *minio.Client, bucket, prefix string) *Bucket {
 	prefix = strings.Trim(prefix, "/")
