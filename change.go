@@ -128,7 +128,7 @@ func (r Recovery) String() string {
 // owners of some keys, are gone for good. ACKNOWLEDGED WRITES MAY BE LOST, and deleted keys may be
 // back. Call it at one survivor, which need not be ready, and name all that are gone. It returns
 // when the survivors have copied to each other what they have. The named members are refused for
-// ever; new nodes may join under their names.
+// ever; new nodes may join under their names. With an Archive, RestoreFrom loses less.
 //
 // It first waits until they count as dead, some 15 s. It is refused with ErrInvalid if one of them
 // answers, if another member is dead too, or if Remove would do; the error names the call that works.

@@ -291,14 +291,15 @@ func recoverCommand(out *output) *cobra.Command {
 		Long: `Make the surviving members the cluster when a majority is gone for good.
 
 Start all survivors, which need not become ready, and name all members that are
-gone. Acknowledged writes may be lost, and deleted keys may be back. To recover
+gone. Acknowledged writes may be lost, and deleted keys may be back. If the
+cluster has an archive, 'kvctl serve --restore-from' loses less. To recover
 offline, or with backups of the lost members, use 'kvctl restore' instead.`,
 		Example: "  kvctl recover n2 --accept-data-loss",
 	}
 	accepted := cmd.Flags().Bool("accept-data-loss", false, "confirm that the members are gone, not merely cut off")
 	return withCluster(cmd, func(ctx context.Context, r *remote, gone []string) error {
 		if !*accepted {
-			return usagef("what only %s had will be lost; if that is so, add --accept-data-loss", strings.Join(gone, " and "))
+			return usagef("what only %s had will be lost; if that is so, add --accept-data-loss (with an archive, restore that instead)", strings.Join(gone, " and "))
 		}
 		var loss kvstore.Recovery
 		if err := withProgress(ctx, out, r.Status, func(ctx context.Context) (err error) {

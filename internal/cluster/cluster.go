@@ -190,6 +190,9 @@ func (c *Cluster) Close() error {
 // Listens reports whether other nodes can reach this one.
 func (c *Cluster) Listens() bool { return c.mux != nil }
 
+// Archives reports whether the node keeps an archive.
+func (c *Cluster) Archives() bool { return c.cfg.Archives }
+
 // Metrics are those of the connections.
 func (c *Cluster) Metrics() transport.Metrics {
 	if c.mux == nil {

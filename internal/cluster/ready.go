@@ -223,12 +223,20 @@ func (c *Cluster) NotReady() error {
 	}
 	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, v.Voters())
 	if c.Stranded() {
-		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, see {DB.ForceRecoverWithDataLoss|'kvctl recover'})", waiting)
+		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, %w)", waiting, c.lastResort())
 	}
 	if why = append(why, m.seeds.trouble()...); why != nil {
 		return fmt.Errorf("%w: %w", waiting, why)
 	}
 	return waiting
+}
+
+// lastResort is the advice for a lost majority. An archive has the writes that a recovery would give up.
+func (c *Cluster) lastResort() error {
+	if c.cfg.Archives {
+		return wording.Errorf("restore the archive, which loses less than {DB.ForceRecoverWithDataLoss|'kvctl recover'}; {Status|'kvctl status'} tells how")
+	}
+	return wording.Errorf("see {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 }
 
 // notMember tells why a node that is to join is no member yet.

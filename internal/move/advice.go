@@ -27,7 +27,7 @@ type Sighting struct {
 
 // Advice says what the operator has to do, given a sighting of each member, or is nil.
 func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting) error {
-	s := &survey{View: v, told: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen))}
+	s := &survey{View: v, told: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)), archives: m.cluster.Archives()}
 	for i, member := range seen {
 		if s.told[i].Incomplete = member.Incomplete; member.Answers {
 			s.epochs[i] = v.Number
@@ -60,9 +60,15 @@ func (s *survey) adviseRecovery() error {
 	if len(gone) == 0 || !s.needsForce(gone) {
 		return nil
 	}
-	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, use "+
-		"{DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, which may lose acknowledged writes", strings.Join(gone, ", "), strings.Join(gone, " "))
+	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, which may lose acknowledged writes", strings.Join(gone, " "))
+	if s.archives {
+		recovery = wording.Errorf("%w; only if the archive is of no use, %w, also from the archive's latest state", errUseArchive, recovery)
+	}
+	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, %w", strings.Join(gone, ", "), recovery)
 }
+
+// errUseArchive comes before a recovery, since the archive has the writes that only the lost members had.
+var errUseArchive = wording.Errorf("stop all members and restore the archive, by starting empty nodes with {Options.RestoreFrom|--restore-from}")
 
 // adviseRemoval is for missing members that the others can do without.
 func (s *survey) adviseRemoval() error {
@@ -111,8 +117,11 @@ func (m *Mover) adviseRestore(ctx context.Context, s *survey) error {
 	if n == 0 {
 		return nil
 	}
-	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; stop all members, "+
-		"make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, and add the others with empty directories", n)
+	way := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, and add the others with empty directories")
+	if s.archives {
+		way = wording.Errorf("%w; or else %w", errUseArchive, way)
+	}
+	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, way)
 }
 
 // askLosses asks all members for their reports, and gives a function that waits for them.

@@ -90,7 +90,7 @@ func (m *Mover) olderMembers(ctx context.Context, v *cluster.View, refused error
 }
 
 // errStartOrRecover is the advice where no survey tells who is missing.
-var errStartOrRecover = wording.Errorf("start the members that are down; if they are gone for good, stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
+var errStartOrRecover = wording.Errorf("start the members that are down; if they are gone for good, restore the archive if there is one, or else stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 
 // majorityLost refuses to do without some members. advice may be nil.
 func majorityLost(advice error) error {
