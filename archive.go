@@ -32,8 +32,9 @@ type Bucket interface {
 	Delete(ctx context.Context, name string) error
 }
 
-// DirBucket is a directory that all nodes share. It is created if the one above it exists. So put it two levels
-// below a mount point: a volume that is not mounted is then an error, and does not look like an empty archive.
+// DirBucket is a directory that all nodes share. It is created if the one above it exists, but not by a node that has
+// archived there before. So put it two levels below a mount point: a volume that is not mounted is then an error for
+// new nodes too, and does not look like an empty archive.
 func DirBucket(dir string) Bucket { return &archive.Dir{FS: vfs.OS, Path: dir} }
 
 // An Archive is a continuous backup, from which a cluster can be restored to any time: see docs/backup.md. All nodes
@@ -70,8 +71,9 @@ type RestoreFrom struct {
 	At time.Time
 	// IfArchived forms an empty cluster if the Bucket is empty, so that the options can be the same at every start.
 	IfArchived bool
-	// AllowPartial restores all that is left although writes after the time reached are known to be missing, as when
-	// a data centre was away or an object is damaged.
+	// AllowPartial restores all that is left although writes are known to be missing, as when a data centre was away
+	// or an object is damaged. If some are from before the time reached, each node names its partitions that may lack
+	// them, in the log and in ArchiveStatus.Fault.
 	AllowPartial bool
 	// ClusterID chooses between two clusters that have written to the Bucket side by side. The error names them.
 	ClusterID string
@@ -129,6 +131,7 @@ func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus 
 			s.Gaps = append(s.Gaps, Gap{archive.Time(g.From), archive.Time(g.Through)})
 		}
 	}
+	s.Fault = cmp.Or(s.Fault, db.restorer.Lacks())
 	return s
 }
 
@@ -179,18 +182,22 @@ func (db *DB) openArchive() {
 		keys, _ := archive.NewKeys(secrets)
 		return archive.NewRemote(b, keys)
 	}
-	if a := o.Archive; a != nil {
-		db.archiver = archiver.New(db.life, db.store, db.cluster, archiver.Config{Remote: remote(a.Bucket, a.Keys), DiskIsShort: db.diskIsShort,
-			Keep: cmp.Or(a.Keep, 7*24*time.Hour), Every: cmp.Or(a.Every, time.Second), BufferBytes: int(max(o.archiveBytes()*3/16, 1<<20))})
-	}
-	db.restorer.Cluster, db.restorer.Archiver = db.cluster, db.archiver
+	config := archiver.Config{Ties: archiver.OpenTies(db.store), DiskIsShort: db.diskIsShort, BufferBytes: int(max(o.archiveBytes()*3/16, 1<<20))}
 	if r := o.RestoreFrom; r != nil {
 		source := &archiver.Source{Backups: slices.Clone(r.Backups), FS: o.FS, At: archive.MillisOf(r.At), ClusterID: r.ClusterID, IfArchived: r.IfArchived, AllowPartial: r.AllowPartial}
 		if r.Bucket != nil {
 			source.Remote = remote(r.Bucket, r.Keys)
 		}
+		if r.IfArchived {
+			config.ComesBackFrom = source.Remote
+		}
 		db.restorer.Source = source
 	}
+	if a := o.Archive; a != nil {
+		config.Remote, config.Keep, config.Every = remote(a.Bucket, a.Keys), cmp.Or(a.Keep, 7*24*time.Hour), cmp.Or(a.Every, time.Second)
+		db.archiver = archiver.New(db.life, db.store, db.cluster, config)
+	}
+	db.restorer.Cluster, db.restorer.Archiver = db.cluster, db.archiver
 }
 
 func (db *DB) diskIsShort() bool {

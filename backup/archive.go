@@ -14,7 +14,8 @@ import (
 
 // An Archive reads what nodes with kvstore.Options.Archive have written, also while they go on. It needs no node,
 // never writes to the bucket, and has nothing to close. Its errors are those of kvstore.RestoreFrom, and
-// kvstore.ErrUnavailable for a bucket that cannot be read. It is safe for concurrent use.
+// kvstore.ErrUnavailable for a bucket that cannot be read: it repeats a request for a minute, or the first one for
+// 5 s. It is safe for concurrent use.
 type Archive struct {
 	remote  *archive.Remote
 	cluster string
@@ -31,6 +32,7 @@ func Open(ctx context.Context, b kvstore.Bucket, keys [][]byte) (*Archive, error
 		return nil, err
 	}
 	a := &Archive{remote: archive.NewRemote(b, checked)}
+	a.remote.Patient = true
 	c, err := a.remote.Empty().Refresh(ctx)
 	if err == nil && len(c.Histories) == 0 {
 		_, err = c.View("", 0, 0)

@@ -26,8 +26,9 @@ type Catalog struct {
 	listed     map[Name]bool
 	unfinished map[string]Name // files that a Dir has begun
 	heads      map[Name]*Upload
-	condemned  map[Name]*Flaw // by part(0) of the upload whose pages have failed
-	folded     []Name         // tails that a sound fold includes
+	condemned  map[Name]*Flaw      // by part(0) of the upload whose pages have failed
+	lost       map[Name]lostTokens // likewise, if a partial view has looked for them
+	folded     []Name              // tails that a sound fold includes
 }
 
 // Empty is the catalog from which to Refresh for the first time.
@@ -82,7 +83,7 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
-	next.condemned = c.condemned
+	next.condemned, next.lost = c.condemned, c.lost
 	var uploads []*Upload
 	for names := next.headNames(); len(names) > 0; {
 		var first []Name
@@ -105,8 +106,15 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 }
 
 // List gives a catalog that has only the names.
-func (r *Remote) List(ctx context.Context) (*Catalog, error) {
-	texts, err := r.list(ctx)
+func (r *Remote) List(ctx context.Context) (*Catalog, error) { return r.listThrough(ctx, "") }
+
+// Glance is List that spares the request for what may follow the page with the newest tail. So it may miss names, but seldom.
+func (r *Remote) Glance(ctx context.Context, newest Name) (*Catalog, error) {
+	return r.listThrough(ctx, newest.String())
+}
+
+func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error) {
+	texts, err := r.list(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -134,6 +142,11 @@ func (c *Catalog) IsEmpty() bool { return len(c.listed) == 0 }
 
 // Has reports whether the bucket had an object.
 func (c *Catalog) Has(n Name) bool { return c.listed[n] }
+
+// HasCluster reports whether the bucket had a head of a cluster.
+func (c *Catalog) HasCluster(cluster string) bool {
+	return c.Newest(func(n Name) bool { return n.Cluster == cluster }).Cluster != ""
+}
 
 // Newest is the name of the latest head that matches, or the zero Name.
 func (c *Catalog) Newest(matches func(Name) bool) (newest Name) {
@@ -182,7 +195,7 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 	defer cancel()
 	var mu sync.Mutex
 	run.Each(maxRequests/2, slices.DeleteFunc(slices.Clone(names), func(n Name) bool { return known[n] != nil }), func(n Name) {
-		u, failed := c.remote.head(ctx, n)
+		u, failed := c.remote.Head(ctx, n)
 		mu.Lock()
 		defer mu.Unlock()
 		c.heads[n] = u
@@ -289,7 +302,7 @@ func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) err
 		}
 		return nil
 	}
-	_, err := c.remote.head(ctx, own)
+	_, err := c.remote.Head(ctx, own)
 	if errors.Is(err, errs.Corrupt) { // damage is no reason to stop archiving
 		return nil
 	}

@@ -32,7 +32,7 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 	for _, n := range c.headNames() {
 		u, err := c.heads[n], error(nil)
 		if u == nil {
-			u, err = r.head(ctx, n)
+			u, err = r.Head(ctx, n)
 		}
 		if err == nil {
 			objects, bytes = objects+1+len(u.Parts), bytes+u.Bytes+int64(preambleBytes+n.N)

@@ -237,9 +237,14 @@ func (c *class) sources(b *base, at int64) (found []source) {
 		}
 	}
 	for _, u := range slices.Concat(c.Tails, c.patches) {
-		if u.Highest > b.horizon && holders[u.UID] && u.From <= at && (u.Kind == Tail || u.Through <= at) {
+		if holders[u.UID] && u.mayCount(b.horizon, at) {
 			found = append(found, source{u, at})
 		}
 	}
 	return found
+}
+
+// mayCount reports whether a tail or patch may have records above a horizon that were logged by a time.
+func (u *Upload) mayCount(horizon uint64, at int64) bool {
+	return u.Highest > horizon && u.From <= at && (u.Kind == Tail || u.Through <= at)
 }

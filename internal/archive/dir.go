@@ -23,6 +23,24 @@ type Dir struct {
 	puts atomic.Uint64
 }
 
+// Directory is the path of a bucket that is a Dir, and else empty.
+func (r *Remote) Directory() string {
+	if d, ok := r.bucket.(*Dir); ok {
+		return d.Path
+	}
+	return ""
+}
+
+// KnowsDirectory has a Dir with this path fail while it is not there, instead of being created.
+func (r *Remote) KnowsDirectory(path string) {
+	if d, ok := r.bucket.(*Dir); ok && d.Path == path {
+		d.seen.Store(true)
+	}
+}
+
+// A dirError says that the path does not lead to a directory, which no further try changes.
+type dirError struct{ error }
+
 // Put writes the file under another name first, so that no reader sees a part of it.
 func (d *Dir) Put(_ context.Context, name string, data []byte) error {
 	exists, err := d.exists()
@@ -89,7 +107,7 @@ func (d *Dir) exists() (bool, error) {
 	info, err := d.FS.Stat(d.Path)
 	switch {
 	case err == nil && !info.Dir:
-		return false, fmt.Errorf("%s is no directory", d.Path)
+		return false, dirError{fmt.Errorf("%s is no directory", d.Path)}
 	case err == nil:
 		d.seen.Store(true)
 		return true, nil
@@ -100,7 +118,7 @@ func (d *Dir) exists() (bool, error) {
 	beside, err := d.FS.List(path.Dir(dir))
 	isDeadLink := slices.Contains(beside, path.Base(dir))
 	if err != nil || isDeadLink || dir == "" || d.seen.Load() {
-		return false, fmt.Errorf("the directory %q is not there (is its volume mounted?)", d.Path)
+		return false, dirError{fmt.Errorf("the directory %q is not there (is its volume mounted?); to begin a new archive there, create it", d.Path)}
 	}
 	return false, nil
 }

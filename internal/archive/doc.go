@@ -7,6 +7,7 @@
 //	Catalog         what a bucket holds, and lacks          catalog.go, history.go, check.go
 //	                which times that covers                 coverage.go, spans.go
 //	View, Reader    the keys at one time                    view.go, reader.go, pages.go, merge.go
+//	                all that is left of them                remains.go, lost.go
 //	Need            what an owner has to upload             need.go
 //	Fold, Prune     fewer objects, and no old ones          fold.go, prune.go
 //

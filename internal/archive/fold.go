@@ -25,7 +25,9 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 	for first := range tails {
 		n, bytes, full := 0, int64(0), false
 		for _, u := range tails[first:] {
-			if n > 0 && (u.From != tails[first+n-1].Through || u.Level != tails[first].Level && !ended) {
+			follows := n == 0 || u.From == tails[first+n-1].Through
+			alike := u.MayHaveHoles() == tails[first].MayHaveHoles() && (u.Level == tails[first].Level || ended)
+			if !follows || !alike {
 				break
 			}
 			bytes += u.Bytes
@@ -35,7 +37,7 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 			}
 			n++
 		}
-		if n == FoldTails || n >= 3 && (full || ended) {
+		if n == FoldTails || n >= 3 && full || n >= 2 && ended {
 			return tails[first : first+n]
 		}
 	}
@@ -51,7 +53,7 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, rest 
 	defer w.Abandon()
 	defer f.Close()
 	w.ReadBack, w.Rest = true, rest
-	w.Header = Header{Began: last.Began, Idle: last.Idle, Closed: last.Closed, Every: last.Every, Scanned: last.Scanned}
+	w.Header = Header{Began: last.Began, Idle: last.Idle, Closed: last.Closed, Every: last.Every, Scanned: last.Scanned, Start: last.Start, Reached: last.Reached}
 	w.Level = 1 + slices.MaxFunc(tails, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
 	var cursors []*cursor
 	for _, u := range tails {

@@ -37,6 +37,7 @@ type History struct {
 	classOf    []*class // by partition
 	highest    uint64   // of the stamps in tails and patches
 	born       int64    // when it was founded, or 0 if no tail tells
+	holesUntil int64    // the end of the last tail that MayHaveHoles, or 0
 }
 
 // A chain is a sequence of tails without a gap.
@@ -120,6 +121,9 @@ func (h *History) addTail(u *Upload) {
 		return
 	}
 	h.Tails = append(h.Tails, u)
+	if u.MayHaveHoles() {
+		h.holesUntil = u.Through
+	}
 	i := slices.IndexFunc(h.chains[u.UID], func(c *chain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
 	if i < 0 || len(marks) < len(u.Marks) {
 		i = len(h.chains[u.UID])
@@ -213,6 +217,25 @@ func (h *History) absent(now int64) (flaws []*Flaw) {
 		}
 	}
 	return flaws
+}
+
+// LeadsTo reports whether an epoch can have come from all placements of the history.
+func (h *History) LeadsTo(e *topology.Epoch) bool {
+	owners := func(e *topology.Epoch, p int) (sum uint64) {
+		for _, i := range e.Ring.Owners(p) {
+			sum += run.Mix(e.Members[i].UID)
+		}
+		return sum
+	}
+	for _, before := range h.placements {
+		for p := range min(before.Ring.Partitions(), e.Ring.Partitions()) {
+			then, now := before.Ring.Changed(p), e.Ring.Changed(p)
+			if then > now || then == now && owners(before, p) != owners(e, p) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 func (h *History) nodeID(uid uint64) string {

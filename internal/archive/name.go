@@ -94,6 +94,9 @@ func Time(millis int64) time.Time {
 
 // Format words a time as flags take it.
 func Format(millis int64) string {
+	if millis == 0 {
+		return "no time"
+	}
 	return time.UnixMilli(millis).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 

@@ -24,6 +24,9 @@ type Need struct {
 	Outdated bool
 	// Stale says that one will be due when the horizon has risen.
 	Stale bool
+	// Suspect says that the base and its tails may not add up to what the owners hold, so that a new one is due at
+	// any horizon: version 0.4.0 has written since, or it is the outcome of a partial restore.
+	Suspect bool
 }
 
 // Needs gives a function that tells the Need of a partition, at an owner with that horizon.
@@ -49,6 +52,12 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	b := &c.bases[len(c.bases)-1]
 	n := Need{Horizon: b.horizon, Uploaded: b.upload != nil, Vouching: b.vouching, Recovering: c.terms[len(c.terms)-1].forced}
 	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.forced && b.epoch < t.next })
+
+	if b.upload == nil {
+		n.Suspect = c.holesUntil > 0 || c.Origin.Partial
+	} else {
+		n.Suspect = b.upload.From <= c.holesUntil
+	}
 
 	// Sizes are scaled to a node's share of the partitions, which is what a tail has.
 	r := c.Epoch.Ring

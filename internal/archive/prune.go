@@ -26,16 +26,23 @@ type Pruner struct {
 	firstAt  time.Time
 	verified map[Name]int64   // when
 	orphans  map[string]int64 // since when
+	spares   map[Name]key
+	deleted  map[Name]bool // by the last call
 }
 
 // Prune works for the newest cluster of an archive. It deletes nothing after a fork, or if it lacks a key. Before
 // an upload goes, it reads the ones that take its place.
 func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int64) error {
+	p.deleted = map[Name]bool{}
 	if c.Histories[len(c.Histories)-1].Cluster != cluster || c.Forked() != nil ||
 		slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return f.kind == errs.Incompatible }) {
 		return nil
 	}
-	needless, relied := c.needless(p.keepFrom(c, now), Grace(p.Keep).Milliseconds())
+	needless, relied := c.needless(p.KeepFrom(c, now), Grace(p.Keep).Milliseconds())
+	needless, err := p.withoutSpares(ctx, c, needless, relied)
+	if err != nil {
+		return err
+	}
 	if len(needless) == 0 {
 		relied = nil
 	}
@@ -51,6 +58,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	}
 	names := p.abandoned(c, now)
 	for _, n := range slices.Concat(needless, c.folded) {
+		p.deleted[n] = true
 		names = append(names, n.String())
 		for i := 0; c.listed[n.part(i)]; i++ {
 			names = append(names, n.part(i).String())
@@ -64,9 +72,39 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	return nil
 }
 
-// keepFrom is the earliest time to keep. It honours the Keep that each tail was written with, so that a node
+// Deleted reports whether the last call of Prune, which has succeeded, has deleted an upload that its catalog still has.
+func (p *Pruner) Deleted(n Name) bool { return p.deleted[n] }
+
+// withoutSpares leaves out the other nodes' copies of a placement, which stay in case the one that is read gets
+// damaged. One that is flawed goes, and so does one with another key, or that key would be needed for ever.
+func (p *Pruner) withoutSpares(ctx context.Context, c *Catalog, names []Name, relied []*Upload) (rest []Name, err error) {
+	spares := map[Name]key{}
+	for _, n := range names {
+		i := slices.IndexFunc(relied, func(u *Upload) bool {
+			return n.Kind == Placement && u.includes(n) && u.Through-n.Through < Grace(p.Keep).Milliseconds()
+		})
+		sealedWith, isSound := p.spares[n]
+		if i >= 0 && !isSound {
+			u, err := c.remote.Head(ctx, n)
+			if _, flawed := errors.AsType[*Flaw](err); err != nil && !flawed {
+				return nil, err
+			} else if err == nil {
+				sealedWith, isSound = u.key, true
+			}
+		}
+		if i >= 0 && isSound && sealedWith.id == relied[i].key.id {
+			spares[n] = sealedWith
+		} else {
+			rest = append(rest, n)
+		}
+	}
+	p.spares = spares
+	return rest, nil
+}
+
+// KeepFrom is the earliest time to keep. It honours the Keep that each tail was written with, so that a node
 // which lacks the option deletes no history. Nor does a clock that leaps ahead while this node runs.
-func (p *Pruner) keepFrom(c *Catalog, now int64) int64 {
+func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 	if p.first == 0 {
 		p.first, p.firstAt = now, run.Now()
 	}
@@ -92,7 +130,7 @@ func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now 
 		if p.verified[u.Name] != 0 {
 			continue
 		}
-		if _, err := c.remote.head(ctx, u.Name); err != nil {
+		if _, err := c.remote.Head(ctx, u.Name); err != nil {
 			return err
 		}
 		if err := c.remote.Verify(ctx, u, p.Rest); err != nil {
@@ -159,8 +197,6 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 				relied = append(relied, u)
 			case n.Kind == Placement && u != nil && h.refersTo(n.Stream, oldest):
 				relied = append(relied, u)
-			case n.Kind == Placement && slices.ContainsFunc(relied, func(u *Upload) bool { return u.includes(n) && u.Through-n.Through < spacing }):
-				// The copies of other nodes stay, in case the one that is read gets damaged.
 			case n.Through < oldest, n.Kind == Base && slices.Contains(h.scans, u):
 				names = append(names, n)
 			}

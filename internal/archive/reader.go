@@ -71,7 +71,7 @@ func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 
 func (r *Reader) cursor(u *Upload, among int) *cursor {
 	if r.cursors[u] == nil {
-		r.cursors[u] = r.open(u, r.wanted, readAheadBytes/2/among)
+		r.cursors[u] = r.open(u, r.view.catalog.lostOf(u).skipped(r.wanted), readAheadBytes/2/among)
 	}
 	return r.cursors[u]
 }
@@ -86,7 +86,7 @@ func (r *Reader) readPlan(p *plan, lo, hi uint64) error {
 		cursors, last := tails, hi
 		r.blocks, r.inside = lsm.Blocks{}, nil
 		if p.base != nil && p.base.lastToken() >= lo {
-			base := r.cursor(p.base, max(len(r.view.history.Epoch.Members), 2))
+			base := r.cursor(p.base, max(r.view.members(), 2))
 			if err := r.turnPage(base, lo); err != nil {
 				return err
 			}

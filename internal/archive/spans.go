@@ -66,6 +66,9 @@ func (s Spans) upTo(t int64) (latest int64) {
 // Through gives the times that are not after t.
 func (s Spans) Through(t int64) Spans { return intersection(s, between(0, t)) }
 
+// Since gives the times that are not before t.
+func (s Spans) Since(t int64) Spans { return intersection(s, between(t, never)) }
+
 // Last is the latest of the times, or 0.
 func (s Spans) Last() int64 { return s.upTo(never) }
 

@@ -46,6 +46,10 @@ type Header struct {
 	Keep int64 `json:"keep,omitempty"`
 	// Scanned is the Through of the node's latest base or patch, so that its loss can be seen.
 	Scanned int64 `json:"scanned,omitempty"`
+	// Start is drawn anew by each start of the node, and is 0 in the tails of version 0.4.0. No later start finds the
+	// ceiling of its clock below Reached. Both expose an older copy of the directory.
+	Start   uint64 `json:"start,omitempty"`
+	Reached uint64 `json:"reached,omitempty"`
 	// Level counts how often the records were folded.
 	Level int `json:"level,omitempty"`
 
@@ -94,6 +98,9 @@ type Part struct {
 	IndexBytes int    `json:"index_bytes"`
 }
 
+// MayHaveHoles reports whether a tail is of version 0.4.0, whose patches could leave writes out after a full buffer.
+func (h *Header) MayHaveHoles() bool { return h.Start == 0 }
+
 // ClusterOf is the id of an epoch's cluster, as names have it.
 func ClusterOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
@@ -123,8 +130,8 @@ func (h *Header) extent(p int) *Extent {
 	return &h.Extents[i]
 }
 
-// head reads the header of an upload.
-func (r *Remote) head(ctx context.Context, n Name) (*Upload, error) {
+// Head reads the header of an upload.
+func (r *Remote) Head(ctx context.Context, n Name) (*Upload, error) {
 	b, err := r.get(ctx, n, 0, preambleBytes+n.N)
 	if err != nil {
 		return nil, err

@@ -21,10 +21,11 @@ type View struct {
 	At, Reached int64
 
 	catalog *Catalog
-	history *History
-	exact   bool // At was asked for, and is covered
-	partial bool // see PartialView
-	onwards bool // see Onwards
+	history *History // nil only beside remains
+	remains *remains // what is read in the place of history, or nil
+	exact   bool     // At was asked for, and is covered
+	partial bool     // flaws after Reached are put up with
+	onwards bool     // see Onwards
 }
 
 // ItemOf gives package backup the kvstore.Item of a record at a time. The root package sets it.
@@ -43,30 +44,29 @@ func refusef(kind error, format string, a ...any) error {
 // View gives the state at a time, or for 0 all that the archive has. cluster is the beginning of an id, and is
 // needed only after a fork.
 func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
-	v, err := c.PartialView(cluster, at, now)
+	v, err := c.coveredView(cluster, at, now)
 	if err != nil {
 		return nil, err
 	}
-	v.partial = false
 	if err := v.checkFlaws(cluster); err != nil || at != 0 {
 		return v, err
 	}
 	return v, v.checkLag()
 }
 
-// PartialView is View that also gives a state of which later writes are known to be missing.
-func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
+// coveredView is View that does not ask what is missing after the time reached.
+func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
 	histories, err := c.lineage(cluster)
 	if err != nil {
 		return nil, err
 	}
 	for _, h := range slices.Backward(histories) {
 		if h.Covered.has(at) {
-			return &View{At: at, Reached: at, catalog: c, history: h, partial: true, exact: true}, nil
+			return &View{At: at, Reached: at, catalog: c, history: h, exact: true}, nil
 		}
 	}
 	h, upTo := histories[len(histories)-1], cmp.Or(at, never)
-	v := &View{At: min(upTo, h.end()), Reached: h.Covered.upTo(upTo), catalog: c, history: h, partial: true}
+	v := &View{At: min(upTo, h.end()), Reached: h.Covered.upTo(upTo), catalog: c, history: h}
 	if v.Reached == 0 || at != 0 && (at > now || !h.presumed.has(at)) {
 		return nil, c.uncovered(histories, at)
 	}
@@ -106,7 +106,11 @@ func (v *View) checkLag() error {
 	written := Millis(v.history.highest)
 	enough := written - (longestLag + v.catalog.Silence()).Milliseconds()
 	for _, c := range v.history.classes {
-		if covered, _ := c.cover(c.baseFor(v.Reached, v.At), asClosed); covered.Last() < enough {
+		reachesEnough := func(b base) bool {
+			covered, _ := c.cover(&b, asClosed)
+			return covered.Last() >= enough
+		}
+		if !slices.ContainsFunc(c.bases, reachesEnough) {
 			return lacks(errs.DataLoss, "there are writes until "+Format(written)+", but too few owners have archived theirs", v.Reached)
 		}
 	}
@@ -169,26 +173,47 @@ func (c *Catalog) uncovered(histories []*History, at int64) error {
 	if kind == errs.Incompatible {
 		nearest += " with this key"
 	}
+	if kind == errs.Corrupt && len(c.remains()) > 0 {
+		return refusef(kind, "the archive cannot give %s: %s; %s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
+	}
 	return refusef(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
 
 // Origin describes the view for a cluster that begins with it.
 func (v *View) Origin(continues bool) Origin {
-	o := Origin{Cluster: v.history.Cluster, At: v.At, Reached: v.Reached, Partial: v.partial}
+	o, newest := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}, 0
+	if v.remains != nil {
+		o.Cluster, newest = v.remains.cluster, v.remains.origin.Generation
+	} else {
+		o.Cluster = v.history.Cluster
+	}
 	for _, h := range v.catalog.Histories {
-		o.Ceiling = max(o.Ceiling, h.Origin.Ceiling, h.highest)
-		for _, u := range slices.Concat(h.Tails, h.scans) {
-			o.Ceiling = max(o.Ceiling, u.Clock)
+		o.Ceiling, newest = max(o.Ceiling, h.Origin.Ceiling), max(newest, h.Origin.Generation)
+	}
+	for _, u := range v.catalog.heads {
+		if u != nil {
+			o.Ceiling = max(o.Ceiling, u.Highest, u.Clock)
 		}
-		if continues {
-			o.Generation = h.Origin.Generation + 1
-		}
+	}
+	if continues {
+		o.Generation = newest + 1
 	}
 	return o
 }
 
 // ViewOf is the reverse of View.Origin. It fails if the archive has lost what that needs.
 func (c *Catalog) ViewOf(o Origin) (*View, error) {
+	if !o.Partial {
+		return c.coveredViewOf(o)
+	}
+	r := remainsOf(c.remains(), o.Cluster)
+	if r == nil {
+		return nil, c.uncovered(c.Histories, o.At)
+	}
+	return &View{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), remains: r, partial: true}, nil
+}
+
+func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
 	histories, err := c.lineage(o.Cluster)
 	if err != nil {
 		return nil, err
@@ -223,16 +248,24 @@ func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
 func (v *View) Flaws() []*Flaw { return v.catalog.Flaws }
 
 // Despite gives the same state after a read has failed, if the error is a Flaw and other objects make up for it.
+// A partial view does without what is lost.
 func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
 	flaw, ok := errors.AsType[*Flaw](failed)
 	if !ok {
 		return nil, failed
 	}
+	if v.remains != nil {
+		c, err := v.salvage(ctx, flaw)
+		if err != nil {
+			return nil, err
+		}
+		return c.ViewOf(v.Origin(false))
+	}
 	c, err := v.catalog.Without(ctx, flaw)
 	if err != nil {
 		return nil, err
 	}
-	next, err := c.ViewOf(v.Origin(false))
+	next, err := c.coveredViewOf(v.Origin(false))
 	if err == nil {
 		next.onwards = v.onwards
 	}
@@ -241,8 +274,27 @@ func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
 
 // Scan visits each key from the token lo to hi once, in order, also if objects are folded meanwhile.
 func (v *View) Scan(ctx context.Context, lo, hi uint64, visit func(*replica.KeyRecord) error) error {
+	return v.scan(ctx, lo, hi, everything, visit)
+}
+
+// ScanTokens is Scan for the keys with some tokens, which ascend. It reads only the pages that may have them.
+func (v *View) ScanTokens(ctx context.Context, tokens []uint64, visit func(*replica.KeyRecord) error) error {
+	wanted := func(lo, hi uint64) bool {
+		i, _ := slices.BinarySearch(tokens, lo)
+		return i < len(tokens) && tokens[i] <= hi
+	}
+	return v.scan(ctx, tokens[0], tokens[len(tokens)-1], wanted, func(r *replica.KeyRecord) error {
+		if token := lsm.Token(r.Key); !wanted(token, token) { // it lacks the records of the pages that were left out
+			return nil
+		}
+		return visit(r)
+	})
+}
+
+func (v *View) scan(ctx context.Context, lo, hi uint64, wanted Wanted, visit func(*replica.KeyRecord) error) error {
 	for {
-		r := v.NewReader(ctx, Between(lo, hi))
+		ahead := Between(lo, hi)
+		r := v.NewReader(ctx, func(first, last uint64) bool { return ahead(first, last) && wanted(first, last) })
 		err := func() error {
 			defer r.Close()
 			return r.Read(lo, hi, Sink{Record: func(rec *replica.KeyRecord) error {
@@ -275,7 +327,17 @@ type source struct {
 	cut int64
 }
 
+func (v *View) members() int {
+	if v.remains != nil {
+		return v.remains.members
+	}
+	return len(v.history.Epoch.Members)
+}
+
 func (v *View) plan(token uint64) plan {
+	if v.remains != nil {
+		return v.remains.plan(v.catalog, token, v.At)
+	}
 	c, basedBy := v.history.classOf[v.history.Epoch.Ring.Partition(token)], v.At
 	if v.onwards {
 		basedBy = v.Reached
@@ -283,11 +345,14 @@ func (v *View) plan(token uint64) plan {
 	return c.planWith(c.baseFor(v.Reached, basedBy), token, v.At)
 }
 
-// baseFor gives the newest base that covers a time from reached to at. The class covers reached.
+// baseFor gives the newest base that covers a time from reached to at, or was made in between. Such a one may have writes
+// that no tail has, as when its node has dropped them and closed before others could testify. The class covers reached.
 func (c *class) baseFor(reached, at int64) *base {
 	i := len(c.bases) - 1
-	for c.bases[i].covered.upTo(at) < reached {
-		i--
+	for ; c.bases[i].covered.upTo(at) < reached; i-- {
+		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at {
+			break
+		}
 	}
 	return &c.bases[i]
 }

@@ -152,7 +152,10 @@ func (w *Writer) Abandon() {
 }
 
 func (w *Writer) store(n Name, object []byte) error {
-	if err := w.remote.put(w.ctx, n.String(), object); err != nil || !w.ReadBack {
+	if !w.ReadBack {
+		return w.remote.put(w.ctx, n.String(), object)
+	}
+	if err := w.remote.putStep(w.ctx, n.String(), object); err != nil {
 		return err
 	}
 	stored, err := w.remote.get(w.ctx, n, 0, len(object))

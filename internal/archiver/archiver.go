@@ -24,6 +24,9 @@ type Config struct {
 	BufferBytes int
 	// DiskIsShort reports whether the node needs the room that deleted keys take.
 	DiskIsShort func() bool
+	Ties        *Ties
+	// ComesBackFrom is the archive that the cluster restores by itself after a stop of all nodes, or nil.
+	ComesBackFrom *archive.Remote
 }
 
 // An Archiver writes one node's share of an archive.
@@ -57,6 +60,8 @@ const (
 	sending stage = iota
 	mending
 	surveying
+	finding   // the node's earlier objects
+	returning // from the archive, after a stop of all nodes
 	tidying
 	stages
 )
@@ -66,6 +71,7 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Arch
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
 	a.tails = tails{Archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), left: st.Hold.Resume(), spare: new(batch)}
 	a.upkeep = upkeep{Archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
+	cfg.Remote.KnowsDirectory(cfg.Ties.get().Directory)
 	a.collector.init(a, a.tails.left.Through)
 	st.Tap(a.collector.see)
 	cl.HandleAll(opArchive, a.answer)
@@ -95,6 +101,10 @@ func (a *Archiver) Close(ctx context.Context) error {
 		if err == nil {
 			err = a.tails.flush(ctx, closing)
 		}
+		isOwner := a.store.Place().Owned.Len() > 0 // else its successors make up for it
+		if err == nil && isOwner && a.tails.overflowed.Load() != 0 {
+			return errDropped
+		}
 		switch {
 		case err != nil && ctx.Err() != nil:
 			return cmp.Or(refusal, err)
@@ -105,6 +115,8 @@ func (a *Archiver) Close(ctx context.Context) error {
 		_ = run.Pause(ctx, firstRetry)
 	}
 }
+
+var errDropped = errors.New("kvstore: the bucket has not kept up with the writes, and this node could not make up for them before it stopped")
 
 // StopRetrying has Close give up at its next error.
 func (a *Archiver) StopRetrying() { a.hurried.Store(true) }

@@ -26,7 +26,9 @@ type batch struct {
 	through int64             // 0 while it takes more
 	// follows says that nothing was logged between the batch before and this one.
 	follows bool
-	hold    *store.HoldPoint // where the hold may move once the batch is stored, or nil
+	// full says that it has ended before it was cut, so that later records were dropped.
+	full bool
+	hold *store.HoldPoint // where the hold may move once the batch is stored, or nil
 }
 
 // A collector gathers what the node logs. When its batch is full it drops records, and the next one does not follow.
@@ -140,7 +142,8 @@ func (c *collector) cut(next *batch) *batch {
 	c.markLocked()
 	b := c.mu.batch
 	next.Reset()
-	*next = batch{Buffer: next.Buffer, follows: b.through == 0, epochs: []*topology.Epoch{c.mu.place.Epoch}}
+	b.full = b.through != 0
+	*next = batch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
 	c.endLocked()
 	next.marks = []archive.Mark{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.placement}}
 	c.mu.batch, c.mu.unsent = next, true

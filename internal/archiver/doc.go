@@ -3,6 +3,7 @@
 //	Archiver  what the node logs, on its way to tails     archiver.go, collector.go, tails.go
 //	          surveys, folds and pruning                   upkeep.go
 //	          bases and patches: which, and how            mend.go, scan.go
+//	Ties      whether directory and archive still match    ties.go
 //	Status    until when the members have archived         status.go
 //	Restorer  what a new cluster begins with, and loading  restorer.go, load.go
 //

@@ -1,9 +1,11 @@
 package archiver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -172,11 +174,55 @@ func (l *loader) fromArchive(ctx context.Context) error {
 		}
 		l.view = view
 	}
+	if l.origin.Partial {
+		l.tellLosses()
+		return nil
+	}
 	for _, flaw := range l.view.Flaws() {
 		l.Life.Logger.Error("kvstore: the archive has a flaw; other objects had all that the restore needed", "err", flaw)
 	}
 	return nil
 }
+
+// tellLosses names the objects that a partial restore has done without, and this node's partitions that are the worse for it.
+func (l *loader) tellLosses() {
+	for _, flaw := range l.view.Flaws() {
+		l.Life.Logger.Error("kvstore: the restore has done without a flawed object, or some pages of it", "err", flaw)
+	}
+	var lacking []int
+	for p := range l.place.Owned.All() {
+		if l.view.Lacks(l.place.Tokens(p)) {
+			lacking = append(lacking, p)
+		}
+	}
+	if lacking == nil {
+		return
+	}
+	text := fmt.Sprintf("the restore was partial: keys of any age may be missing or outdated in %d of %d partitions (%s); the log names the objects",
+		len(lacking), l.place.Ring.Partitions(), runs(lacking))
+	l.lacks.Store(&text)
+	l.Life.Logger.Error("kvstore: " + text)
+}
+
+// runs words ascending numbers like "3, 7-9".
+func runs(numbers []int) string {
+	var all []string
+	for first, i := 0, 0; i < len(numbers); i++ {
+		switch {
+		case i+1 < len(numbers) && numbers[i+1] == numbers[i]+1:
+			continue
+		case i == first:
+			all = append(all, fmt.Sprint(numbers[i]))
+		default:
+			all = append(all, fmt.Sprintf("%d-%d", numbers[first], numbers[i]))
+		}
+		first = i + 1
+	}
+	return strings.Join(all, ", ")
+}
+
+// Lacks tells what a partial restore has left out at this node, in this start. It is empty if nothing from before the time reached.
+func (r *Restorer) Lacks() string { return *cmp.Or(r.lacks.Load(), new("")) }
 
 func (l *loader) fromView(ctx context.Context, share ring.Set) error {
 	partitions := l.place.Ring

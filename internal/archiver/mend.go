@@ -32,6 +32,7 @@ type survey struct {
 	able    []uint64         // the members that could upload a base, ascending
 	gap     *store.HoldPoint // where the tails broke off, if a patch can still bridge that
 	shared  bool             // all members that archive do so here
+	mixed   bool             // a member runs a version whose uploads may have holes
 }
 
 // A verdict is what a survey has found, for Status.
@@ -85,6 +86,7 @@ func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) 
 		s.gap = held
 	}
 	u.note(surveying, cmp.Or(s.meet(reports), u.trouble(s.history)))
+	u.compareSource(ctx, last)
 	return s, nil
 }
 
@@ -102,8 +104,11 @@ func (s *survey) meet(reports []report) (err error) {
 		case last == nil || last.Through < r.Through:
 			s.shared = false
 			err = wording.Errorf("kvstore: what %s has archived cannot be read here; give all members the same {Options.Archive|--archive and key}, on a volume that they share", n.ID)
-		case r.Able:
-			s.able = append(s.able, n.UID)
+		default:
+			s.mixed = s.mixed || last.MayHaveHoles()
+			if r.Able {
+				s.able = append(s.able, n.UID)
+			}
 		}
 	}
 	slices.Sort(s.able)
@@ -169,22 +174,37 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 	needOf, incomplete := u.catalog.Needs(s.history, u.collector.now(), u.Keep), u.store.Damage.Incomplete()
 	waited, closing := run.Since(cmp.Or(u.unsoundAt, run.Now())), u.life.Stopped()
 	engine, began := u.store.Engine().Metrics(), u.lastTail().Began
-	waits := !s.Alone() && (closing || waited < patience+u.Every)
-	awaitsRound := !s.Alone() && waited < roundWithin && int64(engine.TableBytes)+engine.MemtableBytes > smallBytes &&
+	// A node that closes leaves its bases to the others, unless it has dropped writes that they may lack too.
+	mayWait := !s.Alone() && !(closing && u.tails.overflowed.Load() != 0)
+	waits := mayWait && (closing || waited < patience+u.Every)
+	awaitsRound := mayWait && waited < roundWithin && int64(engine.TableBytes)+engine.MemtableBytes > smallBytes &&
 		!slices.ContainsFunc(s.Nodes, func(n cluster.Node) bool { return !n.Up() })
-	sound, wakes := true, false
+	sound, wakes, putBack := true, false, u.Ties.get().PutBack
 	for p := range s.Owned.All() {
 		horizon := u.store.Horizons.At(p).Recorded
 		need := needOf(p, horizon)
 		counts := need.Based && slices.Contains(need.Vouching, s.self)
 		sound = sound && counts
+		// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
+		mayRevive := putBack != 0 && archive.Millis(min(horizon, need.Horizon)) <= putBack
+		if need.Suspect {
+			u.wroteAt = run.Now() // so that the next survey comes soon
+		}
 		switch {
 		case incomplete.Has(p) || need.Recovering:
+		case counts && need.Suspect && !s.mixed && !closing && s.isChosen(p, nil):
+			base.partitions.Add(p)
 		case counts && need.Outdated && !closing && s.isChosen(p, nil):
 			renewal.partitions.Add(p)
 		case counts && need.Stale:
 			wakes = true
 		case counts:
+		case mayRevive && archive.Millis(horizon) <= putBack:
+			wakes = true
+		case mayRevive:
+			if s.isChosen(p, need.Vouching) {
+				base.partitions.Add(p)
+			}
 		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.bridged.Has(p):
 			bridge.partitions.Add(p)
 		case waits:
@@ -215,11 +235,15 @@ func (u *upkeep) wakeRounds() {
 func (u *upkeep) conclude(h *archive.History, sound bool) {
 	old, next := u.verdict(), verdict{situation: u.surveyed, at: u.collector.now()}
 	if h != nil {
-		next.covered = u.catalog.Covered("").Through(h.Covered.Last())
+		last := h.Covered.Last()
+		kept := min(u.pruner.KeepFrom(u.catalog, next.at), last) // earlier times may be pruned before the next survey
+		next.covered = u.catalog.Covered("").Since(kept).Through(last)
 	}
 	u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
 	if sound {
 		u.unsoundAt, next.since = time.Time{}, h.Tails[len(h.Tails)-1].Through
+		u.tails.overflowed.CompareAndSwap(u.surveyed.stream, 0)
+		u.Ties.change(func(r *remembered) { r.PutBack = 0 })
 	}
 	if sound && old.situation == next.situation {
 		next.since = cmp.Or(old.since, next.since)
@@ -232,9 +256,10 @@ func (u *upkeep) conclude(h *archive.History, sound bool) {
 	}
 }
 
-// mendAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone.
+// mendAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone or has dropped writes.
 func (u *upkeep) mendAtClose(ctx context.Context) error {
-	if u.Counts() || !u.cluster.TrustedHere() {
+	// If the last tail was full, the gap behind it shows only with the next one.
+	if u.Counts() && !u.collector.hasNews() || !u.cluster.TrustedHere() {
 		return nil
 	}
 	for {

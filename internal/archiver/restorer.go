@@ -56,6 +56,7 @@ type Restorer struct {
 	catalog  *archive.Catalog // owned by whoever chooses
 	quiet    *archive.Catalog // the last one after which no tail was seen to arrive
 	progress atomic.Pointer[error]
+	lacks    atomic.Pointer[string]
 	backups  run.Semaphore // held while they are open, since they have one working directory
 	member   run.Signal
 }
@@ -188,7 +189,13 @@ func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) 
 		if err != nil {
 			return o, err
 		}
-		o = view.Origin(target.Newest(func(n archive.Name) bool { return n.Cluster == o.Cluster }).Cluster != "")
+		o = view.Origin(target.HasCluster(o.Cluster))
+		if o.Generation > 0 {
+			err = r.checkNotOlder(ctx, target)
+		}
+		if err != nil {
+			return o, err
+		}
 	}
 	o.Asked = r.Source.At
 	if o.Generation > 0 {
@@ -197,9 +204,29 @@ func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) 
 	return o, err
 }
 
+// checkNotOlder fails if the archive that the new cluster is to continue has later tails than the source, which is then
+// a bucket that the old cluster has left. The source is listed last, so one bucket that grows is never taken for two.
+func (r *Restorer) checkNotOlder(ctx context.Context, target *archive.Catalog) error {
+	end := func(c *archive.Catalog) int64 {
+		return c.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail }).Through
+	}
+	if end(target) <= end(r.catalog) {
+		return nil
+	}
+	source, err := r.Source.Remote.List(ctx)
+	if err != nil || end(target) <= end(source) {
+		return err
+	}
+	return wording.Errorf("%w: {Options.RestoreFrom|--restore-from} ends at %s, but the cluster has gone on in {Options.Archive|--archive} until %s; restore from that one, "+
+		"or else archive to an empty directory or prefix", errs.Incompatible, archive.Format(end(source)), archive.Format(end(target)))
+}
+
 // checkEnded fails if a cluster of the archive still runs: if one of its members answers, or a tail arrives.
 func (r *Restorer) checkEnded(ctx context.Context) error {
 	const advice = "it is not restored a second time: stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}"
+	if len(r.catalog.Histories) == 0 { // a partial restore has found no placement, which a cluster that runs would send again
+		return nil
+	}
 	h := r.catalog.Histories[len(r.catalog.Histories)-1]
 	isOpen := func(m topology.Member) bool {
 		return m.Weight > 0 && (h.LastTail(m.UID) == nil || !h.LastTail(m.UID).Closed)

@@ -59,7 +59,10 @@ func (a *Archiver) report() report {
 	}
 	failed := cmp.Or(a.fault(sending), a.fault(mending))
 	r.Able = failed == nil && !a.store.Damage.Any()
-	if fault := cmp.Or(failed, a.fault(surveying), a.fault(tidying)); fault != nil {
+	if failed == nil && a.Ties.get().PutBack != 0 {
+		failed = errPutBack
+	}
+	if fault := cmp.Or(failed, a.fault(finding), a.fault(surveying), a.fault(returning), a.fault(tidying)); fault != nil {
 		r.Fault = strings.TrimPrefix(fault.Error(), "kvstore: ")
 	}
 	return r

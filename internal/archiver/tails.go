@@ -40,7 +40,9 @@ type tails struct {
 	wanted  atomic.Int64  // a member waits for a tail through this time
 	scanned atomic.Int64  // see archive.Header
 	mended  atomic.Uint64 // the stream before which no gap is left to bridge
-	failed  atomic.Bool   // an upload has failed since the last survey, so the bucket may have changed
+	// overflowed is the stream that has begun after records were dropped, until the archive has made up for them.
+	overflowed atomic.Uint64
+	failed     atomic.Bool // an upload has failed since the last survey, so the bucket may have changed
 	// connected says that the bucket has admitted this node, and has the placement called placed.
 	connected atomic.Bool
 
@@ -104,7 +106,9 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 		return nil
 	}
 	t.sending = t.collector.cut(t.spare)
-	t.sending.hold = hold
+	if !t.sending.full { // else the horizons may have passed records that were dropped, and a patch from there would lack them
+		t.sending.hold = hold
+	}
 	t.wake.Clear()
 	if !t.sending.follows {
 		t.beginStream(t.sending)
@@ -139,6 +143,10 @@ func (t *tails) connect(ctx context.Context) error {
 	}
 	// The directory may be an older copy, or the bucket another one than last time.
 	last := listing.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.store.Self.UID })
+	t.compareBucket(listing, archive.ClusterOf(epoch))
+	if err := t.compareDirectory(ctx, last); err != nil {
+		return err
+	}
 	t.left.Closed = t.left.Closed && last.Stream == t.left.Stream && last.Through == t.left.Through
 	t.placed = 0
 	t.connected.Store(true)
@@ -147,11 +155,13 @@ func (t *tails) connect(ctx context.Context) error {
 
 // beginStream begins one with the batch, or goes on with the one that the last start has closed.
 func (t *tails) beginStream(b *batch) {
+	stream := t.draw()
 	if t.stream.Stream != 0 {
+		t.overflowed.Store(stream)
 		t.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
 			"from", archive.Format(t.stream.Through), "until", archive.Format(b.marks[0].Time))
 	}
-	t.stream = store.HoldTail{Stream: t.draw(), Began: b.marks[0].Time}
+	t.stream = store.HoldTail{Stream: stream, Began: b.marks[0].Time}
 	if t.left.Closed {
 		t.stream, b.marks[0].Time = t.left, t.left.Through
 	}
@@ -171,7 +181,8 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	defer w.Abandon()
 	w.Through = b.through
 	w.Header = archive.Header{Began: t.stream.Began, Marks: b.marks, Idle: empty == emptyTails && !closed, Closed: closed,
-		Every: t.Every.Milliseconds(), Keep: t.Keep.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.store.Clock.Last()}
+		Every: t.Every.Milliseconds(), Keep: t.Keep.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.store.Clock.Last(),
+		Start: t.store.Self.Actor, Reached: t.store.Clock.Reached()}
 	pause := t.pacer(ctx)
 	w.Rest = func() error {
 		if t.collector.isFilling() { // an overflow would cost the writers more
@@ -197,6 +208,7 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	t.collector.sent(u.Idle)
 	t.upkeep.wake.Set()
 	t.moveHold(b.hold)
+	t.Ties.change(func(r *remembered) { r.Stored, r.Directory = true, t.Remote.Directory() })
 	return nil
 }
 

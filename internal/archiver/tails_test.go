@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
@@ -263,4 +264,106 @@ func TestTwoCentresWithOneAway(t *testing.T) {
 		w.NoError(err)
 		w.Equal(w.model, found)
 	})
+}
+
+func TestWritesThatAFullBufferHasDroppedAreMadeUpFor(t *testing.T) {
+	for name, faults := range map[string]kvtest.BucketFaults{"away": {Away: true}, "hangs": {Delay: time.Hour}, "slow link": {BytesPerSecond: 2000}} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.found(0, 1, 2)
+				w.put("old", 5, 10)
+				w.archived(3 * time.Second)
+				w.bucket.SetFaults(faults)
+				w.put("first", 10, 10_000)
+				time.Sleep(2 * time.Second)
+				w.put("k", 30, 50_000)
+				w.delete("old1")
+				w.purge()
+				w.bucket.SetFaults(kvtest.BucketFaults{})
+				w.archived(time.Minute)
+				w.covers()
+			})
+		})
+	}
+}
+
+func TestTheLastUploadsMakeUpForABucketThatWasAwayFromTheStart(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+		w.found(0, 1, 2)
+		w.put("k", 30, 50_000)
+		w.purge()
+		w.bucket.SetFaults(kvtest.BucketFaults{})
+		for i := range 3 {
+			w.Stop(i)
+		}
+		w.covers()
+	})
+}
+
+func TestTheLastUploadMakesUpForAFullBuffer(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.archive.Every = time.Minute
+		w.found(0)
+		w.archived(3 * time.Second)
+		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+		w.put("first", 10, 50_000)
+		time.Sleep(time.Second)
+		w.put("k", 30, 50_000)
+		w.bucket.SetFaults(kvtest.BucketFaults{})
+		w.NoError(w.db().Shutdown(w.ctx))
+		w.covers()
+	})
+}
+
+func TestReadersOutlastABucketInTrouble(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0)
+		w.put("k", 10, 10)
+		w.Stop(0)
+		spoil := func(faults kvtest.BucketFaults, lasts time.Duration) {
+			w.bucket.SetFaults(faults)
+			time.AfterFunc(lasts, func() { w.bucket.SetFaults(kvtest.BucketFaults{}) })
+		}
+		spoil(kvtest.BucketFaults{Away: true}, 3*time.Second)
+		a := w.open()
+		for _, faults := range []kvtest.BucketFaults{{Away: true}, {Delay: time.Hour}} {
+			spoil(faults, 40*time.Second)
+			_, err := a.Check(w.ctx)
+			w.NoError(err)
+		}
+		w.bucket.SetFaults(kvtest.BucketFaults{RequestsPerSecond: 1})
+		w.covers()
+
+		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+		began := time.Now()
+		_, err := backup.Open(w.ctx, w.bucket, keys)
+		w.ErrorIs(err, kvstore.ErrUnavailable)
+		w.Less(time.Since(began), 6*time.Second, "a wrong address is told soon")
+	})
+}
+
+func TestAListingEndsAlthoughTailsArriveFasterThanItsPages(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.archive.Every = 100 * time.Millisecond
+		w.found(0)
+		w.archived(3 * time.Second)
+		opened := make(chan error, 1)
+		go func() {
+			_, err := backup.Open(w.ctx, slowLister{w.bucket}, keys)
+			opened <- err
+		}()
+		for began := time.Now(); len(opened) == 0; time.Sleep(100 * time.Millisecond) {
+			w.Less(time.Since(began), 30*time.Second)
+			w.put("k", 1, 10)
+		}
+		w.NoError(<-opened)
+	})
+}
+
+type slowLister struct{ kvstore.Bucket }
+
+func (b slowLister) List(ctx context.Context, after string) ([]string, error) {
+	time.Sleep(500 * time.Millisecond)
+	return b.Bucket.List(ctx, after)
 }

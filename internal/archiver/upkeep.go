@@ -17,7 +17,7 @@ import (
 
 const (
 	// A survey reads the new heads of all owners, so the pause between two is one of these times the number of owners.
-	busySurvey, idleSurvey = 15 * time.Second, 2 * time.Hour
+	busySurvey, idleSurvey = 15 * time.Second, 8 * time.Hour
 	// A node whose tails do not count pauses for a quarter of the time that this has lasted, within these bounds.
 	soonestSurvey, latestSurvey = 250 * time.Millisecond, time.Minute
 	// A node counts as busy for so long after a write, by when the horizon has passed that.
@@ -44,6 +44,9 @@ type upkeep struct {
 	unfinished bool              // the last survey has left work
 	bridged    ring.Set          // the partitions with a patch that leads to the surveyed stream
 	own        []*archive.Upload // the tails of that stream
+
+	glancedAt      time.Time
+	sourceCompared bool
 }
 
 func (a *Archiver) situation() situation {
@@ -58,7 +61,11 @@ func (u *upkeep) loop() {
 			return
 		}
 		failed := u.tails.failed.Swap(false)
-		if failed || u.situation() != u.surveyed || !run.Now().Before(next) {
+		isDue := failed || u.situation() != u.surveyed || !run.Now().Before(next)
+		if !isDue {
+			isDue = u.glance(ctx)
+		}
+		if isDue {
 			u.attend(ctx)
 		}
 		u.takeFresh()
@@ -68,6 +75,25 @@ func (u *upkeep) loop() {
 			u.noteTidying(ctx, err)
 		}
 	}
+}
+
+// glance lists the bucket after the heartbeat of an idle node, whose surveys are hours apart. It reports
+// whether another cluster has written there, or an upload has gone that no other node may have folded.
+func (u *upkeep) glance(ctx context.Context) (changed bool) {
+	last := u.lastTail()
+	if !last.Idle || min(run.Since(u.surveyedAt), run.Since(u.glancedAt)) < archive.Heartbeat/2 {
+		return false
+	}
+	u.glancedAt = run.Now()
+	listing, err := u.Remote.Glance(ctx, last.Name)
+	if err != nil {
+		return false // the next heartbeat shows whether the bucket is in trouble
+	}
+	foreign := listing.Newest(func(n archive.Name) bool { return n.Cluster != last.Cluster && !u.catalog.Has(n) })
+	gone := u.catalog.Newest(func(n archive.Name) bool {
+		return n.Cluster == last.Cluster && n.Kind != archive.Tail && !listing.Has(n)
+	})
+	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(u.own, func(t *archive.Upload) bool { return !listing.Has(t.Name) })
 }
 
 func (u *upkeep) nextSurvey() time.Time {
@@ -117,10 +143,10 @@ func (u *upkeep) noteTidying(ctx context.Context, err error) {
 	u.note(tidying, err)
 }
 
-// tidy prunes the archive, and folds the tails of streams that have ended.
+// tidy prunes the archive, and folds the tails of streams that have ended, also those of earlier clusters.
 func (u *upkeep) tidy(ctx context.Context, v *cluster.View, h *archive.History) error {
 	u.pruner.Rest = u.rest(ctx, pace.Routine)
-	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.collector.now()); err != nil {
+	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.verdict().at); err != nil {
 		return err
 	}
 	ended := map[uint64][]*archive.Upload{}
@@ -129,8 +155,16 @@ func (u *upkeep) tidy(ctx context.Context, v *cluster.View, h *archive.History) 
 			ended[t.Stream] = append(ended[t.Stream], t)
 		}
 	}
+	if all := u.catalog.Histories; all[len(all)-1] == h && u.catalog.Forked() == nil {
+		for _, earlier := range all[:len(all)-1] {
+			for _, t := range earlier.Tails {
+				ended[t.Stream] = append(ended[t.Stream], t)
+			}
+		}
+	}
 	for _, stream := range slices.Sorted(maps.Keys(ended)) {
-		if _, err := u.fold(ctx, ended[stream], true); err != nil {
+		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return u.pruner.Deleted(t.Name) })
+		if _, err := u.fold(ctx, left, true); err != nil {
 			return err
 		}
 	}

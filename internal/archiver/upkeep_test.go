@@ -256,3 +256,61 @@ func TestUndoKnowsOfPurgedDeletesAndRestores(t *testing.T) {
 		w.ErrorContains(err, "a restore has gone back")
 	})
 }
+
+func TestNoSpareOfAPlacementKeepsAnOldKeyInUse(t *testing.T) {
+	inWorld(t, func(w *world) {
+		next := []byte("another secret of thirty-two bytes")
+		w.configure = func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 20*time.Second }
+		w.archive.Keep = 2 * time.Minute
+		w.found(0)
+		w.put("k", 20, 10)
+		for _, keys := range [][][]byte{{keys[0], next}, {next, keys[0]}, {next, keys[0]}} {
+			w.Stop(0)
+			w.archive.Keys = keys
+			w.found(0)
+			w.archived(3 * time.Second)
+		}
+		w.await("end of the old key", 4*w.archive.Keep, func() bool {
+			a, err := backup.Open(w.ctx, w.bucket, [][]byte{next})
+			if err == nil {
+				_, err = a.Check(w.ctx)
+			}
+			return err == nil
+		})
+		w.Len(w.names("-placement-"), 2, "the spare with the new key stays")
+	})
+}
+
+func TestTheStatusNamesNoTimeThatIsPruned(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.archive.Keep = 20 * time.Second
+		w.found(0)
+		for range 90 {
+			w.put("k", 1, 10)
+			time.Sleep(time.Second + time.Millisecond)
+			_, err := w.open().At(w.status().RestorableFrom).Reached(w.ctx)
+			w.NoError(err)
+		}
+	})
+}
+
+func TestTheTailsOfEarlierClustersAreFolded(t *testing.T) {
+	inWorld(t, func(w *world) {
+		const stops = 4
+		w.loseAll()
+		for i := range stops {
+			w.found(i)
+			for range 6 {
+				w.put(fmt.Sprint("k", i), 2, 10)
+				w.archived(3 * time.Second)
+			}
+			w.Stop(i)
+			w.loseAll()
+		}
+		w.found(stops)
+		w.archived(3 * time.Second)
+		w.await("folds", 5*time.Second, func() bool { return len(w.names("-tail-"))-len(w.names(w.status().ClusterID+"-tail-")) == stops })
+		w.covers()
+		w.check()
+	})
+}

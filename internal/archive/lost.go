@@ -1,0 +1,76 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"slices"
+)
+
+// lostTokens are the ranges of an upload's pages that cannot be read, in any order.
+type lostTokens []tokenRange
+
+type tokenRange struct{ lo, hi uint64 }
+
+// at tells whether a token is lost, and up to which token that stays so at least.
+func (l lostTokens) at(token uint64) (isLost bool, through uint64) {
+	through = end
+	for _, r := range l {
+		if r.lo <= token && token <= r.hi {
+			return true, r.hi
+		} else if r.lo > token {
+			through = min(through, r.lo-1)
+		}
+	}
+	return false, through
+}
+
+func (l lostTokens) overlap(lo, hi uint64) bool {
+	return slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= hi && lo <= r.hi })
+}
+
+// skipped wants no page or part that is lost.
+func (l lostTokens) skipped(wanted Wanted) Wanted {
+	return func(lo, hi uint64) bool {
+		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
+	}
+}
+
+// lostOf gives what was found lost of an upload, and its parts that are not listed.
+func (c *Catalog) lostOf(u *Upload) lostTokens {
+	lost := slices.Clone(c.lost[u.part(0)])
+	for i, p := range u.Parts {
+		if !c.listed[u.part(i)] {
+			lost = append(lost, tokenRange{p.Lo, p.Hi})
+		}
+	}
+	return lost
+}
+
+// findLost reads each page of an upload by itself.
+func (r *Remote) findLost(ctx context.Context, u *Upload) (lost lostTokens, err error) {
+	note := func(err error, tokens tokenRange) error {
+		if _, flawed := errors.AsType[*Flaw](err); !flawed {
+			return err
+		}
+		lost = append(lost, tokens)
+		return nil
+	}
+	for i := range len(u.Parts) + 1 {
+		all := tokenRange{0, end}
+		if i < len(u.Parts) {
+			all = tokenRange{u.Parts[i].Lo, u.Parts[i].Hi}
+		}
+		name, start, entries, err := r.index(ctx, u, i)
+		if err := note(err, all); err != nil {
+			return nil, err
+		}
+		for _, e := range entries {
+			read := func() ([]byte, error) { return r.get(ctx, name, start+e.offset, e.size) }
+			page := pages{upload: u, entry: e, window: window{name: name, part: i, offset: e.offset, late: read}}
+			if err := note(page.open(), tokenRange{e.lo, e.hi}); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return lost, nil
+}
