@@ -112,12 +112,15 @@ func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, erro
 	return u.done, err
 }
 
+// A statusTeller is a KV that is a node or a client.
+type statusTeller interface {
+	Status(context.Context) (kvstore.Status, error)
+}
+
 // checkCluster refuses the archive of another cluster, and one that only looks idle, if kv has a status. It then
 // gives the id of the cluster.
 func (u *undo) checkCluster(ctx context.Context, reached time.Time) (string, error) {
-	node, ok := u.kv.(interface {
-		Status(context.Context) (kvstore.Status, error)
-	})
+	node, ok := u.kv.(statusTeller)
 	if !ok {
 		return "", nil
 	}
@@ -165,7 +168,7 @@ func pairs(before, after iter.Seq2[kvstore.Item, error], visit func(*change) err
 	old, err, more := next()
 	// pass visits the keys that only the first scan has, up to a key or else to its end.
 	pass := func(key string) error {
-		for ; err == nil && more && (key == "" || store.CompareKeys([]byte(old.Key), []byte(key)) < 0); old, err, more = next() {
+		for ; err == nil && more && (key == "" || precedes(old.Key, []byte(key))); old, err, more = next() {
 			if err := visit(&change{before: old, after: kvstore.Item{Key: old.Key}}); err != nil {
 				return err
 			}
@@ -190,6 +193,9 @@ func pairs(before, after iter.Seq2[kvstore.Item, error], visit func(*change) err
 	}
 	return pass("")
 }
+
+// precedes reports whether a scan gives one key before another.
+func precedes(key string, other []byte) bool { return store.CompareKeys([]byte(key), other) < 0 }
 
 // same reports whether two items have one value and expiry. An expiry that a client has set is late by its way.
 func same(a, b kvstore.Item) bool {

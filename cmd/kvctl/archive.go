@@ -181,21 +181,3 @@ func withKeys(cmd *cobra.Command, out *output, run func(ctx context.Context, r *
 		return run(ctx, r, snapshot, args)
 	})
 }
-
-// checkArchive is kvctl check for a URL.
-func checkArchive(ctx context.Context, out *output, access *archiveAccess, url string, maxAge time.Duration) error {
-	opened, err := access.open(ctx, "the check of an archive", url)
-	if err != nil {
-		return err
-	}
-	found, err := opened.Check(ctx)
-	if err == nil && maxAge > 0 && time.Since(found.RestorableUntil) > maxAge {
-		err = exitf(exitDamaged, "the archive is older than --max-age %v; see 'kvctl status', and allow an idle cluster %v", maxAge, archive.Heartbeat)
-	}
-	gaps := []object{}
-	for _, g := range found.Gaps {
-		gaps = append(gaps, object{"after": g.After, "before": g.Before})
-	}
-	return cmp.Or(err, out.result(object{"whole": err == nil, "restorable_from": found.RestorableFrom, "restorable_until": found.RestorableUntil,
-		"gaps": gaps, "clusters": list(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}, found.String()))
-}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -103,11 +104,12 @@ func expandSets(dirs []string) (expanded []string) {
 
 func checkCommand(out *output) *cobra.Command {
 	var (
-		dir    string
-		o      backup.Options
-		access archiveAccess
-		strict bool
-		maxAge time.Duration
+		dir     string
+		o       backup.Options
+		access  archiveAccess
+		strict  bool
+		compare bool
+		maxAge  time.Duration
 	)
 	cmd := &cobra.Command{
 		Use: "check URL | DIR...", Short: "Verify an archive, backups or stopped nodes, and tell whether they hold a whole cluster",
@@ -115,39 +117,45 @@ func checkCommand(out *output) *cobra.Command {
 hold a whole cluster. It starts no node and writes nothing.
 
 Of the archive at a URL it reads every object, and tells which times it covers.
-The exit code is 0 only if all are sound and it can be restored.
+The exit code is 0 only if all are sound and it can be restored. With --compare
+it then walks the archive and the running cluster side by side, and lists each
+key on which they differ although it has not changed since the archive's time.
 
 Copies are whole if no write that a quorum acknowledged can have missed them all.
 If they are not, the exit code is 9. Of a single copy that is only a warning,
 unless --strict is given. The DIR of 'backup --all' stands for its copies, and
 that of 'backup --keep' for the newest backup of each node.`,
 		Example: `  kvctl check $ARCHIVE --max-age 1h
+  kvctl check $ARCHIVE --compare
   kvctl check copy
   kvctl check tonight --max-age 26h`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			signal.Reset() // the check has no context, and only reads
-			if dir != "" && len(args) == 0 {
-				args = []string{dir}
-			}
-			if len(args) == 0 || maxAge < 0 {
-				return usagef("name a checkpoint or the --dir of a node, or several, and no --max-age below 0")
-			}
-			if len(args) == 1 && backupsAt(args[0]) == nil {
-				return checkArchive(cmd.Context(), out, &access, args[0], maxAge)
-			}
-			dirs := expandSets(args)
-			if len(args) == 1 {
-				dirs = backupsAt(args[0])
-			}
-			set, err := backup.Check(dirs, &o)
-			if len(set.Copies) == 0 {
-				return err
-			}
-			if strict || maxAge > 0 || len(dirs) > 1 || dirs[0] != args[0] {
-				return judgeSet(out, set, err, maxAge)
-			}
-			return judgeFiles(out, set, err)
-		},
+	}
+	check := func(ctx context.Context, r *remote, args []string) error {
+		signal.Reset() // the check of copies has no context, and all checks only read
+		if dir != "" && len(args) == 0 {
+			args = []string{dir}
+		}
+		if len(args) == 0 || maxAge < 0 {
+			return usagef("name a checkpoint or the --dir of a node, or several, and no --max-age below 0")
+		}
+		if len(args) == 1 && backupsAt(args[0]) == nil {
+			return checkArchive(ctx, out, &access, args[0], maxAge, r)
+		}
+		if compare {
+			return usagef("--compare is for the URL of an archive")
+		}
+		dirs := expandSets(args)
+		if len(args) == 1 {
+			dirs = backupsAt(args[0])
+		}
+		set, err := backup.Check(dirs, &o)
+		if len(set.Copies) == 0 {
+			return err
+		}
+		if strict || maxAge > 0 || len(dirs) > 1 || dirs[0] != args[0] {
+			return judgeSet(out, set, err, maxAge)
+		}
+		return judgeFiles(out, set, err)
 	}
 	f := cmd.Flags()
 	f.StringVar(&dir, "dir", "", "the same as the argument")
@@ -155,7 +163,15 @@ that of 'backup --keep' for the newest backup of each node.`,
 	f.Var(parsedBy(&o.Before, "time", parseBefore), "before", beforeHelp)
 	f.BoolVar(&strict, "strict", false, "fail unless a single directory holds a whole cluster")
 	f.DurationVar(&maxAge, "max-age", 0, "fail if writes that are older than this may be missing; implies --strict")
+	f.BoolVar(&compare, "compare", false, "also compare the archive with the running cluster, key by key")
 	access.addFlags(f)
+	connected := withRemote(cmd, check).RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if compare {
+			return connected(cmd, args)
+		}
+		return check(cmd.Context(), nil, args) // the settings of a connection must not fail a check that needs none
+	}
 	return cmd
 }
 

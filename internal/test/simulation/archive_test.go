@@ -179,12 +179,22 @@ func (s *sim) readArchive() {
 			s.readCopy(c)
 		}
 	}
+	s.compareWithCluster()
 	last := a.copies[len(a.copies)-1].Bucket
 	db, err := kvstore.Open("", &kvstore.Options{Partitions: oneOf(s.dice, 4, 64), MemoryBytes: 1 << 20, Seed: s.Seed, RestoreFrom: &kvstore.RestoreFrom{Bucket: last, Keys: a.Keys}})
 	require.NoError(s.T, err)
 	defer db.Close()
 	require.NoError(s.T, db.Ready(ctx))
 	s.compare("restored", db, end, time.Now())
+}
+
+// compareWithCluster wants no alarm from an archive that the other checks find whole.
+func (s *sim) compareWithCluster() {
+	opened, err := backup.Open(s.T.Context(), s.archive.bucket, s.archive.Keys)
+	require.NoError(s.T, err)
+	var found []backup.Difference
+	_, err = opened.Compare(s.T.Context(), s.Running()[0].DB(), &backup.CompareOptions{Differs: func(d backup.Difference) { found = append(found, d) }})
+	require.NoError(s.T, err, "%v\n%v\n%s", found, s.world, s.story(nil, 0, never))
 }
 
 func (s *sim) readCopy(c copyOfBucket) {

@@ -1,0 +1,154 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/ring"
+)
+
+// CompareOptions are the settings of Compare, which works with nil. The functions are called one at a time.
+type CompareOptions struct {
+	// Differs gets each key on which the two differ.
+	Differs func(Difference)
+	// Progress gets the counts so far, now and then, and the share of all keys that they are of, from 0 to 1.
+	Progress func(sofar Comparison, share float64)
+}
+
+// A Difference is a key of which the archive has another state than the cluster.
+type Difference struct {
+	Key string
+	// Why says, for people, what each of them has.
+	Why string
+}
+
+// A Comparison is what Compare has found.
+type Comparison struct {
+	// At is the time up to which the archive claims every write.
+	At time.Time
+	// Keys are those with a value on either side. Of these, Changed are left out because they were written since At or
+	// expire about now, and Differing are the Differences.
+	Keys, Changed, Differing int
+}
+
+// String is one line.
+func (c Comparison) String() string {
+	return fmt.Sprintf("compared %d keys with the cluster: %d differ, and %d have changed since %s", c.Keys, c.Differing, c.Changed, archive.Format(archive.MillisOf(c.At)))
+}
+
+// progressEvery is how many keys are passed between two calls of CompareOptions.Progress.
+const progressEvery = 1024
+
+// Compare walks the archive's latest state and a running cluster side by side. It fails with kvstore.ErrDataLoss if they
+// differ on a key that has not changed since the archive's time. Unlike Check it so finds writes that never got there.
+//
+// The cluster may be under load. Compare reads as much as a Scan of each, in bounded memory, and then looks once more at
+// the keys that seem to differ. kv must be allowed to read all keys.
+func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions) (Comparison, error) {
+	if ctx == nil || kv == nil {
+		return Comparison{}, errs.Invalidf("Compare needs a context and the cluster")
+	}
+	c := &comparer{Archive: a, CompareOptions: *cmp.Or(o, &CompareOptions{}), kv: kv}
+	err := c.run(ctx)
+	if err == nil && c.Differing > 0 {
+		err = fmt.Errorf("%w: the archive differs from the cluster in %d keys; give the members an empty directory or prefix to archive to, and compare that",
+			kvstore.ErrDataLoss, c.Differing)
+	}
+	return c.Comparison, err
+}
+
+type comparer struct {
+	*Archive
+	CompareOptions
+	Comparison
+	kv kvstore.KV
+
+	suspects     []suspect // in the order of a scan
+	suspectBytes int
+	// stalled says that the archive was waited for in vain, so it cannot tell of later deletes.
+	stalled bool
+}
+
+func (c *comparer) run(ctx context.Context) error {
+	latest := c.Archive.At(time.Time{})
+	reached, err := latest.Reached(ctx)
+	if err != nil {
+		return err
+	}
+	c.Comparison.At = reached
+	if s, known := c.status(ctx); known && s.Restored.IsZero() && c.catalog.Load().History(s.ClusterID) == nil {
+		return fmt.Errorf("%w: this is the archive of another cluster; name the one that this cluster writes to", kvstore.ErrInvalid)
+	}
+	err = pairs(latest.Scan(ctx), c.kv.Scan(ctx, kvstore.Quorum), func(pair *change) error {
+		archived, live := pair.before, pair.after
+		c.Keys++
+		switch {
+		case agree(archived, live):
+		case c.hasChanged(archived) || c.hasChanged(live):
+			c.Changed++
+		default:
+			c.suspects = append(c.suspects, suspect{key: live.Key})
+			c.suspectBytes += len(live.Key) + suspectBytes
+		}
+		if c.Progress != nil && c.Keys%progressEvery == 0 {
+			c.Progress(c.Comparison, float64(ring.Token(live.Key))/math.MaxUint64)
+		}
+		if c.suspectBytes < maxSuspectBytes {
+			return nil
+		}
+		return c.confirm(ctx)
+	})
+	if err != nil {
+		return err
+	}
+	return c.confirm(ctx)
+}
+
+// status gives what the cluster says of its archive, if kv can tell.
+func (c *comparer) status(ctx context.Context) (_ kvstore.ArchiveStatus, known bool) {
+	node, ok := c.kv.(statusTeller)
+	if !ok {
+		return kvstore.ArchiveStatus{}, false
+	}
+	s, err := node.Status(ctx)
+	return s.Archive, err == nil && s.Archive.ClusterID != ""
+}
+
+// expiryMargin is by how much this machine's clock may differ from the cluster's.
+const expiryMargin = time.Minute
+
+// hasChanged reports whether an item was written after the archive's time, or one side may judge it expired.
+func (c *comparer) hasChanged(it kvstore.Item) bool {
+	return it.Modified.After(c.Comparison.At) || it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin))
+}
+
+// agree is same, but for a cluster that merges siblings by a function which the archive does not know.
+func agree(archived, live kvstore.Item) bool {
+	ours, theirs := archived.Siblings(), live.Siblings()
+	switch {
+	case ours == nil && theirs == nil:
+		return same(archived, live)
+	case isMergeable(archived): // its siblings may be merged on one side only
+		return bytes.Equal(archived.Value, live.Value)
+	}
+	return slices.EqualFunc(ours, theirs, same)
+}
+
+// readLive gets keys from all their owners if it can, since the archive may have a write that only one of them has.
+func (c *comparer) readLive(ctx context.Context, keys []string) ([]kvstore.Item, error) {
+	items, err := c.kv.GetMany(ctx, keys, kvstore.All)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, kvstore.ErrInvalid) {
+		return c.kv.GetMany(ctx, keys, kvstore.Quorum)
+	}
+	return items, err
+}

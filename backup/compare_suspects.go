@@ -1,0 +1,160 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+// A scan does not show when a key was deleted, and a write may be stored long after its stamp. So a key that seems to differ
+// is only a suspect. It is read from the cluster, then from the archive when that has caught up, and then from the cluster
+// again. If it has not changed in between, both must have the same.
+
+const (
+	// Suspects are gathered up to maxSuspectBytes, of which each takes its key and suspectBytes.
+	maxSuspectBytes, suspectBytes = 8 << 20, 128
+	// suspectsAtOnce is how many are read by one call.
+	suspectsAtOnce = 32
+	// catchUpWithin is how long the archive may take to cover a time, beyond the usual pause between uploads.
+	catchUpWithin = 30 * time.Second
+	// clockMargin is by how much the times of an archive may be off.
+	clockMargin = time.Second
+)
+
+// A suspect keeps no value, since those may be large.
+type suspect struct {
+	key     string
+	version kvstore.Version // that the cluster had before the archive was waited for
+}
+
+// confirm judges the suspects, and forgets them.
+func (c *comparer) confirm(ctx context.Context) error {
+	suspects, err := c.unchanged(ctx, c.suspects)
+	c.suspects, c.suspectBytes = nil, 0
+	if err != nil || len(suspects) == 0 {
+		return err
+	}
+	view, err := c.catchUp(ctx)
+	if err != nil {
+		return err
+	}
+	tokens := make([]uint64, len(suspects))
+	for i, s := range suspects {
+		tokens[i] = ring.Token(s.key)
+	}
+	// Both are in the order of a scan, so the archived items of the first suspects are complete when a later one comes.
+	archived := map[string]kvstore.Item{}
+	judgeFirst := func() error {
+		some := suspects[:min(len(suspects), suspectsAtOnce)]
+		suspects = suspects[len(some):]
+		defer clear(archived)
+		return c.judge(ctx, some, archived)
+	}
+	err = view.ScanTokens(ctx, tokens, func(r *replica.KeyRecord) error {
+		for len(suspects) > suspectsAtOnce && precedes(suspects[suspectsAtOnce-1].key, r.Key) {
+			if err := judgeFirst(); err != nil {
+				return err
+			}
+		}
+		it, err := archive.ItemOf(r, run.Now())
+		archived[string(r.Key)] = it.(kvstore.Item)
+		return err
+	})
+	for err == nil && len(suspects) > 0 {
+		err = judgeFirst()
+	}
+	return err
+}
+
+// read gives what the cluster has of the suspects.
+func (c *comparer) read(ctx context.Context, suspects []suspect) ([]kvstore.Item, error) {
+	keys := make([]string, len(suspects))
+	for i, s := range suspects {
+		keys[i] = s.key
+	}
+	return c.readLive(ctx, keys)
+}
+
+// unchanged gives the suspects that the cluster does not know to have changed, with their versions.
+func (c *comparer) unchanged(ctx context.Context, suspects []suspect) (left []suspect, err error) {
+	for some := range slices.Chunk(suspects, suspectsAtOnce) {
+		items, err := c.read(ctx, some)
+		if err != nil {
+			return nil, err
+		}
+		for i, it := range items {
+			if c.hasChanged(it) {
+				c.Changed++
+			} else {
+				left = append(left, suspect{some[i].key, it.Version})
+			}
+		}
+	}
+	return left, nil
+}
+
+// catchUp gives the archive's latest state, once that has all that the cluster has now or is known to stand still.
+func (c *comparer) catchUp(ctx context.Context) (*archive.View, error) {
+	const poll = 200 * time.Millisecond
+	s, known := c.status(ctx)
+	now, giveUp := run.Now(), run.Now().Add(c.catalog.Load().Silence()+catchUpWithin)
+	if known && !s.RestorableUntil.IsZero() {
+		now = s.RestorableUntil.Add(s.Behind) // by the cluster's clock
+	}
+	c.stalled = c.stalled || known && !s.Enabled
+	for known && !c.stalled && !s.RestorableUntil.After(now.Add(clockMargin)) {
+		if err := run.Pause(ctx, poll); err != nil {
+			return nil, err
+		}
+		s, _ = c.status(ctx) // one that fails tells no time
+		c.stalled = run.Now().After(giveUp)
+	}
+	if !known { // this waits as long as an upload may take, and fails if the nodes are neither idle nor current
+		_, err := c.view(ctx, now.Add(clockMargin/2))
+		c.stalled = err != nil
+	}
+	return c.view(ctx, time.Time{})
+}
+
+// judge reports the suspects that the cluster still has as before, and the archive otherwise.
+func (c *comparer) judge(ctx context.Context, suspects []suspect, archivedItems map[string]kvstore.Item) error {
+	items, err := c.read(ctx, suspects)
+	if err != nil {
+		return err
+	}
+	for i, live := range items {
+		archived := archivedItems[suspects[i].key]
+		wasUnderWay := c.stalled && live.Modified.After(archived.Modified) && live.Modified.After(c.Comparison.At.Add(-clockMargin))
+		wasPurged := live.Version.Equal(kvstore.Version{}) // since the first read, or before
+		switch {
+		case c.hasChanged(archived) || c.hasChanged(live) || wasUnderWay || !live.Version.Equal(suspects[i].version) && !wasPurged:
+			c.Changed++
+		case !agree(archived, live):
+			c.Differing++
+			if c.Differs != nil {
+				c.Differs(Difference{suspects[i].key, c.why(archived, live)})
+			}
+		}
+	}
+	return nil
+}
+
+func (c *comparer) why(archived, live kvstore.Item) string {
+	written := func(it kvstore.Item) string { return archive.Format(archive.MillisOf(it.Modified)) }
+	switch {
+	case !archived.Found():
+		return "the archive lacks the value of " + written(live)
+	case live.Found():
+		return fmt.Sprintf("the archive has a value of %s, and the cluster another of %s", written(archived), written(live))
+	case c.stalled && live.Modified.IsZero():
+		return "the archive has a value of " + written(archived) + " that is deleted, perhaps only since the archive stands still"
+	}
+	return "the archive has a value of " + written(archived) + " that is deleted"
+}

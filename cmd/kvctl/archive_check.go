@@ -1,0 +1,62 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/backup"
+	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/internal/archive"
+)
+
+// checkArchive is kvctl check for a URL. cluster is nil without --compare.
+func checkArchive(ctx context.Context, out *output, access *archiveAccess, url string, maxAge time.Duration, cluster *remote) error {
+	opened, err := access.open(ctx, "the check of an archive", url)
+	if err != nil {
+		return err
+	}
+	if cluster != nil { // first, so that a wrong address is told before all objects are read
+		if err := cluster.connect(ctx); err != nil {
+			return err
+		}
+		defer cluster.Close()
+	}
+	found, err := opened.Check(ctx)
+	if err == nil && maxAge > 0 && time.Since(found.RestorableUntil) > maxAge {
+		err = exitf(exitDamaged, "the archive is older than --max-age %v; see 'kvctl status', and allow an idle cluster %v", maxAge, archive.Heartbeat)
+	}
+	gaps := []object{}
+	for _, g := range found.Gaps {
+		gaps = append(gaps, object{"after": g.After, "before": g.Before})
+	}
+	text := found.String()
+	result := object{"restorable_from": found.RestorableFrom, "restorable_until": found.RestorableUntil,
+		"gaps": gaps, "clusters": list(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}
+	if err == nil && cluster != nil {
+		var compared backup.Comparison
+		compared, err = compareArchive(ctx, out, opened, cluster)
+		text += compared.String()
+		result["compared"] = object{"at": compared.At, "keys": compared.Keys, "changed": compared.Changed, "differing": compared.Differing}
+	}
+	result["whole"] = err == nil
+	return cmp.Or(err, out.result(result, text))
+}
+
+// compareArchive prints a line for each key that differs.
+func compareArchive(ctx context.Context, out *output, opened *backup.Archive, cluster *remote) (backup.Comparison, error) {
+	o := &backup.CompareOptions{Differs: func(d backup.Difference) {
+		named := jsonOf(kvstore.Item{Key: d.Key})
+		out.result(struct { // if the output fails, so does the summary
+			records.Object
+			Why string `json:"why"`
+		}{records.Object{Group: named.Group, Key: named.Key}, d.Why}, new(groupFlag).shown(d.Key)+"\t"+d.Why)
+	}}
+	if isTerminal(out.stderr) {
+		o.Progress = func(sofar backup.Comparison, share float64) {
+			out.progress("%d keys compared so far, %.0f %% of all", sofar.Keys, 100*share)
+		}
+	}
+	return opened.Compare(ctx, cluster.Client, o)
+}
