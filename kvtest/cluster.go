@@ -57,6 +57,7 @@ func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	c := &Cluster{Seed: seed, o: o.withDefaults(), faults: map[string]uint64{}}
 	c.trace.keep, c.queues.free = c.o.keepTrace, map[string]time.Duration{}
 	defer oneThread()()
+	defer holdCollector()()
 	defer c.watch(t.Name())()
 	synctest.Test(t, func(t *testing.T) {
 		c.T, c.start = t, time.Now()

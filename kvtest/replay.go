@@ -16,19 +16,7 @@ func replayCommand(test string, seed uint64) string {
 	for i, p := range parts {
 		parts[i] = "^" + regexp.QuoteMeta(p) + "$"
 	}
-	return fmt.Sprintf("go test %s%s -count=1 -run '%s' -seed %d", buildTags(), testedPackage(), strings.Join(parts, "/"), seed)
-}
-
-// buildTags is the flag with which the test was built, and a space, or nothing.
-func buildTags() string {
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, s := range info.Settings {
-			if s.Key == "-tags" {
-				return "-tags=" + s.Value + " "
-			}
-		}
-	}
-	return ""
+	return fmt.Sprintf("%s %s -count=1 -run '%s' -seed %d", testCommand(), testedPackage(), strings.Join(parts, "/"), seed)
 }
 
 // testedPackage is the import path of the package under test, as far as the

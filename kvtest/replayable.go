@@ -1,0 +1,26 @@
+//go:build replayable
+
+package kvtest
+
+import (
+	"runtime"
+	"runtime/debug"
+)
+
+// testCommand is what has built this test.
+func testCommand() string { return "tools/replayable.sh" }
+
+// collectAbove is the memory at which a run has its garbage collected after all, at the cost of its replay.
+const collectAbove = 4 << 30
+
+// holdCollector keeps the garbage collector from preempting goroutines until the function it returns is
+// called. Every run begins with empty pools.
+func holdCollector() (release func()) {
+	percent, limit := debug.SetGCPercent(-1), debug.SetMemoryLimit(collectAbove)
+	runtime.GC()
+	runtime.GC() // A pool keeps its items through one collection.
+	return func() {
+		debug.SetGCPercent(percent)
+		debug.SetMemoryLimit(limit)
+	}
+}

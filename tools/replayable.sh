@@ -1,0 +1,89 @@
+#!/usr/bin/env bash
+# "go test" with a Go runtime under which one seed of a simulation gives one history.
+#
+#   tools/replayable.sh ./internal/test/simulation -run TestSimEverything -seed 17
+#
+# A synctest bubble has virtual time, but the runtime still leaves four things to chance: the order of
+# timers of one instant, of the cases of a select and of a map, and when a goroutine is preempted. The
+# busier the machine, the more often it is. This script gives the compiler changed copies of the
+# runtime's files, by the flag -overlay. The installed ones stay as they are.
+#
+# The tag "replayable" has kvtest collect garbage only between seeds, since a collection preempts too.
+set -euo pipefail
+
+source=$(go env GOROOT)/src
+# The copies keep their place from run to run, so that the build cache has what was compiled with them.
+copies=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-replayable/$(go env GOVERSION)-$(cksum <"${BASH_SOURCE[0]}" | cut -d ' ' -f 1)
+
+# change applies the sed command $2 to the copy of the file $1, and fails if that changes nothing.
+change() {
+	local copy=$draft/${1//\//_}
+	if [[ ! -e $copy ]]; then
+		cat "$source/$1" >"$copy"
+		replaced+=("\"$source/$1\": \"$copies/${1//\//_}\"")
+	fi
+	sed -e "$2" "$copy" >"$draft/changed"
+	if cmp -s "$copy" "$draft/changed"; then
+		echo "$0: this version of Go has another $1; adapt the command: $2" >&2
+		exit 1
+	fi
+	mv "$draft/changed" "$copy"
+}
+
+make_copies() {
+	replaced=()
+	mkdir -p "$(dirname "$copies")"
+	draft=$(mktemp -d "$copies.XXXXXX")
+	trap 'rm -rf "$draft"' EXIT
+
+	# Each bubble draws the order of timers and cases from a sequence of its own. Other random numbers
+	# come from a second one, since code that runs once in a process draws such numbers too.
+	change runtime/synctest.go 's/^type synctestBubble struct {$/& orders, numbers bubbleDice;/'
+	cat >>"$draft/runtime_synctest.go" <<-'GO'
+
+		// bubbleDice give numbers that depend only on the instant, and on how many were drawn in it.
+		type bubbleDice struct{ instant, drawn int64 }
+
+		//go:nosplit
+		func (d *bubbleDice) draw(now int64) uint64 {
+			if d.instant != now {
+				*d = bubbleDice{instant: now}
+			}
+			d.drawn++
+			x := uint64(now) + uint64(d.drawn)*0x9e3779b97f4a7c15
+			x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+			x = (x ^ x>>27) * 0x94d049bb133111eb
+			return x ^ x>>31
+		}
+
+		func drawOrder() uint32 {
+			if b := getg().bubble; b != nil {
+				return uint32(b.orders.draw(b.now))
+			}
+			return cheaprand()
+		}
+
+		var lastRetake int64
+	GO
+	change runtime/time.go 's/t\.rand = cheaprand()/t.rand = drawOrder()/'
+	change runtime/select.go 's/cheaprandn(uint32(norder + 1))/drawOrder() % uint32(norder+1)/'
+	change runtime/rand.go 's/^func rand() uint64 {$/& if b := getg().bubble; b != nil { return b.numbers.draw(b.now) };/'
+
+	# Maps have one hash function, and are walked from their start.
+	change runtime/alg.go 's/bootstrapRand()/0x9e3779b97f4a7c15 * uint64(i+1)/'
+	change internal/runtime/maps/map.go 's/m\.seed = uintptr(rand())/m.seed = 0/'
+	change internal/runtime/maps/map.go 's/^func (m \*Map) growToTable(.*{$/& m.seed = 0;/'
+	change internal/runtime/maps/table.go 's/Offset = rand()/Offset = 0/'
+
+	# Only a goroutine that has run for seconds is preempted. Those outside the bubble, which real time
+	# wakes, take no place from one inside, and do not shift the turn of one that has yielded.
+	change runtime/proc.go 's/^func retake(now int64) uint32 {$/& if now-lastRetake < 5e9 { return 0 }; lastRetake = now;/'
+	change runtime/proc.go 's/^func runqput(pp \*p, gp \*g, next bool) {$/& next = next \&\& gp.bubble != nil;/'
+	change runtime/proc.go 's/pp\.schedtick%61 == 0 && !sched\.runq\.empty()/& \&\& sched.runq.head.ptr().bubble == nil/'
+
+	(IFS=, && echo "{\"Replace\": {${replaced[*]}}}") >"$draft/overlay.json"
+	[[ -e $copies ]] || mv "$draft" "$copies"
+}
+
+[[ -e $copies ]] || (make_copies)
+exec go test -overlay="$copies/overlay.json" -tags=invariants,replayable -vet=off "$@"
