@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/worst"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/lsm/vfs"
@@ -190,7 +191,7 @@ func (f *tableFile) admits(token uint64) bool {
 		return false
 	}
 	p := f.filter.Load()
-	return p == nil || p.filter.MayContain(token)
+	return p == nil || worst.Filters || p.filter.MayContain(token)
 }
 
 // mayHold is admits for a caller that is not in the grace.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 
+	"example.com/kvstore/internal/worst"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/cache"
 	"example.com/kvstore/lsm/internal/defences"
@@ -258,7 +259,7 @@ func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certa
 	}
 	defer t.release(v, l.slot)
 	l.begin(t, v, token, key)
-	certain = l.cached(t, v, token, key) || l.complete(t, v, token, nil)
+	certain = !worst.Caches && (l.cached(t, v, token, key) || l.complete(t, v, token, nil))
 	r, found = l.r, l.found
 	if found {
 		n := len(dst)

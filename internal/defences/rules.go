@@ -73,6 +73,8 @@ const (
 	// takes no writes until it has healed. OneReplacement: such directories are never a
 	// majority of a partition's owners (I1, I4).
 	Replacement, RefuseWrites, OneReplacement = true, true, true
+	// ComparedClock: no loss or need is dated before the clocks are compared.
+	ComparedClock = true
 	// DoubtUnsynced: a node that crashed with acknowledged, unsynced writes is incomplete (I4).
 	DoubtUnsynced = true
 
@@ -116,6 +118,9 @@ const (
 	// A write in doubt is looked for in the receipts, as far as they reach (Since), and a plain one
 	// that a strong write was built on is not made again (PlainOnce).
 	Receipts, Since, PlainOnce = true, true, true
+	// A ballot replaces a causal write only once it is chosen (Beside). An owner objects only for a dot
+	// of the very key (ExactNewer). A round waits for as long as any of its calls does (SharedPhases).
+	Beside, ExactNewer, SharedPhases = true, true, true
 	// A full volume takes seals and strong deletes.
 	VitalBallots = true
 	// Floors stand for promises that a start, a heal or a move cannot know.

@@ -30,7 +30,8 @@ var (
 	LowSeals, Lapsed, Bases, AgreedTime                    = true, true, true, true
 	SpannedRound, DeleteFloor                              = true, true
 	SealSiblings, ShownHorizon, ContestedReads             = true, true, true
-	VitalBallots, ReadOnce                                 = true, true
+	VitalBallots, ReadOnce, Beside                         = true, true, true
+	ExactNewer, SharedPhases, ComparedClock                = true, true, true
 	CausalVotes, SeenSeals, SlowRead                       = true, true, true
 	WatchQuorum, WatchOpen, WatchCover, WatchListed        = true, true, true, true
 	WatchMissing, WatchRelist, WatchEpoch, WatchResend     = true, true, true, true
@@ -64,7 +65,8 @@ var switches = map[string]*bool{
 	"LowSeals": &LowSeals, "Lapsed": &Lapsed, "Bases": &Bases, "AgreedTime": &AgreedTime,
 	"SpannedRound": &SpannedRound, "DeleteFloor": &DeleteFloor,
 	"SealSiblings": &SealSiblings, "ShownHorizon": &ShownHorizon, "ContestedReads": &ContestedReads, "VitalBallots": &VitalBallots,
-	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce,
+	"ExactNewer": &ExactNewer, "SharedPhases": &SharedPhases, "ComparedClock": &ComparedClock,
+	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce, "Beside": &Beside,
 	"WatchQuorum": &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
 	"WatchMissing": &WatchMissing, "WatchRelist": &WatchRelist, "WatchEpoch": &WatchEpoch, "WatchResend": &WatchResend,
 	"WatchStart": &WatchStart, "WatchRenewal": &WatchRenewal, "WatchLog": &WatchLog,

@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/worst"
 	"example.com/kvstore/replica"
 )
 
@@ -101,7 +102,7 @@ func (o *Owner) readReply(r cluster.Request, c store.Copy, q *replica.Request) r
 		p.Dot = c.Horizon
 	}
 	p.Open = c.OpenTo(q)
-	if q.Digest && len(c.Value) > digestAbove {
+	if q.Digest && (len(c.Value) > digestAbove || worst.Digests && len(c.Value) > 0) {
 		p.Record = c.AsDigest()
 		o.Counts.Digests.Add(1)
 	}

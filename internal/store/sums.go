@@ -6,6 +6,7 @@ import (
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/sums"
+	"example.com/kvstore/internal/worst"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -96,7 +97,7 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	s.refreshLocked()
 	for p := range partitions.All() {
 		horizon, known := s.store.Horizons.At(p).Recorded, s.mu.known.Has(p) && !incomplete.Has(p) || !defences.UnknownSums
-		all, horizons = append(all, PartitionSum{p, known, s.mu.table.Slots(p).Between(horizon, stamp, width)}), append(horizons, horizon)
+		all, horizons = append(all, PartitionSum{p, known && !worst.Sums, s.mu.table.Slots(p).Between(horizon, stamp, width)}), append(horizons, horizon)
 	}
 	// An unknown sum changes with the stamp for as long as that takes in more uncounted records.
 	unknown := run.Mix(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1

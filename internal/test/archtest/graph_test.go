@@ -64,7 +64,7 @@ var graph = map[string]edges{
 	"lsm": {
 		imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
 			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
-			"internal/prefetch", "internal/pace", "internal/run"},
+			"internal/prefetch", "internal/pace", "internal/run", "internal/worst"},
 		modules: []string{xxhash, xsync, xtime},
 		tests:   []string{"internal/group", compress}, // the latter of the second reader of FORMAT.md
 	},
@@ -78,6 +78,7 @@ var graph = map[string]edges{
 	"internal/secret":         {},
 	"internal/wording":        {},
 	"internal/defences":       {},
+	"internal/worst":          {},
 	"internal/run":            {},
 	"transport":               {imports: []string{"internal/prefetch", "internal/names", "internal/secret"}, modules: []string{compress}, tests: []string{"transport/transporttest"}},
 	"transport/transporttest": {imports: []string{"transport"}, modules: []string{testify}},
@@ -102,7 +103,7 @@ var graph = map[string]edges{
 	"internal/session":       {imports: part()},
 	"internal/siblings":      {imports: part("crdt")},
 	"internal/coord/keylock": {imports: part()},
-	"internal/paxos":         {imports: []string{"internal/prefetch", "internal/defences", "replica", "ring", "vclock"}, modules: []string{xxhash}},
+	"internal/paxos":         {imports: []string{"internal/prefetch", "internal/defences", "internal/worst", "replica", "ring", "vclock"}, modules: []string{xxhash}},
 	"internal/strong":        {imports: []string{"internal/coord"}},
 	"internal/bridge":        {imports: part("internal/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
 	"internal/move":          {imports: part("gossip", "internal/fleet", "internal/pace", "internal/cluster", "internal/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
@@ -144,7 +145,7 @@ var graph = map[string]edges{
 	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/test/nodetest/probe", "internal/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
-	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/defences", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
+	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/defences", "internal/worst", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
 	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
@@ -157,7 +158,7 @@ const everywhere = "internal/wording"
 
 // part adds what every part of a node may import.
 func part(imports ...string) []string {
-	return append(imports, "internal/defences", "internal/errs", "internal/group", "internal/paxos", "internal/room", "internal/run", "replica", "ring", "vclock")
+	return append(imports, "internal/defences", "internal/errs", "internal/group", "internal/paxos", "internal/room", "internal/run", "internal/worst", "replica", "ring", "vclock")
 }
 
 // wholeNodes is what tests may import that try a part in whole nodes.

@@ -1,0 +1,25 @@
+//go:build !invariants
+
+package worst
+
+const (
+	// Bounds has a table seem to hold a higher dot for one write in two.
+	Bounds = false
+	// Filters admit every key.
+	Filters = false
+	// Caches has memory tell no key for certain, so that every read goes the way of the disk.
+	Caches = false
+	// Slots leaves an owner two slots for each kind of write that it remembers.
+	Slots = false
+	// Holds of ballots end at once.
+	Holds = false
+	// Floors stand for all keys, and take the place of open promises as early as they may.
+	Floors = false
+	// Sums are equal to no others.
+	Sums = false
+	// Digests stand for values of any size.
+	Digests = false
+)
+
+// Push does nothing in this build.
+func Push(...string) (restore func()) { return func() {} }
