@@ -9,6 +9,8 @@ import "example.com/kvstore/lsm/internal/base"
 //	Key      []byte     // at most MaxKeyBytes
 //	Min, Max vclock.Dot // lowest and highest dot inside; equal in plain records
 //	Kind     Kind       // Value, Tombstone or Causal
+//	Exact    bool       // asks that Newer be a dot of this key that takes the record's
+//	                    // place, even if a table must be read for that; not stored
 //	Deadline int64      // when it expires, in Unix milliseconds; 0 is never;
 //	                    // negated once Options.ExpiredBefore had the value stripped
 //	Value    []byte     // at most MaxValueBytes; of a tombstone empty

@@ -32,12 +32,10 @@ func (t *Tree) show(g wal.Group, chosen func(*wal.Entry) bool) {
 			if !take {
 				continue
 			}
-			newer := m.Apply(&r)
+			r.Exact = e.Batch[j].Exact
+			inActive := m.Apply(&r)
 			t.shown(&r)
-			if d := v.newer(t, &r); newer.Less(d) {
-				newer = d
-			}
-			e.Batch[j].Newer = newer
+			e.Batch[j].Newer = v.newer(t, &r, inActive)
 		}
 	}
 }

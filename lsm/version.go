@@ -290,45 +290,6 @@ func (v *version) replace(remove []*run, add []*tableFile) {
 	}
 }
 
-// newer gives a dot above r's own that the version may hold for r's key, apart
-// from the active memtable: exact for the sealed ones, the max dot of the first
-// table that may hold the key. What was lost counts as held.
-func (v *version) newer(t *Tree, r *Record) vclock.Dot {
-	var newer vclock.Dot
-	for _, m := range v.mems[1:] {
-		if !m.above(r.Max) {
-			continue
-		}
-		if old, ok := m.Get(r.Token, r.Key); ok && r.Max.Less(old.Max) && newer.Less(old.Max) {
-			newer = old.Max
-		}
-	}
-	for i := range v.damaged {
-		d := &v.damaged[i]
-		if d.Lo <= r.Token && r.Token <= d.Hi && d.MaxDot != unknownDot && r.Max.Less(d.MaxDot) && newer.Less(d.MaxDot) {
-			newer = d.MaxDot
-		}
-	}
-	runs := v.slices[t.slice(r.Token)]
-	if len(runs) == 0 || !r.Max.Less(runs[0].maxDot) {
-		return newer
-	}
-	in := t.metadata.grace.enter(int(r.Token % readSlots))
-	defer leave(in)
-	for _, u := range runs {
-		if !r.Max.Less(u.maxDot) {
-			break
-		}
-		if f := u.find(r.Token); f != nil && r.Max.Less(f.MaxDot) && f.admits(r.Token) && !v.hides(f, r.Token) {
-			if newer.Less(f.MaxDot) {
-				newer = f.MaxDot
-			}
-			break // exact enough: it is above r
-		}
-	}
-	return newer
-}
-
 // kick wakes the goroutine that waits on c, which has capacity 1.
 func kick(c chan struct{}) {
 	select {

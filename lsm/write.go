@@ -142,10 +142,10 @@ func (t *Tree) SubmitHere(batch []Record, done func(error)) {
 	}
 }
 
-// TryApply is Apply if that need not wait: under a lazy policy, while the log keeps up.
-// Otherwise it does nothing and reports false.
+// TryApply is Apply if that need not wait: under a lazy policy, while the log keeps up, and if no
+// table has to be read for Record.Exact. Otherwise it does nothing and reports false.
 func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
-	if !t.o.Sync.lazy || !t.queue.Spare() {
+	if !t.o.Sync.lazy || !t.queue.Spare() || t.mayReadTables(batch) {
 		return false, nil
 	}
 	size, err := t.check(batch)
@@ -242,12 +242,9 @@ func (t *Tree) appendLazy(e wal.Entry) error {
 		if v := t.acquire(slot); v != nil {
 			for i := range e.Batch {
 				r := &e.Batch[i]
-				newer := m.Apply(r)
+				inActive := m.Apply(r)
 				t.shown(r)
-				if d := v.newer(t, r); newer.Less(d) {
-					newer = d
-				}
-				r.Newer = newer
+				r.Newer = v.newer(t, r, inActive)
 			}
 			t.release(v, slot)
 		}

@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/worst"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -132,12 +133,11 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 // passedBy gives newer, which this node holds above a write-back with the dot d, if the call of that write may
 // make it again because of this node. Otherwise it gives zero (rule: read-once).
 func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
-	s, standing := b.store, StandingOf(d)
+	standing := StandingOf(d)
 	if newer.IsZero() || d.Strong() || standing == Low || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	callIsOver := d.Stamp < s.Clock.In(-s.life.MaxRequest-2*s.life.MaxClockOffset)
-	if callIsOver || !b.MayObject(token, d, standing == Final) {
+	if b.store.callIsOver(d) || !b.MayObject(token, d, standing == Final) {
 		return vclock.Dot{}
 	}
 	return newer
@@ -147,7 +147,7 @@ func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
 // those that have stayed open for longer than a call can take. It waits for the disk.
 func (b *Ballots) Sweep() {
 	s, promises := b.store, b.Promises()
-	crowded, abandoned := len(promises) > paxos.MaxPromises/2, s.Clock.In(-s.life.MaxRequest)
+	crowded, abandoned := len(promises) > paxos.MaxPromises/2 || worst.Floors, s.Clock.In(-s.life.MaxRequest)
 	over := promises[:0]
 	for _, p := range promises {
 		switch {

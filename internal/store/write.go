@@ -60,12 +60,29 @@ type Write struct {
 
 	store *Store
 	batch []lsm.Record // those that were accepted
-	index []int        // of each of them in Records
-	// bases has paxos.BaseOf each of them. The caller's memory may be gone when the log answers.
-	bases []vclock.Dot
-	tally tally // of batch
+	notes []note       // one for each of them
+	tally tally        // of batch
 
 	logged func(error) // w.finish, made once
+}
+
+// A note is what finish must know of a record. The caller's memory may be gone when the log answers.
+type note struct {
+	index  int        // in Records
+	traced bool       // see Store.answersFor
+	base   vclock.Dot // see paxos.BaseOf
+}
+
+// accept adds the engine's form of Records[i] to the batch.
+func (w *Write) accept(i int, rec lsm.Record, traced bool) {
+	n := note{index: i, traced: traced}
+	if traced && rec.Max.Strong() {
+		n.base = paxos.BaseOf(&w.Records[i].Record)
+	}
+	// An objection says that the record has never been the newest here, so a table's bound will not do.
+	rec.Exact = traced && defences.ExactNewer
+	w.batch = append(w.batch, rec)
+	w.notes = append(w.notes, n)
 }
 
 // A Verdict says how Take ended.
@@ -118,11 +135,7 @@ func (s *Store) Take(w *Write) Verdict {
 		}
 		switch j := s.Horizons.judge(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
-			var base vclock.Dot
-			if rec.Max.Strong() && w.Origin != Background {
-				base = paxos.BaseOf(&w.Records[i].Record)
-			}
-			w.batch, w.index, w.bases = append(w.batch, rec), append(w.index, i), append(w.bases, base)
+			w.accept(i, rec, s.answersFor(w, &rec))
 			w.tally.note(place, &w.Records[i], &rec)
 		case j == replica.Reread && w.CanReread && len(w.Records) == 1:
 			return Reread
@@ -132,6 +145,20 @@ func (s *Store) Take(w *Write) Verdict {
 	}
 	s.submit(w)
 	return Handled
+}
+
+// answersFor reports whether this node may be asked if a record has been its newest (rule: plain-once). That
+// goes for plain writes and those of ballots, however they arrive, while their call may be under way.
+func (s *Store) answersFor(w *Write, rec *lsm.Record) bool {
+	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
+		return false
+	}
+	return w.Origin != Background || !s.callIsOver(rec.Max)
+}
+
+// callIsOver reports whether the call that has made a write has ended, by every clock.
+func (s *Store) callIsOver(d vclock.Dot) bool {
+	return d.Stamp < s.Clock.In(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
 // TakeAndWait is Take for background work that can give up. It returns when the records
@@ -292,14 +319,14 @@ func (w *Write) finish(err error) {
 	if err == nil {
 		w.store.Sums.add(&w.tally)
 	}
-	for n, i := range w.index {
-		rec, a := &w.batch[n], &w.Answers[i]
+	for i, n := range w.notes {
+		rec, a := &w.batch[i], &w.Answers[n.index]
 		if a.Status = errs.Status(err); err != nil {
 			continue
 		}
 		w.Stored++
 		if rec.Newer.IsZero() {
-			w.store.Ballots.NoteBase(rec.Token, w.bases[n])
+			w.store.Ballots.NoteBase(rec.Token, n.base)
 		}
 		if client && w.Source == replica.Fresh {
 			a.Dot = w.store.Ballots.vote(rec)
@@ -310,7 +337,7 @@ func (w *Write) finish(err error) {
 		if client && w.Source == replica.WrittenBack {
 			*a = w.store.answerWriteBack(rec.Token, rec.Max, rec.Newer)
 		}
-		if w.Source != replica.Fresh && rec.Newer.IsZero() && (rec.Max.Strong() || client && rec.Kind != lsm.Causal) {
+		if w.Source != replica.Fresh && n.traced && rec.Newer.IsZero() {
 			w.store.Ballots.NoteCopy(rec.Token, rec.Max)
 		}
 	}
@@ -341,6 +368,7 @@ func (w *Write) Detach() (size int) {
 func (w *Write) reset() {
 	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
 	clear(w.Answers)
-	w.batch, w.index, w.bases, w.Stored, w.InGroup = w.batch[:0], w.index[:0], w.bases[:0], 0, false
+	w.batch, w.notes = w.batch[:0], w.notes[:0]
+	w.Stored, w.InGroup = 0, false
 	w.tally.terms = w.tally.terms[:0]
 }

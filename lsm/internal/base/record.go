@@ -35,6 +35,8 @@ type Record struct {
 	Key      []byte
 	Min, Max vclock.Dot
 	Kind     Kind
+	// Exact asks that Newer be zero unless the key really has such a dot. It is not stored.
+	Exact bool
 	// Deadline is when the value expires, in Unix milliseconds; 0 is never.
 	Deadline int64
 	Value    []byte

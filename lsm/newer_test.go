@@ -1,0 +1,53 @@
+package lsm
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/vclock"
+)
+
+func TestExactNewer(t *testing.T) {
+	dot := func(stamp, actor uint64) vclock.Dot { return vclock.Dot{Stamp: stamp, Actor: actor} }
+	plain := func(key string, stamp uint64) Record { // the keys share a token, and so a table
+		return Record{Token: 1, Key: []byte(key), Min: dot(stamp, 1), Max: dot(stamp, 1), Kind: Value}
+	}
+	causal := func(d vclock.Dot) Record {
+		set, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: d})
+		return Record{Token: 1, Key: []byte("key"), Kind: Causal, Value: vclock.AppendSet(nil, set)}
+	}
+	for name, c := range map[string]struct {
+		held, write Record
+		want        vclock.Dot
+	}{
+		"only another key is newer":     {plain("key", 10), plain("key", 20), vclock.Dot{}},
+		"the key is":                    {plain("key", 30), plain("key", 20), dot(30, 1)},
+		"a sibling above a plain write": {causal(dot(30, 2)), plain("key", 20), dot(30, 2)},
+		"a sibling beside a causal one": {causal(dot(30, 2)), causal(dot(20, 3)), vclock.Dot{}},
+		"a later one of its actor":      {causal(dot(30, 3)), causal(dot(20, 3)), dot(30, 3)},
+		"a plain write above it":        {plain("key", 30), causal(dot(20, 3)), dot(30, 1)},
+	} {
+		for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
+			for _, flushed := range []bool{false, true} {
+				o := small(vfs.NewMem(1))
+				o.Sync = policy
+				tree := open(t, o)
+				require.NoError(t, tree.Apply([]Record{c.held, plain("other", 40)}))
+				if flushed {
+					require.NoError(t, tree.Flush())
+				}
+				batch := []Record{c.write}
+				batch[0].Exact = true
+				if flushed {
+					tried, _ := tree.TryApply(batch)
+					require.False(t, tried, "%s: it would wait for the disk", name)
+				}
+				require.NoError(t, tree.Apply(batch))
+				require.Equal(t, c.want, batch[0].Newer, "%s, %v, flushed %v", name, policy, flushed)
+				require.NoError(t, tree.Close())
+			}
+		}
+	}
+}
