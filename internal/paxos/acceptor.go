@@ -9,6 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/worst"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -100,7 +101,12 @@ func tell(decisions []decision) {
 	}
 }
 
-func rangeOf(token uint64) uint64 { return token >> (64 - rangeBits) }
+func rangeOf(token uint64) uint64 {
+	if worst.Floors {
+		return 0
+	}
+	return token >> (64 - rangeBits)
+}
 
 // lock locks the shard of a token, and gives the first entry of that token, or nil.
 func (a *Acceptor) lock(token uint64) (first *entry, mu *sync.Mutex) {
@@ -164,6 +170,9 @@ func (a *Acceptor) promiseLocked(now time.Time, e *entry, p *Prepare) decision {
 	}
 	p.before, e.before = e.ballot, e.ballot
 	e.ballot, e.id, e.heldUntil = p.Ballot, p.ID, now.Add(p.Hold)
+	if worst.Holds {
+		e.heldUntil = now
+	}
 	return decision{Prepare: p, status: replica.OK}
 }
 

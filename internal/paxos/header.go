@@ -113,6 +113,17 @@ func Shown(s vclock.Sibling) vclock.Sibling {
 	return vclock.Sibling{Dot: dotAt(s.Value[1:]), Deadline: s.Deadline, Value: s.Value[n:]}
 }
 
+// Distinct gives a copy of siblings without those whose seal is among them, as it is until the seal is chosen.
+func Distinct(siblings []vclock.Sibling) []vclock.Sibling {
+	return slices.DeleteFunc(slices.Clone(siblings), func(s vclock.Sibling) bool { return IsSealed(s, siblings) })
+}
+
+// IsSealed reports whether a sibling has a seal among the others.
+func IsSealed(s vclock.Sibling, siblings []vclock.Sibling) bool {
+	seals := func(other vclock.Sibling) bool { return other.Dot.Strong() && Shown(other).Dot == s.Dot }
+	return !s.Dot.Strong() && slices.ContainsFunc(siblings, seals)
+}
+
 // IsExpiry reports whether a sibling is the delete of a value that had expired.
 func IsExpiry(s vclock.Sibling) bool { return headerOf(&s).Expiry }
 
@@ -169,7 +180,7 @@ func Proposed(r *replica.Record) bool {
 func AddsNothing(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
-		return !Shown(s).Tombstone && (!s.Dot.Strong() || slices.ContainsFunc(headerOf(&s).Receipts, own))
+		return !Shown(s).Tombstone && !IsSealed(s, set.Siblings) && (!s.Dot.Strong() || slices.ContainsFunc(headerOf(&s).Receipts, own))
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/prefetch"
+	"example.com/kvstore/internal/worst"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -41,9 +42,13 @@ func UseOf(objection vclock.Dot) Use {
 	return Unused
 }
 
-// traces remember recent writes in fixed memory. A slot has the highest stamp that was noted in it. Each
-// write has two slots, as in a Bloom filter, and is only forgotten when later writes have taken both.
-type traces [1 << traceBits]atomic.Uint64
+// traces remember recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is only
+// forgotten when later writes have taken both. They can tell that they may have forgotten it.
+type traces [1 << traceBits]trace
+
+// A trace has the hash of the write that was noted last in its slot, and the highest stamp of any. The stamp
+// alone would not do, since writes of different keys and nodes can have the same.
+type trace struct{ hash, stamp atomic.Uint64 }
 
 const traceBits = 13
 
@@ -54,33 +59,43 @@ func hashOf(token uint64, d vclock.Dot) uint64 {
 	return xxhash.Sum64(write[:])
 }
 
-func (t *traces) slots(token uint64, d vclock.Dot) (first, second *atomic.Uint64) {
-	hash := hashOf(token, d)
+func (t *traces) slots(hash uint64) (first, second *trace) {
+	if worst.Slots {
+		return &t[hash>>63], &t[hash&1]
+	}
 	return &t[hash>>(64-traceBits)], &t[hash%(1<<traceBits)]
 }
 
 func (t *traces) note(token uint64, d vclock.Dot) {
-	first, second := t.slots(token, d)
-	raise(first, d.Stamp)
-	raise(second, d.Stamp)
+	hash := hashOf(token, d)
+	first, second := t.slots(hash)
+	for _, slot := range [...]*trace{first, second} {
+		raise(&slot.stamp, d.Stamp)
+		slot.hash.Store(hash)
+	}
 }
 
 func (t *traces) find(token uint64, d vclock.Dot) Use {
-	first, second := t.slots(token, d)
-	switch stamp := min(first.Load(), second.Load()); {
-	case stamp == d.Stamp:
+	hash := hashOf(token, d)
+	switch first, second := t.slots(hash); {
+	case first.hash.Load() == hash, second.hash.Load() == hash:
 		return Used
-	case stamp > d.Stamp:
+	case min(first.stamp.Load(), second.stamp.Load()) >= d.Stamp:
 		return Untraced
 	}
 	return Unused
 }
 
 // votes remember recent writes in fixed memory, each by its hash in one slot. Unlike traces they cannot tell
-// what they have forgotten, but they do not take one write for another of the same stamp.
+// what they have forgotten, but they cost each write only one store.
 type votes [1 << 14]atomic.Uint64
 
-func (v *votes) slot(hash uint64) *atomic.Uint64 { return &v[hash%uint64(len(v))] }
+func (v *votes) slot(hash uint64) *atomic.Uint64 {
+	if worst.Slots {
+		return &v[hash&1]
+	}
+	return &v[hash%uint64(len(v))]
+}
 
 func (v *votes) note(token uint64, d vclock.Dot) {
 	hash := hashOf(token, d)
@@ -168,6 +183,8 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 		return newer
 	case d.Stamp <= a.Floor(token):
 		use = Untraced // the traces were lost with the promises
+	case a.copies.find(token, d) == Untraced:
+		use = Untraced // a read may have seen it here
 	}
 	return Dot(BallotAbove(max(promise, newer.Stamp)-1, 0) + uint64(use))
 }

@@ -65,3 +65,15 @@ func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 	a.NoteBase(token, write)
 	require.Equal(t, Used, UseOf(a.Objection(token, write, later, clock)))
 }
+
+func TestTracesTellWritesOfOneStampApart(t *testing.T) {
+	var used traces
+	write := vclock.Dot{Stamp: 1000, Actor: 4}
+	for other := range uint64(20 << traceBits) { // until every slot has the stamp
+		used.note(token+1+other, write)
+	}
+	require.Equal(t, Untraced, used.find(token, write))
+	require.Equal(t, Unused, used.find(token, vclock.Dot{Stamp: write.Stamp + 1, Actor: 4}))
+	used.note(token, write)
+	require.Equal(t, Used, used.find(token, write))
+}

@@ -55,14 +55,34 @@ func (f *Found) sealCausal(h Header) vclock.Set {
 	if i := slices.IndexFunc(f.V, vclock.Dot.Strong); i >= 0 && !hasHeader(f.Set) {
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
-	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: slices.Clone(f.Siblings)}
-	for i := 0; i < min(len(f.Siblings), ballotStamps) && defences.SealSiblings; i++ {
-		shown := Shown(f.Siblings[i])
+	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: Distinct(f.Siblings)}
+	for i := 0; i < min(len(sealed.Siblings), ballotStamps) && defences.SealSiblings; i++ {
+		shown := Shown(sealed.Siblings[i])
 		h.Version = shown.Dot
 		sealed.Siblings[i] = f.sibling(&h, shown)
 		sealed.Siblings[i].Dot.Stamp -= uint64(i)
 	}
 	return sealed
+}
+
+// Beside gives what is to be sent for a record that was made of f: the record, with the causal writes that it
+// has taken in left beside it. Such a write may be at one owner only. If the record replaced it, and then lost
+// to a ballot that has not seen the write, the join of the two would have its dot and not its value
+// (rule: replace-when-chosen).
+func (f *Found) Beside(record vclock.Set) vclock.Set {
+	if f.Chosen || !defences.Beside { // every higher ballot finds them too
+		return record
+	}
+	record.Siblings = slices.Clip(record.Siblings)
+	for _, s := range f.Siblings {
+		// What is below the floor was replaced on purpose, or is behind the horizon and so at all owners.
+		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
+		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
+		if causal && !s.Tombstone && !kept {
+			record.Siblings = append(record.Siblings, s)
+		}
+	}
+	return record
 }
 
 // Sealable reports whether the stamps that a seal would use are above all that was found. If not, a
@@ -89,6 +109,12 @@ func (f *Found) sibling(h *Header, v vclock.Sibling) vclock.Sibling {
 // BuiltOn reports whether the plain or causal write with the dot d is what f holds, or is what the
 // strong writes in f began with.
 func (f *Found) BuiltOn(d vclock.Dot) bool { return f.since().Since == d }
+
+// MayHaveSeen reports whether a strong write in f may have replaced the causal write with the dot d after it
+// had seen it. The header names only the newest of the siblings that a write has found.
+func (f *Found) MayHaveSeen(d vclock.Dot) bool {
+	return strongSibling(f.Set) >= 0 && d.Less(f.since().Since)
+}
 
 // Including joins f with the record of a causal write, whose own sibling is the first, and leaves out
 // seals of what its author has seen. The result must be sealed.

@@ -516,9 +516,8 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 		}
 	}
 	set, _ := r.Set()
-	first, second := a.bases.slots(token, headerOf(&set.Siblings[strongSibling(set)]).Since)
-	first.Store(0)
-	second.Store(0)
+	first, second := a.bases.slots(hashOf(token, headerOf(&set.Siblings[strongSibling(set)]).Since))
+	*first, *second = trace{}, trace{}
 	return calls
 }
 

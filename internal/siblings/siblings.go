@@ -49,7 +49,7 @@ func checkSiblings(set vclock.Set) error {
 // Alive gives the siblings that are neither deleted nor expired, as callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !Expired(s, now) {
+		if !s.Tombstone && !Expired(s, now) && !paxos.IsSealed(s, set.Siblings) {
 			alive = append(alive, paxos.Shown(s))
 		}
 	}
