@@ -110,8 +110,8 @@ var (
 	LastWriterWins Resolver
 	// KeepSiblings makes every Put causal: without Replaces it supersedes
 	// nothing, so that whatever else was written stays beside it, in
-	// Item.Siblings. A Delete without Replaces reads first, at Options.Read, and
-	// deletes what it saw. Item.Value is the sibling with the highest stamp.
+	// Item.Siblings. A Delete without Replaces reads first, at Options.Read or else
+	// its own level, and deletes what it saw. Item.Value is the sibling with the highest stamp.
 	KeepSiblings = Resolver{name: "keep siblings"}
 )
 

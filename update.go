@@ -28,7 +28,8 @@ import (
 // holds under LastWriterWins at every level of a majority or more, and at Strong under any resolver.
 //
 // At lower, local and sloppy levels, under the other resolvers, and in an upgraded cluster that has
-// not begun format 3 (see Status.Format), it reads at Options.Read and writes with Replaces of what it has read. While
+// not begun format 3 (see Status.Format), it reads at Options.Read, or at its own level while that cannot be had,
+// and writes with Replaces of what it has read. While
 // nothing fails the key's first owner orders such updates; at a local level that is the first one in
 // the caller's data centre. But both sides of a network partition may succeed, and so may two data
 // centres. Their values are then siblings, which Options.Conflicts resolves. A delete that runs at the

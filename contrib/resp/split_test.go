@@ -28,7 +28,7 @@ func TestWritesAtOneOutlastASplit(t *testing.T) {
 		for _, step := range [][2]string{
 			{"INCR n", ":1"}, {"INCRBY n 2", ":3"},
 			{"SADD s a b", ":2"}, {"SREM s a", ":1"}, {"SREM s b", ":1"}, {"EXISTS s", ":0"},
-			{"SET k 1 KEEPTTL", "+OK"}, {"DEL k", ":1"},
+			{"SET k 1 KEEPTTL", "+OK"}, {"EXPIRE k 100", ":1"}, {"PERSIST k", ":1"}, {"DEL k", ":1"},
 		} {
 			require.Equal(c.T, step[1], w.do(step[0]), step[0])
 		}

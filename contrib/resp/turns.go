@@ -1,9 +1,11 @@
 package resp
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"sync"
+	"time"
 
 	"example.com/kvstore"
 )
@@ -34,17 +36,42 @@ func (t *turns) take(rs []*request) {
 			return
 		}
 	}
-	var all []*request
-	for _, g := range group {
-		all = append(all, g.requests...)
-	}
-	combine(all)
+	combineInTime(group)
 	for _, g := range group {
 		close(g.lead)
 	}
 	if next := t.next(key); next != nil {
 		next[0].lead <- next
 	}
+}
+
+// combineInTime carries out turns in one write, in the time of the one that has most. If it were that of the
+// oldest, all would fail with a turn that has waited too long. Such a turn fails by itself.
+func combineInTime(group []*turn) {
+	var all []*request
+	var longest context.Context
+	for _, g := range group {
+		ctx := g.requests[0].ctx
+		if ctx.Err() != nil {
+			combine(g.requests)
+			continue
+		}
+		if longest == nil || deadlineOf(ctx).After(deadlineOf(longest)) {
+			longest = ctx
+		}
+		all = append(all, g.requests...)
+	}
+	for _, r := range all {
+		r.ctx = longest
+	}
+	if len(all) > 0 {
+		combine(all)
+	}
+}
+
+func deadlineOf(ctx context.Context) time.Time {
+	deadline, _ := ctx.Deadline()
+	return deadline
 }
 
 // join reports whether the key is busy, so that mine has to wait.

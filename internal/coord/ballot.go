@@ -46,6 +46,8 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		return paxos.Found{}, err
 	}
 	call, prepare := c.reads.Get(), b.Prepare
+	// The hold begins at the owner, and the record comes a round trip later at the earliest.
+	prepare.Hold = min(b.Hold+cluster.LongestRoundTrip(b.targets), paxos.MaxHold)
 	if call == nil {
 		return paxos.Found{}, f.Because(errTooManyReads)
 	}
@@ -160,6 +162,11 @@ func (c *Coordinator) spread(ctx context.Context, f *Failure, set vclock.Set, de
 	if f.Level == Quorum || f.Level == Strong || len(set.Siblings) == 0 {
 		return nil
 	}
+	return c.copyTo(ctx, f, set, deadline)
+}
+
+// copyTo brings a record that is chosen to as many owners as the level of the call f asks for.
+func (c *Coordinator) copyTo(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {
 		return f.Because(errTooManyWrites)

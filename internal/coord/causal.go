@@ -29,7 +29,7 @@ type result struct {
 // reads first.
 func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, error) {
 	if w.Op == OpDelete && !w.Replaces {
-		got, err := c.readForWrite(ctx, w.Key)
+		got, err := c.ReadBase(ctx, w.Key, &w.Options)
 		set, bad := got.Set()
 		if err = cmp.Or(err, bad); err != nil || !got.Found() {
 			return vclock.Version{}, asPartOf(OpDelete, err)

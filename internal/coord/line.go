@@ -1,6 +1,8 @@
 package coord
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -13,6 +15,8 @@ import (
 
 var errLineFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, keylock.MaxWaiters)
 
+var errShared = errors.New("no ballot that it has shared with other calls of the key was chosen")
+
 // lines are the calls of this node that need a ballot, by key.
 type lines struct {
 	sync.Mutex
@@ -20,13 +24,16 @@ type lines struct {
 }
 
 // A line is the calls that need a ballot for one key, in the order of their arrival. One of them has
-// the turn, and works for all: it begins a round, or decides in it and hands the turn on, or sends
-// the result. So each call runs on its caller's goroutine, and any of them may leave at any time.
+// the turn: it begins a round, or decides in it and hands the turn on, or has the result sent. So each
+// call decides on its caller's goroutine, and any of them may leave at any time.
 type line struct {
+	key string
+
 	// These are guarded by the lock of the lines.
 	calls  []*strongCall
-	holder *strongCall // has the turn
-	round  *round      // nil unless a ballot is promised; only the holder changes it
+	holder *strongCall        // has the turn; nil while a phase that is shared has it
+	cancel context.CancelFunc // ends that phase
+	round  *round             // nil unless a ballot is promised; only the holder changes it
 
 	// The rest belongs to the holder.
 	retries
@@ -39,7 +46,7 @@ func (c *strongCall) joinLocked() error {
 	l := c.lines.byKey[c.failure.Key]
 	switch {
 	case l == nil:
-		l = &line{holder: c}
+		l = &line{key: c.failure.Key, holder: c}
 		c.lines.byKey[c.failure.Key] = l
 	case len(l.calls) > keylock.MaxWaiters:
 		return errLineFull
@@ -70,6 +77,9 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 		return true, nil
 	}
 	c.failure.Cause = errTurn
+	if c.boarded {
+		c.failure.Cause = errShared
+	}
 	return false, c.failure.Because(err)
 }
 
@@ -98,20 +108,27 @@ func (c *strongCall) leaveLocked() (abandoned *round) {
 	}
 	r := l.round
 	if r != nil && c.decided == r && c.out.wrote != nil && !c.ended {
-		// Its write must not be sent after the caller has been told that it was not.
-		r.void, c.failure.Unknown = !r.sent, c.failure.Unknown || r.sent
+		if r.sent || r.insists {
+			c.failure.Unknown = true
+		} else { // its write must not be sent after the caller has been told that it was not
+			r.void = true
+		}
 	}
 	i := slices.Index(l.calls, c)
 	l.calls, c.line = slices.Delete(l.calls, i, i+1), nil
 	c.proposal.Interrupt()
-	switch {
-	case len(l.calls) == 0:
-		delete(c.lines.byKey, c.failure.Key)
-		return r
-	case l.holder == c:
-		l.handOverLocked(l.calls[0])
+	if len(l.calls) > 0 {
+		if l.holder == c {
+			l.handOverLocked(l.calls[0])
+		}
+		return nil
 	}
-	return nil
+	delete(c.lines.byKey, l.key)
+	if l.holder == nil { // the phase sees to its round
+		l.cancel()
+		return nil
+	}
+	return r
 }
 
 // runOutside runs a caller's function while the call has the turn. The function may be slow, hang, call

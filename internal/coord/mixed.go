@@ -114,6 +114,9 @@ func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalSt
 			return decision{replace: &joined}, nil
 		}
 		touched := len(paxos.WithoutSeen(f.Set, w.Seen).Siblings) < len(f.Siblings) // a Touch has kept what it replaced
+		if !touched && f.MayHaveSeen(step.dot) {
+			return decision{}, call.failure.Because(errOvertaken)
+		}
 		again = !f.BuiltOn(step.dot) || touched
 		return decision{}, nil
 	}

@@ -54,6 +54,8 @@ type strongCall struct {
 
 	failure  Failure
 	line     *line  // nil while it is not in it
+	boarded  bool   // it has been part of a round
+	fault    error  // of a phase that was shared, which has ended the call
 	decided  *round // the last one in which it has
 	out      outcome
 	ended    bool // out is chosen
@@ -110,6 +112,9 @@ func (c *strongCall) takePart() error {
 		ended, err := c.awaitTurn()
 		if err == nil && !ended {
 			err = c.advance()
+		}
+		if err == errDisputed {
+			err = c.resolveDispute()
 		}
 		if err != nil || ended {
 			return err

@@ -48,6 +48,10 @@ type round struct {
 	expire  bool
 	replace *vclock.Set
 
+	// insists says that the round goes on although a call leaves whose write it has. That call then ends as
+	// unknown. Otherwise the round is void, and the call is not applied. A round insists after one that was
+	// void, or a line whose oldest calls keep running out of time would never send anything.
+	insists bool
 	// void says that the round must not be sent, and sent that it has been. The lock of the lines guards them.
 	void, sent bool
 }
@@ -62,6 +66,8 @@ type retries struct {
 	above  uint64        // the next ballot must be above this stamp
 	trip   time.Duration // the quickest prepare so far
 
+	voided bool // a round was given up for a call that had left, or was late
+
 	onlySeals bool // the last round had nothing to write
 	lows      int
 	lowAbove  uint64 // the next low ballot must be above this stamp
@@ -70,10 +76,14 @@ type retries struct {
 
 // advance does the next step of the line's work. The call has the turn.
 func (c *strongCall) advance() error {
+	if err := c.fault; err != nil {
+		c.fault = nil
+		return c.own(err)
+	}
 	l := c.line
 	r := l.round
 	if r == nil {
-		return c.beginRound()
+		return c.lead(&round{}, (*phase).beginRound)
 	}
 	c.lines.Lock()
 	next := r.nextLocked()
@@ -83,7 +93,7 @@ func (c *strongCall) advance() error {
 	c.lines.Unlock()
 	switch next {
 	case nil:
-		return c.endRound(r)
+		return c.lead(r, (*phase).endRound)
 	case c:
 		return c.decideIn(r)
 	}
@@ -103,33 +113,40 @@ func (r *round) nextLocked() *strongCall {
 }
 
 // boarding gives the calls at the head of the line that can share a ballot.
-func (c *strongCall) boarding() []*strongCall {
-	c.lines.Lock()
-	defer c.lines.Unlock()
-	calls, n := c.line.calls, 1
-	for !calls[0].alone && n < min(len(calls), paxos.MaxBatch) && !calls[n].alone && calls[n].hold == firstHold {
+func (p *phase) boarding() []*strongCall {
+	p.lines.Lock()
+	defer p.lines.Unlock()
+	calls := p.line.calls
+	n := min(len(calls), 1)
+	for n < min(len(calls), paxos.MaxBatch) && !calls[0].alone && !calls[n].alone && calls[n].hold == firstHold {
 		n++
+	}
+	for _, c := range calls[:n] {
+		c.boarded = len(calls) > 1
 	}
 	return slices.Clone(calls[:n])
 }
 
 // beginRound has a ballot promised for the calls at the head of the line.
-func (c *strongCall) beginRound() error {
-	l := c.line
-	if err := c.backOff(); err != nil {
+func (p *phase) beginRound(r *round) error {
+	l := p.line
+	if err := p.backOff(); err != nil {
 		return err
 	}
-	r := &round{calls: c.boarding()}
-	c.chooseBallot(r)
-	c.Counts.Ballots.Add(1)
+	r.calls = p.boarding()
+	if len(r.calls) == 0 { // all have left
+		return nil
+	}
+	p.chooseBallot(r)
+	p.Counts.Ballots.Add(1)
 	var err error
 	asked := run.Now()
-	r.found, err = c.prepare(c.ctx, &r.ballot, &c.failure, c.deadline)
+	r.found, err = p.prepare(p.ctx, &r.ballot, p.failure, p.deadline)
 	if took := run.Since(asked); err == nil && (l.trip == 0 || took < l.trip) {
 		l.trip = took
 	}
 	if err == nil && !r.low && !r.leads && r.amongPlainWrites(l.trip) {
-		c.release(&r.ballot)
+		p.release(&r.ballot)
 		err = errOutbid
 	}
 	l.busy, l.above = true, max(l.above, r.Ballot, r.refusedBy)
@@ -139,20 +156,19 @@ func (c *strongCall) beginRound() error {
 	switch err {
 	case nil:
 	case errOutbid:
-		c.noteOutbid(r)
+		p.noteOutbid(r)
 		return nil
-	case errDisputed:
-		return c.resolveDispute()
 	default:
 		return err
 	}
-	r.began, r.now = run.Now(), c.cluster.AgreedTime()
+	r.insists = l.voided
+	r.began, r.now = run.Now(), p.cluster.AgreedTime()
 	r.calls = r.calls[:min(len(r.calls), max(r.found.Room(), 1))]
 	// Another proposer's call may have begun by a slower clock, and its stamps be as far behind.
-	r.batch = paxos.NewBatch(r.found, c.store.Self.Actor, c.store.Clock.In(-c.life.MaxRequest-2*c.life.MaxClockOffset))
-	c.lines.Lock()
+	r.batch = paxos.NewBatch(r.found, p.store.Self.Actor, p.store.Clock.In(-p.life.MaxRequest-2*p.life.MaxClockOffset))
+	p.lines.Lock()
 	l.round = r
-	c.lines.Unlock()
+	p.lines.Unlock()
 	return nil
 }
 
@@ -165,46 +181,46 @@ func (r *round) amongPlainWrites(trip time.Duration) bool {
 }
 
 // backOff pauses a line whose ballots keep failing. It fails if the call has no time for another one.
-func (c *strongCall) backOff() error {
-	if failed := c.line.failed; failed >= 3 {
+func (p *phase) backOff() error {
+	if failed := p.line.failed; failed >= 3 {
 		longest := min(time.Millisecond<<min(failed-3, 16), maxPause)
-		_ = run.Pause(c.ctx, time.Duration(c.draw()%uint64(longest))) // the context is judged below
+		_ = run.Pause(p.ctx, time.Duration(p.draw()%uint64(longest))) // the context is judged below
 	}
-	if c.ctx.Err() == nil && run.Now().Before(c.deadline) {
+	if p.ctx.Err() == nil && run.Now().Before(p.deadline) {
 		return nil
 	}
-	if c.line.failed > 0 {
-		c.failure.Cause = errOutbid
+	if p.line.failed > 0 {
+		p.failure.Cause = errOutbid
 	}
-	return c.failure.Because(cmp.Or(run.Ended(c.ctx), errs.Timeout))
+	return p.failure.Because(cmp.Or(run.Ended(p.ctx), errs.Timeout))
 }
 
 // chooseBallot fills in the prepare of a round. Ballots need not be issued by this node's clock, since the
 // owners promise none twice. So a node whose own stamps are wrong can propose too.
-func (c *strongCall) chooseBallot(r *round) {
-	l, key := c.line, c.failure.Key
+func (p *phase) chooseBallot(r *round) {
+	l, key := p.line, p.failure.Key
 	reads, inDoubt, above := true, false, uint64(0)
-	c.lines.Lock()
+	p.lines.Lock()
 	for _, call := range r.calls {
 		reads, inDoubt, above = reads && call.reads, inDoubt || call.proposal.InDoubt(), max(above, call.above)
 	}
 	hold := min(max(l.hold, r.calls[0].hold), paxos.MaxHold)
-	c.lines.Unlock()
-	r.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: c.draw(), Hold: hold}
-	r.asksAll = l.busy || c.store.Ballots.Contests(r.Token, vclock.Dot{})
+	p.lines.Unlock()
+	r.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.draw(), Hold: hold}
+	r.asksAll = l.busy || p.store.Ballots.Contests(r.Token, vclock.Dot{})
 	r.low = (reads || l.onlySeals) && !inDoubt && l.lows < maxLowBallots && defences.LowSeals
 
 	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
-	switch known := max(c.store.Clock.Sent(), l.above, above); {
+	switch known := max(p.store.Clock.Sent(), l.above, above); {
 	case r.low:
 		l.lows++
-		r.Ballot = paxos.BallotAbove(max(l.lowAbove, above), 1+c.draw()%8)
+		r.Ballot = paxos.BallotAbove(max(l.lowAbove, above), 1+p.draw()%8)
 	case l.failed == 0:
 		r.Ballot = paxos.BallotAbove(known, 0)
 	default:
 		r.leads = l.trip > 0 || l.failed > 1
-		lead := min(time.Millisecond<<min(l.failed, 16)/4+2*l.trip, maxLead, c.life.MaxClockOffset/4)
-		r.Ballot = paxos.BallotAbove(max(known, c.store.Clock.Ahead(lead)), c.draw()%8)
+		lead := min(time.Millisecond<<min(l.failed, 16)/4+2*l.trip, maxLead, p.life.MaxClockOffset/4)
+		r.Ballot = paxos.BallotAbove(max(known, p.store.Clock.Ahead(lead)), p.draw()%8)
 	}
 }
 
@@ -212,10 +228,10 @@ func (c *strongCall) chooseBallot(r *round) {
 func (c *Coordinator) draw() uint64 { return run.Mix(c.store.Self.Actor + c.draws.Add(1)) }
 
 // noteOutbid counts a ballot that has failed. A low one is expected to.
-func (c *strongCall) noteOutbid(r *round) {
-	c.Counts.Outbid.Add(1)
+func (p *phase) noteOutbid(r *round) {
+	p.Counts.Outbid.Add(1)
 	if !r.low {
-		c.line.failed++
+		p.line.failed++
 	}
 }
 
@@ -264,32 +280,35 @@ func (r *round) write(v paxos.Value) *vclock.Set {
 }
 
 // endRound has the decisions of a round chosen, or gives the round up.
-func (c *strongCall) endRound(r *round) error {
-	l := c.line
-	record, sends, ok := c.conclude(r)
+func (p *phase) endRound(r *round) error {
+	l := p.line
+	record, sends, ok := p.conclude(r)
 	if !ok || !sends {
-		c.release(&r.ballot)
+		p.release(&r.ballot)
 	}
 	var err error
-	failure := c.failure
+	failure := *p.failure
 	failure.Unknown = false
 	if ok && sends {
-		err = c.accept(c.ctx, &r.ballot, record, &failure, c.deadline)
+		err = p.accept(p.ctx, &r.ballot, r.found.Beside(record), &failure, p.deadline)
+	}
+	if ok && sends && err == nil {
+		p.trim(r, record)
 	}
 	if err == errOutbid {
-		c.noteOutbid(r)
+		p.noteOutbid(r)
 		l.hold = min(2*r.Hold, paxos.MaxHold)
 	}
 
-	c.lines.Lock()
-	defer c.lines.Unlock()
+	p.lines.Lock()
+	defer p.lines.Unlock()
 	l.round = nil
 	switch {
 	case !ok:
 		return nil
 	case err == nil:
 		l.retries = retries{}
-		r.endCallsLocked(record, c)
+		r.endCallsLocked(record, l.holder)
 		return nil
 	}
 	for _, call := range r.calls {
@@ -304,32 +323,44 @@ func (c *strongCall) endRound(r *round) error {
 	if err == errOutbid {
 		return nil
 	}
-	failure.Unknown = c.failure.Unknown // what may have been stored need not be this call's write
+	failure.Unknown = p.failure.Unknown // what may have been stored need not be this call's write
 	return failure.Because(err)
+}
+
+// trim takes the siblings away that a record has left beside it, now that it is chosen. If that fails they
+// stay like those of writes at a low level that the ballot has missed.
+func (p *phase) trim(r *round, record vclock.Set) {
+	if len(r.found.Beside(record).Siblings) > len(record.Siblings) {
+		_ = p.copyTo(p.ctx, &Failure{Op: OpUpdate, Key: r.Key, Level: Quorum, Unknown: true}, record, p.deadline)
+	}
 }
 
 // conclude gives what the key holds if the round is chosen, and whether that must be sent. It is not ok
 // if the round must be given up. Otherwise the writes of its calls are in doubt from now on.
-func (c *strongCall) conclude(r *round) (record vclock.Set, sends, ok bool) {
-	l, f, writes := c.line, r.found, r.batch.Wrote()
+func (p *phase) conclude(r *round) (record vclock.Set, sends, ok bool) {
+	if r.replace != nil {
+		r.found.Set, r.found.Chosen = *r.replace, false
+	}
+	l, f, writes := p.line, r.found, r.batch.Wrote()
 	if writes {
 		*r.last = r.batch.Record()
 	}
-	c.lines.Lock()
-	defer c.lines.Unlock()
-	settled, inDoubt, late, anybody := !r.expire && r.replace == nil, false, false, false
+	p.lines.Lock()
+	defer p.lines.Unlock()
+	settled, inDoubt, awaited := !r.expire && r.replace == nil, false, false
 	for _, call := range l.calls {
 		if call.decided == r {
-			settled, inDoubt, anybody = settled && call.proposal.Settled(&f), inDoubt || call.proposal.InDoubt(), true
-			late = late || run.Since(call.deadline) > 0
+			settled = settled && call.proposal.Settled(&f)
+			inDoubt = inDoubt || call.proposal.InDoubt()
+			late := run.Since(call.deadline) > 0
+			awaited = awaited || !late
+			r.void = r.void || (late && !r.insists)
 		}
-	}
-	if r.replace != nil {
-		f.Set = *r.replace
 	}
 	l.onlySeals = false
 	switch {
-	case r.void || !anybody || late: // rule: not-late
+	case r.void || !awaited: // rule: not-late
+		l.voided = true
 		return record, false, false
 	case writes && r.low:
 		l.lows = maxLowBallots
@@ -348,7 +379,7 @@ func (c *strongCall) conclude(r *round) (record vclock.Set, sends, ok bool) {
 	case r.expire:
 		return f.Expire(), true, true
 	}
-	c.Counts.Seals.Add(1)
+	p.Counts.Seals.Add(1)
 	return f.Seal(), true, true
 }
 
@@ -367,7 +398,7 @@ func (r *round) sendWritesLocked(l *line) {
 	}
 }
 
-// endCallsLocked ends the calls of a round that is chosen. The holder leaves last, and so hands the turn to
+// endCallsLocked ends the calls of a round that is chosen. The holder, if any, leaves last, and so hands the turn to
 // a call that is still waiting.
 func (r *round) endCallsLocked(record vclock.Set, holder *strongCall) {
 	for _, call := range r.calls {
@@ -381,7 +412,7 @@ func (r *round) endCallsLocked(record vclock.Set, holder *strongCall) {
 			call.turn.Set()
 		}
 	}
-	if holder.ended {
+	if holder != nil && holder.ended {
 		holder.leaveLocked()
 	}
 }

@@ -74,6 +74,46 @@ func TestChangesNeedOnlyTheirOwnLevel(t *testing.T) {
 	}
 }
 
+func TestCausalUpdatesAndDeletesNeedOnlyTheirOwnLevel(t *testing.T) {
+	for _, s := range splitCases {
+		t.Run(s.level.String(), func(t *testing.T) {
+			s.run(t, kvstore.KeepSiblings, func(t *testing.T, db *kvstore.DB, prefix string) { updateAndDelete(t, db, prefix, s.level) })
+		})
+	}
+}
+
+// updateAndDelete counts two keys up, and deletes one by itself and one in a batch.
+func updateAndDelete(t *testing.T, db *kvstore.DB, prefix string, level kvstore.Consistency) {
+	single, batched := prefix+"single", prefix+"batched"
+	for _, key := range []string{single, batched} {
+		for _, want := range []string{"1", "2"} {
+			it, err := db.Update(ctx, key, increment, level)
+			require.NoError(t, err)
+			require.Equal(t, want, string(it.Value))
+		}
+	}
+	require.NoError(t, db.Delete(ctx, single, level))
+	var b kvstore.Batch
+	b.Delete(batched)
+	require.NoError(t, db.Apply(ctx, &b, level))
+	for _, key := range []string{single, batched} {
+		_, err := db.Get(ctx, key, level)
+		require.ErrorIs(t, err, kvstore.ErrNotFound)
+	}
+}
+
+func TestSloppyUpdateNeedsOneOwner(t *testing.T) {
+	o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.Partitions, o.SloppyQuorum = 4, true }}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		owners := sim.OwnersOf(c, "key")
+		c.Partition(owners[1:])
+		time.Sleep(30 * time.Second)
+		_, err := db(c, owners[0]).Update(ctx, "key", increment, kvstore.Sloppy)
+		require.NoError(t, err)
+	})
+}
+
 // A change at One still builds on what Options.Read shows while that can be had.
 func TestChangeAtOneSeesWhatItsOwnerHasMissed(t *testing.T) {
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {

@@ -44,7 +44,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrot
 	if path == ballotPath {
 		wrote, err = c.updateStrong(ctx, w, change)
 	} else {
-		wrote, err = c.updateCausal(ctx, w.Key, change)
+		wrote, err = c.updateCausal(ctx, w.Key, w.Options, change)
 	}
 	if _, declined := err.(Abort); err != nil && !declined {
 		c.Counts.FailedWrites.Add(1)

@@ -38,8 +38,9 @@ func (e Abort) Unwrap() error { return e.Err }
 // A causalUpdate is an Update between its attempts.
 type causalUpdate struct {
 	*Coordinator
-	key  string
-	held replica.Record // what the owners were last seen to hold
+	key     string
+	options Options
+	held    replica.Record // what the owners were last seen to hold
 	// stored is the dot of the last attempt that was stored but met other values, or zero. The
 	// next one takes it back, so the function must see what it replaced instead of its value.
 	stored   vclock.Dot
@@ -51,8 +52,8 @@ type causalUpdate struct {
 
 // updateCausal reads a key, has change make a write of its siblings, and stores that unless it meets
 // values that change has not seen; then it runs change again.
-func (c *Coordinator) updateCausal(ctx context.Context, key string, change Change) (Updated, error) {
-	u := causalUpdate{Coordinator: c, key: key, patience: patience}
+func (c *Coordinator) updateCausal(ctx context.Context, key string, o Options, change Change) (Updated, error) {
+	u := causalUpdate{Coordinator: c, key: key, options: o, patience: patience}
 	wrote, err := u.run(ctx, change)
 	if err != nil {
 		return Updated{}, u.outcome(err)
@@ -95,14 +96,14 @@ func (u *causalUpdate) takeTurn(ctx context.Context) (err error) {
 	}
 	u.unlock, err = u.updating.Lock(ctx, u.key, run.Forever)
 	if err != nil {
-		return Failure{Op: OpUpdate, Key: u.key, Level: u.cfg.Write, Cause: errTurn}.Because(err)
+		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errTurn}.Because(err)
 	}
 	if !u.life.Calls.Enter() {
 		return errs.Closed
 	}
 	defer u.life.Calls.Leave()
 	u.probeFirstOwner(u.key)
-	read, err := u.readForWrite(ctx, u.key)
+	read, err := u.ReadBase(ctx, u.key, &u.options)
 	if err == nil {
 		u.held, err = replica.Join(u.held, read)
 	}
@@ -138,11 +139,6 @@ func (c *Coordinator) probeFirstOwner(key string) {
 			}
 		}
 	}
-}
-
-// readForWrite is ReadBase for a write that needs Options.Read.
-func (c *Coordinator) readForWrite(ctx context.Context, key string) (replica.Record, error) {
-	return c.ReadBase(ctx, key, &Options{Level: c.cfg.Read})
 }
 
 // ReadBase reads what a write with these options is made from. It reads at Options.Read, so that the write builds on
@@ -251,7 +247,7 @@ func (u *causalUpdate) outcome(err error) error {
 		e.Unknown = true
 		return e.Because(e.Kind)
 	default:
-		return Failure{Op: OpUpdate, Key: u.key, Level: u.cfg.Write, Unknown: true}.Because(err)
+		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Unknown: true}.Because(err)
 	}
 	return err
 }

@@ -1,0 +1,161 @@
+package coord_test
+
+import (
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// This file has the calls that meet other keys' writes, and writes of their own key at a low level.
+
+// TestSimOtherKeysOvertakeNoWrite: while a write is on its way, the owners put newer writes of other keys into
+// the table that has the key's old value.
+func TestSimOtherKeysOvertakeNoWrite(t *testing.T) {
+	for name, sync := range map[string]kvstore.SyncPolicy{"synced": kvstore.SyncAlways, "lazy": kvstore.SyncEvery(time.Second)} {
+		t.Run(name, func(t *testing.T) {
+			o := regions(40 * time.Millisecond)
+			o.Configure = func(_ int, o *kvstore.Options) { o.Sync = sync }
+			sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+				far := db(c, 2)
+				flushAfter := func(d time.Duration, write func()) {
+					put(t, far, "key", "1", kvstore.All)
+					time.Sleep(time.Second) // or a ballot would expect more plain writes, and start again
+					together(3, func(i int) {
+						if i == 2 {
+							write()
+							return
+						}
+						time.Sleep(d)
+						for n := range 40 {
+							require.NoError(t, probe.Take(db(c, i), fmt.Sprint("other", n), nil, probe.Store(db(c, i)).Clock.Now()))
+						}
+						require.NoError(t, probe.Flush(db(c, i)))
+					})
+				}
+				before := far.Metrics()
+				flushAfter(time.Millisecond, func() { put(t, far, "key", "2") })
+				flushAfter(60*time.Millisecond, func() {
+					_, err := far.Update(ctx, "key", increment)
+					require.NoError(t, err)
+				})
+				require.Equal(t, before.Restamps, far.Metrics().Restamps)
+				require.Equal(t, before.Outbid, far.Metrics().Outbid)
+			})
+		})
+	}
+}
+
+// TestSimLosingBallotKeepsLowWrites: a ballot takes in a write that only its own node has, and reaches no other.
+// A higher one is chosen without either.
+func TestSimLosingBallotKeepsLowWrites(t *testing.T) {
+	add := func(node *kvstore.DB, key string, level kvstore.Consistency) error {
+		return node.Set(key).Add(ctx, fmt.Sprint(level), level)
+	}
+	putBeside := func(node *kvstore.DB, key string, level kvstore.Consistency) error {
+		_, err := node.Put(ctx, key, fmt.Append(nil, level), kvstore.Replaces(kvstore.Version{}), level)
+		return err
+	}
+	for name, scene := range map[string]struct {
+		write  func(*kvstore.DB, string, kvstore.Consistency) error
+		ballot func(*kvstore.DB, string)
+	}{
+		"a change":  {add, func(node *kvstore.DB, key string) { _ = add(node, key, kvstore.Quorum) }},
+		"a Touch":   {add, func(node *kvstore.DB, key string) { _ = node.Touch(ctx, key, time.Hour) }},
+		"a seal":    {putBeside, func(node *kvstore.DB, key string) { _, _ = node.Get(ctx, key, kvstore.Strong) }},
+		"its state": {add, func(node *kvstore.DB, key string) { _, _ = node.Update(ctx, key, keep) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := farApart
+			o.Configure = func(_ int, o *kvstore.Options) { o.Read, o.MaxRequest = kvstore.One, time.Second }
+			sim.Settled(t, &o, func(t *testing.T, c *kvtest.Cluster) {
+				const keys = 60 // of which some have node 0 as their first owner, and some meet the cut at the right moment
+				key := func(k int) string { return fmt.Sprint("key", k) }
+				together(keys, func(k int) { require.NoError(t, scene.write(db(c, 0), key(k), kvstore.All)) })
+				c.Partition([]int{0})
+				var acknowledged [keys]atomic.Bool
+				together(keys+1, func(k int) {
+					if k < keys {
+						acknowledged[k].Store(scene.write(db(c, 0), key(k), kvstore.One) == nil)
+					}
+					time.Sleep(250 * time.Millisecond)
+				})
+				c.Heal()
+				together(keys+1, func(k int) {
+					if k == keys {
+						time.Sleep(keys * 4 * time.Millisecond)
+						c.Partition([]int{0})
+						return
+					}
+					time.Sleep(time.Duration(k) * 4 * time.Millisecond)
+					scene.ballot(db(c, 0), key(k))
+				})
+				together(keys, func(k int) { scene.ballot(db(c, 1), key(k)) })
+				c.Heal()
+				c.Settle()
+				made := 0
+				for k := range keys {
+					if acknowledged[k].Load() {
+						made++
+						requireWriteAtOne(t, db(c, 1), key(k))
+					}
+				}
+				require.Positive(t, made)
+			})
+		})
+	}
+}
+
+func keep(it kvstore.Item) ([]byte, error) { return it.Value, nil }
+
+func requireWriteAtOne(t *testing.T, node *kvstore.DB, key string) {
+	it, err := node.Get(ctx, key, kvstore.All)
+	require.NoError(t, err)
+	all := string(it.Value)
+	for _, sibling := range it.Siblings() {
+		all += string(sibling.Value)
+	}
+	require.Contains(t, all, fmt.Sprint(kvstore.One), key)
+}
+
+// TestSimChosenBallotReplacesLowChanges: the change that a ballot has left beside its record does not outlast the TTL.
+func TestSimChosenBallotReplacesLowChanges(t *testing.T) {
+	o := farApart
+	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
+	sim.Settled(t, &o, func(t *testing.T, c *kvtest.Cluster) {
+		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.One))
+		promise(t, c, "key", 0, 1, 2) // so the owners' answers are not firm
+		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.TTL(time.Second)))
+		it, err := db(c, 1).Get(ctx, "key")
+		require.NoError(t, err)
+		require.Empty(t, it.Siblings())
+		time.Sleep(time.Second)
+		absent(t, db(c, 1), "key")
+	})
+}
+
+// TestSimLowChangesFailNoOthers: they are newer than a ballot by the time that its record arrives, but stand beside it.
+func TestSimLowChangesFailNoOthers(t *testing.T) {
+	o := regions(55 * time.Millisecond)
+	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		var added atomic.Int64
+		together(5, func(i int) {
+			level := []kvstore.Consistency{kvstore.Quorum, kvstore.Quorum, kvstore.One, kvstore.One, kvstore.One}[i]
+			for end := c.Now() + 10*time.Second; c.Now() < end; time.Sleep(time.Duration(20+i) * time.Millisecond) {
+				require.NoError(t, db(c, i).Counter("key").Add(ctx, 1, level))
+				added.Add(1)
+			}
+		})
+		n, err := db(c, 0).Counter("key").Value(ctx, kvstore.All)
+		require.NoError(t, err)
+		require.Equal(t, added.Load(), n)
+	})
+}
