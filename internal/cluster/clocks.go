@@ -268,6 +268,16 @@ func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
 	c.store.Clock.Share(t)
 }
 
+// beginSharedTime has a cluster in which nobody has stamped anything begin at the median clock. Otherwise the
+// member that is ready first would set the time, however wrong its own clock is (rule: compared-first).
+func (c *clocks) beginSharedTime() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, shared := c.store.Clock.Position(false); !shared && len(c.mu.readings) > 0 && defences.ComparedClock {
+		c.store.Clock.Share(c.life.Clock().Add(time.Duration(c.offset.Load())))
+	}
+}
+
 // sharedTime is where stamps stand now that stood at stamp so long ago. It is zero for 0.
 func sharedTime(stamp uint64, ago time.Duration) clock.SharedTime {
 	if stamp == 0 {

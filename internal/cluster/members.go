@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -228,6 +229,11 @@ func (m *members) tick() error {
 	m.noteWhyOutside()
 	if err := m.checkOrigin(); err != nil {
 		return err
+	}
+	// An owner takes writes before it has compared its wall clock. If that is fast, a ceiling by it would keep
+	// the next start from taking writes for as long (rule: compared-first).
+	if !m.TrustedHere() && defences.ComparedClock {
+		return nil
 	}
 	// A disk that hangs keeps the loop here, so that the others take the node for dead.
 	if err := m.store.Clock.Refresh(); !cannotWrite(err) {

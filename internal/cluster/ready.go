@@ -122,6 +122,7 @@ func (m *members) checkReady() {
 		return
 	}
 	if !m.Trusted() {
+		m.clocks.beginSharedTime()
 		m.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.store.Self.FromCopy {

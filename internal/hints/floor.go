@@ -14,6 +14,10 @@ func (h *Hints) RaiseFloor(to uint64, deadline time.Time) (uint64, error) {
 	return h.inLoop(deadline, func() (uint64, error) { return h.raiseFloor(to) })
 }
 
+// belowFloor reports whether a counted hint comes too late. A floor that was lost may have been as high as the
+// time, until the heal sets a new one.
+func (h *Hints) belowFloor(stamp uint64) bool { return stamp <= h.floor || h.store.Damage.KeysLost() }
+
 // KeepsCounted reports whether there may be counted hints here.
 func (h *Hints) KeepsCounted(deadline time.Time) bool {
 	lowest, err := h.inLoop(deadline, h.lowestCounted)

@@ -94,9 +94,6 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 	if h.floor, err = st.Keys.Number(store.KeyHintFloor); err != nil {
 		return nil, err
 	}
-	if st.Damage.KeysLost() {
-		h.floor = max(h.floor, st.Clock.In(life.MaxClockOffset))
-	}
 	for e, err := range st.ScanOutbox {
 		if err != nil {
 			return nil, err

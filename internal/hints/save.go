@@ -114,7 +114,7 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 	e := store.Entry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
 	stamp := countedStamp(hint)
 	switch grown += e.Size(); {
-	case !g.copies && hint.Counted && stamp <= h.floor && defences.HintFloor:
+	case !g.copies && hint.Counted && h.belowFloor(stamp) && defences.HintFloor:
 		return replica.Behind
 	case !g.copies && !h.handoff.Admit(hint.Target, grown):
 		return replica.Overloaded

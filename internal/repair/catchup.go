@@ -61,6 +61,10 @@ func (r *Repair) catchUpLoop() {
 // awaitTurn waits for the next turn, and gives the purpose of its exchanges for needs. After a heal the
 // turn comes as soon as a cut covers these, since the node is not healthy until they are settled.
 func (r *Repair) awaitTurn(turn time.Time) Purpose {
+	for !r.clockCompared() && r.life.Pause(viewRetry) {
+		// No exchange can begin before that.
+	}
+	r.needs.date(r.latestStamp())
 	_, err := run.Wait(r.life.Context(), turn, r.needs.healed)
 	if err != nil {
 		return Needed

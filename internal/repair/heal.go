@@ -51,6 +51,8 @@ func (r *Repair) heal() time.Duration {
 		return 0
 	case v == nil: // a replacement announces its loss just before it has its epoch
 		return viewRetry
+	case !r.clockCompared():
+		return viewRetry
 	case v.Self < 0, r.cluster.ClockWrong(): // others would promise up to a wrong time
 		return healRetry
 	}
@@ -90,6 +92,10 @@ func (r *Repair) heal() time.Duration {
 	}
 	return 0
 }
+
+// clockCompared reports whether the time may be read for a loss or a need. A clock that is fast at boot would
+// else have the node wait for that long, and a slow one would have it overlook writes (rule: compared-first).
+func (r *Repair) clockCompared() bool { return r.cluster.TrustedHere() || !defences.ComparedClock }
 
 // prepareHeal does the part of a heal that needs no other node.
 func (r *Repair) prepareHeal(v *cluster.View) (err error) {

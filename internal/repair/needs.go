@@ -3,6 +3,7 @@ package repair
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -40,6 +41,9 @@ type need struct {
 	near bool
 }
 
+// undated is the upTo of a need that was noted before the clocks were compared. No cut covers it.
+const undated = math.MaxUint64
+
 // dueWith reports whether an exchange with an owner, as of a cut, is of use to the need.
 func (n need) dueWith(uid, cut uint64) bool {
 	return n.upTo < cut && !slices.Contains(n.compared, uid) // strictly: a millisecond has many stamps
@@ -58,6 +62,17 @@ func (n *needs) note(p int, upTo uint64, near bool) {
 	defer n.mu.Unlock()
 	n.mu.byPartition[p] = need{upTo: upTo, near: near || n.mu.byPartition[p].near}
 	n.debt.Set(run.Now(), true)
+}
+
+// date gives the needs that are undated a stamp.
+func (n *needs) date(upTo uint64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for p, old := range n.mu.byPartition {
+		if old.upTo == undated {
+			n.mu.byPartition[p] = need{upTo: upTo, near: old.near}
+		}
+	}
 }
 
 // compared notes that partitions have been exchanged with an owner, as of a cut.
@@ -132,9 +147,17 @@ func (r *Repair) loadNeeds() {
 	r.needs.init()
 	for _, digits := range r.store.Keys.Under(store.KeyExchange) {
 		if p, err := strconv.ParseUint(digits, 10, 16); err == nil {
-			r.needs.note(int(p), r.store.Clock.In(r.life.MaxClockOffset), true)
+			r.needs.note(int(p), undated, true)
 		}
 	}
+}
+
+// latestStamp is at or above the stamps of all writes so far, or undated.
+func (r *Repair) latestStamp() uint64 {
+	if !r.clockCompared() {
+		return undated
+	}
+	return r.store.Clock.In(r.life.MaxClockOffset) // the fastest clock
 }
 
 // addNeeds notes needs, durably.
@@ -150,7 +173,7 @@ func (r *Repair) addNeeds(partitions ring.Set, near bool) error {
 			return err
 		}
 	}
-	upTo := r.store.Clock.In(r.life.MaxClockOffset) // the fastest clock
+	upTo := r.latestStamp()
 	for p := range partitions.All() {
 		r.needs.note(p, upTo, near)
 	}
