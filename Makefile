@@ -1,6 +1,6 @@
 # The targets are short names; what CI runs is in .ci/run, step by step.
 
-.PHONY: check test race fuzz sim thorough bench bench-engine torture cover ci
+.PHONY: check test race fuzz sim hunt thorough bench bench-engine torture cover ci
 
 # Before a commit: the steps of CI that find most.
 check:
@@ -19,6 +19,10 @@ fuzz:
 # SEEDS=10000 make sim runs more simulated clusters.
 sim:
 	bash .ci/run simulation
+
+# All simulations on new seeds, until it is stopped. Failures are kept in hunt/.
+hunt:
+	nice tools/hunt.sh
 
 # Every crash point of the engine, the state searches, the rolling upgrade.
 thorough:

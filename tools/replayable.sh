@@ -71,8 +71,9 @@ make_copies() {
 
 	# Maps have one hash function, and are walked from their start.
 	change runtime/alg.go 's/bootstrapRand()/0x9e3779b97f4a7c15 * uint64(i+1)/'
-	change internal/runtime/maps/map.go 's/m\.seed = uintptr(rand())/m.seed = 0/'
-	change internal/runtime/maps/map.go 's/^func (m \*Map) growToTable(.*{$/& m.seed = 0;/'
+	for file in $(cd "$source" && grep -l 'm\.seed)' internal/runtime/maps/*.go | grep -v _test); do
+		change "$file" 's/, \(it\.\)\{0,1\}m\.seed)/, 0)/'
+	done
 	change internal/runtime/maps/table.go 's/Offset = rand()/Offset = 0/'
 
 	# Only a goroutine that has run for seconds is preempted. Those outside the bubble, which real time

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"example.com/kvstore"
@@ -18,11 +19,19 @@ type caller struct {
 	act  *act
 	node int
 	kv   kvstore.Store
+	ctx  context.Context
+	// session tells its session from others, and is zero if it has none.
+	session int
+	// hasty says that it gives every call too little time.
+	hasty bool
 }
 
 func (s *sim) newCaller(a *act, d dice) *caller {
-	c := &caller{dice: d.fork(), s: s, act: a}
+	c := &caller{dice: d.fork(), s: s, act: a, ctx: context.Background()}
 	c.connect()
+	if s.sessions && c.oneIn(2) {
+		c.ctx, c.session = kvstore.WithSession(c.ctx), 1+c.IntN(999)
+	}
 	return c
 }
 
@@ -41,9 +50,13 @@ func (c *caller) connect() {
 // of them may explain a later fault away, and doubles the orders that there are to search.
 const maxUnknown = 8
 
+// maxUndecided is how many calls of a register may be open or unknown in a burst, for the same reason.
+const maxUndecided = 12
+
 func (s *sim) newKey(of kind, d dice) *key {
-	weak := slices.ContainsFunc(s.levels, func(l kvstore.Consistency) bool { return slices.Contains(minorities, l) })
+	weak := s.sloppy || slices.ContainsFunc(s.levels, func(l kvstore.Consistency) bool { return slices.Contains(minorities, l) })
 	k := &key{name: fmt.Sprint(of, "/", len(s.keys)), kind: of, loose: weak && !d.oneIn(3), inMap: d.oneIn(4)}
+	k.repeated = s.repeats && of == counter && d.oneIn(2)
 	s.keys = append(s.keys, k)
 	return k
 }
@@ -54,7 +67,8 @@ func (c *caller) drawKeys(of kind, n int) (keys []*key) {
 	defer c.s.mu.Unlock()
 	for range n {
 		slot := &c.s.slots[of][c.IntN(c.act.keys)]
-		if (*slot).unknown >= maxUnknown || len((*slot).ops) >= c.act.life {
+		crowded := c.act.burst > 0 && of == register && (*slot).open+(*slot).unknown >= maxUndecided
+		if crowded || (*slot).unknown >= maxUnknown || len((*slot).ops) >= c.act.life {
 			*slot = c.s.newKey(of, c.dice)
 		}
 		if !slices.Contains(keys, *slot) {
@@ -68,7 +82,7 @@ func (c *caller) drawKeys(of kind, n int) (keys []*key) {
 func (c *caller) make(what call) {
 	o := c.begin(what.name, c.drawKeys(what.on, 1)[0])
 	c.run(o, func(ctx context.Context, c *caller, o *op) error {
-		if c.oneIn(60) {
+		if c.oneIn(60) || c.hasty {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, c.upTo(2*c.s.roundTrip()))
 			defer cancel()
@@ -87,11 +101,19 @@ func (c *caller) begin(name string, k *key) *op {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	c.s.made++
-	return &op{name: name, id: c.s.made, key: k, node: c.node, level: oneOf(c.dice, c.act.levels...), start: c.s.Now()}
+	k.open++
+	o := &op{name: name, id: c.s.made, key: k, node: c.node, level: oneOf(c.dice, c.act.levels...), start: c.s.Now()}
+	if c.session != 0 {
+		o.session = c
+	}
+	return o
 }
 
 func (c *caller) run(o *op, do func(context.Context, *caller, *op) error) {
-	c.file(o, do(context.Background(), c, o))
+	c.file(o, do(c.ctx, c, o))
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	o.key.open--
 }
 
 // file adds an op that ends now to the history of its key.
@@ -111,7 +133,7 @@ func (c *caller) file(o *op, err error) {
 
 // sibling gives an op of the same call for another key.
 func (o *op) sibling(k *key) *op {
-	return &op{name: o.name, id: o.id, key: k, node: o.node, level: o.level, start: o.start, waits: true, lagging: o.lagging}
+	return &op{name: o.name, id: o.id, key: k, node: o.node, level: o.level, session: o.session, start: o.start, waits: true, lagging: o.lagging}
 }
 
 // value gives one that no other write has.
@@ -123,6 +145,23 @@ func (o *op) writeLevel() kvstore.Consistency {
 		o.level = kvstore.Quorum
 	}
 	return o.level
+}
+
+// drawSloppy makes some writes of a loose key sloppy, and otherwise gives no option.
+func (c *caller) drawSloppy(o *op) kvstore.WriteOption {
+	if !c.s.sloppy || !o.key.loose || o.level == kvstore.Strong || c.oneIn(2) {
+		return nil
+	}
+	o.sloppy = true
+	return kvstore.Sloppy
+}
+
+// padded gives the bytes of a register's value.
+func (s *sim) padded(value string) []byte {
+	if value == "" {
+		return nil
+	}
+	return []byte(value + strings.Repeat(" ", s.padding))
 }
 
 // notStrong lowers the op's level for a call that does not go with Strong.
@@ -156,8 +195,10 @@ func (c *caller) see(o *op, it kvstore.Item) *sight {
 	switch {
 	case o.key.kind == counter || o.key.kind == set:
 		seen.amounts = c.amountsOf(o, it)
+	case o.key.kind == siblings:
+		seen.amounts = valuesOf(it)
 	case it.Found():
-		seen.value = string(it.Value)
+		seen.value = strings.TrimSuffix(string(it.Value), strings.Repeat(" ", c.s.padding))
 		if !it.Expires.IsZero() {
 			seen.expires = it.Expires.Sub(c.s.epoch)
 		}

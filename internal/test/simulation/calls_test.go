@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/lock"
 )
 
@@ -71,7 +72,7 @@ func remove(ctx context.Context, c *caller, o *op) error {
 
 func putIfAbsent(ctx context.Context, c *caller, o *op) error {
 	o.name, o.level = "put if absent", kvstore.Strong
-	return c.send(ctx, o, write{&sight{}, o.value()}, kvstore.IfAbsent)
+	return c.send(ctx, o, write{over: &sight{}, value: o.value()}, kvstore.IfAbsent)
 }
 
 func ifUnchanged(deletes bool) func(context.Context, *caller, *op) error {
@@ -93,10 +94,10 @@ func ifUnchanged(deletes bool) func(context.Context, *caller, *op) error {
 func (c *caller) send(ctx context.Context, o *op, w write, how kvstore.WriteOption) (err error) {
 	o.writes = []write{w}
 	if w.value == "" {
-		err = c.kv.Delete(ctx, o.key.name, how)
+		err = c.kv.Delete(ctx, o.key.name, how, c.drawSloppy(o))
 	} else {
 		var v kvstore.Version
-		v, err = c.kv.Put(ctx, o.key.name, []byte(w.value), how, c.drawTTL(o))
+		v, err = c.kv.Put(ctx, o.key.name, c.s.padded(w.value), how, c.drawTTL(o), c.drawSloppy(o))
 		if err == nil {
 			o.version = v.Clock().Max()
 			c.learn(o, w.value, v)
@@ -141,7 +142,7 @@ func update(slow time.Duration) func(context.Context, *caller, *op) error {
 			if answer != errLeftAlone {
 				o.writes = append(o.writes, w)
 			}
-			return []byte(w.value), answer
+			return c.s.padded(w.value), answer
 		}, o.level, ttl)
 		if errors.Is(err, errLeftAlone) {
 			o.saw, o.ttl, o.keepTTL = seen, 0, false
@@ -149,7 +150,7 @@ func update(slow time.Duration) func(context.Context, *caller, *op) error {
 		}
 		if err == nil {
 			o.version = it.Version.Clock().Max()
-			c.learn(o, string(it.Value), it.Version)
+			c.learn(o, o.writes[len(o.writes)-1].value, it.Version)
 		}
 		return err
 	}
@@ -215,7 +216,7 @@ func batch(ctx context.Context, c *caller, o *op) error {
 			b.Delete(k.name)
 		} else {
 			w.value = one.value()
-			b.Put(k.name, []byte(w.value), c.drawTTL(one))
+			b.Put(k.name, c.s.padded(w.value), c.drawTTL(one))
 		}
 		one.writes = []write{w}
 		ops = append(ops, one)
@@ -228,7 +229,7 @@ func batch(ctx context.Context, c *caller, o *op) error {
 }
 
 func scan(ctx context.Context, c *caller, o *op) error {
-	o.waits, o.lagging = true, true
+	o.waits, o.lagging, o.session = true, true, nil
 	items := map[string]kvstore.Item{}
 	for it, err := range c.kv.Scan(ctx, kvstore.Prefix(string(register)), o.notStrong().level) {
 		if err != nil {
@@ -250,7 +251,7 @@ func scan(ctx context.Context, c *caller, o *op) error {
 // watch follows the key for a while. A value that it tells is like a read at Quorum that began
 // with the value's write, and CaughtUp like a scan that began at AsOf.
 func watch(ctx context.Context, c *caller, o *op) error {
-	o.waits, o.level = true, kvstore.Quorum
+	o.waits, o.level, o.session = true, kvstore.Quorum, nil
 	ctx, cancel := context.WithTimeout(ctx, c.upTo(oneOf(c.dice, 100*time.Millisecond, 1500*time.Millisecond)))
 	defer cancel()
 	state, last := &sight{}, kvstore.Version{}
@@ -288,8 +289,28 @@ func count(ctx context.Context, c *caller, o *op) error {
 	if c.oneIn(2) {
 		return tally.Add(ctx, o.added[""], level)
 	}
-	_, err := tally.AddAndGet(ctx, o.added[""], level, kvstore.RequestID(o.value()))
+	repeats, id := c.mayRepeat(o.key), kvstore.RequestID(o.value())
+	sum, err := tally.AddAndGet(ctx, o.added[""], level, id)
+	if err == nil {
+		o.sum = sum
+	}
+	for repeats && c.oneIn(2) {
+		o.waits = true
+		c.connect()
+		again := c.counter(o.key).Add(ctx, o.added[""], level, id)
+		if again == nil || kvstore.OutcomeOf(err) == kvstore.NotApplied {
+			err = again
+		}
+	}
 	return err
+}
+
+// mayRepeat counts an id of a counter, and reports whether the counter remembers it for the rest of the call.
+func (c *caller) mayRepeat(k *key) bool {
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	k.requests++
+	return k.repeated && k.requests < crdt.MaxRequests/2
 }
 
 func addElement(ctx context.Context, c *caller, o *op) error {
@@ -310,9 +331,9 @@ func removeElement(ctx context.Context, c *caller, o *op) error {
 }
 
 // drain takes all that a counter or set has, by an Update that deletes it. Below a majority a change
-// may bring back what was deleted, so a loose key is only read.
+// may bring back what was deleted, so a loose key is only read. So is one that must keep its ids.
 func drain(ctx context.Context, c *caller, o *op) error {
-	if o.key.loose {
+	if o.key.loose || o.key.repeated {
 		o.name = "get"
 		return read(ctx, c, o)
 	}

@@ -28,6 +28,10 @@ type fault struct {
 
 func (f fault) String() string { return f.name }
 
+func named(all []fault, name string) fault {
+	return all[slices.IndexFunc(all, func(f fault) bool { return f.name == name })]
+}
+
 // A part is what a fault takes for itself. Two faults at once never hit the same one, but for processes.
 type part int
 
@@ -41,6 +45,7 @@ const (
 	tombstones
 	latency // of all disks
 	bucket  // of the archive
+	tables  // of all nodes
 )
 
 // After a pause a node answers at once. A broken connection is there again when an attempt that
@@ -143,18 +148,50 @@ func (s *sim) happened(hits part) bool {
 	return slices.ContainsFunc(s.harms, func(h *harm) bool { return h.hits == hits })
 }
 
+func (s *sim) hasHad(name string) bool {
+	return slices.ContainsFunc(s.harms, func(h *harm) bool { return h.name == name })
+}
+
+// mayCrash reports whether a node may lose power now. Under a lazy policy that destroys its copy of the
+// latest writes.
+func (s *sim) mayCrash() bool { return s.mayCrashAll() || s.calm() && s.canSpareCopy() }
+
+// mayCrashAll reports whether any nodes may lose power. Owners that have all lost unsynced writes pool what is
+// left, but if one of them has lost more they need an operator.
+func (s *sim) mayCrashAll() bool { return s.lazy == 0 || s.forfeits && !s.happened(disk) }
+
+// cutPower crashes nodes, and notes what that may have cost.
+func (s *sim) cutPower(nodes ...int) {
+	if s.lazy > 0 {
+		s.lostUnsynced = true
+		s.lostWrites = s.lostWrites || len(nodes) > 1 || !s.calm() || !s.canSpareCopy()
+	}
+	for _, i := range nodes {
+		s.Crash(i)
+	}
+}
+
+// lostCopy reports whether a copy of an acknowledged write may have been destroyed.
+func (s *sim) lostCopy() bool { return s.happened(disk) || s.lostUnsynced }
+
 func pause(s *sim, h *harm) func() {
 	s.Freeze(h.nodes[0], h.to-h.from)
 	return func() { time.Sleep(h.to - s.Now()) }
 }
 
 func crash(s *sim, h *harm) func() {
-	s.Crash(h.nodes[0])
+	if !s.mayCrash() {
+		return nil
+	}
+	s.cutPower(h.nodes[0])
 	return func() { s.Restart(h.nodes[0]) }
 }
 
 // crashAtStep cuts the power in the place of some message or some change of the disk.
 func crashAtStep(s *sim, h *harm) func() {
+	if !s.mayCrashAll() { // the cluster may not be whole any more by then
+		return nil
+	}
 	select {
 	case <-s.CrashAt(h.nodes[0], 1+s.dice.IntN(50)):
 	case <-time.After(200 * time.Millisecond):
@@ -168,14 +205,14 @@ func restart(s *sim, h *harm) func() {
 }
 
 func powerCut(s *sim, h *harm) func() {
-	if !s.calm() {
+	if !s.calm() || !s.mayCrashAll() {
 		return nil
 	}
 	h.nodes = nil
 	for _, n := range s.Running() {
 		h.nodes = append(h.nodes, n.Index)
-		s.Crash(n.Index)
 	}
+	s.cutPower(h.nodes...)
 	return func() {
 		for _, i := range h.nodes {
 			s.Restart(i)
@@ -215,7 +252,7 @@ func unevenDisks(s *sim, _ *harm) func() {
 
 // calm reports whether all faults of the cluster have ended.
 func (s *sim) calm() bool {
-	return !slices.ContainsFunc(s.harms, func(h *harm) bool { return h.end != nil && h.hits != bucket })
+	return !slices.ContainsFunc(s.harms, func(h *harm) bool { return h.end != nil && h.hits != bucket && h.hits != tables })
 }
 
 // canSpareCopy reports whether each key has three copies, of which one may be destroyed.
@@ -233,9 +270,9 @@ func olderCopy(s *sim, h *harm) func() {
 	older := s.Node(i).Disk().CrashSynced()
 	s.Restart(i)
 	time.Sleep(10 * time.Second)
-	end := crash(s, h)
+	s.cutPower(i)
 	s.PutDisk(i, older)
-	return end
+	return func() { s.Restart(i) }
 }
 
 func loseDisk(s *sim, h *harm) func() {
@@ -243,7 +280,9 @@ func loseDisk(s *sim, h *harm) func() {
 		return nil
 	}
 	end := crash(s, h)
-	s.LoseDisk(h.nodes[0])
+	if end != nil {
+		s.LoseDisk(h.nodes[0])
+	}
 	return end
 }
 
@@ -262,7 +301,7 @@ func split(s *sim, h *harm) func() {
 
 // centreAlone cuts the link between the data centres and restarts a node, which then finds only its own.
 func centreAlone(s *sim, h *harm) func() {
-	if s.centres == 1 || !s.calm() {
+	if s.centres == 1 || !s.calm() || !s.mayCrash() {
 		return nil
 	}
 	restarted := h.nodes[0]
@@ -273,7 +312,7 @@ func centreAlone(s *sim, h *harm) func() {
 		}
 	}
 	s.Partition(h.nodes)
-	s.Crash(restarted)
+	s.cutPower(restarted)
 	s.Restart(restarted)
 	h.to += 5 * time.Second // after which it serves
 	return s.Heal

@@ -23,6 +23,9 @@ type kind string
 
 const register, counter, set, mutex kind = "register", "counter", "set", "lock"
 
+// siblings is the kind of a key with causal writes, which only wide worlds have.
+const siblings kind = "siblings"
+
 var kinds = []kind{register, counter, set, mutex}
 
 // A key has the history of its calls.
@@ -33,10 +36,15 @@ type key struct {
 	loose bool
 	// inMap says that its counter or set is a field of a map.
 	inMap bool
+	// repeated says that requests to its counter are sent again. It is never deleted, which would forget their ids.
+	repeated bool
 
 	ops      []*op
 	restored []*op          // what an archive has shown of it
 	unknown  int            // writes among them whose outcome is
+	open     int            // calls that have not ended
+	requests int            // ids that its counter was given
+	bases    []basis        // for causal writes
 	known    []kvstore.Item // what calls at a majority have read or written
 	elements []string       // that calls have tried to add
 	holder   *lock.Lock     // the latest
@@ -50,6 +58,8 @@ type op struct {
 	key        *key
 	node       int // or byClient
 	level      kvstore.Consistency
+	sloppy     bool
+	session    *caller // whose session it is in, or nil
 	start, end time.Duration
 	err        error
 	outcome    kvstore.Outcome
@@ -68,6 +78,8 @@ type op struct {
 	// added and removed are what a change asks of a counter or set.
 	added   amounts
 	removed string
+	// sum is the count that AddAndGet has given at the first attempt, or zero.
+	sum int64
 
 	// echo marks a second effect that a call may have had. It only serves to explain a violation.
 	echo bool
@@ -94,13 +106,15 @@ type amounts map[string]int64
 
 // A write sets a value, or deletes.
 type write struct {
-	over  *sight // what it must find, if that matters
-	value string
+	over *sight // what it must find, if that matters
+	// mayReplace are the siblings that its author has seen.
+	mayReplace amounts
+	value      string
 }
 
 func (o *op) acknowledged() bool { return o.outcome == kvstore.Applied }
 func (o *op) mayAct() bool       { return o.outcome != kvstore.NotApplied }
-func (o *op) majority() bool     { return slices.Contains(majorities, o.level) }
+func (o *op) majority() bool     { return slices.Contains(majorities, o.level) && !o.sloppy }
 func (o *op) before(p *op) bool  { return o.acknowledged() && o.end < p.start }
 
 func (o *op) changes() bool {
@@ -136,6 +150,12 @@ func (o *op) String() string {
 		via = "client"
 	}
 	text := fmt.Sprintf("%s %s: %s at %v", span(o.start, o.end), via, o.name, o.level)
+	if o.sloppy {
+		text += ", sloppy"
+	}
+	if o.session != nil {
+		text += fmt.Sprint(" in session ", o.session.session)
+	}
 	if o.saw != nil {
 		text += fmt.Sprint(", finds ", o.saw)
 	}
@@ -147,6 +167,9 @@ func (o *op) String() string {
 	}
 	if o.added != nil || o.removed != "" {
 		text += fmt.Sprint(" ", &sight{value: o.removed, amounts: o.added})
+	}
+	if o.sum != 0 {
+		text += fmt.Sprint(", which makes ", o.sum)
 	}
 	if o.ttl != 0 {
 		text += fmt.Sprint(" for ", o.ttl)

@@ -20,7 +20,7 @@ import (
 func TestSimPlatform(t *testing.T) {
 	done := map[string]int{}
 	kvtest.Seeds(t, effort.Of(1, 10, 10), func(t *testing.T, seed uint64) {
-		simulate(t, seed, drawPlatform, func(s *sim) {
+		simulate(t, seed, widened(drawPlatform, seed), func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {
 				s.T.Errorf("%v\n\n%s", s.world, s.report(found))

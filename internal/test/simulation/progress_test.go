@@ -48,8 +48,9 @@ func (s *sim) reaches(o *op, until time.Duration) bool {
 	reached := slices.DeleteFunc(slices.Clone(o.owners), func(i int) bool { return slices.Contains(away, i) })
 	needed := len(o.owners)
 	switch {
-	case o.level == kvstore.One && o.key.kind == register:
+	case o.level == kvstore.One && o.key.kind == register && o.session == nil:
 		needed = 1
+	case o.session != nil: // a read may have to ask all owners for what the session has seen
 	case o.level == kvstore.One || o.level == kvstore.Quorum || o.level == kvstore.Strong: // a change reads at Quorum first
 		needed = len(o.owners)/2 + 1
 	}

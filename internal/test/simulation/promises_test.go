@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -33,7 +34,10 @@ var promises = []promise{
 	{"durability", []kind{register}, acknowledgedWritesWin},
 	{"order", []kind{register}, inOneOrder},
 	{"counts", []kind{counter, set}, eachChangeCountsOnce},
-	{"progress", kinds, endsInTime},
+	{"sums", []kind{counter}, sumsDiffer},
+	{"siblings", []kind{siblings}, onlySeenValuesGo},
+	{"sessions", []kind{register}, sessionsGoForward},
+	{"progress", append(kinds, siblings), endsInTime},
 }
 
 func (s *sim) judge() []violation {
@@ -41,12 +45,28 @@ func (s *sim) judge() []violation {
 		s.judgeRestored(k)
 		ops := slices.DeleteFunc(slices.Clone(k.ops), s.misledByOwnClock)
 		for _, p := range promises {
-			if len(ops) > 0 && slices.Contains(p.on, k.kind) {
+			if len(ops) > 0 && s.holds(p, k) {
 				p.judge(s, ops, func(o *op, why string) { s.violates(o, p.name, why) })
 			}
 		}
 	}
-	return s.found
+	return slices.DeleteFunc(s.found, func(v violation) bool { return s.forfeited(v.promise) })
+}
+
+func (s *sim) holds(p promise, k *key) bool {
+	return slices.Contains(p.on, k.kind) && !s.forfeited(p.name)
+}
+
+// forfeited reports whether the world has given a promise up. If all owners of a write may have crashed before
+// they synced it, only a few are left.
+func (s *sim) forfeited(promise string) bool {
+	switch promise {
+	case "integrity", "scans", "healing":
+		return false
+	case "progress", "recovery":
+		return s.hinders()
+	}
+	return s.lostWrites
 }
 
 // misledByOwnClock reports whether a call that wrote nothing has found nothing at a node whose clock
@@ -93,7 +113,8 @@ func writersOf(ops []*op) map[string]*op {
 
 // onlyWrittenValues: whatever is found, at any level, was written by a call that had begun, and
 // that did not say that it was not applied. Only a run of an Update's function that has decided nothing
-// may have seen such a write, since calls that share a ballot decide before it is chosen.
+// may have seen such a write, since calls that share a ballot decide before it is chosen. A scan and a read
+// at a low level may show a conditional write whose ballot has lost, and which was refused in the next.
 func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 	writers := writersOf(ops)
 	for _, o := range ops {
@@ -106,7 +127,7 @@ func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 				continue
 			}
 			decisive := i == 0 || o.acknowledged() && o.saw == nil && i == len(o.writes)
-			if !decisive && slices.ContainsFunc(ops, func(w *op) bool { return w.refused == seen.value && w.start <= o.end }) {
+			if (!decisive || o.lagging || !o.majority()) && slices.ContainsFunc(ops, func(w *op) bool { return w.refused == seen.value && w.start <= o.end }) {
 				continue
 			}
 			if w := writers[seen.value]; w == nil || w.start > o.end || decisive && !w.mayAct() {
@@ -121,10 +142,16 @@ func (s *sim) mustSee(read, write *op) bool {
 	if !write.before(read) {
 		return false
 	}
-	if write.majority() {
-		return read.majority() || write.level == kvstore.All && !s.happened(placement)
+	inSession := read.session != nil && read.session == write.session
+	switch {
+	case write.majority():
+		return inSession || read.majority() || write.level == kvstore.All && !s.happened(placement)
+	case s.lostCopy():
+		return false
+	case write.sloppy:
+		return inSession || read.name == lastRead
 	}
-	return read.level == kvstore.All && !s.happened(disk)
+	return inSession || read.level == kvstore.All
 }
 
 // loses reports whether one write is certain to lose against another. Between majorities the later
@@ -180,6 +207,39 @@ func acknowledgedWritesWin(s *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
+// sessionsGoForward: a read of a session shows no write that has lost against one which an earlier read of
+// the session has shown. That one must be plain, since a read at a low level may show a ballot that then loses.
+func sessionsGoForward(s *sim, ops []*op, broken func(*op, string)) {
+	writers, last := writersOf(ops), map[*caller]*op{}
+	for _, read := range ops {
+		if read.session == nil || read.saw == nil || read.saw.value == "" || writers[read.saw.value] == nil {
+			continue
+		}
+		shown, earlier := writers[read.saw.value], last[read.session]
+		if earlier != nil && earlier.majority() && shown.majority() && s.loses(shown, earlier) {
+			broken(read, fmt.Sprintf("the session has seen what was written by\n%v\n", earlier))
+		}
+		if shown.acknowledged() && shown.level != kvstore.Strong && shown.writes[0].over == nil {
+			last[read.session] = shown
+		}
+	}
+}
+
+// sumsDiffer: at a majority each AddAndGet raises the count from where no other one has.
+func sumsDiffer(_ *sim, ops []*op, broken func(*op, string)) {
+	drained := slices.ContainsFunc(ops, func(o *op) bool { return len(o.effective()) > 0 })
+	if ops[0].key.loose || drained {
+		return
+	}
+	told := slices.DeleteFunc(slices.Clone(ops), func(o *op) bool { return o.sum == 0 })
+	slices.SortFunc(told, func(a, b *op) int { return cmp.Compare(a.sum, b.sum) })
+	for i := 1; i < len(told); i++ {
+		if told[i].sum-told[i].added[""] < told[i-1].sum {
+			broken(told[i], fmt.Sprintf("its count overlaps that of\n%v\n", told[i-1]))
+		}
+	}
+}
+
 // eachChangeCountsOnce: a counter or set has what was added, less what was taken, and no more is
 // taken than was added.
 func eachChangeCountsOnce(s *sim, ops []*op, broken func(*op, string)) {
@@ -204,6 +264,9 @@ func eachChangeCountsOnce(s *sim, ops []*op, broken func(*op, string)) {
 		seen := read.saw
 		if read.acknowledged() && len(read.writes) > 0 {
 			seen = read.effective()[0].over
+		}
+		if read.sum != 0 && read.majority() {
+			seen = &sight{amounts: amounts{"": read.sum - read.added[""]}}
 		}
 		if seen == nil {
 			continue

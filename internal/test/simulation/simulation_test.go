@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/worst"
 	"example.com/kvstore/kvtest"
 )
 
@@ -26,7 +27,7 @@ import (
 func TestSimEverything(t *testing.T) {
 	done := map[string]int{}
 	kvtest.Seeds(t, effort.Of(10, 20, 20), func(t *testing.T, seed uint64) {
-		simulate(t, seed, archived(drawWorld, seed, 3), func(s *sim) {
+		simulate(t, seed, archived(widened(drawWorld, seed), seed, 3), func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {
 				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
@@ -37,10 +38,10 @@ func TestSimEverything(t *testing.T) {
 	if done["seeds"] < 200 {
 		return
 	}
-	for _, c := range calls {
+	for _, c := range slices.Concat(calls, siblingCalls) {
 		require.Positive(t, done[c.name], "no call %q has succeeded", c.name)
 	}
-	for _, f := range faults {
+	for _, f := range slices.Concat(faults, wideFaults) {
 		require.Positive(t, done[f.name], "no fault %q has happened", f.name)
 	}
 	require.Less(t, done["failed"], done["calls"]/3, "too many calls have failed for the rest to prove much")
@@ -54,6 +55,12 @@ type sim struct {
 	client kvstore.Store
 	epoch  time.Time
 	formed time.Duration // when the cluster was
+
+	// lostUnsynced says that a node has crashed under a lazy policy, and lostWrites that it may have had the
+	// last copy of a write.
+	lostUnsynced, lostWrites bool
+	// stuck says that the cluster has not healed.
+	stuck bool
 
 	mu    sync.Mutex // guards what follows, and the keys' histories
 	keys  []*key
@@ -78,6 +85,7 @@ func simulate(t *testing.T, seed uint64, draw func(dice) world, end func(*sim)) 
 	}
 	s := &sim{dice: dice{rand.New(rand.NewPCG(seed, 0))}, slots: map[kind][]*key{}}
 	s.world = draw(s.dice)
+	defer worst.Push(s.pushed...)()
 	kvtest.Run(t, seed, s.options(), func(c *kvtest.Cluster) {
 		s.Cluster, s.epoch = c, time.Now().Add(-c.Now())
 		s.awaitWhole()
@@ -96,8 +104,13 @@ func simulate(t *testing.T, seed uint64, draw func(dice) world, end func(*sim)) 
 		}
 		s.mendAll()
 		s.awaitWhole()
-		s.readAll()
-		if s.archive != nil {
+		if s.stream != nil && !s.stuck {
+			s.playStream()
+		}
+		if !s.stuck {
+			s.readAll()
+		}
+		if s.archive != nil && !s.stuck {
 			s.readArchive()
 		}
 		end(s)
@@ -116,6 +129,7 @@ type act struct {
 	life    int           // of a key, in calls: the first calls of a key meet other states than later ones
 	ttls    []time.Duration
 	herd    int // readers that come at once, as some call begins
+	burst   int // calls that begin then, without waiting for each other
 }
 
 func (s *sim) drawAct() *act {
@@ -131,6 +145,12 @@ func (s *sim) drawAct() *act {
 	if d.oneIn(10) {
 		a.herd, a.keys, a.life = 100+d.IntN(300), 1, math.MaxInt
 	}
+	if s.hotKeys {
+		a.keys = min(a.keys, 2)
+	}
+	if s.bursts && d.oneIn(2) {
+		a.burst = 10 + d.IntN(60)
+	}
 	return a
 }
 
@@ -141,10 +161,15 @@ func (s *sim) play(a *act) {
 		pause := time.NewTimer(s.dice.upTo(longestPause))
 		s.storm(a.faults, pause.C)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), longestAct)
+	lasts := longestAct
+	if s.hotKeys {
+		lasts *= 3
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), lasts)
 	defer cancel()
+	defer s.beginLoad()()
 	var callers sync.WaitGroup
-	enough := s.made + callsOfAct + a.herd
+	enough := s.made + callsOfAct + a.herd + a.burst
 	stampede, stampedeAt := make(chan struct{}), s.made+s.dice.IntN(callsOfAct/2)
 	release := sync.OnceFunc(func() { close(stampede) })
 	for range a.callers {
@@ -165,6 +190,13 @@ func (s *sim) play(a *act) {
 			<-stampede
 			time.Sleep(c.upTo(3 * s.roundTrip()))
 			c.make(call{name: "herd", on: a.calls[0].on, do: read})
+		})
+	}
+	if a.burst > 0 {
+		d := s.dice.fork()
+		callers.Go(func() {
+			<-stampede
+			s.burst(a, d)
 		})
 	}
 	over := make(chan time.Time)
@@ -191,28 +223,52 @@ func (s *sim) whole() bool {
 }
 
 func (s *sim) awaitWhole() {
-	for start := s.Now(); !s.whole(); time.Sleep(100*time.Millisecond + 13) {
+	for start := s.Now(); !s.stuck && !s.whole(); time.Sleep(100*time.Millisecond + 13) {
 		s.retireLeavers()
 		if s.Now()-start > 5*time.Minute {
-			for _, n := range s.Running() {
-				s.T.Log(n.DB().Status(s.T.Context()))
-			}
-			s.T.Fatalf("the cluster does not become whole\n%v\n%s", s.world, s.story(nil, 0, never))
+			s.giveUp("the cluster does not become whole")
 		}
 	}
-	s.Settle()
+	if !s.stuck {
+		s.Settle()
+	}
 }
+
+// giveUp notes that the run has waited in vain, and how the nodes are. The rest of the run is left out.
+func (s *sim) giveUp(why string) {
+	for _, n := range s.Running() {
+		status, _ := n.DB().Status(s.T.Context())
+		why += fmt.Sprintf("\n%vhealth: %v\n", status, n.DB().Health(s.T.Context()))
+	}
+	s.stuck = true
+	s.violates(&op{name: "wait", key: &key{name: "none"}, end: s.Now()}, "healing", why+s.story(nil, 0, never))
+}
+
+// awaitHints waits until the sloppy writes have reached their owners.
+func (s *sim) awaitHints() {
+	keeps := func(n *kvtest.Node) bool { return n.DB().Metrics().HintAge > 0 }
+	for start := s.Now(); !s.stuck && slices.ContainsFunc(s.Running(), keeps); time.Sleep(100*time.Millisecond + 13) {
+		if s.Now()-start > 5*time.Minute {
+			s.giveUp("hints are not delivered")
+		}
+	}
+}
+
+const lastRead = "last read"
 
 // readAll reads each key that was called from all its owners.
 func (s *sim) readAll() {
 	time.Sleep(max(0, s.lastWrongClock()+clockMemory-s.Now()))
+	if s.sloppy {
+		s.awaitHints()
+	}
 	for _, k := range s.keys {
 		if len(k.ops) == 0 || k.kind == mutex {
 			continue
 		}
 		for start := s.Now(); ; time.Sleep(100 * time.Millisecond) {
 			c := s.newCaller(&act{levels: []kvstore.Consistency{kvstore.All}}, s.dice)
-			o := c.begin("last read", k)
+			o := c.begin(lastRead, k)
 			c.run(o, read)
 			if o.saw != nil {
 				break

@@ -49,6 +49,7 @@ type world struct {
 	clients                         bool
 	platform                        *platform // nil if an operator runs the nodes
 	archive                         *archive  // or nil
+	width
 }
 
 const (
@@ -91,10 +92,10 @@ func drawWorld(d dice) world {
 		}
 	}
 	if !d.oneIn(8) {
-		w.faults = someOf(d, someOf(d, slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return w.nodes < f.nodes })))
+		w.faults = someOf(d, someOf(d, slices.DeleteFunc(slices.Clone(faults), w.cannotHave)))
 	}
 	if w.centres > 1 && d.oneIn(2) { // few worlds have centres, and fewer would draw this
-		w.faults = append(w.faults, faults[slices.IndexFunc(faults, func(f fault) bool { return f.name == "centre alone" })])
+		w.faults = append(w.faults, named(faults, "centre alone"))
 	}
 	return w
 }
@@ -113,6 +114,7 @@ func (w *world) options() *kvtest.Options {
 		Configure: func(i int, o *kvstore.Options) {
 			o.Partitions, o.MemoryBytes, o.MaxRequest, o.SuspectAfter = 16, 1<<20, maxRequest, 2*time.Second
 			o.Zone, o.DataCenter = fmt.Sprint("zone", i%w.zones), fmt.Sprint("centre", i%w.centres)
+			w.configure(o)
 			if i < w.nodes && !started[i] {
 				o.N, o.Expect, o.Seeds = w.replicas, w.nodes, nil
 				for founder := range w.nodes {
@@ -135,6 +137,6 @@ func (w *world) options() *kvtest.Options {
 func (w *world) roundTrip() time.Duration { return 2*(w.delay+w.distance) + slowSync }
 
 func (w world) String() string {
-	return fmt.Sprintf("%d nodes, N=%d, %d zones, %d centres, delay %v, distance %v, loss %v, duplicates %v, clients %v\ncalls %v\nlevels %v\nfaults %v",
-		w.nodes, w.replicas, w.zones, w.centres, w.delay, w.distance, w.loss, w.duplicate, w.clients, w.calls, w.levels, w.faults)
+	return fmt.Sprintf("%d nodes, N=%d, %d zones, %d centres, delay %v, distance %v, loss %v, duplicates %v, clients %v\n%v\ncalls %v\nlevels %v\nfaults %v",
+		w.nodes, w.replicas, w.zones, w.centres, w.delay, w.distance, w.loss, w.duplicate, w.clients, w.width, w.calls, w.levels, w.faults)
 }

@@ -1,0 +1,236 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
+)
+
+// A stream is a steady load on one key, whose callers do not wait for each other. It goes on through a
+// disturbance, since a queue that never drains shows only while calls keep coming. The key has too many
+// calls at once for the promises of the acts, so it only counts.
+type stream struct {
+	streamCall
+	rate       int // calls a second
+	everywhere bool
+	disturbance
+}
+
+func (st *stream) String() string {
+	if st == nil {
+		return "none"
+	}
+	return fmt.Sprintf("of %d times %q a second, at every node %v, with %s", st.rate, st.streamCall.name, st.everywhere, st.disturbance.name)
+}
+
+// A streamCall is what the callers of a stream do. If it counts, each call adds 1 to what total gives.
+type streamCall struct {
+	name  string
+	do    func(ctx context.Context, kv kvstore.Store) error
+	total func(ctx context.Context, kv kvstore.Store) (int64, error)
+}
+
+const streamKey = "stream"
+
+var streamCalls = []streamCall{
+	{"add", addOne, counted},
+	{"add", addOne, counted},
+	{"increment", increment, incremented},
+	{"put", putAt(kvstore.Quorum), nil},
+	{"strong put", putAt(kvstore.Strong), nil},
+}
+
+func addOne(ctx context.Context, kv kvstore.Store) error { return kv.Counter(streamKey).Add(ctx, 1) }
+
+func counted(ctx context.Context, kv kvstore.Store) (int64, error) {
+	return kv.Counter(streamKey).Value(ctx, kvstore.Strong)
+}
+
+func numberIn(it kvstore.Item) int64 {
+	n, _ := strconv.ParseInt(string(it.Value), 10, 64) // No value is 0.
+	return n
+}
+
+func increment(ctx context.Context, kv kvstore.Store) error {
+	_, err := kv.Update(ctx, streamKey, func(it kvstore.Item) ([]byte, error) { return fmt.Append(nil, numberIn(it)+1), nil })
+	return err
+}
+
+func incremented(ctx context.Context, kv kvstore.Store) (int64, error) {
+	it, err := kv.Get(ctx, streamKey, kvstore.Strong)
+	if errors.Is(err, kvstore.ErrNotFound) {
+		return 0, nil
+	}
+	return numberIn(it), err
+}
+
+func putAt(level kvstore.Consistency) func(context.Context, kvstore.Store) error {
+	return func(ctx context.Context, kv kvstore.Store) error {
+		_, err := kv.Put(ctx, streamKey, []byte("v"), level)
+		return err
+	}
+}
+
+// A disturbance befalls a stream. When begin returns, the stream must be served again. Then end is called.
+type disturbance struct {
+	name  string
+	begin func(f *flow) (end func())
+}
+
+var disturbances = []disturbance{
+	{"a pause of the other nodes", pauseOthers},
+	{"a pause of the other nodes", pauseOthers},
+	{"a fault", anyFault},
+	{"a flood", flood},
+	{"hasty callers", hastyCallers},
+}
+
+func drawStream(d dice) *stream {
+	return &stream{oneOf(d, streamCalls...), oneOf(d, 20, 50, 150), d.oneIn(3), oneOf(d, disturbances...)}
+}
+
+// A flow is a stream that runs.
+type flow struct {
+	*sim
+	home    *kvtest.Node
+	limit   time.Duration // of each call
+	callers sync.WaitGroup
+
+	mu   sync.Mutex
+	done []*op
+}
+
+const (
+	// judgedFor is for how long the calls before and after the disturbance are compared.
+	judgedFor = 2 * time.Second
+	// recoversIn is how soon after the end of a cause its effect must end.
+	recoversIn = 2 * maxRequest
+)
+
+// playStream judges recovery: a load that was served before a disturbance is served again soon after it.
+func (s *sim) playStream() {
+	f := &flow{sim: s, home: s.Running()[0], limit: min(time.Second+4*s.roundTrip(), maxRequest)}
+	stop := f.callAt(s.stream.rate, func(dice) time.Duration { return f.limit }, "stream")
+	before := s.Now()
+	time.Sleep(judgedFor + f.limit)
+	end := s.stream.begin(f)
+	after := s.Now()
+	time.Sleep(judgedFor + f.limit)
+	stop()
+	end()
+	f.callers.Wait()
+
+	_, failedBefore := f.between(before, before+judgedFor)
+	made, failed := f.between(after, after+judgedFor)
+	if len(failedBefore) == 0 && len(failed) > made/10 && s.loss == 0 {
+		s.violates(failed[0], "recovery", fmt.Sprintf("%d of %d calls fail after the disturbance, and none did before it\n%s", len(failed), made, s.story(nil, 0, never)))
+	}
+	s.awaitWhole()
+	f.judgeTotal()
+}
+
+// callAt makes calls at a rate, each with the time limit that it draws, until stop is called.
+func (f *flow) callAt(rate int, limit func(dice) time.Duration, name string) (stop func()) {
+	ctx, stop := context.WithCancel(context.Background())
+	d := f.dice.fork()
+	f.callers.Go(func() {
+		for d.pause(ctx, 2*time.Second/time.Duration(rate)) {
+			n, within := f.home, limit(d)
+			if running := f.Running(); f.stream.everywhere && len(running) > 0 {
+				n = oneOf(d, running...)
+			}
+			f.callers.Go(func() { f.call(n, within, name) })
+		}
+	})
+	return stop
+}
+
+func (f *flow) call(n *kvtest.Node, within time.Duration, name string) {
+	ctx, cancel := context.WithTimeout(context.Background(), within)
+	defer cancel()
+	o := &op{name: name, key: &key{name: streamKey}, node: n.Index, level: kvstore.Quorum, start: f.Now()}
+	o.err = f.stream.do(ctx, n)
+	o.end, o.outcome = f.Now(), kvstore.OutcomeOf(o.err)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.done = append(f.done, o)
+}
+
+// between gives how many of the stream's own calls began in a span of time, and those of them that failed.
+func (f *flow) between(from, to time.Duration) (made int, failed []*op) {
+	for _, o := range f.done {
+		if o.name != "stream" || o.start < from || o.start > to {
+			continue
+		}
+		made++
+		if o.err != nil {
+			failed = append(failed, o)
+		}
+	}
+	return made, failed
+}
+
+// judgeTotal: each call that succeeded counts once, and one whose outcome is unknown at most once.
+func (f *flow) judgeTotal() {
+	if f.stream.total == nil || f.lostWrites {
+		return
+	}
+	outcomes := map[kvstore.Outcome]int64{}
+	for _, o := range f.done {
+		outcomes[o.outcome]++
+	}
+	least, most := outcomes[kvstore.Applied], outcomes[kvstore.Applied]+outcomes[kvstore.Unknown]
+	total, err := f.stream.total(f.T.Context(), f.Running()[0])
+	for start := f.Now(); err != nil && f.Now()-start < time.Minute; {
+		time.Sleep(100 * time.Millisecond)
+		total, err = f.stream.total(f.T.Context(), f.Running()[0])
+	}
+	if err != nil || total < least || total > most {
+		f.violates(f.done[0], "counts", fmt.Sprintf("the stream has left %d (%v), where its calls make %d to %d", total, err, least, most))
+	}
+}
+
+// pauseOthers stops all nodes but one for longer than a call may take, so that a queue builds up at that one.
+func pauseOthers(f *flow) func() {
+	lasts := f.limit + f.dice.upTo(time.Second)
+	for _, n := range f.Running() {
+		if n != f.home {
+			f.Freeze(n.Index, lasts)
+		}
+	}
+	time.Sleep(lasts + recoversIn)
+	return func() {}
+}
+
+// anyFault is one of those that take nodes out of reach for a while.
+func anyFault(f *flow) func() {
+	f.strike(slices.DeleteFunc(slices.Clone(faults), func(h fault) bool { return h.hits > network || f.cannotHave(h) }))
+	time.Sleep(f.dice.upTo(2 * time.Second))
+	f.mendAll()
+	f.awaitWhole()
+	time.Sleep(redial + recoversIn)
+	return func() {}
+}
+
+// flood adds far more calls than the key can take, for a moment.
+func flood(f *flow) func() {
+	stop := f.callAt(5000, func(dice) time.Duration { return f.limit }, "flood")
+	time.Sleep(200 * time.Millisecond)
+	stop()
+	time.Sleep(recoversIn)
+	return func() {}
+}
+
+// hastyCallers give up before their calls can end. The stream must be served beside them.
+func hastyCallers(f *flow) func() {
+	stop := f.callAt(50, func(d dice) time.Duration { return d.upTo(2 * f.roundTrip()) }, "hasty")
+	time.Sleep(time.Second)
+	return stop
+}

@@ -1,0 +1,139 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"example.com/kvstore"
+)
+
+// siblingCalls are those of a key whose values stand side by side until a writer has seen them.
+var siblingCalls = []call{
+	{"read siblings", siblings, readSiblings},
+	{"causal put", siblings, causalWrite(false)},
+	{"causal put", siblings, causalWrite(false)},
+	{"causal delete", siblings, causalWrite(true)},
+	{"merge siblings", siblings, mergeSiblings},
+}
+
+// A basis is a version, with the values that it has seen. A write that replaces it must remove those that
+// were read. The others, which its chain of puts has written, stay if its coordinator has not got them yet.
+type basis struct {
+	version      kvstore.Version
+	values, read amounts
+}
+
+// valuesOf counts each of the values that an item shows.
+func valuesOf(it kvstore.Item) amounts {
+	all := amounts{}
+	for _, sibling := range it.Siblings() {
+		all[string(sibling.Value)]++
+	}
+	if it.Found() && len(all) == 0 {
+		all[string(it.Value)] = 1
+	}
+	return all
+}
+
+func (c *caller) keepBasis(k *key, b basis) {
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	k.bases = append(k.bases, b)
+}
+
+// readSiblings keeps what it finds for later writes. Below a majority that may be the value of a
+// ballot which then loses, and nothing is promised of a write that replaces such a value.
+func readSiblings(ctx context.Context, c *caller, o *op) error {
+	it, err := c.kv.Get(ctx, o.key.name, o.level)
+	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
+		return err
+	}
+	o.saw = c.see(o, it)
+	if o.majority() || o.key.loose {
+		c.keepBasis(o.key, basis{it.Version, o.saw.amounts, o.saw.amounts})
+	}
+	return nil
+}
+
+// causalWrite replaces what some recent call has seen, or nothing.
+func causalWrite(deletes bool) func(context.Context, *caller, *op) error {
+	return func(ctx context.Context, c *caller, o *op) error {
+		seen, known := recent(c, &o.key.bases)
+		if deletes && !known {
+			return readSiblings(ctx, c, o)
+		}
+		w, level := write{over: &sight{amounts: seen.read}, mayReplace: seen.values}, o.notStrong().writeLevel()
+		if deletes {
+			o.writes = []write{w}
+			return c.kv.Delete(ctx, o.key.name, kvstore.Replaces(seen.version), level, c.drawSloppy(o))
+		}
+		w.value = o.value()
+		o.writes = []write{w}
+		v, err := c.kv.Put(ctx, o.key.name, []byte(w.value), kvstore.Replaces(seen.version), level, c.drawSloppy(o))
+		if err == nil {
+			values := amounts{w.value: 1}
+			maps.Copy(values, seen.values)
+			c.keepBasis(o.key, basis{v, values, seen.read})
+		}
+		return err
+	}
+}
+
+// mergeSiblings puts one value in the place of all, by an Update. That may supersede a write below a
+// majority unseen, so a loose key is only read.
+func mergeSiblings(ctx context.Context, c *caller, o *op) error {
+	if o.key.loose {
+		o.name = "read siblings"
+		return readSiblings(ctx, c, o)
+	}
+	_, err := c.kv.Update(ctx, o.key.name, func(it kvstore.Item) ([]byte, error) {
+		seen := c.see(o, it)
+		w := write{over: seen, mayReplace: seen.amounts, value: o.value()}
+		o.writes = append(o.writes, w)
+		return []byte(w.value), nil
+	}, o.writeLevel())
+	return err
+}
+
+// onlySeenValuesGo: a value is there, once, until a write whose author had seen it takes it away for good.
+func onlySeenValuesGo(s *sim, ops []*op, broken func(*op, string)) {
+	writers, replacers := writersOf(ops), map[string][]*op{}
+	for _, o := range ops {
+		for _, w := range o.effective() {
+			for value := range w.mayReplace {
+				replacers[value] = append(replacers[value], o)
+			}
+		}
+	}
+	for _, read := range ops {
+		if read.saw == nil {
+			continue
+		}
+		for _, value := range slices.Sorted(maps.Keys(read.saw.amounts)) {
+			i := slices.IndexFunc(replacers[value], func(o *op) bool {
+				return s.mustSee(read, o) && o.effective()[0].over.amounts[value] > 0
+			})
+			switch w := writers[value]; {
+			case w == nil || w.start > read.end || !w.mayAct():
+				broken(read, fmt.Sprintf("%s is of no write that can have taken effect: %v", value, w))
+			case read.saw.amounts[value] > 1:
+				broken(read, value+" is there twice")
+			case i >= 0:
+				broken(read, fmt.Sprintf("it finds %s, in spite of\n%v\n", value, replacers[value][i]))
+			}
+		}
+		for _, o := range ops {
+			if len(o.writes) == 0 || !s.mustSee(read, o) {
+				continue
+			}
+			value := o.effective()[0].value
+			replaced := slices.ContainsFunc(replacers[value], func(r *op) bool { return r.start <= read.end })
+			if value != "" && read.saw.amounts[value] == 0 && !replaced {
+				broken(read, fmt.Sprintf("it lacks %s, which nobody has replaced:\n%v\n", value, o))
+			}
+		}
+	}
+}

@@ -1,0 +1,104 @@
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+)
+
+// wideFaults are those that only wide worlds have.
+var wideFaults = []fault{
+	{"long outage", 2, 2 * time.Second, redial, process, longOutage},
+	{"flapping node", 2, 6 * time.Second, redial, network, flap},
+	{"wrong clock at boot", 3, 20 * time.Second, redial, calendar, wrongClockAtBoot},
+	{"backups", 1, 2 * time.Second, 0, tables, backups},
+}
+
+// longOutage keeps a node down or silent for minutes. That costs time, so a seed has one at most.
+func longOutage(s *sim, h *harm) func() {
+	if !s.calm() || s.hasHad(h.name) || s.platform.busy() {
+		return nil
+	}
+	begin, lasts := silence, time.Minute+s.dice.upTo(3*time.Minute)
+	if s.mayCrash() && s.dice.oneIn(2) {
+		begin = crash
+	}
+	end := begin(s, h)
+	return func() {
+		time.Sleep(lasts)
+		end()
+	}
+}
+
+// flap cuts a node off again and again, for about as long as a call takes. So messages are lost between the
+// two phases of a ballot, and before the hints of the last cut are delivered.
+func flap(s *sim, h *harm) func() {
+	ctx, cancel := context.WithCancel(context.Background())
+	d, most := s.dice.fork(), 50*time.Millisecond+3*s.roundTrip()
+	var flapping sync.WaitGroup
+	flapping.Go(func() {
+		defer s.Heal()
+		for ctx.Err() == nil {
+			s.Partition(h.nodes)
+			d.pause(ctx, most)
+			s.Heal()
+			d.pause(ctx, most)
+		}
+	})
+	return func() {
+		cancel()
+		flapping.Wait()
+	}
+}
+
+// wrongClockAtBoot starts a node again with its clock far off, as when the hardware clock keeps local time.
+// It hits the same node as wrongClock.
+func wrongClockAtBoot(s *sim, h *harm) func() {
+	h.nodes[0] = int(s.Seed) % s.nodes
+	if !s.calm() || !s.whole() || !s.Node(h.nodes[0]).Runs() || s.Now() < s.formed+2*time.Second {
+		return nil
+	}
+	how := named(faults, oneOf(s.dice, "restart", "crash", "crash", "lost disk"))
+	if how.hits == disk && s.platform != nil {
+		return nil
+	}
+	down := &harm{fault: how, nodes: h.nodes, from: s.Now(), to: s.Now()}
+	boot := how.begin(s, down)
+	if boot == nil {
+		return nil
+	}
+	s.harms = append(s.harms, down)
+	setRight := s.step(h, oneOf(s.dice, time.Hour, time.Hour, -time.Hour))
+	boot()
+	return setRight
+}
+
+// backups has every node make copies of itself, for each of which it writes its memtable to tables.
+func backups(s *sim, h *harm) func() {
+	h.nodes = nil
+	ctx, cancel := context.WithCancel(context.Background())
+	var copying sync.WaitGroup
+	for _, n := range s.Running() {
+		d, db := s.dice.fork(), n.DB()
+		copying.Go(func() {
+			for made := 0; made < 4 && d.pause(ctx, 200*time.Millisecond); made++ {
+				_ = db.Checkpoint(ctx, fmt.Sprint("/copy-", int64(s.Now()))) // The node may have stopped.
+			}
+		})
+	}
+	return func() {
+		cancel()
+		copying.Wait()
+	}
+}
+
+// pause waits for some time up to the given one, and reports whether ctx has lasted that long.
+func (d dice) pause(ctx context.Context, most time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d.upTo(most)):
+		return true
+	}
+}

@@ -1,0 +1,133 @@
+package simulation
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"example.com/kvstore"
+)
+
+// A width is what a wide world has beyond a narrow one, whose cluster has nothing to do but the calls.
+type width struct {
+	// load is how many bytes a second go to other keys.
+	load int
+	// padding is added to the values of registers, so that reads compare digests.
+	padding int
+	// lazy is the interval of SyncEvery, or zero if every write is synced.
+	lazy time.Duration
+	// forfeits says that owners may crash together although they sync lazily, which loses writes.
+	forfeits bool
+	// sloppy and sessions say that some writes, and some callers, have these.
+	sloppy, sessions bool
+	// repeats says that callers send a counter's request again under its id.
+	repeats bool
+	// bursts says that some acts have callers who do not wait for their last call.
+	bursts bool
+	// hotKeys says that every act has one or two keys, and lasts until its calls are made.
+	hotKeys bool
+	// readsOne says that Options.Read is One, which is the level at which a low change reads first.
+	readsOne bool
+	// pushed are the switches of package worst that are on.
+	pushed []string
+	// stream is the load whose recovery is judged after the acts, or nil.
+	stream *stream
+}
+
+func (w width) String() string {
+	return fmt.Sprintf("load %d B/s, padding %d B, lazy %v, forfeits %v, sloppy %v, sessions %v, repeats %v, bursts %v, reads at One %v\npushed %v, stream %v",
+		w.load, w.padding, w.lazy, w.forfeits, w.sloppy, w.sessions, w.repeats, w.bursts, w.readsOne, w.pushed, w.stream)
+}
+
+// widened gives two worlds in three other work, long distances and rarer settings. It has dice of its
+// own, so the narrow worlds stay as they are.
+func widened(draw func(dice) world, seed uint64) func(dice) world {
+	return func(others dice) world {
+		w, d := draw(others), dice{rand.New(rand.NewPCG(seed, 2))}
+		if !d.oneIn(3) {
+			w.widen(d)
+		}
+		return w
+	}
+}
+
+func (w *world) widen(d dice) {
+	w.width = width{
+		load:     oneOf(d, 0, 0, 0, 0, 200<<10, 1<<20),
+		padding:  oneOf(d, 0, 0, 600),
+		lazy:     oneOf(d, 0, 0, 0, 100*time.Millisecond),
+		forfeits: d.oneIn(4),
+		sloppy:   w.platform == nil && d.oneIn(5),
+		sessions: d.oneIn(3),
+		repeats:  d.oneIn(2),
+		bursts:   d.oneIn(2),
+		readsOne: d.oneIn(3),
+	}
+	w.drawDistances(d)
+	if w.platform == nil && d.oneIn(4) {
+		w.crowd(d)
+	}
+	if d.oneIn(2) {
+		w.pushed = someOf(d, someOf(d, approximations))
+	}
+	if d.oneIn(4) {
+		w.kinds = append(w.kinds, siblings)
+		w.calls = slices.Concat(w.calls, someOf(d, siblingCalls), someOf(d, siblingCalls))
+	}
+	if d.oneIn(2) {
+		w.faults = append(w.faults, someOf(d, slices.DeleteFunc(slices.Clone(wideFaults), w.cannotHave))...)
+	}
+	if d.oneIn(4) {
+		w.stream = drawStream(d)
+	}
+}
+
+// drawDistances may add a third data centre, and may put the zones so far apart that a round trip
+// outlasts the first hold of a ballot.
+func (w *world) drawDistances(d dice) {
+	if w.platform == nil && d.oneIn(10) {
+		w.nodes, w.zones, w.centres, w.replicas = oneOf(d, 3, 6, 6, 9), 3, 3, 3
+		w.faults = slices.DeleteFunc(w.faults, w.cannotHave)
+	}
+	if d.oneIn(2) {
+		w.zones = max(w.zones, 2)
+		w.distance = oneOf[time.Duration](d, 30, 40, 60, 110) * time.Millisecond
+	}
+}
+
+// crowd makes a world in which calls race most: three distant nodes, and all calls of one kind at a
+// majority and below.
+func (w *world) crowd(d dice) {
+	w.nodes, w.replicas, w.zones, w.centres = 3, 3, 2+d.IntN(2), 1
+	w.distance = oneOf[time.Duration](d, 40, 60, 110) * time.Millisecond
+	w.kinds = []kind{oneOf(d, register, counter, set)}
+	w.calls = slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return c.on != w.kinds[0] })
+	w.levels = []kvstore.Consistency{kvstore.Quorum, oneOf(d, kvstore.Quorum, kvstore.One, kvstore.One)}
+	w.faults = slices.DeleteFunc(w.faults, w.cannotHave)
+	if d.oneIn(2) {
+		w.faults = []fault{named(wideFaults, "flapping node")}
+	}
+	w.hotKeys, w.readsOne = true, d.oneIn(2)
+}
+
+// approximations are the switches of package worst.
+var approximations = []string{"Bounds", "Filters", "Caches", "Slots", "Holds", "Floors", "Sums", "Digests"}
+
+// hinders reports whether an approximation is pushed on which progress rests, and nothing else.
+func (w *width) hinders() bool {
+	return slices.Contains(w.pushed, "Holds") || slices.Contains(w.pushed, "Slots")
+}
+
+func (w *world) cannotHave(f fault) bool { return w.nodes < f.nodes }
+
+// configure sets the options of a node that follow from the width.
+func (w *width) configure(o *kvstore.Options) {
+	o.SloppyQuorum = w.sloppy
+	if w.readsOne {
+		o.Read = kvstore.One
+	}
+	if w.lazy > 0 {
+		o.Sync = kvstore.SyncEvery(w.lazy)
+	}
+}
