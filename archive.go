@@ -35,7 +35,7 @@ type Bucket interface {
 // DirBucket is a directory that all nodes share. It is created if the one above it exists, but not by a node that has
 // archived there before. So put it two levels below a mount point: a volume that is not mounted is then an error for
 // new nodes too, and does not look like an empty archive.
-func DirBucket(dir string) Bucket { return &archive.Dir{FS: vfs.OS, Path: dir} }
+func DirBucket(dir string) Bucket { return &archive.Dir{FS: vfs.OS, Path: vfs.Abs(vfs.OS, dir)} }
 
 // An Archive is a continuous backup, from which a cluster can be restored to any time: see docs/backup.md. All nodes
 // need the same. Writes never wait for it.

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"iter"
 	"math"
 	"slices"
 	"time"
@@ -77,6 +77,8 @@ type comparer struct {
 	suspectBytes int
 	// stalled says that the archive was waited for in vain, so it cannot tell of later deletes.
 	stalled bool
+	// lacksOwners says that a read from all owners has failed.
+	lacksOwners bool
 }
 
 func (c *comparer) run(ctx context.Context) error {
@@ -89,7 +91,7 @@ func (c *comparer) run(ctx context.Context) error {
 	if s, known := c.status(ctx); known && s.Restored.IsZero() && c.catalog.Load().History(s.ClusterID) == nil {
 		return fmt.Errorf("%w: this is the archive of another cluster; name the one that this cluster writes to", kvstore.ErrInvalid)
 	}
-	err = pairs(latest.Scan(ctx), c.kv.Scan(ctx, kvstore.Quorum), func(pair *change) error {
+	err = pairs(latest.Scan(ctx), c.scanLive(ctx), func(pair *change) error {
 		archived, live := pair.before, pair.after
 		c.Keys++
 		switch {
@@ -144,11 +146,54 @@ func agree(archived, live kvstore.Item) bool {
 	return slices.EqualFunc(ours, theirs, same)
 }
 
-// readLive gets keys from all their owners if it can, since the archive may have a write that only one of them has.
-func (c *comparer) readLive(ctx context.Context, keys []string) ([]kvstore.Item, error) {
-	items, err := c.kv.GetMany(ctx, keys, kvstore.All)
-	if err != nil && ctx.Err() == nil && !errors.Is(err, kvstore.ErrInvalid) {
-		return c.kv.GetMany(ctx, keys, kvstore.Quorum)
+// A read of the cluster is repeated so often, and so long apart, which outlasts the restart of a node.
+const liveTries, livePause = 60, 500 * time.Millisecond
+
+// retry pauses, and reports true, if a read that has failed so many times in a row is worth another try.
+func retry(ctx context.Context, err error, failures int) bool {
+	return kvstore.Retryable(err) && failures < liveTries && run.Pause(ctx, livePause) == nil
+}
+
+// scanLive goes on behind the last key after a failure that passes.
+func (c *comparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] {
+	return func(yield func(kvstore.Item, error) bool) {
+		var after kvstore.Cursor
+		for failures := 1; ; failures++ {
+			var failed error
+			for it, err := range c.kv.Scan(ctx, kvstore.Quorum, after) {
+				failed = err
+				if err != nil {
+					break
+				}
+				if !yield(it, nil) {
+					return
+				}
+				after, failures = it.Cursor(), 1
+			}
+			if failed == nil {
+				return
+			}
+			if !retry(ctx, failed, failures) {
+				yield(kvstore.Item{}, failed)
+				return
+			}
+		}
 	}
-	return items, err
+}
+
+// readLive gets keys from all their owners while it can, since the archive may have a write that only one of them has.
+func (c *comparer) readLive(ctx context.Context, keys []string) ([]kvstore.Item, error) {
+	if !c.lacksOwners {
+		items, err := c.kv.GetMany(ctx, keys, kvstore.All)
+		if err == nil {
+			return items, nil
+		}
+		c.lacksOwners = true
+	}
+	for failures := 1; ; failures++ {
+		items, err := c.kv.GetMany(ctx, keys, kvstore.Quorum)
+		if !retry(ctx, err, failures) {
+			return items, err
+		}
+	}
 }

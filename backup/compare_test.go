@@ -81,3 +81,15 @@ func TestCompareRefusesTheArchiveOfAnotherCluster(t *testing.T) {
 		require.ErrorContains(c.T, err, "another cluster")
 	})
 }
+
+func TestCompareOutlastsAClusterThatIsBrieflyAway(t *testing.T) {
+	withArchive(t, func(c *kvtest.Cluster, bucket *kvtest.Bucket) {
+		putKeys(c, "k", 50, "a")
+		time.Sleep(3 * time.Second)
+		c.Partition([]int{0})
+		time.AfterFunc(15*time.Second, c.Heal)
+		found, _, err := compare(c, bucket, c.Node(0).DB())
+		require.NoError(c.T, err)
+		require.Equal(c.T, 50, found.Keys)
+	})
+}

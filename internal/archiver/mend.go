@@ -32,7 +32,7 @@ type survey struct {
 	able    []uint64         // the members that could upload a base, ascending
 	gap     *store.HoldPoint // where the tails broke off, if a patch can still bridge that
 	shared  bool             // all members that archive do so here
-	mixed   bool             // a member runs a version whose uploads may have holes
+	mixed   bool             // see isMixed
 }
 
 // A verdict is what a survey has found, for Status.
@@ -87,6 +87,7 @@ func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) 
 	}
 	u.note(surveying, cmp.Or(s.meet(reports), u.trouble(s.history)))
 	u.compareSource(ctx, last)
+	s.mixed = s.isMixed(reports, last.Through)
 	return s, nil
 }
 
@@ -104,15 +105,28 @@ func (s *survey) meet(reports []report) (err error) {
 		case last == nil || last.Through < r.Through:
 			s.shared = false
 			err = wording.Errorf("kvstore: what %s has archived cannot be read here; give all members the same {Options.Archive|--archive and key}, on a volume that they share", n.ID)
-		default:
-			s.mixed = s.mixed || last.MayHaveHoles()
-			if r.Able {
-				s.able = append(s.able, n.UID)
-			}
+		case r.Able:
+			s.able = append(s.able, n.UID)
 		}
 	}
 	slices.Sort(s.able)
 	return err
+}
+
+// isMixed reports whether more tails that may have holes are to be expected, each of which would call for new bases again.
+func (s *survey) isMixed(reports []report, now int64) bool {
+	const lately = 2 * time.Minute // a node that is not idle uploads at least once in a minute
+	for i, n := range s.Nodes {
+		last := s.history.LastTail(n.UID)
+		if last == nil || !last.MayHaveHoles() || !s.HoldsData(i) {
+			continue
+		}
+		answers := i < len(reports) && reports[i].Through != 0
+		if answers || last.Through >= now || !last.Closed && now-last.Through < lately.Milliseconds() {
+			return true
+		}
+	}
+	return false
 }
 
 // trouble is what an operator should know of the archive as a whole.

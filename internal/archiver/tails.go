@@ -92,6 +92,9 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 	if err := t.connect(ctx); err != nil {
 		return err
 	}
+	if when == closing {
+		t.Ties.change(func(r *remembered) { r.Closing = true })
+	}
 	if t.sending != nil {
 		if err := t.send(ctx, false); err != nil {
 			return err

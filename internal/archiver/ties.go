@@ -33,6 +33,8 @@ type remembered struct {
 	Since int64
 	// Ceiling is that of the clock when that start had ended, or 0 while it lasts.
 	Ceiling uint64
+	// Closing says that that start has come to its last tail.
+	Closing bool
 	// Stored says that a tail has arrived, in the archive with this Directory if it has one.
 	Stored    bool
 	Directory string
@@ -77,7 +79,7 @@ func (t *Ties) change(edit func(*remembered)) {
 // isBehind reports whether a tail of this node comes from a later state of the directory than the present one.
 func (r remembered) isBehind(tail *archive.Upload) bool {
 	if tail.Start == r.Start {
-		return tail.Reached > r.Ceiling
+		return tail.Reached > r.Ceiling || tail.Closed && !r.Closing
 	}
 	return tail.Start != 0 && tail.Through >= r.Since
 }
@@ -113,7 +115,8 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 	}
 	now := max(t.collector.now(), last.Through+1)
 	t.Ties.change(func(r *remembered) {
-		r.Start, r.Since, r.Ceiling, r.IsBackup = t.store.Self.Actor, now, 0, false
+		r.Start, r.Since = t.store.Self.Actor, now
+		r.Ceiling, r.Closing, r.IsBackup = 0, false, false
 		if isOlder {
 			r.PutBack = now
 		}
@@ -149,15 +152,16 @@ func (t *tails) compareBucket(listing *archive.Catalog, cluster string) {
 	}
 }
 
-// compareSource tells, once in a start, if a service that is to come back by itself would look for another archive than this one.
+// compareSource tells if a service that is to come back by itself would look for another archive than this one.
 func (u *upkeep) compareSource(ctx context.Context, last *archive.Upload) {
 	if u.ComesBackFrom == nil || u.sourceCompared {
 		return
 	}
 	_, err := u.ComesBackFrom.Head(ctx, last.Name)
-	_, flawed := errors.AsType[*archive.Flaw](err)
-	u.sourceCompared = err == nil || flawed
-	if flawed {
+	if err == nil {
+		u.sourceCompared = true
+		u.note(returning, nil)
+	} else if _, flawed := errors.AsType[*archive.Flaw](err); flawed {
 		u.note(returning, wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, so the cluster would not come back "+
 			"after a stop of all instances; give it the same bucket and keys as {Options.Archive|--archive}"))
 	}

@@ -93,6 +93,20 @@ func TestTheArchiveFollowsCopiesThatArePutBack(t *testing.T) {
 	}
 }
 
+func TestASnapshotOfTheLastMomentIsNoticed(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0)
+		w.archived(3 * time.Second)
+		w.put("k", 5, 10)
+		disks := w.snapshot()
+		w.NoError(w.db().Delete(w.ctx, "k1"))
+		w.putBack(disks)
+		w.found(0)
+		w.archived(time.Minute)
+		w.covers()
+	})
+}
+
 func TestACrashIsNotTakenForACopy(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.found(0, 1, 2)
