@@ -126,6 +126,9 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	}
 	until := testified(v, reports, since)
 	a.mu.Lock()
+	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.told)) > a.Keep {
+		a.mu.told = 0 // members that have left since may have pruned that time
+	}
 	a.mu.told = max(a.mu.told, until)
 	s.Until, s.Gaps = max(a.mu.told, covered.Last()), covered.Gaps()
 	a.mu.Unlock()

@@ -314,3 +314,23 @@ func TestTheTailsOfEarlierClustersAreFolded(t *testing.T) {
 		w.check()
 	})
 }
+
+func TestAStandbyForgetsATimeThatOthersMayHavePruned(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.archive.Keep = 10 * time.Second
+		w.configure = func(_ int, o *kvstore.Options) { o.Owners = 3 }
+		w.found(0, 1, 2)
+		w.Restart(3)
+		w.Settle()
+		w.archived(5 * time.Second)
+		until := func() time.Time {
+			s, err := w.Node(3).DB().Status(w.ctx)
+			w.NoError(err)
+			return s.Archive.RestorableUntil
+		}
+		w.NotZero(until())
+		w.Partition([]int{3})
+		time.Sleep(15 * time.Second)
+		w.Zero(until())
+	})
+}
