@@ -3,7 +3,6 @@ package lsm
 import (
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -53,7 +52,7 @@ type syncTimer struct {
 func (t *Tree) logLoop() {
 	defer t.background.Done()
 	linger := stoppedTimer(t.queue.Kick)
-	var others courtesy
+	var goroutines, threads work.Courtesy
 	for {
 		switch {
 		case t.closing.Load():
@@ -66,11 +65,12 @@ func (t *Tree) logLoop() {
 		}
 		if t.company && !t.o.Sync.lazy {
 			// The writers that the last group woke are about to submit again:
-			// let them, one sync then serves them all.
-			runtime.Gosched()
-			runtime.Gosched()
+			// let them, one sync then serves them all. Threads and processes that share
+			// the core are often about to add to the group too.
+			goroutines.Yield()
+			goroutines.Yield()
 			if t.o.FS == vfs.OS {
-				others.offer(t.elapsed, work.YieldThread)
+				threads.Offer(work.YieldThread)
 			}
 		}
 		last := t.closing.Load()
