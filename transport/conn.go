@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -222,7 +221,9 @@ func (r *reader) run() error {
 			r.c.e.gather.yield() // whom the batch woke sends before the next read
 		}
 		if n > readBuffer/2 {
-			runtime.Gosched() // the next read may not wait either
+			// The buffer was over half full, so the next read will probably not block.
+			// Yield, or one busy connection starves the other goroutines.
+			r.c.e.gather.courtesy.Yield()
 		}
 	}
 }

@@ -1,9 +1,10 @@
 package transport
 
 import (
-	"runtime"
 	"sync"
 	"sync/atomic"
+
+	"example.com/kvstore/internal/run"
 )
 
 // A gather keeps messages back while more are about to be sent, so that they leave in one
@@ -20,6 +21,7 @@ type gather struct {
 		outs       []*out // that keep frames back
 	}
 	releases atomic.Uint32 // since frames were last let go
+	courtesy run.Courtesy  // for all yields of the connections
 }
 
 // On many cores there may always be some hold. Frames wait for at most gatherReleases of them,
@@ -51,7 +53,7 @@ func (m *Mux) Release() {
 // yield lets senders run that the gather is not told of.
 func (g *gather) yield() {
 	if g.trust.Load() <= 0 || g.trust.Add(-1) < 0 {
-		runtime.Gosched()
+		g.courtesy.Yield()
 	}
 }
 

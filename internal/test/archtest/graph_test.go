@@ -80,7 +80,7 @@ var graph = map[string]edges{
 	"internal/defences":       {},
 	"internal/worst":          {},
 	"internal/run":            {},
-	"transport":               {imports: []string{"internal/prefetch", "internal/names", "internal/secret"}, modules: []string{compress}, tests: []string{"transport/transporttest"}},
+	"transport":               {imports: []string{"internal/prefetch", "internal/names", "internal/run", "internal/secret"}, modules: []string{compress}, tests: []string{"transport/transporttest"}},
 	"transport/transporttest": {imports: []string{"transport"}, modules: []string{testify}},
 	"gossip":                  {},
 	"topology":                {imports: []string{"ring"}},
