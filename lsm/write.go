@@ -3,7 +3,6 @@ package lsm
 import (
 	"errors"
 	"fmt"
-	"runtime"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/defences"
@@ -13,12 +12,11 @@ import (
 
 // A waiter is what a synchronous writer waits on. It is reused.
 type waiter struct {
-	written int // bytes since its writers last let others run
-	batch   [1]Record
-	err     error
-	ready   chan struct{} // capacity 1, never closed
-	done    func(error)   // complete, bound once
-	park    *wal.Parker
+	batch [1]Record
+	err   error
+	ready chan struct{} // capacity 1, never closed
+	done  func(error)   // complete, bound once
+	park  *wal.Parker
 }
 
 func newWaiter() any {
@@ -31,20 +29,6 @@ func newWaiter() any {
 func (w *waiter) complete(err error) {
 	w.err = err
 	w.ready <- struct{}{}
-}
-
-// yieldBytes is how much lazy writers write before they let others run. They wait for
-// nothing: each would else keep its processor for 10 ms, while the log's goroutine and the
-// other writers wait.
-const yieldBytes = 64 << 10
-
-// yield is called by each writer under a lazy policy. Those of one processor have the
-// same few waiters.
-func (w *waiter) yield(bytes int) {
-	if w.written += bytes; w.written >= yieldBytes {
-		w.written = 0
-		runtime.Gosched()
-	}
 }
 
 // Put writes a value under the tree's own clock. On return it is visible, and
@@ -197,7 +181,6 @@ func (t *Tree) apply(batch []Record, sync bool, w *waiter) error {
 		case err != nil:
 			return err
 		case lazy:
-			w.yield(size)
 			return nil
 		}
 		if leads {
