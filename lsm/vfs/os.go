@@ -87,7 +87,6 @@ func (osFS) Lock(name string) (io.Closer, error) {
 		f.Close()
 		return nil, fmt.Errorf("vfs: locking %s: %w", name, err)
 	}
-	lockTaken()
 	return l, nil
 }
 
@@ -148,9 +147,6 @@ func (l *osLock) Close() error {
 	if err == nil {
 		l.unregister()
 	}
-	if !errors.Is(err, fs.ErrClosed) {
-		lockReleased()
-	}
 	return err
 }
 
@@ -193,7 +189,7 @@ func (f *osFile) Close() error {
 	return osError(f.file.Close())
 }
 
-func (f *osFile) Sync() error               { return osError(fsync(f.file)) }
+func (f *osFile) Sync() error               { return osError(f.file.Sync()) }
 func (f *osFile) SyncData() error           { return osError(f.syncData()) }
 func (f *osFile) WriteBack(off, n int64)    { f.writeBack(off, n) }
 func (f *osFile) ReadAhead(off, n int64)    { f.readAhead(off, n) }

@@ -9,12 +9,6 @@ func openFile(name string, flag int) (*os.File, error) { return os.OpenFile(name
 // syncData is a whole sync where there is no cheaper one that is as safe.
 func (f *osFile) syncData() error { return f.file.Sync() }
 
-func fsync(f *os.File) error { return f.Sync() }
-
-// Nothing is kept for the holders of locks here.
-func lockTaken()    {}
-func lockReleased() {}
-
 // writeBack leaves it to the system when to write.
 func (f *osFile) writeBack(int64, int64) {}
 

@@ -16,7 +16,7 @@ func syncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(fsync(d), d.Close())
+	return errors.Join(d.Sync(), d.Close())
 }
 
 // lockFile refuses: a lock that other processes do not see is none.

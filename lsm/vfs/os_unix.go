@@ -29,7 +29,7 @@ func syncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	err = fsync(d)
+	err = d.Sync()
 	if errors.Is(err, unix.EINVAL) {
 		err = nil // a file system without directory syncs; it has no other way
 	}

@@ -18,7 +18,7 @@ func (f *osFile) writeZeros(end int64) error {
 		return err
 	}
 	if size > 0 {
-		if err := fsync(f.file); err != nil {
+		if err := f.file.Sync(); err != nil {
 			return fmt.Errorf("vfs: syncing what was written before: %v", err)
 		}
 	}
@@ -28,7 +28,7 @@ func (f *osFile) writeZeros(end int64) error {
 		at += int64(n)
 	}
 	if err == nil {
-		err = fsync(f.file)
+		err = f.file.Sync()
 	}
 	if err != nil {
 		err = errors.Join(err, f.file.Truncate(size)) // others need the space

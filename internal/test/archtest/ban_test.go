@@ -88,7 +88,6 @@ var permits = map[string]permit{
 	"lsm/vfs/os_unix.go":        {[]string{"os", xsys}, "the real file system: flock, statfs"},
 	"lsm/vfs/os_windows.go":     {[]string{"os", xsys}, "the real file system: locks, free space"},
 	"lsm/vfs/read_linux.go":     {[]string{xsys}, "the real file system: reads that ask the page cache first"},
-	"lsm/vfs/sync_linux.go":     {[]string{"os", xsys}, "the real file system: syncs that the kernel carries out"},
 	"transport/real.go":         {[]string{"time", "crypto/rand"}, "the real clock and nonces of the handshake"},
 	"transport/listen_unix.go":  {[]string{"syscall"}, "a port that is free at once"},
 	"transport/socket_linux.go": {[]string{"syscall"}, "reads and writes that the runtime is not told of"},
