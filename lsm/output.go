@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"runtime"
 	"time"
 
 	"example.com/kvstore/lsm/internal/base"
@@ -242,7 +241,6 @@ func (o *output) writeView(m *mem, view *memtable.View, size int64) ([]*tableFil
 		if i%yieldRecords == 0 {
 			o.t.load.flushing.Add(size * yieldRecords)
 			if part := float64(i) / float64(view.Len()); !o.t.lags(m, part) {
-				runtime.Gosched()
 				o.spread += o.t.spread(m, began, part)
 			}
 		}

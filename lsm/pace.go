@@ -85,6 +85,7 @@ type load struct {
 	reading  atomic.Int64  // and those that run
 	waiting  debtClock     // of pending
 	readers  readers
+	courtesy work.Courtesy // of flushes and compactions
 	// firstLimit is the limit after Open and after a rotation that was asked for: see stagger.
 	firstLimit int64
 }
@@ -218,12 +219,16 @@ func (t *Tree) flushTime() time.Duration {
 }
 
 // spread paces the flush of m, given its start time and the fraction done, and returns
-// the length of the pause. It does not pause if the flush is urgent, or another memtable is
-// waiting.
+// the length of the pause. It neither yields nor pauses if somebody waits for the flush, or another
+// memtable does.
 func (t *Tree) spread(m *mem, began time.Duration, part float64) time.Duration {
+	if !t.unhurried(m) {
+		return 0
+	}
+	t.load.courtesy.Yield()
 	over := t.flushTime()
 	ahead := time.Duration(part*float64(over)) - (t.elapsed() - began)
-	if ahead < minPause || !t.unhurried(m) {
+	if ahead < minPause {
 		return 0
 	}
 	ahead = min(ahead, maxPause)

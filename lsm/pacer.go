@@ -1,9 +1,6 @@
 package lsm
 
-import (
-	"runtime"
-	"time"
-)
+import "time"
 
 const (
 	// A compaction is paced once it has read paceBytes, and until it has read as much with no writer at work.
@@ -44,7 +41,7 @@ func (p *pacer) done() { p.t.load.reading.Add(-p.left) }
 // time. Among lazy writers it would else starve until they have to be throttled hard.
 func (p *pacer) yield() {
 	if began := p.t.elapsed(); began >= p.turn {
-		runtime.Gosched()
+		p.t.load.courtesy.Yield()
 		now := p.t.elapsed()
 		p.turn = now + min((now-began)/2, maxTurn)
 	}

@@ -1,7 +1,6 @@
 package lsm
 
 import (
-	"runtime"
 	"time"
 
 	"example.com/kvstore/lsm/internal/base"
@@ -118,7 +117,6 @@ func (t *Tree) handOver(m *mem, view *memtable.View) (paused time.Duration) {
 			continue
 		}
 		if n++; n%yieldRecords == 0 && !t.lags(m, 1) {
-			runtime.Gosched()
 			paused += t.spread(m, began, float64(i)/float64(view.Len())/2)
 		}
 		r := view.At(i)

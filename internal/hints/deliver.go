@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"iter"
 	"maps"
-	"runtime"
 	"slices"
 	"time"
 
@@ -238,7 +237,7 @@ func (h *Hints) delivered(d *delivery) {
 func (h *Hints) confirmed(d *delivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
-			runtime.Gosched()
+			h.courtesy.Yield()
 		}
 		switch s := statuses[i]; {
 		case s == replica.OK:

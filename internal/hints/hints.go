@@ -46,6 +46,8 @@ type Hints struct {
 	pending atomic.Pointer[map[uint64]Backlog]
 	debt    pace.Debt // of pending
 
+	courtesy run.Courtesy // see yieldEvery
+
 	// Owned by loop.
 	handoff        *replica.Handoff
 	marks          map[replica.Mark]uint64 // those on disk, and how often each was set

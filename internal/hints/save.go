@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"maps"
-	"runtime"
 	"slices"
 
 	"example.com/kvstore/internal/defences"
@@ -39,7 +38,7 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	busy, place := h.logIsBusy(), h.store.Place()
 	for i, w := range writes {
 		if i%yieldEvery == 0 {
-			runtime.Gosched()
+			h.courtesy.Yield()
 		}
 		for _, uid := range w.owners {
 			if uid == h.store.Self.UID {

@@ -1,10 +1,11 @@
 package vfs
 
 import (
-	"runtime"
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"example.com/kvstore/internal/run"
 )
 
 // A thread that waits for a fast disk keeps its processor, as Go counts them: the read ends before the
@@ -14,6 +15,9 @@ import (
 
 // smallRead bounds those reads. Larger ones are of scans, for which the system reads ahead.
 const smallRead = 12 << 10
+
+// missedReads keeps a read from waiting behind goroutines that compute.
+var missedReads run.Courtesy
 
 // A cachedRead is one such attempt. They are pooled, with their functions, so that a read allocates nothing.
 type cachedRead struct {
@@ -58,7 +62,7 @@ func (f *osFile) readCached(p []byte, off int64) bool {
 	case err == nil && n == len(p):
 		return true
 	case err == nil:
-		runtime.Gosched()
+		missedReads.Yield()
 	default: // the kernel or the file system does not offer it
 		f.mustWait.Store(true)
 	}

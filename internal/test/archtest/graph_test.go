@@ -49,7 +49,7 @@ var graph = map[string]edges{
 	"crdt":   {imports: []string{"vclock"}},
 
 	// The storage engine.
-	"lsm/vfs":                 {modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
+	"lsm/vfs":                 {imports: []string{"internal/run"}, modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
 	"lsm/vfs/vfstest":         {imports: []string{"lsm/vfs"}, modules: []string{testify}},
 	"lsm/internal/base":       {imports: []string{"vclock", "lsm/internal/defences"}, modules: []string{xxhash}},
 	"lsm/internal/wal":        {imports: []string{"internal/prefetch", "vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/offheap", "lsm/internal/defences"}},
