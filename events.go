@@ -10,7 +10,8 @@ import (
 // An EventListener is told what happens in a node. Every field may be nil. The
 // functions are called one at a time, in order, from a goroutine of the node, and must not
 // call Close. One that is slow or hangs does not hold the node up: events wait for it, and
-// those beyond 4,096 are dropped and counted in Metrics.DroppedEvents.
+// those beyond 4,096 are dropped and counted in Metrics.DroppedEvents. A panic in one is logged as an error,
+// and the node goes on.
 type EventListener struct {
 	// MemberChanged: a member of the cluster changed its state.
 	MemberChanged func(MemberInfo)
@@ -69,17 +70,17 @@ func (i DamageInfo) String() string {
 // the oldest first, whatever Options.Logger does with them. The values of attributes are strings.
 func (db *DB) RecentLog() []slog.Record { return db.journal.Recent() }
 
-// through gives a listener that calls l through an outlet.
-func (l *EventListener) through(o *outlet.Outlet) *EventListener {
-	return &EventListener{MemberChanged: via(o, l.MemberChanged), EpochLearned: via(o, l.EpochLearned),
-		Damaged: via(o, l.Damaged), Healed: via(o, l.Healed), Moved: via(o, l.Moved)}
+// through gives a listener that calls l through an outlet, and logs its panics.
+func (l *EventListener) through(o *outlet.Outlet, log *slog.Logger) *EventListener {
+	return &EventListener{MemberChanged: via(o, log, l.MemberChanged), EpochLearned: via(o, log, l.EpochLearned),
+		Damaged: via(o, log, l.Damaged), Healed: via(o, log, l.Healed), Moved: via(o, log, l.Moved)}
 }
 
-func via[Info any](o *outlet.Outlet, listener func(Info)) func(Info) {
+func via[Info any](o *outlet.Outlet, log *slog.Logger, listener func(Info)) func(Info) {
 	if listener == nil {
 		return nil
 	}
-	return func(info Info) { o.Send(func() { listener(info) }) }
+	return func(info Info) { o.Send(func() { outlet.Tell(log, listener, info) }) }
 }
 
 // emit calls a listener, unless it is nil.

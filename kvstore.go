@@ -111,7 +111,7 @@ func start(dir string, o *Options) (*DB, error) {
 		return nil, err
 	}
 	db.opts.Logger = db.journal.Tap(db.opts.Logger)
-	db.opts.Events = db.opts.Events.through(&db.events)
+	db.opts.Events = db.opts.Events.through(&db.events, db.opts.Logger)
 	db.life = run.NewLife(run.Settings{Clock: db.opts.Clock, SystemClock: given.Clock == nil, Logger: db.opts.Logger,
 		MaxRequest: db.opts.MaxRequest, MaxClockOffset: db.opts.MaxClockOffset})
 	if err := db.open(cmp.Or(dir, "/kvstore"), &given); err != nil {

@@ -324,7 +324,7 @@ func (t *Tree) rotateLog(group []byte) error {
 		return err
 	}
 	i.Next = t.log.Segment()
-	tell(t.o.Events.LogRotated, i)
+	tell(t.o.Logger, t.o.Events.LogRotated, i)
 	return nil
 }
 
@@ -391,12 +391,12 @@ func (t *Tree) stall() {
 	}
 	t.stats.stalls.Add(1)
 	began := t.elapsed()
-	tell(t.o.Events.StallBegan, i)
+	tell(t.o.Logger, t.o.Events.StallBegan, i)
 	t.syncBeforeWait()
 	<-t.room
 	i.Took = t.elapsed() - began
 	t.stats.stalled.Add(uint64(i.Took))
-	tell(t.o.Events.StallEnded, i)
+	tell(t.o.Logger, t.o.Events.StallEnded, i)
 }
 
 // rotate seals the active memtable and puts an empty one, with a segment of its

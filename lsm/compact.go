@@ -404,7 +404,7 @@ func (t *Tree) compact(j *job) error {
 	}
 	t.stats.compactions.Add(1)
 	i.Tables, i.Took = len(result), t.elapsed()-began
-	tell(t.o.Events.Compacted, i)
+	tell(t.o.Logger, t.o.Events.Compacted, i)
 	kick(t.flushKick)
 	return nil
 }

@@ -3,13 +3,17 @@ package lsm
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
+
+	"example.com/kvstore/internal/outlet"
 )
 
 // An EventListener is told what a tree does in the background. Every field may
 // be nil. The functions are called on the goroutine that does the work: one of the
 // tree's own, or that of a lone writer, which commits itself. They must not block, and
 // must not call Flush, Compact or Close. Each gets one value that prints as one line.
+// A panic in one is logged as an error, and the tree goes on.
 type EventListener struct {
 	Flushed    func(FlushInfo)      // a memtable is in tables
 	Compacted  func(CompactionInfo) // runs were replaced by their join
@@ -89,8 +93,8 @@ type ErrorInfo struct{ Err error }
 func (i ErrorInfo) String() string { return fmt.Sprintf("no more writes: %v", i.Err) }
 
 // tell calls a function of the listener, if there is one.
-func tell[I any](f func(I), i I) {
+func tell[I any](log *slog.Logger, f func(I), i I) {
 	if f != nil {
-		f(i)
+		outlet.Tell(log, f, i)
 	}
 }

@@ -3,6 +3,7 @@ package lsm
 import (
 	"context"
 	"errors"
+	"log/slog"
 
 	"fmt"
 	"os"
@@ -168,4 +169,14 @@ func TestStallEvents(t *testing.T) {
 		require.GreaterOrEqual(t, tree.Metrics().StallTime, time.Second)
 		require.NoError(t, tree.Close())
 	})
+}
+
+func TestTreeOutlastsFaultyReaders(t *testing.T) {
+	o := small(vfs.NewMem(1))
+	o.Logger = slog.New(slog.NewTextHandler(nil, nil)) // it panics at its first line
+	o.Events = &EventListener{LogRotated: func(LogInfo) { panic("a bug") }, Flushed: func(FlushInfo) { panic("a bug") }}
+	tree := open(t, o)
+	require.NoError(t, tree.Put(key(0), key(0)))
+	require.NoError(t, tree.Flush())
+	require.NoError(t, tree.Close())
 }

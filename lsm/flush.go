@@ -169,7 +169,7 @@ func (t *Tree) flush(m, next *mem) error {
 	t.flushed.Store(m.number)
 	i.Took = t.elapsed() - began
 	t.drained(raw, i.Took-out.spread())
-	tell(t.o.Events.Flushed, i)
+	tell(t.o.Logger, t.o.Events.Flushed, i)
 	t.stats.flushes.Add(1)
 	t.putOffRest()
 	close(m.flushed)

@@ -16,7 +16,7 @@ import (
 func (t *Tree) lacks(op string, err error) {
 	t.lack.Store(&err)
 	t.o.Logger.Warn("lsm: a "+op+" has to wait, and is tried again", "error", err)
-	tell(t.o.Events.NoSpace, SpaceInfo{op, err})
+	tell(t.o.Logger, t.o.Events.NoSpace, SpaceInfo{op, err})
 }
 
 // lacking returns the shortage to report to writers.

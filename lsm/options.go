@@ -7,6 +7,7 @@ import (
 	"math/bits"
 	"time"
 
+	"example.com/kvstore/internal/outlet"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/memtable"
 	"example.com/kvstore/lsm/internal/table"
@@ -284,6 +285,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+	c.Logger = outlet.Guard(c.Logger)
 	return c, c.validate()
 }
 

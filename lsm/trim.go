@@ -68,7 +68,7 @@ func (t *Tree) trim(j *job) error {
 	t.stats.compactedBytes.Add(i.WrittenBytes)
 	t.stats.compactions.Add(1)
 	i.Took = t.elapsed() - began
-	tell(t.o.Events.Compacted, i)
+	tell(t.o.Logger, t.o.Events.Compacted, i)
 	kick(t.flushKick)
 	return nil
 }

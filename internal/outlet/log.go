@@ -11,7 +11,7 @@ func Logger(l *slog.Logger) (*slog.Logger, *Outlet) {
 	if h, ok := l.Handler().(handler); ok {
 		return l, &h.log.Outlet
 	}
-	h := handler{l.Handler(), new(log)}
+	h := handler{guard{l.Handler()}, new(log)}
 	return slog.New(h), &h.log.Outlet
 }
 

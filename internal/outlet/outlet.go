@@ -1,4 +1,4 @@
-// Package outlet passes log lines and events to code of the user, which may be slow or hang. That
+// Package outlet passes log lines and events to code of the user, which may be slow, hang or panic. That
 // costs lines or events, which are counted, and nothing else.
 package outlet
 
@@ -61,20 +61,35 @@ func (o *Outlet) Send(deliver func()) {
 
 // run delivers the first item, and then the others until none waits.
 func (o *Outlet) run(it item) {
-	for more := true; more; {
-		it.deliver()
-		done := it.done
-		o.mu.Lock()
-		o.mu.waiting[0] = item{}
-		o.mu.waiting = o.mu.waiting[1:]
-		if more = len(o.mu.waiting) > 0; more {
-			it = o.mu.waiting[0]
-		} else {
-			o.mu.behind = false
+	more := true
+	defer func() {
+		if !more {
+			return
 		}
-		o.mu.Unlock()
-		close(done)
+		// The reader has ended this goroutine, as a test's Fatal does.
+		o.dropped.Add(1)
+		if it, more = o.finish(it); more {
+			go o.run(it)
+		}
+	}()
+	for more {
+		it.deliver()
+		it, more = o.finish(it)
 	}
+}
+
+// finish ends the delivery of the first item, and gives the next if there is one.
+func (o *Outlet) finish(first item) (next item, more bool) {
+	defer close(first.done)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.mu.waiting[0] = item{}
+	o.mu.waiting = o.mu.waiting[1:]
+	if len(o.mu.waiting) == 0 {
+		o.mu.behind = false
+		return item{}, false
+	}
+	return o.mu.waiting[0], true
 }
 
 // Flush waits for the items that were sent, but not long. The rest follow if the reader comes back.

@@ -64,7 +64,7 @@ var graph = map[string]edges{
 	"lsm": {
 		imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
 			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
-			"internal/prefetch", "internal/pace", "internal/run", "internal/worst"},
+			"internal/outlet", "internal/prefetch", "internal/pace", "internal/run", "internal/worst"},
 		modules: []string{xxhash, xsync, xtime},
 		tests:   []string{"internal/group", compress}, // the latter of the second reader of FORMAT.md
 	},
