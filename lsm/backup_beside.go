@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/table"
+	"example.com/kvstore/lsm/vfs"
 )
 
 // Sharing tells where the tables of a backup came from.
@@ -24,6 +25,7 @@ type Sharing struct {
 // lacks. The others become hard links to its files, which are read and verified for that. Each of
 // the two can be opened, copied and removed by itself. earlier is not changed, and may be "".
 func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, error) {
+	dir, earlier = vfs.Abs(t.o.FS, dir), vfs.Abs(t.o.FS, earlier)
 	b := beside{t: t, dir: earlier, has: map[table.Meta]bool{}}
 	if earlier != "" {
 		state, err := manifest.ReadCheckpoint(t.o.FS, earlier)

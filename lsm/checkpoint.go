@@ -57,6 +57,7 @@ func (t *Tree) checkpoint(ctx context.Context, dir string, bring bring) error {
 		return ErrClosed
 	}
 	defer t.letGo()
+	dir = vfs.Abs(t.o.FS, dir)
 	if err := t.Flush(); err != nil {
 		return err
 	}
