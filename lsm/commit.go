@@ -78,6 +78,9 @@ func (t *Tree) logLoop() {
 			break
 		}
 	}
+	if t.failure() == nil {
+		t.beginLastFlush()
+	}
 	// Nothing is appended any more: Close and fail close the queue before they
 	// say so. Only a failure leaves something in it.
 	t.queue.Take()
@@ -111,6 +114,7 @@ func (t *Tree) commitNext() (some bool) {
 	}
 	t.company = len(g.Entries) > 1
 	t.commit(g, refused)
+	t.noteRaw()
 	return len(g.Entries) > 0
 }
 
@@ -149,11 +153,16 @@ func (t *Tree) coverGroup(g *wal.Group) error {
 	return nil
 }
 
-// held is the size of the active memtable, for the log's goroutine, which keeps it for others.
+// held is the size of the active memtable, for the log's goroutine.
 func (t *Tree) held() int64 {
+	t.noteRaw()
+	return t.active.Load().size()
+}
+
+// noteRaw tells other goroutines how much of the log belongs to the active memtable.
+func (t *Tree) noteRaw() {
 	m := t.active.Load()
 	m.raw.Store(m.logged + t.log.Bytes())
-	return m.size()
 }
 
 // waitForSpace handles a full volume under a lazy policy. Records in g and in the queue
@@ -415,7 +424,11 @@ func (t *Tree) rotate(full bool) error {
 		t.load.filled.Store(took)
 	}
 	t.load.rotated, t.rest.busySince = now, 0
-	m := t.newMem(t.log.Segment(), old.Count())
+	keys := old.Count()
+	if !full && t.calm() {
+		keys = 0 // an index for as many keys would stay empty
+	}
+	m := t.newMem(t.log.Segment(), keys)
 	t.applyTail(m)
 	t.change(func(v *version) { v.mems = slices.Insert(v.mems, 0, m) })
 	t.active.Store(m)

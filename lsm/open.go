@@ -143,7 +143,7 @@ func (t *Tree) start() {
 }
 
 // shortLog is the part of a memtable, as a divisor, up to which recovery writes
-// the whole log again instead of keeping its segments.
+// the whole log again instead of keeping its segments. shortLogBytes bounds that too.
 const shortLog = 16
 
 // A recovery makes a tree out of what is in its directory.
@@ -332,7 +332,7 @@ func (r *recovery) renew(from uint64, found wal.Recovered) error {
 		r.mems = []*mem{t.newMem(0, 0)}
 	}
 	first := append(make([]byte, wal.GroupHeaderBytes), found.Tail...)
-	short := len(r.mems) == 1 && found.Bytes <= uint64(t.o.MemtableBytes/shortLog)
+	short := len(r.mems) == 1 && found.Bytes <= uint64(min(t.o.MemtableBytes/shortLog, shortLogBytes))
 	if short {
 		first = r.mems[0].appendTo(first[:wal.GroupHeaderBytes])
 	}

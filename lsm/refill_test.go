@@ -37,6 +37,8 @@ func TestRefill(t *testing.T) {
 			require.NoError(t, tree.Apply([]Record{r}))
 		}
 	}
+	require.NoError(t, tree.ApplySync(nil))
+	o.FS = disk.CrashSynced() // Close would flush the log
 	require.NoError(t, tree.Close())
 	tree = open(t, o)
 	require.Greater(t, tree.Metrics().ReplayedBytes, uint64(2*refillBytes), "more than one batch")

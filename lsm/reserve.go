@@ -179,6 +179,20 @@ func (t *Tree) dropReserve() bool {
 	return t.o.FS.Remove(t.reserveName()) == nil
 }
 
+// shrinkReserve gives back what the reserve had grown by for memtables that are flushed.
+func (t *Tree) shrinkReserve() error {
+	r := &t.reserve
+	r.turn <- struct{}{}
+	defer func() { <-r.turn }()
+	n := t.grown(t.largest())
+	if r.file == nil || n >= r.covers.Load() {
+		return nil
+	}
+	r.covers.Store(n)
+	t.queue.Kick() // the log may just have admitted a group by the old size, and has to look again
+	return r.file.Truncate(reserveBytes(n))
+}
+
 // closeReserve shrinks the reserve to the size that the next Open needs. All background
 // work has stopped.
 func (t *Tree) closeReserve() {

@@ -46,7 +46,7 @@ func (t *Tree) noteLogged(bytes uint64) {
 // beginRest is called by the timer.
 func (t *Tree) beginRest() {
 	t.rest.now.Store(true)
-	t.memory.Keep(t.o.MemtableBytes)
+	t.memory.Keep(0)
 	kick(t.compactKick)
 }
 

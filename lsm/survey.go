@@ -126,8 +126,8 @@ func (t *Tree) Expired() (ms int64) {
 // get space back.
 func (t *Tree) calm() bool { return t.rest.now.Load() || t.space.tight.Load() }
 
-// surveyLoop surveys the tree. While that is calm it also gives back the segments of the log
-// that wait to be used again.
+// surveyLoop surveys the tree. While that is calm it also gives back the space that was kept for
+// busy writers.
 func (t *Tree) surveyLoop() {
 	defer t.workers.Done()
 	timer := time.NewTimer(surveyEvery)
@@ -142,6 +142,11 @@ func (t *Tree) surveyLoop() {
 			return
 		}
 		for t.surveyOnce() && t.calm() {
+		}
+		if t.rest.now.Load() {
+			if err := t.shrink(); err != nil {
+				t.o.Logger.Warn("lsm: the log keeps its size for now", "error", err)
+			}
 		}
 		if t.calm() {
 			if err := t.log.Shed(); err != nil {

@@ -59,7 +59,8 @@ type Tree struct {
 	log     *wal.Writer // but Prepare, Release, Segments and DropNext
 	tail    []byte      // records for its first segment: see recovery.wait
 	sync    syncTimer
-	company bool // the last group was of several writers
+	company bool      // the last group was of several writers
+	last    lastFlush // Close reads it when logLoop has ended
 
 	manifest *manifest.Manifest
 	edits    chan struct{} // capacity 1: the turn to edit the manifest
@@ -170,7 +171,7 @@ type failure struct{ cause error }
 func (f *failure) Error() string   { return ErrReadOnly.Error() + ": " + f.cause.Error() }
 func (f *failure) Unwrap() []error { return []error{ErrReadOnly, final{f.cause}} }
 
-// Close writes and syncs what was submitted, ends the background work and calls
+// Close writes and syncs what was submitted, flushes it if that is cheap, ends the background work and calls
 // like Ingest and Checkpoint, waits for reads and scans that still run, and unlocks
 // the directory. When that takes long the log says what it waits for: a scan that was
 // left by iter.Pull2 without its stop never ends. It gives the error that ended writing, if there was one. It may be
@@ -192,6 +193,7 @@ func (t *Tree) Close() error {
 	t.queue.Kick()
 	kick(t.room)
 	t.await("the log to be written and synced", t.background.Wait)
+	t.await("the last flush", t.awaitLastFlush)
 	if err == nil {
 		err = t.failure()
 	}
@@ -220,7 +222,7 @@ func (t *Tree) shut() error {
 	t.cache.Close()
 	err := t.sweep()
 	t.releaseAll(t.metadata.close()...)
-	return errors.Join(err, t.markEnd(), t.log.DropNext(), t.manifest.Close(), t.unlockCold(), t.lock.Close())
+	return errors.Join(err, t.markEnd(), t.log.Shrink(), t.manifest.Close(), t.unlockCold(), t.lock.Close())
 }
 
 // markEnd records the end of the log in the manifest, so that the next Open detects

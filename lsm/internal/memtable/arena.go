@@ -7,6 +7,8 @@ import (
 	"example.com/kvstore/lsm/internal/offheap"
 )
 
+const firstBlockBytes = 128 << 10
+
 // An arena is the memory of one memtable. It only grows, until all of it is
 // freed at once: readers without locks may be in any part of it.
 type arena struct {
@@ -30,7 +32,9 @@ func (a *arena) alloc(n int) []byte {
 		a.mu.rest = a.mu.rest[n:]
 		return b
 	}
-	b := a.pool.Get(max(n, a.pool.PieceBytes()))
+	// The first blocks double the arena, since a whole piece would be most of a small tree's memory.
+	block := min(max(a.bytes.Load(), firstBlockBytes), int64(a.pool.PieceBytes()))
+	b := a.pool.Get(max(n, int(block)))
 	offheap.Populate(b)
 	a.mu.blocks = append(a.mu.blocks, b)
 	a.bytes.Add(int64(len(b)))

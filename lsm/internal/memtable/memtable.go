@@ -19,6 +19,9 @@ const (
 	minSlabBytes = 512
 )
 
+// smallSlabs is how many slabs of a shard come before the first of maxSlabBytes.
+const smallSlabs = 6
+
 // indexShare bounds what an index takes before anything is in it: this part of
 // the memtable.
 const indexShare = 4

@@ -140,7 +140,7 @@ func (s *shard) writeLocked(r *base.Record, drafted bool) ref {
 	all := *s.slabs.Load()
 	if s.mu.room < n {
 		// A record that is larger than a slab gets one of its own.
-		grown := append(all[:len(all):len(all)], s.arena.alloc(max(n, s.slabBytes)))
+		grown := append(all[:len(all):len(all)], s.arena.alloc(max(n, s.nextSlabBytes(len(all)))))
 		s.mu.room = len(grown[len(grown)-1])
 		s.slabs.Store(&grown)
 		all = grown
@@ -153,6 +153,15 @@ func (s *shard) writeLocked(r *base.Record, drafted bool) ref {
 	s.mu.room -= min((n+7)&^7, s.mu.room)
 	prefetch.ToAppend(all[last][:off+n], n)
 	return makeRef(last, off)
+}
+
+// nextSlabBytes is the size of the slab that follows so many. The first ones double, or a few keys
+// would take a whole slab in each shard.
+func (s *shard) nextSlabBytes(slabs int) int {
+	if slabs >= smallSlabs {
+		return s.slabBytes
+	}
+	return min(maxSlabBytes>>(smallSlabs-slabs), s.slabBytes)
 }
 
 // setLocked points the key of the record at p to it.

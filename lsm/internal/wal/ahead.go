@@ -21,8 +21,9 @@ import (
 // Invariant: zeros go only behind the last group, and only to space that the segment has.
 
 const (
-	pageBytes  = 4 << 10
-	aheadBytes = 256 << 10 // are filled at a time
+	pageBytes = 4 << 10
+	// As much is filled at a time as the segment holds, within these bounds.
+	firstAheadBytes, aheadBytes = 16 << 10, 256 << 10
 )
 
 var zeros [aheadBytes]byte
@@ -70,7 +71,8 @@ func (w *Writer) fill() error {
 	if !w.o.Ahead || w.off <= w.filled || w.off >= w.size {
 		return nil
 	}
-	w.filled, w.zeroed = min(pageOf(w.off+aheadBytes), w.size), true
+	ahead := min(max(w.off, firstAheadBytes), aheadBytes) // a short run writes few zeros
+	w.filled, w.zeroed = min(pageOf(w.off+ahead), w.size), true
 	return w.zero(pageAfter(w.off), w.filled)
 }
 

@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"errors"
 	"fmt"
 
 	"example.com/kvstore/lsm/vfs"
@@ -22,6 +23,23 @@ func (w *Writer) Shed() error {
 		}
 	}
 	return nil
+}
+
+// Shrink removes all segments that are not in use, and lets the next ones be as small as the first.
+// It may be called by any goroutine.
+func (w *Writer) Shrink() error {
+	w.free.Lock()
+	w.free.room, w.free.largest = 0, 0
+	w.free.Unlock()
+	return errors.Join(w.Shed(), w.DropNext())
+}
+
+// Largest is the size of the largest segment that was made since the last Shrink. It may be called by
+// any goroutine.
+func (w *Writer) Largest() int64 {
+	w.free.Lock()
+	defer w.free.Unlock()
+	return w.free.largest
 }
 
 // cut gives back what a segment that is used again had outgrown, for a large group.

@@ -76,10 +76,11 @@ type Writer struct {
 	next   *segment      // made ahead by Prepare, nil if there is none; owned by who holds making
 	free   struct {
 		sync.Mutex
-		live  []uint64 // segments in use, ascending
-		idle  []uint64 // released, to be recycled
-		ahead int      // 1 while there is a next one
-		room  int64    // for the next segments
+		live    []uint64 // segments in use, ascending
+		idle    []uint64 // released, to be recycled
+		ahead   int      // 1 while there is a next one
+		room    int64    // for the next segments
+		largest int64    // see Largest
 
 		// filled has, of segments that this Writer has filled and are not in use
 		// now, how far.
@@ -261,6 +262,9 @@ func (w *Writer) create(room int64, allocate bool) (*segment, error) {
 		}
 		return nil, fmt.Errorf("lsm: creating log segment %s: %w", name, err)
 	}
+	w.free.Lock()
+	w.free.largest = max(w.free.largest, s.room)
+	w.free.Unlock()
 	return s, nil
 }
 
@@ -457,7 +461,7 @@ func (w *Writer) Segments() (live, idle int) {
 	return len(w.free.live), len(w.free.idle) + w.free.ahead
 }
 
-// DropNext removes the segment that was made ahead. No Prepare follows.
+// DropNext removes the segment that was made ahead.
 func (w *Writer) DropNext() error {
 	w.making <- struct{}{}
 	defer func() { <-w.making }()
