@@ -4,19 +4,47 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"regexp"
+	"slices"
+	"strings"
 	"testing"
 )
 
 var (
-	seedFlag  = flag.Uint64("seed", 0, "kvtest: the only seed that Seeds runs")
-	seedsFlag = flag.Int("seeds", 0, "kvtest: how many seeds Seeds runs, instead of its default")
+	seedFlag  = flag.Uint64("kvtest.seed", 0, "the only seed that kvtest.Seeds runs; also -seed, unless the program has such a flag")
+	seedsFlag = flag.Int("kvtest.seeds", 0, "how many seeds kvtest.Seeds runs, instead of its default; also -seeds, unless the program has such a flag")
 )
+
+// shortNamesFlag defines -seed and -seeds when the command line is parsed. That cannot be done on import,
+// because the program may define these names later, and package flag has no other hook in between.
+const shortNamesFlag = "kvtest.short-names"
+
+// shortName matches a short name with its number, in a command line whose arguments are on one line each.
+var shortName = regexp.MustCompile(`(?m)^--?seeds?[=\n]\d`)
+
+func init() {
+	given := os.Args
+	if len(given) < 2 || !strings.HasPrefix(given[1], "-") || !shortName.MatchString(strings.Join(given[1:], "\n")) {
+		return
+	}
+	os.Args = slices.Insert(slices.Clone(given), 1, "-"+shortNamesFlag)
+	flag.BoolFunc(shortNamesFlag, "kvtest sets this by itself", func(string) error {
+		os.Args = slices.DeleteFunc(slices.Clone(os.Args), func(arg string) bool { return arg == "-"+shortNamesFlag })
+		for _, name := range []string{"seed", "seeds"} {
+			if long := flag.Lookup("kvtest." + name); flag.Lookup(name) == nil {
+				flag.Var(long.Value, name, "short for -"+long.Name)
+			}
+		}
+		return nil
+	})
+}
 
 // tortureSeeds is how many times more seeds run under KVSTORE_TORTURE=1.
 const tortureSeeds = 100
 
-// Seeds runs a test for seeds 1 to n, each as a subtest. The flag -seeds changes
-// n, KVSTORE_TORTURE=1 multiplies it, and -seed runs one seed alone.
+// Seeds runs a test for seeds 1 to n, each as a subtest. The flag -kvtest.seeds changes
+// n, KVSTORE_TORTURE=1 multiplies it, and -kvtest.seed runs one seed alone. The flags are also
+// called -seeds and -seed, unless the program has its own of these names.
 func Seeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	t.Helper()
 	if *seedFlag != 0 {

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -35,8 +36,8 @@ func Long(t testing.TB) {
 	}
 }
 
-// Given reports whether the command line has one of the flags.
+// Given reports whether the command line has one of the flags. Those of kvtest go by their short names.
 func Given(names ...string) (given bool) {
-	flag.Visit(func(f *flag.Flag) { given = given || slices.Contains(names, f.Name) })
+	flag.Visit(func(f *flag.Flag) { given = given || slices.Contains(names, strings.TrimPrefix(f.Name, "kvtest.")) })
 	return given
 }

@@ -1,0 +1,44 @@
+package kvtest
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// flagsChild is set for the process that TestSeedFlags starts, to the name of a flag that it has itself.
+const flagsChild = "KVTEST_OWN_FLAG"
+
+var ownFlag = func() *string {
+	if name := os.Getenv(flagsChild); name != "" {
+		return flag.String(name, "", "")
+	}
+	return nil
+}()
+
+func TestSeedFlags(t *testing.T) {
+	if ownFlag != nil {
+		var ran []uint64
+		Seeds(t, 1, func(_ *testing.T, seed uint64) { ran = append(ran, seed) })
+		fmt.Printf("ran %v with %q and %d arguments\n", ran, *ownFlag, len(os.Args)-2)
+		return
+	}
+	for _, c := range []struct{ own, args, want string }{
+		{"other", "-seed 7", `ran [7] with "" and 2 arguments`},
+		{"other", "--seeds=3", `ran [1 2 3] with "" and 1 arguments`},
+		{"other", "-kvtest.seeds 2", `ran [1 2] with "" and 2 arguments`},
+		{"seed", "-seed 7 -seeds 2", `ran [1 2] with "7" and 4 arguments`},
+		{"seeds", "-seeds a:1 -kvtest.seed 5", `ran [5] with "a:1" and 4 arguments`},
+	} {
+		child := exec.Command(os.Args[0], append([]string{"-test.run=^TestSeedFlags$"}, strings.Fields(c.args)...)...)
+		child.Env = append(os.Environ(), flagsChild+"="+c.own, "KVSTORE_TORTURE=")
+		out, err := child.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Contains(t, string(out), c.want)
+	}
+}
