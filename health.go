@@ -65,7 +65,10 @@ func (db *DB) checkHealth(ctx context.Context) error {
 	}
 	p := db.prove()
 	if _, err := run.Wait(ctx, p.began.Add(proofWait), p.done); err != nil {
-		return cmp.Or(run.Ended(ctx), db.checkPace(p, run.Since(p.began), 0), p.missed(), db.checkStanding())
+		if ended := run.Ended(ctx); ended != nil {
+			return ended // what follows would wait for the other members
+		}
+		return cmp.Or(db.checkPace(p, run.Since(p.began), 0), p.missed(), db.checkStanding())
 	}
 	// Once more, since marks may have come here from another member before that was asked.
 	return cmp.Or(p.err, db.checkStanding())
