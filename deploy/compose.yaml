@@ -8,7 +8,6 @@ x-node: &node
   stop_grace_period: 1m
   read_only: true
   cap_drop: [ALL]
-  secrets: [ca.crt, tls.crt, tls.key, cluster-key, token, admin-token, grants.yaml]
   healthcheck:
     test: [CMD, kvctl, status]
     interval: 5s
@@ -30,6 +29,9 @@ x-settings: &settings
   KVSTORE_ADMIN_TOKEN_FILE: /run/secrets/admin-token
   KVSTORE_GRANTS: /run/secrets/grants.yaml
 
+# The whole directory is mounted. A container keeps the old content of a single file that an editor replaces.
+x-secrets: &secrets ./secrets/node:/run/secrets:ro
+
 services:
   kv1:
     <<: *node
@@ -37,7 +39,7 @@ services:
       <<: *settings
       KVSTORE_NODE_ID: kv1
       KVSTORE_ADVERTISE: kv1:7470
-    volumes: ["kv1:/var/lib/kvstore"]
+    volumes: ["kv1:/var/lib/kvstore", *secrets]
     ports: ["127.0.0.1:7480:7480"]
   kv2:
     <<: *node
@@ -45,7 +47,7 @@ services:
       <<: *settings
       KVSTORE_NODE_ID: kv2
       KVSTORE_ADVERTISE: kv2:7470
-    volumes: ["kv2:/var/lib/kvstore"]
+    volumes: ["kv2:/var/lib/kvstore", *secrets]
     ports: ["127.0.0.1:7481:7480"]
   kv3:
     <<: *node
@@ -53,19 +55,10 @@ services:
       <<: *settings
       KVSTORE_NODE_ID: kv3
       KVSTORE_ADVERTISE: kv3:7470
-    volumes: ["kv3:/var/lib/kvstore"]
+    volumes: ["kv3:/var/lib/kvstore", *secrets]
     ports: ["127.0.0.1:7482:7480"]
 
 volumes:
   kv1:
   kv2:
   kv3:
-
-secrets:
-  ca.crt: {file: secrets/node/ca.crt}
-  tls.crt: {file: secrets/node/tls.crt}
-  tls.key: {file: secrets/node/tls.key}
-  cluster-key: {file: secrets/node/cluster-key}
-  token: {file: secrets/node/token}
-  admin-token: {file: secrets/node/admin-token}
-  grants.yaml: {file: secrets/node/grants.yaml}

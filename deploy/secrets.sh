@@ -79,6 +79,7 @@ usable pkey node/tls.key || newkey node/tls.key
 certificate=$(openssl req -x509 -CA node/ca.crt -CAkey ca.key -key node/tls.key -days 365 -subj /CN=kvstore \
 	-addext basicConstraints=critical,CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth \
 	-addext "subjectAltName=$names")
-# The file is written in place, so that a container which has it mounted sees the renewal.
+# The file is written in place, for containers that mount it by itself.
 echo "$certificate" >node/tls.crt
+chmod 755 node
 chmod 644 node/*

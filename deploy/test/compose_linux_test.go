@@ -21,13 +21,12 @@ type project struct {
 	image   *image
 	file    struct {
 		Services map[string]struct {
-			Image                            string
-			Environment                      map[string]string
-			Command, Volumes, Secrets, Ports []string
-			Healthcheck                      struct{ Test []string }
-			StopGracePeriod                  time.Duration `yaml:"stop_grace_period"`
+			Image                   string
+			Environment             map[string]string
+			Command, Volumes, Ports []string
+			Healthcheck             struct{ Test []string }
+			StopGracePeriod         time.Duration `yaml:"stop_grace_period"`
 		}
-		Secrets map[string]struct{ File string }
 	}
 	tag     string
 	volumes map[string]string
@@ -115,11 +114,13 @@ func (p *project) start(name string, number int) {
 		env = append(env, variable+"="+value)
 	}
 	mounts := []mount{{p.network.hosts, "/etc/hosts", true}}
-	for _, secret := range s.Secrets {
-		mounts = append(mounts, mount{filepath.Join(p.dir, p.file.Secrets[secret].File), "/run/secrets/" + secret, true})
-	}
 	for _, pair := range s.Volumes {
 		volume, path, _ := strings.Cut(pair, ":")
+		if strings.HasPrefix(volume, "./") {
+			path, readOnly := strings.CutSuffix(path, ":ro")
+			mounts = append(mounts, mount{filepath.Join(p.dir, volume), path, readOnly})
+			continue
+		}
 		if p.volumes[volume] == "" {
 			p.volumes[volume] = p.image.newVolume(p.t, path)
 		}
