@@ -143,3 +143,29 @@ func TestFirstGrantsCloseAnOpenServer(t *testing.T) {
 	require.Equal(t, "closed", w.reply())
 	require.Regexp(t, "^-NOAUTH .* -WRONGPASS", strings.Join(dial(t, s.Addr()).pipe("GET k", "AUTH default x"), " "))
 }
+
+func TestADeniedScriptChangesNothing(t *testing.T) {
+	_, as := granting(t)
+	all, w := as("all"), as("shop-token")
+	for _, line := range []string{
+		"EVAL redis.call('incr',KEYS[1]);return(redis.call('get','user/1')) 1 cart/1",
+		"EVAL redis.call('incr',KEYS[1]);redis.pcall('get','user/1');return(1) 1 cart/1",
+		"EVAL redis.call('incr','cart/1');return(redis.call('mget','cart/1','user/1')) 0",
+		"EVAL redis.call('set','log/1','x');return(redis.call('get','log/1')) 0",
+	} {
+		require.Regexp(t, "^-NOPERM ", w.do(line), line)
+		require.Equal(t, ":0", all.do("EXISTS cart/1 log/1"), line)
+	}
+	require.Equal(t, ":1", w.do("EVAL redis.pcall('set',KEYS[1],'x');return(1) 1 price/1"))
+}
+
+func TestWhoManagesScripts(t *testing.T) {
+	ops := kvstore.Grant{Name: "ops", Tokens: []string{"ops-token"}, Admin: true}
+	s := listen(t, openNode(t, kvstore.Options{Grants: []kvstore.Grant{ops, monitor}}), &Options{})
+	w := dial(t, s.Addr())
+	require.Equal(t, []string{"+OK", "+OK"}, w.pipe("AUTH ops-token", "SCRIPT FLUSH"))
+	require.Equal(t, "+OK", w.do("AUTH monitor-token"))
+	for _, line := range []string{"SCRIPT FLUSH", "SCRIPT LOAD return(1)", "SCRIPT EXISTS 0"} {
+		require.Regexp(t, "^-NOPERM ", w.do(line), line)
+	}
+}

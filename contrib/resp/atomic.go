@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -98,18 +99,20 @@ func (r *request) within(args [][]byte) (*request, error) {
 	if inner.err = inner.findCommand(); inner.err == nil {
 		inner.err = inner.checkNested()
 	}
-	if inner.err == nil {
-		inner.err = inner.authorize()
-	}
 	if inner.err != nil {
 		return inner, nil
 	}
+	inner.err = inner.authorize()
 	for _, key := range inner.keys() {
-		if !r.draft.hasKey {
+		switch {
+		case r.draft.hasKey && string(key) != r.draft.key: // a second key ends r, whatever the rights to it
+			return nil, cmp.Or[error](inner.err, errCrossSlot)
+		case !r.draft.hasKey && inner.err == nil:
 			return nil, keyNeeded(key)
-		} else if string(key) != r.draft.key {
-			return nil, errCrossSlot
 		}
+	}
+	if inner.err != nil {
+		return inner, nil
 	}
 	before := *r.draft
 	switch c := inner.cmd; {

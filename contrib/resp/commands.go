@@ -94,7 +94,7 @@ func init() {
 		{name: "evalsha", arity: -3, class: reader, traits: scripted | writes | fetches, edit: runScript},
 		{name: "eval_ro", arity: -3, class: reader, traits: scripted | fetches, edit: runScript},
 		{name: "evalsha_ro", arity: -3, class: reader, traits: scripted | fetches, edit: runScript},
-		{name: "script", arity: -2, class: anyReader, run: manageScripts},
+		{name: "script", arity: -2, class: anyGrant, run: manageScripts},
 
 		{name: "incr", arity: 2, class: editor, traits: oneKey | writes, combine: count(+1)},
 		{name: "incrby", arity: 3, class: editor, traits: oneKey | writes, combine: count(+1)},

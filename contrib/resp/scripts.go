@@ -77,8 +77,21 @@ func runScript(r *request) error {
 		return errorf("the script was stopped and has changed nothing: it has run out of time behind other scripts; script: %s", r.script.SHA)
 	}
 	keys, _ := r.scriptKeys()
-	reply, err := r.script.Run(r.ctx, keys, r.args[3+len(keys):], r.commandOfScript)
+	denied := false
+	reply, err := r.script.Run(r.ctx, keys, r.args[3+len(keys):], func(args [][]byte) (any, error) {
+		reply, err := r.commandOfScript(args)
+		denied = denied || isDenial(reply)
+		return reply, err
+	})
+	if denied && isDenial(reply) {
+		err = reply.(script.Error) // NOPERM promises that nothing has happened
+	}
 	return cmp.Or(fromScript(err), r.answerScript(reply))
+}
+
+func isDenial(reply any) bool {
+	e, ok := reply.(script.Error)
+	return ok && strings.HasPrefix(string(e), "NOPERM ")
 }
 
 func (r *request) commandOfScript(args [][]byte) (any, error) {
@@ -182,7 +195,13 @@ func (r *request) answerEach(mark byte, n int, all []any) {
 
 // manageScripts is SCRIPT. It concerns this member only; cluster clients send it to all.
 func manageScripts(r *request) error {
-	switch sub, n := r.word(1), len(r.args); {
+	sub, n := r.word(1), len(r.args)
+	if sub != "FLUSH" {
+		if err := r.check(anyReader, ""); err != nil {
+			return err
+		}
+	}
+	switch {
 	case sub == "LOAD" && n == 3:
 		s, err := r.scripts.Load(r.args[2])
 		if err != nil {
