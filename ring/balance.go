@@ -21,8 +21,8 @@ import (
 // can be made integral.
 func (l *layout) balance() {
 	l.fill()
-	l.stagger()
-	f := &flow{layout: l, dist: make([]int64, len(l.nodes)), next: make([]int, len(l.nodes)), cands: make([][]int32, len(l.domains.dc))}
+	joiners := l.stagger()
+	f := &flow{layout: l, joiners: joiners, dist: make([]int64, len(l.nodes)), next: make([]int, len(l.nodes)), cands: make([][]int32, len(l.domains.dc))}
 	held := func(x int32) int { return len(l.held[x]) }
 	// To new nodes, and for what has to move anyway, until shares are met when rounded.
 	f.run(moveCost, func(x int32) bool { return held(x) > l.hi[x] }, func(x int32) bool { return held(x) < l.hi[x] })
@@ -37,30 +37,32 @@ func (l *layout) balance() {
 // stagger has each old node begin at another place of the ring with what it gives away, if several
 // nodes join. Otherwise all would give the same partitions, and the joiners would get every replica of those.
 // A shuffle would do that too, but neighbouring partitions are cheaper to move and to scan.
-func (l *layout) stagger() {
+// It returns the joiners if there is such a choice.
+func (l *layout) stagger() (joiners []int32) {
 	var old [][]int32
-	joiners := 0
 	for x, n := range l.nodes {
 		switch {
 		case n.Weight == 0:
 		case l.gain[x] == moveCostOld:
 			old = append(old, l.held[x])
 		default:
-			joiners++
+			joiners = append(joiners, int32(x))
 		}
 	}
-	if joiners < 2 {
-		return
+	if len(joiners) < 2 || len(old) == 0 {
+		return nil
 	}
 	for i, held := range old {
 		first := i * len(held) / len(old)
 		copy(held, slices.Concat(held[first:], held[:first]))
 	}
+	return joiners
 }
 
 type flow struct {
 	*layout
 	gives, takes func(x int32) bool // may end with one replica less, more
+	joiners      []int32            // see firstChoice
 	dist         []int64            // cost of the cheapest path from a giver, in units with room for its length
 	goal         int64              // dist of the nearest taker
 	layer        []int32            // nodes that a path may visit
@@ -202,7 +204,9 @@ func (f *flow) push(x int32) bool {
 	for ; f.next[x] < len(f.held[x]); f.next[x]++ {
 		p := int(f.held[x][f.next[x]])
 		loss := f.cost(p, x)
-		for _, y := range f.layer {
+		first := f.firstChoice(p, x)
+		for i := range f.layer {
+			y := f.layer[(first+i)%len(f.layer)]
 			ahead := f.dist[y] - f.dist[x]
 			if ahead != step(f.gain[y]-loss) && ahead != step(-loss) {
 				continue
@@ -214,6 +218,21 @@ func (f *flow) push(x int32) bool {
 		}
 	}
 	return false
+}
+
+// stretches is into how many parts the ring is cut for firstChoice.
+const stretches = 256
+
+// firstChoice gives the place in layer of the node to which x offers p first. Among several joiners it
+// changes with each stretch of the ring. If each old node filled one joiner, a cluster that keeps doubling
+// would consist of small groups that share data only with each other, and so bear a failure alone.
+func (f *flow) firstChoice(p int, x int32) int {
+	if f.joiners == nil {
+		return 0
+	}
+	draw := mix(uint64(p)*stretches/uint64(f.q), uint64(x))
+	place, _ := slices.BinarySearch(f.layer, f.joiners[draw%uint64(len(f.joiners))])
+	return place
 }
 
 // hand replaces x, at its partition next[x], by y.

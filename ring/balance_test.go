@@ -25,3 +25,28 @@ func TestJoinersShareWithOldNodes(t *testing.T) {
 		}
 	}
 }
+
+// TestGrownRingIsMixed: in a cluster that has grown by leaps, many nodes take over the load of one that fails.
+func TestGrownRingIsMixed(t *testing.T) {
+	for _, sizes := range [][]int{{3, 6, 12, 24, 48}, {3, 9, 27}} {
+		for _, zones := range []int{1, 3} {
+			r, err := New(1024, 3, named(sizes[0], zones))
+			require.NoError(t, err)
+			for _, n := range sizes[1:] {
+				r, _, err = Rebalance(r, named(n, zones))
+				require.NoError(t, err)
+			}
+			for x := range int32(len(r.Nodes())) {
+				peers := map[int32]bool{}
+				for p := range r.Partitions() {
+					if slices.Contains(r.Owners(p), x) {
+						for _, y := range r.Owners(p) {
+							peers[y] = true
+						}
+					}
+				}
+				require.Greater(t, len(peers), 8, "node %d after %v in %d zones", x, sizes, zones)
+			}
+		}
+	}
+}
