@@ -8,6 +8,7 @@ import (
 	"log/slog"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/outlet"
 	"example.com/kvstore/internal/settings"
 )
 
@@ -19,10 +20,13 @@ import (
 // It fails with ErrInvalid and names each variable that it cannot use. That includes KVSTORE_CONFIG and
 // KVSTORE_GRANTS, whose files only kvctl reads. For an archive in S3, first set Archive.Bucket to what
 // contrib/s3 makes of KVSTORE_ARCHIVE.
+//
+// A variable that begins with KVSTORE_ and is no setting is no error, but the node's log and Status.Advice name it.
 func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
+	o.unknownVariables = settings.Unknown()
 	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
 	case err != nil:
@@ -143,7 +147,7 @@ func (o *Options) archiveFromEnv() error {
 }
 
 func (o *Options) tlsFromEnv() (err error) {
-	log := cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	log := outlet.Guard(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
 	if file := settings.Variable("CLIENT_CA"); file != "" && o.ClientCAs == nil && o.GetClientCAs == nil {
 		o.GetClientCAs, err = settings.Authorities(log, "KVSTORE_CLIENT_CA", file)
 	}

@@ -55,3 +55,20 @@ func TestArchiveFromEnv(t *testing.T) {
 	require.Equal(t, &RestoreFrom{Bucket: given, Keys: [][]byte{[]byte("secret")}, IfArchived: true}, o.RestoreFrom)
 	require.Equal(t, o.RestoreFrom.Keys, o.Archive.Keys)
 }
+
+func TestFromEnvNamesWhatItIgnores(t *testing.T) {
+	for name, value := range map[string]string{"DATA_DIR": "hush", "NODEID": "a", "HTTP": ":80", "PORT": "tcp://10.0.0.1:80", "SERVICE_HOST": "10.0.0.1"} {
+		t.Setenv("KVSTORE_"+name, value)
+	}
+	var o Options
+	_, err := o.FromEnv()
+	require.NoError(t, err)
+	db, err := Open("", &o)
+	require.NoError(t, err)
+	defer db.Close()
+	s, err := db.Status(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "KVSTORE_DATA_DIR is no setting and is ignored; the names are those of 'kvctl serve --help'. "+
+		"Also, KVSTORE_NODEID is no setting and is ignored; use KVSTORE_NODE_ID", s.Advice)
+	require.Contains(t, db.RecentLog()[0].Message, "KVSTORE_DATA_DIR")
+}

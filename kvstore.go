@@ -111,6 +111,9 @@ func start(dir string, o *Options) (*DB, error) {
 		return nil, err
 	}
 	db.opts.Logger = db.journal.Tap(db.opts.Logger)
+	for _, variable := range given.unknownVariables {
+		db.opts.Logger.Warn("kvstore: " + variable)
+	}
 	db.opts.Events = db.opts.Events.through(&db.events, db.opts.Logger)
 	db.life = run.NewLife(run.Settings{Clock: db.opts.Clock, SystemClock: given.Clock == nil, Logger: db.opts.Logger,
 		MaxRequest: db.opts.MaxRequest, MaxClockOffset: db.opts.MaxClockOffset})

@@ -288,7 +288,8 @@ type Options struct {
 	// Seed makes the node's random choices repeatable; 0 draws one.
 	Seed uint64
 
-	beforeFormat3 bool // for this module's tests: see package older
+	beforeFormat3    bool     // for this module's tests: see package older
+	unknownVariables []string // a sentence for each variable that FromEnv did not know
 }
 
 // withDefaults returns a copy with every default filled in.

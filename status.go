@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -44,8 +45,8 @@ type Status struct {
 	NoQuorum int
 	// Change tells how far the changes of members have come; it is nil if none is under way.
 	Change *Progress
-	// Advice says what to do if the node is not ready, members do not answer, or lost data cannot
-	// come back by itself. It is for people, and empty if there is nothing to do.
+	// Advice says what to do if the node is not ready, members do not answer, lost data cannot
+	// come back by itself, or its set-up is wrong, as with seeds of another cluster. It is for people, and empty if there is nothing to do.
 	Advice string
 	// EstimatedKeys is the node's DB.EstimatedKeys. Nodes of version 0.2.0 and before do not tell.
 	EstimatedKeys int64
@@ -148,11 +149,13 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	s := Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.ReadyAtDefaults(), KeepsSiblings: db.KeepsSiblings()}
 	s.Limits = db.readLimits(wording.For(ctx), false)
 	s.GrantsFault = db.access.RefusedChange()
+	var trouble error
 	if !s.Ready {
-		s.Advice = adviceFor(ctx, db.cluster.NotReady())
+		trouble = db.cluster.NotReady()
 	}
 	v := db.cluster.View()
 	if v == nil {
+		s.Advice = db.advise(ctx, trouble)
 		return s, nil
 	}
 	held, wanted := move.Replicas(v.Ring)
@@ -194,10 +197,9 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	// Of a member that has only just started, or is turned away, the others all seem to be silent.
 	if db.cluster.Ready() || db.cluster.Stranded() {
-		if advice := db.move.Advice(ctx, v, seen); advice != nil {
-			s.Advice = adviceFor(ctx, advice)
-		}
+		trouble = cmp.Or(move.WithOwnersHint(v, db.move.Advice(ctx, v, seen)), trouble)
 	}
+	s.Advice = db.advise(ctx, trouble)
 	return s, nil
 }
 
@@ -211,6 +213,18 @@ func (db *DB) EstimatedKeys() int64 {
 		return 0
 	}
 	return db.inspect.EstimatedKeys(v)
+}
+
+// advise lists what is wrong with the node's set-up behind the present trouble, which may be nil.
+func (db *DB) advise(ctx context.Context, trouble error) string {
+	var all []string
+	if trouble != nil {
+		all = append(all, adviceFor(ctx, trouble))
+	}
+	for _, fault := range db.cluster.Faults() {
+		all = append(all, adviceFor(ctx, fault))
+	}
+	return strings.Join(append(all, db.opts.unknownVariables...), ". Also, ")
 }
 
 func adviceFor(ctx context.Context, err error) string {

@@ -33,6 +33,7 @@ var clusterRows = []row[*clusterReading]{
 	{"archive_restorable_until_timestamp_seconds", "The latest time that the archive can be restored to; 0 if there is none.", func(r *clusterReading) any { return max(r.Archive.RestorableUntil.Unix(), 0) }},
 	{"archive_behind_seconds", "Time whose writes could be lost with all disks; 0 without an archive.", func(r *clusterReading) any { return r.Archive.Behind.Seconds() }},
 	{"archive_faulty", "Whether some member has trouble with the archive; the status says which.", func(r *clusterReading) any { return r.Archive.Fault != "" }},
+	{"advice_pending", "Whether the status of this node has advice, such as for seeds of another cluster.", func(r *clusterReading) any { return r.Advice != "" }},
 	{"grants_faulty", "Whether this node keeps its earlier grants, since it could not use the last change.", func(r *clusterReading) any { return r.GrantsFault != "" }},
 }
 

@@ -110,7 +110,9 @@ func (c *config) flags() *pflag.FlagSet {
 func (c *config) load(flags *pflag.FlagSet) (err error) {
 	c.doubtTwins(flags, "the command line", func(f *pflag.Flag) bool { return f.Changed })
 	c.doubtTwins(flags, "the environment", func(f *pflag.Flag) bool { return os.Getenv(variableOf(f)) != "" })
-	c.doubtVariables(flags)
+	for _, unknown := range settings.Unknown() {
+		c.doubt("%s", unknown)
+	}
 	err = fromEnvironment(flags)
 	for _, file := range slices.Backward(c.files) {
 		if err == nil && file != "" {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/settings"
 )
 
 func TestClientPortsLeaveLoopbackOnlyWithCredentials(t *testing.T) {
@@ -157,4 +158,10 @@ func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
 			require.Equal(t, c.node, o)
 		})
 	})
+}
+
+func TestEachFlagHasAKnownVariable(t *testing.T) {
+	var names []string
+	new(config).flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
+	require.ElementsMatch(t, names, settings.Names)
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"regexp"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -30,31 +29,9 @@ func fromEnvironment(flags *pflag.FlagSet) (err error) {
 	return err
 }
 
-const variablePrefix = "KVSTORE_"
+const variablePrefix = settings.VariablePrefix
 
-func variableOf(f *pflag.Flag) string {
-	return variablePrefix + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
-}
-
-// notForServe matches the variables of the other commands, and those that Kubernetes sets for a
-// service whose name begins with kvstore.
-var notForServe = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|LOCK_TOKEN)=|^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
-
-// doubtVariables names those that look like settings and are none. Their values may be secrets.
-func (c *config) doubtVariables(flags *pflag.FlagSet) {
-	for _, pair := range os.Environ() {
-		name, value, _ := strings.Cut(pair, "=")
-		rest, ours := strings.CutPrefix(strings.ToUpper(name), variablePrefix)
-		if !ours || value == "" || notForServe.MatchString(pair) {
-			continue
-		}
-		if f := lookUp(flags, rest); f == nil {
-			c.doubt("%s is no setting and is ignored; the names are those of 'kvctl serve --help'", name)
-		} else if os.Getenv(variableOf(f)) != value {
-			c.doubt("%s is no setting and is ignored; use %s", name, variableOf(f))
-		}
-	}
-}
+func variableOf(f *pflag.Flag) string { return settings.VariableOf(f.Name) }
 
 // fromFile reads YAML or JSON whose keys are the names of flags.
 func (c *config) fromFile(flags *pflag.FlagSet, file string) error {
@@ -146,14 +123,10 @@ var wanted = map[string]string{
 	"duration": "a duration such as 500ms, 10s or 2h",
 }
 
-// otherNames are the library's options whose flags have another name.
-var otherNames = map[string]string{"n": "replicas", "clienttoken": "token", "secondclienttoken": "secondtoken", "clientcas": "clientca", "tls": "tlscert"}
-
 // lookUp finds a flag by any spelling of its name, or by that of its option.
 func lookUp(flags *pflag.FlagSet, name string) (found *pflag.Flag) {
-	name = settings.Fold(name)
 	flags.VisitAll(func(f *pflag.Flag) {
-		if n := settings.Fold(f.Name); n == name || n == otherNames[name] {
+		if settings.Spells(name, f.Name) {
 			found = f
 		}
 	})

@@ -207,6 +207,14 @@ groups:
           summary: "A member of the cluster of {{ $labels.instance }} has trouble with the archive"
           description: "kvctl status names the member, and what to do."
 
+      - alert: KvstoreNeedsHelp
+        expr: kvstore_advice_pending == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} knows of something that does not mend itself, such as seeds of another cluster"
+          description: "kvctl status at that node says what to do."
+
       - alert: KvstoreGrantsFaulty
         expr: kvstore_grants_faulty == 1
         for: 1m

@@ -284,6 +284,15 @@ tests:
       - {eval_time: 17m, expr: 'count(ALERTS{alertname="KvstoreArchiveFaulty",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 22m, expr: 'count(ALERTS{alertname="KvstoreArchiveFaulty",alertstate="firing"})', exp_samples: []}
 
+  - name: the seeds are wrong, and are corrected
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_advice_pending{job="db",instance="n1"}', values: 1x20 0x10}
+    promql_expr_test:
+      - {eval_time: 14m, expr: 'count(ALERTS{alertname="KvstoreNeedsHelp",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 17m, expr: 'count(ALERTS{alertname="KvstoreNeedsHelp",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 23m, expr: 'count(ALERTS{alertname="KvstoreNeedsHelp",alertstate="firing"})', exp_samples: []}
+
   - name: a file of grants is faulty, and is mended
     interval: 1m
     input_series:

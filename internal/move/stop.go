@@ -17,6 +17,9 @@ import (
 // Nothing is lost if it fails.
 const standbyWithin = 3 * time.Second
 
+// A stop that takes longer than tellAfter logs what it waits for, and again every tellEvery.
+const tellAfter, tellEvery = 2 * time.Second, 10 * time.Second
+
 // Stopping reports whether PrepareStop was called.
 func (m *Mover) Stopping() bool { return m.stop.Load() != 0 }
 
@@ -26,6 +29,7 @@ func (m *Mover) Stopping() bool { return m.stop.Load() != 0 }
 func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
 	m.stop.Store(m.store.Self.Actor | 1)
 	var waiting error
+	tellAt := run.Now().Add(tellAfter)
 	for began, needed := run.Now(), false; ; {
 		v := m.cluster.View()
 		if v == nil || v.Self < 0 || v.Alone() {
@@ -39,7 +43,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		}
 		needed = needed || isNeeded(v) || isNeeded(latest)
 		if ctx.Err() == nil || waiting == nil { // a step that was cut short tells nothing new
-			waiting = why
+			waiting = WithOwnersHint(latest, why)
 		}
 		switch late := ctx.Err() != nil || run.Since(began) > standbyWithin; {
 		case why == nil && (late || !m.hasHintsToDeliver(v)), late && !needed:
@@ -47,8 +51,26 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		case ctx.Err() != nil:
 			return latest, fmt.Errorf("%w; %w", waiting, run.Ended(ctx))
 		}
+		if waiting != nil && !run.Now().Before(tellAt) {
+			tellAt = run.Now().Add(tellEvery)
+			m.life.Logger.Info("kvstore: this node waits until the cluster can do without it", "reason", waiting)
+		}
 		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(min(pollAfter(run.Since(began)), askAgain)+m.store.Self.Jitter()))
 	}
+}
+
+// WithOwnersHint adds to trouble, which may be nil, that Options.Owners exists, if a cluster without it
+// waits for a member that has shut down. After a deploy with new names that member never comes back.
+func WithOwnersHint(v *cluster.View, trouble error) error {
+	if trouble == nil || v.Policy.Owners > 0 {
+		return trouble
+	}
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; !n.Local() && !n.Up() && v.Standing(i).Stop != 0 && v.HoldsData(i) {
+			return wording.Errorf("%w; if instances do not come back with their names and directories, set {Options.Owners|--owners}, so that they hand their data over", trouble)
+		}
+	}
+	return trouble
 }
 
 // isNeeded reports whether this node holds data or votes.

@@ -11,7 +11,9 @@ import (
 )
 
 // Variable is the value of KVSTORE_ and the name. An empty one counts as not set.
-func Variable(name string) string { return os.Getenv("KVSTORE_" + name) }
+func Variable(name string) string { return os.Getenv(VariablePrefix + name) }
+
+func environment() []string { return os.Environ() }
 
 func readFile(name string) ([]byte, error) { return os.ReadFile(name) }
 
