@@ -36,7 +36,11 @@ func (s served) inspect(ctx context.Context, q *wire.Request) wire.Reply {
 	ctx = q.Reader.Context(ctx)
 	switch q.Op {
 	case wire.Status:
-		return jsonReply(s.db.Status(ctx))
+		status, err := s.db.Status(ctx)
+		if !q.Caller.SeesAll() {
+			status.Readable = q.Caller.Readable()
+		}
+		return jsonReply(status, err)
 	case wire.Plan:
 		change, err := changeIn(q)
 		if err != nil {

@@ -61,6 +61,9 @@ type Status struct {
 	// GrantsFault says why the node could not use the last change of its grants. The earlier ones are then
 	// still in force, with any token that the change was to revoke.
 	GrantsFault string
+	// Readable are the prefixes of the keys that the asking client may read, if its grant hides others from
+	// its scans. Versions up to 0.4.0 do not tell.
+	Readable []string `json:",omitempty"`
 	// Archive tells until when the cluster could be restored.
 	Archive ArchiveStatus
 	// Members are sorted by ID.

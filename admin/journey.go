@@ -185,6 +185,8 @@ func writerOf(d vclock.Dot) string {
 type listing struct {
 	Items []item `json:"items"`
 	Next  string `json:"next,omitempty"`
+	// Partial says that the grant of the caller may hide keys.
+	Partial bool `json:"partial,omitempty"`
 }
 
 func (h *handler) browse(w http.ResponseWriter, r *http.Request) {
@@ -207,6 +209,7 @@ func (h *handler) readListing(r *http.Request) (listing, error) {
 	if err := caller.Check("console", access.List, prefix); err != nil {
 		return l, err
 	}
+	l.Partial = !caller.May(access.Follow, prefix)
 	for it, err := range h.db.Scan(r.Context(), opts...) {
 		if err != nil {
 			return l, caller.Conceal(err)

@@ -27,7 +27,7 @@
  * @typedef {{ node: string, state: string, error?: string, item: Item, clock: { writer: string, time: number }[] | null,
  *   behindSince?: number, hints?: string[], marks?: string[] }} Copy
  * @typedef {{ time: number, place: Place, copies: Copy[] | null }} Journey
- * @typedef {{ items: Item[], next?: string }} Listing
+ * @typedef {{ items: Item[], next?: string, partial?: boolean }} Listing
  */
 
 /** An answer other than success. Its status is 0 if none came. */

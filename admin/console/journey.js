@@ -58,9 +58,9 @@ function drawJourney({ place, copies, time: now }) {
 }
 
 /** @param {import("./api.js").Listing} listing */
-function drawListing({ items, next }) {
+function drawListing({ items, next, partial }) {
   const group = wanted().get("group");
-  const where = group === null ? " in the store" : [" in the group ", text(group)];
+  const where = group === null ? (partial ? " that your grant may read" : " in the store") : [" in the group ", text(group)];
   if (items.length === 0) {
     draw(["There are no keys", where, "."].flat());
     return;

@@ -39,6 +39,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
 		if err != nil {
 			return err
 		}
+		r.noteHidden(ctx, out, selected, group)
 		name := cmp.Or(args...)
 		e := exporter{out: out, format: cmp.Or(format, records.FormatOf(name), records.JSONL), items: r.retrier(out).scan(ctx, r, *level, selected, "")}
 		if e.format != records.JSONL && *prefix == "" { // the header comes before the first key

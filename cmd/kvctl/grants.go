@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -133,10 +132,8 @@ func parseGrants(text []byte, reserved []string) ([]kvstore.Grant, error) {
 
 // listIn gives the items of the one list that a file holds.
 func listIn(text []byte) ([]*yaml.Node, error) {
+	text = asYAML(inUTF8(text))
 	lastLine := 1 + bytes.Count(bytes.TrimRight(text, "\r\n"), []byte("\n"))
-	if json.Valid(text) { // some writers of JSON escape slashes, which the parser of YAML refuses
-		text = []byte(strings.NewReplacer(`\\`, `\\`, `\/`, `/`).Replace(string(text)))
-	}
 	var doc, second yaml.Node
 	documents := yaml.NewDecoder(bytes.NewReader(text))
 	err := documents.Decode(&doc)

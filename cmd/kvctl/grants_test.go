@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
 
 	"example.com/kvstore"
 )
@@ -143,4 +145,20 @@ func FuzzGrants(f *testing.F) {
 			require.NotNil(t, grants)
 		}
 	})
+}
+
+func TestGrantsInAnyEncoding(t *testing.T) {
+	want := []kvstore.Grant{{Name: "shop", Tokens: []string{"secret"}, Read: []string{"\U0001F6D2/", `\ud83d\uded2`}}}
+	for _, text := range []string{
+		`[{"name": "shop", "tokens": ["secret"], "read": ["\ud83d\uDED2\/", "\\ud83d\\uded2"]}]`,
+		"- name: shop\r\n  tokens: [secret]\r\n  read: [\U0001F6D2/, '\\ud83d\\uded2']\r\n...\r\n",
+	} {
+		for _, e := range []encoding.Encoding{unicode.UTF8, unicode.UTF8BOM, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM), unicode.UTF16(unicode.BigEndian, unicode.UseBOM)} {
+			file, err := e.NewEncoder().Bytes([]byte(text))
+			require.NoError(t, err)
+			grants, err := parseGrants(file, nil)
+			require.NoError(t, err, e)
+			require.Equal(t, want, grants, e)
+		}
+	}
 }

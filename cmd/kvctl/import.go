@@ -13,6 +13,7 @@ import (
 	"golang.org/x/text/encoding/htmlindex"
 
 	"example.com/kvstore"
+	"example.com/kvstore/client"
 	"example.com/kvstore/cmd/kvctl/internal/records"
 )
 
@@ -47,6 +48,10 @@ warning, unless --strict refuses them.`,
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
 	withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		im := importer{kv: r, out: out, level: *level, ttl: *ttl, retrier: r.retrier(out)}
+		im.admitted = func(ctx context.Context) bool {
+			_, err := r.Status(ctx)
+			return !isDenied(err)
+		}
 		status, err := r.Status(ctx)
 		for im.retrier.again(ctx, err) {
 			status, err = r.Status(ctx)
@@ -92,6 +97,10 @@ type importer struct {
 	dryRun  bool
 	// keepsSiblings says that a put supersedes only what it names.
 	keepsSiblings bool
+	// admitted asks whether the nodes still take the token.
+	admitted func(context.Context) bool
+	// denied says that the grant has forbidden some keys.
+	denied bool
 
 	imported, expired, refused int
 	// leftOut counts the lines of malformed records, without the first of each.
@@ -131,6 +140,8 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 		case err == io.EOF && im.unsure > 0:
 			return exitf(exitUnknown, "the file was imported, but from line %d on some writes went unconfirmed and were sent again; "+
 				"a node that hung may yet store those over newer values, so import the file again when all members answer", im.unsure)
+		case err == io.EOF && im.denied:
+			return fmt.Errorf("%v: %w", im.refusedError(), client.ErrDenied)
 		case err == io.EOF && im.refused > 0:
 			return im.refusedError()
 		case err == io.EOF:
@@ -216,13 +227,18 @@ func (im *importer) try(ctx context.Context, batch []records.Record) (again []re
 		live = append(live, r)
 	}
 	failed := map[string]bool{}
-	for i, err := range im.put(ctx, live) {
+	errs := im.putAllowed(ctx, live)
+	revoked := slices.ContainsFunc(errs, isDenied) && !im.admitted(ctx)
+	for i, err := range errs {
 		r := live[i]
 		if kvstore.OutcomeOf(err) == kvstore.Unknown {
 			im.unsure = cmp.Or(im.unsure, r.Line)
 		}
 		switch {
 		case errors.Is(err, kvstore.ErrKeyTooLarge), errors.Is(err, kvstore.ErrValueTooLarge), errors.Is(err, kvstore.ErrTooManySiblings):
+			im.refuse(&records.Refusal{Line: r.Line, Reason: err.Error()})
+		case isDenied(err) && !revoked:
+			im.denied = true
 			im.refuse(&records.Refusal{Line: r.Line, Reason: err.Error()})
 		case err != nil || failed[r.Key]:
 			again, why, failed[r.Key] = append(again, r), cmp.Or(why, err), true

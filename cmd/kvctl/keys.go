@@ -187,6 +187,9 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 		if !afterGroup.given && *after != "" {
 			afterGroup = group
 		}
+		if !f.Changed("from") {
+			r.noteHidden(ctx, out, selected, group)
+		}
 		w, n := bufio.NewWriter(out.stdout), uint(0)
 		defer func() { err = cmp.Or(err, w.Flush()) }()
 		for it, err := range r.retrier(out).scan(ctx, kv, *level, selected, afterGroup.key(*after)) {

@@ -68,6 +68,7 @@ func readPairs(file string) (pairs []*yaml.Node, err error) {
 	if err != nil {
 		return nil, usagef("--config: %v", err)
 	}
+	text = asYAML(inUTF8(text))
 	const advice = `use YAML or JSON, with lines such as "dir: data" and unusual values in quotes`
 	for documents := yaml.NewDecoder(bytes.NewReader(text)); ; {
 		var doc yaml.Node

@@ -83,6 +83,14 @@ func (c *Caller) Grant() string {
 // SeesAll reports whether the caller may read every key.
 func (c *Caller) SeesAll() bool { return c.May(Follow, "") }
 
+// Readable gives the prefixes of the keys that the caller may read, sorted.
+func (c *Caller) Readable() []string {
+	if r := c.rights(); r != nil {
+		return r.read.list()
+	}
+	return nil
+}
+
 // HasAll reports whether the caller may read and write every key.
 func (c *Caller) HasAll() bool {
 	r := c.rights()

@@ -90,3 +90,16 @@ func (p *prefixes) meet(prefix string) bool {
 }
 
 func (p *prefixes) coverAll() bool { return p.isLeaf() && p.shared == "" }
+
+func (p *prefixes) list() (all []string) {
+	switch {
+	case p == nil:
+		return nil
+	case p.isLeaf():
+		return []string{p.shared}
+	}
+	for _, b := range p.branches {
+		all = append(all, b.list()...)
+	}
+	return all
+}

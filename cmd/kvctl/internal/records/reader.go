@@ -158,8 +158,11 @@ func (r *Reader) record(f fields) (Record, error) {
 	}
 	rec, err := f.record()
 	rec.Line = r.text.first
-	if !rec.Expires.IsZero() && strings.TrimSpace(f["ttl"]) != "" {
+	switch hasTTL := strings.TrimSpace(f["ttl"]) != ""; {
+	case hasTTL && !rec.Expires.IsZero():
 		r.text.doubt("the ttl is left out where expires is given too")
+	case hasTTL && rec.TTL == 0 && err == nil:
+		r.text.doubt("a ttl of 0 is left out, so the record does not expire by it")
 	}
 	return rec, err
 }
