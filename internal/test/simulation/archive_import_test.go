@@ -6,7 +6,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"example.com/kvstore"
+	"example.com/kvstore/backup"
 	"example.com/kvstore/kvtest"
 )
 
@@ -131,5 +134,29 @@ func (s *sim) judgeImported(state string, items map[string]kvstore.Item, from, t
 	}
 	if wrong != nil {
 		s.T.Fatalf("BROKEN archive: imports (%d keys) in the state %s between %v and %v: %s\n%v\n%s", len(wrong), state, from, to, wrong[0], s.world, s.story(nil, 0, never))
+	}
+}
+
+// compareWithCluster wants no alarm from an archive that the other checks find whole. It excuses the keys with a write
+// that a single owner may have archived and then taken along, by losing its disk or its partition.
+func (s *sim) compareWithCluster() {
+	if s.archive.imports == nil { // other worlds may also give acknowledged writes up
+		return
+	}
+	excused := map[string]bool{}
+	for _, k := range s.keys {
+		excused[k.name] = k.loose || k.unknown > 0 || k.kind == mutex
+	}
+	for _, k := range s.archive.imports.keys {
+		excused[k.name] = k.put.acknowledged == never || k.delete.began != never && k.delete.acknowledged == never
+	}
+	mayLose := s.happened(disk) || s.happened(placement)
+	opened, err := backup.Open(s.T.Context(), s.archive.bucket, s.archive.Keys)
+	require.NoError(s.T, err)
+	found, err := opened.Compare(s.T.Context(), s.Running()[0].DB(), &backup.CompareOptions{Differs: func(d backup.Difference) {
+		require.True(s.T, mayLose && excused[d.Key], "%v\n%v\n%s", d, s.world, s.story(nil, 0, never))
+	}})
+	if found.Differing == 0 {
+		require.NoError(s.T, err)
 	}
 }

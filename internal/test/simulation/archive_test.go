@@ -188,15 +188,6 @@ func (s *sim) readArchive() {
 	s.compare("restored", db, end, time.Now())
 }
 
-// compareWithCluster wants no alarm from an archive that the other checks find whole.
-func (s *sim) compareWithCluster() {
-	opened, err := backup.Open(s.T.Context(), s.archive.bucket, s.archive.Keys)
-	require.NoError(s.T, err)
-	var found []backup.Difference
-	_, err = opened.Compare(s.T.Context(), s.Running()[0].DB(), &backup.CompareOptions{Differs: func(d backup.Difference) { found = append(found, d) }})
-	require.NoError(s.T, err, "%v\n%v\n%s", found, s.world, s.story(nil, 0, never))
-}
-
 func (s *sim) readCopy(c copyOfBucket) {
 	ctx, story := s.T.Context(), fmt.Sprint(s.world, "\n", s.story(nil, 0, never))
 	opened, err := backup.Open(ctx, c.Bucket, s.archive.Keys)
