@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/outlet"
 	"example.com/kvstore/internal/restore"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm/vfs"
@@ -62,6 +63,7 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	if err := opts.validate(); err != nil {
 		return err
 	}
+	opts.Logger = outlet.Guard(opts.Logger)
 	life := run.NewLife(run.Settings{Clock: opts.Clock, Logger: opts.Logger})
 	defer life.Stop()
 	err := restore.Run(life, opts.storeConfig(dir, nil), from, restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: o.ColdDir, Before: o.Before})
