@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/worst"
 )
 
 // SpareAfter is how long a read waits for the owners it asked, beyond their round trip, before it asks one more.
@@ -75,6 +77,9 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	for i := range dst { // a stable insertion sort
 		h := dst[i].Health
 		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+dst[i].RoundTrip()/4) || h.silent.Load() || dst[i].diskIsSlow())
+		if worst.Latency {
+			dst[i].Slow = run.Mix(uint64(run.Now().UnixNano())+dst[i].UID)%2 == 0
+		}
 		for j := i; j > 0 && dst[j].before(&dst[j-1]); j-- {
 			dst[j], dst[j-1] = dst[j-1], dst[j]
 		}

@@ -7,7 +7,7 @@
 //	plain writes    put.go, writecall.go, tally.go, ahead.go
 //	causal writes   causal*.go, update_causal.go
 //	strong calls    conditions.go, update.go, mutate.go, redis.go; mixed.go for writes that meet a ballot
-//	ballots         propose.go is one call, line.go those of a key, round.go and ballot.go one ballot
+//	ballots         propose.go is one call, line.go those of a key, round.go, phase.go and ballot.go one ballot
 //	many keys       getmany.go, putmany.go
 //	by another node forward*.go
 //	who is enough   level.go, targets.go, joint.go

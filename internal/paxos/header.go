@@ -113,15 +113,15 @@ func Shown(s vclock.Sibling) vclock.Sibling {
 	return vclock.Sibling{Dot: dotAt(s.Value[1:]), Deadline: s.Deadline, Value: s.Value[n:]}
 }
 
-// Distinct gives a copy of siblings without those whose seal is among them, as it is until the seal is chosen.
-func Distinct(siblings []vclock.Sibling) []vclock.Sibling {
-	return slices.DeleteFunc(slices.Clone(siblings), func(s vclock.Sibling) bool { return IsSealed(s, siblings) })
-}
-
-// IsSealed reports whether a sibling has a seal among the others.
-func IsSealed(s vclock.Sibling, siblings []vclock.Sibling) bool {
-	seals := func(other vclock.Sibling) bool { return other.Dot.Strong() && Shown(other).Dot == s.Dot }
-	return !s.Dot.Strong() && slices.ContainsFunc(siblings, seals)
+// distinct gives a copy of siblings that has each value once. A seal has the value beside it until it is chosen.
+func distinct(siblings []vclock.Sibling) (once []vclock.Sibling) {
+	for _, s := range siblings {
+		same := func(earlier vclock.Sibling) bool { return Shown(earlier).Dot == Shown(s).Dot }
+		if !slices.ContainsFunc(once, same) {
+			once = append(once, s)
+		}
+	}
+	return once
 }
 
 // IsExpiry reports whether a sibling is the delete of a value that had expired.
@@ -179,8 +179,8 @@ func Proposed(r *replica.Record) bool {
 // own ballot, and a seal has none.
 func AddsNothing(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
-	return !slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
-		return !Shown(s).Tombstone && !IsSealed(s, set.Siblings) && (!s.Dot.Strong() || slices.ContainsFunc(headerOf(&s).Receipts, own))
+	return !slices.ContainsFunc(distinct(set.Siblings), func(s vclock.Sibling) bool {
+		return !Shown(s).Tombstone && (!s.Dot.Strong() || slices.ContainsFunc(headerOf(&s).Receipts, own))
 	})
 }
 

@@ -55,7 +55,7 @@ func (f *Found) sealCausal(h Header) vclock.Set {
 	if i := slices.IndexFunc(f.V, vclock.Dot.Strong); i >= 0 && !hasHeader(f.Set) {
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
-	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: Distinct(f.Siblings)}
+	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinct(f.Siblings)}
 	for i := 0; i < min(len(sealed.Siblings), ballotStamps) && defences.SealSiblings; i++ {
 		shown := Shown(sealed.Siblings[i])
 		h.Version = shown.Dot

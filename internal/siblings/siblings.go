@@ -49,12 +49,13 @@ func checkSiblings(set vclock.Set) error {
 // Alive gives the siblings that are neither deleted nor expired, as callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !Expired(s, now) && !paxos.IsSealed(s, set.Siblings) {
+		if !s.Tombstone && !Expired(s, now) {
 			alive = append(alive, paxos.Shown(s))
 		}
 	}
-	slices.SortFunc(alive, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) }) // a seal makes none newer
-	return alive
+	// A seal makes no value newer. It has the value beside it until it is chosen, and counts in its place.
+	slices.SortStableFunc(alive, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
+	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
 }
 
 // Expired reports whether the deadline of a value has passed.

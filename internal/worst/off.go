@@ -19,6 +19,8 @@ const (
 	Sums = false
 	// Digests stand for values of any size.
 	Digests = false
+	// Latency has any owner seem slow or quick, from one call to the next.
+	Latency = false
 )
 
 // Push does nothing in this build.

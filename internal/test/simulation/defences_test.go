@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -33,15 +34,35 @@ func TestSimRaceDefences(t *testing.T) {
 		{"LowSeals", among(kvstore.One, "crash", "split"), 897},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
-			for seed := bug.seed; seed < bug.seed+500; seed++ {
-				if found := without(t, bug.rule, seed, bug.world); len(found) > 0 && len(violations(t, seed, bug.world)) == 0 {
-					t.Logf("seed %d: %s: %s", seed, found[0].promise, found[0].why)
-					return
-				}
-			}
-			t.Error("no seed shows that the rule is missing")
+			requireMissed(t, bug.rule, bug.seed, func(uint64) func(dice) world { return bug.world })
 		})
 	}
+}
+
+// TestSimWideDefences is the same for the rules that only a wide world needs.
+func TestSimWideDefences(t *testing.T) {
+	if defences.Switch("Seal") == nil {
+		t.Skip("go test -tags=invariants runs it: a rule is switched off")
+	}
+	for _, bug := range []struct {
+		rule string
+		seed uint64
+	}{{"ExactNewer", 1}, {"SharedPhases", 1}, {"Beside", 1}, {"ComparedClock", 1}} {
+		t.Run(bug.rule, func(t *testing.T) { requireMissed(t, bug.rule, bug.seed, everything) })
+	}
+}
+
+// requireMissed looks for a seed that breaks a promise only without the rule.
+func requireMissed(t *testing.T, rule string, from uint64, worldOf func(seed uint64) func(dice) world) {
+	for seed := from; seed < from+500; seed++ {
+		found := without(t, rule, seed, worldOf(seed))
+		if len(found) > 0 && len(violations(t, seed, worldOf(seed))) == 0 {
+			why, _, _ := strings.Cut(found[0].why, "\n")
+			t.Logf("seed %d: %s: %s", seed, found[0].promise, why)
+			return
+		}
+	}
+	t.Error("no seed shows that the rule is missing")
 }
 
 func without(t *testing.T, rule string, seed uint64, draw func(dice) world) []violation {

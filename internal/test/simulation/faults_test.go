@@ -332,9 +332,8 @@ func skew(s *sim, h *harm) func() {
 }
 
 // wrongClock always hits the same node, so that most clocks are right, also as others remember them.
-// A new cluster has no shared time before its clocks were compared, so the first step waits for that.
 func wrongClock(s *sim, h *harm) func() {
-	if int(s.Seed)%s.nodes != h.nodes[0] || s.Now() < s.formed+2*time.Second {
+	if int(s.Seed)%s.nodes != h.nodes[0] {
 		return nil
 	}
 	return s.step(h, oneOf(s.dice, time.Hour, time.Hour, -time.Hour))

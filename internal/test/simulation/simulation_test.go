@@ -27,7 +27,7 @@ import (
 func TestSimEverything(t *testing.T) {
 	done := map[string]int{}
 	kvtest.Seeds(t, effort.Of(10, 20, 20), func(t *testing.T, seed uint64) {
-		simulate(t, seed, archived(widened(drawWorld, seed), seed, 3), func(s *sim) {
+		simulate(t, seed, everything(seed), func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {
 				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
@@ -47,6 +47,9 @@ func TestSimEverything(t *testing.T) {
 	require.Less(t, done["failed"], done["calls"]/3, "too many calls have failed for the rest to prove much")
 }
 
+// everything draws the world of a seed from all there are.
+func everything(seed uint64) func(dice) world { return archived(widened(drawWorld, seed), seed, 3) }
+
 // A sim is the run of one seed.
 type sim struct {
 	*kvtest.Cluster
@@ -54,7 +57,6 @@ type sim struct {
 	dice   dice // of the scenario's goroutine
 	client kvstore.Store
 	epoch  time.Time
-	formed time.Duration // when the cluster was
 
 	// lostUnsynced says that a node has crashed under a lazy policy, and lostWrites that it may have had the
 	// last copy of a write.
@@ -89,7 +91,6 @@ func simulate(t *testing.T, seed uint64, draw func(dice) world, end func(*sim)) 
 	kvtest.Run(t, seed, s.options(), func(c *kvtest.Cluster) {
 		s.Cluster, s.epoch = c, time.Now().Add(-c.Now())
 		s.awaitWhole()
-		s.formed = c.Now()
 		if s.clients {
 			s.client = c.Client(nil)
 		}

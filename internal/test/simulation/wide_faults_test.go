@@ -56,7 +56,7 @@ func flap(s *sim, h *harm) func() {
 // It hits the same node as wrongClock.
 func wrongClockAtBoot(s *sim, h *harm) func() {
 	h.nodes[0] = int(s.Seed) % s.nodes
-	if !s.calm() || !s.whole() || !s.Node(h.nodes[0]).Runs() || s.Now() < s.formed+2*time.Second {
+	if !s.calm() || !s.whole() || !s.Node(h.nodes[0]).Runs() {
 		return nil
 	}
 	how := named(faults, oneOf(s.dice, "restart", "crash", "crash", "lost disk"))

@@ -112,11 +112,11 @@ func (w *world) crowd(d dice) {
 }
 
 // approximations are the switches of package worst.
-var approximations = []string{"Bounds", "Filters", "Caches", "Slots", "Holds", "Floors", "Sums", "Digests"}
+var approximations = []string{"Bounds", "Filters", "Caches", "Slots", "Holds", "Floors", "Sums", "Digests", "Latency"}
 
 // hinders reports whether an approximation is pushed on which progress rests, and nothing else.
 func (w *width) hinders() bool {
-	return slices.Contains(w.pushed, "Holds") || slices.Contains(w.pushed, "Slots")
+	return slices.ContainsFunc(w.pushed, func(name string) bool { return name == "Holds" || name == "Slots" || name == "Latency" })
 }
 
 func (w *world) cannotHave(f fault) bool { return w.nodes < f.nodes }
