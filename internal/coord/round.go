@@ -19,7 +19,7 @@ const (
 	firstHold = 100 * time.Millisecond
 	// A round takes no further calls once it has lasted boardingTime, or they have written roundBytes.
 	boardingTime, roundBytes = firstHold / 4, 4 << 20
-	// maxLead bounds how far a ballot is stamped ahead of the time. A line that plain writes keep
+	// maxLead bounds how far a ballot is stamped ahead of its arrival. A line that plain writes keep
 	// overtaking takes a lead, to get above those that are on their way.
 	maxLead = 50 * time.Millisecond
 	// maxPause bounds the pause between the ballots of a line that keeps failing.
@@ -66,7 +66,8 @@ type retries struct {
 	above  uint64        // the next ballot must be above this stamp
 	trip   time.Duration // the quickest prepare so far
 
-	voided bool // a round was given up for a call that had left, or was late
+	amongWrites bool // writes of no ballot have come first
+	voided      bool // a round was given up for a call that had left, or was late
 
 	onlySeals bool // the last round had nothing to write
 	lows      int
@@ -147,8 +148,9 @@ func (p *phase) beginRound(r *round) error {
 	}
 	if err == nil && !r.low && !r.leads && r.amongPlainWrites(l.trip) {
 		p.release(&r.ballot)
-		err = errOutbid
+		err, l.amongWrites = errOutbid, true
 	}
+	l.amongWrites = l.amongWrites || !paxos.IsBallot(r.refusedBy)
 	l.busy, l.above = true, max(l.above, r.Ballot, r.refusedBy)
 	if r.refusedBy != l.released { // else its release has yet to arrive
 		l.lowAbove = max(l.lowAbove, r.refusedBy)
@@ -220,6 +222,9 @@ func (p *phase) chooseBallot(r *round) {
 	default:
 		r.leads = l.trip > 0 || l.failed > 1
 		lead := min(time.Millisecond<<min(l.failed, 16)/4+2*l.trip, maxLead, p.life.MaxClockOffset/4)
+		if l.amongWrites { // they are stamped near the owners, while the prepare is on its way
+			lead = min(lead+p.cluster.OneWay(), p.life.MaxClockOffset/2)
+		}
 		r.Ballot = paxos.BallotAbove(max(known, p.store.Clock.Ahead(lead)), p.draw()%8)
 	}
 }

@@ -69,7 +69,7 @@ type archive struct {
 }
 
 // A lead says that a call has ended at a time when some node's stamps had already reached a later one. The archive
-// dates records by those stamps, and a contested ballot takes them up to maxLead ahead.
+// dates records by those stamps, and a contested ballot takes them up to maxLead and one way ahead.
 type lead struct{ at, reached time.Duration }
 
 const maxLead = 50 * time.Millisecond
@@ -85,7 +85,7 @@ func (s *sim) noteLead() {
 		if db := n.DB(); db != nil {
 			reached := vclock.StampTime(probe.Store(db).Clock.Last()).Sub(s.epoch)
 			if reached > now {
-				leads.all = append(leads.all, lead{now, min(reached, now+maxLead)})
+				leads.all = append(leads.all, lead{now, min(reached, now+maxLead+s.roundTrip()/2)})
 			}
 		}
 	}
