@@ -285,6 +285,13 @@ func eachChangeCountsOnce(s *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
+// readsMajority reports whether a change is sure to have read a majority. One at a low level does so if
+// Options.Read asks for that and the owners answer soon.
+func (s *sim) readsMajority(o *op) bool {
+	disturbed := slices.ContainsFunc(s.harms, func(h *harm) bool { return h.overlaps(o.start-h.aftermath, o.end) })
+	return o.majority() || !(s.readsOne || disturbed || o.end-o.start > 400*time.Millisecond)
+}
+
 // bounds gives how much of a name a read may find.
 func (s *sim) bounds(name string, changes []*op, read *op) (least, most int64) {
 	var adder *op
@@ -308,7 +315,8 @@ func (s *sim) bounds(name string, changes []*op, read *op) (least, most int64) {
 		if s.mustSee(read, o) {
 			least += o.added[name]
 			most -= taken
-			removed = removed || o.removed != "" && adder != nil && adder.majority() && adder.before(o)
+			sawAdder := adder != nil && adder.majority() && adder.before(o) && s.readsMajority(o)
+			removed = removed || (o.removed != "" && sawAdder)
 		}
 	}
 	if removed {
