@@ -36,14 +36,16 @@ func endsInTime(s *sim, ops []*op, broken func(*op, string)) {
 // reaches reports whether the coordinator of a call has run until some time, and reached enough owners.
 func (s *sim) reaches(o *op, until time.Duration) bool {
 	var away []int
+	lossy := s.loss > 0
 	for _, h := range s.harms {
 		if h.aftermath > 0 && h.overlaps(o.start-h.aftermath, until) {
 			away = append(away, h.nodes...)
+			lossy = lossy || h.name == flapping // its cuts lose messages, and are too short to end a connection
 		}
 	}
 	// Nobody knows whom a client calls, or who the owners were before a move.
 	if o.node == byClient || s.happened(placement) {
-		return s.loss == 0 && len(away) == 0
+		return !lossy && len(away) == 0
 	}
 	reached := slices.DeleteFunc(slices.Clone(o.owners), func(i int) bool { return slices.Contains(away, i) })
 	needed := len(o.owners)
@@ -54,7 +56,7 @@ func (s *sim) reaches(o *op, until time.Duration) bool {
 	case o.level == kvstore.One || o.level == kvstore.Quorum || o.level == kvstore.Strong: // a change reads at Quorum first
 		needed = len(o.owners)/2 + 1
 	}
-	return s.loss == 0 && !slices.Contains(away, o.node) && len(o.owners) > 0 && len(reached) >= needed
+	return !lossy && !slices.Contains(away, o.node) && len(o.owners) > 0 && len(reached) >= needed
 }
 
 // ownersOf gives the owners of a key as some node knows them.

@@ -10,10 +10,12 @@ import (
 // wideFaults are those that only wide worlds have.
 var wideFaults = []fault{
 	{"long outage", 2, 2 * time.Second, redial, process, longOutage},
-	{"flapping node", 2, 6 * time.Second, redial, network, flap},
+	{flapping, 2, 6 * time.Second, redial, network, flap},
 	{"wrong clock at boot", 3, 20 * time.Second, redial, calendar, wrongClockAtBoot},
 	{"backups", 1, 2 * time.Second, 0, tables, backups},
 }
+
+const flapping = "flapping node"
 
 // longOutage keeps a node down or silent for minutes. That costs time, so a seed has one at most.
 func longOutage(s *sim, h *harm) func() {
@@ -36,8 +38,8 @@ func longOutage(s *sim, h *harm) func() {
 func flap(s *sim, h *harm) func() {
 	ctx, cancel := context.WithCancel(context.Background())
 	d, most := s.dice.fork(), 50*time.Millisecond+3*s.roundTrip()
-	var flapping sync.WaitGroup
-	flapping.Go(func() {
+	var cutting sync.WaitGroup
+	cutting.Go(func() {
 		defer s.Heal()
 		for ctx.Err() == nil {
 			s.Partition(h.nodes)
@@ -48,7 +50,7 @@ func flap(s *sim, h *harm) func() {
 	})
 	return func() {
 		cancel()
-		flapping.Wait()
+		cutting.Wait()
 	}
 }
 

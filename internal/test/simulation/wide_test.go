@@ -106,7 +106,7 @@ func (w *world) crowd(d dice) {
 	w.levels = []kvstore.Consistency{kvstore.Quorum, oneOf(d, kvstore.Quorum, kvstore.One, kvstore.One)}
 	w.faults = slices.DeleteFunc(w.faults, w.cannotHave)
 	if d.oneIn(2) {
-		w.faults = []fault{named(wideFaults, "flapping node")}
+		w.faults = []fault{named(wideFaults, flapping)}
 	}
 	w.hotKeys, w.readsOne = true, d.oneIn(2)
 }
