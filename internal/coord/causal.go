@@ -139,7 +139,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		f.Unknown = true // until enough others have it too
 		call.ownOpen = c.store.Ballots.Doubts(step.mark, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
 		beside, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
-		if err == errOutbid || err == nil && !w.Sloppy && w.Level.Majority(len(v.Ring.Owners(p))) && hasOtherBallot(beside, step.record) {
+		ordered := !w.Sloppy && w.Level.Majority(len(v.Ring.Owners(p)))
+		if err == errOutbid || (err == nil && ordered && c.metBallot(w.Key, &step, beside)) {
 			out, again, err := c.settleCausal(ctx, &w, &step, deadline)
 			if err != nil || !again {
 				return out, err

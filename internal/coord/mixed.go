@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -77,14 +78,20 @@ func (c *Coordinator) makeAgain(ctx context.Context, w *Write, held vclock.Set, 
 	return paxos.VersionOf(*out.wrote), true, nil
 }
 
-// hasOtherBallot reports whether owners hold a strong value that a causal write's coordinator did not.
-func hasOtherBallot(beside, sent replica.Record) bool {
-	if !beside.Found() || !paxos.Proposed(&beside) {
+// metBallot reports whether a causal write that has its votes must be settled all the same. beside is what the
+// owners hold. That is so if they have a strong value which its coordinator had not, or if a write hides
+// it that may be, or may have followed, a strong one which has seen it.
+func (c *Coordinator) metBallot(key string, step *causalStep, beside replica.Record) bool {
+	if !beside.Found() {
 		return false
 	}
 	theirs, _ := beside.Set() // both have been decoded before
-	own, _ := sent.Set()
-	return slices.ContainsFunc(theirs.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && !own.Contains(s.Dot) })
+	own, _ := step.record.Set()
+	if slices.ContainsFunc(theirs.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && !own.Contains(s.Dot) }) {
+		return true
+	}
+	hidden := step.dot.Less(theirs.Floor)
+	return hidden && (theirs.Floor.Strong() || c.store.Ballots.MayObject(ring.Token(key), step.dot, true))
 }
 
 // settleCausal goes on with a causal write that has met a ballot. A ballot of its own gets the write

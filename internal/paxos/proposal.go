@@ -110,10 +110,10 @@ func (f *Found) sibling(h *Header, v vclock.Sibling) vclock.Sibling {
 // strong writes in f began with.
 func (f *Found) BuiltOn(d vclock.Dot) bool { return f.since().Since == d }
 
-// MayHaveSeen reports whether a strong write in f may have replaced the causal write with the dot d after it
-// had seen it. The header names only the newest of the siblings that a write has found.
+// MayHaveSeen reports whether a strong write may have seen the causal write with the dot d, which lies below the
+// floor of f. A header names only the newest of the siblings that were found, and any other write wipes it out.
 func (f *Found) MayHaveSeen(d vclock.Dot) bool {
-	return strongSibling(f.Set) >= 0 && d.Less(f.since().Since)
+	return !hasHeader(f.Set) || d.Less(f.since().Since)
 }
 
 // Including joins f with the record of a causal write, whose own sibling is the first, and leaves out

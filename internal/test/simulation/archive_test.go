@@ -220,8 +220,15 @@ func (s *sim) readCopy(c copyOfBucket) {
 	}
 }
 
-// slack is by how much the archive's times may differ from the true ones.
-func (s *sim) slack() time.Duration { return 3*time.Millisecond + s.margin().early }
+// slack is by how much the archive's times may differ from the true ones. The stamps of a node whose clock is far
+// behind run an eighth slower until it compares clocks again.
+func (s *sim) slack() time.Duration {
+	slack := 3*time.Millisecond + s.margin().early
+	if s.happened(calendar) {
+		slack += clockMemory / 8
+	}
+	return slack
+}
 
 // compare judges each key of a state like a read at Quorum that has lasted from one time to another.
 func (s *sim) compare(name string, kv kvstore.KV, from, to time.Time) {
