@@ -1,6 +1,7 @@
 package crdt
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -124,16 +125,21 @@ type item[T any] interface {
 // joinItems merges two lists in ascending order of dots.
 func joinItems[T item[T]](a []T, seenA vclock.History, b []T, seenB vclock.History) []T {
 	var j []T
+	var lostA, lostB []T // the items of ballots that the other side has seen and lacks
 	for len(a) > 0 || len(b) > 0 {
 		switch {
 		case len(b) == 0 || len(a) > 0 && a[0].at().Less(b[0].at()):
 			if !seenB.Contains(a[0].at()) {
 				j = append(j, a[0])
+			} else if a[0].at().Strong() {
+				lostA = append(lostA, a[0])
 			}
 			a = a[1:]
 		case len(a) == 0 || b[0].at().Less(a[0].at()):
 			if !seenA.Contains(b[0].at()) {
 				j = append(j, b[0])
+			} else if b[0].at().Strong() {
+				lostB = append(lostB, b[0])
 			}
 			b = b[1:]
 		default:
@@ -145,7 +151,35 @@ func joinItems[T item[T]](a []T, seenA vclock.History, b []T, seenB vclock.Histo
 			a, b = a[1:], b[1:]
 		}
 	}
+	for _, kept := range ofLaterBallot(lostA, seenA, lostB, seenB) {
+		j = insert(j, kept)
+	}
 	return j
+}
+
+// ofLaterBallot gives the items that stay although the other side has seen them.
+//
+// All ballots share one actor, but a ballot that loses is no ancestor of the later ones. A change at a low
+// level may have taken it in all the same. Each side then seems to have replaced the other's item, and nothing
+// would be left. Mutations in sequence never lead to that, and the later ballot has seen all that was chosen.
+func ofLaterBallot[T item[T]](a []T, seenA vclock.History, b []T, seenB vclock.History) []T {
+	if len(a) == 0 || len(b) == 0 {
+		return nil
+	}
+	if cmp.Or(cmp.Compare(lastBallot(seenA), lastBallot(seenB)), a[len(a)-1].at().Compare(b[len(b)-1].at())) > 0 {
+		return a
+	}
+	return b
+}
+
+// lastBallot is the stamp up to which a context has seen ballots.
+func lastBallot(seen vclock.History) uint64 {
+	for _, d := range seen.V {
+		if d.Strong() {
+			return d.Stamp
+		}
+	}
+	return seen.Floor.Stamp
 }
 
 // insert returns items with i at its place.

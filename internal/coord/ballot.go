@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/cluster"
@@ -73,6 +74,27 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		err = c.unlessNewerEpoch(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
 	return paxos.Found{}, c.outbidUnless(ctx, f, deadline, err)
+}
+
+// findPlainWrite adds to what a seal has found the plain write that it would supersede unseen, if an owner that
+// was not among its majority has one. That takes a promise or a floor well above the record, which has pushed
+// the ballot up (rule: low-seal).
+func (c *Coordinator) findPlainWrite(ctx context.Context, b *ballot, found *paxos.Found, deadline time.Time) {
+	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
+	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
+	if gap < spareVoterAfter || len(live) <= replica.Majority(len(b.targets)) {
+		return
+	}
+	call := c.reads.Get()
+	if call == nil {
+		return
+	}
+	until := run.Earlier(deadline, run.Now().Add(patienceFor(live)))
+	out := call.read(ctx, b.view, live, replica.Need{Count: len(live)}, false, &Failure{Key: b.Key}, run.Now(), until)
+	plain := out.Record.Found() && !out.Causal && !out.Dot.Strong() && !out.dispute
+	if plain && found.Max().Less(out.Dot) && out.Dot.Stamp < b.Ballot {
+		found.Set, _ = out.Set() // a plain record needs no decoding
+	}
 }
 
 // chooseVoters finds the owners of the key, and fails if fewer than a majority are up.

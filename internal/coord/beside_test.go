@@ -159,3 +159,18 @@ func TestSimLowChangesFailNoOthers(t *testing.T) {
 		require.Equal(t, added.Load(), n)
 	})
 }
+
+// TestSimSealAsksEveryLiveOwner: promises that were never used push a seal above a write that only the third owner has.
+func TestSimSealAsksEveryLiveOwner(t *testing.T) {
+	o := &kvtest.Options{Distance: func(a, b int) time.Duration { return time.Duration(a/2+b/2) * 30 * time.Millisecond }}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "key", "old", kvstore.All)
+		time.Sleep(time.Second)
+		copyTo(t, c, 2, "key", plainRecord(c, 2, 0, "new"))
+		time.Sleep(20 * time.Millisecond)
+		promise(t, c, "key", 0, 1)
+		_, err := db(c, 0).Get(ctx, "key", kvstore.Strong)
+		require.NoError(t, err)
+		get(t, db(c, 0), "key", "new", kvstore.All)
+	})
+}

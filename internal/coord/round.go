@@ -163,6 +163,9 @@ func (p *phase) beginRound(r *round) error {
 	default:
 		return err
 	}
+	if r.low && !r.found.Chosen {
+		p.findPlainWrite(p.ctx, &r.ballot, &r.found, p.deadline)
+	}
 	r.insists = l.voided
 	r.began, r.now = run.Now(), p.cluster.AgreedTime()
 	r.calls = r.calls[:min(len(r.calls), max(r.found.Room(), 1))]
