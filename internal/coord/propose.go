@@ -23,6 +23,9 @@ type decision struct {
 	expire bool
 	// answer is the error of the call once the decision is chosen.
 	answer error
+	// postpone has the call decide in a later round. It is for a call that is in doubt, and no longer is
+	// once this round is chosen.
+	postpone bool
 }
 
 // A strongCall is one caller's way through the ballots of its key. It waits in the key's line, and
@@ -52,15 +55,18 @@ type strongCall struct {
 	// The rest belongs to the call while it has the turn or is not in the line. Otherwise the call that
 	// has the turn may change it, with the lock of the lines.
 
-	failure  Failure
-	line     *line  // nil while it is not in it
-	boarded  bool   // it has been part of a round
-	fault    error  // of a phase that was shared, which has ended the call
-	decided  *round // the last one in which it has
-	out      outcome
-	ended    bool // out is chosen
-	proposal paxos.Proposal
-	written  map[uint64]*vclock.Set // by ballot
+	failure Failure
+	line    *line  // nil while it is not in it
+	boarded bool   // it has been part of a round
+	fault   error  // of a phase that was shared, which has ended the call
+	decided *round // the last one in which it has
+	out     outcome
+	// revivable says that an earlier write of the call is not in what the round has found, but that a higher
+	// ballot may still find it and have it chosen.
+	revivable bool
+	ended     bool // out is chosen
+	proposal  paxos.Proposal
+	written   map[uint64]*vclock.Set // by ballot
 }
 
 // An outcome is how a call ends if the round in which it has decided is chosen.
@@ -70,8 +76,9 @@ type outcome struct {
 	held, chosen vclock.Set
 	horizon      uint64
 	// wrote is the call's own write, or nil. Later ones may have followed it.
-	wrote  *vclock.Set
-	answer error
+	wrote     *vclock.Set
+	answer    error
+	postponed bool
 }
 
 func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level Level, deadline time.Time) *strongCall {
@@ -128,6 +135,7 @@ func (c *strongCall) resolve(r *round) (decision, error) {
 	c.out = outcome{}
 	switch fate, ballot := c.proposal.Fate(&r.found); {
 	case fate == paxos.Lost:
+		c.revivable = c.proposal.InDoubt() && !c.proposal.Settled(&r.found)
 		seen := r.batch.Found // a copy, since a slow function outlasts the round
 		return c.decide(&seen, r.now)
 	case fate == paxos.Applied, fate == paxos.Overwritten && c.blind:

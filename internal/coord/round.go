@@ -269,6 +269,8 @@ func (c *strongCall) decideIn(r *round) error {
 	}
 	c.decided, c.out.held, c.out.horizon, c.out.answer = r, r.batch.Set, r.found.Horizon, d.answer
 	switch {
+	case d.postpone:
+		c.out.postponed = true
 	case d.write != nil:
 		c.out.wrote = r.write(*d.write)
 	case d.expire && r.batch.Wrote():
@@ -411,6 +413,10 @@ func (r *round) sendWritesLocked(l *line) {
 func (r *round) endCallsLocked(record vclock.Set, holder *strongCall) {
 	for _, call := range r.calls {
 		if call.line == nil || call.decided != r {
+			continue
+		}
+		if call.out.postponed {
+			call.proposal, call.written, call.decided = paxos.Proposal{Node: call.proposal.Node}, nil, nil
 			continue
 		}
 		call.ended = true

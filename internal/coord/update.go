@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/session"
@@ -104,6 +105,11 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 	alive := siblings.Alive(f.Set, now)
 	same := func(a, b vclock.Sibling) bool { return a.Dot == b.Dot && a.Deadline == b.Deadline }
 	if u.runs == 0 || !slices.EqualFunc(alive, u.shown, same) {
+		// Callers keep what the last run has seen. So none may follow a run whose write can still take effect
+		// (rule: last-run).
+		if u.revivable && defences.LastRun {
+			return decision{postpone: true}, nil
+		}
 		if u.runs > MaxReruns {
 			return decision{answer: errs.Conflict}, nil
 		}

@@ -121,6 +121,8 @@ const (
 	// A ballot replaces a causal write only once it is chosen (Beside). An owner objects only for a dot
 	// of the very key (ExactNewer). A round waits for as long as any of its calls does (SharedPhases).
 	Beside, ExactNewer, SharedPhases = true, true, true
+	// LastRun: the function of an Update runs again only when its earlier write is lost for good.
+	LastRun = true
 	// A full volume takes seals and strong deletes.
 	VitalBallots = true
 	// Floors stand for promises that a start, a heal or a move cannot know.

@@ -47,7 +47,7 @@ func TestSimWideDefences(t *testing.T) {
 	for _, bug := range []struct {
 		rule string
 		seed uint64
-	}{{"ExactNewer", 1}, {"SharedPhases", 1}, {"Beside", 1}, {"ComparedClock", 1}} {
+	}{{"ExactNewer", 71}, {"SharedPhases", 89}, {"Beside", 1}, {"ComparedClock", 33}, {"LastRun", 3473}} {
 		t.Run(bug.rule, func(t *testing.T) { requireMissed(t, bug.rule, bug.seed, everything) })
 	}
 }
