@@ -14,9 +14,6 @@ func (c *Cluster) Distance(v *View) time.Duration {
 	return min(2*max(c.longestRoundTrip(v)-usualDistance, 0), maxDistance)
 }
 
-// OneWay is how long a message takes to the furthest member.
-func (c *Cluster) OneWay() time.Duration { return min(c.longestRoundTrip(c.View()), maxDistance) / 2 }
-
 // Patience is how long the network may take for the answer of the slowest live member. It is for a wait
 // that is too short to allow for the usual distance.
 func (c *Cluster) Patience(v *View) time.Duration { return min(2*c.longestRoundTrip(v), maxDistance) }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/paxos"
@@ -66,8 +67,11 @@ type retries struct {
 	above  uint64        // the next ballot must be above this stamp
 	trip   time.Duration // the quickest prepare so far
 
-	amongWrites bool // writes of no ballot have come first
-	voided      bool // a round was given up for a call that had left, or was late
+	// way is how long a prepare takes to the owners, once writes of no ballot have come first. These are
+	// stamped near the owners meanwhile.
+	way time.Duration
+
+	voided bool // a round was given up for a call that had left, or was late
 
 	onlySeals bool // the last round had nothing to write
 	lows      int
@@ -146,11 +150,14 @@ func (p *phase) beginRound(r *round) error {
 	if took := run.Since(asked); err == nil && (l.trip == 0 || took < l.trip) {
 		l.trip = took
 	}
-	if err == nil && !r.low && !r.leads && r.amongPlainWrites(l.trip) {
+	amongWrites := err == nil && !r.low && !r.leads && r.amongPlainWrites(l.trip)
+	if amongWrites {
 		p.release(&r.ballot)
-		err, l.amongWrites = errOutbid, true
+		err = errOutbid
 	}
-	l.amongWrites = l.amongWrites || !paxos.IsBallot(r.refusedBy)
+	if amongWrites || !paxos.IsBallot(r.refusedBy) {
+		l.way = cluster.LongestRoundTrip(r.targets) / 2
+	}
 	l.busy, l.above = true, max(l.above, r.Ballot, r.refusedBy)
 	if r.refusedBy != l.released { // else its release has yet to arrive
 		l.lowAbove = max(l.lowAbove, r.refusedBy)
@@ -225,9 +232,7 @@ func (p *phase) chooseBallot(r *round) {
 	default:
 		r.leads = l.trip > 0 || l.failed > 1
 		lead := min(time.Millisecond<<min(l.failed, 16)/4+2*l.trip, maxLead, p.life.MaxClockOffset/4)
-		if l.amongWrites { // they are stamped near the owners, while the prepare is on its way
-			lead = min(lead+p.cluster.OneWay(), p.life.MaxClockOffset/2)
-		}
+		lead = min(lead+l.way, p.life.MaxClockOffset/2)
 		r.Ballot = paxos.BallotAbove(max(known, p.store.Clock.Ahead(lead)), p.draw()%8)
 	}
 }

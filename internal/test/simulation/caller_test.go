@@ -82,9 +82,9 @@ func (c *caller) drawKeys(of kind, n int) (keys []*key) {
 func (c *caller) make(what call) {
 	o := c.begin(what.name, c.drawKeys(what.on, 1)[0])
 	c.run(o, func(ctx context.Context, c *caller, o *op) error {
-		if c.oneIn(60) || c.hasty {
+		if limit := c.drawLimit(); limit > 0 {
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, c.upTo(2*c.s.roundTrip()))
+			ctx, cancel = context.WithTimeout(ctx, limit)
 			defer cancel()
 		}
 		return what.do(ctx, c, o)
@@ -95,6 +95,17 @@ func (c *caller) make(what call) {
 	if errors.Is(o.err, kvstore.ErrClosed) || c.oneIn(30) {
 		c.connect()
 	}
+}
+
+// drawLimit gives the time limit of a call, or zero for none.
+func (c *caller) drawLimit() time.Duration {
+	switch trip := c.s.roundTrip(); {
+	case c.oneIn(60) || c.hasty:
+		return c.upTo(2 * trip)
+	case c.act.impatient:
+		return trip + c.upTo(3*trip)
+	}
+	return 0
 }
 
 func (c *caller) begin(name string, k *key) *op {

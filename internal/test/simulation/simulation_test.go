@@ -130,7 +130,9 @@ type act struct {
 	life    int           // of a key, in calls: the first calls of a key meet other states than later ones
 	ttls    []time.Duration
 	herd    int // readers that come at once, as some call begins
-	burst   int // calls that begin then, without waiting for each other
+	// impatient says that calls give up after a few round trips, so that lost messages hold no caller for long.
+	impatient bool
+	burst     int // calls that begin then, without waiting for each other
 }
 
 func (s *sim) drawAct() *act {
@@ -147,7 +149,7 @@ func (s *sim) drawAct() *act {
 		a.herd, a.keys, a.life = 100+d.IntN(300), 1, math.MaxInt
 	}
 	if s.hotKeys {
-		a.keys = min(a.keys, 2)
+		a.keys, a.impatient = min(a.keys, 2), d.oneIn(2)
 	}
 	if s.bursts && d.oneIn(2) {
 		a.burst = 10 + d.IntN(60)
