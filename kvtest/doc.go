@@ -30,7 +30,7 @@
 // Seeds runs a test for many seeds. A failure prints the command that runs the
 // seed again:
 //
-//	go test ./mypackage -count=1 -run '^TestCart$' -seed 17
+//	go test ./mypackage -count=1 -run '^TestCart$' -kvtest.seed 17
 //
 // # Faults and checks
 //

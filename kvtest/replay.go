@@ -16,7 +16,7 @@ func replayCommand(test string, seed uint64) string {
 	for i, p := range parts {
 		parts[i] = "^" + regexp.QuoteMeta(p) + "$"
 	}
-	return fmt.Sprintf("%s %s -count=1 -run '%s' -seed %d", testCommand(), testedPackage(), strings.Join(parts, "/"), seed)
+	return fmt.Sprintf("%s %s -count=1 -run '%s' -kvtest.seed %d", testCommand(), testedPackage(), strings.Join(parts, "/"), seed)
 }
 
 // testedPackage is the import path of the package under test, as far as the

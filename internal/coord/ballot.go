@@ -76,10 +76,10 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	return paxos.Found{}, c.outbidUnless(ctx, f, deadline, err)
 }
 
-// findPlainWrite adds to what a seal has found the plain write that it would supersede unseen, if an owner that
-// was not among its majority has one. That takes a promise or a floor well above the record, which has pushed
+// findLowWrites adds to what a seal has found the writes that it would supersede unseen, if an owner that was
+// not among its majority has any. That takes a promise or a floor well above the record, which has pushed
 // the ballot up (rule: low-seal).
-func (c *Coordinator) findPlainWrite(ctx context.Context, b *ballot, found *paxos.Found, deadline time.Time) {
+func (c *Coordinator) findLowWrites(ctx context.Context, b *ballot, found *paxos.Found, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
 	if gap < spareVoterAfter || len(live) <= replica.Majority(len(b.targets)) {
@@ -91,9 +91,8 @@ func (c *Coordinator) findPlainWrite(ctx context.Context, b *ballot, found *paxo
 	}
 	until := run.Earlier(deadline, run.Now().Add(patienceFor(live)))
 	out := call.read(ctx, b.view, live, replica.Need{Count: len(live)}, false, &Failure{Key: b.Key}, run.Now(), until)
-	plain := out.Record.Found() && !out.Causal && !out.Dot.Strong() && !out.dispute
-	if plain && found.Max().Less(out.Dot) && out.Dot.Stamp < b.Ballot {
-		found.Set, _ = out.Set() // a plain record needs no decoding
+	if set, err := out.Set(); err == nil && !out.dispute && out.Dot.Stamp < b.Ballot {
+		found.Set = vclock.Join(found.Set, set)
 	}
 }
 

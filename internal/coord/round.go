@@ -171,7 +171,7 @@ func (p *phase) beginRound(r *round) error {
 		return err
 	}
 	if r.low && !r.found.Chosen {
-		p.findPlainWrite(p.ctx, &r.ballot, &r.found, p.deadline)
+		p.findLowWrites(p.ctx, &r.ballot, &r.found, p.deadline)
 	}
 	r.insists = l.voided
 	r.began, r.now = run.Now(), p.cluster.AgreedTime()

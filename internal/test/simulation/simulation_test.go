@@ -132,13 +132,14 @@ type act struct {
 	herd    int // readers that come at once, as some call begins
 	// impatient says that calls give up after a few round trips, so that lost messages hold no caller for long.
 	impatient bool
+	length    int // in calls
 	burst     int // calls that begin then, without waiting for each other
 }
 
 func (s *sim) drawAct() *act {
 	d := s.dice
 	a := &act{
-		calls: oneOf(d, s.calls, someOf(d, s.calls)), levels: someOf(d, s.levels), callers: 3 + d.IntN(5),
+		calls: oneOf(d, s.calls, someOf(d, s.calls)), levels: someOf(d, s.levels), callers: 3 + d.IntN(5), length: callsOfAct,
 		think: oneOf[time.Duration](d, 2, 10, 30, 100) * time.Millisecond, keys: oneOf(d, 1, 1, 2, 3, keysOfKind, keysOfKind),
 		life: oneOf(d, 4, 16, math.MaxInt, math.MaxInt), ttls: someOf(d, []time.Duration{0, 0, briefTTL, longTTL}),
 	}
@@ -149,7 +150,11 @@ func (s *sim) drawAct() *act {
 		a.herd, a.keys, a.life = 100+d.IntN(300), 1, math.MaxInt
 	}
 	if s.hotKeys {
-		a.keys, a.impatient = min(a.keys, 2), d.oneIn(2)
+		a.levels, a.impatient = s.levels, d.oneIn(2)
+		a.keys = min(a.keys, 3)
+	}
+	if s.hotKeys && s.kinds[0] != register { // Their judges bear more calls at once.
+		a.callers, a.length = 3*a.callers, 2*a.length
 	}
 	if s.bursts && d.oneIn(2) {
 		a.burst = 10 + d.IntN(60)
@@ -172,7 +177,7 @@ func (s *sim) play(a *act) {
 	defer cancel()
 	defer s.beginLoad()()
 	var callers sync.WaitGroup
-	enough := s.made + callsOfAct + a.herd + a.burst
+	enough := s.made + a.length + a.herd + a.burst
 	stampede, stampedeAt := make(chan struct{}), s.made+s.dice.IntN(callsOfAct/2)
 	release := sync.OnceFunc(func() { close(stampede) })
 	for range a.callers {

@@ -25,7 +25,7 @@ type width struct {
 	repeats bool
 	// bursts says that some acts have callers who do not wait for their last call.
 	bursts bool
-	// hotKeys says that every act has one or two keys, and lasts until its calls are made.
+	// hotKeys says that every act has a few keys and all levels, and lasts longer.
 	hotKeys bool
 	// readsOne says that Options.Read is One, which is the level at which a low change reads first.
 	readsOne bool
