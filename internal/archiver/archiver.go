@@ -45,11 +45,12 @@ type Archiver struct {
 
 	mu struct {
 		sync.Mutex
-		last    *archive.Upload   // the newest tail of this start
-		fresh   []*archive.Upload // the tails that upkeep has not taken yet
-		verdict verdict           // of the last survey
-		faults  [stages]error
-		told    int64 // the highest Status.Until since that survey
+		last     *archive.Upload   // the newest tail of this start
+		fresh    []*archive.Upload // the tails that upkeep has not taken yet
+		verdict  verdict           // of the last survey
+		faults   [stages]error
+		told     int64 // the highest Status.Until since that survey
+		uploaded int64 // the same, without the time for which nodes were idle
 	}
 }
 

@@ -266,7 +266,7 @@ func (u *upkeep) conclude(h *archive.History, sound bool) {
 	defer u.mu.Unlock()
 	u.mu.verdict = next
 	if !sound && (h == nil || len(u.catalog.Flaws) > 0) {
-		u.mu.told = 0
+		u.mu.told, u.mu.uploaded = 0, 0
 	}
 }
 

@@ -124,10 +124,15 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 			s.Fault = fmt.Sprintf("%s: %s", v.Nodes[i].ID, r.Fault)
 		}
 	}
-	until := testified(v, reports, since)
+	until := testified(v, reports, since, func(r *report) int64 { return r.Current })
+	uploaded := testified(v, reports, since, func(r *report) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.told)) > a.Keep {
-		a.mu.told = 0 // members that have left since may have pruned that time
+		a.mu.told, a.mu.uploaded = 0, 0 // members that have left since may have pruned that time
+	}
+	a.mu.uploaded = max(a.mu.uploaded, uploaded)
+	if s.Fault != "" { // A node that was idle may have dropped its buffer since, and then no longer counts as having been so.
+		a.mu.told = a.mu.uploaded
 	}
 	a.mu.told = max(a.mu.told, until)
 	s.Until, s.Gaps = max(a.mu.told, covered.Last()), covered.Gaps()
@@ -146,7 +151,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 }
 
 // testified is the latest time for which enough owners of every partition vouch, if their tails have reached since.
-func testified(v *cluster.View, reports []report, since int64) int64 {
+// reach gives the time of one owner.
+func testified(v *cluster.View, reports []report, since int64, reach func(*report) int64) int64 {
 	until := int64(math.MaxInt64)
 	var times []int64
 	seen := map[uint64]bool{}
@@ -163,7 +169,7 @@ func testified(v *cluster.View, reports []report, since int64) int64 {
 			times = times[:0]
 			for _, i := range owners {
 				if r := &reports[i]; r.Since != 0 && r.Through >= since {
-					times = append(times, r.Current)
+					times = append(times, reach(r))
 				}
 			}
 			spare := len(times) - archive.Witnesses(len(owners))
