@@ -153,8 +153,11 @@ func (s *sim) drawAct() *act {
 		a.levels, a.impatient = s.levels, d.oneIn(2)
 		a.keys = min(a.keys, 3)
 	}
-	if s.hotKeys && s.kinds[0] != register { // Their judges bear more calls at once.
+	// The judges of counters and sets bear more calls at once. Each change carries all earlier ones, and would
+	// bring back one that was lost. So these keys are given up after a few calls.
+	if s.hotKeys && s.kinds[0] != register {
 		a.callers, a.length = 3*a.callers, 2*a.length
+		a.keys, a.life = oneOf(d, a.keys, 6), oneOf(d, 1, 2, a.life)
 	}
 	if s.bursts && d.oneIn(2) {
 		a.burst = 10 + d.IntN(60)
