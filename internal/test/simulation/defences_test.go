@@ -87,3 +87,13 @@ func among(level kvstore.Consistency, faultNames ...string) func(dice) world {
 		return w
 	}
 }
+
+// mixedLevels draws from the worlds in which ballots lose most often beside changes at One: three distant nodes,
+// and holds that end at once.
+func mixedLevels(dice) world {
+	w := world{nodes: 3, replicas: 3, zones: 3, centres: 1, delay: 5 * time.Millisecond, distance: 60 * time.Millisecond}
+	w.kinds, w.levels = []kind{set}, []kvstore.Consistency{kvstore.Quorum, kvstore.One}
+	w.calls = []call{{"add element", set, addElement}}
+	w.width = width{hotKeys: true, readsOne: true, pushed: []string{"Holds"}}
+	return w
+}

@@ -65,11 +65,11 @@ func (w *world) widen(d dice) {
 		readsOne: d.oneIn(3),
 	}
 	w.drawDistances(d)
-	if w.platform == nil && d.oneIn(4) {
-		w.crowd(d)
-	}
 	if d.oneIn(2) {
 		w.pushed = someOf(d, someOf(d, approximations))
+	}
+	if w.platform == nil && d.oneIn(4) {
+		w.crowd(d)
 	}
 	if d.oneIn(4) {
 		w.kinds = append(w.kinds, siblings)
@@ -99,14 +99,17 @@ func (w *world) drawDistances(d dice) {
 // crowd makes a world in which calls race most: three distant nodes, and all calls of one kind at a
 // majority and below.
 func (w *world) crowd(d dice) {
-	w.nodes, w.replicas, w.zones, w.centres = 3, 3, 2+d.IntN(2), 1
+	w.nodes, w.replicas, w.zones, w.centres = 3, 3, oneOf(d, 2, 3, 3), 1
 	w.distance = oneOf[time.Duration](d, 40, 60, 110) * time.Millisecond
 	w.kinds = []kind{oneOf(d, register, counter, set)}
 	w.calls = slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return c.on != w.kinds[0] })
 	w.levels = []kvstore.Consistency{kvstore.Quorum, oneOf(d, kvstore.Quorum, kvstore.One, kvstore.One)}
 	w.faults = slices.DeleteFunc(w.faults, w.cannotHave)
-	if d.oneIn(2) {
+	if d.oneIn(3) {
 		w.faults = []fault{named(wideFaults, flapping)}
+	}
+	if d.oneIn(3) {
+		w.pushed = append(w.pushed, "Holds")
 	}
 	w.hotKeys, w.readsOne = true, d.oneIn(2)
 }
