@@ -137,11 +137,15 @@ func (m *members) checkReady() {
 	if len(starting) > 0 && m.hasLoaded { // the other founders are still loading
 		return
 	}
+	// A sole voter waits too if it has a joiner, which would share the lead of its stamps.
+	if len(v.Nodes) > 1 && m.store.Clock.StartsIn() > 0 {
+		return
+	}
 	alive := 0
 	if v.votes(m.store.Self.ID) {
 		alive++
 	}
-	if len(v.Nodes) > 1 && m.store.Clock.StartsIn() == 0 {
+	if len(v.Nodes) > 1 {
 		for _, g := range m.gossip.Members() {
 			if slices.Contains(serving, g.ID) && g.State == gossip.Alive && m.mux.Peer(g.Addr).Up() {
 				alive++
