@@ -3,6 +3,8 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"example.com/kvstore"
@@ -34,11 +36,21 @@ func checkArchive(ctx context.Context, out *output, access *archiveAccess, url s
 	text := found.String()
 	result := object{"restorable_from": found.RestorableFrom, "restorable_until": found.RestorableUntil,
 		"gaps": gaps, "clusters": list(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}
-	if err == nil && cluster != nil {
-		var compared backup.Comparison
-		compared, err = compareArchive(ctx, out, opened, cluster)
-		text += compared.String()
-		result["compared"] = object{"at": compared.At, "keys": compared.Keys, "changed": compared.Changed, "differing": compared.Differing}
+	damaged := errors.Is(err, kvstore.ErrCorrupt)
+	advice := "if the cluster still runs, move any damaged object away, and the nodes make up for it"
+	if cluster != nil && (err == nil || damaged) { // a flaw stays until its time is pruned, and may not touch the latest state
+		compared, differs := compareArchive(ctx, out, opened, cluster)
+		if err == nil || compared.Keys > 0 {
+			text += compared.String()
+			result["compared"] = object{"at": compared.At, "keys": compared.Keys, "changed": compared.Changed, "differing": compared.Differing}
+		}
+		if differs == nil {
+			advice = "the latest state agrees with the cluster"
+		}
+		err = cmp.Or(err, differs)
+	}
+	if damaged {
+		err = fmt.Errorf("%w; %s", err, advice)
 	}
 	result["whole"] = err == nil
 	return cmp.Or(err, out.result(result, text))

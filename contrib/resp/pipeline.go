@@ -222,7 +222,7 @@ func runInOrder(lane []*request) {
 	}
 }
 
-// runTurn carries out requests that have one key and one command, in the time of the first.
+// runTurn carries out requests that have one key and one command. All get the time of the first.
 func runTurn(rs []*request) {
 	first := rs[0]
 	err := first.begin()

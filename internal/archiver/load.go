@@ -63,7 +63,7 @@ func (r *Restorer) Start() {
 			return
 		}
 		if err := r.load(ctx); err != nil && !r.Life.Stopped() {
-			r.Cluster.FailRestore(fmt.Errorf("%w (the restore goes on at the next start; for another time or source, start all nodes with empty directories)", errs.Public(err)))
+			r.Cluster.FailRestore(wording.Errorf("%w (the restore goes on at the next start; for another time or source, or for {AllowPartial|--allow-partial}, start all nodes with empty directories)", errs.Public(err)))
 		}
 	})
 }
@@ -86,7 +86,7 @@ func (r *Restorer) load(ctx context.Context) error {
 		return err
 	}
 	if r.Source == nil || r.Source.At != origin.Asked || (r.Source.Remote == nil) != (origin.At == 0) {
-		return errs.Invalidf("this node's cluster is being restored to %s; start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with", archive.Format(origin.Reached))
+		return errs.Invalidf("this node's cluster is being restored to %s; start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with, also if it had no time, or else with an empty directory", archive.Format(origin.Reached))
 	}
 	l := loader{Restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
 	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached), "partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
@@ -108,7 +108,11 @@ func (r *Restorer) load(ctx context.Context) error {
 		return err
 	}
 	r.Life.Logger.Info("kvstore: restored", "reached", archive.Format(origin.Reached), "bytes", l.bytes.Load(), "took", run.Since(l.began).Round(time.Millisecond))
-	if origin.At != 0 && origin.Reached < origin.Asked {
+	switch {
+	case origin.At == 0 || origin.Reached >= origin.Asked:
+	case origin.Partial:
+		r.Life.Logger.Warn("kvstore: the restore is partial; writes after the time that it has reached may be missing", "reached", archive.Format(origin.Reached))
+	default:
 		r.Life.Logger.Warn("kvstore: the archive ends before the time that was asked for, with nodes that were idle; any writes since then have not reached it", "reached", archive.Format(origin.Reached))
 	}
 	return nil

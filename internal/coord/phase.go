@@ -71,9 +71,12 @@ func (p *phase) handBack(r *round, err error) {
 
 // own makes the error of a phase that was shared the call's own.
 func (c *strongCall) own(err error) error {
+	if err == errDisputed {
+		return err
+	}
 	shared, ok := err.(*Failure)
 	if !ok {
-		return err
+		return c.failure.Because(err)
 	}
 	f := *shared
 	f.Op, f.Level, f.Unknown = c.failure.Op, c.failure.Level, c.failure.Unknown

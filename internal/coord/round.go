@@ -10,6 +10,8 @@ import (
 	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
@@ -305,7 +307,7 @@ func (p *phase) endRound(r *round) error {
 	failure := *p.failure
 	failure.Unknown = false
 	if ok && sends {
-		err = p.accept(p.ctx, &r.ballot, r.found.Beside(record), &failure, p.deadline)
+		err = p.accept(p.ctx, &r.ballot, r.toSend(record), &failure, p.deadline)
 	}
 	if ok && sends && err == nil {
 		p.trim(r, record)
@@ -323,11 +325,11 @@ func (p *phase) endRound(r *round) error {
 		return nil
 	case err == nil:
 		l.retries = retries{}
-		r.endCallsLocked(record, l.holder)
+		r.endCallsLocked(l, record)
 		return nil
 	}
 	for _, call := range r.calls {
-		if call.line == nil || call.decided != r || call.out.wrote == nil || !r.batch.Wrote() {
+		if call.line != l || call.decided != r || call.out.wrote == nil || !r.batch.Wrote() {
 			continue
 		}
 		if r.overtaken && (len(r.found.Siblings) == 0 || r.found.IsPlain()) { // a causal write would leave the record beside it
@@ -342,10 +344,19 @@ func (p *phase) endRound(r *round) error {
 	return failure.Because(err)
 }
 
+// toSend is the record with the siblings that stay beside it until it is chosen, unless no owner would take so much.
+func (r *round) toSend(record vclock.Set) vclock.Set {
+	whole := r.found.Beside(record)
+	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
+		return record
+	}
+	return whole
+}
+
 // trim takes the siblings away that a record has left beside it, now that it is chosen. If that fails they
 // stay like those of writes at a low level that the ballot has missed.
 func (p *phase) trim(r *round, record vclock.Set) {
-	if len(r.found.Beside(record).Siblings) > len(record.Siblings) {
+	if len(r.toSend(record).Siblings) > len(record.Siblings) {
 		_ = p.copyTo(p.ctx, &Failure{Op: OpUpdate, Key: r.Key, Level: Quorum, Unknown: true}, record, p.deadline)
 	}
 }
@@ -415,9 +426,10 @@ func (r *round) sendWritesLocked(l *line) {
 
 // endCallsLocked ends the calls of a round that is chosen. The holder, if any, leaves last, and so hands the turn to
 // a call that is still waiting.
-func (r *round) endCallsLocked(record vclock.Set, holder *strongCall) {
+func (r *round) endCallsLocked(l *line, record vclock.Set) {
+	holder := l.holder
 	for _, call := range r.calls {
-		if call.line == nil || call.decided != r {
+		if call.line != l || call.decided != r {
 			continue
 		}
 		if call.out.postponed {

@@ -47,7 +47,7 @@ func (h *Hints) raiseFloor(to uint64) (uint64, error) {
 		return 0, err
 	}
 	limit := lowest - 1
-	saved, _ := h.store.Keys.Number(store.KeyHintFloor) // below h.floor if keys were lost
+	saved, _ := h.store.Keys.Number(store.KeyHintFloor)
 	if to = max(min(to, limit), h.floor); to > saved {
 		if err := h.store.Keys.Set(store.Number(store.KeyHintFloor, to)); err != nil {
 			return 0, err

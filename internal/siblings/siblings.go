@@ -48,14 +48,26 @@ func checkSiblings(set vclock.Set) error {
 
 // Alive gives the siblings that are neither deleted nor expired, as callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
+	merged := takenIn(set)
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !Expired(s, now) {
+		if !s.Tombstone && !Expired(s, now) && (s.Dot.Strong() || !merged.Contains(s.Dot)) {
 			alive = append(alive, paxos.Shown(s))
 		}
 	}
 	// A seal makes no value newer. It has the value beside it until it is chosen, and counts in its place.
 	slices.SortStableFunc(alive, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
+}
+
+// takenIn gives the changes that the counter, set or map of a ballot has merged. They stand beside it until it is
+// chosen, and must not lend it their expiry meanwhile (rule: replace-when-chosen).
+func takenIn(set vclock.Set) vclock.History {
+	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
+	if strong < 0 || len(set.Siblings) == 1 {
+		return vclock.History{}
+	}
+	state, _ := crdt.Decode(paxos.Shown(set.Siblings[strong]).Value) // any other value has merged nothing
+	return state.Context()
 }
 
 // Expired reports whether the deadline of a value has passed.

@@ -6,7 +6,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/vclock"
 )
 
@@ -39,4 +41,24 @@ func TestExpiredSiblingsMakeRoom(t *testing.T) {
 	set, _, err = Replace(set, vclock.Version{}, sibling(500, 0), late, early)
 	require.NoError(t, err)
 	require.Len(t, set.Siblings, 1)
+}
+
+func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
+	change := func(on crdt.State, d vclock.Dot) crdt.State {
+		next, err := on.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 1}, d)
+		require.NoError(t, err)
+		return next
+	}
+	low, other := vclock.Dot{Stamp: 5, Actor: 1}, vclock.Dot{Stamp: 6, Actor: 3}
+	state := change(crdt.State{}, low)
+	found := paxos.Found{Ballot: 128}
+	found.Set, _ = found.Set.Replace(vclock.Version{}, vclock.Sibling{Dot: low, Value: state.Append(nil)})
+	next := vclock.Sibling{Value: change(state, paxos.Dot(found.Ballot)).Append(nil), Deadline: 1000}
+	sent := found.Beside(new(paxos.Proposal).Write(&found, paxos.Value{Sibling: next, Causal: true}))
+	require.Len(t, sent.Siblings, 2)
+	require.EqualValues(t, 1000, LastDeadline(Alive(sent, time.UnixMilli(1))))
+	require.Empty(t, Alive(sent, time.UnixMilli(1000)))
+
+	unseen, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: other, Value: change(crdt.State{}, other).Append(nil)})
+	require.Len(t, Alive(vclock.Join(sent, unseen), time.UnixMilli(1)), 2)
 }
