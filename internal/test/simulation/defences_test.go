@@ -23,15 +23,17 @@ func TestSimRaceDefences(t *testing.T) {
 		seed  uint64
 	}{
 		{"StrictBallots", races, 5},
-		{"Votes", races, 7},
-		{"Seal", races, 103},
+		{"Votes", races, 8},
+		{"Seal", races, 136},
 		{"SealVersion", races, 40},
-		{"ContestedReads", races, 21},
+		{"ContestedReads", races, 25},
 		{"Receipts", races, 2},
-		{"PlainOnce", races, 4},
+		{"PlainOnce", races, 6},
 		{"Bases", races, 464},
 		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 2},
-		{"LowSeals", among(kvstore.One, "crash", "split"), 897},
+		{"LowSeals", among(kvstore.One, "crash", "split"), 1044},
+		{"Beside", outbidding(kvstore.One, "add element"), 3},
+		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 1},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
 			requireMissed(t, bug.rule, bug.seed, func(uint64) func(dice) world { return bug.world })
@@ -47,7 +49,7 @@ func TestSimWideDefences(t *testing.T) {
 	for _, bug := range []struct {
 		rule string
 		seed uint64
-	}{{"ExactNewer", 71}, {"SharedPhases", 89}, {"Beside", 1}, {"ComparedClock", 33}, {"LastRun", 3473}} {
+	}{{"ExactNewer", 88}, {"SharedPhases", 89}, {"ComparedClock", 33}} {
 		t.Run(bug.rule, func(t *testing.T) { requireMissed(t, bug.rule, bug.seed, everything) })
 	}
 }
@@ -88,12 +90,14 @@ func among(level kvstore.Consistency, faultNames ...string) func(dice) world {
 	}
 }
 
-// mixedLevels draws from the worlds in which ballots lose most often beside changes at One: three distant nodes,
-// and holds that end at once.
-func mixedLevels(dice) world {
-	w := world{nodes: 3, replicas: 3, zones: 3, centres: 1, delay: 5 * time.Millisecond, distance: 60 * time.Millisecond}
-	w.kinds, w.levels = []kind{set}, []kvstore.Consistency{kvstore.Quorum, kvstore.One}
-	w.calls = []call{{"add element", set, addElement}}
-	w.width = width{hotKeys: true, readsOne: true, pushed: []string{"Holds"}}
-	return w
+// outbidding draws from the worlds in which ballots lose most often: three distant nodes, holds that end at once,
+// and some calls of sets, at Quorum and one more level.
+func outbidding(level kvstore.Consistency, callNames ...string) func(dice) world {
+	return func(dice) world {
+		w := world{nodes: 3, replicas: 3, zones: 3, centres: 1, delay: 5 * time.Millisecond, distance: 40 * time.Millisecond}
+		w.kinds, w.levels = []kind{set}, []kvstore.Consistency{kvstore.Quorum, level}
+		w.calls = slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return !slices.Contains(callNames, c.name) })
+		w.width = width{hotKeys: true, readsOne: true, pushed: []string{"Holds"}}
+		return w
+	}
 }

@@ -96,13 +96,16 @@ func (w *world) drawDistances(d dice) {
 	}
 }
 
-// crowd makes a world in which calls race most: three distant nodes, and all calls of one kind at a
+// crowd makes a world in which calls race most: three distant nodes, and the calls of one kind at a
 // majority and below.
 func (w *world) crowd(d dice) {
 	w.nodes, w.replicas, w.zones, w.centres = 3, 3, oneOf(d, 2, 3, 3), 1
 	w.distance = oneOf[time.Duration](d, 40, 60, 110) * time.Millisecond
 	w.kinds = []kind{oneOf(d, register, counter, set)}
 	w.calls = slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return c.on != w.kinds[0] })
+	if w.kinds[0] != register && d.oneIn(2) { // A read would bring a change to the other owners before it can be lost.
+		w.calls = w.calls[:1]
+	}
 	w.levels = []kvstore.Consistency{kvstore.Quorum, oneOf(d, kvstore.Quorum, kvstore.One, kvstore.One)}
 	w.faults = slices.DeleteFunc(w.faults, w.cannotHave)
 	if d.oneIn(3) {
