@@ -30,9 +30,35 @@ func TestLostBallotTakesNothingWithIt(t *testing.T) {
 		later := apply(chosen, other("later"), ballot(30))
 		want := apply(later, other("low"), low)
 		for _, pair := range [][2]State{{onLost, later}, {later, onLost}} {
-			merged, err := pair[0].Merge(pair[1])
+			merged, err := pair[0].MergeSibling(pair[1])
 			require.NoError(t, err)
 			require.Equal(t, want.Append(nil), merged.Append(nil), m.Field.Kind)
 		}
+	}
+}
+
+// TestRenewedMutationOutlastsALostBallot: a later ballot has brought back one that the lost one lacked.
+func TestRenewedMutationOutlastsALostBallot(t *testing.T) {
+	ballot := func(stamp uint64) vclock.Dot { return vclock.Dot{Stamp: stamp, Actor: vclock.StrongActor} }
+	onLost := State{}.See(vclock.History{}.Add(ballot(20)))
+	onLost, err := onLost.Apply(Mutation{Kind: MapKind, Field: Field{Name: "low", Kind: CounterKind}}, vclock.Dot{Stamp: 25, Actor: 1})
+	require.NoError(t, err)
+	for _, m := range []Mutation{
+		{Kind: MapKind, Field: Field{Name: "f", Kind: CounterKind}, Delta: 100, Request: "id"},
+		{Kind: MapKind, Field: Field{Name: "f", Kind: SetKind}, Add: []string{"x", "y"}},
+		{Kind: MapKind, Field: Field{Name: "f", Kind: RegisterKind}, Value: []byte("x")},
+	} {
+		revived, err := State{}.Apply(m, ballot(10))
+		require.NoError(t, err)
+		renewed, found := revived.Renew([]vclock.Dot{ballot(10)}, ballot(30))
+		require.True(t, found)
+		merged, err := renewed.MergeSibling(onLost)
+		require.NoError(t, err)
+		want, err := onLost.Apply(m, ballot(30))
+		require.NoError(t, err)
+		require.Equal(t, want.Append(nil), merged.Append(nil), m.Field.Kind)
+
+		_, found = renewed.Renew([]vclock.Dot{ballot(10)}, ballot(40))
+		require.False(t, found)
 	}
 }

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"strings"
-
-	"example.com/kvstore/vclock"
 )
 
 // A field is one entry of a map. Its name and its kind name it, so that fields of
@@ -41,7 +39,7 @@ func setField(fields []field, f field) []field {
 	return slices.Insert(out, i, f)
 }
 
-func joinFields(a []field, seenA vclock.History, b []field, seenB vclock.History) []field {
+func joinFields(a []field, seenA seen, b []field, seenB seen) []field {
 	var j []field
 	for len(a) > 0 || len(b) > 0 {
 		var f field

@@ -373,7 +373,7 @@ func TestOracle(t *testing.T) {
 func TestOracleSees(t *testing.T) {
 	require.ErrorContains(t, oracle(50, func(r *run) {
 		r.merge = func(a, b State) (State, error) {
-			return State{r.kind, a.context.Join(b.context), join(a.store, vclock.History{}, b.store, vclock.History{})}, nil
+			return State{r.kind, a.context.Join(b.context), join(a.store, seen{}, b.store, seen{})}, nil
 		}
 	}), "the history says")
 	for _, change := range []func(*run){

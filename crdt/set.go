@@ -55,7 +55,7 @@ func (s set) change(d vclock.Dot, add, remove []string) set {
 	return slices.CompactFunc(out, func(x, y element) bool { return x.name == y.name })
 }
 
-func joinSets(a set, seenA vclock.History, b set, seenB vclock.History) set {
+func joinSets(a set, seenA seen, b set, seenB seen) set {
 	var j set
 	for len(a) > 0 || len(b) > 0 {
 		var e element

@@ -77,7 +77,14 @@ func (s State) Context() vclock.History { return s.context }
 
 // Merge returns the state that knows what s and t know. It fails with ErrKind when
 // they are of different kinds. It takes time in proportion to the size of both.
-func (s State) Merge(t State) (State, error) {
+func (s State) Merge(t State) (State, error) { return s.merge(t, false) }
+
+// MergeSibling is Merge for the values that one key of a store holds side by side. One of them may
+// have taken in a ballot that has lost, which Merge must not be given: the two could seem to have
+// replaced each other's count. The result may depend on the order in which several are merged.
+func (s State) MergeSibling(t State) (State, error) { return s.merge(t, true) }
+
+func (s State) merge(t State, siblings bool) (State, error) {
 	switch {
 	case s.kind == 0:
 		return t, nil
@@ -86,7 +93,7 @@ func (s State) Merge(t State) (State, error) {
 	case s.kind != t.kind:
 		return State{}, fmt.Errorf("%w: a %v and a %v", ErrKind, s.kind, t.kind)
 	}
-	return State{s.kind, s.context.Join(t.context), join(s.store, s.context, t.store, t.context)}, nil
+	return State{s.kind, s.context.Join(t.context), join(s.store, seen{s.context, siblings}, t.store, seen{t.context, siblings})}, nil
 }
 
 // See returns s with a context that has seen h as well: what other states have of that
@@ -96,8 +103,15 @@ func (s State) See(h vclock.History) State {
 	return s
 }
 
+// seen is the context of one side of a merge.
+type seen struct {
+	vclock.History
+	// lostBallots says that the ballots in it need not be ancestors of the other side's.
+	lostBallots bool
+}
+
 // join merges two stores of one kind.
-func join(a store, seenA vclock.History, b store, seenB vclock.History) store {
+func join(a store, seenA seen, b store, seenB seen) store {
 	return store{
 		counter: counter{
 			totals:   joinItems(a.counter.totals, seenA, b.counter.totals, seenB),
@@ -123,7 +137,7 @@ type item[T any] interface {
 }
 
 // joinItems merges two lists in ascending order of dots.
-func joinItems[T item[T]](a []T, seenA vclock.History, b []T, seenB vclock.History) []T {
+func joinItems[T item[T]](a []T, seenA seen, b []T, seenB seen) []T {
 	var j []T
 	var lostA, lostB []T // the items of ballots that the other side has seen and lacks
 	for len(a) > 0 || len(b) > 0 {
@@ -162,8 +176,8 @@ func joinItems[T item[T]](a []T, seenA vclock.History, b []T, seenB vclock.Histo
 // All ballots share one actor, but a ballot that loses is no ancestor of the later ones. A change at a low
 // level may have taken it in all the same. Each side then seems to have replaced the other's item, and nothing
 // would be left. Mutations in sequence never lead to that, and the later ballot has seen all that was chosen.
-func ofLaterBallot[T item[T]](a []T, seenA vclock.History, b []T, seenB vclock.History) []T {
-	if len(a) == 0 || len(b) == 0 {
+func ofLaterBallot[T item[T]](a []T, seenA seen, b []T, seenB seen) []T {
+	if !seenA.lostBallots || len(a) == 0 || len(b) == 0 {
 		return nil
 	}
 	if cmp.Or(cmp.Compare(lastBallot(seenA), lastBallot(seenB)), a[len(a)-1].at().Compare(b[len(b)-1].at())) > 0 {
@@ -173,13 +187,13 @@ func ofLaterBallot[T item[T]](a []T, seenA vclock.History, b []T, seenB vclock.H
 }
 
 // lastBallot is the stamp up to which a context has seen ballots.
-func lastBallot(seen vclock.History) uint64 {
-	for _, d := range seen.V {
+func lastBallot(s seen) uint64 {
+	for _, d := range s.V {
 		if d.Strong() {
 			return d.Stamp
 		}
 	}
-	return seen.Floor.Stamp
+	return s.Floor.Stamp
 }
 
 // insert returns items with i at its place.

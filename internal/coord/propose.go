@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/vclock"
@@ -17,6 +18,8 @@ var errOvertaken = errors.New("another kind of write has replaced it on its way"
 type decision struct {
 	// write takes the place of all that was found.
 	write *paxos.Value
+	// renew is like write, for a call whose own write has taken effect.
+	renew *paxos.Value
 	// replace is sealed instead of what was found. It may be sent any number of times.
 	replace *vclock.Set
 	// expire has a value that has expired deleted. That is no write of the caller's.
@@ -38,6 +41,8 @@ type strongCall struct {
 	// decide is asked in each round, unless an earlier round's write has taken effect. It judges expiry
 	// by now. An error of its own ends the call at once, with an unknown outcome if a write is in doubt.
 	decide func(f *paxos.Found, now time.Time) (decision, error)
+	// confirm, if not nil, is asked in its place if one has.
+	confirm func(f *paxos.Found, now time.Time) (decision, error)
 	// blind says that the caller learns nothing of the value that the call replaces. So if a plain write
 	// has wiped out what became of the call, it can count as made just before that write.
 	blind bool
@@ -138,6 +143,10 @@ func (c *strongCall) resolve(r *round) (decision, error) {
 		c.revivable = c.proposal.InDoubt() && !c.proposal.Settled(&r.found)
 		seen := r.batch.Found // a copy, since a slow function outlasts the round
 		return c.decide(&seen, r.now)
+	case fate == paxos.Applied && c.confirm != nil && defences.Renewal:
+		c.out.wrote = c.written[ballot]
+		seen := r.batch.Found
+		return c.confirm(&seen, r.now)
 	case fate == paxos.Applied, fate == paxos.Overwritten && c.blind:
 		c.out.wrote = c.written[ballot]
 		return decision{}, nil

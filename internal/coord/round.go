@@ -280,6 +280,8 @@ func (c *strongCall) decideIn(r *round) error {
 		c.out.postponed = true
 	case d.write != nil:
 		c.out.wrote = r.write(*d.write)
+	case d.renew != nil:
+		r.write(*d.renew)
 	case d.expire && r.batch.Wrote():
 		c.out.held = *r.write(deletion)
 	case d.expire:

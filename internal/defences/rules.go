@@ -123,6 +123,8 @@ const (
 	Beside, ExactNewer, SharedPhases = true, true, true
 	// LastRun: the function of an Update runs again only when its earlier write is lost for good.
 	LastRun = true
+	// Renewal: a change that a later ballot has brought into effect gets a new dot.
+	Renewal = true
 	// A full volume takes seals and strong deletes.
 	VitalBallots = true
 	// Floors stand for promises that a start, a heal or a move cannot know.

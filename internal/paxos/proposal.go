@@ -116,6 +116,9 @@ func (f *Found) MayHaveSeen(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.since().Since)
 }
 
+// HasMergedSince reports whether f, or a strong write in it, has taken in a write of no ballot that is above d.
+func (f *Found) HasMergedSince(d vclock.Dot) bool { return d.Less(f.since().Since) }
+
 // Including joins f with the record of a causal write, whose own sibling is the first, and leaves out
 // seals of what its author has seen. The result must be sealed.
 //

@@ -95,7 +95,7 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 		}
 		s, err := crdt.Decode(values[i].Value)
 		if err == nil {
-			s, err = all.Merge(s)
+			s, err = all.MergeSibling(s)
 		}
 		if all = s; err != nil {
 			return crdt.State{}, err

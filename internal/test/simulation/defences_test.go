@@ -33,6 +33,7 @@ func TestSimRaceDefences(t *testing.T) {
 		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 2},
 		{"LowSeals", among(kvstore.One, "crash", "split"), 1044},
 		{"Beside", outbidding(kvstore.One, "add element"), 3},
+		{"Renewal", outbidding(kvstore.One, "add element"), 2},
 		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 1},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
