@@ -63,7 +63,7 @@ type Metrics struct {
 	OpenTables     int    // tables that have a descriptor
 	MetadataBytes  int64  // of indexes, filters and outlines in memory
 	OutlineBytes   int64  // of those, what stays however little memory there is
-	LeftOutBytes   int64  // of indexes and filters for which there is no room
+	LeftOutBytes   int64  // of the indexes and filters of opened tables that are not in memory
 	PageReads      uint64 // pages that were read of indexes for which there is no memory
 	Opens, Evicted uint64 // times that a table was opened; that one gave up a descriptor, filter or index
 	JoinLimits     uint64 // joins that a limit of vclock cut short

@@ -125,18 +125,19 @@ func (f *tableFile) lacks() bool {
 	return o == nil || f.lackedShares(o) > 0 || f.lacksIndex(o)
 }
 
-// leftOut is the size of the table's filter and index, as far as there is no room for them.
+// leftOut is the size of the table's filter and index, as far as they are not in memory. A part that would fit
+// counts too, since it may only fit in the place of another.
 func (f *tableFile) leftOut() (bytes int64) {
 	o := f.outline.Load()
 	if o == nil {
 		return 0
 	}
-	shares := f.lackedShares(o)
+	shares := 0
 	if p := f.filter.Load(); p != nil {
 		shares = p.shares
 	}
 	bytes = o.FilterBytes(table.WholeFilter) - o.FilterBytes(shares)
-	if f.index.Load() == nil && !f.t.metadata.fits(indexRank, o.IndexBytes()) {
+	if f.index.Load() == nil {
 		bytes += o.IndexBytes()
 	}
 	return bytes
