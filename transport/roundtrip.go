@@ -26,6 +26,8 @@ type roundTrips struct {
 		sync.Mutex
 		last  [keptTrips]time.Duration // a ring
 		count uint64
+		// answered is when NoteAnswer last took a round trip in.
+		answered time.Time
 	}
 }
 
@@ -35,6 +37,22 @@ func (p *Peer) RoundTrip() time.Duration { return time.Duration(p.trips.shortest
 // UsualRoundTrip is the median of the last round trips, or 0 before there are several. Another peer
 // whose RoundTrip is well above it is further away, and not just by jitter.
 func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.usual.Load()) }
+
+// NoteAnswer takes in the round trip of a call that the peer answers at once, and has answered just now.
+// Of calls that were under way together only the first counts. One pause of either node holds them all up,
+// and would otherwise look like a longer route.
+func (p *Peer) NoteAnswer(sent time.Time) {
+	t, answered := &p.trips, now()
+	t.mu.Lock()
+	overlaps := sent.Before(t.mu.answered)
+	if !overlaps {
+		t.mu.answered = answered
+	}
+	t.mu.Unlock()
+	if !overlaps {
+		p.NoteRoundTrip(answered.Sub(sent))
+	}
+}
 
 // NoteRoundTrip takes in how long a call took that the peer answers at once.
 func (p *Peer) NoteRoundTrip(took time.Duration) {
@@ -65,7 +83,7 @@ type pong struct {
 
 func (a pong) Complete(_ uint64, _ []byte, err error) {
 	if _, refused := errors.AsType[*RemoteError](err); err == nil || refused {
-		a.peer.NoteRoundTrip(now().Sub(a.sent))
+		a.peer.NoteAnswer(a.sent)
 		if a.peer.UsualRoundTrip() == 0 {
 			a.peer.Ping()
 		} else if a.peer.m.cfg.AsClient {

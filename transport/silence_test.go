@@ -69,3 +69,27 @@ func TestRoundTrip(t *testing.T) {
 	}
 	require.Equal(t, time.Second, p.RoundTrip())
 }
+
+// TestPauseIsNoLongerRoute: the answers that one pause has held up leave the round trip as it was.
+func TestPauseIsNoLongerRoute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p Peer
+		p.NoteAnswer(time.Now().Add(-time.Millisecond))
+		var calls []time.Time
+		for range 2 * keptTrips {
+			calls = append(calls, time.Now())
+			time.Sleep(time.Second)
+		}
+		for _, sent := range calls {
+			p.NoteAnswer(sent)
+		}
+		require.Equal(t, time.Millisecond, p.RoundTrip())
+
+		for range keptTrips {
+			sent := time.Now()
+			time.Sleep(time.Second)
+			p.NoteAnswer(sent)
+		}
+		require.Equal(t, time.Second, p.RoundTrip())
+	})
+}

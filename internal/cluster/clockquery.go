@@ -52,7 +52,7 @@ func (c *clocks) ask(n *Node, long bool) {
 			if epoch := word(body, 4); epoch > c.View().Number {
 				c.members.hear(n.Addr, epoch)
 			}
-			n.Peer.NoteRoundTrip(run.Since(sent))
+			n.Peer.NoteAnswer(sent)
 			c.answered(n.ID, body, run.Since(sent))
 		}
 	}), 0)
