@@ -36,6 +36,7 @@ const (
 type round struct {
 	ballot
 	low, leads bool // its ballot is as low as may be, or ahead of the time
+	reads      bool // none of its calls can write
 	found      paxos.Found
 	began      time.Time // when it was promised, by run.Now
 	now        time.Time // by which its calls judge expiry
@@ -152,7 +153,7 @@ func (p *phase) beginRound(r *round) error {
 	if took := run.Since(asked); err == nil && (l.trip == 0 || took < l.trip) {
 		l.trip = took
 	}
-	amongWrites := err == nil && !r.low && !r.leads && r.amongPlainWrites(l.trip)
+	amongWrites := err == nil && !r.reads && !r.low && !r.leads && r.amongPlainWrites(l.trip)
 	if amongWrites {
 		p.release(&r.ballot)
 		err = errOutbid
@@ -188,7 +189,7 @@ func (p *phase) beginRound(r *round) error {
 
 // amongPlainWrites reports whether a plain write was stamped within about a round trip of the ballot. Others
 // are then likely to be on their way above it. They would overtake the round's record, and wipe out what
-// tells its calls whether they have taken effect.
+// tells its calls whether they have taken effect. A round of reads has nothing to lose by that.
 func (r *round) amongPlainWrites(trip time.Duration) bool {
 	last := r.found.Max()
 	return r.found.IsPlain() && !last.Strong() && vclock.StampTime(r.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*trip
@@ -222,6 +223,7 @@ func (p *phase) chooseBallot(r *round) {
 	p.lines.Unlock()
 	r.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.draw(), Hold: hold}
 	r.asksAll = l.busy || p.store.Ballots.Contests(r.Token, vclock.Dot{})
+	r.reads = reads
 	r.low = (reads || l.onlySeals) && !inDoubt && l.lows < maxLowBallots && defences.LowSeals
 
 	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
