@@ -47,6 +47,9 @@ func (s *sim) reaches(o *op, until time.Duration) bool {
 	if o.node == byClient || s.happened(placement) {
 		return !lossy && len(away) == 0
 	}
+	if s.losesCoordinator(o) {
+		return false
+	}
 	reached := slices.DeleteFunc(slices.Clone(o.owners), func(i int) bool { return slices.Contains(away, i) })
 	needed := len(o.owners)
 	switch {
@@ -57,6 +60,19 @@ func (s *sim) reaches(o *op, until time.Duration) bool {
 		needed = len(o.owners)/2 + 1
 	}
 	return !lossy && !slices.Contains(away, o.node) && len(o.owners) > 0 && len(reached) >= needed
+}
+
+// losesCoordinator reports whether an owner goes away just as it may have been given a call to coordinate. The
+// call must stay with it, or it could be made twice (rule: one-coordinator). An owner that was away before is
+// no excuse, since a probe finds that out.
+func (s *sim) losesCoordinator(o *op) bool {
+	causal := o.key.kind == siblings || o.key.kind != register && !o.majority()
+	handedOver := causal && o.changes() && o.key.kind != mutex
+	return handedOver && slices.ContainsFunc(s.harms, func(h *harm) bool {
+		hitsOwner := slices.ContainsFunc(h.nodes, func(i int) bool { return slices.Contains(o.owners, i) })
+		meanwhile := o.start < h.from && h.from < o.start+s.patience()
+		return h.aftermath > 0 && hitsOwner && meanwhile
+	})
 }
 
 // ownersOf gives the owners of a key as some node knows them.
