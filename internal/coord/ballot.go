@@ -22,6 +22,11 @@ var errOutbid = errors.New("other calls of the key came in between")
 // spareVoterAfter is how long a prepare waits for its majority before it asks another owner as well.
 const spareVoterAfter = 10 * time.Millisecond
 
+// heldTrips is for how many round trips a ballot holds its key, beyond the time that its calls may take. The hold
+// begins at each owner by itself. The record comes a round trip later at the earliest, and later still if the
+// prepare has to wait behind other ballots at another owner. A ballot that is outbid then leaves its calls in doubt.
+const heldTrips = 3
+
 // A ballot is one attempt to have a record chosen, at the owners of one epoch.
 type ballot struct {
 	paxos.Prepare
@@ -47,8 +52,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		return paxos.Found{}, err
 	}
 	call, prepare := c.reads.Get(), b.Prepare
-	// The hold begins at the owner, and the record comes a round trip later at the earliest.
-	prepare.Hold = min(b.Hold+cluster.LongestRoundTrip(b.targets), paxos.MaxHold)
+	prepare.Hold = min(b.Hold+heldTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxHold)
 	if call == nil {
 		return paxos.Found{}, f.Because(errTooManyReads)
 	}

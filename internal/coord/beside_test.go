@@ -143,13 +143,18 @@ func TestSimChosenBallotReplacesLowChanges(t *testing.T) {
 
 // TestSimLowChangesFailNoOthers: they are newer than a ballot by the time that its record arrives, but stand beside it.
 func TestSimLowChangesFailNoOthers(t *testing.T) {
-	o := regions(55 * time.Millisecond)
+	for _, distance := range []time.Duration{55 * time.Millisecond, 110 * time.Millisecond, 150 * time.Millisecond} {
+		t.Run(distance.String(), func(t *testing.T) { lowChangesFailNoOthers(t, regions(distance)) })
+	}
+}
+
+func lowChangesFailNoOthers(t *testing.T, o *kvtest.Options) {
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
 	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		var added atomic.Int64
-		together(5, func(i int) {
-			level := []kvstore.Consistency{kvstore.Quorum, kvstore.Quorum, kvstore.One, kvstore.One, kvstore.One}[i]
-			for end := c.Now() + 10*time.Second; c.Now() < end; time.Sleep(time.Duration(20+i) * time.Millisecond) {
+		together(6, func(i int) {
+			level := []kvstore.Consistency{kvstore.Quorum, kvstore.One}[i/3] // so each node has both
+			for end := c.Now() + 20*time.Second; c.Now() < end; time.Sleep(time.Duration(20+i) * time.Millisecond) {
 				require.NoError(t, db(c, i).Counter("key").Add(ctx, 1, level))
 				added.Add(1)
 			}
