@@ -227,7 +227,7 @@ func (h *Hints) delivered(d *delivery) {
 	}
 	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.Rest(pace.CatchUp, d.worked))
 	if len(d.hints) > 0 { // marks that are known already pass no log, so their answer says nothing of room for hints
-		f.window.Answered(d.answer.Took, d.worked+reply.Credit.After)
+		f.window.Answered(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.Crowded())
 	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }

@@ -120,7 +120,7 @@ func (f *feed) next() *page {
 
 // stored ends the use of a page that took this node so long to store, and pauses.
 func (f *feed) stored(pg *page, worked, pause time.Duration) {
-	f.window.Answered(pg.took, worked+pause)
+	f.window.Answered(pg.took, worked+pause, f.store.Throttle.Crowded())
 	pg.free()
 	f.pause(pause)
 }

@@ -22,6 +22,9 @@ const (
 	pullRetry = 500 * time.Millisecond
 	// pauseAbove is the least pause that is worth a timer. Shorter ones add up.
 	pauseAbove = time.Millisecond
+	// maxOverslept bounds how much of a pause that took too long counts towards the next ones. In a busy
+	// program each takes 10 ms or more, since the goroutine then has to wait for a core.
+	maxOverslept = 100 * time.Millisecond
 )
 
 // pullLoop drops what has moved away, and pulls what moves here.
@@ -162,7 +165,7 @@ func (x *pass) pause(d time.Duration) {
 	x.rest += d
 	if began := run.Now(); x.rest > pauseAbove {
 		x.awaitNext(x.view, began.Add(x.rest))
-		x.rest = max(x.rest-run.Since(began), -pauseAbove) // a new epoch only puts the rest off
+		x.rest = max(x.rest-run.Since(began), -maxOverslept) // a new epoch only puts the rest off
 	}
 }
 

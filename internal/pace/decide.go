@@ -71,6 +71,9 @@ type Load struct {
 	Spare int64
 }
 
+// Crowded reports whether the cores are known to have nothing to spare.
+func (l Load) Crowded() bool { return l.Idle < reserve*l.Cores }
+
 // A Grant is how fast a job may go.
 type Grant struct {
 	// Share is the part of the time in which it may work, above 0 and at most 1.

@@ -8,6 +8,9 @@ const (
 	// An answer counts as queued if it took half as long again as the quickest one, and more than
 	// queuedAfter. Below that, the difference may be one between near and far sources.
 	queuedAfter = 200 * time.Millisecond
+	// crowdedWait is how long an answer may wait for cores, if none is idle. It passes a dozen goroutines, and each
+	// of them waits 10 ms for every one that computes ahead of it.
+	crowdedWait = 400 * time.Millisecond
 )
 
 // A Window is the number of messages that a transfer keeps on their way. It doubles in each round trip
@@ -26,14 +29,21 @@ func (w *Window) Size() int { return int(w.size) }
 
 // Answered notes that an answer took so long to come, and that the transfer spends so much time on it,
 // in work and in pauses. By Little's law, more messages than fit into a round trip would only wait.
-func (w *Window) Answered(took, spent time.Duration) {
+//
+// Messages that wait for a core do so side by side, unlike those on a thin link. So on a crowded node that
+// wait counts as part of the round trip.
+func (w *Window) Answered(took, spent time.Duration, crowded bool) {
 	if w.quickest == 0 || took < w.quickest {
 		w.quickest = max(took, 1)
 	}
+	roundTrip, queued := w.quickest, max(w.quickest*3/2, queuedAfter)
+	if crowded {
+		roundTrip, queued = min(took, roundTrip+crowdedWait), queued+crowdedWait
+	}
 	step := 1.0
-	if took > max(w.quickest*3/2, queuedAfter) {
+	if took > queued {
 		step = -0.5
 	}
-	useful := w.least + float64(w.quickest)/float64(max(spent, 1))
+	useful := w.least + float64(roundTrip)/float64(max(spent, 1))
 	w.size = max(w.least, min(w.size+step, useful, MaxWindow))
 }

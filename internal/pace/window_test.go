@@ -22,9 +22,25 @@ func TestWindow(t *testing.T) {
 	} {
 		w := NewWindow(1)
 		for range 100 {
-			w.Answered(max(c.roundTrip, time.Duration(w.Size())*c.onWire), c.each)
+			w.Answered(max(c.roundTrip, time.Duration(w.Size())*c.onWire), c.each, false)
 		}
 		require.GreaterOrEqual(t, w.Size(), c.least, c.name)
 		require.LessOrEqual(t, w.Size(), c.most, c.name)
 	}
+}
+
+// TestWindowOfACrowdedNode: the first answer was lucky, and the others wait for cores.
+func TestWindowOfACrowdedNode(t *testing.T) {
+	const ms = time.Millisecond
+	sizeAfter := func(onWire time.Duration, crowded bool) int {
+		w := NewWindow(1)
+		w.Answered(ms, ms, crowded)
+		for range 100 {
+			w.Answered(250*ms+time.Duration(w.Size())*onWire, ms, crowded)
+		}
+		return w.Size()
+	}
+	require.Equal(t, 1, sizeAfter(0, false))
+	require.Equal(t, MaxWindow, sizeAfter(0, true))
+	require.LessOrEqual(t, sizeAfter(100*ms, true), 4, "a thin link still counts")
 }

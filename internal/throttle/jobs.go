@@ -28,6 +28,15 @@ func (t *Throttle) Grant(job pace.Job) pace.Grant {
 	return pace.Decide(load, job, t.mu.debts.Age(now, job))
 }
 
+// Crowded reports whether no core is idle, whoever keeps them busy.
+func (t *Throttle) Crowded() bool {
+	var load pace.Load
+	if t.cores != nil {
+		load.Cores, load.Idle = t.cores.Read()
+	}
+	return load.Crowded()
+}
+
 // Rest is how long a job has to pause after it has worked for so long.
 func (t *Throttle) Rest(job pace.Job, worked time.Duration) time.Duration {
 	return t.Grant(job).Rest(worked)
