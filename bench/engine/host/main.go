@@ -1,0 +1,154 @@
+// Host measures kvstore through its root package in a program that is busy, small or brief.
+//
+//	go run -C bench/engine -tags pebblegozstd ./host -trials 'busy|service'
+//
+// Each trial has a yardstick, which is Pebble or the same work in an idle program. The two take turns, each
+// in a process of its own. A ratio above 1 says that the trial did better than its yardstick.
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log"
+	"os"
+	"os/exec"
+	"regexp"
+	"time"
+
+	"example.com/kvstore/bench/internal/meter"
+)
+
+// jobVariable has the job of a child process.
+const jobVariable = "KVSTORE_BENCH_HOST"
+
+// settings are the same for all trials of a run.
+type settings struct {
+	Time      time.Duration
+	BriefKeys int
+	MovedKeys int
+}
+
+// A job is one side of one trial.
+type job struct {
+	settings
+	Trial     string
+	Yardstick bool
+	Dir       string
+}
+
+// A figure is one result of a job.
+type figure struct {
+	Unit         string
+	Value        float64
+	MoreIsBetter bool
+}
+
+func main() {
+	log.SetFlags(0)
+	if runAsChild() {
+		return
+	}
+	var s settings
+	flag.DurationVar(&s.Time, "time", 2*time.Second, "how long a rate or a latency is measured")
+	flag.IntVar(&s.BriefKeys, "brief", 20_000, "keys in the store that is opened briefly")
+	flag.IntVar(&s.MovedKeys, "moved", 200_000, "keys of the replica that is restored or handed over")
+	rounds := flag.Int("rounds", 5, "how often each trial runs")
+	pattern := flag.String("trials", "", "a regular expression for the names of the trials to run")
+	flag.Parse()
+	wanted, err := regexp.Compile(*pattern)
+	check(err)
+	check(compare(os.Stdout, wanted, s, *rounds))
+}
+
+// check ends the process on an error, since a figure of a store that has failed means nothing.
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// runAsChild does the job of this process, and reports whether it has one.
+func runAsChild() bool {
+	text := os.Getenv(jobVariable)
+	if text == "" {
+		return false
+	}
+	var j job
+	check(json.Unmarshal([]byte(text), &j))
+	for _, t := range trials {
+		if t.name == j.Trial {
+			check(json.NewEncoder(os.Stdout).Encode(t.run(j)))
+		}
+	}
+	return true
+}
+
+// compare runs the trials that are wanted, and prints their table.
+func compare(out io.Writer, wanted *regexp.Regexp, s settings, rounds int) error {
+	table := meter.NewTable("trial", "unit", "kvstore", "yardstick", "ratio")
+	for _, t := range trials {
+		if !wanted.MatchString(t.name) {
+			continue
+		}
+		var ours, theirs [][]figure
+		for range rounds {
+			our, err := measure(job{settings: s, Trial: t.name})
+			if err != nil {
+				return err
+			}
+			their, err := measure(job{settings: s, Trial: t.name, Yardstick: true})
+			if err != nil {
+				return err
+			}
+			ours, theirs = append(ours, our), append(theirs, their)
+		}
+		addRows(table, t.name, ours, theirs)
+	}
+	if len(table.Rows) == 0 {
+		return errors.New("no trial has run; check -trials and -rounds")
+	}
+	_, err := fmt.Fprint(out, table)
+	return err
+}
+
+// measure has a child process do a job in a directory of its own.
+func measure(j job) (figures []figure, err error) {
+	if j.Dir, err = os.MkdirTemp("", "host"); err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(j.Dir)
+	text, err := json.Marshal(j)
+	if err != nil {
+		return nil, err
+	}
+	child := exec.Command(os.Args[0])
+	child.Env, child.Stderr = append(os.Environ(), jobVariable+"="+string(text)), os.Stderr
+	answer, err := child.Output()
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", j.Trial, err)
+	}
+	err = json.Unmarshal(answer, &figures)
+	return figures, err
+}
+
+// addRows adds a row for each figure of a trial. ours and theirs have the figures of each round.
+func addRows(table *meter.Table, trial string, ours, theirs [][]figure) {
+	if len(ours) == 0 {
+		return
+	}
+	for i, f := range ours[0] {
+		var our, their, ratios []float64
+		for round := range ours {
+			a, b := ours[round][i].Value, theirs[round][i].Value
+			ratio := b / a
+			if f.MoreIsBetter {
+				ratio = a / b
+			}
+			our, their, ratios = append(our, a), append(their, b), append(ratios, ratio)
+		}
+		table.Add(trial, f.Unit, meter.Short(meter.Median(our)), meter.Short(meter.Median(their)), meter.Ranged(ratios))
+	}
+}

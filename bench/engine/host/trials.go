@@ -1,0 +1,145 @@
+package main
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"runtime/debug"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/bench/internal/meter"
+)
+
+var trials = []struct {
+	name string
+	run  func(job) []figure
+}{
+	{"idle, 1 writer", writing{nodes: 1, writers: 1}.run},
+	{"idle, 4 writers", writing{nodes: 1, writers: 4}.run},
+	{"busy, 4 writers", writing{nodes: 1, writers: 4, busy: true}.run},
+	{"busy, 64 writers", writing{nodes: 1, writers: 64, busy: true}.run},
+	{"busy, 64 writers, three nodes", writing{nodes: 3, writers: 64, busy: true}.run},
+	{"service", service{nodes: 1}.run},
+	{"service, three nodes", service{nodes: 3}.run},
+	{"brief", openBriefly},
+	{"small", openSmallStores},
+	{"pressure, lost replica", restoreReplica},
+	{"pressure, handover", handOver},
+}
+
+// smallKeys is how many keys a small store has.
+const smallKeys = 1000
+
+// keepBusy runs two goroutines for each processor that only compute, until stop is called.
+func keepBusy() (stop func()) {
+	var stopped atomic.Bool
+	for range 2 * runtime.GOMAXPROCS(0) {
+		go func() {
+			for !stopped.Load() {
+			}
+		}()
+	}
+	return func() { stopped.Store(true) }
+}
+
+// writing measures the rate of synced puts.
+type writing struct {
+	nodes, writers int
+	busy           bool
+}
+
+func (w writing) run(j job) []figure {
+	s := j.open("store", w.nodes)
+	defer s.close()
+	fill(s, smallKeys, 16)
+	if w.busy {
+		defer keepBusy()()
+	}
+	var puts atomic.Int64
+	var writers sync.WaitGroup
+	began := time.Now()
+	for range w.writers {
+		writers.Go(func() {
+			for v := value(); time.Since(began) < j.Time; puts.Add(1) {
+				s.put(key(rand.IntN(100_000)), v)
+			}
+		})
+	}
+	writers.Wait()
+	return []figure{{"puts/s", float64(puts.Load()) / time.Since(began).Seconds(), true}}
+}
+
+// A service has requests that arrive at random. Each gets a key, computes, and puts the key. It measures
+// the time that a request spends in the store.
+type service struct{ nodes int }
+
+// A request computes for requestWork, and all requests together take serviceLoad of the processors.
+const requestWork, serviceLoad = 2 * time.Millisecond, 0.7
+
+func (v service) run(j job) []figure {
+	s := j.open("store", v.nodes)
+	defer s.close()
+	fill(s, smallKeys, 16)
+	meanGap := float64(requestWork) / serviceLoad / float64(runtime.GOMAXPROCS(0))
+	arrivals := rand.New(rand.NewPCG(1, 1))
+	var mu sync.Mutex
+	var inStore meter.Histogram
+	var requests sync.WaitGroup
+	began := time.Now()
+	for due := time.Duration(0); due < j.Time; due += time.Duration(arrivals.ExpFloat64() * meanGap) {
+		time.Sleep(time.Until(began.Add(due)))
+		requests.Go(func() {
+			took := request(s)
+			mu.Lock()
+			defer mu.Unlock()
+			inStore.Add(took)
+		})
+	}
+	requests.Wait()
+	return []figure{{Unit: "p50 ms", Value: inStore.Micros(0.5) / 1000}, {Unit: "p99 ms", Value: inStore.Micros(0.99) / 1000}}
+}
+
+// request gives how long its two calls have taken.
+func request(s store) time.Duration {
+	k, v, began := key(rand.IntN(smallKeys)), value(), time.Now()
+	s.get(k)
+	got := time.Now()
+	for time.Since(got) < requestWork {
+	}
+	computed := time.Since(got)
+	s.put(k, v)
+	return time.Since(began) - computed
+}
+
+// openBriefly opens a store, gets one key and closes it, as a command does.
+func openBriefly(j job) []figure {
+	const runs = 10
+	s := j.open("store", 1)
+	fill(s, j.BriefKeys, 16)
+	s.close()
+	began, written := time.Now(), meter.Self.DeviceWritten()
+	for i := range runs {
+		s = j.open("store", 1)
+		s.get(key(i))
+		s.close()
+	}
+	return []figure{
+		{Unit: "ms", Value: time.Since(began).Seconds() * 1000 / runs},
+		{Unit: "kB written", Value: float64(meter.Self.DeviceWritten()-written) / 1000 / runs},
+	}
+}
+
+// openSmallStores measures the memory of an open store with few keys.
+func openSmallStores(j job) []figure {
+	const stores = 20
+	before := meter.Self.Anonymous()
+	for i := range stores {
+		s := j.open(fmt.Sprint(i), 1)
+		defer s.close()
+		fill(s, smallKeys, 16)
+	}
+	debug.FreeOSMemory()
+	return []figure{{Unit: "MB", Value: (float64(meter.Self.Anonymous()) - float64(before)) / 1e6 / stores}}
+}
