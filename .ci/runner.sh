@@ -1,0 +1,53 @@
+# Runs steps, times them, and tells what has failed.
+
+# run_all runs the named steps, or all, and tells which have not passed.
+run_all() {
+	local failed=()
+	make_work
+	echo "$(go version), $cores CPUs, commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown)"
+	if (($# > 0)); then
+		run_steps 0 "$@"
+	else
+		# A pipeline, unlike a job in the background, ends as a whole on Ctrl-C.
+		run_steps 5 "${computing[@]}" >"$work/computing" | run_steps 0 "${waiting[@]}"
+		cat "$work/computing"
+		run_steps 0 test
+		set -- "${computing[@]}" "${waiting[@]}" test
+	fi
+	for step in "$@"; do
+		[[ -e $work/$step.ok ]] || failed+=("$step")
+	done
+	if ((${#failed[@]} > 0)); then
+		for step in "${failed[@]}"; do
+			printf '\n== what failed in %s\n' "$step"
+			failures <"$work/$step"
+		done
+		printf '\nFAIL: %s\n' "${failed[*]}"
+		return 1
+	fi
+	echo "all steps ok, $SECONDS s"
+}
+
+# run_steps runs the steps $2... in turn with the niceness $1, in CI under what is left of the budget.
+run_steps() {
+	local step status limit TIMEFORMAT='%0R s, %P %% of a core'
+	for step in "${@:2}"; do
+		status=0 limit=()
+		if [[ -n "${CI-}" ]]; then
+			limit=(timeout --kill-after=10 "$((CI_BUDGET > SECONDS ? CI_BUDGET - SECONDS : 1))")
+		fi
+		printf '\n== %s\n' "$step"
+		{ time nice -n "$1" "${limit[@]}" bash .ci/run --call "step_$step" </dev/null 2>&1 | tee "$work/$step" || status=$?; } 2>"$work/$step.time"
+		if ((status == 0)); then
+			echo "-- $step: ok, $(<"$work/$step.time")"
+			touch "$work/$step.ok"
+		else
+			echo "-- $step: FAILED (exit status $status), $(<"$work/$step.time")"
+		fi
+	done
+}
+
+# failures picks from the log of a step the lines that name what has failed, for the end of the whole log.
+failures() {
+	awk '/^ *--- FAIL|^panic: |DATA RACE/ {left = 8} /^FAIL./ && !left {left = 1} left && shown++ < 60 {print substr($0, 1, 200)} left {left--}'
+}

@@ -1,0 +1,51 @@
+# The steps that read the code and run none of it.
+
+platforms=(darwin/arm64 windows/amd64 linux/arm64 linux/386 linux/arm)
+
+step_format() {
+	local unformatted
+	unformatted=$(gofmt -l .)
+	if [[ -n "$unformatted" ]]; then
+		printf 'run "gofmt -w" on\n%s\n' "$unformatted"
+		return 1
+	fi
+}
+
+step_vet() {
+	show go vet ./...
+	show go vet "$tags,replayable" $(tagged)
+}
+
+step_staticcheck() {
+	local bin
+	export GOGC=$tool_gc
+	bin=$(mktemp -d)
+	trap "rm -rf '$bin'" EXIT
+	show go build -C tools -o "$bin/staticcheck" honnef.co/go/tools/cmd/staticcheck
+	show "$bin/staticcheck" ./...
+	show "$bin/staticcheck" "$tags,replayable" $(tagged)
+	for module in $(modules); do
+		if has_packages "$module"; then
+			echo "in $module:"
+			(cd "$module" && show "$bin/staticcheck" "$analysed_tags" ./...)
+		fi
+	done
+}
+
+# The import graph, the banned calls, the list of dependencies.
+step_imports() {
+	show go test -vet=off -count=1 ./internal/test/archtest
+}
+
+# Types only: a build compiles the standard library again for each platform.
+step_cross() {
+	show go run tools/crosscheck/main.go "${platforms[@]}"
+}
+
+# The real builds, for `make torture`.
+step_crossbuild() {
+	local target
+	for target in "${platforms[@]}"; do
+		show env CGO_ENABLED=0 GOOS="${target%/*}" GOARCH="${target#*/}" go build ./...
+	done
+}

@@ -1,0 +1,101 @@
+# The steps that try the product with other programs, which they install.
+
+# The programs that the gateways and the alerts are tested with.
+step_install() {
+	local sudo= package=prometheus
+	((EUID == 0)) || sudo=sudo
+	if ! { command -v curl redis-server redis-cli redis-benchmark | awk 'END {exit NR != 4}' && /usr/bin/python3 -c 'import redis, django_redis, cachelib, limits'; }; then
+		show $sudo apt-get update -qq
+		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends curl redis-server redis-tools \
+			python3-redis python3-django python3-django-redis python3-cachelib python3-limits
+	fi
+	# The package is only unpacked, since installing it would start a server.
+	if ! command -v promtool >/dev/null; then
+		show $sudo apt-get update -qq
+		[[ -z "$(apt-cache show promtool 2>/dev/null)" ]] || package=promtool # from Debian 13 on
+		make_work
+		(cd "$work" && show apt-get download -qq "$package" && dpkg-deb -x ./*.deb unpacked)
+		show $sudo install "$work/unpacked/usr/bin/promtool" /usr/local/bin
+	fi
+}
+
+# Each alert fires when it should, and not on a healthy cluster.
+step_alerts() {
+	show promtool check rules contrib/monitoring/alerts.yml
+	show promtool test rules contrib/monitoring/alerts_test.yml
+}
+
+# Libraries of Redis in three languages, against three processes. They run in a copy, since
+# node_modules has Go files that the other steps would find.
+step_libraries() {
+	make_work
+	show go build -C cmd/kvctl -o "$work/kvctl" .
+	cp -R contrib/resp/libraries "$work"
+	show go test -C contrib/resp/libraries -c -vet=off -o "$work/libraries.test" .
+	cd "$work/libraries"
+	show npm ci --prefer-offline --ignore-scripts --no-audit --no-fund
+	show npm run --silent lint
+	KVCTL=$work/kvctl show "$work/libraries.test" -test.v -test.timeout=5m
+}
+
+# The archive against a real S3 server on loopback, SeaweedFS from conda-forge.
+step_s3() {
+	local dir tools=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-s3-tools
+	if ! command -v weed >/dev/null && [[ ! -e $tools/complete ]]; then
+		rm -rf "$tools"
+		show micromamba create -q -y -p "$tools" -c conda-forge seaweedfs
+		touch "$tools/complete"
+	fi
+	for dir in contrib/s3 cmd/kvctl; do
+		show env PATH="$tools/bin:$PATH" KVSTORE_S3=1 go test -C "$dir" -vet=off -count=1 -run RealServer .
+	done
+}
+
+# The files in deploy, and the commands of docs/deploy.md, with nodes in network namespaces. That
+# takes root. Compose and an API server of Kubernetes come from conda-forge.
+step_deploy() {
+	local sudo= tools=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-deploy-tools
+	((EUID == 0)) || sudo=sudo
+	if ! $sudo sh -c 'for name in ip openssl curl systemd-analyze; do command -v $name || exit; done' >/dev/null; then
+		show $sudo apt-get update -qq
+		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends iproute2 openssl curl systemd
+	fi
+	command -v promtool >/dev/null || step_install
+	if ! command -v micromamba >/dev/null; then
+		echo 'micromamba is missing, so Compose and Kubernetes check their files only if they are installed'
+	elif [[ ! -e $tools/complete ]]; then
+		rm -rf "$tools"
+		show micromamba create -q -y -p "$tools" -c conda-forge docker-compose kubernetes-server kubernetes-client etcd
+		touch "$tools/complete"
+	fi
+	# The tests mostly wait, so all of them run at once.
+	show $sudo env PATH="$tools/bin:$PATH:/usr/sbin:/sbin" KVSTORE_DEPLOY=1 go test -C deploy/test -vet=off -count=1 -parallel 16 -timeout 15m .
+}
+
+# The demo kills a process under load and exits non-zero when a write was lost.
+step_demo() {
+	show go run ./examples/cluster -headless -files "$DEMO_FILES"
+}
+
+# The console and the demo's buttons, in Chromium. The scripts are checked and run in a copy, so that
+# no node_modules gets into the tree.
+step_console() {
+	local sudo=
+	((EUID == 0)) || sudo=sudo
+	if [[ -z "${CHROMIUM-}" ]] && ! command -v chromium >/dev/null; then
+		show $sudo apt-get update -qq
+		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium fonts-liberation
+	fi
+	make_work
+	export STAGE=$work/stage DEMO=$work/demo KVCTL=$work/kvctl
+	show go build -o "$STAGE" ./admin/testdata/stage
+	show go build -o "$DEMO" ./examples/cluster
+	show go build -C cmd/kvctl -o "$KVCTL" .
+	cp -R admin examples "$work"
+	awk '/^```/ {inside = $0 == "```js" && !blocks++; next} inside' docs/http.md >"$work/admin/browser/watch.js"
+	cd "$work"
+	mv admin/browser/{.npmrc,package.json,package-lock.json,eslint.config.js,tsconfig.json} .
+	show npm ci --prefer-offline --ignore-scripts --no-audit --no-fund
+	show npm run --silent lint
+	show node --test --test-concurrency=2 --test-reporter=spec admin/browser/*.test.js examples/cluster/*.test.js
+}

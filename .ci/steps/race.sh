@@ -1,0 +1,29 @@
+# The tests under the race detector.
+
+# These tests have one caller, and are about amounts of data or about answering as Redis does. Others take the
+# same paths under the race detector and with the tag, and `make torture` runs these so too.
+unraced='FiltersShareMemory|GarbageUnderLoad|ClutterGoes|ReserveGrows|DeletedSpaceComesBack|TooLargeIsRefusedAtOnce'
+unraced+='|CostOfFirstState|TheBulkIsStoredOnce|ScanDoesBoundedWork|AStepCostsWhatItsCommandsDo'
+unraced+='|ScriptsAnswerAsInRedis|GeneratedScriptsAnswerAsInRedis|EditsOfASetInOneStepAreThoseOfRedis'
+
+# The race detector is for packages that start goroutines or share memory, themselves or in
+# their tests. -short leaves out the simulations, which have their own step, and the sweeps
+# of lsm. The tests of lsm/internal/table and contrib/resp/internal/script start no goroutine; those of
+# lsm and contrib/resp share their readers and their cache.
+step_race() {
+	local packages race=(-race -short -vet=off "$tags" -count=1)
+	packages=$(packages_with '^[[:space:]]+go [[:alpha:]]|\.Go\(|^(import|[[:space:]]).*"(sync|sync/atomic|testing/synctest)"$' $CI_ONLY |
+		sed '\|/lsm/internal/table$|d' | longest_first)
+	if [[ -z "$packages" ]]; then
+		echo 'no package with goroutines'
+		return
+	fi
+	# By default the detector sleeps for a second when a process ends, and maps new shadow
+	# memory for every large buffer: those page faults are half the time of lsm's crash tests.
+	export GORACE='atexit_sleep_ms=0 clear_shadow_mmap_threshold=4194304'
+	show go test "${race[@]}" -timeout 20m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
+	# Of the long tests, these share the most memory between goroutines.
+	[[ $CI_ONLY != ./... ]] || show go test "${race[@]}" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect)$' \
+		./transport ./internal/{watch,cluster,test/nodetest}
+	[[ $CI_ONLY != ./... ]] || show go test -C contrib/resp "${race[@]}" -skip "^Test($unraced)\$" .
+}

@@ -1,0 +1,36 @@
+# The steps that hold this version to the released ones, and try a release.
+
+# Programs written against the newest release, and so against all, build with this version: no
+# exported name of the store, of contrib/resp or of contrib/s3 is gone or means something else.
+step_released() {
+	local status=0 dir module changes flags
+	make_work
+	mkdir "$work/released"
+	tools/released.sh "$work/released" || status=$?
+	((status != 3)) || return 0 # a clone without history
+	((status == 0))
+	show go build -C tools -o "$work/apidiff" golang.org/x/exp/cmd/apidiff
+	for dir in . contrib/resp contrib/s3; do
+		module=$(go list -C "$dir" -m)
+		if [[ $dir == . ]]; then
+			# With -trimpath the build cache has the release from the last run, whatever its directory.
+			flags=-trimpath
+		else
+			# On the present store, all that the module imports is compiled for other steps anyway.
+			flags=-mod=mod
+			go mod edit -C "$work/released/$dir" -replace "$(go list -m)=$PWD"
+			cat "$dir/go.sum" >>"$work/released/$dir/go.sum"
+		fi
+		(cd "$work/released/$dir" && GOFLAGS="$GOFLAGS $flags" show "$work/apidiff" -m -w "$work/api" "$module") 2>&1 | sed '/^Ignoring/d'
+		changes=$(cd "$dir" && "$work/apidiff" -m -incompatible "$work/api" "$module" 2>&1 | sed '/^Ignoring/d')
+		if [[ -n "$changes" ]]; then
+			printf 'programs of the released version may not build:\n%s\n' "$changes"
+			return 1
+		fi
+	done
+}
+
+# A renamed copy is released, and kvctl and contrib/resp are installed from it.
+step_release() {
+	show tools/release_test.sh
+}

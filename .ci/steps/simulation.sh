@@ -1,0 +1,55 @@
+# The simulations, and the seeded bugs.
+
+# Whole clusters in simulated time, in full: the tests that are named TestSim. A simulation
+# has one thread, so each gets a process. Beside them what else needs the tag: seeded
+# bugs, and the tests of freed memory.
+step_simulation() {
+	local package test status=0
+	make_work
+	for package in ./lsm ./lsm/internal/offheap ./internal/{paxos,watch} $(packages_with '^func TestSim[A-Z]' ./...); do
+		if [[ $package == ./internal/test/simulation ]]; then # so that a seed which fails here fails again
+			show tools/replayable.sh -c -ldflags=-w -o "$(binary "$package")" "$package"
+		else
+			show go test -c -vet=off -ldflags=-w "$tags" -o "$(binary "$package")" "$package"
+		fi
+		"$(binary "$package")" -test.list '^TestSim[A-Z]|Defences$|^TestSeededBugs$|^TestMemtableLifetime$|^TestStaleAccess$' |
+			sed "s|^|$package |" >>"$work/tests"
+	done
+	echo "+ $(wc -l <"$work/tests") tests, $cores at a time, with -seeds=$SEEDS"
+	on_all_cores simulate <"$work/tests" || status=1
+	while read -r package test; do
+		cat "$(binary "$package").$test"
+	done <"$work/tests" | digest | one_table
+	return "$status"
+}
+
+# simulate runs the test $2 of the package $1, and keeps its log beside the binary.
+simulate() {
+	local seeds=
+	case $2 in
+	TestSimCountsTakenOver) seeds=-seeds=$(((SEEDS + 3) / 4)) ;; # six storms for each seed
+	TestSimEverything | TestSimService) seeds=-seeds=$((SEEDS * 10)) ;; # the latter has a scenario for each seed
+	TestSimMoves) seeds=-seeds=$((SEEDS * 3 / 2)) ;;
+	TestSim*) seeds=-seeds=$SEEDS ;;
+	esac
+	cd "$1"
+	if ! GOGC=300 "$(binary "$1")" -test.v -test.timeout=40m -test.run="^$2\$" $seeds >"$(binary "$1").$2" 2>&1; then
+		echo "FAIL $1 $2, $SECONDS s"
+		return 1
+	fi
+	echo "ok $1 $2, $SECONDS s"
+}
+
+# digest drops from the log of "go test -v" that tests begin and pass, but for the
+# names of those that say something. Failures stay whole.
+digest() {
+	awk '/^=== / {name = $0 "\n"; next} /^ *--- (PASS|SKIP)/ {next} /^ / {printf "%s", name; name = ""} {print; fflush()}'
+}
+
+# one_table joins the tables in which processes tell what they simulated, at the end of the log.
+one_table() {
+	awk '/^scenario / {head = $0; next}
+		/^TestSim[[:alnum:]]* +[0-9]/ {rows = rows $0 "\n"; seeds += $2; calls += $3; failed += $5; next}
+		!/^(all +[0-9]|PASS$)/ {print}
+		END {printf "%s\n%s%-32s %6d %8d %14s %d\n", head, rows, "all", seeds, calls, "", failed}'
+}
