@@ -34,6 +34,9 @@ const (
 	Overtaken Use = 103
 )
 
+// withUse gives the objection that tells a Use, and lies at the first ballot from a stamp on.
+func withUse(stamp uint64, use Use) vclock.Dot { return Dot(BallotAbove(stamp-1, 0) + uint64(use)) }
+
 // UseOf reads an objection.
 func UseOf(objection vclock.Dot) Use {
 	if use := Use(objection.Stamp % ballotStamps); objection.Strong() && Used <= use && use <= Overtaken {
@@ -157,36 +160,91 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	if !defences.Votes {
 		promise = 0
 	}
-	// A vote is repeated unless a strong write was built on the write, which its coordinator is asking about.
-	builtOn := !d.Strong() && !newer.IsZero() && a.votes.has(token, d) && a.bases.find(token, d) != Unused
-	if promise == 0 && newer.IsZero() || !d.Strong() && !builtOn && a.hasVoted(token, d) {
+	unopposed := promise == 0 && newer.IsZero()
+	if unopposed {
 		a.votes.note(token, d)
 		return vclock.Dot{}
 	}
 	if forgotten := a.ranges[rangeOf(token)].forgotten.Load(); forgotten > d.Stamp {
 		promise = max(promise, forgotten)
 	}
-	use, metBallot := Unused, promise != 0 || newer.Strong()
-	switch {
-	case builtOn:
-		use = Used
-	case !d.Strong() && newer.IsZero():
-		use = Used // reads count it once the promise is released
-	case !d.Strong():
-		use = a.bases.find(token, d)
+	facts := objectionFacts{
+		underBallot: d.Strong(),
+		superseded:  !newer.IsZero(),
+		metBallot:   promise != 0 || newer.Strong(),
+		belowFloor:  d.Stamp <= a.Floor(token),
+		voted:       a.votes.has(token, d),
+		base:        a.bases.find(token, d),
+		copied:      a.copies.find(token, d),
 	}
-	switch {
-	case d.Strong() && !metBallot && a.copies.find(token, d) == Unused:
-		use = Overtaken
-	case d.Strong(), use == Used:
-	case !metBallot:
+	answer, use := facts.next()
+	switch answer {
+	case repeatVote:
+		a.votes.note(token, d)
+		return vclock.Dot{}
+	case nameWrite:
 		return newer
-	case d.Stamp <= a.Floor(token):
-		use = Untraced // the traces were lost with the promises
-	case a.copies.find(token, d) == Untraced:
-		use = Untraced // a read may have seen it here
 	}
-	return Dot(BallotAbove(max(promise, newer.Stamp)-1, 0) + uint64(use))
+	return withUse(max(promise, newer.Stamp), use)
+}
+
+// objectionFacts are what an owner knows of a write against which a promise or a newer write stands.
+//
+//	sent under a ballot? --yes--> name a ballot: Overtaken, or Unused
+//	  | no
+//	voted for it before? --yes--> vote again, or name a ballot, Used, if a strong write was built on it
+//	  | no
+//	ever the newest here? --yes--> name a ballot: Used
+//	  | no
+//	any ballot above it? ---no--> name the newer write
+//	  | yes
+//	name a ballot: Unused, or Untraced if the owner may have forgotten
+type objectionFacts struct {
+	underBallot bool // the write is a ballot's record, and no plain or causal one
+	superseded  bool // the owner holds a newer write
+	metBallot   bool // it has promised or stored a ballot above the write
+	belowFloor  bool // it may have lost its promises and traces since the write was stamped
+	voted       bool // it remembers a vote for the write
+	// base tells whether a strong write began with the write, and copied whether repair has brought it.
+	base, copied Use
+}
+
+// A response is the kind of dot with which an owner answers a write that is opposed.
+type response uint8
+
+const (
+	repeatVote response = iota
+	nameWrite
+	nameBallot // and tell a Use
+)
+
+// next is the owner's decision.
+func (f objectionFacts) next() (response, Use) {
+	if f.underBallot {
+		neverSeen := !f.metBallot && f.copied == Unused
+		if neverSeen {
+			return nameBallot, Overtaken
+		}
+		return nameBallot, Unused
+	}
+	builtOn := f.superseded && f.voted && f.base != Unused
+	switch {
+	case builtOn: // That is what its coordinator is asking about.
+		return nameBallot, Used
+	case f.voted, f.copied == Used:
+		return repeatVote, Unused
+	case !f.superseded: // Reads count the write once the promise is released.
+		return nameBallot, Used
+	case f.base == Used:
+		return nameBallot, Used
+	case !f.metBallot:
+		return nameWrite, Unused
+	case f.belowFloor: // The traces were lost with the promises.
+		return nameBallot, Untraced
+	case f.copied == Untraced: // A read may have seen the write here.
+		return nameBallot, Untraced
+	}
+	return nameBallot, f.base
 }
 
 // MayObject reports whether the plain write d, which is not the newest here, may have got or may yet get an

@@ -77,3 +77,29 @@ func TestTracesTellWritesOfOneStampApart(t *testing.T) {
 	used.note(token, write)
 	require.Equal(t, Used, used.find(token, write))
 }
+
+func TestObjectionDecision(t *testing.T) {
+	for name, c := range map[string]struct {
+		facts  objectionFacts
+		answer response
+		use    Use
+	}{
+		"a put came first":                {objectionFacts{superseded: true}, nameWrite, Unused},
+		"an Update came first":            {objectionFacts{superseded: true, metBallot: true}, nameBallot, Unused},
+		"only a promise came first":       {objectionFacts{metBallot: true}, nameBallot, Used},
+		"the write comes again":           {objectionFacts{superseded: true, metBallot: true, voted: true}, repeatVote, Unused},
+		"after a read has brought it":     {objectionFacts{superseded: true, copied: Used}, repeatVote, Unused},
+		"after an Update was built on it": {objectionFacts{superseded: true, voted: true, base: Used}, nameBallot, Used},
+		"that Update came before it":      {objectionFacts{superseded: true, base: Used}, nameBallot, Used},
+		"the owner has crashed since":     {objectionFacts{superseded: true, metBallot: true, belowFloor: true}, nameBallot, Untraced},
+		"other bases have its slots":      {objectionFacts{superseded: true, metBallot: true, base: Untraced}, nameBallot, Untraced},
+		"other copies have its slots":     {objectionFacts{superseded: true, metBallot: true, copied: Untraced}, nameBallot, Untraced},
+		"a put has overtaken a ballot":    {objectionFacts{underBallot: true, superseded: true}, nameBallot, Overtaken},
+		"which repair had brought":        {objectionFacts{underBallot: true, superseded: true, copied: Used}, nameBallot, Unused},
+		"a ballot is outbid":              {objectionFacts{underBallot: true, metBallot: true, voted: true}, nameBallot, Unused},
+	} {
+		answer, use := c.facts.next()
+		require.Equal(t, c.answer, answer, name)
+		require.Equal(t, c.use, use, name)
+	}
+}
