@@ -4,10 +4,11 @@
 //	which way       path.go chooses plain, causal or ballot for every write
 //	reads           get.go, readstep.go, readcall.go, writeback.go, dispute.go, session.go
 //	scans           scan*.go
-//	plain writes    put.go, writecall.go, tally.go, ahead.go
+//	plain writes    put.go, plain.go, writecall.go, tally.go, usage.go, ahead.go; writestep.go has their states
 //	causal writes   causal*.go, update_causal.go
-//	strong calls    conditions.go, update.go, mutate.go, redis.go; mixed.go for writes that meet a ballot
-//	ballots         propose.go is one call, line.go those of a key, round.go, phase.go and ballot.go one ballot
+//	strong calls    conditions.go, update.go, mutate.go, redis.go; mixed.go for causal writes that meet a ballot
+//	ballots         propose.go is one call, line.go those of a key, round.go, phase.go and ballot.go one ballot;
+//	                roundstep.go has its states
 //	many keys       getmany.go, putmany.go
 //	by another node forward*.go
 //	who is enough   level.go, targets.go, joint.go

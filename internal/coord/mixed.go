@@ -11,72 +11,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the plain and causal writes that have met a ballot.
-
-// restamps is how often a plain write that ballots keep superseding is stamped again. Then it takes
-// a ballot itself, and so gets its turn.
-const restamps = 2
-
-// findFate goes on with a plain write that a ballot has outbid, or that a silent owner may have. It must not
-// simply be stamped again: a strong write may have been built on it, and a lock's release would then
-// remove the next holder too (rule: plain-once). Unless it is done, w is ready for another attempt.
-func (c *Coordinator) findFate(ctx context.Context, w *Write, f *Failure, deadline time.Time) (v vclock.Version, done bool, err error) {
-	w.inquires, f.Unknown = false, true
-	got, err := c.Read(ctx, w.Key, Quorum)
-	if err != nil {
-		return v, true, f.Because(kindOf(err))
-	}
-	set, err := got.Set()
-	if err != nil {
-		return v, true, f.Because(err)
-	}
-	if !set.Contains(w.sent.Dot) { // only a promise stood against it, so the same write is sent again
-		return v, false, nil
-	}
-	switch fate := (&paxos.Found{Set: set}).FateOfPlain(w.sent.Dot); {
-	case fate == paxos.Applied, fate == paxos.Overwritten && w.usage.verdict == paxos.Used:
-		return PlainVersion(w.sent.Dot), true, c.spread(ctx, f, set, deadline)
-	case fate == paxos.Overwritten:
-		// Whatever was built on the write is at a majority by now. Sent once more, it is told of that.
-		w.tracing = set
-		return v, false, nil
-	}
-	return c.makeAgain(ctx, w, set, f, deadline)
-}
-
-// afterTracing takes the answers to a write that was sent once more after a plain write had replaced it.
-func (c *Coordinator) afterTracing(ctx context.Context, w *Write, out *writeResult, epoch uint64, f *Failure, deadline time.Time) (v vclock.Version, done bool, err error) {
-	set := w.tracing
-	w.tracing = vclock.Set{}
-	switch {
-	case out.usage.verdict == paxos.Used:
-		return PlainVersion(w.sent.Dot), true, c.spread(ctx, f, set, deadline)
-	case !w.metBallot && !out.outbid: // nothing was built on it
-		c.restamp(w, out.newer, out.heard, epoch)
-		return v, false, nil
-	case out.usage.verdict == paxos.Untraced:
-		return v, true, f.Because(errOvertaken)
-	}
-	return c.makeAgain(ctx, w, set, f, deadline)
-}
-
-// makeAgain repeats a plain write that held has superseded unseen.
-func (c *Coordinator) makeAgain(ctx context.Context, w *Write, held vclock.Set, f *Failure, deadline time.Time) (v vclock.Version, done bool, err error) {
-	w.outbids++
-	if w.outbids <= restamps {
-		c.restamp(w, held.Max(), nil, w.heardIn)
-		return v, false, nil
-	}
-	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
-	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
-	call.failure.Unknown, call.above, call.blind = f.Unknown, held.Max().Stamp, true
-	call.decide = func(*paxos.Found, time.Time) (decision, error) { return decision{write: &value}, nil }
-	out, err := call.run()
-	if err != nil {
-		return v, true, err
-	}
-	return paxos.VersionOf(*out.wrote), true, nil
-}
+// This file has the causal writes that have met a ballot.
 
 // metBallot reports whether a causal write that has its votes must be settled all the same. beside is what the
 // owners hold. That is so if they have a strong value which its coordinator had not, or if a write hides

@@ -130,26 +130,17 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		k.report(&k.failure, k.targets)
 		k.noteSilent(k.targets)
 		w.tried = k.failure.Unknown
-		switch verdict := k.verdict(k.targets); {
-		case k.outbid, verdict == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets):
-			w.inquire(k.usage(k.targets), true)
-			left = append(left, k.index)
-		case k.inOrder(k.targets):
-			w.keepDot(k.usage(k.targets), k.answered(k.targets), v.Number)
-			left = append(left, k.index)
-		case verdict == replica.Restamp && k.mayHaveBeenRead(k.targets):
-			w.inquire(k.usage(k.targets), false)
-			left = append(left, k.index)
-		case verdict == replica.Restamp:
-			c.restamp(w, k.Newer(), k.answered(k.targets), v.Number)
-			left = append(left, k.index)
-		case k.decided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number:
-			w.usage = k.usage(k.targets)
-			_ = c.cluster.AwaitEpoch(ctx, k.epoch, deadline) // else the next attempt says why
-			left = append(left, k.index)
-		default:
-			fail(k.index, k.failure.Because(WaitError(ctx, verdict)))
+		out := k.result(k.targets)
+		out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets)
+		newerEpoch := k.decided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number
+		switch c.afterSend(w, &out, v.Number, newerEpoch) {
+		case writeFail:
+			fail(k.index, k.failure.Because(WaitError(ctx, out.Verdict)))
+			continue
+		case writeFollowEpoch:
+			_ = c.cluster.AwaitEpoch(ctx, k.epoch, deadline) // If that fails, the next attempt says why.
 		}
+		left = append(left, k.index)
 	}
 	b.keepHints(deadline)
 	return left

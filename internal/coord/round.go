@@ -371,46 +371,67 @@ func (p *phase) conclude(r *round) (record vclock.Set, sends, ok bool) {
 	if r.replace != nil {
 		r.found.Set, r.found.Chosen = *r.replace, false
 	}
-	l, f, writes := p.line, r.found, r.batch.Wrote()
-	if writes {
+	if r.batch.Wrote() {
 		*r.last = r.batch.Record()
 	}
+	l, found := p.line, r.found
 	p.lines.Lock()
 	defer p.lines.Unlock()
-	settled, inDoubt, awaited := !r.expire && r.replace == nil, false, false
-	for _, call := range l.calls {
-		if call.decided == r {
-			settled = settled && call.proposal.Settled(&f)
-			inDoubt = inDoubt || call.proposal.InDoubt()
-			late := run.Since(call.deadline) > 0
-			awaited = awaited || !late
-			r.void = r.void || (late && !r.insists)
-		}
-	}
 	l.onlySeals = false
-	switch {
-	case r.void || !awaited: // rule: not-late
+	switch r.factsLocked(l).next() {
+	case roundAbandon:
 		l.voided = true
-		return record, false, false
-	case writes && r.low:
+	case roundRetryHigh:
 		l.lows = maxLowBallots
-		return record, false, false
-	case writes && run.Since(r.began) > r.Hold: // others may have written, and what is not sent is not in doubt
+	case roundRetryLonger:
 		l.hold = min(2*r.Hold, paxos.MaxHold)
-		return record, false, false
-	case writes:
+	case roundRetryLow:
+		l.onlySeals = r.replace == nil
+		l.lowAbove = max(l.lowAbove, found.Max().Stamp)
+		l.released = r.Ballot
+	case roundAnswer:
+		return found.Set, false, true
+	case roundSendWrites:
 		r.sendWritesLocked(l)
 		return *r.last, true, true
-	case settled:
-		return f.Set, false, true
-	case !f.Sealable() || !r.low && !inDoubt && r.replace == nil && l.lows < maxLowBallots && defences.LowSeals:
-		l.onlySeals, l.lowAbove, l.released = r.replace == nil, max(l.lowAbove, f.Max().Stamp), r.Ballot
-		return record, false, false
-	case r.expire:
-		return f.Expire(), true, true
+	case roundSendExpiry:
+		return found.Expire(), true, true
+	case roundSendSeal:
+		p.Counts.Seals.Add(1)
+		return found.Seal(), true, true
 	}
-	p.Counts.Seals.Add(1)
-	return f.Seal(), true, true
+	return record, false, false
+}
+
+// factsLocked sums up a round, and the calls of the line that have decided in it.
+func (r *round) factsLocked(l *line) roundFacts {
+	facts := roundFacts{
+		void:     r.void,
+		writes:   r.batch.Wrote(),
+		low:      r.low,
+		lapsed:   run.Since(r.began) > r.Hold,
+		settled:  !r.expire && r.replace == nil,
+		sealable: r.found.Sealable(),
+		expires:  r.expire,
+	}
+	var inDoubt, someLate, someAwait bool
+	for _, call := range l.calls {
+		if call.decided != r {
+			continue
+		}
+		facts.settled = facts.settled && call.proposal.Settled(&r.found)
+		inDoubt = inDoubt || call.proposal.InDoubt()
+		if run.Since(call.deadline) > 0 {
+			someLate = true
+		} else {
+			someAwait = true
+		}
+	}
+	if !someAwait || (someLate && !r.insists) {
+		facts.void = true
+	}
+	facts.maySealLow = !inDoubt && r.replace == nil && l.lows < maxLowBallots && defences.LowSeals
+	return facts
 }
 
 // sendWritesLocked notes that the round's record goes out. A header has only the last receipt of each node.

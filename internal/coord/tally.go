@@ -40,6 +40,7 @@ type ack struct {
 	err    error      // nil if it has the write
 	unsure bool       // it may have the write in spite of err
 	newer  vclock.Dot // what it holds, if err is Superseded
+	use    paxos.Use  // what it knows of the write then
 	epoch  uint64     // that it knows
 	open   bool       // it has a causal write, but beside an open promise
 	// overwritten says that a newer write came before a write-back, whose own call may thus make it again.
@@ -56,7 +57,7 @@ func (c *Coordinator) ackOf(status replica.Status, newer vclock.Dot, epoch uint6
 	case status == replica.Superseded && c.store.Clock.Observe(newer.Stamp) != nil:
 		return ack{err: errs.ClockSkew, unsure: true} // it took a stamp that others refuse
 	}
-	return ack{err: errs.FromStatus(status), unsure: status == replica.Uncertain, newer: newer, epoch: epoch}
+	return ack{err: errs.FromStatus(status), unsure: status == replica.Uncertain, newer: newer, use: paxos.UseOf(newer), epoch: epoch}
 }
 
 // A tally counts the owners' answers to one write, made alone or in a batch.
@@ -68,7 +69,7 @@ type tally struct {
 	unsure  bool   // an owner that failed may have the write
 	stale   bool   // one refused it for its epoch
 	epoch   uint64 // the newest that a refusal named
-	// heard has a bit for each target that has answered an earlier attempt: see Write.heard.
+	// heard has a bit for each target that has answered an earlier attempt: see plainWrite.heard.
 	heard uint64
 	// With heedsBallots a ballot that an owner holds against the write costs only that owner's vote,
 	// and sets outbid. The write is not simply stamped above it: a strong write may have been built on
@@ -102,7 +103,8 @@ func (t *tally) note(i int, a ack) { t.noteAfter(run.Since(t.start), i, a) }
 // noteAfter counts the answer of target i, which took so long.
 func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 	if a.open && t.heedsBallots && defences.CausalVotes {
-		a.err, a.newer = errs.Superseded, paxos.Dot(0)
+		a.err, a.newer = errs.Superseded, paxos.Dot(0) // It counts as the objection of a ballot.
+		a.use = paxos.Unused
 	}
 	if a.overwritten && t.writeBack {
 		a.err, t.overwritten = errs.Superseded, true
@@ -110,12 +112,12 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 	if a.err == nil || a.err == errs.Superseded {
 		t.stored |= 1 << i
 	}
-	switch use := paxos.UseOf(a.newer); {
-	case use == paxos.Overtaken:
+	switch {
+	case a.use == paxos.Overtaken:
 		t.overtaken |= 1 << i
-	case use == paxos.Used, a.err == nil:
+	case a.use == paxos.Used, a.err == nil:
 		t.used |= 1 << i
-	case use == paxos.Unused && a.err == errs.Superseded:
+	case a.use == paxos.Unused && a.err == errs.Superseded:
 		t.unused |= 1 << i
 	}
 	outbid := a.err == errs.Superseded && (t.underBallot || t.heedsBallots && a.newer.Strong())
@@ -137,6 +139,22 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 	}
 	t.answers[i] = Answer{true, a.err, took}
 	t.pending--
+}
+
+// result sums up the answers so far.
+func (t *tally) result(targets []cluster.Target) writeResult {
+	out := writeResult{Verdict: t.verdict(targets), newer: t.Newer(), epoch: t.epoch}
+	if out.Verdict == replica.Done {
+		return out
+	}
+	out.heard = t.answered(targets)
+	out.usage = t.usage(targets)
+	out.overtaken = t.need.Met(t.overtaken)
+	out.outbid = t.outbid
+	out.inOrder = t.inOrder(targets)
+	out.inDoubt = out.Verdict == replica.Restamp && t.mayHaveBeenRead(targets)
+	out.overwritten = t.overwritten
+	return out
 }
 
 // decided reports whether more answers are of no use. An owner that knows a newer epoch decides

@@ -16,7 +16,7 @@ import (
 // acknowledge the plain write on which that was built.
 func TestUsageNeedsAMajority(t *testing.T) {
 	says := func(use paxos.Use) ack {
-		return ack{err: errs.Superseded, newer: paxos.Dot(paxos.BallotAbove(earlierStamp, 0) + uint64(use))}
+		return ack{err: errs.Superseded, newer: paxos.Dot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), use: use}
 	}
 	used, unused, untraced := says(paxos.Used), says(paxos.Unused), says(paxos.Untraced)
 	vote, silent := ack{}, ack{err: errs.Timeout}

@@ -43,6 +43,7 @@ type writeResult struct {
 	// overtaken says that as many owners as it needs have said paxos.Overtaken.
 	overtaken   bool
 	outbid      bool           // see tally.outbid
+	ballotAbove bool           // see Coordinator.hasBallotAbove; only a plain write asks
 	inOrder     bool           // see tally.inOrder
 	inDoubt     bool           // see tally.mayHaveBeenRead
 	overwritten bool           // see tally.overwritten
@@ -85,11 +86,9 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.fanOut(v, q, need, deadline)
 
 	c.awaitAndLock(ctx.Done())
-	out := writeResult{Verdict: c.tally.verdict(targets), newer: c.tally.Newer(), epoch: c.tally.epoch, beside: c.beside}
+	out := c.tally.result(targets)
+	out.beside = c.beside
 	if out.Verdict != replica.Done {
-		out.heard, out.outbid, out.inOrder = c.tally.answered(targets), c.tally.outbid, c.tally.inOrder(targets)
-		out.usage, out.overtaken = c.tally.usage(targets), need.Met(c.tally.overtaken)
-		out.inDoubt, out.overwritten = out.Verdict == replica.Restamp && c.tally.mayHaveBeenRead(targets), c.tally.overwritten
 		c.tally.report(f, targets)
 		c.tally.noteSilent(targets)
 	}

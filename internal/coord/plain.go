@@ -1,0 +1,258 @@
+package coord
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+// A plainWrite is what a plain write carries from one attempt to the next. writeFacts.next decides what it does.
+type plainWrite struct {
+	state   writeState
+	tried   bool // owners may have it already
+	remakes int
+
+	// These begin anew with each dot.
+	sent      replica.Record // zero until it is stamped
+	metBallot bool           // a ballot has stood against it
+	usage     *usage         // what the owners have told of it, or nil
+	held      vclock.Set     // what the key held at the last inquiry
+
+	// heard are the owners, by UID, that have answered an earlier attempt in the epoch heardIn. The
+	// write is stamped above all that they held then, or concurrent with it. What supersedes it there now
+	// has come since the call began, and needs no order with it (rule: superseded).
+	heard   []uint64
+	heardIn uint64
+}
+
+// putPlain sends a plain write until it is acknowledged under one dot.
+func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
+	f := w.failure()
+	v, deadline, err := c.begin(ctx)
+	if w.tried && errs.Is(err, errs.NotReady) { // It began in a batch.
+		v, err = c.cluster.Finishing()
+	}
+	for attempt := 0; attempt < MaxAttempts+2*len(w.heard); attempt++ {
+		if err != nil {
+			return none, f.Because(err)
+		}
+		if w.state == inquiring {
+			step, failed := c.inquire(ctx, w, &f)
+			if failed != nil {
+				return none, failed
+			}
+			if step.ends() {
+				return c.endPlain(ctx, w, step, &f, deadline)
+			}
+			c.takeStep(w, step)
+		}
+
+		out, failed := c.sendPlain(ctx, v, w, &f, deadline)
+		if failed != nil {
+			return none, failed
+		}
+		step := c.afterSend(w, &out, v.Number, out.epoch > v.Number)
+		switch {
+		case step == writeFail:
+			return none, f.Because(WaitError(ctx, out.Verdict))
+		case step.ends():
+			return c.endPlain(ctx, w, step, &f, deadline)
+		case step == writeFollowEpoch:
+			v, err = c.catchUp(ctx, out.epoch, deadline)
+		default:
+			v, err = c.cluster.Finishing()
+		}
+	}
+	return none, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.Timeout, MaxAttempts))
+}
+
+// sendPlain is one attempt at the owners. It fails only if nothing could be sent.
+func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (out writeResult, err error) {
+	var room targetRoom
+	targets, need, err := choose(v, v.Partition(bytesOf(w.Key)), f, room[:0])
+	if err != nil {
+		return out, err
+	}
+	var heard uint64
+	if w.heardIn == v.Number {
+		heard = among(targets, w.heard)
+	}
+	if err := c.stampPlain(ctx, w, standingOf(heedsBallots(f, targets), need.Met(heard)), deadline); err != nil {
+		return out, f.Because(err)
+	}
+	call := c.writes.Get()
+	if call == nil {
+		return out, f.Because(errTooManyWrites)
+	}
+	switch {
+	case w.state == tracing: // Every objection is to be told.
+		heard = 0
+	case store.StandingOf(w.sent.Dot) == store.Final:
+		heard = math.MaxUint64
+	}
+	call.heard, call.earlier = heard, w.usage
+	out = call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, f, deadline)
+	out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, f, targets)
+	return out, nil
+}
+
+// hasBallotAbove reports whether this node has promised a ballot above a write that is ordered with strong
+// calls. Its own answer to the write may be from before that ballot, which may have been built on the write.
+func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Target) bool {
+	return heedsBallots(f, targets) && c.store.Ballots.Contests(ring.Token(w.Key), w.sent.Dot)
+}
+
+// afterSend decides what follows an attempt in an epoch, alone or in a batch, and prepares the next attempt.
+func (c *Coordinator) afterSend(w *Write, out *writeResult, epoch uint64, newerEpoch bool) writeStep {
+	w.usage = out.usage
+	facts := w.facts()
+	facts.verdict, facts.newerEpoch = out.Verdict, newerEpoch
+	facts.outbid, facts.ballotAbove = out.outbid, out.ballotAbove
+	facts.inOrder, facts.inDoubt = out.inOrder, out.inDoubt
+
+	step := facts.next()
+	switch step {
+	case writeRestamp:
+		c.restamp(w, out.newer, out.heard, epoch)
+	case writeResend:
+		w.noteHeard(out.heard, epoch)
+	case writeInquire:
+		w.metBallot = w.metBallot || out.outbid || out.ballotAbove
+	}
+	c.takeStep(w, step)
+	return step
+}
+
+// inquire reads the key, to find out what has become of a write that a ballot has outbid, or that a silent owner
+// may have. If it were simply stamped again, the release of a lock could remove the next holder too.
+func (c *Coordinator) inquire(ctx context.Context, w *Write, f *Failure) (writeStep, error) {
+	f.Unknown = true
+	got, err := c.Read(ctx, w.Key, Quorum)
+	if err != nil {
+		return writeFail, f.Because(kindOf(err))
+	}
+	w.held, err = got.Set()
+	if err != nil {
+		return writeFail, f.Because(err)
+	}
+	facts := w.facts()
+	facts.covered = w.held.Contains(w.sent.Dot)
+	if facts.covered {
+		facts.fate = (&paxos.Found{Set: w.held}).FateOfPlain(w.sent.Dot)
+	}
+	return facts.next(), nil
+}
+
+// facts gives what the write knows from its attempts so far.
+func (w *plainWrite) facts() writeFacts {
+	facts := writeFacts{state: w.state, metBallot: w.metBallot, remakes: w.remakes}
+	if w.usage != nil {
+		facts.use = w.usage.verdict
+	}
+	return facts
+}
+
+// takeStep puts a write into the state that a step leads to.
+func (c *Coordinator) takeStep(w *Write, step writeStep) {
+	switch step {
+	case writeResend, writeRestamp:
+		w.state = sending
+	case writeRemake:
+		w.state = sending
+		w.remakes++
+		c.restamp(w, w.held.Max(), nil, w.heardIn)
+	case writeInquire:
+		w.state = inquiring
+	case writeTrace:
+		w.state = tracing
+	}
+}
+
+// endPlain ends a call whose write has been acknowledged, or has met a ballot.
+func (c *Coordinator) endPlain(ctx context.Context, w *Write, step writeStep, f *Failure, deadline time.Time) (vclock.Version, error) {
+	switch step {
+	case writeAcknowledge:
+		return PlainVersion(w.sent.Dot), nil
+	case writeSpread:
+		return PlainVersion(w.sent.Dot), c.spread(ctx, f, w.held, deadline)
+	case writePropose:
+		return c.proposePlain(ctx, w, f, deadline)
+	}
+	return vclock.Version{}, f.Because(errOvertaken)
+}
+
+// proposePlain makes a plain write under a ballot above what has superseded it.
+func (c *Coordinator) proposePlain(ctx context.Context, w *Write, f *Failure, deadline time.Time) (vclock.Version, error) {
+	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
+	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
+	call.failure.Unknown = f.Unknown
+	call.above = w.held.Max().Stamp
+	call.blind = true
+	call.decide = func(*paxos.Found, time.Time) (decision, error) { return decision{write: &value}, nil }
+	out, err := call.run()
+	if err != nil {
+		return vclock.Version{}, err
+	}
+	return paxos.VersionOf(*out.wrote), nil
+}
+
+// PlainVersion is the version of a plain write, which has seen all that is stamped below it.
+func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
+
+// standingOf is that of a write which is stamped now. heardEnough says that as many owners as its level needs
+// have told what it must be above.
+func standingOf(atMajority, heardEnough bool) store.Standing {
+	switch {
+	case !atMajority:
+		return store.Low
+	case heardEnough:
+		return store.Final
+	}
+	return store.Tentative
+}
+
+// stampPlain gives a plain write its dot, unless it has one (rule: one-dot).
+func (c *Coordinator) stampPlain(ctx context.Context, w *Write, standing store.Standing, deadline time.Time) error {
+	if w.sent.Found() {
+		return nil
+	}
+	stamp, err := c.stamp(ctx, w.above.Stamp, deadline)
+	if err == nil {
+		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.PlainActor(standing)}
+		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiry(&w.Options), Value: w.Value}
+	}
+	return err
+}
+
+// restamp has the next attempt go above the newest write that the owners in heard hold in an epoch.
+// One of them is new each time, so a write is not overtaken for ever (rule: superseded).
+func (c *Coordinator) restamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
+	c.Counts.Restamps.Add(1)
+	w.noteHeard(heard, epoch)
+	w.above = newer
+	w.sent = replica.Record{}
+	w.metBallot = false
+	w.usage = nil
+	w.held = vclock.Set{}
+}
+
+func (w *plainWrite) noteHeard(heard []uint64, epoch uint64) {
+	if w.heardIn != epoch {
+		w.heard, w.heardIn = nil, epoch
+	}
+	for _, uid := range heard {
+		if !slices.Contains(w.heard, uid) {
+			w.heard = append(w.heard, uid)
+		}
+	}
+}
