@@ -52,7 +52,7 @@ type ExchangeWork struct {
 // Partitions in need are compared in ascending passes, called walks. A need that
 // arrives during a walk waits for the next, so every walk finishes.
 //
-// Nodes do not use it. It stays for programs that were written against earlier versions.
+// Deprecated: Nodes do not use it. It stays for programs that were written against earlier versions.
 type Rota struct {
 	draw  *rand.Rand
 	turn  time.Time // the next exchange is not before
@@ -80,6 +80,8 @@ type rotaPeer struct {
 
 // NewRota returns the rota of a node that starts now. draw must be seeded differently
 // at each start.
+//
+// Deprecated: See [Rota].
 func NewRota(now time.Time, draw *rand.Rand) *Rota {
 	return &Rota{draw: draw, turn: now.Add(exchangeEvery), peers: map[uint64]*rotaPeer{}}
 }
