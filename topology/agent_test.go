@@ -462,3 +462,18 @@ func TestNewAgentChecks(t *testing.T) {
 		require.ErrorIs(t, err, ErrCorrupt)
 	}
 }
+
+// TestFetchTurnsFromASilentPeer: the first peer that has told of a newer epoch cannot be reached.
+func TestFetchTurnsFromASilentPeer(t *testing.T) {
+	s := cluster(t, 1, 3)
+	agent, now := s.nodes[0].agent, s.now
+	newer := agent.Current().Number + 1
+	require.Equal(t, "n1:1", agent.Heard(now, "n1:1", newer).Send[0].Addr)
+	require.Empty(t, agent.Heard(now, "n2:1", newer).Send, "the first peer has had no time to answer")
+	for end := now.Add(time.Second); now.Before(end); now = now.Add(10 * time.Millisecond) {
+		agent.Tick(now)
+	}
+	asked := agent.Heard(now, "n2:1", newer).Send
+	require.Len(t, asked, 1)
+	require.Equal(t, "n2:1", asked[0].Addr)
+}

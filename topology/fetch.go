@@ -10,9 +10,14 @@ type fetch struct {
 	again time.Time
 }
 
-// hear notes that the peer at addr knows that epoch.
+// hear notes that the peer at addr knows that epoch. It takes the place of a peer that keeps silent, since that
+// one may have become unreachable, and calls in the newer epoch wait for this node meanwhile.
 func (a *Agent) hear(addr string, epoch uint64) {
-	if cur := a.Current(); cur == nil || epoch <= cur.Number || epoch <= a.fetch.epoch {
+	if cur := a.Current(); cur == nil || epoch <= cur.Number {
+		return
+	}
+	replacesSilent := addr != a.fetch.addr && a.fetch.tries >= silentTries
+	if epoch <= a.fetch.epoch && !replacesSilent {
 		return
 	}
 	a.fetch = fetch{addr: addr, epoch: epoch}

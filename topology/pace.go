@@ -16,6 +16,7 @@ const (
 	hurriedMost  = 5 * time.Second        // and up to here while a call waits
 	askedTimeout = 15 * time.Second       // a joiner that stops asking is forgotten
 	fetchTries   = 8                      // then a newer epoch has to be heard of again
+	silentTries  = 3                      // then a fetch turns to the next peer that has a newer epoch
 	deltaTries   = 3                      // then an accept carries the whole epoch
 )
 
