@@ -50,9 +50,13 @@ func (m *Mux) Release() {
 	}
 }
 
+// knowsSenders reports whether the gather has lately been told of senders that are about to run. If it has no hold
+// then, none is. The trust wears off, in case they stop telling.
+func (g *gather) knowsSenders() bool { return g.trust.Load() > 0 && g.trust.Add(-1) >= 0 }
+
 // yield lets senders run that the gather is not told of.
 func (g *gather) yield() {
-	if g.trust.Load() <= 0 || g.trust.Add(-1) < 0 {
+	if !g.knowsSenders() {
 		g.courtesy.Yield()
 	}
 }

@@ -14,8 +14,8 @@ import (
 // The writer is usually a goroutine, woken by a sender. Before it takes
 // the buffer it waits for the gather: the other senders that are about to run add
 // their frames first, and many leave in one system call. At
-// the end of a batch a reader may be the writer, for one write that does not
-// block; the goroutine finishes what is left.
+// the end of a batch a reader may be the writer, and so may a sender that is alone,
+// for one write that does not block; the goroutine finishes what is left.
 //
 //	idle --send, flush--> writing --nothing left--> idle
 //
@@ -147,24 +147,38 @@ func (o *out) put(head, body []byte, lazy, offered bool) error {
 		defer packings.Put(p)
 		head, body = p.compress(head, body)
 	}
+	alone, err := o.append(head, body, lazy, offered)
+	if alone {
+		o.flush()
+	}
+	return err
+}
+
+// append adds a frame to those that wait. If alone, no other sender is about to add one, and the caller must flush.
+func (o *out) append(head, body []byte, lazy, offered bool) (alone bool, err error) {
 	sum := checksum(head, body)
 	size := frameHeader + len(head) + len(body)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.mu.closed {
-		return ErrDown
+		return false, ErrDown
 	}
 	if o.busyLocked(size, offered) {
-		return ErrBusy
+		return false, ErrBusy
 	}
 	o.mu.buf = appendFrame(o.mu.buf, sum, head, body)
 	prefetch.ToAppend(o.mu.buf, size)
 	o.mu.frames++
 	o.chargeLocked()
-	if !lazy && !o.mu.writing && o.mu.nc != nil && !o.held.Load() && !o.gatherLocked() {
-		o.wakeLocked()
+	if lazy || o.mu.writing || o.mu.nc == nil || o.held.Load() || o.gatherLocked() {
+		return false, nil
 	}
-	return nil
+	// The goroutine would have to wait for a processor, in a busy program for milliseconds.
+	if o.gather.knowsSenders() && len(o.mu.buf) < gatherBytes {
+		return true, nil
+	}
+	o.wakeLocked()
+	return false, nil
 }
 
 // gatherLocked reports whether the frames wait for more to come. Then resume follows.
@@ -203,10 +217,8 @@ func (o *out) flush() {
 	o.swapLocked()
 	o.mu.Unlock()
 
-	err := o.writeDirect()
-	if err != nil {
-		o.broken(err)
-	}
+	// The goroutine meets the same error. It may close the connection, since it holds none of a sender's locks.
+	_ = o.writeDirect()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.off == len(o.cur) && o.mu.frames == 0 && !o.mu.closed {
