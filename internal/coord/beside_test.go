@@ -179,3 +179,34 @@ func TestSimSealAsksEveryLiveOwner(t *testing.T) {
 		get(t, db(c, 0), "key", "new", kvstore.All)
 	})
 }
+
+// TestSimFindingNothingKeepsLowChanges: a counter's first change is at a node that is cut off, and the other owners
+// have a promise above it that was never used.
+func TestSimFindingNothingKeepsLowChanges(t *testing.T) {
+	for name, findNothing := range map[string]func(*kvstore.DB) error{
+		"Touch": func(node *kvstore.DB) error { return node.Touch(ctx, "key", time.Hour) },
+		"Touch in a session": func(node *kvstore.DB) error {
+			return node.Touch(kvstore.WithSession(ctx), "key", time.Hour)
+		},
+		"an Update that declines": func(node *kvstore.DB) error {
+			_, err := node.Update(ctx, "key", func(kvstore.Item) ([]byte, error) { return nil, kvstore.ErrNotFound })
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+				c.Partition([]int{0})
+				time.Sleep(20 * time.Second)
+				require.NoError(t, db(c, 0).Counter("key").Add(ctx, 17, kvstore.One))
+				time.Sleep(time.Second)
+				promise(t, c, "key", 1, 2)
+				require.ErrorIs(t, findNothing(db(c, 1)), kvstore.ErrNotFound)
+				c.Heal()
+				c.Settle()
+				n, err := db(c, 1).Counter("key").Value(ctx, kvstore.All)
+				require.NoError(t, err)
+				require.EqualValues(t, 17, n)
+			})
+		})
+	}
+}

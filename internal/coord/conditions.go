@@ -48,6 +48,12 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 // always reads, which brings the session's earlier writes to a majority.
 func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
 	doubtful := session.In(ctx)
+	if w.Touch { // A Strong read may seal, which must not befall a counter that is changed at a low level.
+		if doubtful {
+			_, _ = c.Read(ctx, w.Key, Quorum) // If that fails, the ballot finds out why.
+		}
+		return nil
+	}
 	if v := c.cluster.View(); w.Conditional() && v != nil && v.Owned.Has(v.Partition([]byte(w.Key))) {
 		c.store.Peek([]byte(w.Key), func(own store.Copy) {
 			if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) { // the copy is behind, as after a write that two others confirmed
@@ -152,6 +158,7 @@ func (c *Coordinator) settle(ctx context.Context, key string, level Level, above
 	}
 	call := c.newStrongCall(ctx, OpGet, key, level, deadline)
 	call.reads, call.above = true, above
+	call.settles = level == Strong
 	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
 		if level != Strong {
 			return decision{}, nil

@@ -419,7 +419,7 @@ func (r *round) factsLocked(l *line) roundFacts {
 		if call.decided != r {
 			continue
 		}
-		facts.settled = facts.settled && call.proposal.Settled(&r.found)
+		facts.settled = facts.settled && call.needsNoSeal(&r.found)
 		inDoubt = inDoubt || call.proposal.InDoubt()
 		if run.Since(call.deadline) > 0 {
 			someLate = true
