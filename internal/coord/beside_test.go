@@ -210,3 +210,31 @@ func TestSimFindingNothingKeepsLowChanges(t *testing.T) {
 		})
 	}
 }
+
+// TestSimLowCausalWriteWaitsForASeal: a distant Strong get seals a value while a write at One replaces it.
+func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
+	const distance = 110 * time.Millisecond
+	o := regions(distance)
+	o.Nodes = 2
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		for after := 20 * time.Millisecond; after < 12*distance; after += 50 * time.Millisecond {
+			key := after.String()
+			old, err := db(c, 1).Put(ctx, key, []byte("old"), kvstore.Replaces(kvstore.Version{}))
+			require.NoError(t, err)
+			promise(t, c, key, 0, 1) // so the owners' answers are not firm
+			together(2, func(i int) {
+				var err error
+				if i == 0 {
+					_, err = db(c, 0).Get(ctx, key, kvstore.Strong)
+				} else {
+					time.Sleep(after)
+					_, err = db(c, 1).Put(ctx, key, []byte("new"), kvstore.Replaces(old), kvstore.One)
+				}
+				require.NoError(t, err)
+			})
+			it, err := db(c, 0).Get(ctx, key, kvstore.All)
+			require.NoError(t, err)
+			require.Empty(t, it.Siblings(), key)
+		}
+	})
+}

@@ -139,8 +139,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		f.Unknown = true // until enough others have it too
 		call.ownOpen = c.store.Ballots.Doubts(step.mark, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
 		beside, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
-		ordered := !w.Sloppy && w.Level.Majority(len(v.Ring.Owners(p)))
-		if err == errOutbid || (err == nil && ordered && c.metBallot(w.Key, &step, beside)) {
+		if err == errOutbid || (err == nil && w.ordered(v) && c.metBallot(w.Key, &step, beside)) {
 			out, again, err := c.settleCausal(ctx, &w, &step, deadline)
 			if err != nil || !again {
 				return out, err
@@ -178,6 +177,11 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		c.Counts.Restamps.Add(1)
 		w.Seen, w.above, w.base, shadowed = step.version, set.Max(), held, true
 	}
+}
+
+// ordered reports whether a causal write needs a majority of its owners, and so is in one order with strong calls.
+func (w *Write) ordered(v *cluster.View) bool {
+	return !w.Sloppy && w.Level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
 
 // replicate sends a causal record that is synced here to the other owners, or a write-back to all,

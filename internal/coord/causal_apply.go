@@ -32,6 +32,7 @@ type causalStep struct {
 // applyCausal gives w a dot, joins it with the local copy, and returns when that is synced. An
 // error leaves nothing behind, unless it sets f.Unknown.
 func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (step causalStep, err error) {
+	c.awaitSeal(ctx, v, w, deadline) // before the lock, so that writes wait side by side
 	unlock := func() {}
 	if defences.KeyLocks {
 		if unlock, err = c.applying.Lock(ctx, w.Key, deadline); err != nil {
@@ -114,6 +115,15 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 		step.record = replica.FromSet(set)
 	}
 	return step, err
+}
+
+// awaitSeal has a write below a majority wait while a ballot holds its key here. That ballot may seal a value
+// which the write replaces, and the seal would then stand beside it. A write at a majority takes it away afterwards.
+func (c *Coordinator) awaitSeal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
+	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
+	if replaces && !w.ordered(v) {
+		c.owner.AwaitHold(ctx, bytesOf(w.Key), deadline)
+	}
 }
 
 // causalDot issues the dot of a causal write. It must be called after the local copy was read:

@@ -168,6 +168,14 @@ func (o *Owner) AwaitFree(ctx context.Context, key []byte, deadline time.Time) {
 	}
 }
 
+// AwaitHold is AwaitFree for as long as the hold lasts.
+func (o *Owner) AwaitHold(ctx context.Context, key []byte, deadline time.Time) {
+	if free := o.store.Ballots.Held(lsm.Token(key), key, run.Now); free != nil {
+		o.waited.Set()
+		_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(paxos.MaxHold)), free) // The write goes on either way.
+	}
+}
+
 func (o *Owner) awaitFree(ctx context.Context, free <-chan struct{}, deadline time.Time) {
 	o.waited.Set()
 	if soon := run.Now().Add(longestYield); soon.Before(deadline) {
