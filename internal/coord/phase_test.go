@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
@@ -113,5 +114,20 @@ func TestSimSharedRoundFailsEachCallAsItsOwn(t *testing.T) {
 			require.Equal(t, kvstore.Strong, failed.Level)
 			require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		})
+	})
+}
+
+// TestSimDistantProposerGetsItsTurn: two near nodes keep taking ballots while the third one's are on their way.
+func TestSimDistantProposerGetsItsTurn(t *testing.T) {
+	const distance = 110 * time.Millisecond
+	o := &kvtest.Options{Distance: func(a, b int) time.Duration { return time.Duration(a/2+b/2) * distance }}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		defer keepCalling(20*time.Millisecond, func() { assert.NoError(t, db(c, 0).Counter("key").Add(ctx, 1)) })()
+		for range 10 {
+			time.Sleep(time.Second)
+			began := c.Now()
+			require.NoError(t, db(c, 2).Counter("key").Add(ctx, 1))
+			require.Less(t, c.Now()-began, 5*2*distance)
+		}
 	})
 }

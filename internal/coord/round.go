@@ -70,8 +70,8 @@ type retries struct {
 	above  uint64        // the next ballot must be above this stamp
 	trip   time.Duration // the quickest prepare so far
 
-	// way is how long a prepare takes to the owners, once writes of no ballot have come first. These are
-	// stamped near the owners meanwhile.
+	// way is how long a prepare takes to the owners, once other writes or ballots have come first. These are
+	// stamped near the owners meanwhile, so without a lead a distant proposer would always be too late.
 	way time.Duration
 
 	voided bool // a round was given up for a call that had left, or was late
@@ -150,7 +150,8 @@ func (p *phase) beginRound(r *round) error {
 	var err error
 	asked := run.Now()
 	r.found, err = p.prepare(p.ctx, &r.ballot, p.failure, p.deadline)
-	if took := run.Since(asked); err == nil && (l.trip == 0 || took < l.trip) {
+	took := run.Since(asked)
+	if err == nil && (l.trip == 0 || took < l.trip) {
 		l.trip = took
 	}
 	amongWrites := err == nil && !r.reads && !r.low && !r.leads && r.amongPlainWrites(l.trip)
@@ -158,8 +159,11 @@ func (p *phase) beginRound(r *round) error {
 		p.release(&r.ballot)
 		err = errOutbid
 	}
-	if amongWrites || !paxos.IsBallot(r.refusedBy) {
-		l.way = cluster.LongestRoundTrip(r.targets) / 2
+	switch furthest := cluster.LongestRoundTrip(r.targets); {
+	case amongWrites:
+		l.way = furthest / 2
+	case r.refusedBy != 0: // A proposer with a near majority needs no lead.
+		l.way = max(l.way, min(took, furthest)/2)
 	}
 	l.busy, l.above = true, max(l.above, r.Ballot, r.refusedBy)
 	if r.refusedBy != l.released { // else its release has yet to arrive

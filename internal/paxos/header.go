@@ -19,9 +19,6 @@ const ballotStamps = 128
 // BallotAbove gives the lowest ballot above a stamp, after skipping some.
 func BallotAbove(stamp, skip uint64) uint64 { return (stamp/ballotStamps + 1 + skip) * ballotStamps }
 
-// IsBallot reports whether a stamp can be a ballot. That of another write seldom can.
-func IsBallot(stamp uint64) bool { return stamp%ballotStamps == 0 }
-
 // deleted is the deadline of a strong delete. A tombstone has no room for a header, so a delete is
 // a value that expired long ago, and is purged like one.
 const deleted = 1
