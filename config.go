@@ -182,6 +182,7 @@ func (o *Options) moveConfig(dir string, given *Options) move.Config {
 		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: given.N},
 		BytesPerSecond: o.MoveBytesPerSecond,
 		Policy:         o.policy(),
+		StopWithin:     o.StopWithin,
 		FreeBytes:      func() (int64, error) { return o.FS.Free(dir) },
 		Moved:          func(p move.Progress) { emit(o.Events.Moved, progressOf(p)) },
 	}

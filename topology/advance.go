@@ -41,9 +41,7 @@ func (e *Epoch) Advance(reports []Report, stamp uint64) (next *Epoch, waiting st
 	case e.Move == nil:
 		next, err = s.tryBegin(stamp)
 	case s.mustCancel():
-		d := e.draft()
-		d.endMove(e.Ring)
-		next, err = d.finish()
+		next, err = e.withoutMove()
 	default:
 		next, err = s.tryCommit()
 	}
@@ -53,6 +51,31 @@ func (e *Epoch) Advance(reports []Report, stamp uint64) (next *Epoch, waiting st
 		return next, ""
 	}
 	return nil, strings.Join(s.waits[:min(len(s.waits), maxWaits)], "; ")
+}
+
+// Replan returns the epoch after e without its move, so that the next one serves the goals as they are now. It
+// returns nil unless these differ from the move's, and that next move could begin at once.
+func (e *Epoch) Replan(reports []Report) *Epoch {
+	s := &situation{Epoch: e, reports: reports}
+	if e.Move == nil || s.rescues() {
+		return nil
+	}
+	cancelled, err := e.withoutMove()
+	if err != nil {
+		return nil
+	}
+	begun, _ := (&situation{Epoch: cancelled, reports: reports}).tryBegin(e.Move.Stamp)
+	if begun == nil || slices.Equal(begun.Move.To.Nodes(), e.Move.To.Nodes()) {
+		return nil
+	}
+	return cancelled
+}
+
+// withoutMove returns the epoch after e in which the data stays with its old owners.
+func (e *Epoch) withoutMove() (*Epoch, error) {
+	d := e.draft()
+	d.endMove(e.Ring)
+	return d.finish()
 }
 
 // maxWaits bounds the reasons that are told.

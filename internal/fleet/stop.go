@@ -56,12 +56,18 @@ func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
 // Stopping names an owner that is shutting down and has yet to hand over or to get the turn, or is "".
 // It looks only at the members that matter to the caller.
 func Stopping(e *topology.Epoch, matters func(i int) bool) string {
-	for i, s := range e.Standings {
-		if e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0 && matters(i) {
-			return e.Members[i].ID
+	for i, m := range e.Members {
+		if handsOver(e, i) && matters(i) {
+			return m.ID
 		}
 	}
 	return ""
+}
+
+// handsOver reports whether member i is an owner under a policy that has stopped, or is about to, without the turn.
+func handsOver(e *topology.Epoch, i int) bool {
+	s := e.Standing(i)
+	return e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0
 }
 
 // Vacant reports whether a data centre has fewer owners than the policy asks for.

@@ -34,6 +34,7 @@ func (m *Mover) driveLoop() {
 		if v != nil && v.Self >= 0 && (!v.Settled() || m.steers(v)) {
 			if v.Number != epoch {
 				epoch, learned = v.Number, run.Now()
+				m.queue.Note(learned, v.Epoch)
 			} else if next := m.nextStep(v, run.Since(learned)); next != nil {
 				_ = m.cluster.Propose(m.life.Context(), v, next) // else it is worked out again
 			}
@@ -77,6 +78,9 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 	}
 	// No round has a horizon above this stamp, and no write that is under way lies below it.
 	next, _ := v.Advance(s.reports, m.store.Clock.In(-m.life.MaxRequest))
+	if next == nil && m.queue.BeginsAgain(run.Now(), v.Epoch, m.cfg.StopWithin) {
+		return v.Replan(s.reports)
+	}
 	return next
 }
 

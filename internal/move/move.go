@@ -23,6 +23,8 @@ type Config struct {
 	BytesPerSecond int64
 	// Policy is what this node's options ask for.
 	Policy topology.Policy
+	// StopWithin is the platform's grace period.
+	StopWithin time.Duration
 	// FreeBytes gives the room on the volume.
 	FreeBytes func() (int64, error)
 	// Moved is an event. It must not block.
@@ -44,6 +46,7 @@ type Mover struct {
 	promised      atomic.Uint64 // a stamp that this node has durably promised for a Pull
 	reading       run.Semaphore // held while a page is read
 	filling       pass          // of Fill
+	queue         fleet.Queue   // owned by driveLoop
 	pulling       pace.Debt
 	started       time.Time
 	stop          atomic.Uint64 // names this process once it is shutting down

@@ -1,0 +1,71 @@
+package simulation
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
+)
+
+// These tests play what platforms do in earnest: they stop instances seconds apart, and while data takes its time.
+
+// once plays a scenario with one seed.
+func (sc scenario) once(t *testing.T) {
+	effort.Long(t)
+	if testing.Short() {
+		t.Skip("a simulation")
+	}
+	sc.run(t, 1)
+}
+
+// ballastRate is the bytes a second at which moves go in tests with ballast.
+const ballastRate = 10_000
+
+func atBallastRate(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = ballastRate }
+
+// addBallast writes as much as takes so long to move at ballastRate.
+func (s *service) addBallast(takes time.Duration) {
+	random, value := rand.NewChaCha8([32]byte{}), make([]byte, ballastRate/4)
+	for range 4 * takes / time.Second {
+		random.Read(value)
+		_, err := s.Running()[0].DB().Put(s.ctx, fmt.Sprint(len(s.ledger)), value)
+		require.NoError(s.T, err)
+		s.ledger = append(s.ledger, string(value))
+	}
+}
+
+// stopAt signals the machines from 0 on, each so many seconds from now, and gives what their Shutdowns return.
+func (s *service) stopAt(seconds ...int) (unsafe []error) {
+	began := s.Now()
+	for i, at := range seconds {
+		time.Sleep(began + time.Duration(at)*time.Second - s.Now())
+		s.terminate(s.Cluster, i)
+	}
+	for i := range seconds {
+		err := s.exited(s.Cluster, i)
+		if err != nil {
+			unsafe = append(unsafe, err)
+		}
+	}
+	return unsafe
+}
+
+// A handover takes 15 of the 25 s that an owner has, so two in a row are too long, and so is one that begins again late.
+func TestSimOwnersStopSecondsApart(t *testing.T) {
+	for _, c := range []struct {
+		seconds []int
+		late    int // how many may exit before their handover has ended
+	}{{[]int{0, 1, 2}, 0}, {[]int{0, 6, 6}, 0}, {[]int{0, 9, 9}, 0}, {[]int{0, 1, 13}, 0}, {[]int{0, 6, 11}, 1}} {
+		t.Run(fmt.Sprint(c.seconds), scenario{instances: 6, tune: atBallastRate, play: func(s *service) {
+			s.addBallast(15 * time.Second)
+			unsafe := s.stopAt(c.seconds...)
+			require.LessOrEqual(s.T, len(unsafe), c.late, errors.Join(unsafe...))
+		}}.once)
+	}
+}
