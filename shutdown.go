@@ -16,7 +16,8 @@ import (
 // go on until the node closes.
 //
 //   - A standby closes within moments.
-//   - With Options.Owners, an owner waits for a standby and hands its data over at full speed.
+//   - With Options.Owners, an owner hands its data over at full speed: to a standby, or else to the
+//     other owners if N of them stay. Otherwise it waits for a standby.
 //   - With Options.Persistent, or without Owners, it keeps its data and waits for its turn: one owner
 //     at a time closes, when the others lack nothing. If all are stopping, or most are down, it closes at
 //     once. Before format 4 there is no turn, and it waits as AwaitSafeToStop does.

@@ -251,8 +251,8 @@ func (e *Epoch) involved(role func(p int) []int32) (members set) {
 }
 
 // mustCancel reports whether the move had better be planned anew: it makes keys unavailable,
-// would leave them to lost members, gives data to a member that leaves or is no successor any more, or waits for a dead joiner
-// too long or at others' cost.
+// would leave them to lost members, gives data to a member that leaves or is no successor any more, takes it from an
+// owner that is to keep it after all, or waits for a dead joiner too long or at others' cost.
 func (s *situation) mustCancel() bool {
 	if s.rescues() {
 		return false
@@ -261,6 +261,9 @@ func (s *situation) mustCancel() bool {
 	othersWait := !s.reaches(s.Move.To, s.goals(func(i int) bool { return gainers.has(i) || s.reports[i].Fit() })) ||
 		slices.ContainsFunc(s.Standings, func(st Standing) bool { return st.Stop != 0 && !st.Joining })
 	for i, st := range s.Standings {
+		if s.Policy.Owners > 0 && s.Members[i].Weight > 0 && s.Move.To.Nodes()[i].Weight == 0 && st.Goal.Weight > 0 && !st.Leaving && st.Stop == 0 {
+			return true
+		}
 		revoked := s.Policy.Owners > 0 && s.Members[i].Weight == 0 && st.Goal.Weight == 0
 		if r := s.reports[i]; gainers.has(i) && (st.Leaving || revoked || st.Joining && (r.Overdue || othersWait && (r.Dead || r.Unfit != ""))) {
 			return true

@@ -19,7 +19,8 @@ const (
 )
 
 // chooseOwners sets the goals of the members of one data centre. It fills the places with the best claims, so an
-// owner loses its place only to a successor, or if there are more than the policy asks for (rule: successor).
+// owner loses its place only to a successor, if there are more than the policy asks for, or if it goes and N others
+// remain (rule: successor).
 func (s *steering) chooseOwners(centre []int) {
 	owners, wanted, share := 0, 0, int64(0)
 	for _, i := range centre {
@@ -31,13 +32,17 @@ func (s *steering) chooseOwners(centre []int) {
 			wanted++
 		}
 	}
-	least := max(s.policy.Owners, cmp.Or(s.GoalN, s.Ring.N()))
-	claims := map[int]claim{}
+	replicas := cmp.Or(s.GoalN, s.Ring.N())
+	least := max(s.policy.Owners, replicas)
+	claims, kept := map[int]claim{}, least // if all are going, a move among them saves nothing
 	for _, i := range centre {
 		claims[i] = s.claimOf(i, share)
+		if claims[i] < going {
+			kept = replicas
+		}
 	}
 	chosen := s.best(centre, claims, [none + 1]int{
-		staying: max(wanted, least), available: max(wanted, least), demoted: least, going: min(owners, least), gone: min(owners, least)})
+		staying: max(wanted, least), available: max(wanted, least), demoted: least, going: min(owners, kept), gone: min(owners, kept)})
 	if owners == 0 && len(chosen) < least { // one stray instance must not become a data centre's only replica
 		chosen = nil
 	}

@@ -69,3 +69,40 @@ func TestSimOwnersStopSecondsApart(t *testing.T) {
 		}}.once)
 	}
 }
+
+func fiveOwners(_ int, o *kvstore.Options) { o.Owners, o.Expect = 5, 5 }
+
+func TestSimOwnersTakeOverWithoutStandbys(t *testing.T) {
+	for name, sc := range map[string]scenario{
+		"two stop":                 {play: func(s *service) { s.underLoad(func() { s.stop(1, 2) }) }},
+		"two persistent ones stop": {persistent: true, play: func(s *service) { s.underLoad(func() { s.stop(3, 4) }) }},
+		"one dies and one stops": {play: func(s *service) {
+			s.destroy(s.Cluster, 1)
+			s.stop(2)
+		}},
+		"persistent ones are scaled away in turn": {persistent: true, play: func(s *service) {
+			s.stop(4)
+			s.await("four owners", func() bool { return len(s.owners()) == 4 })
+			s.stop(3)
+		}},
+	} {
+		sc.instances, sc.tune = 5, fiveOwners
+		t.Run(name, sc.once)
+	}
+}
+
+func TestSimOwnersThatReturnKeepTheirData(t *testing.T) {
+	tune := func(i int, o *kvstore.Options) {
+		fiveOwners(i, o)
+		o.MoveBytesPerSecond = 10
+	}
+	scenario{instances: 5, owners: 5, persistent: true, tune: tune, play: func(s *service) {
+		s.grace = 3 * time.Second
+		require.NotEmpty(s.T, s.stopAt(0, 0), "their move has not ended")
+		s.Restart(0)
+		s.Restart(1)
+		took := s.await("the end of the move", func() bool { return s.status().Ready && s.status().Change == nil })
+		require.Less(s.T, took, 15*time.Second)
+		require.Len(s.T, s.owners(), 5)
+	}}.once(t)
+}

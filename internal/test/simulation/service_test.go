@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -23,6 +24,7 @@ type service struct {
 	dice dice
 	ctx  context.Context
 	tune func(i int, o *kvstore.Options) // may be nil
+	rest int                             // how many owners there are at rest
 
 	balanced []*kvstore.DB // get calls
 	calling  chan struct{} // capacity 1; whoever has filled it may use balanced
@@ -33,13 +35,14 @@ type service struct {
 type scenario struct {
 	name       string
 	instances  int
+	owners     int // in the end; 0 is three
 	persistent bool
 	tune       func(i int, o *kvstore.Options)
 	play       func(s *service)
 }
 
 func (sc scenario) run(t *testing.T, seed uint64) {
-	s := &service{dice: dice{rand.New(rand.NewPCG(seed, 0))}, tune: sc.tune}
+	s := &service{dice: dice{rand.New(rand.NewPCG(seed, 0))}, tune: sc.tune, rest: cmp.Or(sc.owners, 3)}
 	s.platform = platform{persistent: sc.persistent, replaceAfter: 30 * time.Second, grace: 25 * time.Second}
 	configure := func(i int, o *kvstore.Options) {
 		o.Partitions, o.MemoryBytes, o.Expect, o.Seeds = 16, 1<<20, 3, nil
@@ -138,10 +141,10 @@ func (s *service) awaitHealthy(i int) {
 	s.balance(i, true)
 }
 
-// awaitRest waits until the instances that run are the members, and three of them have all data.
+// awaitRest waits until the instances that run are the members, and the owners have all data.
 func (s *service) awaitRest() time.Duration {
 	s.T.Helper()
-	return s.await("three owners", func() bool {
+	return s.await("rest", func() bool {
 		for _, n := range s.Running() {
 			if failsLiveness(n.DB()) {
 				s.Stop(n.Index)
@@ -149,7 +152,7 @@ func (s *service) awaitRest() time.Duration {
 			}
 		}
 		status := s.status()
-		return status.Ready && status.Change == nil && len(status.Members) == len(s.Running()) && len(s.owners()) == 3 &&
+		return status.Ready && status.Change == nil && len(status.Members) == len(s.Running()) && len(s.owners()) == s.rest &&
 			!slices.ContainsFunc(status.Members, func(m kvstore.MemberStatus) bool { return m.Silent || m.Stopping || m.Lacking > 0 })
 	})
 }
