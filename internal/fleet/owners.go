@@ -46,6 +46,11 @@ func (s *steering) chooseOwners(centre []int) {
 	if owners == 0 && len(chosen) < least { // one stray instance must not become a data centre's only replica
 		chosen = nil
 	}
+	if s.policy.Persistent && s.isCalm(centre) {
+		chosen = towardsLowOrdinals(s.Epoch, chosen, slices.DeleteFunc(slices.Clone(centre), func(i int) bool {
+			return claims[i] > demoted || s.next[i].Leaving || !s.owns(i) && s.members[i].Uptime < steadyAfter
+		}))
+	}
 	for _, i := range centre {
 		switch st := &s.next[i]; {
 		case slices.Contains(chosen, i):
@@ -83,7 +88,7 @@ func (s *steering) best(centre []int, claims map[int]claim, places [none + 1]int
 // first, and a StatefulSet scales down from its highest ordinal.
 func (s *steering) outlives(a, b int) int {
 	if s.policy.Persistent {
-		return cmp.Or(len(s.Members[a].ID)-len(s.Members[b].ID), a-b)
+		return compareOrdinals(s.Epoch, a, b)
 	}
 	return cmp.Compare(s.members[a].Uptime, s.members[b].Uptime)
 }

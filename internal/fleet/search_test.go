@@ -80,7 +80,7 @@ func (s *state) survey() (members []Member, reports []topology.Report) {
 	for i := range s.Members {
 		m := Member{Silent: true, Report: topology.Report{Dead: s.of(i).missed > replaceAfter}}
 		if s.up(i) {
-			m = Member{Report: topology.Report{Answered: true}, Instance: Instance{Policy: s.Policy, Weight: 1, Stop: s.of(i).stop, Ready: true, Missed: missed}}
+			m = Member{Report: topology.Report{Answered: true}, Instance: Instance{Policy: s.Policy, Weight: 1, Stop: s.of(i).stop, Ready: true, Uptime: steadyAfter, Missed: missed}}
 		}
 		if s.lacks(i) {
 			m.Lacking = 1

@@ -46,7 +46,7 @@ func Steer(e *topology.Epoch, members []Member, canSpare func(ids []string) bool
 	s.recordStops()
 	if s.policy.Owners > 0 {
 		s.reinstate()
-		for _, centre := range s.centres() {
+		for _, centre := range centres(e) {
 			s.chooseOwners(centre)
 		}
 		s.dropStandbys()
@@ -104,9 +104,9 @@ func (s *steering) reinstate() {
 }
 
 // centres gives the members of each data centre.
-func (s *steering) centres() (all [][]int) {
-	for i, m := range s.Members {
-		c := slices.IndexFunc(all, func(c []int) bool { return s.Members[c[0]].DataCenter == m.DataCenter })
+func centres(e *topology.Epoch) (all [][]int) {
+	for i, m := range e.Members {
+		c := slices.IndexFunc(all, func(c []int) bool { return e.Members[c[0]].DataCenter == m.DataCenter })
 		if c < 0 {
 			c, all = len(all), append(all, nil)
 		}

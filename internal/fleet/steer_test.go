@@ -1,12 +1,14 @@
 package fleet
 
 import (
+	"cmp"
 	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/ring"
 	"example.com/kvstore/topology"
 )
 
@@ -36,13 +38,7 @@ func TestWhoReplaces(t *testing.T) {
 		if next != nil {
 			s.Epoch = next
 		}
-		owners := ""
-		for _, st := range s.Standings {
-			if st.Goal.Weight > 0 && !st.Lost {
-				owners += st.Goal.ID
-			}
-		}
-		require.Equal(t, c.owners, owners, c.name)
+		require.Equal(t, c.owners, chosenIn(s.Epoch), c.name)
 		require.Contains(t, fmt.Sprint(waiting), c.waiting, c.name)
 	}
 }
@@ -58,4 +54,53 @@ func TestAbsencesOfVotersBeginAgain(t *testing.T) {
 	a := Absences{1: 10}.After(1, e, func(i int) bool { return i == 0 || i == 3 })
 	require.Equal(t, Absences{1: 11, 4: 1}, a, "a standby has gone")
 	require.Equal(t, Absences{1: 1, 2: 1, 4: 2}, a.After(1, e, func(i int) bool { return i != 2 }), "a voter has gone")
+}
+
+// The owners are c, d and e, in zones of their own, and a and b stand by.
+func TestLowOrdinalsTakePlacesBack(t *testing.T) {
+	for _, c := range []struct {
+		name, zones string
+		change      func(m []Member)
+		owners      string
+	}{
+		{"in their zones", "xyzxy", func([]Member) {}, "abc"},
+		{"without zones", "xxxxx", func([]Member) {}, "abc"},
+		{"not at the cost of a zone", "zzzxy", func([]Member) {}, "ade"},
+		{"not one that has just started", "xyzxy", func(m []Member) { m[0].Uptime = time.Second }, "bcd"},
+		{"not one that is unfit", "xyzxy", func(m []Member) { m[1].Unfit = "full" }, "ace"},
+		{"not while an owner is away", "xyzxy", func(m []Member) { m[2] = Member{Silent: true} }, "cde"},
+	} {
+		e := &topology.Epoch{Number: 1, Ballots: true, Roles: true, Policy: topology.Policy{Owners: 3, Persistent: true, ReplaceAfter: replaceAfter}}
+		var all []topology.Member
+		var members []Member
+		for i, zone := range c.zones {
+			all = append(all, topology.Member{Node: ring.Node{ID: string(rune('a' + i)), Zone: string(zone), Weight: 1}, UID: uint64(i + 1)})
+			members = append(members, Member{Report: topology.Report{Answered: true}, Instance: Instance{Policy: e.Policy, Weight: 1, Ready: true, Uptime: time.Hour}})
+		}
+		var err error
+		e.Members = all[2:]
+		e.Ring, err = ring.New(1, 3, []ring.Node{all[2].Node, all[3].Node, all[4].Node})
+		require.NoError(t, err)
+		e, err = e.Admit(all[:2]...)
+		require.NoError(t, err)
+		require.True(t, Displaced(e), c.name)
+		c.change(members)
+		next, _, err := Steer(e, members, func([]string) bool { return true })
+		require.NoError(t, err)
+		e = cmp.Or(next, e)
+		require.Equal(t, c.owners, chosenIn(e), c.name)
+		next, _, err = Steer(e, members, func([]string) bool { return true })
+		require.NoError(t, err)
+		require.Nil(t, next, "%s: the choice stands", c.name)
+	}
+}
+
+// chosenIn names the members that are to be owners.
+func chosenIn(e *topology.Epoch) (owners string) {
+	for _, st := range e.Standings {
+		if st.Goal.Weight > 0 && !st.Lost {
+			owners += st.Goal.ID
+		}
+	}
+	return owners
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -104,5 +105,20 @@ func TestSimOwnersThatReturnKeepTheirData(t *testing.T) {
 		took := s.await("the end of the move", func() bool { return s.status().Ready && s.status().Change == nil })
 		require.Less(s.T, took, 15*time.Second)
 		require.Len(s.T, s.owners(), 5)
+	}}.once(t)
+}
+
+func TestSimOwnersReturnToLowOrdinals(t *testing.T) {
+	inZones := func(i int, o *kvstore.Options) { o.Zone = fmt.Sprint(i % 3) }
+	scenario{instances: 6, persistent: true, tune: inZones, play: func(s *service) {
+		for i := range 2 {
+			s.Crash(i + 1)
+			s.await("its replacement", func() bool { return slices.Contains(s.owners(), i+4) })
+			s.Restart(i + 1)
+		}
+		s.balanced = []*kvstore.DB{s.Node(0).DB()}
+		s.awaitRest()
+		s.await("the return", func() bool { return slices.Equal(s.owners(), []int{0, 1, 2}) })
+		s.underLoad(func() { s.stop(3, 4, 5) })
 	}}.once(t)
 }

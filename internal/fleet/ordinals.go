@@ -1,0 +1,74 @@
+package fleet
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"example.com/kvstore/topology"
+)
+
+// A StatefulSet scales down from its highest ordinal, ends those pods together, and does not wait for their data. So
+// persistent owners belong on the lowest ordinals, and return there after a replacement.
+
+// steadyAfter is how long a standby must have run before it takes a place back. Pods that return together then share
+// one move, and one that crashes soon after each start causes none.
+const steadyAfter = 30 * time.Second
+
+// compareOrdinals orders the members a and b by the numbers at the end of their names.
+func compareOrdinals(e *topology.Epoch, a, b int) int {
+	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
+}
+
+// displaces reports whether member i should have the place of one of the owners, and of which. That is the highest
+// one above it that is in the same zone, or in a zone with more owners.
+func displaces(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
+	zone := func(j int) string { return e.Standing(j).Goal.Zone }
+	inZone := map[string]int{}
+	for _, j := range owners {
+		inZone[zone(j)]++
+	}
+	higher := slices.DeleteFunc(slices.Clone(owners), func(j int) bool {
+		return compareOrdinals(e, j, i) < 0 || zone(j) != zone(i) && inZone[zone(j)] <= inZone[zone(i)]
+	})
+	if len(higher) == 0 || slices.Contains(owners, i) {
+		return 0, false
+	}
+	return slices.MaxFunc(higher, func(a, b int) int { return compareOrdinals(e, a, b) }), true
+}
+
+// towardsLowOrdinals gives the owners of a data centre after the candidates have taken the places that are due to them.
+func towardsLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
+	slices.SortFunc(candidates, func(a, b int) int { return compareOrdinals(e, a, b) })
+	for _, i := range candidates {
+		owner, ok := displaces(e, i, owners)
+		if ok {
+			owners[slices.Index(owners, owner)] = i
+		}
+	}
+	return owners
+}
+
+// Displaced reports whether a standby of e should have an owner's place, if it is fit.
+func Displaced(e *topology.Epoch) bool {
+	if !e.Policy.Persistent || e.Policy.Owners == 0 {
+		return false
+	}
+	for _, centre := range centres(e) {
+		owners := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return e.Members[i].Weight == 0 })
+		for _, i := range centre {
+			_, ok := displaces(e, i, owners)
+			if ok {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// isCalm reports whether all owners of a data centre answer and stay. Until then more urgent moves come first.
+func (s *steering) isCalm(centre []int) bool {
+	return !slices.ContainsFunc(centre, func(i int) bool {
+		return s.owns(i) && (!s.members[i].Answered || s.next[i].Stop != 0 || s.next[i].Leaving)
+	})
+}
