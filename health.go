@@ -3,6 +3,7 @@ package kvstore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -44,7 +45,8 @@ const (
 // missed some too. Nor does a slow log while half of the others have one, up to half of MaxRequest.
 //
 // A standby is healthy also while it gets an owner's data. But a new one waits while an owner is
-// handing over, so that a deploy goes no faster than the data.
+// handing over, so that a deploy goes no faster than the data. Without Options.Persistent it also waits
+// while an owner is missing, and that has the owner replaced within seconds.
 //
 // Calls within 100 ms share one sync, and one question to the other members.
 func (db *DB) Health(ctx context.Context) error {
@@ -56,6 +58,7 @@ func (db *DB) Health(ctx context.Context) error {
 	if err == nil {
 		db.wasHealthy.Store(true)
 	}
+	db.move.SetHeldBack(errors.Is(err, errHeldBack))
 	return err
 }
 
@@ -96,13 +99,29 @@ func (db *DB) checkStanding() error {
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
 	standby := v.Standing(int(v.Self)).Standby
-	if owner := fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" && standby && !db.wasHealthy.Load() {
-		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
+	if standby && !db.wasHealthy.Load() {
+		if err := db.checkOwners(v); err != nil {
+			return err
+		}
 	}
 	if n := v.Held.Intersect(db.repair.NearNeeds().Union(db.store.Damage.Incomplete())).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice", n)
 	}
 	return cmp.Or(checkReach(v, db.opts.Read), checkReach(v, db.opts.Write))
+}
+
+var errHeldBack = errors.New("this node is new, and waits for an owner that is missing")
+
+// checkOwners fails while a data centre cannot spare another owner. A platform stops an old instance as soon as a new
+// one is healthy. A standby that has served is not judged by this, since all may be standbys at once.
+func (db *DB) checkOwners(v *cluster.View) error {
+	if owner := fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" {
+		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
+	}
+	if owner := db.move.MissingOwner(v); owner != "" && !db.opts.Proxy {
+		return notReadyf("%w, until %s is back or replaced", errHeldBack, owner)
+	}
+	return nil
 }
 
 // localLevels reports whether calls at the default levels can do without other data centres.

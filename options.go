@@ -97,6 +97,7 @@ type Options struct {
 	Persistent bool
 	// ReplaceAfter is how long a dead member keeps its place if Owners is set; default 5 minutes. Keys
 	// have one replica less for that long. Too short a time copies an owner's data at each reboot.
+	// An owner is replaced sooner if the stop of another one, or the Health of a new instance, waits for that.
 	ReplaceAfter time.Duration
 	// StopWithin is the platform's grace period, from asking an instance to stop to killing it; default
 	// 30 s. The Limit "handover" warns when an owner has too much data for it.

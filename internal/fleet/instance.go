@@ -19,6 +19,8 @@ type Instance struct {
 	UsedBytes, FreeBytes int64
 	// Missed says for how long it has not reached other members.
 	Missed Absences
+	// HeldBack says that it is new, and tells its platform that it is not ready since an owner is missing.
+	HeldBack bool `json:",omitempty"`
 }
 
 // A Member is what one survey has found out about a member. Its Instance is zero unless it has Answered.

@@ -11,7 +11,7 @@ import (
 )
 
 // hurriedAfter takes the place of ReplaceAfter for an owner whose disk is known to be gone, or that
-// holds up a handover. It outlasts a broken connection, and leaves most of a grace period.
+// holds up a handover or a new instance. It outlasts a broken connection, and leaves most of a grace period.
 const hurriedAfter = 3 * time.Second
 
 // A steering is the input of one Steer, and its result so far.
@@ -176,10 +176,11 @@ func (s *steering) whyKept(i int) error {
 	answersInZone := func(j int) bool {
 		return s.members[j].Ready && s.Members[j].Zone == owner.Zone && s.Members[j].DataCenter == owner.DataCenter
 	}
+	holdsBack := func(j int) bool { return s.members[j].HeldBack && s.Members[j].DataCenter == owner.DataCenter }
 	switch {
 	case !s.canSpare(unavailable):
 		return fmt.Errorf("%s is not replaced while other owners of its keys are away or lack data; start them", owner.ID)
-	case (s.tookDiskAlong(i) || s.anyMember(s.waitsToStop)) && s.missed(i, hurriedAfter):
+	case (s.tookDiskAlong(i) || s.anyMember(s.waitsToStop) || s.anyMember(holdsBack)) && s.missed(i, hurriedAfter):
 		return nil
 	case !s.anyMember(answersInZone):
 		return wording.Errorf("%s is not replaced while nobody in its zone %q answers; start an instance there, or if the zone is gone for good, use {DB.Remove|'kvctl remove'}", owner.ID, owner.Zone)

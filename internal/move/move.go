@@ -50,6 +50,7 @@ type Mover struct {
 	pulling       pace.Debt
 	started       time.Time
 	stop          atomic.Uint64 // names this process once it is shutting down
+	heldBack      atomic.Bool   // see fleet.Instance
 
 	mu struct {
 		sync.Mutex

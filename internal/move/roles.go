@@ -25,11 +25,7 @@ func (m *Mover) absenceLoop() {
 		v := m.cluster.View()
 		if v != nil && v.Self >= 0 && v.Policy.Owners > 0 && v.Standing(int(v.Self)).Votes() {
 			heardOf := m.cluster.Gossip()
-			missed = missed.After(absenceTick, v.Epoch, func(i int) bool {
-				n := &v.Nodes[i]
-				g, known := heardOf[n.ID]
-				return !n.Local() && (!n.Up() || !known || g.State != gossip.Alive)
-			})
+			missed = missed.After(absenceTick, v.Epoch, func(i int) bool { return isAway(&v.Nodes[i], heardOf) })
 		} else {
 			missed = nil
 		}
@@ -43,6 +39,36 @@ func (m *Mover) absenceLoop() {
 		}
 	}
 }
+
+// isAway reports whether the connection to a member, or gossip, leaves any doubt that it runs.
+func isAway(n *cluster.Node, heardOf map[string]gossip.Member) bool {
+	g, known := heardOf[n.ID]
+	return !n.Local() && (!n.Up() || !known || g.State != gossip.Alive)
+}
+
+// MissingOwner names an owner of this data centre that does not answer or was given up, and whose disk a platform may
+// delete at any moment. It gives "" if there is none.
+func (m *Mover) MissingOwner(v *cluster.View) string {
+	if v.Policy.Owners == 0 || v.Policy.Persistent {
+		return ""
+	}
+	heardOf := m.cluster.Gossip()
+	for i := range v.Nodes {
+		n := &v.Nodes[i]
+		if v.Members[i].Weight == 0 || !n.Near || n.Local() {
+			continue
+		}
+		// A peer counts as up until the first attempt to connect has failed, which takes seconds if its machine is silent.
+		if isAway(n, heardOf) || n.Peer.Remote().Node == "" || v.Standing(i).Lost {
+			return n.ID
+		}
+	}
+	return ""
+}
+
+// SetHeldBack notes whether this node turns its platform away because of a MissingOwner. The members then replace that
+// owner at once, since a deploy or a scaling waits for it.
+func (m *Mover) SetHeldBack(held bool) { m.heldBack.Store(held) }
 
 func (m *Mover) missed() fleet.Absences {
 	m.mu.Lock()
@@ -61,7 +87,8 @@ func (m *Mover) ownInstance(v *cluster.View) string {
 		free = -1
 	}
 	b, _ := json.Marshal(fleet.Instance{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stop.Load(), Ready: m.cluster.Ready(),
-		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.missed()})
+		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.missed(),
+		HeldBack: m.heldBack.Load()})
 	return string(b)
 }
 

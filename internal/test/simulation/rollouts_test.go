@@ -122,3 +122,30 @@ func TestSimOwnersReturnToLowOrdinals(t *testing.T) {
 		s.underLoad(func() { s.stop(3, 4, 5) })
 	}}.once(t)
 }
+
+// A platform deletes a pod that has crashed without any Shutdown, as soon as a new one is ready.
+func TestSimRollbackWaitsForMissingOwners(t *testing.T) {
+	for name, zones := range map[string]int{"in one zone": 1, "with successors in other zones": 6} {
+		tune := func(i int, o *kvstore.Options) {
+			o.Zone, o.ReplaceAfter, o.MoveBytesPerSecond = fmt.Sprint(i%zones), 5*time.Minute, ballastRate
+		}
+		t.Run(name, scenario{instances: 3, tune: tune, play: func(s *service) {
+			s.addBallast(5 * time.Second)
+			for i := range 3 {
+				s.destroy(s.Cluster, i)
+				began := s.Now()
+				s.start(i + 3)
+				require.Equal(s.T, []int{i + 1, i + 2, i + 3}, s.owners())
+				require.Less(s.T, s.Now()-began, 20*time.Second, "the new instance has not waited for ReplaceAfter")
+			}
+		}}.once)
+	}
+}
+
+func TestSimNewInstancesDoNotWaitForPersistentOwners(t *testing.T) {
+	scenario{instances: 3, persistent: true, play: func(s *service) {
+		s.Crash(2)
+		s.start(3)
+		require.Equal(s.T, []int{0, 1, 2}, s.owners())
+	}}.once(t)
+}

@@ -101,11 +101,11 @@ var scenarios = []scenario{
 		s.awaitRest()
 		require.Equal(s.T, []int{0, 1, 2}, s.owners())
 	}},
-	{name: "an owner dies and returns late", instances: 3, play: func(s *service) {
+	{name: "an owner dies and returns late", instances: 4, play: func(s *service) {
 		s.Crash(2)
 		began := s.Now()
-		s.start(3)
-		require.Less(s.T, s.Now()-began, s.replaceAfter/2, "its replacement serves meanwhile")
+		time.Sleep(s.replaceAfter / 2)
+		require.NoError(s.T, s.Node(3).DB().Health(s.ctx), "its replacement serves meanwhile")
 		s.awaitRest()
 		require.InDelta(s.T, s.replaceAfter.Seconds()+5, (s.Now() - began).Seconds(), 5, "it takes SuspectAfter to miss a silent machine")
 		for range 20 {
