@@ -7,8 +7,6 @@ spec:
   # An owner needs its successor before it stops.
   strategy:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
-  # This is longer than the drain, so that one handover has begun before the next pod is stopped.
-  minReadySeconds: 10
   selector:
     matchLabels: {app: shop}
   template:
@@ -56,6 +54,9 @@ spec:
             timeoutSeconds: 5
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            # A pod is created as soon as an old one gets SIGTERM, but hears of that one's handover only after its drain
+            # and its last requests. If it were ready sooner, a deploy or an eviction would go on to the next owner.
+            initialDelaySeconds: 10
             periodSeconds: 2
             timeoutSeconds: 2
           resources:

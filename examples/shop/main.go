@@ -73,11 +73,18 @@ func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener, 
 	if err != nil {
 		return err
 	}
+	// The grace period runs from the signal on, so what the last requests do not use is left for the handover.
+	signalled := make(chan time.Time, 1)
+	defer context.AfterFunc(ctx, func() { signalled <- time.Now() })()
 	err = serve(ctx, db, api, drain)
 	if errors.Is(err, context.Canceled) { // it was told to stop before it was ready
 		err = nil
 	}
-	grace, cancel := context.WithTimeout(context.Background(), db.Settings().StopWithin-drain-patience)
+	began := time.Now()
+	if ctx.Err() != nil {
+		began = <-signalled
+	}
+	grace, cancel := context.WithDeadline(context.Background(), began.Add(db.Settings().StopWithin/10*9))
 	defer cancel()
 	return errors.Join(err, db.Shutdown(grace))
 }
