@@ -44,6 +44,8 @@ spec:
             # Remove this after the first deploy, so that no second cluster can be formed.
             - {name: KVSTORE_EXPECT, value: "3"}
             - {name: KVSTORE_CLUSTER_KEY_FILE, value: /etc/shop/cluster-key}
+            # kvctl, /status, /metrics and the console need this, and it cannot be added once the majority is lost.
+            - {name: KVSTORE_ADMIN_TOKEN_FILE, value: /etc/shop/admin-token}
           ports:
             - {name: http, containerPort: 8080}
           startupProbe:

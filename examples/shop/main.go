@@ -8,6 +8,7 @@
 //	curl -u ann:$token -X PUT localhost:8080/names/annie
 //	curl -u ann:$token -X POST localhost:8080/logout
 //	curl -X PUT localhost:8080/flags/closed
+//	curl localhost:8080/status
 //
 // All instances of a cluster run this same code, and get their settings from the environment.
 // docs/service.md explains that, and deploy/shop has the files for Kubernetes.
@@ -40,7 +41,7 @@ func main() {
 		log.Fatal(err)
 	}
 	overrideByFlags(&dir, o)
-	addr := flag.String("http", "127.0.0.1:8080", "`address` of the shop and its probes")
+	addr := flag.String("http", "127.0.0.1:8080", "`address` of the shop, its probes and its console")
 	drain := flag.Duration("drain", 0, "how long requests still arrive after SIGTERM")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -76,7 +77,7 @@ func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener, 
 	// The grace period runs from the signal on, so what the last requests do not use is left for the handover.
 	signalled := make(chan time.Time, 1)
 	defer context.AfterFunc(ctx, func() { signalled <- time.Now() })()
-	err = serve(ctx, db, api, drain)
+	err = serve(ctx, db, o.AdminToken, api, drain)
 	if errors.Is(err, context.Canceled) { // it was told to stop before it was ready
 		err = nil
 	}
@@ -93,17 +94,19 @@ func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener, 
 const patience = 5 * time.Second
 
 // serve returns when the last request and the nightly job have ended. The probes answer from the start, so
-// that the platform does not restart an instance which waits for the others.
-func serve(ctx context.Context, db *kvstore.DB, api net.Listener, drain time.Duration) error {
+// that the platform does not restart an instance which waits for the others, and the status says what it waits for.
+func serve(ctx context.Context, db *kvstore.DB, adminToken string, api net.Listener, drain time.Duration) error {
 	var background sync.WaitGroup
 	defer background.Wait()
 	running, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 
 	var open atomic.Bool
-	mux, probes := http.NewServeMux(), admin.Handler(db, &admin.Options{Draining: func() bool { return !open.Load() }})
-	mux.Handle("/livez", probes)
-	mux.Handle("/readyz", probes)
+	mux := http.NewServeMux()
+	state := admin.Handler(db, &admin.Options{Token: adminToken, Draining: func() bool { return !open.Load() }})
+	for _, path := range []string{"/livez", "/readyz", "/status", "/metrics", "/console/"} {
+		mux.Handle(path, state)
+	}
 	server := &http.Server{Handler: mux, ReadTimeout: patience}
 	defer server.Close()
 	background.Go(func() { fail(server.Serve(api)) })

@@ -10,14 +10,18 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
 )
+
+const adminToken = "the operator's secret"
 
 func TestService(t *testing.T) {
 	api, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- run(ctx, "", nil, api, 0) }()
+	go func() { ended <- run(ctx, "", &kvstore.Options{AdminToken: adminToken}, api, 0) }()
 	defer func() {
 		stop()
 		require.Eventually(t, func() bool { return len(ended) > 0 }, time.Minute, time.Millisecond)
@@ -28,6 +32,9 @@ func TestService(t *testing.T) {
 		r, err := http.NewRequest(method, "http://"+api.Addr().String()+path, nil)
 		require.NoError(t, err)
 		r.SetBasicAuth(user, token)
+		if token == adminToken {
+			r.Header.Set("Authorization", "Bearer "+token)
+		}
 		r.Close = true
 		response, err := (&http.Client{Timeout: time.Minute}).Do(r)
 		require.NoError(t, err)
@@ -36,7 +43,7 @@ func TestService(t *testing.T) {
 		require.NoError(t, err)
 		return response.StatusCode, strings.Trim(string(b), "\"\n")
 	}
-	tokens := map[string]string{}
+	tokens := map[string]string{"operator": adminToken}
 	want := func(status int, user, method, path string) string {
 		t.Helper()
 		got, body := send(user, tokens[user], method, path)
@@ -48,6 +55,10 @@ func TestService(t *testing.T) {
 		status, _ := send("", "", "GET", "/readyz")
 		return status == 200
 	}, time.Minute, time.Millisecond)
+	for _, path := range []string{"/status", "/metrics", "/console/api/state"} {
+		want(401, "", "GET", path)
+		want(200, "operator", "GET", path)
+	}
 	want(401, "ann", "GET", "/cart")
 	tokens["ann"], tokens["bob"] = want(200, "", "POST", "/login/ann"), want(200, "", "POST", "/login/bob")
 	want(200, "ann", "POST", "/cart/milk")
