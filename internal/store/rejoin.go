@@ -73,7 +73,7 @@ func (s *Store) toRejoin() *topology.Epoch {
 		return nil
 	}
 	last := chain[len(chain)-1]
-	if s.cfg.Rejoin && dismissedIn(last, s.Self.UID) {
+	if s.cfg.Deserted || s.cfg.Rejoin && dismissedIn(last, s.Self.UID) {
 		return last
 	}
 	if c, ok := s.Claim(); ok && last.Number == 1 && c.ID == s.Self.ID && s.Unwritten() {

@@ -42,6 +42,8 @@ type Config struct {
 	N                       int
 	Seed                    uint64
 	Rejoin                  bool
+	// Deserted says that the directory owns nothing, and that the owners of its cluster are gone. It is set aside.
+	Deserted bool
 	// HasSeeds says that there are nodes to get lost data back from.
 	HasSeeds bool
 	// Volatile says that the directory ends with the store.
