@@ -120,7 +120,8 @@ func (a *Agent) electorate() (voters []Member, err error) {
 	absent := r.absent()
 	switch most := len(voters) + len(absent); {
 	case terms.Policy.Owners > 0 && len(absent) > 0:
-		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; start them, or take them out of the seeds", strings.Join(absent, ", "))
+		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; start them, or if they are gone for good, take them out of the seeds "+
+			"(Kubernetes lists the pod of a lost machine as Terminating: delete it by force, with 'kubectl delete pod')", strings.Join(absent, ", "))
 	case terms.Policy.Owners == 0 && terms.Expect <= most/2:
 		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name up to %d nodes, which could form two clusters; set it to at least %d, or name fewer seeds", terms.Expect, most, most/2+1)
 	case !slices.ContainsFunc(voters, a.cfg.Self.Is):
