@@ -70,6 +70,7 @@ type RestoreFrom struct {
 	// At is the time to go back to; default the latest. For Backups it is RestoreOptions.Before.
 	At time.Time
 	// IfArchived forms an empty cluster if the Bucket is empty, so that the options can be the same at every start.
+	// With Options.Owners, a new node whose owners have all stopped then fails with ErrReopen, and restores at its next start.
 	IfArchived bool
 	// AllowPartial restores all that is left although writes are known to be missing, as when a data centre was away
 	// or an object is damaged. If some are from before the time reached, each node names its partitions that may lack
@@ -165,6 +166,11 @@ func (r *RestoreFrom) validate() error {
 	}
 	_, err := archive.NewKeys(r.Keys)
 	return err
+}
+
+// comesBack reports whether these are the options of a service without volumes that restores its own archive.
+func (o *Options) comesBack() bool {
+	return o.Owners > 0 && !o.Persistent && o.Expect > 0 && o.Archive != nil && o.RestoreFrom != nil && o.RestoreFrom.IfArchived
 }
 
 // archiveBytes is the archive's part of MemoryBytes. The smallest budgets have nothing to spare.

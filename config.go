@@ -143,7 +143,7 @@ func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 	return store.Config{
 		Dir: dir, FS: o.FS, Sync: o.Sync, MemoryBytes: o.MemoryBytes - o.archiveBytes(), ColdDir: o.ColdDir, ColdAfter: o.ColdAfter, ColdBottom: o.ColdBottom, Zstd: o.Zstd,
 		NodeID: o.NodeID, Cluster: o.Cluster, Listen: o.Listen, N: o.N, Seed: o.Seed,
-		Rejoin: o.Rejoin, HasSeeds: len(o.Seeds) > 0, Volatile: volatile, GroupDone: groupDone,
+		Rejoin: o.Rejoin, Deserted: o.deserted, HasSeeds: len(o.Seeds) > 0, Volatile: volatile, GroupDone: groupDone,
 	}
 }
 
@@ -152,7 +152,7 @@ func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config 
 		LocalLevels: o.localLevels(),
 		Cluster:     o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect, Rejoin: o.Rejoin,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
-		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.policy(),
+		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.policy(), ComesBack: o.comesBack(),
 		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,
 		ClusterKey: o.ClusterKey, TLS: o.TLS, Transport: o.Transport,
 		ClientToken: o.ClientToken, AdminToken: o.AdminToken, ClientCAs: o.ClientCAs, GetClientCAs: o.GetClientCAs,

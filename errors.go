@@ -278,5 +278,5 @@ func (db *DB) batchError(keys []string, failed []error, read bool) error {
 
 // ErrReopen comes together with ErrJoinRefused, from Ready and all calls, when the node can join its
 // cluster only as an empty one, and will do so if it is closed and opened again with the same
-// options. See Options.Rejoin and Options.Bootstrap.
+// options. See Options.Rejoin, Options.Bootstrap and RestoreFrom.IfArchived.
 var ErrReopen = cluster.ErrReopen

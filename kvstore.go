@@ -85,13 +85,16 @@ func openAt(dir string, o *Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	if db.cluster.AwaitFounding() == nil {
+	reopen := db.cluster.AwaitFounding()
+	if reopen == nil {
 		return db, nil
 	}
 	if err := db.Close(); err != nil {
 		return nil, err
 	}
-	return start(dir, o) // as an empty node
+	again := *o
+	again.deserted = errors.Is(reopen, cluster.ErrDeserted)
+	return start(dir, &again) // as an empty node
 }
 
 // start opens a node and has it run.

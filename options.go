@@ -290,6 +290,7 @@ type Options struct {
 	Seed uint64
 
 	beforeFormat3    bool     // for this module's tests: see package older
+	deserted         bool     // the start before this one has ended with cluster.ErrDeserted
 	unknownVariables []string // a sentence for each variable that FromEnv did not know
 }
 

@@ -49,6 +49,8 @@ type Config struct {
 	Origin Origin
 	// Archives says that the node keeps an archive.
 	Archives bool
+	// ComesBack says that the nodes have no volumes, and that empty ones restore that archive by themselves.
+	ComesBack bool
 	// LocalLevels says that the default levels of reads and writes need only this data centre.
 	LocalLevels bool
 	// BeforeFormat3 is for tests: see package older.

@@ -7,6 +7,7 @@
 //	members' loop gossip and the agreement of epochs        members.go, gossip.go, epochs.go
 //	joining       seeds, founding, why a node is not ready  seeds.go, founding.go, expect.go, ready.go
 //	which cluster what the seeds mean; members that call    meeting.go, knocks.go
+//	coming back   a new node whose owners have all stopped  deserted.go
 //	misfits       seeds that are separate stores            misfit.go
 //	clocks        whose wall clock is wrong                 clock*.go
 //	older copies  whether this directory is one             oldercopy.go

@@ -153,10 +153,16 @@ func (m *members) askSeedForEpoch() {
 	if v.Policy.Owners == 0 || len(seeds) == 0 || m.clocks.known() >= replica.Majority(v.Voters()) {
 		return
 	}
+	m.seedTurn++
+	m.askForEpoch(seeds[m.seedTurn%len(seeds)])
+}
+
+// askForEpoch asks the node at addr for the epochs after the newest one of this member.
+func (m *members) askForEpoch(addr string) {
+	v := m.View()
 	self := v.Members[v.Self]
 	self.Addr = m.mux.Addr()
-	m.seedTurn++
-	m.send(seeds[m.seedTurn%len(seeds)], replica.OpTopology, topology.Inquiry(self, v.Number))
+	m.send(addr, replica.OpTopology, topology.Inquiry(self, v.Number))
 }
 
 // forgetDismissed drops what is kept about the members of an earlier view that are none any more.

@@ -10,7 +10,7 @@ import (
 
 // terms are those on which this node forms a cluster with others: see Options.Expect.
 func (m *members) terms() topology.Terms {
-	if m.store.Self.Former != nil {
+	if m.former() != nil {
 		return topology.Terms{}
 	}
 	return topology.Terms{Expect: m.cfg.Expect, Partitions: m.cfg.Partitions, N: m.cfg.N, Sloppy: m.cfg.SloppyQuorum, Policy: m.cfg.Policy}
@@ -26,16 +26,12 @@ func (m *members) survey() topology.Survey {
 	if m.inquiries.anyOpen() {
 		s.Wait = errors.New("a member of a cluster has called, and is asked whether it knows this node")
 	}
-	s.Addrs = slices.Clone(m.seeds.fixed)
-	for _, n := range m.seeds.names {
-		s.Addrs = append(s.Addrs, n.known()...)
-	}
-	s.Addrs = distinct(s.Addrs)
+	s.Addrs = m.seeds.listed()
 	for _, addr := range m.seeds.addrs() {
 		p := m.mux.Peer(addr)
 		switch id := p.Remote(); {
 		case id.Cluster != [16]byte{}:
-			s.Member = true
+			s.Member, m.meeting.metMember = true, true
 		case handshakeFailed(p.Err()):
 			s.Wait = fmt.Errorf("the seed %s runs and may be a member of a cluster", addr)
 		case id.Node == "":

@@ -23,7 +23,7 @@ const foundSoon = time.Second
 // prepareFounding draws the first epoch of a new node that may form a cluster. If there
 // is no seed to ask first it saves the epoch and gives it as a chain.
 func (m *members) prepareFounding(self topology.Member) ([]*topology.Epoch, error) {
-	switch former := m.store.Self.Former; {
+	switch former := m.former(); {
 	case former != nil && m.mux == nil:
 		return nil, errs.Invalidf("{Options.Listen|--listen} is empty, but the node has yet to join its cluster again; set the address that the members reach it at")
 	case former != nil:
@@ -112,16 +112,17 @@ func (m *members) askIfGrown(e *topology.Epoch) {
 
 // AwaitFounding waits a moment if this node may form a cluster, or be one by itself, so that its
 // first calls succeed like those of a node without seeds. With Options.Rejoin it waits for the
-// members to say that it is none of them, and returns ErrReopen if they do.
+// members to say that it is none of them, and returns ErrReopen if they do. A standby of owners that have
+// stopped waits to see whether it is deserted, and returns ErrDeserted if so.
 func (c *Cluster) AwaitFounding() error {
 	if c.mayFound {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(foundSoon), c.members.settled)
-		if v := c.View(); v != nil && (c.store.Self.FromCopy && v.Voters() == 1 || c.cfg.Rejoin && !c.members.undisputed()) {
+		if v := c.View(); v != nil && (c.store.Self.FromCopy && v.Voters() == 1 || c.cfg.Rejoin && !c.members.undisputed() || c.mayBeDeserted(v)) {
 			_, _ = run.Wait(c.life.Context(), run.Now().Add(knockWithin), c.members.settled)
 		}
 	}
 	if fatal := c.members.fatal.Load(); fatal != nil && errors.Is(*fatal, ErrReopen) {
-		return ErrReopen
+		return *fatal
 	}
 	return nil
 }

@@ -199,7 +199,7 @@ func (m *members) stepInquiry(now time.Time, msg []byte) (taken bool, err error)
 	m.closeInquiry(now, from)
 	switch v := m.View(); {
 	case v == nil && m.listedExactly(e):
-		m.first = nil
+		m.first, m.meeting.metMember = nil, true
 		m.seeds.home.Store(e)
 		return false, nil
 	case v == nil:

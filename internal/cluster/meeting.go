@@ -26,6 +26,10 @@ type meeting struct {
 	until    time.Time // of the wait for silent seeds
 	heardAll bool      // each seed has answered or failed, or that wait is over
 	chosen   [16]byte  // the cluster that this node has answered
+	// metMember says that some member has been heard of, after which the agent forms no cluster.
+	metMember bool
+	// memberBoots are the processes that have spoken as members, perhaps after their handshakes.
+	memberBoots map[uint64]bool
 }
 
 // meetSeeds takes in what the handshakes with the seeds have told.
@@ -85,9 +89,13 @@ func (m *members) heeds(msg []byte) bool {
 		return true
 	}
 	m.meetSeeds(run.Now())
+	meet.metMember = true
 	isSender := func(addr string) bool { return m.mux.Peer(addr).Remote().Addr == from && m.seeds.vouch(addr, cluster) }
-	if slices.ContainsFunc(m.seeds.addrs(), isSender) {
-		meet.clusters[from] = cluster
+	for _, addr := range m.seeds.addrs() {
+		if isSender(addr) {
+			meet.clusters[from] = cluster
+			meet.memberBoots[m.mux.Peer(addr).Remote().Boot] = true
+		}
 	}
 	if sole, ok := meet.sole(); ok {
 		meet.chosen = sole

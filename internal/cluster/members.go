@@ -50,7 +50,8 @@ type members struct {
 	askedGrown bool
 	wasLeaving bool // an earlier process of this node was on its way out
 	trustedAt  time.Time
-	seedTurn   int // see askSeedForEpoch
+	desertedAt time.Time // since when it has seemed to be deserted, or zero
+	seedTurn   int       // see askSeedForEpoch
 	meeting    meeting
 	claim      error                // see standingClaim
 	lastUse    map[string]time.Time // of connections, by address
@@ -90,7 +91,7 @@ type inbound struct {
 func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err error) {
 	me := &m.store.Self
 	m.seeds = newSeeds(m.cfg.Seeds, addr, m.ready.Load)
-	m.meeting.clusters = map[string][16]byte{}
+	m.meeting.clusters, m.meeting.memberBoots = map[string][16]byte{}, map[uint64]bool{}
 	m.inquiries.reset()
 	self := topology.Member{Addr: addr, UID: me.UID, Node: ring.Node{ID: me.ID, Zone: m.cfg.Zone, DataCenter: m.cfg.DataCenter, Weight: m.cfg.Weight}}
 	if len(chain) == 0 {
@@ -215,6 +216,9 @@ func (m *members) tick() error {
 		m.clocks.askStarters()
 	}
 	if err := m.checkRival(); err != nil {
+		return err
+	}
+	if err := m.checkDeserted(now); err != nil {
 		return err
 	}
 	if len(m.pending) > 0 {

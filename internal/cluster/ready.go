@@ -171,7 +171,7 @@ func (m *members) awaitsStarters() bool {
 func (m *members) fail(err error) {
 	if m.fatal.CompareAndSwap(nil, &err) {
 		level := slog.LevelError
-		if err == errDismissed {
+		if err == errDismissed || err == ErrDeserted {
 			level = slog.LevelWarn
 		}
 		m.life.Logger.Log(m.life.Context(), level, "kvstore: this node does not take part in the cluster", "err", err)

@@ -75,6 +75,15 @@ func (s *seeds) addrs() []string {
 	return out
 }
 
+// listed gives what the options name now, each address once and this node's too.
+func (s *seeds) listed() []string {
+	addrs := slices.Clone(s.fixed)
+	for _, n := range s.names {
+		addrs = append(addrs, n.known()...)
+	}
+	return distinct(addrs)
+}
+
 // addrsIn gives the addresses at which the members of e joined, but for this node's.
 func (s *seeds) addrsIn(e *topology.Epoch) (addrs []string) {
 	for i, member := range e.Members {

@@ -80,3 +80,31 @@ func Vacant(e *topology.Epoch, centre string) bool {
 	}
 	return e.Policy.Owners > 0 && owners < max(e.Policy.Owners, e.Ring.N())
 }
+
+// Deserted reports whether most owners of e have said that they stop, on disks that go with their instances.
+func Deserted(e *topology.Epoch) bool {
+	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
+	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
+}
+
+// Futile reports whether all owners stop, and the move of e leaves most places to them all the same. It would save no
+// quorum, and the few new owners would keep the others from coming back from an archive.
+func Futile(e *topology.Epoch) bool {
+	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
+	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })
+	return e.Move != nil && Deserted(e) && stopping == all && stoppingAfter > allAfter/2
+}
+
+// countStopping counts some members of e, and those of them that stop.
+func countStopping(e *topology.Epoch, counts func(i int) bool) (stopping, all int) {
+	for i := range e.Members {
+		if !counts(i) {
+			continue
+		}
+		all++
+		if e.Standing(i).Stop != 0 {
+			stopping++
+		}
+	}
+	return stopping, all
+}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/fleet"
 	"example.com/kvstore/internal/run"
 	"example.com/kvstore/topology"
 )
@@ -78,8 +79,11 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 	}
 	// No round has a horizon above this stamp, and no write that is under way lies below it.
 	next, _ := v.Advance(s.reports, m.store.Clock.In(-m.life.MaxRequest))
-	if next == nil && m.queue.BeginsAgain(run.Now(), v.Epoch, m.cfg.StopWithin) {
+	switch {
+	case next == nil && m.queue.BeginsAgain(run.Now(), v.Epoch, m.cfg.StopWithin):
 		return v.Replan(s.reports)
+	case next != nil && v.Move == nil && m.cluster.ComesBack() && fleet.Futile(next):
+		return nil
 	}
 	return next
 }

@@ -1,0 +1,95 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/fleet"
+	"example.com/kvstore/topology"
+	"example.com/kvstore/transport"
+)
+
+// A service without volumes comes back from its archive when empty nodes form a new cluster. But an instance that starts
+// before the old ones have exited meets their cluster, and would wait for it for ever. So it starts again as if it had
+// come later (rule: deserted). It owns no data, and the rules of founding and restoring guard what follows.
+
+// desertedAfter is how long the seeds must show that nobody is left. It outlasts a broken connection.
+const desertedAfter = 2 * time.Second
+
+// ErrDeserted is an ErrReopen after which the directory is to be set aside, although its epoch has it as a member.
+var ErrDeserted = fmt.Errorf("%w: the owners of the cluster that this node has met have stopped, and it is to come back from the archive; %w", errs.JoinRefused, ErrReopen)
+
+// ComesBack reports whether empty nodes with this node's options restore the cluster by themselves.
+func (c *Cluster) ComesBack() bool { return c.cfg.ComesBack }
+
+// former is the last epoch of the directory that this one replaces, or nil if that binds this node to no cluster.
+func (m *members) former() *topology.Epoch {
+	e := m.store.Self.Former
+	if e != nil && m.cfg.ComesBack && fleet.Deserted(e) {
+		return nil
+	}
+	return e
+}
+
+// mayBeDeserted reports whether this node is a standby of owners that have said that they stop. v may be nil.
+func (c *Cluster) mayBeDeserted(v *View) bool {
+	return c.cfg.ComesBack && c.mux != nil && v != nil && v.Self >= 0 && v.Members[v.Self].Weight == 0 && fleet.Deserted(v.Epoch)
+}
+
+// checkDeserted fails once this node has been deserted for desertedAfter.
+func (m *members) checkDeserted(now time.Time) error {
+	if !m.isDeserted() {
+		m.desertedAt = time.Time{}
+		return nil
+	}
+	m.desertedAt = cmp.Or(m.desertedAt, now)
+	if now.Sub(m.desertedAt) >= desertedAfter {
+		return ErrDeserted
+	}
+	if m.View() != nil { // It may only have missed the epoch in which the standbys took over.
+		for _, addr := range m.seeds.addrs() {
+			m.askForEpoch(addr)
+		}
+	}
+	return nil
+}
+
+// isDeserted reports whether this node waits for a cluster that none of its seeds can bring back.
+func (m *members) isDeserted() bool {
+	v := m.View()
+	switch {
+	case !m.cfg.ComesBack || m.mux == nil:
+		return false
+	case v == nil:
+		isMember := func(id transport.Identity) bool { return id.Cluster != [16]byte{} || m.meeting.memberBoots[id.Boot] }
+		return m.meeting.metMember && m.former() == nil && m.noSeed(isMember)
+	case !m.mayBeDeserted(v) || !m.undisputed():
+		return false
+	}
+	// A member that this node does not know is of a later epoch.
+	mayOwn := func(id transport.Identity) bool {
+		i := v.Ring.Index(id.Node)
+		return id.Cluster == v.Cluster && (i < 0 || v.Members[i].Weight > 0)
+	}
+	return m.noSeed(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
+}
+
+// noSeed reports whether each seed is known not to be of some kind. A silent one may be anything, since it may be cut off.
+func (m *members) noSeed(is func(transport.Identity) bool) bool {
+	none := !m.seeds.missing()
+	for _, addr := range m.seeds.listed() {
+		if addr == m.seeds.own {
+			continue
+		}
+		p := m.mux.Peer(addr)
+		id := p.Remote()
+		if id.Node == "" {
+			p.Dial()
+		}
+		none = none && (id.Node != "" && !is(id) || id.Node == "" && nobodyListens(p.Err()))
+	}
+	return none
+}
