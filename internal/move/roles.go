@@ -58,8 +58,8 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 		if v.Members[i].Weight == 0 || !n.Near || n.Local() {
 			continue
 		}
-		// A peer counts as up until the first attempt to connect has failed, which takes seconds if its machine is silent.
-		if isAway(n, heardOf) || n.Peer.Remote().Node == "" || v.Standing(i).Lost {
+		// A peer counts as up while the first attempt to connect takes its seconds, and if another instance has its address.
+		if isAway(n, heardOf) || n.Peer.Remote().Node != n.ID || v.Standing(i).Lost {
 			return n.ID
 		}
 	}
