@@ -104,7 +104,7 @@ func (s *steering) claimOf(i int, share int64) claim {
 	case st.Stop != 0, m.Dead, m.Unfit != "":
 		return none
 	case !m.Answered: // a successor keeps what it has copied, unless a handover cannot wait for it
-		if st.Goal.Weight > 0 && !(m.Silent && s.anyMember(s.waitsToStop)) {
+		if st.Goal.Weight > 0 && !(s.missed(i, stallFor) && s.anyMember(s.waitsToStop)) {
 			return staying
 		}
 		return none

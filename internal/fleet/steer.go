@@ -14,6 +14,10 @@ import (
 // holds up a handover or a new instance. It outlasts a broken connection, and leaves most of a grace period.
 const hurriedAfter = 3 * time.Second
 
+// stallFor is how long most voters must miss a successor before a handover begins again with another one. A busy
+// machine leaves single surveys unanswered, and the grace period may have no room for a second move.
+const stallFor = time.Second
+
 // A steering is the input of one Steer, and its result so far.
 type steering struct {
 	*topology.Epoch

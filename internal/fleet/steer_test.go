@@ -104,3 +104,19 @@ func chosenIn(e *topology.Epoch) (owners string) {
 	}
 	return owners
 }
+
+// The owner a stops, and d is its successor.
+func TestASuccessorOutlastsAStall(t *testing.T) {
+	for missed, owners := range map[time.Duration]string{0: "bcd", 2 * stallFor: "bce"} {
+		s := founded(t, 2, false)
+		s.processes[0].stop = 1
+		for range 2 {
+			members, _ := s.survey()
+			next, _, err := Steer(s.Epoch, members, s.canSpare)
+			require.NoError(t, err)
+			s.Epoch = cmp.Or(next, s.Epoch)
+			s.processes[3] = process{down: true, missed: missed}
+		}
+		require.Equal(t, owners, chosenIn(s.Epoch), "missed for %v", missed)
+	}
+}
