@@ -37,7 +37,7 @@ binary() {
 turn_of() {
 	case $1 in
 	TestSimEverything) echo 60 ;;
-	TestSimArchive | TestSimPlatform) echo 15 ;;
+	TestSimArchive | TestSimPlatform | TestSimDeployment) echo 15 ;;
 	*) echo 1 ;;
 	esac
 }

@@ -39,6 +39,8 @@ var platformFaults = []fault{
 	{"scale up", 3, time.Millisecond, 0, placement, scaleUp},
 	{"scale down", 3, time.Millisecond, 0, placement, scaleDown},
 	{"lost machine", 3, time.Millisecond, time.Hour, disk, loseMachine},
+	{"blue-green", 3, time.Millisecond, 0, placement, blueGreen},
+	{"rollback", 3, time.Millisecond, time.Hour, disk, rollBack},
 }
 
 // drawPlatform leaves out the faults that need an operator, and the levels whose writes a replacement may lose.
@@ -147,16 +149,16 @@ func (s *sim) startAgain(i int) {
 // busy reports whether an instance is stopping. p may be nil.
 func (p *platform) busy() bool { return p != nil && p.stopping != [machines]*termination{} }
 
-// startBeside starts an instance in the zone of machine i, unless no machine is free there.
-func (s *sim) startBeside(i int, h *harm) bool {
+// startBeside starts an instance in the zone of machine i, and gives its machine. It gives -1 if none is free there.
+func (s *sim) startBeside(i int, h *harm) int {
 	for _, free := range s.dice.Perm(machines) {
 		if !s.platform.taken[free] && free%s.zones == i%s.zones {
 			h.note = fmt.Sprint("with a new instance at ", free)
 			s.Restart(free)
-			return true
+			return free
 		}
 	}
-	return false
+	return -1
 }
 
 // deploy does not wait for the new instance to be ready, nor for earlier ones to have exited.
@@ -165,7 +167,7 @@ func deploy(s *sim, h *harm) func() {
 	if p.stopping[i] != nil {
 		return nil
 	}
-	replaced := p.persistent || s.startBeside(i, h)
+	replaced := p.persistent || s.startBeside(i, h) >= 0
 	if !replaced {
 		return nil
 	}
@@ -208,5 +210,54 @@ func loseMachine(s *sim, h *harm) func() {
 	}
 	s.platform.destroy(s.Cluster, h.nodes[0])
 	s.startBeside(h.nodes[0], h)
+	return func() {}
+}
+
+// threeBeside draws three of the instances that run and stay in the data centre of machine i.
+func (s *sim) threeBeside(i int) []int {
+	beside := slices.DeleteFunc(s.dice.Perm(machines), func(j int) bool {
+		return j%s.centres != i%s.centres || !s.Node(j).Runs() || s.platform.stopping[j] != nil
+	})
+	return beside[:min(len(beside), 3)]
+}
+
+// blueGreen starts several instances, and stops as many old ones, up to seconds apart.
+func blueGreen(s *sim, h *harm) func() {
+	if !s.calm() || s.platform.persistent {
+		return nil
+	}
+	old := s.threeBeside(h.nodes[0])
+	h.nodes = nil
+	for _, i := range old {
+		successor := s.startBeside(i, h)
+		if successor >= 0 {
+			h.nodes = append(h.nodes, i)
+		}
+	}
+	for _, i := range h.nodes {
+		time.Sleep(s.dice.upTo(2 * time.Second))
+		s.platform.terminate(s.Cluster, i)
+	}
+	return func() {}
+}
+
+// rollBack deletes instances that have crashed, each as soon as the successor of the one before is healthy.
+func rollBack(s *sim, h *harm) func() {
+	if !s.calm() || !s.whole() || s.platform.persistent {
+		return nil
+	}
+	h.nodes = s.threeBeside(h.nodes[0])
+	for _, i := range h.nodes {
+		s.platform.destroy(s.Cluster, i)
+		successor := s.startBeside(i, h)
+		for began := s.Now(); !s.stuck && s.Node(successor).DB().Health(s.T.Context()) != nil; time.Sleep(100*time.Millisecond + 13) {
+			if s.Now()-began > 5*time.Minute {
+				s.giveUp("the rollback hangs")
+			}
+		}
+		if s.stuck {
+			break
+		}
+	}
 	return func() {}
 }
