@@ -148,8 +148,11 @@ func (o *Options) archiveFromEnv() error {
 
 func (o *Options) tlsFromEnv() (err error) {
 	log := outlet.Guard(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
+	if o.doubts == nil && settings.Variable("CLIENT_CA")+settings.Variable("TLS_CERT") != "" {
+		o.doubts = new(settings.Doubts)
+	}
 	if file := settings.Variable("CLIENT_CA"); file != "" && o.ClientCAs == nil && o.GetClientCAs == nil {
-		o.GetClientCAs, err = settings.Authorities(log, "KVSTORE_CLIENT_CA", file)
+		o.GetClientCAs, err = settings.Authorities(log, o.doubts, "KVSTORE_CLIENT_CA", file)
 	}
 	ca, cert, key := settings.Variable("TLS_CA"), settings.Variable("TLS_CERT"), settings.Variable("TLS_KEY")
 	switch {
@@ -158,11 +161,11 @@ func (o *Options) tlsFromEnv() (err error) {
 	case cert == "" || key == "":
 		return errors.New("a node with TLS needs a certificate and its key; set both KVSTORE_TLS_CERT and KVSTORE_TLS_KEY")
 	}
-	authorities, err := settings.Authorities(log, "KVSTORE_TLS_CA", ca)
+	authorities, err := settings.Authorities(log, o.doubts, "KVSTORE_TLS_CA", ca)
 	if err != nil {
 		return err
 	}
-	certificates, err := settings.Certificates(log, "KVSTORE_TLS_CERT and KVSTORE_TLS_KEY", cert, key)
+	certificates, err := settings.Certificates(log, o.doubts, "KVSTORE_TLS_CERT and KVSTORE_TLS_KEY", cert, key)
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/settings"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/transport"
@@ -292,6 +293,8 @@ type Options struct {
 	beforeFormat3    bool     // for this module's tests: see package older
 	deserted         bool     // the start before this one has ended with cluster.ErrDeserted
 	unknownVariables []string // a sentence for each variable that FromEnv did not know
+
+	doubts *settings.Doubts // of whoever has read the settings, or nil
 }
 
 // withDefaults returns a copy with every default filled in.

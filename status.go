@@ -45,8 +45,9 @@ type Status struct {
 	NoQuorum int
 	// Change tells how far the changes of members have come; it is nil if none is under way.
 	Change *Progress
-	// Advice says what to do if the node is not ready, members do not answer, lost data cannot
-	// come back by itself, or its set-up is wrong, as with seeds of another cluster. It is for people, and empty if there is nothing to do.
+	// Advice has all that the node knows to be wrong, for as long as it lasts, and says what to do: it is not
+	// ready, members do not answer, lost data cannot come back by itself, its set-up is wrong, or one of the
+	// fields below tells of a fault. It is for people, and empty if there is nothing to do.
 	Advice string
 	// EstimatedKeys is the node's DB.EstimatedKeys. Nodes of version 0.2.0 and before do not tell.
 	EstimatedKeys int64
@@ -158,7 +159,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	v := db.cluster.View()
 	if v == nil {
-		s.Advice = db.advise(ctx, trouble)
+		s.Advice = db.advise(ctx, &s, trouble)
 		return s, nil
 	}
 	held, wanted := move.Replicas(v.Ring)
@@ -202,7 +203,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	if db.cluster.Ready() || db.cluster.Stranded() {
 		trouble = cmp.Or(move.WithOwnersHint(v, db.move.Advice(ctx, v, seen)), trouble)
 	}
-	s.Advice = db.advise(ctx, trouble)
+	s.Advice = db.advise(ctx, &s, trouble)
 	return s, nil
 }
 
@@ -218,39 +219,17 @@ func (db *DB) EstimatedKeys() int64 {
 	return db.inspect.EstimatedKeys(v)
 }
 
-// advise lists what is wrong with the node's set-up behind the present trouble, which may be nil.
-func (db *DB) advise(ctx context.Context, trouble error) string {
-	var all []string
-	if trouble != nil {
-		all = append(all, adviceFor(ctx, trouble))
-	}
-	for _, fault := range db.cluster.Faults() {
-		all = append(all, adviceFor(ctx, fault))
-	}
-	return strings.Join(append(all, db.opts.unknownVariables...), ". Also, ")
-}
-
-func adviceFor(ctx context.Context, err error) string {
-	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
-}
-
 // String is a table.
 func (s Status) String() string {
 	advice := ""
-	if s.Advice != "" {
-		advice = "advice: " + s.Advice + "\n"
+	if untold := s.adviceBeyondFields(); untold != "" {
+		advice = "advice: " + untold + "\n"
 	}
 	for _, l := range s.Limits {
-		advice += fmt.Sprintf("%s is near a limit: %v\n", s.NodeID, l)
+		advice += s.nearLimit(l) + "\n"
 	}
-	if s.GrantsFault != "" {
-		advice += fmt.Sprintf("warning: %s keeps its earlier grants, and has revoked nothing: %s\n", s.NodeID, s.GrantsFault)
-	}
-	if len(s.OtherGrants) > 0 {
-		advice += fmt.Sprintf("warning: the grants of %s differ from those of %s; give all members the same\n", strings.Join(s.OtherGrants, ", "), s.NodeID)
-	}
-	if trouble := s.linkTrouble(); trouble != "" {
-		advice += "warning: " + trouble + "; if that lasts, check the routes and firewalls between them\n"
+	for _, warning := range s.warnings() {
+		advice += "warning: " + warning + "\n"
 	}
 	if s.Epoch == 0 && len(s.Members) == 0 {
 		return fmt.Sprintf("%s has not joined cluster %s\n%s", s.NodeID, s.Cluster, advice)

@@ -56,6 +56,7 @@ func TestTheVerdictNamesMembersWithOtherGrants(t *testing.T) {
 }
 
 func TestTheVerdictTellsOfFaultyGrants(t *testing.T) {
-	found := judge(&kvstore.Status{NodeID: "a", Ready: true, GrantsFault: "grants.yaml: line 3"}, nil, nil, time.Time{})
+	found := judge(&kvstore.Status{NodeID: "a", Ready: true, GrantsFault: "grants.yaml: line 3",
+		Advice: "a keeps its earlier grants, and has revoked nothing: grants.yaml: line 3"}, nil, nil, time.Time{})
 	require.Equal(t, []finding{{warn, "a keeps its earlier grants, and has revoked nothing.", "Mend the new ones: grants.yaml: line 3"}}, found)
 }

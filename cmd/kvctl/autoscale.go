@@ -56,5 +56,6 @@ func (s *server) scale(ctx context.Context) {
 	policy.Logger = s.config.node.Logger
 	if err := autoscale.Run(ctx, s.db, policy, nil); err != nil {
 		policy.Logger.Error("--autoscale has ended", "err", err)
+		s.config.lasting.Add(fmt.Sprintf("--autoscale has ended, until this node is restarted: %v", err))
 	}
 }

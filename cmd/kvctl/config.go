@@ -35,7 +35,8 @@ type config struct {
 	scaling                     *autoscale.Policy // nil without --autoscale
 	drain                       time.Duration
 	logLevel                    slog.Level
-	doubts                      []string // warnings about all these
+	doubts                      []string        // warnings about all these, until they are told
+	lasting                     settings.Doubts // what the node's status tells of them
 }
 
 // flags leaves the node's options zero, so that the library applies its defaults and can tell

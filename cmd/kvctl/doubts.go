@@ -20,6 +20,7 @@ func (c *config) doubt(format string, a ...any) {
 func (c *config) tellDoubts() {
 	for _, text := range c.doubts {
 		c.node.Logger.Warn(text)
+		c.lasting.Add(text)
 	}
 	c.doubts = nil
 }
@@ -88,8 +89,8 @@ func (c *config) doubtProtection() {
 	switch {
 	case checksClients && !checksNodes:
 		c.doubt("a token alone does not protect the data: any process on this machine can join as a node without it, and read, change and serve all keys; give every node the same --cluster-key")
-	case checksNodes && !checksClients:
-		c.doubt("with --cluster-key or TLS the node takes kvctl and Go clients only if it has a --token")
+	case checksNodes && !checksClients: // That may well be meant, so the status does not tell it.
+		c.node.Logger.Warn("with --cluster-key or TLS the node takes kvctl and Go clients only if it has a --token")
 	case c.clusterKey == "" && c.clientCA != "" && c.node.GetClientCAs().Equal(c.currentTLS().RootCAs):
 		c.doubt("--client-ca has the authorities of --tls-ca, so a client can pose as a member; use another authority, or give every node the same --cluster-key")
 	}

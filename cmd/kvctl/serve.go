@@ -23,6 +23,7 @@ import (
 	"example.com/kvstore/gateway"
 	"example.com/kvstore/internal/access"
 	"example.com/kvstore/internal/outlet"
+	"example.com/kvstore/internal/settings"
 	"example.com/kvstore/internal/web"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -173,6 +174,7 @@ func (s *server) openNode(addr string) (err error) {
 		l.Close()
 	}
 	o := s.config.node
+	settings.GiveDoubts(&o, &s.config.lasting)
 	o.Grants = s.config.grants.grants
 	if o.Listen = addr; !s.config.expectGiven {
 		o.Expect = expected(&o)

@@ -19,18 +19,18 @@ func (t *tlsFiles) addFlags(f *pflag.FlagSet) {
 }
 
 // open reads the files, and gives a function that reads them anew. It is nil if no file is named.
-func (t tlsFiles) open(log *slog.Logger) (func() *tls.Config, error) {
+func (t tlsFiles) open(log *slog.Logger, doubts *settings.Doubts) (func() *tls.Config, error) {
 	if t == (tlsFiles{}) {
 		return nil, nil
 	}
 	if (t.cert == "") != (t.key == "") {
 		return nil, usagef("--tls-cert and --tls-key must name a certificate and its key; give both")
 	}
-	authorities, err := settings.Authorities(log, "--tls-ca", t.ca)
+	authorities, err := settings.Authorities(log, doubts, "--tls-ca", t.ca)
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
-	certificates, err := settings.Certificates(log, "--tls-cert and --tls-key", t.cert, t.key)
+	certificates, err := settings.Certificates(log, doubts, "--tls-cert and --tls-key", t.cert, t.key)
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
@@ -39,7 +39,7 @@ func (t tlsFiles) open(log *slog.Logger) (func() *tls.Config, error) {
 
 // read is for a command that connects once. It gives nil if no file is named.
 func (t tlsFiles) read() (*tls.Config, error) {
-	current, err := t.open(slog.New(slog.DiscardHandler))
+	current, err := t.open(slog.New(slog.DiscardHandler), nil)
 	if current == nil {
 		return nil, err
 	}
@@ -49,7 +49,7 @@ func (t tlsFiles) read() (*tls.Config, error) {
 // loadTLS has the node read all files of TLS for each connection, so that a renewal needs no restart.
 func (c *config) loadTLS() (err error) {
 	o := &c.node
-	if c.currentTLS, err = c.tls.open(o.Logger); err != nil {
+	if c.currentTLS, err = c.tls.open(o.Logger, &c.lasting); err != nil {
 		return err
 	}
 	if c.currentTLS != nil {
@@ -59,7 +59,7 @@ func (c *config) loadTLS() (err error) {
 		o.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.currentTLS(), nil }}
 	}
 	if c.clientCA != "" {
-		o.GetClientCAs, err = settings.Authorities(o.Logger, "--client-ca", c.clientCA)
+		o.GetClientCAs, err = settings.Authorities(o.Logger, &c.lasting, "--client-ca", c.clientCA)
 	}
 	if err != nil {
 		return usagef("%v", err)

@@ -111,6 +111,7 @@ func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
 	m.checkMembership()
 	if err := m.cfg.CheckOptions(m.View()); joined && err != nil {
 		m.life.Logger.Error("kvstore: this node has joined, but its options do not fit the cluster", "err", err)
+		m.unfit.Store(&err)
 	}
 	m.store.SaveIdentity(chain)
 	for _, e := range epochs {

@@ -69,6 +69,7 @@ type members struct {
 	fatal     atomic.Pointer[error] // why the node will never be ready
 	denied    atomic.Pointer[error] // why it has not been admitted so far
 	waiting   atomic.Pointer[error] // why it has formed no cluster and asks none, so far
+	unfit     atomic.Pointer[error] // why its options contradict the cluster that it has joined
 	rival     atomic.Pointer[rival]
 	departed  atomic.Pointer[time.Time] // when it was last seen to be departing
 	settled   chan struct{}             // closed when it is ready, or fatal is set

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -95,6 +96,15 @@ func (m *members) sight(v *View, addr string, ifForeign misfit, before sighting,
 func (c *Cluster) Faults() (faults []error) {
 	if c.clocks.wrong.Load() {
 		faults = append(faults, errors.New(wrongClock))
+	}
+	if unfit := c.members.unfit.Load(); unfit != nil {
+		faults = append(faults, fmt.Errorf("this node has joined, but will not start again with its options: %w", *unfit))
+	}
+	if c.Ready() { // Otherwise NotReady has these.
+		faults = append(faults, c.members.seeds.notFound()...)
+		if err := c.members.rejected.lately(); err != nil {
+			faults = append(faults, wording.Errorf("%w; give all nodes the same {ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err))
+		}
 	}
 	found := c.members.reported.misfits.Load()
 	if found == nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -137,4 +138,16 @@ func TestFounderServesAtOnce(t *testing.T) {
 	db := launch.Open(t, t.TempDir(), &kvstore.Options{NodeID: "n1", Listen: "127.0.0.1:0", Seeds: []string{"127.0.0.1:1"}, Bootstrap: true})
 	_, err := db.Put(ctx, "k", []byte("v"))
 	require.NoError(t, err)
+}
+
+func TestASeedThatIsNotFoundIsInTheAdvice(t *testing.T) {
+	t.Parallel() // it waits
+	serveNames(t)
+	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
+	second := launch.Open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", Seeds: []string{first.Addr(), "dns://misspelt.test.:1"}})
+	launch.Ready(t, first, second)
+	require.Eventually(t, func() bool {
+		s, err := second.Status(ctx)
+		return err == nil && strings.Contains(s.Advice, "the seed dns://misspelt.test.:1 is not found")
+	}, time.Minute, 10*time.Millisecond)
 }

@@ -16,6 +16,7 @@ import (
 
 	"example.com/kvstore/internal/names"
 	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/topology"
 )
 
@@ -153,6 +154,19 @@ func (s *seeds) trouble() (all reasons) {
 	for _, n := range s.names {
 		if err := n.trouble(); err != nil {
 			all = append(all, fmt.Errorf("%s: %w", n.seed, err))
+		}
+	}
+	return all
+}
+
+// notFound tells of the names whose last look-up has failed, also if they have addresses from an earlier one.
+func (s *seeds) notFound() (all []error) {
+	for _, n := range s.names {
+		n.mu.Lock()
+		err := n.mu.err
+		n.mu.Unlock()
+		if err != nil {
+			all = append(all, wording.Errorf("the seed %s is not found, so no node can meet the cluster through it; correct {Options.Seeds|--seeds} or the DNS: %w", n.seed, err))
 		}
 	}
 	return all

@@ -6,6 +6,7 @@ import (
 	"math"
 	"strings"
 
+	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -70,6 +71,21 @@ func (g Gauges) read() (all []Reading) {
 		add("descriptors", most, most, descriptorsAdvice)
 	}
 	return all
+}
+
+// checkCold fails if there are cold tables, and their volume shows no directory. An empty one is a bare mount point.
+func (g Gauges) checkCold() error {
+	if g.ColdDir == "" || g.Engine().ColdTables == 0 {
+		return nil
+	}
+	names, err := g.FS.List(g.ColdDir)
+	if err == nil && len(names) == 0 {
+		err = errors.New("it is empty")
+	}
+	if err == nil {
+		return nil
+	}
+	return wording.Errorf("the tables in {Options.ColdDir|--cold-dir} cannot be found; mount its volume again: %w", err)
 }
 
 // mergeRoom and flushRoom are at least what the engine wants free to take puts: for merging an

@@ -76,9 +76,23 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 	for budget, warned := range map[int64]bool{there + 1: true, there: false} {
 		var log strings.Builder
 		life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
-		new(Monitor).Start(life, Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
+		var m Monitor
+		m.Start(life, Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
 			System: vfs.OS, MaxFiles: vfs.MaxFiles, MemoryBytes: budget})
 		life.Stop()
+		require.Equal(t, warned, len(m.Faults()) > 0)
 		require.Equal(t, warned, strings.Contains(log.String(), "Options.MemoryBytes is more than the machine"), log.String())
 	}
+}
+
+func TestAColdVolumeThatIsGone(t *testing.T) {
+	var engine lsm.Metrics
+	g := Gauges{FS: vfs.NewMem(1), ColdDir: "/cold", Engine: func() lsm.Metrics { return engine }}
+	require.NoError(t, g.checkCold(), "nothing is there yet")
+	engine.ColdTables = 1
+	require.ErrorContains(t, g.checkCold(), "mount its volume")
+	require.NoError(t, g.FS.MkdirAll("/cold"))
+	require.ErrorContains(t, g.checkCold(), "it is empty")
+	require.NoError(t, g.FS.MkdirAll("/cold/tree"))
+	require.NoError(t, g.checkCold())
 }

@@ -26,26 +26,44 @@ type Reading struct {
 }
 
 // A Monitor keeps the latest readings. The zero value has none.
-type Monitor struct{ latest atomic.Pointer[[]Reading] }
+type Monitor struct {
+	latest     atomic.Pointer[[]Reading]
+	overBudget bool // set by Start
+	coldGone   atomic.Pointer[error]
+}
 
 // Start looks at the gauges until life ends.
 func (m *Monitor) Start(life *run.Life, g Gauges) {
 	if g.System != nil {
-		warnOfBudget(life, g.MemoryBytes, g.System.Memory())
+		m.checkBudget(life, g.MemoryBytes, g.System.Memory())
 	}
 	life.Go(func() {
 		for wait := firstLook; life.Pause(wait); wait = lookEvery {
 			m.note(life, g.read())
+			m.coldGone.Store(new(g.checkCold()))
 		}
 	})
 }
 
-// warnOfBudget logs a budget beyond the memory that there is, which is 0 if it is not known.
-func warnOfBudget(life *run.Life, budget, there int64) {
-	if there > 0 && budget > there {
-		life.Logger.Warn(wording.Of("kvstore: {Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"),
-			"budget", budget, "memory", there)
+const overBudget = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"
+
+// checkBudget notes a budget beyond the memory that there is, which is 0 if it is not known.
+func (m *Monitor) checkBudget(life *run.Life, budget, there int64) {
+	m.overBudget = there > 0 && budget > there
+	if m.overBudget {
+		life.Logger.Warn("kvstore: "+wording.Of(overBudget), "budget", budget, "memory", there)
 	}
+}
+
+// Faults tells of resources that are not there as the options say.
+func (m *Monitor) Faults() (faults []error) {
+	if m.overBudget {
+		faults = append(faults, wording.Errorf(overBudget))
+	}
+	if gone := m.coldGone.Load(); gone != nil && *gone != nil {
+		faults = append(faults, *gone)
+	}
+	return faults
 }
 
 // Readings are those of the last look. They must not be changed.

@@ -98,9 +98,20 @@ func (m *Mover) applyOptions(last Options) {
 	}
 }
 
+const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy} is not in effect yet"
+
+// Faults tells why this node's new options are not in effect, if they are not.
+func (m *Mover) Faults() []error {
+	if fault := m.optionsFault.Load(); fault != nil {
+		return []error{*fault}
+	}
+	return nil
+}
+
 // agreeOnOptions tries until it succeeds, or the node is out of service.
 func (m *Mover) agreeOnOptions(last Options) bool {
 	defer close(m.optionsAgreed)
+	defer m.optionsFault.Store(nil)
 
 	for ctx, told := m.life.Context(), false; m.cluster.AwaitReady(ctx) == nil; told = true {
 		err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
@@ -116,9 +127,11 @@ func (m *Mover) agreeOnOptions(last Options) bool {
 		})
 		if err == nil {
 			return m.spread(ctx) == nil
-		} else if !told && !m.life.Stopped() {
-			m.life.Logger.Warn(wording.Of("kvstore: the new {Zone, Weight or Proxy|--zone, --weight or --proxy} is not in effect yet"), "err", err)
 		}
+		if !told && !m.life.Stopped() {
+			m.life.Logger.Warn("kvstore: "+wording.Of(notInEffect), "err", err)
+		}
+		m.optionsFault.Store(new(wording.Errorf(notInEffect+": %w", err)))
 		m.life.Pause(optionsRetry)
 	}
 	return false

@@ -15,13 +15,13 @@ import (
 
 // Certificates gives a function that tells what the files of a certificate and its key hold now.
 // Messages name the setting.
-func Certificates(log *slog.Logger, setting, cert, key string) (func() []tls.Certificate, error) {
-	return renewing(log, setting, parseCertificate, cert, key)
+func Certificates(log *slog.Logger, doubts *Doubts, setting, cert, key string) (func() []tls.Certificate, error) {
+	return renewing(log, doubts, setting, parseCertificate, cert, key)
 }
 
 // Authorities is Certificates for a file of authorities.
-func Authorities(log *slog.Logger, setting, file string) (func() *x509.CertPool, error) {
-	return renewing(log, setting, parseAuthorities, file)
+func Authorities(log *slog.Logger, doubts *Doubts, setting, file string) (func() *x509.CertPool, error) {
+	return renewing(log, doubts, setting, parseAuthorities, file)
 }
 
 func parseCertificate(pems [][]byte) ([]tls.Certificate, error) {
@@ -38,8 +38,9 @@ func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
 }
 
 // renewing gives a function that tells what some PEM files hold now, or nothing if they have no
-// names. While they are missing, half written or do not fit, it tells what they held before.
-func renewing[T any](log *slog.Logger, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
+// names. While they are missing, half written or do not fit, it tells what they held before, and
+// doubts has the reason.
+func renewing[T any](log *slog.Logger, doubts *Doubts, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
 	r := &renewal[T]{parse: parse}
 	for _, file := range files {
 		r.files = append(r.files, vfs.Abs(vfs.OS, file))
@@ -52,15 +53,27 @@ func renewing[T any](log *slog.Logger, setting string, parse func([][]byte) (T, 
 	}
 	var mu sync.Mutex
 	failing := false
-	return func() T {
+	unusable := setting + ": what is there now cannot be used; the node goes on with what it has read before"
+	renew := func() (T, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		err := r.read()
 		if err != nil && !failing {
-			log.Warn(setting+": what is there now cannot be used; the node goes on with what it has read before", "err", err)
+			log.Warn(unusable, "err", err)
 		}
 		failing = err != nil
-		return r.value
+		return r.value, err
+	}
+	doubts.watch(func() string {
+		_, err := renew()
+		if err == nil {
+			return ""
+		}
+		return fmt.Sprintf("%s, but would not start again: %v", unusable, err)
+	})
+	return func() T {
+		value, _ := renew() // The log and the doubts have the error.
+		return value
 	}, nil
 }
 

@@ -1,0 +1,31 @@
+package kvstore
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/settings"
+)
+
+func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
+	var o Options
+	var doubts settings.Doubts
+	settings.GiveDoubts(&o, &doubts)
+	db, err := Open("", &o)
+	require.NoError(t, err)
+	defer db.Close()
+	require.Empty(t, db.advise(t.Context(), &Status{Limits: []Limit{{Resource: "indexes"}}}, nil))
+
+	doubts.Add("a setting is ignored")
+	s := Status{NodeID: "a", Epoch: 1, GrantsFault: "line 3", OtherGrants: []string{"b"}, Limits: []Limit{{Resource: "handover"}},
+		Archive: ArchiveStatus{Fault: "no bucket"}, Members: []MemberStatus{{ID: "a", RefusesWrites: true}, {ID: "b"}}, Links: []Link{{From: "a", To: "b"}}}
+	s.Advice = db.advise(t.Context(), &s, errors.New("c is silent"))
+	for _, fault := range []string{"c is silent", "a setting is ignored", "line 3", "grants of b", "handover", "no bucket", "a takes no writes", "a does not reach b"} {
+		require.Contains(t, s.Advice, fault)
+		require.Equal(t, 1, strings.Count(s.String(), fault), fault)
+	}
+	require.Equal(t, "c is silent. Also, a setting is ignored", s.adviceBeyondFields())
+}
