@@ -34,18 +34,25 @@ type Member struct {
 // Absences are durations by UID. They are sums of ticks, so that a node which was frozen holds that time against nobody.
 type Absences map[uint64]time.Duration
 
+// briefAbsence is how long a voter on an overloaded machine may seem to be away.
+const briefAbsence = 10 * time.Second
+
 // After gives the absences one tick later, when the members of e with these indexes are away. Those of voters
-// begin again whenever a voter goes or returns, since a network that is still changing proves nothing.
+// begin again whenever a voter goes or returns, since a network that is still changing proves nothing. But a long one
+// outlasts brief ones, or a machine that stalls now and then would keep a dead owner in its place for ever.
 func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) bool) Absences {
-	next, stable := Absences{}, true
+	next, changed, longOneEnded := Absences{}, false, false
 	for i, m := range e.Members {
 		if away(i) {
 			next[m.UID] = a[m.UID] + tick
 		}
-		stable = stable && (!e.Standing(i).Votes() || (a[m.UID] > 0) == (next[m.UID] > 0))
+		if e.Standing(i).Votes() && (a[m.UID] > 0) != (next[m.UID] > 0) {
+			changed = true
+			longOneEnded = longOneEnded || a[m.UID] > briefAbsence
+		}
 	}
 	for i, m := range e.Members {
-		if !stable && e.Standing(i).Votes() && next[m.UID] > 0 {
+		if changed && e.Standing(i).Votes() && next[m.UID] > 0 && (longOneEnded || a[m.UID] <= briefAbsence) {
 			next[m.UID] = tick
 		}
 	}

@@ -56,6 +56,15 @@ func TestAbsencesOfVotersBeginAgain(t *testing.T) {
 	require.Equal(t, Absences{1: 1, 2: 1, 4: 2}, a.After(1, e, func(i int) bool { return i != 2 }), "a voter has gone")
 }
 
+func TestALongAbsenceOutlastsBriefOnes(t *testing.T) {
+	e := founded(t, 0, false).Epoch
+	first := func(i int) bool { return i == 0 }
+	a := Absences{1: time.Minute}.After(1, e, func(i int) bool { return i < 2 })
+	require.Equal(t, Absences{1: time.Minute + 1, 2: 1}, a, "another voter has gone")
+	require.Equal(t, Absences{1: time.Minute + 2}, a.After(1, e, first), "and is back at once")
+	require.Equal(t, Absences{1: 1}, Absences{1: time.Minute, 2: time.Minute}.After(1, e, first), "a network heals")
+}
+
 // The owners are c, d and e, in zones of their own, and a and b stand by.
 func TestLowOrdinalsTakePlacesBack(t *testing.T) {
 	for _, c := range []struct {

@@ -149,3 +149,16 @@ func TestSimNewInstancesDoNotWaitForPersistentOwners(t *testing.T) {
 		require.Equal(s.T, []int{0, 1, 2}, s.owners())
 	}}.once(t)
 }
+
+// A dead owner that keeps its place lets the next kill take the majority, and a new instance then waits for most members.
+func TestSimADeadOwnerIsReplacedBesideOneThatStalls(t *testing.T) {
+	scenario{instances: 4, play: func(s *service) {
+		s.destroy(s.Cluster, 2)
+		for range 3 {
+			time.Sleep(s.replaceAfter * 2 / 3)
+			s.Freeze(1, 8*time.Second)
+		}
+		time.Sleep(8 * time.Second)
+		require.Equal(s.T, []int{0, 1, 3}, s.owners())
+	}}.once(t)
+}
