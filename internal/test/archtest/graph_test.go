@@ -121,7 +121,7 @@ var graph = map[string]edges{
 
 	// The root wires the above.
 	".": {imports: part("internal/archive", "internal/archiver", "internal/fleet", "internal/settings", "topology", "internal/access", "internal/limits", "internal/journal", "internal/bridge", "internal/session", "internal/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/restore", "internal/hints", "internal/inspect", "internal/move", "internal/older", "internal/outlet", "internal/owner",
-		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
+		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport"), tests: []string{"internal/test/launch"}},
 
 	// Above the root.
 	"client":       {imports: part("internal/access", "internal/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/test/sim", "kvtest", "lsm/vfs"}},
