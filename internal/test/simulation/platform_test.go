@@ -149,6 +149,12 @@ func (s *sim) startAgain(i int) {
 // busy reports whether an instance is stopping. p may be nil.
 func (p *platform) busy() bool { return p != nil && p.stopping != [machines]*termination{} }
 
+// inLongOutage reports whether a long outage has begun. It may outlast the grace period, and Shutdown then
+// rightly fails. So no stop begins during one, as none begins during a stop.
+func (s *sim) inLongOutage() bool {
+	return slices.ContainsFunc(s.harms, func(h *harm) bool { return h.name == "long outage" && h.end != nil })
+}
+
 // startBeside starts an instance in the zone of machine i, and gives its machine. It gives -1 if none is free there.
 func (s *sim) startBeside(i int, h *harm) int {
 	for _, free := range s.dice.Perm(machines) {
@@ -164,7 +170,7 @@ func (s *sim) startBeside(i int, h *harm) int {
 // deploy does not wait for the new instance to be ready, nor for earlier ones to have exited.
 func deploy(s *sim, h *harm) func() {
 	i, p := h.nodes[0], s.platform
-	if p.stopping[i] != nil {
+	if p.stopping[i] != nil || s.inLongOutage() {
 		return nil
 	}
 	replaced := p.persistent || s.startBeside(i, h) >= 0
@@ -182,6 +188,9 @@ func scaleUp(s *sim, h *harm) func() {
 
 // scaleDown ends several instances at once. It leaves three in each data centre, and one in each zone.
 func scaleDown(s *sim, h *harm) func() {
+	if s.inLongOutage() {
+		return nil
+	}
 	p := s.platform
 	staying := func(i, domains int) (n int) {
 		for j := i % domains; j < machines; j += domains {
