@@ -250,6 +250,20 @@ func (h *History) nodeID(uid uint64) string {
 // end is the latest time that any node has archived.
 func (h *History) end() int64 { return h.Tails[len(h.Tails)-1].Through }
 
+// LastChange is the latest time at which a chain began, a node entered an epoch, or a base or patch ended. From
+// then on a time is covered if the tails of enough owners that vouch have reached it.
+func (h *History) LastChange() (last int64) {
+	for _, chains := range h.chains {
+		for _, c := range chains {
+			last = max(last, c.marks[len(c.marks)-1].Time)
+		}
+	}
+	for _, u := range h.scans {
+		last = max(last, u.Through)
+	}
+	return last
+}
+
 // LastTail is the newest one of a node, or nil.
 func (h *History) LastTail(uid uint64) *Upload {
 	for _, u := range slices.Backward(h.Tails) {

@@ -16,8 +16,6 @@ type Need struct {
 	Horizon uint64
 	// Uploaded says that some owner has read the partition, and it is not just the state that the cluster began with.
 	Uploaded bool
-	// Vouching are the owners whose newest tails count.
-	Vouching []uint64
 	// Recovering says that no base would count before a forced recovery has ended.
 	Recovering bool
 	// Outdated says that a new base is due, since the old one is outweighed, old, or sealed with a former key.
@@ -50,7 +48,7 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 		return Need{}
 	}
 	b := &c.bases[len(c.bases)-1]
-	n := Need{Horizon: b.horizon, Uploaded: b.upload != nil, Vouching: b.vouching, Recovering: c.terms[len(c.terms)-1].forced}
+	n := Need{Horizon: b.horizon, Uploaded: b.upload != nil, Recovering: c.terms[len(c.terms)-1].forced}
 	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.forced && b.epoch < t.next })
 
 	if b.upload == nil {
@@ -84,6 +82,15 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || b.upload == nil && c.parent != nil)
 	n.Outdated = horizon > b.horizon && (spared > cost+slackBytes || n.Stale) || n.Stale && rekey
 	return n
+}
+
+// Vouching are the owners of partition p whose newest tails count for its newest base.
+func (h *History) Vouching(p int) []uint64 {
+	bases := h.classOf[p].bases
+	if len(bases) == 0 {
+		return nil
+	}
+	return bases[len(bases)-1].vouching
 }
 
 // partitions is how many a base has, and at least 1.

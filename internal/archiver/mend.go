@@ -38,8 +38,11 @@ type survey struct {
 // A verdict is what a survey has found, for Status.
 type verdict struct {
 	situation
-	// since is a time from which on this node's tails count for all its partitions, or 0 if they do not.
-	since   int64
+	// witnesses are the streams of the members whose tails count for all their partitions, from the time since on.
+	// Both are zero unless this node is among them.
+	witnesses []uint64
+	since     int64
+
 	at      int64
 	covered archive.Spans
 }
@@ -143,6 +146,25 @@ func (u *upkeep) trouble(h *archive.History) error {
 	return nil
 }
 
+// witnesses gives the streams of the members whose tails count for all that they own, and the UIDs of the other owners.
+func (s *survey) witnesses() (streams, doubted []uint64) {
+	isDoubted := make([]bool, len(s.Nodes))
+	for p := range s.Ring.Partitions() {
+		vouching := s.history.Vouching(p)
+		for _, i := range s.Ring.Owners(p) {
+			isDoubted[i] = isDoubted[i] || !slices.Contains(vouching, s.Nodes[i].UID)
+		}
+	}
+	for i, n := range s.Nodes {
+		if isDoubted[i] {
+			doubted = append(doubted, n.UID)
+		} else if last := s.history.LastTail(n.UID); last != nil {
+			streams = append(streams, last.Stream)
+		}
+	}
+	return streams, doubted
+}
+
 func (s *survey) isJanitor() bool { return s.able[0] == s.self && s.Owned.Len() > 0 }
 
 // isChosen reports whether this node is to make the base of partition p, among the able owners that are not excused. Each gets
@@ -166,7 +188,7 @@ type chore struct {
 // mend makes one upload for the most urgent chore, if there is any.
 func (u *upkeep) mend(ctx context.Context, s *survey) error {
 	chores, sound := u.chores(s)
-	u.conclude(s.history, sound && s.shared)
+	u.conclude(s, sound && s.shared)
 	for _, c := range chores {
 		if c.partitions.Len() == 0 {
 			continue
@@ -175,6 +197,7 @@ func (u *upkeep) mend(ctx context.Context, s *survey) error {
 		if c.gap != nil {
 			u.bridged = u.bridged.Union(done)
 		}
+		u.madeBase = u.madeBase || c.kind == archive.Base
 		u.unfinished = err == nil
 		return err
 	}
@@ -196,8 +219,8 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 	sound, wakes, putBack := true, false, u.Ties.get().PutBack
 	for p := range s.Owned.All() {
 		horizon := u.store.Horizons.At(p).Recorded
-		need := needOf(p, horizon)
-		counts := need.Based && slices.Contains(need.Vouching, s.self)
+		need, vouching := needOf(p, horizon), s.history.Vouching(p)
+		counts := need.Based && slices.Contains(vouching, s.self)
 		sound = sound && counts
 		// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
 		mayRevive := putBack != 0 && archive.Millis(min(horizon, need.Horizon)) <= putBack
@@ -216,7 +239,7 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 		case mayRevive && archive.Millis(horizon) <= putBack:
 			wakes = true
 		case mayRevive:
-			if s.isChosen(p, need.Vouching) {
+			if s.isChosen(p, vouching) {
 				base.partitions.Add(p)
 			}
 		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.bridged.Has(p):
@@ -226,7 +249,7 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 			wakes = true
 		case need.Based && need.Uploaded && horizon <= need.Horizon:
 			patch.partitions.Add(p)
-		case s.isChosen(p, need.Vouching):
+		case s.isChosen(p, vouching):
 			base.partitions.Add(p)
 		}
 	}
@@ -245,27 +268,25 @@ func (u *upkeep) wakeRounds() {
 	u.wroteAt = run.Now()
 }
 
-// conclude publishes the verdict of a survey.
-func (u *upkeep) conclude(h *archive.History, sound bool) {
-	old, next := u.verdict(), verdict{situation: u.surveyed, at: u.collector.now()}
-	if h != nil {
-		last := h.Covered.Last()
+// conclude publishes the verdict of a survey, which is nil if it has not found this node's tails.
+func (u *upkeep) conclude(s *survey, sound bool) {
+	next := verdict{situation: u.surveyed, at: u.collector.now()}
+	if s != nil {
+		last := s.history.Covered.Last()
 		kept := min(u.pruner.KeepFrom(u.catalog, next.at), last) // earlier times may be pruned before the next survey
 		next.covered = u.catalog.Covered("").Since(kept).Through(last)
 	}
 	u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
 	if sound {
-		u.unsoundAt, next.since = time.Time{}, h.Tails[len(h.Tails)-1].Through
+		u.unsoundAt, next.since = time.Time{}, s.history.LastChange()
+		next.witnesses, _ = s.witnesses()
 		u.tails.overflowed.CompareAndSwap(u.surveyed.stream, 0)
 		u.Ties.change(func(r *remembered) { r.PutBack = 0 })
-	}
-	if sound && old.situation == next.situation {
-		next.since = cmp.Or(old.since, next.since)
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.mu.verdict = next
-	if !sound && (h == nil || len(u.catalog.Flaws) > 0) {
+	if !sound && (s == nil || len(u.catalog.Flaws) > 0) {
 		u.mu.told, u.mu.uploaded = 0, 0
 	}
 }

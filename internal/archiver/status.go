@@ -20,7 +20,8 @@ import (
 )
 
 // opArchive asks a member how far it has archived. The request is a read request, whose key is a time of 8 bytes
-// through which the member is to upload a tail. The reply head is followed by a report in JSON.
+// through which the member is to upload a tail, and then the UIDs of any members that are to survey. The reply head
+// is followed by a report in JSON.
 const opArchive replica.Op = 52
 
 const (
@@ -33,8 +34,11 @@ const (
 type report struct {
 	// Through is the end of its last tail. Current is that, or the present time if it has been idle since.
 	Through, Current int64
-	// Since is as in a verdict, if that still holds, and Placement is what it holds for.
+	// Stream is that of the tail. Version 0.4.0 tells neither that nor Witnesses.
+	Stream uint64
+	// Since and Witnesses are as in a verdict, if that still holds, and Placement is what it holds for.
 	Since     int64
+	Witnesses []uint64
 	Placement uint64
 	// Able says that it could upload a base.
 	Able bool
@@ -46,7 +50,7 @@ type report struct {
 
 func (a *Archiver) report() report {
 	last, known := a.lastTail(), a.verdict()
-	r := report{Through: last.Through, Current: last.Through, Placement: known.placement, Surveyed: known.at,
+	r := report{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Surveyed: known.at,
 		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
 		now := a.collector.now() // first, so that no write before it is overlooked
@@ -54,8 +58,8 @@ func (a *Archiver) report() report {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
-	if known.stream == last.Stream {
-		r.Since = known.since
+	if known.situation == (situation{last.Stream, a.collector.placement()}) {
+		r.Since, r.Witnesses = known.since, known.witnesses
 	}
 	failed := cmp.Or(a.fault(sending), a.fault(mending))
 	r.Able = failed == nil && !a.store.Damage.Any()
@@ -69,8 +73,14 @@ func (a *Archiver) report() report {
 }
 
 func (a *Archiver) answer(_ *cluster.View, key []byte) []byte {
-	if len(key) == 8 {
+	if len(key) >= 8 {
 		a.want(int64(binary.LittleEndian.Uint64(key)))
+	}
+	for i := 8; i+8 <= len(key); i += 8 {
+		if binary.LittleEndian.Uint64(key[i:]) == a.store.Self.UID && a.lastTail().Through != 0 {
+			a.upkeep.urged.Store(true)
+			a.upkeep.wake.Set()
+		}
 	}
 	head := a.store.Head(replica.OK)
 	text, _ := json.Marshal(a.report()) // it never fails
@@ -86,8 +96,11 @@ func (a *Archiver) want(through int64) {
 }
 
 // ask gives the reports in the order of v.Nodes. That of a member which does not answer is empty.
-func (a *Archiver) ask(ctx context.Context, v *cluster.View, wanted int64) []report {
+func (a *Archiver) ask(ctx context.Context, v *cluster.View, wanted int64, urged ...uint64) []report {
 	key, own := binary.LittleEndian.AppendUint64(nil, uint64(wanted)), make(chan cluster.Answer, 1)
+	for _, uid := range urged {
+		key = binary.LittleEndian.AppendUint64(key, uid)
+	}
 	own <- cluster.Answer{Body: a.answer(v, key)}
 	reports := make([]report, len(v.Nodes))
 	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportWait+a.cluster.Distance(v)))(ctx) {
@@ -124,8 +137,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 			s.Fault = fmt.Sprintf("%s: %s", v.Nodes[i].ID, r.Fault)
 		}
 	}
-	until := testified(v, reports, since, func(r *report) int64 { return r.Current })
-	uploaded := testified(v, reports, since, func(r *report) int64 { return r.Through })
+	until := promised(v, reports, func(r *report) int64 { return r.Current })
+	uploaded := promised(v, reports, func(r *report) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.told)) > a.Keep {
 		a.mu.told, a.mu.uploaded = 0, 0 // members that have left since may have pruned that time
@@ -150,9 +163,34 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	return s
 }
 
-// testified is the latest time for which enough owners of every partition vouch, if their tails have reached since.
-// reach gives the time of one owner.
-func testified(v *cluster.View, reports []report, since int64, reach func(*report) int64) int64 {
+// promised is the latest time for which the witnesses of some member's survey testify. Those of two surveys do not add
+// up, since they may count for different bases. reach gives the time of one owner.
+func promised(v *cluster.View, reports []report, reach func(*report) int64) (until int64) {
+	var sinceOfOlder int64 // no survey can name a member of version 0.4.0, so that one speaks for itself
+	for _, r := range reports {
+		if r.Stream == 0 {
+			sinceOfOlder = max(sinceOfOlder, r.Since)
+		}
+	}
+	for i, survey := range reports {
+		agrees := func(r report) bool { return r.Since == survey.Since && slices.Equal(r.Witnesses, survey.Witnesses) }
+		if survey.Since == 0 || slices.ContainsFunc(reports[:i], agrees) {
+			continue
+		}
+		times := make([]int64, len(reports))
+		for j, r := range reports {
+			isWitness := r.Since != 0 && (r.Stream == 0 || slices.Contains(survey.Witnesses, r.Stream))
+			if isWitness && r.Through >= max(survey.Since, sinceOfOlder) {
+				times[j] = reach(&r)
+			}
+		}
+		until = max(until, testified(v, times))
+	}
+	return until
+}
+
+// testified is the latest time that enough owners of every partition have reached. reached is in the order of v.Nodes.
+func testified(v *cluster.View, reached []int64) int64 {
 	until := int64(math.MaxInt64)
 	var times []int64
 	seen := map[uint64]bool{}
@@ -168,16 +206,10 @@ func testified(v *cluster.View, reports []report, since int64, reach func(*repor
 		for _, owners := range append(v.Quorums(v.Ring.Owners(p)), v.Target().Owners(p)) {
 			times = times[:0]
 			for _, i := range owners {
-				if r := &reports[i]; r.Since != 0 && r.Through >= since {
-					times = append(times, reach(r))
-				}
-			}
-			spare := len(times) - archive.Witnesses(len(owners))
-			if spare < 0 {
-				return 0
+				times = append(times, reached[i])
 			}
 			slices.Sort(times)
-			until = min(until, times[spare])
+			until = min(until, times[len(times)-archive.Witnesses(len(times))])
 		}
 	}
 	return until

@@ -42,7 +42,6 @@ type tails struct {
 	mended  atomic.Uint64 // the stream before which no gap is left to bridge
 	// overflowed is the stream that has begun after records were dropped, until the archive has made up for them.
 	overflowed atomic.Uint64
-	failed     atomic.Bool // an upload has failed since the last survey, so the bucket may have changed
 	// connected says that the bucket has admitted this node, and has the placement called placed.
 	connected atomic.Bool
 
@@ -76,7 +75,7 @@ func (t *tails) loop() {
 		case errs.Is(err, errs.Incompatible):
 			t.life.Pause(refusedRetry)
 		default:
-			t.failed.Store(true)
+			t.upkeep.urged.Store(true)
 			t.life.Pause(retry)
 			retry = min(2*retry, lastRetry)
 		}

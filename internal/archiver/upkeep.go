@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/archive"
@@ -18,8 +19,9 @@ import (
 const (
 	// A survey reads the new heads of all owners, so the pause between two is one of these times the number of owners.
 	busySurvey, idleSurvey = 15 * time.Second, 8 * time.Hour
-	// A node whose tails do not count pauses for a quarter of the time that this has lasted, within these bounds.
-	soonestSurvey, latestSurvey = 250 * time.Millisecond, time.Minute
+	// A node whose tails do not count, or that waits for a member's, pauses for a quarter of the time that this has
+	// lasted, within these bounds.
+	soonestLook, latestLook = 250 * time.Millisecond, time.Minute
 	// A node counts as busy for so long after a write, by when the horizon has passed that.
 	busyFor = 2 * time.Minute
 )
@@ -33,7 +35,10 @@ type situation struct{ stream, placement uint64 }
 // upkeep does all but tails. Its fields are owned by loop, and after that by Close.
 type upkeep struct {
 	*Archiver
-	wake    run.Signal
+	wake run.Signal
+	// urged says that a survey is due, since an upload has failed or another member has made a base. Anybody may set it.
+	urged atomic.Bool
+
 	catalog *archive.Catalog
 	pruner  archive.Pruner
 
@@ -44,6 +49,10 @@ type upkeep struct {
 	unfinished bool              // the last survey has left work
 	bridged    ring.Set          // the partitions with a patch that leads to the surveyed stream
 	own        []*archive.Upload // the tails of that stream
+
+	madeBase bool      // since the last survey that has left nothing to do
+	toUrge   []uint64  // the members that may not know yet that their tails do not count for it
+	remindAt time.Time // or zero
 
 	glancedAt      time.Time
 	sourceCompared bool
@@ -56,17 +65,23 @@ func (a *Archiver) situation() situation {
 func (u *upkeep) loop() {
 	ctx := u.life.Context()
 	for next := run.Forever; ; next = u.nextSurvey() {
-		_, _ = run.Wait(ctx, next, u.wake)
+		wakeAt := next
+		if !u.remindAt.IsZero() && u.remindAt.Before(next) {
+			wakeAt = u.remindAt
+		}
+		_, _ = run.Wait(ctx, wakeAt, u.wake)
 		if u.life.Stopped() {
 			return
 		}
-		failed := u.tails.failed.Swap(false)
-		isDue := failed || u.situation() != u.surveyed || !run.Now().Before(next)
+		urged := u.urged.Swap(false)
+		isDue := urged || u.situation() != u.surveyed || !run.Now().Before(next)
 		if !isDue {
 			isDue = u.glance(ctx)
 		}
 		if isDue {
 			u.attend(ctx)
+		} else if !u.remindAt.IsZero() && !run.Now().Before(u.remindAt) {
+			u.remind(ctx, u.cluster.View(), run.Since(u.surveyedAt))
 		}
 		u.takeFresh()
 		if archive.NextFold(u.own, false, u.Keep) != nil {
@@ -103,12 +118,15 @@ func (u *upkeep) nextSurvey() time.Time {
 	case u.unfinished:
 		pause = 0
 	case !u.unsoundAt.IsZero():
-		pause = min(max(u.surveyedAt.Sub(u.unsoundAt)/4, soonestSurvey), latestSurvey)
+		pause = backOff(u.surveyedAt.Sub(u.unsoundAt))
 	case u.surveyedAt.Sub(u.wroteAt) < busyFor:
 		pause = busySurvey * owners
 	}
 	return u.surveyedAt.Add(min(pause, max(archive.Grace(u.Keep), time.Second)) + u.store.Self.Jitter())
 }
+
+// backOff is the pause before another look at something that has been amiss for so long.
+func backOff(lasted time.Duration) time.Duration { return min(max(lasted/4, soonestLook), latestLook) }
 
 // attend surveys the archive and does a bounded part of what it needs.
 func (u *upkeep) attend(ctx context.Context) {
@@ -127,9 +145,31 @@ func (u *upkeep) attend(ctx context.Context) {
 	if u.unfinished || !u.unsoundAt.IsZero() {
 		return
 	}
-	u.ask(ctx, v, u.verdict().since) // idle members have yet to testify for that time
+	if u.madeBase {
+		_, u.toUrge = s.witnesses()
+		u.madeBase = false
+	}
+	u.remind(ctx, v, 0)
 	if s.isJanitor() {
 		u.noteTidying(ctx, u.tidy(ctx, v, s.history))
+	}
+}
+
+// remind asks the members for what this node's verdict needs of them: idle ones have yet to testify for its time, and
+// those whose tails a new base has left out have to survey. Neither would do so for a long time by itself, so
+// a member that is out of reach is asked again. waited is how long that has gone on.
+func (u *upkeep) remind(ctx context.Context, v *cluster.View, waited time.Duration) {
+	since, isOwed := u.verdict().since, false
+	var unheard []uint64
+	for i, r := range u.ask(ctx, v, since, u.toUrge...) {
+		isOwed = isOwed || v.HoldsData(i) && r.Through < since
+		if uid := v.Nodes[i].UID; r.Through == 0 && slices.Contains(u.toUrge, uid) {
+			unheard = append(unheard, uid)
+		}
+	}
+	u.toUrge, u.remindAt = unheard, time.Time{}
+	if isOwed {
+		u.remindAt = run.Now().Add(backOff(waited) + u.store.Self.Jitter())
 	}
 }
 
