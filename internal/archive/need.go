@@ -16,6 +16,8 @@ type Need struct {
 	Horizon uint64
 	// Uploaded says that some owner has read the partition, and it is not just the state that the cluster began with.
 	Uploaded bool
+	// Term is the epoch since which the partition has its newest owners. No upload of an earlier one counts for them.
+	Term uint64
 	// Recovering says that no base would count before a forced recovery has ended.
 	Recovering bool
 	// Outdated says that a new base is due, since the old one is outweighed, old, or sealed with a former key.
@@ -44,11 +46,16 @@ func (c *Catalog) Needs(h *History, now int64, keep time.Duration) func(p int, h
 }
 
 func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
-	if len(c.bases) == 0 || len(c.terms) == 0 {
+	if len(c.terms) == 0 {
 		return Need{}
 	}
+	last := c.terms[len(c.terms)-1]
+	n := Need{Term: last.first}
+	if len(c.bases) == 0 {
+		return n
+	}
 	b := &c.bases[len(c.bases)-1]
-	n := Need{Horizon: b.horizon, Uploaded: b.upload != nil, Recovering: c.terms[len(c.terms)-1].forced}
+	n.Horizon, n.Uploaded, n.Recovering = b.horizon, b.upload != nil, last.forced
 	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.forced && b.epoch < t.next })
 
 	if b.upload == nil {

@@ -67,7 +67,7 @@ func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) 
 	last := u.lastTail()
 	now := situation{last.Stream, archive.PlacementOf(v.Epoch)}
 	if now != u.surveyed {
-		u.surveyed, u.unsoundAt, u.bridged, u.own = now, run.Now(), nil, nil
+		u.surveyed, u.unsoundAt, u.uploaded, u.own = now, run.Now(), nil, nil
 	}
 	u.unfinished = false
 	if err != nil {
@@ -194,9 +194,7 @@ func (u *upkeep) mend(ctx context.Context, s *survey) error {
 			continue
 		}
 		done, err := u.scan(ctx, s.Place, c)
-		if c.gap != nil {
-			u.bridged = u.bridged.Union(done)
-		}
+		u.uploaded = u.uploaded.Union(done)
 		u.madeBase = u.madeBase || c.kind == archive.Base
 		u.unfinished = err == nil
 		return err
@@ -212,16 +210,19 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 	waited, closing := run.Since(cmp.Or(u.unsoundAt, run.Now())), u.life.Stopped()
 	engine, began := u.store.Engine().Metrics(), u.lastTail().Began
 	// A node that closes leaves its bases to the others, unless it has dropped writes that they may lack too.
-	mayWait := !s.Alone() && !(closing && u.tails.overflowed.Load() != 0)
+	isLastChance := closing && u.tails.overflowed.Load() != 0
+	mayWait := !s.Alone() && !isLastChance
 	waits := mayWait && (closing || waited < patience+u.Every)
 	awaitsRound := mayWait && waited < roundWithin && int64(engine.TableBytes)+engine.MemtableBytes > smallBytes &&
 		!slices.ContainsFunc(s.Nodes, func(n cluster.Node) bool { return !n.Up() })
-	sound, wakes, putBack := true, false, u.Ties.get().PutBack
+	sound, hasMadeUp, wakes, putBack := true, true, false, u.Ties.get().PutBack
 	for p := range s.Owned.All() {
 		horizon := u.store.Horizons.At(p).Recorded
 		need, vouching := needOf(p, horizon), s.history.Vouching(p)
 		counts := need.Based && slices.Contains(vouching, s.self)
-		sound = sound && counts
+		// No upload counts while this node has missed a change of owners. One is enough to have the writes that it has dropped.
+		isLeftBehind := need.Term > s.Number
+		sound, hasMadeUp = sound && counts, hasMadeUp && (counts || isLeftBehind && u.uploaded.Has(p))
 		// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
 		mayRevive := putBack != 0 && archive.Millis(min(horizon, need.Horizon)) <= putBack
 		if need.Suspect {
@@ -242,8 +243,9 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 			if s.isChosen(p, vouching) {
 				base.partitions.Add(p)
 			}
-		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.bridged.Has(p):
+		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.uploaded.Has(p):
 			bridge.partitions.Add(p)
+		case isLeftBehind && (!isLastChance || u.uploaded.Has(p)):
 		case waits:
 		case awaitsRound && !need.Uploaded && archive.Millis(horizon) <= began:
 			wakes = true
@@ -255,6 +257,9 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 	}
 	if wakes && !closing {
 		u.wakeRounds()
+	}
+	if hasMadeUp {
+		u.tails.overflowed.CompareAndSwap(u.surveyed.stream, 0)
 	}
 	if bridge.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
 		u.tails.mended.Store(u.surveyed.stream)
@@ -280,7 +285,6 @@ func (u *upkeep) conclude(s *survey, sound bool) {
 	if sound {
 		u.unsoundAt, next.since = time.Time{}, s.history.LastChange()
 		next.witnesses, _ = s.witnesses()
-		u.tails.overflowed.CompareAndSwap(u.surveyed.stream, 0)
 		u.Ties.change(func(r *remembered) { r.PutBack = 0 })
 	}
 	u.mu.Lock()

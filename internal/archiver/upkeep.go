@@ -47,7 +47,7 @@ type upkeep struct {
 	unsoundAt  time.Time // since when some tails of this node do not count, or zero
 	wroteAt    time.Time
 	unfinished bool              // the last survey has left work
-	bridged    ring.Set          // the partitions with a patch that leads to the surveyed stream
+	uploaded   ring.Set          // the partitions of which it has made a base or patch in the surveyed situation
 	own        []*archive.Upload // the tails of that stream
 
 	madeBase bool      // since the last survey that has left nothing to do

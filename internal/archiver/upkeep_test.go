@@ -2,9 +2,11 @@ package archiver_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -332,5 +334,31 @@ func TestAStandbyForgetsATimeThatOthersMayHavePruned(t *testing.T) {
 		w.Partition([]int{3})
 		time.Sleep(15 * time.Second)
 		w.Zero(until())
+	})
+}
+
+func TestANodeThatHasMissedAChangeOfOwnersDoesNotUploadInCircles(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0, 1, 2)
+		w.archived(3 * time.Second)
+		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+		w.put("first", 10, 10_000)
+		time.Sleep(2 * time.Second)
+		w.put("k", 30, 50_000)
+		w.Partition([]int{2})
+		w.Restart(3)
+		changing, cancel := context.WithTimeout(w.ctx, 30*time.Second)
+		defer cancel()
+		for range w.db().Change(changing, kvstore.Change{Remove: []string{"n2"}}) {
+		}
+
+		w.bucket.SetFaults(kvtest.BucketFaults{Delay: 50 * time.Millisecond})
+		w.archived(time.Minute)
+		time.Sleep(10 * time.Second)
+		uid := fmt.Sprintf("%016x", probe.UID(w.Node(2).DB()))
+		w.NotContains(fmt.Sprint(w.Node(2).DB().Shutdown(w.ctx)), "archive", "it has made up for the writes that it has dropped")
+		scans := slices.DeleteFunc(slices.Concat(w.names("-patch-"), w.names("-base-")), func(name string) bool { return !strings.Contains(name, uid) })
+		w.LessOrEqual(len(scans), 1, "only the patch that bridges its gap is of use")
+		w.covers()
 	})
 }
