@@ -103,3 +103,24 @@ func TestAnIdleMemberThatWasOutOfReachIsAskedAgain(t *testing.T) {
 		w.keepsItsPromise()
 	})
 }
+
+// TiKV 14099: a leader that was cut off went on vouching for a log that lacked the others' writes. TiKV 13637: the
+// log stood still while one node was cut off.
+func TestANodeThatIsCutOffNeitherVouchesNorHoldsUp(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0, 1, 2)
+		w.archived(3 * time.Second)
+		time.Sleep(time.Minute)
+		w.Partition([]int{0})
+		cutOff := w.now()
+		_, err := w.Node(1).DB().Put(w.ctx, "k", nil)
+		w.NoError(err)
+		written := w.now()
+		w.await("archive of the write", 5*time.Second, func() bool {
+			s, err := w.Node(1).DB().Status(w.ctx)
+			return err == nil && s.Archive.RestorableUntil.After(written.at)
+		})
+		w.False(w.status().RestorableUntil.After(cutOff.at))
+		w.holds(w.open().At(written.at), map[string]string{"k": ""})
+	})
+}
