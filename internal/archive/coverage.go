@@ -49,7 +49,9 @@ type base struct {
 	horizon uint64
 	epoch   uint64
 	ended   int64
-	covered Spans
+	// whole are the times up to which it lacks no write, with the uploads above its horizon. It covers those since
+	// it has ended, as it may have later writes than the others.
+	whole, covered Spans
 	// vouching are the present owners whose newest tails count.
 	vouching []uint64
 }
@@ -71,9 +73,10 @@ func (h *History) newClass(p int, placements []uint64) *class {
 	}
 	for i := range c.bases {
 		b := &c.bases[i]
-		b.covered, b.vouching = c.cover(b, asUploaded)
+		b.whole, b.vouching = c.cover(b, asUploaded)
+		b.covered = b.sinceEnded(b.whole)
 		presumed, _ := c.cover(b, asIdle)
-		c.covered, c.presumed = union(c.covered, b.covered), union(c.presumed, presumed)
+		c.covered, c.presumed = union(c.covered, b.covered), union(c.presumed, b.sinceEnded(presumed))
 	}
 	return c
 }
@@ -98,17 +101,24 @@ func (c *class) addTerm(e *topology.Epoch) {
 	c.terms = append(c.terms, t)
 }
 
-// cover gives the times that b covers, under an assumption.
-func (c *class) cover(b *base, assumed assumption) (covered Spans, vouching []uint64) {
-	ended := b.ended
+// sinceEnded leaves out the times before an uploaded base was read.
+func (b *base) sinceEnded(times Spans) Spans {
 	if b.upload == nil {
-		covered, ended = between(max(c.born, 1), c.born), 0
+		return times
+	}
+	return times.Since(b.ended)
+}
+
+// cover gives the times up to which b lacks no write, under an assumption.
+func (c *class) cover(b *base, assumed assumption) (whole Spans, vouching []uint64) {
+	if b.upload == nil {
+		whole = between(max(c.born, 1), c.born)
 	}
 	settled := between(0, never) // the times at which no write of the terms so far is missing
 	for i := range c.terms {
 		t := &c.terms[i]
 		if t.forced && b.epoch < t.next {
-			return covered, nil
+			return whole, nil
 		}
 		if !t.follows {
 			settled = nil
@@ -132,9 +142,9 @@ func (c *class) cover(b *base, assumed assumption) (covered Spans, vouching []ui
 		} else if t.epoch.Moving(c.partition) || i+1 < len(c.terms) {
 			lasted = intersection(lasted, c.stillIn(t, assumed))
 		}
-		covered = union(covered, intersection(settled, lasted, between(ended, never)))
+		whole = union(whole, intersection(settled, lasted))
 	}
-	return covered, vouching
+	return whole, vouching
 }
 
 // byQuorum gives the times for which so many owners testify that every quorum includes one of them.

@@ -91,12 +91,16 @@ func (r *remains) partition(token uint64) (p int, hi uint64) {
 	return int(token >> shift), min(token|(1<<shift-1), store.LastToken)
 }
 
-func (r *remains) plan(c *Catalog, token uint64, at int64) plan {
+func (r *remains) plan(c *Catalog, token uint64, reached, at int64) plan {
 	partition, hi := r.partition(token)
 	p, epoch := plan{hi: hi}, uint64(0)
+	var hiding []*Upload
+	if h := c.History(r.cluster); h != nil {
+		hiding = h.classOf[h.Epoch.Ring.Partition(token)].hiding(reached, at)
+	}
 	for _, u := range slices.Backward(r.bases) {
 		x := u.extent(partition)
-		if x == nil || u.Through > at {
+		if x == nil || u.Through > at || slices.Contains(hiding, u) {
 			continue
 		}
 		isLost, through := c.lostOf(u).at(token)
@@ -108,7 +112,7 @@ func (r *remains) plan(c *Catalog, token uint64, at int64) plan {
 	}
 	if p.base == nil && r.parent != nil {
 		hi := p.hi
-		p = r.parent.plan(c, token, r.origin.At)
+		p = r.parent.plan(c, token, r.origin.Reached, r.origin.At)
 		p.hi = min(p.hi, hi)
 	}
 	for _, u := range r.logs {

@@ -107,8 +107,8 @@ func (v *View) checkLag() error {
 	enough := written - (longestLag + v.catalog.Silence()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b base) bool {
-			covered, _ := c.cover(&b, asClosed)
-			return covered.Last() >= enough
+			whole, _ := c.cover(&b, asClosed)
+			return b.sinceEnded(whole).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
 			return lacks(errs.DataLoss, "there are writes until "+Format(written)+", but too few owners have archived theirs", v.Reached)
@@ -336,7 +336,7 @@ func (v *View) members() int {
 
 func (v *View) plan(token uint64) plan {
 	if v.remains != nil {
-		return v.remains.plan(v.catalog, token, v.At)
+		return v.remains.plan(v.catalog, token, v.Reached, v.At)
 	}
 	c, basedBy := v.history.classOf[v.history.Epoch.Ring.Partition(token)], v.At
 	if v.onwards {
@@ -348,13 +348,29 @@ func (v *View) plan(token uint64) plan {
 // baseFor gives the newest base that covers a time from reached to at, or was made in between. Such a one may have writes
 // that no tail has, as when its node has dropped them and closed before others could testify. The class covers reached.
 func (c *class) baseFor(reached, at int64) *base {
+	hiding := c.hiding(reached, at)
 	i := len(c.bases) - 1
 	for ; c.bases[i].covered.upTo(at) < reached; i-- {
-		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at {
+		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at && !slices.Contains(hiding, b.upload) {
 			break
 		}
 	}
 	return &c.bases[i]
+}
+
+// hiding gives the bases that may lack writes from before reached which an older one has. An owner that testifies by
+// its own base may have some above a later horizon that are in no tail or patch.
+func (c *class) hiding(reached, at int64) (found []*Upload) {
+	for _, b := range slices.Backward(c.bases) {
+		switch {
+		case b.upload == nil:
+		case b.covered.upTo(at) >= max(reached, 1):
+			return found
+		case Millis(b.horizon) < reached && !b.whole.has(reached):
+			found = append(found, b.upload)
+		}
+	}
+	return nil
 }
 
 func (c *class) planWith(b *base, token uint64, at int64) plan {
