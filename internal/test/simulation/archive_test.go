@@ -221,13 +221,14 @@ func (s *sim) readCopy(c copyOfBucket) {
 }
 
 // slack is by how much the archive's times may differ from the true ones. The stamps of a node whose clock is far
-// behind run an eighth slower until it compares clocks again.
+// behind run an eighth slower until it compares clocks again. The manual allows no more than MaxClockOffset.
 func (s *sim) slack() time.Duration {
+	const maxClockOffset = 500 * time.Millisecond
 	slack := 3*time.Millisecond + s.margin().early
 	if s.happened(calendar) {
 		slack += clockMemory / 8
 	}
-	return slack
+	return min(slack, maxClockOffset)
 }
 
 // compare judges each key of a state like a read at Quorum that has lasted from one time to another.
