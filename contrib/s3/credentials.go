@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -56,7 +58,10 @@ func ofRole(tokenFile, sts string) (*credentials.Credentials, error) {
 	if err != nil {
 		return nil, invalidf("write AWS_ENDPOINT_URL_STS as https://HOST:PORT")
 	}
-	role := &credentials.STSWebIdentity{STSEndpoint: endpoint.String(), RoleARN: os.Getenv("AWS_ROLE_ARN"), GetWebIDTokenExpiry: readToken}
+	var role source = &credentials.STSWebIdentity{STSEndpoint: endpoint.String(), RoleARN: os.Getenv("AWS_ROLE_ARN"), GetWebIDTokenExpiry: readToken}
+	if name := os.Getenv("AWS_ROLE_SESSION_NAME"); name != "" {
+		role = namedSession{role, name}
+	}
 	return credentials.New(&renewer{what: "assuming the role at " + endpoint.Host, source: role}), nil
 }
 
@@ -64,6 +69,40 @@ func ofRole(tokenFile, sts string) (*credentials.Credentials, error) {
 type source interface {
 	RetrieveWithCredContext(*credentials.CredContext) (credentials.Value, error)
 	IsExpired() bool
+}
+
+// A namedSession assumes a role under a name, which the role's trust policy may demand. The client takes such a name only
+// in the provider that also asks the metadata service, so the name is put into the request on its way.
+type namedSession struct {
+	source
+	name string
+}
+
+func (s namedSession) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
+	client := *cmp.Or(cc.Client, http.DefaultClient)
+	client.Transport = sessionNamer{cmp.Or(client.Transport, http.DefaultTransport), s.name}
+	return s.source.RetrieveWithCredContext(&credentials.CredContext{Client: &client, Context: cc.Context})
+}
+
+// A sessionNamer sets the name of the session in the form that it sends.
+type sessionNamer struct {
+	next http.RoundTripper
+	name string
+}
+
+func (n sessionNamer) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.Body == nil { // a redirect has dropped the form
+		return n.next.RoundTrip(r)
+	}
+	defer r.Body.Close()
+	named := r.Clone(r.Context())
+	if err := named.ParseForm(); err != nil {
+		return nil, err
+	}
+	named.PostForm.Set("RoleSessionName", n.name)
+	form := named.PostForm.Encode()
+	named.Body, named.GetBody, named.ContentLength = io.NopCloser(strings.NewReader(form)), nil, int64(len(form))
+	return n.next.RoundTrip(named)
 }
 
 // A credentialsFile also expires when the file changes.

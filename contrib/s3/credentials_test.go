@@ -23,6 +23,7 @@ type mock struct {
 	mu       sync.Mutex
 	lifetime time.Duration // of the next keys; 0 refuses
 	assumed  int
+	session  string
 	signer   string
 }
 
@@ -31,7 +32,7 @@ func newMock(t *testing.T) *mock {
 	m := &mock{}
 	m.Server = httptest.NewServer(m)
 	t.Cleanup(m.Close)
-	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_PROFILE", "AWS_ENDPOINT_URL"} {
+	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_PROFILE", "AWS_ROLE_SESSION_NAME", "AWS_ENDPOINT_URL"} {
 		t.Setenv(name, "")
 	}
 	t.Setenv("AWS_ENDPOINT_URL_STS", m.URL)
@@ -53,6 +54,7 @@ func (m *mock) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "<Error><Code>Refused</Code><Message>the service refuses</Message></Error>", http.StatusForbidden)
 	default:
 		m.assumed++
+		m.session = r.FormValue("RoleSessionName")
 		fmt.Fprintf(w, `<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/"><AssumeRoleWithWebIdentityResult><Credentials>
 			<AccessKeyId>%s</AccessKeyId><SecretAccessKey>secret</SecretAccessKey><SessionToken>session</SessionToken><Expiration>%s</Expiration>
 			</Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`,
@@ -94,6 +96,17 @@ func TestARoleIsAssumedAndRenewed(t *testing.T) {
 		require.Equal(t, "second session", m.signerOf(t, b))
 	}
 	require.Equal(t, 2, m.assumed)
+}
+
+func TestTheSessionOfARoleHasTheGivenName(t *testing.T) {
+	m, token := newMock(t), filepath.Join(t.TempDir(), "token")
+	require.NoError(t, os.WriteFile(token, []byte("first"), 0o600))
+	t.Setenv("AWS_WEB_IDENTITY_TOKEN_FILE", token)
+	t.Setenv("AWS_ROLE_ARN", "arn:role")
+	t.Setenv("AWS_ROLE_SESSION_NAME", "shop@pod+1")
+	m.grant(time.Hour)
+	require.Equal(t, "first session", m.signerOf(t, open(t, "s3://test/a?endpoint="+m.URL)))
+	require.Equal(t, "shop@pod+1", m.session)
 }
 
 func TestACredentialsFileIsReadAgainWhenItChanges(t *testing.T) {

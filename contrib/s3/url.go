@@ -25,7 +25,8 @@ import (
 // The credentials are the first of these that is there. No metadata service is asked; for that, use New.
 //   - $AWS_ACCESS_KEY_ID, $AWS_SECRET_ACCESS_KEY and, if there is one, $AWS_SESSION_TOKEN.
 //   - The role $AWS_ROLE_ARN, by the token in $AWS_WEB_IDENTITY_TOKEN_FILE. It is assumed, and renewed in time, at
-//     $AWS_ENDPOINT_URL_STS, or else at the token service of Amazon or of the other server.
+//     $AWS_ENDPOINT_URL_STS, or else at the token service of Amazon or of the other server. $AWS_ROLE_SESSION_NAME
+//     names the session.
 //   - The profile $AWS_PROFILE or "default" of the file $AWS_SHARED_CREDENTIALS_FILE or ~/.aws/credentials. The file
 //     is read again when it changes.
 func Open(address string) (*Bucket, error) {
