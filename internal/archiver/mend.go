@@ -67,7 +67,7 @@ func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) 
 	last := u.lastTail()
 	now := situation{last.Stream, archive.PlacementOf(v.Epoch)}
 	if now != u.surveyed {
-		u.surveyed, u.unsoundAt, u.uploaded, u.own = now, run.Now(), nil, nil
+		u.surveyed, u.unsoundAt, u.patched, u.own = now, run.Now(), nil, nil
 	}
 	u.unfinished = false
 	if err != nil {
@@ -194,8 +194,11 @@ func (u *upkeep) mend(ctx context.Context, s *survey) error {
 			continue
 		}
 		done, err := u.scan(ctx, s.Place, c)
-		u.uploaded = u.uploaded.Union(done)
-		u.madeBase = u.madeBase || c.kind == archive.Base
+		if c.kind == archive.Patch {
+			u.patched = u.patched.Union(done)
+		} else {
+			u.madeBase = true
+		}
 		u.unfinished = err == nil
 		return err
 	}
@@ -210,7 +213,8 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 	waited, closing := run.Since(cmp.Or(u.unsoundAt, run.Now())), u.life.Stopped()
 	engine, began := u.store.Engine().Metrics(), u.lastTail().Began
 	// A node that closes leaves its bases to the others, unless it has dropped writes that they may lack too.
-	isLastChance := closing && u.tails.overflowed.Load() != 0
+	// It then begins with a patch, which also counts for a base that another owner stores after this node has closed.
+	isLastChance := closing && u.tails.overflowed.Load() != 0 && !s.Alone()
 	mayWait := !s.Alone() && !isLastChance
 	waits := mayWait && (closing || waited < patience+u.Every)
 	awaitsRound := mayWait && waited < roundWithin && int64(engine.TableBytes)+engine.MemtableBytes > smallBytes &&
@@ -220,9 +224,9 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 		horizon := u.store.Horizons.At(p).Recorded
 		need, vouching := needOf(p, horizon), s.history.Vouching(p)
 		counts := need.Based && slices.Contains(vouching, s.self)
-		// No upload counts while this node has missed a change of owners. One is enough to have the writes that it has dropped.
+		// No upload counts while this node has missed a change of owners. One patch is enough to have the writes that it has dropped.
 		isLeftBehind := need.Term > s.Number
-		sound, hasMadeUp = sound && counts, hasMadeUp && (counts || isLeftBehind && u.uploaded.Has(p))
+		sound, hasMadeUp = sound && counts, hasMadeUp && (counts || isLeftBehind && u.patched.Has(p))
 		// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
 		mayRevive := putBack != 0 && archive.Millis(min(horizon, need.Horizon)) <= putBack
 		if need.Suspect {
@@ -243,10 +247,11 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 			if s.isChosen(p, vouching) {
 				base.partitions.Add(p)
 			}
-		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.uploaded.Has(p):
+		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.patched.Has(p):
 			bridge.partitions.Add(p)
-		case isLeftBehind && (!isLastChance || u.uploaded.Has(p)):
-		case waits:
+		case isLastChance && !u.patched.Has(p):
+			patch.partitions.Add(p)
+		case isLeftBehind || waits:
 		case awaitsRound && !need.Uploaded && archive.Millis(horizon) <= began:
 			wakes = true
 		case need.Based && need.Uploaded && horizon <= need.Horizon:

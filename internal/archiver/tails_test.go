@@ -301,6 +301,36 @@ func TestTheLastUploadsMakeUpForABucketThatWasAwayFromTheStart(t *testing.T) {
 	})
 }
 
+// Each owner begins its base before it can see another's, and closes before the next one has arrived.
+func TestOwnersThatMakeTheirLastBasesSideBySideCoverTheEnd(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.configure = func(i int, o *kvstore.Options) {
+			o.Archive = &kvstore.Archive{Keys: keys, Bucket: meddlingBucket{w.bucket, func(data []byte) []byte {
+				time.Sleep(time.Duration((i+1)*len(data)) * 300 * time.Nanosecond)
+				return data
+			}}}
+		}
+		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+		w.found(0, 1, 2)
+		w.put("k", 100, 50_000)
+		written := w.now()
+		w.purge()
+		stopped := make(chan error, 3)
+		for _, n := range w.Running() {
+			go func() { stopped <- n.DB().Shutdown(w.ctx) }()
+		}
+		time.Sleep(5 * time.Second)
+		w.bucket.SetFaults(kvtest.BucketFaults{})
+		for range 3 {
+			w.NoError(<-stopped)
+		}
+		w.covers()
+		reached, err := w.open().At(time.Time{}).Reached(w.ctx)
+		w.NoError(err)
+		w.True(reached.After(written.at), "the archive reaches only %v", reached)
+	})
+}
+
 func TestTheLastUploadMakesUpForAFullBuffer(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.archive.Every = time.Minute

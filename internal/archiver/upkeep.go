@@ -47,7 +47,7 @@ type upkeep struct {
 	unsoundAt  time.Time // since when some tails of this node do not count, or zero
 	wroteAt    time.Time
 	unfinished bool              // the last survey has left work
-	uploaded   ring.Set          // the partitions of which it has made a base or patch in the surveyed situation
+	patched    ring.Set          // the partitions of which it has made a patch in the surveyed situation
 	own        []*archive.Upload // the tails of that stream
 
 	madeBase bool      // since the last survey that has left nothing to do
