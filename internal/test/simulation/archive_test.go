@@ -104,7 +104,7 @@ func (a *archive) firstAt(t time.Duration) time.Duration {
 // A copyOfBucket is what would be left if all disks were lost at some moment, just after a status has promised a time.
 type copyOfBucket struct {
 	*kvtest.Bucket
-	promised time.Time
+	promised, taken time.Time
 }
 
 var bucketFaults = []fault{
@@ -159,7 +159,7 @@ func (s *sim) afterAct() {
 func (s *sim) copyBucket() {
 	if running := s.Running(); len(running) > 0 {
 		status, _ := oneOf(s.dice, running...).DB().Status(s.T.Context())
-		s.archive.copies = append(s.archive.copies, copyOfBucket{s.archive.bucket.Clone(), status.Archive.RestorableUntil})
+		s.archive.copies = append(s.archive.copies, copyOfBucket{s.archive.bucket.Clone(), status.Archive.RestorableUntil, time.Now()})
 	}
 }
 
@@ -169,7 +169,7 @@ func (s *sim) readArchive() {
 	for ; ; time.Sleep(500 * time.Millisecond) {
 		status, err := s.Running()[0].DB().Status(ctx)
 		if err == nil && status.Archive.RestorableUntil.After(end) {
-			a.copies = append(a.copies, copyOfBucket{a.bucket.Clone(), status.Archive.RestorableUntil})
+			a.copies = append(a.copies, copyOfBucket{a.bucket.Clone(), status.Archive.RestorableUntil, time.Now()})
 			break
 		}
 		require.Less(s.T, time.Since(end), 2*time.Minute, "the archive does not catch up\n%v\n%v\n%s", status, s.world, s.story(nil, 0, never))
@@ -192,8 +192,12 @@ func (s *sim) readCopy(c copyOfBucket) {
 	ctx, story := s.T.Context(), fmt.Sprint(s.world, "\n", s.story(nil, 0, never))
 	opened, err := backup.Open(ctx, c.Bucket, s.archive.Keys)
 	require.NoError(s.T, err, story)
-	_, err = opened.Check(ctx)
+	contents, err := opened.Check(ctx)
 	require.NotErrorIs(s.T, err, kvstore.ErrCorrupt, story)
+	// A time from before Keep stays only while it is the latest, which may end while the status is on its way.
+	if keep := s.archive.Keep; keep != 0 && c.taken.Sub(c.promised) > keep && contents.RestorableFrom.After(c.promised) {
+		c.promised = contents.RestorableUntil
+	}
 	times := []time.Time{c.promised}
 	for range 12 {
 		if k := oneOf(s.dice, s.keys...); len(k.ops) > 0 {
