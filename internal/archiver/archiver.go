@@ -49,8 +49,9 @@ type Archiver struct {
 		fresh    []*archive.Upload // the tails that upkeep has not taken yet
 		verdict  verdict           // of the last survey
 		faults   [stages]error
-		told     int64 // the highest Status.Until since that survey
-		uploaded int64 // the same, without the time for which nodes were idle
+		told     int64    // the highest Status.Until since that survey
+		uploaded int64    // the same, without the time for which nodes were idle
+		streams  []uint64 // of the members that have answered the last Status
 	}
 }
 

@@ -127,8 +127,12 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	reports := a.ask(ctx, v, 0)
 	covered := slices.MaxFunc(reports, func(x, y report) int { return cmp.Compare(x.Surveyed, y.Surveyed) }).Covered
 	placement, since := archive.PlacementOf(v.Epoch), int64(1)
+	var streams []uint64
 	for i := range reports {
 		r := &reports[i]
+		if r.Stream != 0 {
+			streams = append(streams, r.Stream)
+		}
 		if r.Placement != placement {
 			r.Since = 0
 		}
@@ -144,10 +148,12 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 		a.mu.told, a.mu.uploaded = 0, 0 // members that have left since may have pruned that time
 	}
 	a.mu.uploaded = max(a.mu.uploaded, uploaded)
-	if s.Fault != "" { // A node that was idle may have dropped its buffer since, and then no longer counts as having been so.
+	// A node that was idle no longer counts as having been so if its stream breaks off, by a crash or a bucket that fails.
+	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
+	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
 		a.mu.told = a.mu.uploaded
 	}
-	a.mu.told = max(a.mu.told, until)
+	a.mu.told, a.mu.streams = max(a.mu.told, until), streams
 	s.Until, s.Gaps = max(a.mu.told, covered.Last()), covered.Gaps()
 	a.mu.Unlock()
 	s.From, s.Behind = min(since, s.Until), max(a.store.Clock.Time().Sub(archive.Time(s.Until)), 0)

@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
 )
 
 // A barredBucket refuses the puts of one node while the others' arrive.
@@ -122,5 +123,22 @@ func TestANodeThatIsCutOffNeitherVouchesNorHoldsUp(t *testing.T) {
 		})
 		w.False(w.status().RestorableUntil.After(cutOff.at))
 		w.holds(w.open().At(written.at), map[string]string{"k": ""})
+	})
+}
+
+func TestAnIdleTimeIsNoLongerPromisedAfterACrash(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0, 1, 2)
+		w.put("k", 10, 10)
+		time.Sleep(time.Minute)
+		w.Less(w.status().Behind, time.Second)
+		tails := len(w.names("-tail-"))
+		w.Crash(1)
+		w.Crash(2)
+		w.bucket.SetFaults(kvtest.BucketFaults{Delay: time.Second})
+		w.Restart(1)
+		w.Restart(2)
+		w.await("tails of new streams", time.Minute, func() bool { return len(w.names("-tail-")) >= tails+2 })
+		w.keepsItsPromise()
 	})
 }
