@@ -43,27 +43,30 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 	return paxos.VersionOf(*out.wrote), nil
 }
 
+// seemsRefused reports whether the condition of a put or a delete does not hold for this node's copy.
+func (c *Coordinator) seemsRefused(w *Write) (refused bool) {
+	key, v := []byte(w.Key), c.cluster.View()
+	if !(w.IfAbsent || w.IfUnchanged) || v == nil || !v.Owned.Has(v.Partition(key)) {
+		return false
+	}
+	c.store.Peek(key, func(own store.Copy) {
+		if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) { // the copy is behind, as after a write that two others confirmed
+			return
+		}
+		set, err := own.Set()
+		refused = err == nil && checkCondition(w, set, siblings.Alive(set, c.cluster.AgreedTime())) != nil
+	})
+	return refused
+}
+
 // refusedByRead gives the answer to a write whose condition does not hold, if this node's copy says so
 // and a read confirms it. So waiting for a lock takes no ballots from its holder. In a session it
 // always reads, which brings the session's earlier writes to a majority.
 func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
-	doubtful := session.In(ctx)
-	if w.Touch { // A Strong read may seal, which must not befall a counter that is changed at a low level.
-		if doubtful {
+	if !c.seemsRefused(w) {
+		if session.In(ctx) { // A Strong read would seal a key without a record.
 			_, _ = c.Read(ctx, w.Key, Quorum) // If that fails, the ballot finds out why.
 		}
-		return nil
-	}
-	if v := c.cluster.View(); w.Conditional() && v != nil && v.Owned.Has(v.Partition([]byte(w.Key))) {
-		c.store.Peek([]byte(w.Key), func(own store.Copy) {
-			if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) { // the copy is behind, as after a write that two others confirmed
-				return
-			}
-			set, err := own.Set()
-			doubtful = doubtful || err == nil && checkCondition(w, set, siblings.Alive(set, c.cluster.AgreedTime())) != nil
-		})
-	}
-	if !doubtful {
 		return nil
 	}
 	got, err := c.Read(ctx, w.Key, Strong)
@@ -158,7 +161,7 @@ func (c *Coordinator) settle(ctx context.Context, key string, level Level, above
 	}
 	call := c.newStrongCall(ctx, OpGet, key, level, deadline)
 	call.reads, call.above = true, above
-	call.settles = level == Strong
+	call.final = level == Strong
 	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
 		if level != Strong {
 			return decision{}, nil

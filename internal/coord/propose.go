@@ -48,8 +48,8 @@ type strongCall struct {
 	blind bool
 	// reads says that decide never writes, and alone that it may replace, which no other call can follow.
 	reads, alone bool
-	// settles says that a write which the call does not find must never appear, as a Strong get promises.
-	settles bool
+	// final says that a write which the call does not find must never appear, as a Strong get promises.
+	final bool
 	// above is a stamp that its ballots must be above.
 	above uint64
 	// hold is how long it may keep the key from others.
@@ -155,18 +155,6 @@ func (c *strongCall) resolve(r *round) (decision, error) {
 	}
 	c.failure.Replicas, c.failure.Unknown = nil, true
 	return decision{}, c.failure.Because(errOvertaken)
-}
-
-// needsNoSeal reports whether the call may end with what a round has found, if nobody writes.
-//
-// No record at a majority proves that nothing has been chosen. A write that appears later then simply counts
-// as later. A seal of nothing would supersede the changes at a low level that it cannot reach (rule: low-seal).
-func (c *strongCall) needsNoSeal(f *paxos.Found) bool {
-	foundNothing := len(f.Siblings) == 0 && !c.proposal.InDoubt()
-	if foundNothing && !c.settles {
-		return true
-	}
-	return c.proposal.Settled(f)
 }
 
 // noteSent puts the call's write in doubt under a ballot.

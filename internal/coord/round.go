@@ -423,7 +423,7 @@ func (r *round) factsLocked(l *line) roundFacts {
 		if call.decided != r {
 			continue
 		}
-		facts.settled = facts.settled && call.needsNoSeal(&r.found)
+		facts.settled = facts.settled && call.proposal.NeedsNoSeal(&r.found, call.final)
 		inDoubt = inDoubt || call.proposal.InDoubt()
 		if run.Since(call.deadline) > 0 {
 			someLate = true

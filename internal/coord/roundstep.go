@@ -17,7 +17,7 @@ type roundFacts struct {
 	low    bool // its ballot is as low as the owners allow
 	lapsed bool // its hold has ended
 
-	settled  bool // see strongCall.needsNoSeal, which holds for all calls
+	settled  bool // see paxos.Proposal.NeedsNoSeal, which holds for all calls
 	sealable bool // see paxos.Found.Sealable
 	// maySealLow says that a low ballot would do, and that the line has not tried too many of them.
 	maySealLow bool

@@ -365,7 +365,9 @@ func (a *Acceptor) Doubts(mark, token uint64, key []byte, r *replica.Record, hor
 		first, mu := a.lock(token)
 		if e := first.find(string(key)); e != nil && !closed(e.ballot, r, horizon) {
 			d.Contested = !e.shows(r, horizon)
-			d.Lapsed = !d.Contested && !now().Before(e.heldUntil) && defences.Lapsed
+			// A ballot that has followed a lapsed one may end without a record, so its hold says nothing of that one.
+			held := now().Before(e.heldUntil) && closed(e.before, r, horizon)
+			d.Lapsed = !d.Contested && !held && defences.Lapsed
 		}
 		mu.Unlock()
 	}

@@ -75,3 +75,20 @@ func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
 		}
 	}
 }
+
+// TestHoldHidesNoLapsedBallot: the first ballot's record may be at another owner, and the second may send none.
+func TestHoldHidesNoLapsedBallot(t *testing.T) {
+	var a Acceptor
+	var promised []uint64
+	var nothing replica.Record
+	lapsed := func() bool { return a.Doubts(a.Mark(), token, []byte(key), &nothing, 0, clock).Lapsed }
+	a.Shown(ask(&a, &promised, key, 10), &nothing, 0)
+	require.False(t, lapsed())
+
+	second := ask(&a, &promised, key, 20)
+	later := now.Add(time.Minute)
+	a.Prepare(later, &Prepare{Key: key, Token: token, Ballot: 30, Decided: func(replica.Status, uint64) {}})
+	require.Equal(t, []uint64{10, 20}, promised)
+	a.Shown(second, &nothing, 0)
+	require.True(t, lapsed())
+}

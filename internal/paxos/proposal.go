@@ -244,6 +244,19 @@ func (p *Proposal) Settled(f *Found) bool {
 	return f.Chosen && (!p.InDoubt() || f.Contains(Dot(p.sent[len(p.sent)-1])))
 }
 
+// NeedsNoSeal reports whether a call that writes nothing may end with what f says. With final, a write that f
+// lacks must never appear.
+//
+// No record at a majority proves that nothing has been chosen. A write that appears later then simply counts
+// as later. A seal of nothing would supersede the changes at a low level that it cannot reach (rule: low-seal).
+func (p *Proposal) NeedsNoSeal(f *Found, final bool) bool {
+	foundNothing := len(f.Siblings) == 0 && !p.InDoubt()
+	if foundNothing && !final {
+		return true
+	}
+	return p.Settled(f)
+}
+
 // A Fate is what has become of a proposal's writes, if what was found gets chosen.
 type Fate uint8
 

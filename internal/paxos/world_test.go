@@ -454,7 +454,7 @@ func (s *search) propose(w *world, c int) {
 		}
 		batch.Write(*d.write)
 		k.sending = s.send(w, batch.Record())
-	case !d.seal && p.Settled(&f):
+	case !d.seal && p.NeedsNoSeal(&f, s.calls[c].kind == get):
 		w.release(c)
 		s.chosen(w, c)
 		return
