@@ -42,7 +42,7 @@ type Config struct {
 	N                       int
 	Seed                    uint64
 	Rejoin                  bool
-	// Deserted says that the directory owns nothing, and that the owners of its cluster are gone. It is set aside.
+	// Deserted says that the directory is no owner's, and that the owners of its cluster are gone. It is set aside.
 	Deserted bool
 	// HasSeeds says that there are nodes to get lost data back from.
 	HasSeeds bool

@@ -264,7 +264,7 @@ func watch(ctx context.Context, c *caller, o *op) error {
 		case err != nil, e.Kind == kvstore.Stale:
 			continue
 		case e.Kind == kvstore.CaughtUp:
-			told.name, told.start, told.lagging = "caught up", max(o.start, e.AsOf.Sub(c.s.epoch)), true
+			told.name, told.start, told.lagging = caughtUp, max(o.start, e.AsOf.Sub(c.s.epoch)), true
 		case e.Kind == kvstore.Stored:
 			told.name, told.start, state = toldByWatch, 0, c.see(o, e.Item)
 			if e.Version.Clock().Max().Less(last.Clock().Max()) && !o.key.loose {
@@ -281,7 +281,7 @@ func watch(ctx context.Context, c *caller, o *op) error {
 	return nil
 }
 
-const toldByWatch = "watched value"
+const toldByWatch, caughtUp = "watched value", "caught up"
 
 func count(ctx context.Context, c *caller, o *op) error {
 	o.added = amounts{"": 1 + c.Int64N(100)}

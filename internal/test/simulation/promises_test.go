@@ -113,7 +113,7 @@ func writersOf(ops []*op) map[string]*op {
 
 // onlyWrittenValues: whatever is found, at any level, was written by a call that had begun, and
 // that did not say that it was not applied. Only a run of an Update's function that has decided nothing
-// may have seen such a write, since calls that share a ballot decide before it is chosen. A scan and a read
+// may have seen such a write, since calls that share a ballot decide before it is chosen. A scan, the archive and a read
 // at a low level may show a conditional write whose ballot has lost, and which was refused in the next.
 func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 	writers := writersOf(ops)
@@ -127,7 +127,8 @@ func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 				continue
 			}
 			decisive := i == 0 || o.acknowledged() && o.saw == nil && i == len(o.writes)
-			if (!decisive || o.lagging || !o.majority()) && slices.ContainsFunc(ops, func(w *op) bool { return w.refused == seen.value && w.start <= o.end }) {
+			mayShowLoser := !decisive || !o.majority() || (o.lagging && o.name != caughtUp)
+			if mayShowLoser && slices.ContainsFunc(ops, func(w *op) bool { return w.refused == seen.value && w.start <= o.end }) {
 				continue
 			}
 			if w := writers[seen.value]; w == nil || w.start > o.end || decisive && !w.mayAct() {
