@@ -22,19 +22,19 @@ func TestSimRaceDefences(t *testing.T) {
 		world func(dice) world
 		seed  uint64
 	}{
-		{"StrictBallots", races, 5},
-		{"Votes", races, 8},
-		{"Seal", races, 136},
-		{"SealVersion", races, 40},
+		{"StrictBallots", races, 8},
+		{"Votes", races, 10},
+		{"Seal", races, 138},
+		{"SealVersion", races, 44},
 		{"ContestedReads", races, 25},
-		{"Receipts", races, 2},
-		{"PlainOnce", races, 6},
-		{"Bases", races, 464},
+		{"Receipts", races, 6},
+		{"PlainOnce", races, 7},
+		{"Bases", races, 495},
 		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 2},
 		{"LowSeals", among(kvstore.One, "crash", "split"), 1044},
-		{"Beside", outbidding(kvstore.One, "add element"), 3},
-		{"Renewal", outbidding(kvstore.One, "add element"), 2},
-		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 1},
+		{"Beside", outbidding(kvstore.One, "add element"), 22},
+		{"Renewal", outbidding(kvstore.One, "add element"), 4},
+		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 3},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
 			requireMissed(t, bug.rule, bug.seed, func(uint64) func(dice) world { return bug.world })
@@ -50,7 +50,7 @@ func TestSimWideDefences(t *testing.T) {
 	for _, bug := range []struct {
 		rule string
 		seed uint64
-	}{{"ExactNewer", 88}, {"SharedPhases", 89}, {"ComparedClock", 33}} {
+	}{{"ExactNewer", 350}, {"SharedPhases", 89}, {"ComparedClock", 33}} {
 		t.Run(bug.rule, func(t *testing.T) { requireMissed(t, bug.rule, bug.seed, everything) })
 	}
 }
