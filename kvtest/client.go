@@ -3,6 +3,7 @@ package kvtest
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -13,6 +14,10 @@ import (
 
 // clientPrefix begins the names of clients in the network.
 const clientPrefix = "client"
+
+// maxDials is how often a client dials. Dial asks each seed once, since TCP repeats what gets lost, but the
+// simulated network loses a message for good.
+const maxDials = 10
 
 // Client dials the cluster over the simulated network, with the given nodes as seeds, or else all.
 // o may be nil. The client is closed when the scenario ends.
@@ -31,6 +36,9 @@ func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	opts, name := *cmp.Or(o, &client.Options{}), fmt.Sprint(clientPrefix, len(c.clients))
 	opts.Transport, opts.Seed = recording{c.net.Outside(name), c, opts.Read, opts.Write}, cmp.Or(opts.Seed, hashString(c.Seed, name))
 	cl, err := client.Dial(context.Background(), addrs, &opts)
+	for dials := 1; dials < maxDials && errors.Is(err, kvstore.ErrUnavailable); dials++ {
+		cl, err = client.Dial(context.Background(), addrs, &opts)
+	}
 	if err != nil {
 		c.T.Fatalf("the client does not connect: %v", err)
 	}
