@@ -263,3 +263,17 @@ func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
 		}
 	})
 }
+
+// TestSimConditionNeedsItsSession: the session's write is only at a node that the others cannot reach.
+func TestSimConditionNeedsItsSession(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		c.Partition([]int{0})
+		time.Sleep(20 * time.Second)
+		inSession := kvstore.WithSession(ctx)
+		_, err := db(c, 0).Put(inSession, "key", []byte("first"), kvstore.One)
+		require.NoError(t, err)
+		_, err = db(c, 1).Put(inSession, "key", []byte("second"), kvstore.IfAbsent)
+		require.ErrorIs(t, err, kvstore.ErrUnavailable)
+		require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
+	})
+}

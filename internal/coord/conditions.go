@@ -60,19 +60,15 @@ func (c *Coordinator) seemsRefused(w *Write) (refused bool) {
 }
 
 // refusedByRead gives the answer to a write whose condition does not hold, if this node's copy says so
-// and a read confirms it. So waiting for a lock takes no ballots from its holder. In a session it
-// always reads, which brings the session's earlier writes to a majority.
+// and a read confirms it. So waiting for a lock takes no ballots from its holder.
 func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
 	if !c.seemsRefused(w) {
-		if session.In(ctx) { // A Strong read would seal a key without a record.
-			_, _ = c.Read(ctx, w.Key, Quorum) // If that fails, the ballot finds out why.
-		}
-		return nil
+		return c.bringSession(ctx, w)
 	}
 	got, err := c.Read(ctx, w.Key, Strong)
 	set, bad := got.Set()
 	if err != nil || bad != nil {
-		return nil // the ballot finds out why
+		return c.bringSession(ctx, w)
 	}
 	now := c.cluster.AgreedTime()
 	err = checkCondition(w, set, siblings.Alive(set, now))
@@ -83,6 +79,19 @@ func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
 		return &Conflict{Key: w.Key, Level: Strong, Held: got.Record}
 	}
 	return err
+}
+
+// bringSession brings what a session has seen of a key to a majority, where a ballot finds it. If it cannot, a
+// condition must not be judged. It reads at Quorum, since a Strong read would seal a key without a record.
+func (c *Coordinator) bringSession(ctx context.Context, w *Write) error {
+	if !session.In(ctx) {
+		return nil
+	}
+	_, err := c.Read(ctx, w.Key, Quorum)
+	if err != nil && w.Conditional() {
+		return w.failure().Because(kindOf(err))
+	}
+	return nil
 }
 
 // checkCondition gives why the condition of a write does not hold, or nil.
