@@ -275,5 +275,7 @@ func TestSimConditionNeedsItsSession(t *testing.T) {
 		_, err = db(c, 1).Put(inSession, "key", []byte("second"), kvstore.IfAbsent)
 		require.ErrorIs(t, err, kvstore.ErrUnavailable)
 		require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
+		_, err = db(c, 1).Update(inSession, "key", keep)
+		require.ErrorIs(t, err, kvstore.ErrUnavailable)
 	})
 }

@@ -79,7 +79,9 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 		}
 	}()
 	if session.In(ctx) { // the read brings the session's earlier writes to a majority
-		_, _ = c.Read(ctx, w.Key, Quorum)
+		if _, err := c.Read(ctx, w.Key, Quorum); err != nil {
+			return Updated{}, u.failure.Because(kindOf(err))
+		}
 	}
 	out, err := u.run()
 	switch {
