@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/wording"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/internal/base/settings"
 )
 
 func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {

@@ -7,12 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/archive"
-	"example.com/kvstore/internal/archiver"
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/backup/archiver"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/limits"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/inspect/limits"
 	"example.com/kvstore/lsm/vfs"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"

@@ -8,9 +8,9 @@ import (
 	"math/bits"
 	"slices"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/move"
-	"example.com/kvstore/internal/older"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/older"
+	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/ring"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm/vfs"
 )

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 )
 
 // This file has the calls and options that depend on what a key holds.

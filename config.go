@@ -9,11 +9,11 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/move"
 	"example.com/kvstore/internal/repair"
+	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"

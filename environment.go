@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"log/slog"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/outlet"
-	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/outlet"
+	"example.com/kvstore/internal/base/settings"
 )
 
 // FromEnv fills the fields that are zero from the variables that 'kvctl serve' reads, such as

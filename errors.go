@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 )
 
 // The closed set of errors, for errors.Is. OutcomeOf says what a failed write

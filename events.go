@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 
-	"example.com/kvstore/internal/outlet"
+	"example.com/kvstore/internal/base/outlet"
 )
 
 // An EventListener is told what happens in a node. Every field may be nil. The

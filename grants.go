@@ -3,8 +3,8 @@ package kvstore
 import (
 	"log/slog"
 
-	"example.com/kvstore/internal/access"
-	"example.com/kvstore/internal/outlet"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/outlet"
 )
 
 // A Grant gives some clients some rights: see Options.Grants. All who have one may ask for the status

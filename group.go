@@ -3,7 +3,7 @@ package kvstore
 import (
 	"context"
 
-	"example.com/kvstore/internal/group"
+	"example.com/kvstore/internal/base/group"
 )
 
 // A Group names keys that lie together, so that listing them costs what the result costs, however

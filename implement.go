@@ -5,10 +5,10 @@ import (
 	"iter"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/group"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/vclock"
 )
 

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"time"
 
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
-	"example.com/kvstore/internal/siblings"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )

@@ -5,8 +5,8 @@ import (
 	"context"
 	"iter"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/wording"
 )
 

@@ -8,20 +8,19 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/access"
-	"example.com/kvstore/internal/archiver"
+	"example.com/kvstore/internal/backup/archiver"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/outlet"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/inspect"
-	"example.com/kvstore/internal/journal"
-	"example.com/kvstore/internal/limits"
-	"example.com/kvstore/internal/move"
-	"example.com/kvstore/internal/outlet"
-	"example.com/kvstore/internal/owner"
+	"example.com/kvstore/internal/inspect/limits"
 	"example.com/kvstore/internal/repair"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/repair/hints"
+	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/serve"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/watch"
@@ -53,7 +52,7 @@ type DB struct {
 	restorer *archiver.Restorer
 
 	log, audit *outlet.Outlet // the same, unless Options.Audit is set
-	journal    journal.Journal
+	journal    outlet.Journal
 	events     outlet.Outlet
 
 	proofs     proofs

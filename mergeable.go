@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/siblings"
+	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"example.com/kvstore/internal/run"
-	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/transport"

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/inspect"
-	"example.com/kvstore/internal/move"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/ring"
 )

@@ -5,10 +5,10 @@ import (
 	"log/slog"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/outlet"
-	"example.com/kvstore/internal/restore"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/backup/restore"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/outlet"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm/vfs"
 )
 

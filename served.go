@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/wire"
 )
 

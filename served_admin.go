@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/wire"
 )
 

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wording"
 )
 

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/repair"
 )
 

@@ -6,9 +6,9 @@ import (
 	"iter"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/watch"
 	"example.com/kvstore/internal/wire"
 )

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
 )
 
 // An event is a line of the node's log, or several alike that followed each other.

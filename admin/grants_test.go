@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
 )
 
 func TestEveryRouteHasAClassAndShowsOnlyGrantedKeys(t *testing.T) {

@@ -12,10 +12,10 @@ import (
 	"unicode/utf8"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/access"
-	"example.com/kvstore/internal/group"
-	"example.com/kvstore/internal/itemjson"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/web/itemjson"
 	"example.com/kvstore/vclock"
 )
 

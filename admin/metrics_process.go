@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // buildInfo tells what the Go tool has recorded of the module kvstore in this program.

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // A shared is a result that all open pages use, so that ten of them ask the members no more often

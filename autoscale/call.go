@@ -5,7 +5,7 @@ import (
 	"context"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // maxTries bounds the calls of the provisioner in one step.

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // carryOn takes the next step of an open intent, if it is due.

@@ -9,7 +9,7 @@ import (
 	"strconv"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // namePrefix begins the ids of new nodes.

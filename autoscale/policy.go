@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/outlet"
+	"example.com/kvstore/internal/base/outlet"
 	"example.com/kvstore/internal/wording"
 )
 

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/archive"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 )
 
 // An Archive reads what nodes with kvstore.Options.Archive have written, also while they go on. It needs no node,

@@ -15,11 +15,11 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/restore"
-	"example.com/kvstore/internal/run"
-	"example.com/kvstore/internal/series"
+	"example.com/kvstore/internal/backup/restore"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/store/series"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 )

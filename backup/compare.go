@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/archive"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/ring"
 )
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/archive"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )

@@ -10,7 +10,7 @@ import (
 	"slices"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/wire"
 )
 

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
 )

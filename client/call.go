@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
-	"example.com/kvstore/internal/session"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/transport"
 )

@@ -15,10 +15,10 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/transport"

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/internal/wording"

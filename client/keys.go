@@ -10,8 +10,8 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/wire"
 )
 

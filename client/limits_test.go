@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/session"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/transport"
 	"example.com/kvstore/vclock"

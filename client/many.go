@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
 )

@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/ring"

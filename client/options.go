@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
 )

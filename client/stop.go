@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 )
 
 // AwaitSafeToStop returns nil when the node may be stopped: see [kvstore.DB.AwaitSafeToStop]. While

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/transport"

@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
-	"example.com/kvstore/internal/session"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/transport"

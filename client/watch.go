@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/group"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/watch"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"

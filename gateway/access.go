@@ -3,8 +3,8 @@ package gateway
 import (
 	"strings"
 
-	"example.com/kvstore/internal/access"
-	"example.com/kvstore/internal/group"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/group"
 )
 
 // This file asks package access about a request.

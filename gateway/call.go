@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/room"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/web"
 )
 

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/pause"
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/internal/web"

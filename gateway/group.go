@@ -7,7 +7,7 @@ import (
 	"net/url"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/itemjson"
+	"example.com/kvstore/internal/web/itemjson"
 )
 
 // This file turns a group and a name, which is all that callers see, into a key, and back.

@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/itemjson"
+	"example.com/kvstore/internal/web/itemjson"
 )
 
 // pieceBytes is how much of a value is encoded at a time. It is a multiple of 3, for base64.

@@ -13,7 +13,7 @@ import (
 	"unicode/utf8"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/itemjson"
+	"example.com/kvstore/internal/web/itemjson"
 )
 
 // A text is any bytes. In JSON it is a string if it is UTF-8, and else {"base64": "..."}.

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/room"
-	"example.com/kvstore/internal/run"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/itemjson"
+	"example.com/kvstore/internal/web/itemjson"
 )
 
 // kindRoutes are the paths that decode a state. Maps have none.

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 )
 
 // MinTTL is the shortest time limit of a lock. A useful one is far longer: see Acquire.

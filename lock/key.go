@@ -10,8 +10,8 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 )
 
 const (

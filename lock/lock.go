@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // ErrLost says that a lock ended before its Release: it could not be renewed in time, or its key was

@@ -3,7 +3,7 @@ package lock
 import (
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // wakeCheck is how often a holder looks whether its machine has slept. Timers stand still during sleep, so

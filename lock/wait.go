@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // awaitChance waits until it is worth trying again after an attempt has failed. It fails if ctx ends.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	work "example.com/kvstore/internal/run"
+	work "example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm/vfs"
 )
 

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"example.com/kvstore/internal/outlet"
+	"example.com/kvstore/internal/base/outlet"
 )
 
 // An EventListener is told what a tree does in the background. Every field may

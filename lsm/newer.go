@@ -1,7 +1,7 @@
 package lsm
 
 import (
-	"example.com/kvstore/internal/worst"
+	"example.com/kvstore/internal/base/worst"
 	"example.com/kvstore/vclock"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"example.com/kvstore/internal/worst"
+	"example.com/kvstore/internal/base/worst"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/lsm/vfs"

@@ -7,7 +7,7 @@ import (
 	"math/bits"
 	"time"
 
-	"example.com/kvstore/internal/outlet"
+	"example.com/kvstore/internal/base/outlet"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/memtable"
 	"example.com/kvstore/lsm/internal/table"

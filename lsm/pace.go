@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/pace"
-	work "example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/pace"
+	work "example.com/kvstore/internal/base/run"
 )
 
 // Writers are throttled before they would stall, and compactions are paced so that they

@@ -1,6 +1,6 @@
 package lsm
 
-import "example.com/kvstore/internal/prefetch"
+import "example.com/kvstore/internal/base/prefetch"
 
 // PrefetchTokens is how many tokens are best given to one Prefetch.
 const PrefetchTokens = 32

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"cmp"
 
-	"example.com/kvstore/internal/worst"
+	"example.com/kvstore/internal/base/worst"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/cache"
 	"example.com/kvstore/lsm/internal/defences"

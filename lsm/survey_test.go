@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/group"
+	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/vclock"
 )

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	work "example.com/kvstore/internal/run"
+	work "example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/cache"
 	"example.com/kvstore/lsm/internal/manifest"

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // A gather keeps messages back while more are about to be sent, so that they leave in one

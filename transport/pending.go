@@ -4,7 +4,7 @@ import (
 	"math"
 	"sync/atomic"
 
-	"example.com/kvstore/internal/prefetch"
+	"example.com/kvstore/internal/base/prefetch"
 )
 
 // Completion is told how a call ended.

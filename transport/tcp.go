@@ -6,7 +6,7 @@ import (
 	"net"
 	"net/netip"
 
-	"example.com/kvstore/internal/names"
+	"example.com/kvstore/internal/base/names"
 )
 
 // TCP is the transport between real nodes. Addresses are host:port.

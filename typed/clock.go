@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // leastSleep is the shortest sleep that a clock notices. Less may be a pause between reading the two clocks.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 const (

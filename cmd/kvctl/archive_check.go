@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/cmd/kvctl/internal/records"
-	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/backup/archive"
 )
 
 // checkArchive is kvctl check for a URL. cluster is nil without --compare.

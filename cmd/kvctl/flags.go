@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/internal/base/settings"
 )
 
 // A parsedFlag is set by a function, and never shows its value.

@@ -8,7 +8,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/records"
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/itemjson"
+	"example.com/kvstore/internal/web/itemjson"
 )
 
 // An itemJSON is an item for programs: that of HTTP, and more. Import reads it too.

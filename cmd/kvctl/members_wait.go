@@ -10,7 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 func waitCommand(out *output) *cobra.Command {

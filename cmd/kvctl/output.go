@@ -16,7 +16,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"example.com/kvstore/internal/outlet"
+	"example.com/kvstore/internal/base/outlet"
 )
 
 // An output takes results, for stdout, and everything else, for stderr.

@@ -17,7 +17,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
-	"example.com/kvstore/internal/series"
+	"example.com/kvstore/internal/store/series"
 	"example.com/kvstore/lsm/vfs"
 )
 

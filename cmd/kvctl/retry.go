@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/archive"
+	"example.com/kvstore/internal/backup/archive"
 )
 
 const retryPause = 200 * time.Millisecond

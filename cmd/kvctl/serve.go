@@ -21,9 +21,9 @@ import (
 	"example.com/kvstore/admin"
 	"example.com/kvstore/contrib/resp"
 	"example.com/kvstore/gateway"
-	"example.com/kvstore/internal/access"
-	"example.com/kvstore/internal/outlet"
-	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/outlet"
+	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/web"
 	"example.com/kvstore/lsm/vfs"
 )

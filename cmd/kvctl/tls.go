@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"example.com/kvstore/internal/settings"
+	"example.com/kvstore/internal/base/settings"
 )
 
 // tlsFiles name the certificate of a node or a client, and the authorities of the nodes.

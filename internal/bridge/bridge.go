@@ -7,7 +7,7 @@ import (
 	"context"
 
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/pause"

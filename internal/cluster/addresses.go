@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
 )
 

@@ -5,8 +5,8 @@ import (
 	"context"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
 )

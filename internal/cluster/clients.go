@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"net"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/secret"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/transport"

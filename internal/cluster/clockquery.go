@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/clock"
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/store/clock"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
 )

@@ -3,7 +3,7 @@ package cluster
 import (
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 )
 

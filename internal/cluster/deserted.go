@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/fleet"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/cluster/fleet"
 	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"

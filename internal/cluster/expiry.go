@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
-	"example.com/kvstore/internal/clock"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/store/clock"
 	"example.com/kvstore/vclock"
 )
 

@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"

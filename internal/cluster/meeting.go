@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/topology"
 )

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/topology"

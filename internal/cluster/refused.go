@@ -3,7 +3,7 @@ package cluster
 import (
 	"syscall"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 )
 
 // winsockRefused is WSAECONNREFUSED. Windows gives it in the place of ECONNREFUSED, and no other

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/transport"
 )
 

@@ -5,8 +5,8 @@ import (
 	"context"
 	"time"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"

@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/names"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/names"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/topology"
 )

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/run"
-	"example.com/kvstore/internal/worst"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/worst"
 )
 
 // SpareAfter is how long a read waits for the owners it asked, beyond their round trip, before it asks one more.

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/names"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/names"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/transport"
 )

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/transport"

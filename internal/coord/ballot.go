@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/room"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/run"
 )
 
 // A call is what readCall and writeCall have in common: a pooled request to several owners.

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/coord/session"
+	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
-	"example.com/kvstore/internal/session"
-	"example.com/kvstore/internal/siblings"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"

@@ -7,12 +7,12 @@ import (
 	"time"
 	"unsafe"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/keylock"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/hints"
-	"example.com/kvstore/internal/owner"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/internal/repair/hints"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )

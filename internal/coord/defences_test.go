@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
 )
 
 // TestSimBallotDefences: with one rule switched off, a trap notices. The rules that only

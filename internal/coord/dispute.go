@@ -4,8 +4,8 @@ import (
 	"errors"
 	"slices"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/replica"
 )
 

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/group"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 )
 

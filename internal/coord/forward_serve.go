@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )

@@ -5,8 +5,8 @@ import (
 	"math/bits"
 	"slices"
 
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/defences"
 	"example.com/kvstore/replica"
 )
 

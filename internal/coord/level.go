@@ -5,8 +5,8 @@ import (
 	"math/bits"
 	"slices"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/replica"
 )
 

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/keylock"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 )
 
 var errLineFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, keylock.MaxWaiters)

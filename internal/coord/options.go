@@ -3,7 +3,7 @@ package coord
 import (
 	"time"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/vclock"
 )
 

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
 )
 
 // A phase is the prepare or the accept of a round, while it waits for the owners.

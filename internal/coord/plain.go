@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"

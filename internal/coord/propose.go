@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/vclock"
 )
 

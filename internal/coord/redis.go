@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 )
 
 // A Step makes an Update what the Redis protocol needs for its scripts. The Update takes a ballot under

@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/owner"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/replica"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/session"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )

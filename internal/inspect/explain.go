@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/replica"
 )
 

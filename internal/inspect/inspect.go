@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/hints"
 	"example.com/kvstore/internal/repair"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/repair/hints"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )

@@ -5,8 +5,8 @@ import (
 	"math"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/run"
 )
 
 // censusLasts is how long an estimate of the keys is given again, so that frequent callers cost no messages.

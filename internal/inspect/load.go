@@ -7,9 +7,9 @@ import (
 	"math"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 )
 

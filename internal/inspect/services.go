@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 )
 

@@ -15,8 +15,8 @@ import (
 	"time"
 	"weak"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 )
 
 const (

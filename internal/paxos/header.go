@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )

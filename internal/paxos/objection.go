@@ -7,9 +7,9 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/prefetch"
-	"example.com/kvstore/internal/worst"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/prefetch"
+	"example.com/kvstore/internal/base/worst"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )

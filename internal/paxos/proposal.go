@@ -3,7 +3,7 @@ package paxos
 import (
 	"slices"
 
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/vclock"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )

@@ -4,10 +4,10 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/pace"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/replica"
 )
 

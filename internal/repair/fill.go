@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/move"
+	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/ring"
 )

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"errors"
 
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/ring"
 )
 

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/ring"
 )
 

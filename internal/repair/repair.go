@@ -5,11 +5,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/hints"
-	"example.com/kvstore/internal/move"
-	"example.com/kvstore/internal/pace"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/repair/hints"
+	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )

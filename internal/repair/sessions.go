@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/merkle"
 )
 

@@ -3,11 +3,11 @@ package repair
 import (
 	"slices"
 
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/store"
-	"example.com/kvstore/internal/sums"
+	"example.com/kvstore/internal/store/sums"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )

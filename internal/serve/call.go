@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/room"
-	"example.com/kvstore/internal/run"
-	"example.com/kvstore/internal/session"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/transport"
 )

@@ -3,9 +3,9 @@ package serve
 import (
 	"context"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/room"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/internal/wire"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/room"
-	"example.com/kvstore/internal/run"
 )
 
 func TestReadsOfAConnectionTakeTurns(t *testing.T) {

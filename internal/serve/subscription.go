@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/access"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/watch"
 	"example.com/kvstore/internal/wire"
 )

@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )

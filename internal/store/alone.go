@@ -4,8 +4,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/vclock"
 )
 

@@ -11,9 +11,9 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
-	"example.com/kvstore/internal/series"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/store/series"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 )

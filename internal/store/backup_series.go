@@ -10,8 +10,8 @@ import (
 	"path"
 	"slices"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/series"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store/series"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 )

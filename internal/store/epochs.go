@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"

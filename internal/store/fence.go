@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
 )
 
 // A Fence stops reads and writes while the cluster agrees an epoch that presumes there

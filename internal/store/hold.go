@@ -9,7 +9,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // A Hold keeps compactions from purging the deletes that an archive may lack, also across restarts (rule:

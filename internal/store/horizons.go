@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"

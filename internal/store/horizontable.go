@@ -6,7 +6,7 @@ import (
 	"math/bits"
 	"sync/atomic"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )

@@ -3,8 +3,8 @@ package store
 import (
 	"sync/atomic"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/ring"
 )

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )

@@ -1,7 +1,7 @@
 package store
 
 import (
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )

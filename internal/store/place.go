@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/sums"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/store/sums"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"

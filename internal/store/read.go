@@ -4,10 +4,10 @@ import (
 	"iter"
 	"sync"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
-	"example.com/kvstore/internal/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"

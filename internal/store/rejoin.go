@@ -9,7 +9,7 @@ import (
 	"path"
 	"slices"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/topology"
 )

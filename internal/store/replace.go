@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/lsm"
 )
 

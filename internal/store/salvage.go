@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/vclock"
 )

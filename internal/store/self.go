@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/topology"
 	"example.com/kvstore/vclock"

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/replica"

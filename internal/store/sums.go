@@ -3,10 +3,10 @@ package store
 import (
 	"sync"
 
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/run"
-	"example.com/kvstore/internal/sums"
-	"example.com/kvstore/internal/worst"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/worst"
+	"example.com/kvstore/internal/store/sums"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"

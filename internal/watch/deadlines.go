@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
 )
 
 // A deadline is the first among the values of an entry.

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/older"
+	"example.com/kvstore/internal/base/older"
 	"example.com/kvstore/kvtest"
 )
 

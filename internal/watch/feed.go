@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/wording"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/internal/group"
+	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )

@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/defences"
-	"example.com/kvstore/internal/owner"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wire"
 )

@@ -1,8 +1,8 @@
 package watch
 
 import (
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/wire"
 )
 

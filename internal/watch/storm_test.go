@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/check"
-	"example.com/kvstore/internal/older"
+	"example.com/kvstore/internal/base/older"
+	"example.com/kvstore/internal/test/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/outlet"
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/outlet"
+	"example.com/kvstore/internal/base/run"
 )
 
 // Of the failed handshakes, which anybody can cause, one is logged in handshakeEvery.

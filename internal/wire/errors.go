@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 )

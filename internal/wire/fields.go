@@ -3,7 +3,7 @@ package wire
 import (
 	"encoding/binary"
 
-	"example.com/kvstore/internal/errs"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/vclock"
 )
 

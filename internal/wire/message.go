@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"time"
 
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/session"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"

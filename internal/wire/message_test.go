@@ -8,10 +8,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/errs"
-	"example.com/kvstore/internal/session"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/vclock"
 )

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"time"
 
-	"example.com/kvstore/internal/access"
+	"example.com/kvstore/internal/base/access"
 )
 
 // An Op is what a client asks for.

@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // A thread that waits for a fast disk keeps its processor, as Go counts them: the read ends before the

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // precedenceTime is how long an Update that was refused precedes those of other

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/run"
+	"example.com/kvstore/internal/base/run"
 )
 
 // TestPrecedenceSharedPlace: of two Updates of one node that wait in line, the second does not

@@ -11,7 +11,7 @@ import (
 // TestDefences: rules that tests may switch off are constants in every program, and each of them
 // is a variable and has its switch under the build tag "invariants".
 func TestDefences(t *testing.T) {
-	for _, dir := range []string{"internal/defences", "lsm/internal/defences"} {
+	for _, dir := range []string{"internal/base/defences", "lsm/internal/defences"} {
 		constants := declared(t, dir+"/rules.go", token.CONST)
 		if len(constants) < 10 {
 			t.Errorf("%s/rules.go has %d constants", dir, len(constants))

@@ -49,108 +49,107 @@ var graph = map[string]edges{
 	"crdt":   {imports: []string{"vclock"}},
 
 	// The storage engine.
-	"lsm/vfs":                 {imports: []string{"internal/run"}, modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
+	"lsm/vfs":                 {imports: []string{"internal/base/run"}, modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
 	"lsm/vfs/vfstest":         {imports: []string{"lsm/vfs"}, modules: []string{testify}},
 	"lsm/internal/base":       {imports: []string{"vclock", "lsm/internal/defences"}, modules: []string{xxhash}},
-	"lsm/internal/wal":        {imports: []string{"internal/prefetch", "vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/offheap", "lsm/internal/defences"}},
+	"lsm/internal/wal":        {imports: []string{"internal/base/prefetch", "vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/offheap", "lsm/internal/defences"}},
 	"lsm/internal/defences":   {},
-	"internal/prefetch":       {},
+	"internal/base/prefetch":  {},
 	"lsm/internal/offheap":    {modules: []string{xsys}},
-	"lsm/internal/memtable":   {imports: []string{"vclock", "lsm/internal/base", "lsm/internal/offheap", "internal/prefetch"}},
-	"lsm/internal/cache":      {imports: []string{"vclock", "lsm/internal/base", "lsm/internal/offheap", "internal/prefetch"}},
+	"lsm/internal/memtable":   {imports: []string{"vclock", "lsm/internal/base", "lsm/internal/offheap", "internal/base/prefetch"}},
+	"lsm/internal/cache":      {imports: []string{"vclock", "lsm/internal/base", "lsm/internal/offheap", "internal/base/prefetch"}},
 	"lsm/internal/table":      {imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/offheap", "lsm/internal/defences"}, modules: []string{xxhash, bloom, bitset, compress}},
 	"lsm/internal/manifest":   {imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/table", "lsm/internal/defences"}},
 	"lsm/internal/compaction": {imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/table", "lsm/internal/manifest"}},
 	"lsm": {
 		imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
 			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
-			"internal/outlet", "internal/prefetch", "internal/pace", "internal/run", "internal/worst"},
+			"internal/base/outlet", "internal/base/prefetch", "internal/base/pace", "internal/base/run", "internal/base/worst"},
 		modules: []string{xxhash, xsync, xtime},
-		tests:   []string{"internal/group", compress}, // the latter of the second reader of FORMAT.md
+		tests:   []string{"internal/base/group", compress}, // the latter of the second reader of FORMAT.md
 	},
 
 	// Between nodes.
-	"internal/group":          {imports: []string{"ring"}, modules: []string{xxhash}},
-	"internal/names":          {},
-	"internal/older":          {},
-	"internal/journal":        {},
-	"internal/outlet":         {},
+	"internal/base/group":     {imports: []string{"ring"}, modules: []string{xxhash}},
+	"internal/base/names":     {},
+	"internal/base/older":     {},
+	"internal/base/outlet":    {},
 	"internal/secret":         {},
 	"internal/wording":        {},
-	"internal/defences":       {},
-	"internal/worst":          {},
-	"internal/run":            {},
-	"transport":               {imports: []string{"internal/prefetch", "internal/names", "internal/run", "internal/secret"}, modules: []string{compress}, tests: []string{"transport/transporttest"}},
+	"internal/base/defences":  {},
+	"internal/base/worst":     {},
+	"internal/base/run":       {},
+	"transport":               {imports: []string{"internal/base/prefetch", "internal/base/names", "internal/base/run", "internal/secret"}, modules: []string{compress}, tests: []string{"transport/transporttest"}},
 	"transport/transporttest": {imports: []string{"transport"}, modules: []string{testify}},
 	"gossip":                  {},
 	"topology":                {imports: []string{"ring"}},
 	"replica":                 {imports: []string{"ring", "vclock", "merkle", "topology"}, tests: []string{"crdt"}}, // of counters whose actors end
 
 	// The parts of a node, from the bottom up.
-	"internal/errs":          {imports: []string{"crdt", "internal/group", "internal/run", "lsm", "replica", "transport"}},
-	"internal/access":        {imports: []string{"internal/errs", "internal/group", "internal/run", "internal/secret"}},
-	"internal/room":          {imports: []string{"internal/errs", "internal/run"}},
-	"internal/store":         {imports: part("internal/clock", "internal/pace", "internal/series", "internal/sums", "internal/throttle", "lsm", "lsm/vfs", "topology")},
-	"internal/cluster":       {imports: part("internal/fleet", "internal/clock", "gossip", "internal/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport"), tests: wholeNodes},
-	"internal/owner":         {imports: part("internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
-	"internal/pace":          {},
-	"internal/sums":          {imports: []string{"internal/prefetch", "replica"}, tests: []string{"vclock"}},
-	"internal/hints":         {imports: part("internal/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},
-	"internal/repair":        {imports: part("internal/pace", "internal/cluster", "internal/hints", "internal/move", "internal/store", "internal/sums", "lsm", "merkle")},
-	"internal/coord":         {imports: part("internal/session", "internal/siblings", "crdt", "internal/cluster", "internal/hints", "internal/coord/keylock", "internal/owner", "internal/store", "lsm"), tests: wholeNodes},
-	"internal/clock":         {imports: part()},
-	"internal/throttle":      {imports: part("internal/pace", "lsm")},
-	"internal/session":       {imports: part()},
-	"internal/siblings":      {imports: part("crdt")},
-	"internal/coord/keylock": {imports: part()},
-	"internal/paxos":         {imports: []string{"internal/prefetch", "internal/defences", "internal/worst", "replica", "ring", "vclock"}, modules: []string{xxhash}},
-	"internal/strong":        {imports: []string{"internal/coord"}},
-	"internal/bridge":        {imports: part("internal/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
-	"internal/move":          {imports: part("gossip", "internal/fleet", "internal/pace", "internal/cluster", "internal/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
-	"internal/inspect":       {imports: part("internal/cluster", "internal/hints", "internal/repair", "internal/store"), tests: wholeNodes},
-	"internal/limits":        {imports: part("lsm", "lsm/vfs")},
-	"internal/settings":      {imports: []string{"lsm", "lsm/vfs"}},
-	"internal/fleet":         {imports: []string{"topology"}, tests: []string{"ring"}},
-	"internal/series":        {imports: part("lsm/vfs")},
-	"internal/restore":       {imports: part("internal/series", "internal/store", "lsm", "lsm/vfs", "topology")},
-	"internal/archive":       {imports: part("internal/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
-	"internal/archiver":      {imports: part("internal/archive", "internal/cluster", "internal/pace", "internal/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock"}},
-	"internal/wire":          {imports: part("internal/access", "internal/session", "internal/coord")},
-	"internal/watch":         {imports: part("internal/siblings", "internal/cluster", "internal/coord", "internal/group", "internal/owner", "internal/store", "internal/wire", "lsm"), tests: wholeNodes},
-	"internal/serve":         {imports: part("internal/access", "internal/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
+	"internal/base/errs":       {imports: []string{"crdt", "internal/base/group", "internal/base/run", "lsm", "replica", "transport"}},
+	"internal/base/access":     {imports: []string{"internal/base/errs", "internal/base/group", "internal/base/run", "internal/secret"}},
+	"internal/room":            {imports: []string{"internal/base/errs", "internal/base/run"}},
+	"internal/store":           {imports: part("internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology")},
+	"internal/cluster":         {imports: part("internal/cluster/fleet", "internal/store/clock", "gossip", "internal/base/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport"), tests: wholeNodes},
+	"internal/coord/owner":     {imports: part("internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
+	"internal/base/pace":       {},
+	"internal/store/sums":      {imports: []string{"internal/base/prefetch", "replica"}, tests: []string{"vclock"}},
+	"internal/repair/hints":    {imports: part("internal/base/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},
+	"internal/repair":          {imports: part("internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/repair/move", "internal/store", "internal/store/sums", "lsm", "merkle")},
+	"internal/coord":           {imports: part("internal/coord/session", "internal/coord/siblings", "crdt", "internal/cluster", "internal/repair/hints", "internal/coord/keylock", "internal/coord/owner", "internal/store", "lsm"), tests: wholeNodes},
+	"internal/store/clock":     {imports: part()},
+	"internal/store/throttle":  {imports: part("internal/base/pace", "lsm")},
+	"internal/coord/session":   {imports: part()},
+	"internal/coord/siblings":  {imports: part("crdt")},
+	"internal/coord/keylock":   {imports: part()},
+	"internal/paxos":           {imports: []string{"internal/base/prefetch", "internal/base/defences", "internal/base/worst", "replica", "ring", "vclock"}, modules: []string{xxhash}},
+	"internal/strong":          {imports: []string{"internal/coord"}},
+	"internal/bridge":          {imports: part("internal/base/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
+	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
+	"internal/inspect":         {imports: part("internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: wholeNodes},
+	"internal/inspect/limits":  {imports: part("lsm", "lsm/vfs")},
+	"internal/base/settings":   {imports: []string{"lsm", "lsm/vfs"}},
+	"internal/cluster/fleet":   {imports: []string{"topology"}, tests: []string{"ring"}},
+	"internal/store/series":    {imports: part("lsm/vfs")},
+	"internal/backup/restore":  {imports: part("internal/store/series", "internal/store", "lsm", "lsm/vfs", "topology")},
+	"internal/backup/archive":  {imports: part("internal/backup/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
+	"internal/backup/archiver": {imports: part("internal/backup/archive", "internal/cluster", "internal/base/pace", "internal/backup/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock"}},
+	"internal/wire":            {imports: part("internal/base/access", "internal/coord/session", "internal/coord")},
+	"internal/watch":           {imports: part("internal/coord/siblings", "internal/cluster", "internal/coord", "internal/base/group", "internal/coord/owner", "internal/store", "internal/wire", "lsm"), tests: wholeNodes},
+	"internal/serve":           {imports: part("internal/base/access", "internal/coord/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
-	".": {imports: part("internal/archive", "internal/archiver", "internal/fleet", "internal/settings", "topology", "internal/access", "internal/limits", "internal/journal", "internal/bridge", "internal/session", "internal/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/restore", "internal/hints", "internal/inspect", "internal/move", "internal/older", "internal/outlet", "internal/owner",
+	".": {imports: part("internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/older", "internal/base/outlet", "internal/coord/owner",
 		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport"), tests: []string{"internal/test/launch"}},
 
 	// Above the root.
-	"client":       {imports: part("internal/access", "internal/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/test/sim", "kvtest", "lsm/vfs"}},
-	"admin":        {imports: []string{".", "internal/access", "internal/group", "internal/itemjson", "internal/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/test/sim", "kvtest"}},
-	"backup":       {imports: part(".", "crdt", "internal/archive", "internal/restore", "internal/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
-	"autoscale":    {imports: []string{".", "internal/outlet", "internal/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
-	"gateway":      {imports: []string{".", "crdt", "internal/access", "internal/group", "internal/itemjson", "internal/pause", "internal/room", "internal/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
-	"lock":         {imports: []string{".", "client", "internal/coord", "internal/errs", "internal/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
-	"typed":        {imports: []string{".", "internal/run"}, tests: []string{"internal/test/sim", "kvtest"}},
-	"internal/web": {imports: []string{"internal/access", "internal/outlet", "internal/run", "internal/secret"}},
+	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/test/sim", "kvtest", "lsm/vfs"}},
+	"admin":        {imports: []string{".", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/test/sim", "kvtest"}},
+	"backup":       {imports: part(".", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
+	"autoscale":    {imports: []string{".", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/test/check", "internal/test/sim", "kvtest"}},
+	"gateway":      {imports: []string{".", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
+	"lock":         {imports: []string{".", "client", "internal/coord", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
+	"typed":        {imports: []string{".", "internal/base/run"}, tests: []string{"internal/test/sim", "kvtest"}},
+	"internal/web": {imports: []string{"internal/base/access", "internal/base/outlet", "internal/base/run", "internal/secret"}},
 
-	"internal/itemjson": {imports: []string{".", "crdt"}},
-	"internal/pause":    {imports: []string{"internal/errs", "internal/run"}},
-	"kvtest":            {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/check"}, modules: []string{porcupine}},
-	"cmd/...":           {imports: []string{".", "admin", "backup", "client", "gateway", "lsm", "ring"}},
-	"examples/...":      {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "lock", "ring", "transport", "typed"}},
+	"internal/web/itemjson": {imports: []string{".", "crdt"}},
+	"internal/pause":        {imports: []string{"internal/base/errs", "internal/base/run"}},
+	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/test/check"}, modules: []string{porcupine}},
+	"cmd/...":               {imports: []string{".", "admin", "backup", "client", "gateway", "lsm", "ring"}},
+	"examples/...":          {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "lock", "ring", "transport", "typed"}},
 
 	// Tests of the project itself.
-	"internal/check":               {imports: []string{"vclock", "crdt", "internal/group"}, modules: []string{porcupine}},
+	"internal/test/check":          {imports: []string{"vclock", "crdt", "internal/base/group"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
-	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/test/nodetest/probe", "internal/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
+	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
-	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/defences", "internal/worst", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
+	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
-	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
+	"internal/test/sim":            {imports: part(".", "internal/test/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
 	"internal/test/nodetest":       {tests: wholeNodes},
-	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/check", "internal/cluster", "internal/coord", "internal/hints", "internal/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
+	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/test/check", "internal/cluster", "internal/coord", "internal/repair/hints", "internal/base/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
 }
 
 // everywhere is the one package that all may import, since each has messages.
@@ -158,14 +157,14 @@ const everywhere = "internal/wording"
 
 // part adds what every part of a node may import.
 func part(imports ...string) []string {
-	return append(imports, "internal/defences", "internal/errs", "internal/group", "internal/paxos", "internal/room", "internal/run", "internal/worst", "replica", "ring", "vclock")
+	return append(imports, "internal/base/defences", "internal/base/errs", "internal/base/group", "internal/paxos", "internal/room", "internal/base/run", "internal/base/worst", "replica", "ring", "vclock")
 }
 
 // wholeNodes is what tests may import that try a part in whole nodes.
-var wholeNodes = part(".", "backup", "client", "crdt", "internal/check", "internal/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
+var wholeNodes = part(".", "backup", "client", "crdt", "internal/test/check", "internal/base/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
 
 // aboveRoot are the only packages that may import the root package.
-var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/itemjson", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/simulation", "internal/test/upgrade"}
+var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/web/itemjson", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/simulation", "internal/test/upgrade"}
 
 // withoutIO are state machines and pure values: what they know of the world is
 // handed to them, so they have no use for these.

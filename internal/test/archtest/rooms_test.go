@@ -8,8 +8,8 @@ import (
 )
 
 // nodePackages are the root and the parts of a node.
-var nodePackages = []string{".", "internal/errs", "internal/run", "internal/store", "internal/cluster",
-	"internal/owner", "internal/hints", "internal/repair", "internal/coord", "internal/paxos", "internal/coord/keylock", "internal/session", "internal/siblings", "internal/clock", "internal/throttle", "internal/inspect", "internal/move", "internal/restore", "internal/archive", "internal/archiver", "internal/serve", "internal/watch", "internal/wire"}
+var nodePackages = []string{".", "internal/base/errs", "internal/base/run", "internal/store", "internal/cluster",
+	"internal/coord/owner", "internal/repair/hints", "internal/repair", "internal/coord", "internal/paxos", "internal/coord/keylock", "internal/coord/session", "internal/coord/siblings", "internal/store/clock", "internal/store/throttle", "internal/inspect", "internal/repair/move", "internal/backup/restore", "internal/backup/archive", "internal/backup/archiver", "internal/serve", "internal/watch", "internal/wire"}
 
 // engineReads are the methods of lsm.Tree that store may offer to others.
 var engineReads = []string{"Scan", "ScanAbove", "Export", "Salvage", "SalvageAbove", "Latest", "Overwritten", "Refuses", "Spare", "Expired", "EstimatedKeys", "Metrics"}
@@ -22,8 +22,8 @@ func TestOnlyStoreWrites(t *testing.T) {
 		}
 	}
 	for _, planted := range [][2]string{
-		{"internal/hints/x.go", "var t = s.Engine().(*lsm.Tree)"},
-		{"internal/hints/x.go", "var t = s.Engine().(writer)"},
+		{"internal/repair/hints/x.go", "var t = s.Engine().(*lsm.Tree)"},
+		{"internal/repair/hints/x.go", "var t = s.Engine().(writer)"},
 		{"x.go", `var t, _ = lsm.Open("", nil)`},
 		{"internal/store/x.go", "func (s *Store) Tree() *lsm.Tree"},
 		{"internal/store/x.go", "type Store struct{ Tree *lsm.Tree }"},

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/check"
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/test/check"
 	"example.com/kvstore/internal/test/effort"
 )
 

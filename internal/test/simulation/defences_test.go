@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/defences"
+	"example.com/kvstore/internal/base/defences"
 )
 
 // TestSimRaceDefences: with one rule of the ballots switched off, a promise is broken that the same

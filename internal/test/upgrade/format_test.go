@@ -14,7 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
-	"example.com/kvstore/internal/older"
+	"example.com/kvstore/internal/base/older"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"

@@ -3,7 +3,7 @@ package cache
 import (
 	"sync/atomic"
 
-	"example.com/kvstore/internal/prefetch"
+	"example.com/kvstore/internal/base/prefetch"
 	"example.com/kvstore/lsm/internal/base"
 )
 

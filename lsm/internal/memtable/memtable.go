@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"sync/atomic"
 
-	"example.com/kvstore/internal/prefetch"
+	"example.com/kvstore/internal/base/prefetch"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/offheap"
 	"example.com/kvstore/vclock"

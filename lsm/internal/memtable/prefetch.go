@@ -1,7 +1,7 @@
 package memtable
 
 import (
-	"example.com/kvstore/internal/prefetch"
+	"example.com/kvstore/internal/base/prefetch"
 	"example.com/kvstore/lsm/internal/base"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"unsafe"
 
-	"example.com/kvstore/internal/prefetch"
+	"example.com/kvstore/internal/base/prefetch"
 	"example.com/kvstore/lsm/internal/base"
 )
 

@@ -2,7 +2,7 @@ package probe
 
 import (
 	"example.com/kvstore"
-	"example.com/kvstore/internal/hints"
+	"example.com/kvstore/internal/repair/hints"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"

@@ -1,0 +1,212 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+)
+
+// Bucket is kvstore.Bucket.
+type Bucket interface {
+	Put(ctx context.Context, name string, data []byte) error
+	Get(ctx context.Context, name string, offset int64, length int) ([]byte, error)
+	List(ctx context.Context, after string) ([]string, error)
+	Delete(ctx context.Context, name string) error
+}
+
+const (
+	// A request may take requestTime, and a second more for each slowestRate bytes.
+	requestTime, slowestRate = 10 * time.Second, 128 << 10
+	// maxRequests bounds the goroutines that a bucket which hangs can keep.
+	maxRequests = 16
+	// The pause between two tries of a request doubles within these bounds.
+	firstRetry, lastRetry = 50 * time.Millisecond, 2 * time.Second
+)
+
+// These say how often a request is made before its caller gets the error.
+const (
+	// fewTries are for a request that its caller repeats at no cost.
+	fewTries = 3
+	// someTries take 5 s. They are for a step of a longer job, which outlasts a bucket that throttles.
+	someTries = 8
+	// manyTries take a minute. They are for a reader that would have to begin anew, once the bucket has answered it.
+	manyTries = 36
+	// silentTries is how many a try counts for that gets no answer.
+	silentTries = 4
+)
+
+// A Remote is a bucket with its keys. Its requests end with their context, even if the bucket ignores that.
+type Remote struct {
+	bucket   Bucket
+	keys     Keys
+	requests run.Semaphore
+	// gets queues the reads before their time begins to run, and leaves some requests to the tails.
+	gets run.Semaphore
+	// Patient has reads make manyTries. It is set before the first request.
+	Patient  bool
+	answered atomic.Bool
+}
+
+// NewRemote returns one that seals with the first of the keys. Without keys it reads and writes plain text.
+func NewRemote(b Bucket, keys Keys) *Remote {
+	return &Remote{bucket: b, keys: keys, requests: run.NewSemaphore(maxRequests), gets: run.NewSemaphore(maxRequests * 3 / 4)}
+}
+
+// A BucketError says that a request has failed, which tells nothing about the archive. It is errs.Unavailable.
+type BucketError struct {
+	verb  string
+	cause error
+}
+
+func (e *BucketError) Error() string {
+	return fmt.Sprintf("kvstore: the archive cannot be %s: %v; check its address, its credentials and its free space", e.verb, e.cause)
+}
+
+func (e *BucketError) Unwrap() error { return errs.Unavailable }
+
+var errNoAnswer = errors.New("the bucket does not answer")
+
+// request makes a call that moves about size bytes, up to so many times.
+func request[T any](ctx context.Context, r *Remote, verb string, size, tries int, call func(context.Context) (T, error)) (T, error) {
+	var refusal error
+	for pause := firstRetry; ; pause = min(2*pause, lastRetry) {
+		value, err := attempt(ctx, r, size, call)
+		tries--
+		if err == errNoAnswer {
+			tries -= silentTries - 1
+		}
+		_, isFinal := errors.AsType[dirError](err)
+		switch {
+		case err == nil:
+			r.answered.Store(true)
+			return value, nil
+		case ctx.Err() != nil && refusal != nil:
+			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.Ended(ctx), verb, refusal)
+		case ctx.Err() != nil:
+			return value, run.Ended(ctx)
+		case tries <= 0 || isFinal || errors.Is(err, fs.ErrNotExist):
+			return value, &BucketError{verb, err}
+		}
+		refusal = err
+		_ = run.Pause(ctx, pause)
+	}
+}
+
+// readTries is fewer until the bucket has answered, so that a wrong address or credential is told soon.
+func (r *Remote) readTries() int {
+	if r.Patient && r.answered.Load() {
+		return manyTries
+	}
+	return someTries
+}
+
+func attempt[T any](ctx context.Context, r *Remote, size int, call func(context.Context) (T, error)) (none T, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTime+time.Duration(size/slowestRate)*time.Second)
+	defer cancel()
+	if ctx.Err() != nil {
+		return none, errNoAnswer
+	}
+	if err := r.requests.LockBefore(ctx, run.Forever); err != nil {
+		return none, errNoAnswer
+	}
+	var value T
+	done := make(chan error, 1)
+	go func() { // Nobody waits for this goroutine, since a call into a mount that hangs cannot be interrupted.
+		defer r.requests.Unlock()
+		var err error
+		value, err = call(ctx)
+		done <- err
+	}()
+	err, late := run.Wait(ctx, run.Forever, done)
+	if late != nil || err != nil && ctx.Err() != nil {
+		return none, errNoAnswer
+	}
+	return value, err
+}
+
+// put makes no further try after one without an answer, which may still read the data. Nor may the caller reuse that after an error.
+func (r *Remote) put(ctx context.Context, name string, data []byte) error {
+	_, err := request(ctx, r, "written", len(data), fewTries, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
+	return err
+}
+
+// putStep is put for an object whose failure would spoil a longer job. A call that is given up may still read its
+// data when a later try has succeeded, so the calls share a copy.
+func (r *Remote) putStep(ctx context.Context, name string, data []byte) error {
+	data = bytes.Clone(data)
+	_, err := request(ctx, r, "written", len(data), someTries, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
+	return err
+}
+
+func (r *Remote) delete(ctx context.Context, name string) error {
+	_, err := request(ctx, r, "pruned", 0, fewTries, func(ctx context.Context) (any, error) { return nil, r.bucket.Delete(ctx, name) })
+	return err
+}
+
+// get gives exactly the bytes that are asked for, or a Flaw if the object does not have them.
+func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte, error) {
+	if err := r.gets.LockBefore(ctx, run.Forever); err != nil {
+		return nil, err
+	}
+	defer r.gets.Unlock()
+	data, err := request(ctx, r, "read", length, r.readTries(), func(ctx context.Context) ([]byte, error) {
+		return r.bucket.Get(ctx, name.String(), int64(offset), length)
+	})
+	failed, _ := errors.AsType[*BucketError](err)
+	switch {
+	case failed != nil && errors.Is(failed.cause, fs.ErrNotExist):
+		return nil, flawOf(name, isMissing)
+	case err == nil && len(data) != length:
+		return nil, flawOf(name, "is cut short")
+	}
+	return data, err
+}
+
+// list gives the names of all objects, in order. Unless through is empty, it ends with the page that reaches that name.
+func (r *Remote) list(ctx context.Context, through string) (all []string, err error) {
+	began, nextProbe := run.Now(), 4
+	for after, pages := "", 1; through == "" || after < through; pages++ {
+		page, err := r.listPage(ctx, after)
+		if err != nil || len(page) == 0 {
+			return all, err
+		}
+		if page[len(page)-1] <= after {
+			return nil, &BucketError{"listed", errors.New("its names are not in order")}
+		}
+		all, after = append(all, page...), page[len(page)-1]
+		if pages == nextProbe && through == "" {
+			nextProbe *= 2
+			through, err = r.probeEnd(ctx, after, run.Since(began))
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// probeEnd looks whether the bucket ends within some time after a tail, and then gives a name beyond that end. If tails
+// arrive faster than the bucket answers, a listing never gets the empty page that would end it.
+func (r *Remote) probeEnd(ctx context.Context, last string, within time.Duration) (string, error) {
+	n, ok := ParseName(last)
+	if !ok || n.Kind != Tail {
+		return "", nil
+	}
+	n.Through += within.Milliseconds()
+	beyond, err := r.listPage(ctx, n.String())
+	if err != nil || len(beyond) > 0 {
+		return "", err
+	}
+	return n.String(), nil
+}
+
+func (r *Remote) listPage(ctx context.Context, after string) ([]string, error) {
+	return request(ctx, r, "listed", 0, r.readTries(), func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, after) })
+}

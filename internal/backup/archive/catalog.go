@@ -1,0 +1,310 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+)
+
+// A Catalog is what a bucket held at one time, and the judgement of that. It is immutable.
+type Catalog struct {
+	// Histories has one for each cluster, the newest last.
+	Histories []*History
+	// Flaws are the objects that are known to be missing or of no use, the newest last.
+	Flaws []*Flaw
+
+	remote     *Remote
+	listed     map[Name]bool
+	unfinished map[string]Name // files that a Dir has begun
+	heads      map[Name]*Upload
+	condemned  map[Name]*Flaw      // by part(0) of the upload whose pages have failed
+	lost       map[Name]lostTokens // likewise, if a partial view has looked for them
+	folded     []Name              // tails that a sound fold includes
+}
+
+// Empty is the catalog from which to Refresh for the first time.
+func (r *Remote) Empty() *Catalog { return &Catalog{remote: r} }
+
+// Refresh lists the bucket, and reads the heads that c does not have. A listing is no snapshot, so flaws count
+// only when a second one shows the same.
+func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
+	const listings = 4
+	for i := 1; ; i++ {
+		next, err := c.load(ctx)
+		if err != nil || i == listings || len(next.Flaws) == 0 || slices.EqualFunc(c.Flaws, next.Flaws, func(a, b *Flaw) bool { return a.text == b.text }) {
+			return next, err
+		}
+		c = next
+	}
+}
+
+// RefreshFor is Refresh that waits for the tails of a time which has only just passed.
+func (c *Catalog) RefreshFor(ctx context.Context, at int64, now func() time.Time) (*Catalog, error) {
+	const poll = 250 * time.Millisecond
+	for began := run.Now(); ; {
+		age := now().Sub(Time(at))
+		next, err := c.Refresh(ctx)
+		if err != nil || next.Covered("").Last() >= at || age < -time.Second || max(age, run.Since(began)) > next.Silence() {
+			return next, err
+		}
+		c = next
+		_ = run.Pause(ctx, poll)
+	}
+}
+
+// Silence is longer than a node that is not idle takes from one tail to the next.
+func (c *Catalog) Silence() time.Duration {
+	var every int64
+	for _, h := range c.Histories {
+		every = h.Tails[len(h.Tails)-1].Every
+	}
+	return 4*time.Duration(every)*time.Millisecond + time.Second
+}
+
+// Without is Refresh after the pages of an upload have shown a flaw. A fold or pruning may also have deleted it.
+func (c *Catalog) Without(ctx context.Context, f *Flaw) (*Catalog, error) {
+	next := *c
+	next.condemned = map[Name]*Flaw{f.name.part(0): f}
+	maps.Copy(next.condemned, c.condemned)
+	return next.Refresh(ctx)
+}
+
+func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
+	next, err := c.remote.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	next.condemned, next.lost = c.condemned, c.lost
+	var uploads []*Upload
+	for names := next.headNames(); len(names) > 0; {
+		var first []Name
+		first, names = withoutCopies(names)
+		read, err := next.readHeads(ctx, first, c.heads)
+		if err != nil {
+			return nil, err
+		}
+		uploads = append(uploads, read...)
+		names = slices.DeleteFunc(names, func(n Name) bool {
+			needless := slices.ContainsFunc(read, func(u *Upload) bool { return u.includes(n) })
+			if needless && n.Kind == Tail {
+				next.folded = append(next.folded, n)
+			}
+			return needless
+		})
+	}
+	next.judge(uploads)
+	return next, nil
+}
+
+// List gives a catalog that has only the names.
+func (r *Remote) List(ctx context.Context) (*Catalog, error) { return r.listThrough(ctx, "") }
+
+// Glance is List that spares the request for what may follow the page with the newest tail. So it may miss names, but seldom.
+func (r *Remote) Glance(ctx context.Context, newest Name) (*Catalog, error) {
+	return r.listThrough(ctx, newest.String())
+}
+
+func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error) {
+	texts, err := r.list(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	c := &Catalog{remote: r, listed: map[Name]bool{}, unfinished: map[string]Name{}, heads: map[Name]*Upload{}}
+	stranger := ""
+	for _, text := range texts {
+		stem, rest, ours := strings.Cut(text, suffix)
+		switch n, ok := ParseName(stem + suffix); {
+		case ok && ours && rest == "":
+			c.listed[n] = true
+		case ok && strings.HasSuffix(rest, unfinishedSuffix):
+			c.unfinished[text] = n
+		case ours:
+			stranger = text
+		}
+	}
+	if len(c.listed) == 0 && stranger != "" {
+		return nil, refusef(errs.Incompatible, "there is no archive here, but the object %q looks like part of one; name the directory or prefix that has the objects as they were written", stranger)
+	}
+	return c, nil
+}
+
+// IsEmpty reports whether the bucket has no object of an archive.
+func (c *Catalog) IsEmpty() bool { return len(c.listed) == 0 }
+
+// Has reports whether the bucket had an object.
+func (c *Catalog) Has(n Name) bool { return c.listed[n] }
+
+// HasCluster reports whether the bucket had a head of a cluster.
+func (c *Catalog) HasCluster(cluster string) bool {
+	return c.Newest(func(n Name) bool { return n.Cluster == cluster }).Cluster != ""
+}
+
+// Newest is the name of the latest head that matches, or the zero Name.
+func (c *Catalog) Newest(matches func(Name) bool) (newest Name) {
+	for _, n := range c.headNames() {
+		if n.Through >= newest.Through && matches(n) {
+			newest = n
+		}
+	}
+	return newest
+}
+
+// headNames has a head before those that it includes.
+func (c *Catalog) headNames() []Name {
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
+	slices.SortFunc(names, func(a, b Name) int {
+		if a.Kind == Placement && b.Kind == Placement { // the newest copy has the newest key
+			a.From, b.From = 0, 0
+		}
+		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Stream, b.Stream),
+			cmp.Compare(a.From, b.From), cmp.Compare(b.Through, a.Through), cmp.Compare(a.Random, b.Random))
+	})
+	return names
+}
+
+// includes reports whether the upload n has all that the other one has.
+func (n Name) includes(other Name) bool {
+	return n.Stream == other.Stream && n.Cluster == other.Cluster && n.Kind == other.Kind &&
+		(n.Kind == Placement || n.Kind == Tail && n.From <= other.From && other.Through <= n.Through)
+}
+
+// withoutCopies sets the heads aside that are needed only if one of the others is flawed.
+func withoutCopies(names []Name) (first, copies []Name) {
+	for _, n := range names {
+		if len(first) > 0 && first[len(first)-1].includes(n) {
+			copies = append(copies, n)
+		} else {
+			first = append(first, n)
+		}
+	}
+	return first, copies
+}
+
+// readHeads gives the uploads that are whole as far as is known, and notes the flaws of the others.
+func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*Upload) (whole []*Upload, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var mu sync.Mutex
+	run.Each(maxRequests/2, slices.DeleteFunc(slices.Clone(names), func(n Name) bool { return known[n] != nil }), func(n Name) {
+		u, failed := c.remote.Head(ctx, n)
+		mu.Lock()
+		defer mu.Unlock()
+		c.heads[n] = u
+		if flaw, ok := errors.AsType[*Flaw](failed); ok {
+			c.Flaws = append(c.Flaws, flaw)
+		} else if failed != nil {
+			err = cmp.Or(err, failed)
+			cancel()
+		}
+	})
+	for _, n := range names {
+		u := cmp.Or(known[n], c.heads[n])
+		if u == nil {
+			continue
+		}
+		c.heads[n] = u
+		flaw := c.condemned[n.part(0)]
+		for i := range u.Parts {
+			if !c.listed[n.part(i)] {
+				flaw = flawOf(n.part(i), isMissing)
+			}
+		}
+		if flaw != nil {
+			c.Flaws = append(c.Flaws, &Flaw{n, flaw.text, flaw.kind})
+		} else {
+			whole = append(whole, u)
+		}
+	}
+	return whole, err
+}
+
+// judge sets Histories and completes Flaws.
+func (c *Catalog) judge(uploads []*Upload) {
+	slices.SortStableFunc(uploads, func(a, b *Upload) int { return cmp.Compare(a.Through, b.Through) })
+	byCluster, latest := map[string][]*Upload{}, int64(0)
+	for _, u := range uploads {
+		byCluster[u.Cluster], latest = append(byCluster[u.Cluster], u), u.Through
+	}
+	for _, of := range byCluster {
+		if h := newHistory(of); len(h.Tails) > 0 {
+			c.Histories = append(c.Histories, h)
+		} else {
+			c.noteAbsent(h.absent(latest))
+		}
+	}
+	slices.SortFunc(c.Histories, func(a, b *History) int {
+		return cmp.Or(a.Origin.Generation-b.Origin.Generation, cmp.Compare(a.Cluster, b.Cluster))
+	})
+	for _, h := range c.Histories { // parents come first
+		if parent := c.History(h.Origin.Cluster); parent != nil && h.Origin.Generation > 0 && parent.Covered.upTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.has(h.Origin.Reached) {
+			h.parent = parent
+		}
+		h.judge()
+		c.noteAbsent(h.absent(latest))
+	}
+	slices.SortFunc(c.Flaws, func(a, b *Flaw) int {
+		return cmp.Or(cmp.Compare(a.name.Through, b.name.Through), cmp.Compare(a.text, b.text))
+	})
+}
+
+// noteAbsent adds flaws for uploads that should exist. If one does, and cannot be used, it names that cause.
+func (c *Catalog) noteAbsent(absent []*Flaw) {
+	known := c.Flaws
+	for _, a := range absent {
+		for _, f := range known {
+			if a.name.includes(f.name) || a.name.Kind == Base && a.name.UID == f.name.UID && a.name.Through == f.name.Through {
+				a.text, a.kind = f.text, f.kind
+			}
+		}
+		c.Flaws = append(c.Flaws, a)
+	}
+}
+
+// History gives that of a cluster, or nil.
+func (c *Catalog) History(cluster string) *History {
+	if i := slices.IndexFunc(c.Histories, func(h *History) bool { return h.Cluster == cluster }); i >= 0 {
+		return c.Histories[i]
+	}
+	return nil
+}
+
+// Forked fails unless the newest cluster has taken the place of all others.
+func (c *Catalog) Forked() error {
+	for i := 0; i < len(c.Histories)-1; i++ {
+		h, newest := c.Histories[i], c.Histories[len(c.Histories)-1]
+		if h.Origin.Generation == newest.Origin.Generation || h.highest > newest.Origin.Ceiling {
+			tell := func(h *History) string {
+				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, Format(h.end()))
+			}
+			return refusef(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; give each that still runs an archive of its own, "+
+				"and to read or restore one, name it {as ClusterID|with --cluster-id}", tell(h), tell(newest))
+		}
+	}
+	return nil
+}
+
+// Admits fails unless the cluster with this id and origin may write to the bucket with the catalog's keys.
+func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) error {
+	own := c.Newest(func(n Name) bool { return n.Cluster == cluster || origin.Generation > 0 && n.Cluster == origin.Cluster })
+	if own.Cluster == "" {
+		if other := c.Newest(func(Name) bool { return true }); other.Cluster != "" {
+			return refusef(errs.Incompatible, "the archive belongs to another cluster, %s; to go on with its data, start empty nodes that also have it as "+
+				"{Options.RestoreFrom|--restore-from}, or else name an empty directory or prefix", other.Cluster)
+		}
+		return nil
+	}
+	_, err := c.remote.Head(ctx, own)
+	if errors.Is(err, errs.Corrupt) { // damage is no reason to stop archiving
+		return nil
+	}
+	return err
+}

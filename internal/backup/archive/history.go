@@ -1,0 +1,275 @@
+package archive
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/topology"
+)
+
+// Heartbeat is the time between the tails of an idle node.
+const Heartbeat = 20 * time.Minute
+
+// A History is what an archive has of one cluster.
+type History struct {
+	Cluster string
+	Origin  Origin
+	// Epoch is that of the newest placement.
+	Epoch *topology.Epoch
+	// Tails are in the order of their Through, like all lists of uploads.
+	Tails []*Upload
+	// Covered are the times that can be restored.
+	Covered Spans
+
+	presumed   Spans     // Covered, if the nodes that were idle have stayed so
+	parent     *History  // whose state it began with, if the archive still has that
+	scans      []*Upload // bases and patches
+	placements map[uint64]*topology.Epoch
+	epochs     map[uint64]uint64   // the placement of each epoch that a tail has marked
+	chains     map[uint64][]*chain // by UID, in order
+	unplaced   []unplaced
+	classes    []*class
+	classOf    []*class // by partition
+	highest    uint64   // of the stamps in tails and patches
+	born       int64    // when it was founded, or 0 if no tail tells
+	holesUntil int64    // the end of the last tail that MayHaveHoles, or 0
+}
+
+// A chain is a sequence of tails without a gap.
+type chain struct {
+	first, last *Upload
+	marks       []Mark
+}
+
+// entered is when the node was first in that epoch or a later one.
+func (c *chain) entered(epoch uint64) int64 {
+	if i := slices.IndexFunc(c.marks, func(m Mark) bool { return m.Epoch >= epoch }); i >= 0 {
+		return c.marks[i].Time
+	}
+	return never
+}
+
+// appendMarks adds those of the next tail, but for repetitions.
+func appendMarks(marks, next []Mark) []Mark {
+	for _, m := range next {
+		if len(marks) == 0 || m.Epoch > marks[len(marks)-1].Epoch {
+			marks = append(marks, m)
+		}
+	}
+	return marks
+}
+
+// An unplaced is a tail that refers to a missing placement until some time. That is no flaw if pruning has passed
+// the time: a fold, or a late upload, brings the marks of pruned tails back.
+type unplaced struct {
+	*Flaw
+	until, keep int64
+}
+
+// newHistory sorts the uploads of a cluster.
+func newHistory(uploads []*Upload) *History {
+	h := &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, epochs: map[uint64]uint64{}, chains: map[uint64][]*chain{}}
+	for _, u := range uploads {
+		if u.Kind != Placement || h.Epoch != nil && h.Epoch.Ring.Partitions() != u.epoch.Ring.Partitions() {
+			continue
+		}
+		h.placements[u.Stream] = u.epoch
+		if h.Epoch == nil || u.epoch.Number > h.Epoch.Number {
+			h.Epoch = u.epoch
+			h.Origin, _ = ParseOrigin(u.epoch.Origin) // decode has checked it
+		}
+	}
+	for _, u := range uploads {
+		switch {
+		case u.Kind == Tail:
+			h.addTail(u)
+		case u.Kind == Base || u.Kind == Patch:
+			h.scans = append(h.scans, u)
+		}
+		h.highest = max(h.highest, u.Highest)
+	}
+	return h
+}
+
+// placedMarks gives those of a tail after the last one whose placement is missing, and notes that one.
+func (h *History) placedMarks(u *Upload) []Mark {
+	for i, m := range slices.Backward(u.Marks) {
+		if m.Epoch == 0 || h.placements[m.Placement] != nil {
+			continue
+		}
+		rest, until := u.Marks[i+1:], u.Through
+		if len(rest) > 0 {
+			until = rest[0].Time
+		}
+		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
+		flaw := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt}
+		h.unplaced = append(h.unplaced, unplaced{flaw, until, u.Keep})
+		return rest
+	}
+	return u.Marks
+}
+
+// addTail adds one to the chains of its node, as far as its placements are known.
+func (h *History) addTail(u *Upload) {
+	marks := h.placedMarks(u)
+	if len(marks) == 0 || h.Epoch == nil {
+		return
+	}
+	h.Tails = append(h.Tails, u)
+	if u.MayHaveHoles() {
+		h.holesUntil = u.Through
+	}
+	i := slices.IndexFunc(h.chains[u.UID], func(c *chain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
+	if i < 0 || len(marks) < len(u.Marks) {
+		i = len(h.chains[u.UID])
+		h.chains[u.UID] = append(h.chains[u.UID], &chain{first: u})
+	}
+	c := h.chains[u.UID][i]
+	c.last, c.marks = u, appendMarks(c.marks, marks)
+	for _, m := range marks {
+		if m.Epoch > 0 {
+			h.epochs[m.Epoch] = m.Placement
+		}
+		if m.Epoch > 0 && m.Placement == 1 && c.marks[0].Epoch == 0 {
+			h.born = min(cmp.Or(h.born, never), m.Time)
+		}
+	}
+}
+
+// judge sets the classes and the times that are covered.
+func (h *History) judge() {
+	placements := slices.Compact(slices.Sorted(maps.Values(h.epochs)))
+	bySignature := map[uint64]*class{}
+	h.Covered, h.presumed = between(1, never), between(1, never)
+	for p := range h.Epoch.Ring.Partitions() {
+		signature := h.signature(p, placements)
+		c := bySignature[signature]
+		if c == nil {
+			c = h.newClass(p, placements)
+			bySignature[signature], h.classes = c, append(h.classes, c)
+			h.Covered, h.presumed = intersection(h.Covered, c.covered), intersection(h.presumed, c.presumed)
+		}
+		h.classOf = append(h.classOf, c)
+	}
+}
+
+// signature is a hash of all that the judgement of a partition depends on.
+func (h *History) signature(p int, placements []uint64) (sum uint64) {
+	for _, number := range placements {
+		e := h.placements[number]
+		sum = run.Mix(sum ^ e.Ring.Changed(p))
+		for _, owners := range [][]int32{e.Ring.Owners(p), e.Target().Owners(p)} {
+			for _, i := range owners {
+				sum += run.Mix(e.Members[i].UID) // their order does not matter
+			}
+			sum = run.Mix(sum)
+		}
+	}
+	for _, u := range h.scans {
+		if x := u.extent(p); x != nil {
+			sum = run.Mix(run.Mix(sum^u.Random) ^ x.Floor)
+			if x.Bridges {
+				sum++
+			}
+		}
+	}
+	return sum
+}
+
+// absent names the uploads that others refer to, and that pruning cannot have deleted by the time now.
+func (h *History) absent(now int64) (flaws []*Flaw) {
+	prunable := int64(never)
+	for _, c := range h.classes {
+		var highest uint64
+		for _, b := range c.bases {
+			highest = max(highest, b.horizon)
+		}
+		prunable = min(prunable, Millis(highest))
+	}
+	for _, u := range h.unplaced {
+		if h.classes == nil || u.until >= min(prunable, now-u.keep) {
+			flaws = append(flaws, u.Flaw)
+		}
+	}
+	for uid, chains := range h.chains {
+		for i, c := range chains {
+			n := c.first.Name
+			n.From, n.Through = c.first.Began, c.first.From
+			prunedUntil := prunable
+			if i > 0 { // Pruning takes the oldest tails first, but a late fold brings some of them back.
+				n.From = max(n.From, chains[i-1].last.Through)
+				prunedUntil = min(prunable, now-chains[i-1].last.Keep)
+			}
+			if n.From < n.Through && n.Through >= prunedUntil {
+				flaws = append(flaws, &Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
+					n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt})
+			}
+		}
+		scanned := chains[len(chains)-1].last.Scanned
+		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.scans, func(u *Upload) bool { return u.UID == uid && u.Through == scanned }) {
+			n := Name{Cluster: h.Cluster, Kind: Base, UID: uid, Through: scanned}
+			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing", h.nodeID(uid), Format(scanned)), errs.Corrupt})
+		}
+	}
+	return flaws
+}
+
+// LeadsTo reports whether an epoch can have come from all placements of the history.
+func (h *History) LeadsTo(e *topology.Epoch) bool {
+	owners := func(e *topology.Epoch, p int) (sum uint64) {
+		for _, i := range e.Ring.Owners(p) {
+			sum += run.Mix(e.Members[i].UID)
+		}
+		return sum
+	}
+	for _, before := range h.placements {
+		for p := range min(before.Ring.Partitions(), e.Ring.Partitions()) {
+			then, now := before.Ring.Changed(p), e.Ring.Changed(p)
+			if then > now || then == now && owners(before, p) != owners(e, p) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+func (h *History) nodeID(uid uint64) string {
+	for _, e := range h.placements {
+		if i := slices.IndexFunc(e.Members, func(m topology.Member) bool { return m.UID == uid }); i >= 0 {
+			return e.Members[i].ID
+		}
+	}
+	return fmt.Sprintf("%016x", uid)
+}
+
+// end is the latest time that any node has archived.
+func (h *History) end() int64 { return h.Tails[len(h.Tails)-1].Through }
+
+// LastChange is the latest time at which a chain began, a node entered an epoch, or a base or patch ended. From
+// then on a time is covered if the tails of enough owners that vouch have reached it.
+func (h *History) LastChange() (last int64) {
+	for _, chains := range h.chains {
+		for _, c := range chains {
+			last = max(last, c.marks[len(c.marks)-1].Time)
+		}
+	}
+	for _, u := range h.scans {
+		last = max(last, u.Through)
+	}
+	return last
+}
+
+// LastTail is the newest one of a node, or nil.
+func (h *History) LastTail(uid uint64) *Upload {
+	for _, u := range slices.Backward(h.Tails) {
+		if u.UID == uid {
+			return u
+		}
+	}
+	return nil
+}

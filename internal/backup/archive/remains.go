@@ -1,0 +1,190 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"math/bits"
+	"slices"
+	"strings"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store"
+)
+
+// This file reads an archive without the judgement of coverage.go, for AllowPartial. Each token comes from the newest base
+// that still has its page, joined with every page of tails and patches that can be read.
+
+// remains are the uploads of one cluster whose headers can be read, whatever else is wrong with them.
+type remains struct {
+	cluster    string
+	origin     Origin
+	parent     *remains
+	begin, end int64
+	// placed says that a placement is left. Else origin, partitions and members are guesses.
+	placed              bool
+	partitions, members int
+	bases, logs         []*Upload         // in the order of their Through
+	expelled            map[uint64]uint64 // the first placement in which a UID was
+}
+
+// remains gives those of each cluster that has data, the newest last.
+func (c *Catalog) remains() (all []*remains) {
+	byCluster := map[string]*remains{}
+	uploads := slices.DeleteFunc(slices.Collect(maps.Values(c.heads)), func(u *Upload) bool { return u == nil })
+	slices.SortFunc(uploads, func(a, b *Upload) int {
+		return cmp.Or(cmp.Compare(a.Through, b.Through), cmp.Compare(a.Random, b.Random))
+	})
+	for _, u := range uploads {
+		if byCluster[u.Cluster] == nil {
+			byCluster[u.Cluster] = &remains{cluster: u.Cluster, begin: u.From, partitions: 1, expelled: map[uint64]uint64{}}
+			all = append(all, byCluster[u.Cluster])
+		}
+		byCluster[u.Cluster].add(u)
+	}
+	all = slices.DeleteFunc(all, func(r *remains) bool { return r.end == 0 })
+	for i, r := range all {
+		if !r.placed && i > 0 { // a cluster is admitted to an archive only if it was restored from there
+			r.origin = Origin{Cluster: all[i-1].cluster, At: all[i-1].end, Generation: all[i-1].origin.Generation + 1}
+		}
+	}
+	slices.SortStableFunc(all, func(a, b *remains) int { return a.origin.Generation - b.origin.Generation })
+	for i, r := range all {
+		r.parent = remainsOf(all[:i], r.origin.Cluster)
+	}
+	return all
+}
+
+func remainsOf(all []*remains, cluster string) *remains {
+	if i := slices.IndexFunc(all, func(r *remains) bool { return r.cluster == cluster }); i >= 0 {
+		return all[i]
+	}
+	return nil
+}
+
+func (r *remains) add(u *Upload) {
+	if u.Kind == Placement {
+		r.placed, r.partitions, r.members = true, u.epoch.Ring.Partitions(), len(u.epoch.Members)
+		r.origin, _ = ParseOrigin(u.epoch.Origin) // decode has checked it
+		for i, m := range u.epoch.Members {
+			if u.epoch.Standing(i).Expelled {
+				r.expelled[m.UID] = min(cmp.Or(r.expelled[m.UID], never), u.Stream)
+			}
+		}
+		return
+	}
+	r.begin, r.end = min(r.begin, u.From), u.Through
+	if u.Kind == Base {
+		r.bases = append(r.bases, u)
+	} else {
+		r.logs = append(r.logs, u)
+	}
+	if n := len(u.Extents); n > 0 && !r.placed { // the number of partitions is a power of two
+		r.partitions = max(r.partitions, 1<<bits.Len16(uint16(u.Extents[n-1].Last)))
+	}
+}
+
+// partition gives that of a token, and its last token.
+func (r *remains) partition(token uint64) (p int, hi uint64) {
+	shift := 64 - bits.Len(uint(r.partitions-1))
+	return int(token >> shift), min(token|(1<<shift-1), store.LastToken)
+}
+
+func (r *remains) plan(c *Catalog, token uint64, reached, at int64) plan {
+	partition, hi := r.partition(token)
+	p, epoch := plan{hi: hi}, uint64(0)
+	var hiding []*Upload
+	if h := c.History(r.cluster); h != nil {
+		hiding = h.classOf[h.Epoch.Ring.Partition(token)].hiding(reached, at)
+	}
+	for _, u := range slices.Backward(r.bases) {
+		x := u.extent(partition)
+		if x == nil || u.Through > at || slices.Contains(hiding, u) {
+			continue
+		}
+		isLost, through := c.lostOf(u).at(token)
+		p.hi = min(p.hi, through)
+		if !isLost {
+			p.base, p.horizon, epoch = u, x.Floor, u.Epoch
+			break
+		}
+	}
+	if p.base == nil && r.parent != nil {
+		hi := p.hi
+		p = r.parent.plan(c, token, r.origin.Reached, r.origin.At)
+		p.hi = min(p.hi, hi)
+	}
+	for _, u := range r.logs {
+		givenUp := cmp.Or(r.expelled[u.UID], never) < epoch
+		if u.mayCount(p.horizon, at) && !givenUp {
+			p.sources = append(p.sources, source{u, at})
+		}
+	}
+	return p
+}
+
+// PartialView is View that gives all that is left, also if writes are known to be missing.
+func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
+	covered, err := c.coveredView(cluster, at, now)
+	if err == nil && at != 0 {
+		covered.partial = true
+		return c.ViewOf(covered.Origin(false))
+	}
+	isBeyondHelp := errors.Is(err, errs.Incompatible) || at != 0 && !errors.Is(err, errs.Corrupt)
+	upTo := cmp.Or(at, never)
+	all := slices.DeleteFunc(c.remains(), func(r *remains) bool { return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo })
+	if isBeyondHelp || len(all) == 0 {
+		return nil, err
+	}
+	r := all[len(all)-1]
+	v := &View{At: min(upTo, r.end), catalog: c, history: c.History(r.cluster), remains: r, partial: true}
+	if v.history != nil {
+		v.Reached = v.history.Covered.upTo(upTo)
+	}
+	return v, nil
+}
+
+// salvage is Despite for a view of remains. It reads all of the flawed upload, so that each costs one more try at most.
+func (v *View) salvage(ctx context.Context, flaw *Flaw) (*Catalog, error) {
+	next, upload := *v.catalog, flaw.name.part(0)
+	next.lost = map[Name]lostTokens{upload: {{0, end}}}
+	_, wasRead := v.catalog.lost[upload]
+	for _, u := range v.catalog.heads {
+		if u == nil || u.part(0) != upload || wasRead {
+			continue
+		}
+		lost, err := next.remote.findLost(ctx, u)
+		if err != nil {
+			return nil, err
+		}
+		next.lost[upload] = lost
+	}
+	for name, lost := range v.catalog.lost {
+		if name != upload {
+			next.lost[name] = lost
+		}
+	}
+	return next.Without(ctx, flaw)
+}
+
+// Lacks reports whether a partial view may lack writes from before the time reached, to keys from the token lo to hi.
+func (v *View) Lacks(lo, hi uint64) bool {
+	isCovered := v.history != nil
+	for token := lo; isCovered && token <= min(hi, store.LastToken); {
+		p, last := v.remains.partition(token)
+		isCovered = v.history.classOf[p].covered.upTo(v.At) >= max(v.Reached, 1)
+		token = last + 1
+	}
+	if isCovered {
+		return false
+	}
+	// If all that is wrong are known pages, the other tokens are whole.
+	c, known, isHit := v.catalog, map[string]bool{}, false
+	for _, f := range c.Flaws {
+		if u := c.heads[f.name]; u != nil {
+			known[f.text], isHit = true, isHit || c.lostOf(u).overlap(lo, hi)
+		}
+	}
+	return isHit || len(known) == 0 || slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return !known[f.text] })
+}

@@ -1,0 +1,135 @@
+package archive
+
+import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"encoding/binary"
+	"hash/crc32"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/secret"
+	"example.com/kvstore/internal/wording"
+)
+
+const (
+	minKeyBytes = 32
+	// A head begins with a preamble: magic 4 | id of the key 8 | CRC32C 4.
+	magic, preambleBytes = "kva1", 16
+)
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// Keys are the secrets of an archive. There is at least one, which for plain text is the zero key.
+type Keys []key
+
+type key struct {
+	id     [8]byte
+	secret []byte
+}
+
+// NewKeys checks and copies the secrets.
+func NewKeys(secrets [][]byte) (keys Keys, err error) {
+	for _, s := range secrets {
+		if len(s) < minKeyBytes {
+			return nil, errs.Invalidf("a key of the archive has %d bytes; use a random secret of %d or more", len(s), minKeyBytes)
+		}
+		k := key{secret: []byte(secret.Bare(string(s)))}
+		copy(k.id[:], k.derive("key id"))
+		keys = append(keys, k)
+	}
+	if keys == nil {
+		return Keys{{}}, nil
+	}
+	return keys, nil
+}
+
+func (k key) derive(purpose string) []byte {
+	derived, err := hkdf.Key(sha256.New, k.secret, []byte(magic), purpose, 32)
+	if err != nil {
+		panic(err) // only a wrong length fails
+	}
+	return derived
+}
+
+func (k key) appendPreamble(b []byte) []byte {
+	b = append(append(b, magic...), k.id[:]...)
+	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[len(b)-12:], castagnoli))
+}
+
+// find gives the key that a preamble names. Its checksum tells a wrong key from damage. A reader with keys
+// refuses plain text, which anybody could have written.
+func (keys Keys) find(n Name, preamble []byte) (key, error) {
+	for _, k := range keys {
+		if bytes.Equal(k.appendPreamble(nil), preamble) {
+			return k, nil
+		}
+	}
+	why := "was sealed with another key; give the key that the archive was written with {in Keys|as --archive-key-file}"
+	switch {
+	case crc32.Checksum(preamble[:12], castagnoli) != binary.LittleEndian.Uint32(preamble[12:]):
+		return key{}, flawOf(n, isDamaged)
+	case string(preamble[:4]) != magic:
+		why = "is of a newer format; use a newer version"
+	case keys[0].secret == nil:
+		why = "is encrypted; give its key {in Keys|as --archive-key-file}"
+	case [8]byte(preamble[4:]) == [8]byte{}:
+		why = "is not encrypted; give no key for this archive"
+	}
+	flaw := flawOf(n, wording.Of(why))
+	flaw.kind = errs.Incompatible
+	return key{}, flaw
+}
+
+// A sealer seals the pieces of one upload, each for the place at which it is stored.
+type sealer struct {
+	aead   cipher.AEAD // nil for plain text, which gets a checksum
+	upload uint32      // where that checksum starts
+}
+
+func (k key) sealer(n Name) sealer {
+	upload := n.part(0).String()
+	if k.secret == nil {
+		return sealer{upload: crc32.Checksum([]byte(upload), castagnoli)}
+	}
+	block, _ := aes.NewCipher(k.derive(upload)) // neither call fails with a key of 32 bytes
+	aead, _ := cipher.NewGCMWithRandomNonce(block)
+	return sealer{aead: aead}
+}
+
+// placeOf names the piece at an offset among the pages of a part.
+func placeOf(part, offset int) []byte {
+	return binary.LittleEndian.AppendUint64(nil, uint64(part)<<32|uint64(offset))
+}
+
+func (s sealer) overhead() int {
+	if s.aead == nil {
+		return crc32.Size
+	}
+	return s.aead.Overhead()
+}
+
+func (s sealer) checksum(plain, place []byte) uint32 {
+	return crc32.Update(crc32.Update(s.upload, castagnoli, place), castagnoli, plain)
+}
+
+func (s sealer) seal(dst, plain, place []byte) []byte {
+	if s.aead == nil {
+		return binary.LittleEndian.AppendUint32(append(dst, plain...), s.checksum(plain, place))
+	}
+	return s.aead.Seal(dst, nil, plain, place)
+}
+
+func (s sealer) open(dst, sealed, place []byte) (plain []byte, ok bool) {
+	if s.aead != nil {
+		plain, err := s.aead.Open(dst, nil, sealed, place)
+		return plain, err == nil
+	}
+	n := len(sealed) - crc32.Size
+	if n < 0 || s.checksum(sealed[:n], place) != binary.LittleEndian.Uint32(sealed[n:]) {
+		return nil, false
+	}
+	return append(dst, sealed[:n]...), true
+}

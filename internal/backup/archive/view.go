@@ -1,0 +1,384 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// A View is the state of a cluster at one time. It is immutable.
+type View struct {
+	// At is the time up to which records count. Up to Reached no write that a quorum acknowledged is missing.
+	At, Reached int64
+
+	catalog *Catalog
+	history *History // nil only beside remains
+	remains *remains // what is read in the place of history, or nil
+	exact   bool     // At was asked for, and is covered
+	partial bool     // flaws after Reached are put up with
+	onwards bool     // see Onwards
+}
+
+// ItemOf gives package backup the kvstore.Item of a record at a time. The root package sets it.
+var ItemOf func(r *replica.KeyRecord, at time.Time) (any, error)
+
+// A refusal is an error of a kind, in words of its own.
+type refusal struct{ error, kind error }
+
+func (r refusal) Error() string   { return r.error.Error() }
+func (r refusal) Unwrap() []error { return []error{r.error, r.kind} }
+
+func refusef(kind error, format string, a ...any) error {
+	return refusal{wording.Errorf("kvstore: "+format, a...), kind}
+}
+
+// View gives the state at a time, or for 0 all that the archive has. cluster is the beginning of an id, and is
+// needed only after a fork.
+func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
+	v, err := c.coveredView(cluster, at, now)
+	if err != nil {
+		return nil, err
+	}
+	if err := v.checkFlaws(cluster); err != nil || at != 0 {
+		return v, err
+	}
+	return v, v.checkLag()
+}
+
+// coveredView is View that does not ask what is missing after the time reached.
+func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
+	histories, err := c.lineage(cluster)
+	if err != nil {
+		return nil, err
+	}
+	for _, h := range slices.Backward(histories) {
+		if h.Covered.has(at) {
+			return &View{At: at, Reached: at, catalog: c, history: h, exact: true}, nil
+		}
+	}
+	h, upTo := histories[len(histories)-1], cmp.Or(at, never)
+	v := &View{At: min(upTo, h.end()), Reached: h.Covered.upTo(upTo), catalog: c, history: h}
+	if v.Reached == 0 || at != 0 && (at > now || !h.presumed.has(at)) {
+		return nil, c.uncovered(histories, at)
+	}
+	return v, nil
+}
+
+// longestLag is by how much, beyond Catalog.Silence, the writes of some node may be ahead of what is covered.
+const longestLag = 10 * time.Second
+
+// lacks is the error for a state that may lack writes after the time nearest.
+func lacks(kind error, cause string, nearest int64) error {
+	return refusef(kind, "in the archive, %s; the nearest time that works is %s, or restore all that is left {with AllowPartial|with --allow-partial}", cause, Format(nearest))
+}
+
+// checkFlaws fails if an object is flawed whose records have no proven copy: those after the time reached, of this
+// cluster or of one whose state it still builds on.
+func (v *View) checkFlaws(cluster string) error {
+	for _, f := range v.catalog.Flaws {
+		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
+			return lacks(f.kind, f.text, v.Reached)
+		}
+	}
+	h, o := v.history, v.history.Origin
+	inherits := slices.ContainsFunc(h.classes, func(c *class) bool { return c.baseFor(v.Reached, v.At).upload == nil })
+	switch {
+	case h.parent == nil || !inherits || o.Partial:
+		return nil
+	case h.parent.end() < o.At && len(v.catalog.Flaws) == 0:
+		return lacks(errs.Corrupt, "the last objects of cluster "+o.Cluster+" are missing", o.Reached)
+	}
+	_, err := v.catalog.ViewOf(o)
+	return err
+}
+
+// checkLag fails if some nodes have gone on writing long after others, which have not closed, fell silent.
+func (v *View) checkLag() error {
+	written := Millis(v.history.highest)
+	enough := written - (longestLag + v.catalog.Silence()).Milliseconds()
+	for _, c := range v.history.classes {
+		reachesEnough := func(b base) bool {
+			whole, _ := c.cover(&b, asClosed)
+			return b.sinceEnded(whole).Last() >= enough
+		}
+		if !slices.ContainsFunc(c.bases, reachesEnough) {
+			return lacks(errs.DataLoss, "there are writes until "+Format(written)+", but too few owners have archived theirs", v.Reached)
+		}
+	}
+	return nil
+}
+
+// lineage gives the histories that a reader may choose from, of which there is at least one.
+func (c *Catalog) lineage(cluster string) ([]*History, error) {
+	named := slices.DeleteFunc(slices.Clone(c.Histories), func(h *History) bool { return !strings.HasPrefix(h.Cluster, cluster) })
+	switch {
+	case c.IsEmpty():
+		return nil, refusef(errs.Invalid, "the archive is empty, or not there; check its address")
+	case len(c.Flaws) == 0 && c.Newest(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
+		return nil, refusef(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; if its cluster has ended in its first second, empty the archive")
+	case len(c.Histories) == 0:
+		return nil, c.uncovered(nil, 0)
+	case cluster == "":
+		return c.Histories, c.Forked()
+	case len(named) != 1:
+		return nil, refusef(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s", len(named), cluster, c.Histories[len(c.Histories)-1].Cluster)
+	}
+	return named, nil
+}
+
+// Covered are the times that the named cluster, or any, can be restored to.
+func (c *Catalog) Covered(cluster string) Spans {
+	histories, _ := c.lineage(cluster)
+	return coveredBy(histories)
+}
+
+func coveredBy(histories []*History) (all Spans) {
+	for _, h := range histories {
+		all = union(all, h.Covered)
+	}
+	return all
+}
+
+// uncovered explains why a time cannot be restored, and names the nearest ones that can.
+func (c *Catalog) uncovered(histories []*History, at int64) error {
+	what := "its latest state"
+	if at != 0 {
+		what = Format(at)
+	}
+	all, at := coveredBy(histories), cmp.Or(at, never)
+	before, after := all.upTo(at), intersection(all, between(at, never))
+	kind, cause, nearest := errs.DataLoss, "too few owners have archived their data, or objects are missing", "no time can be restored"
+	switch {
+	case before != 0 && after != nil:
+		cause, nearest = "that time is not covered, since nodes or the bucket were away", "the nearest times that work are "+Format(before)+" and "+Format(after[0].From)
+	case after != nil:
+		cause, nearest = "that time is not covered, since the archive begins later", "the nearest time that works is "+Format(after[0].From)
+	case before != 0:
+		cause, nearest = "that time is not covered, since the archive ends earlier", "the nearest time that works is "+Format(before)
+	}
+	for _, f := range slices.Backward(c.Flaws) {
+		if f.name.Through > before && (f.name.From <= at || all == nil) {
+			kind, cause = f.kind, f.text
+		}
+	}
+	if kind == errs.Incompatible {
+		nearest += " with this key"
+	}
+	if kind == errs.Corrupt && len(c.remains()) > 0 {
+		return refusef(kind, "the archive cannot give %s: %s; %s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
+	}
+	return refusef(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
+}
+
+// Origin describes the view for a cluster that begins with it.
+func (v *View) Origin(continues bool) Origin {
+	o, newest := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}, 0
+	if v.remains != nil {
+		o.Cluster, newest = v.remains.cluster, v.remains.origin.Generation
+	} else {
+		o.Cluster = v.history.Cluster
+	}
+	for _, h := range v.catalog.Histories {
+		o.Ceiling, newest = max(o.Ceiling, h.Origin.Ceiling), max(newest, h.Origin.Generation)
+	}
+	for _, u := range v.catalog.heads {
+		if u != nil {
+			o.Ceiling = max(o.Ceiling, u.Highest, u.Clock)
+		}
+	}
+	if continues {
+		o.Generation = newest + 1
+	}
+	return o
+}
+
+// ViewOf is the reverse of View.Origin. It fails if the archive has lost what that needs.
+func (c *Catalog) ViewOf(o Origin) (*View, error) {
+	if !o.Partial {
+		return c.coveredViewOf(o)
+	}
+	r := remainsOf(c.remains(), o.Cluster)
+	if r == nil {
+		return nil, c.uncovered(c.Histories, o.At)
+	}
+	return &View{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), remains: r, partial: true}, nil
+}
+
+func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
+	histories, err := c.lineage(o.Cluster)
+	if err != nil {
+		return nil, err
+	}
+	v := &View{At: o.At, Reached: o.Reached, catalog: c, history: histories[0], partial: o.Partial, exact: o.At == o.Reached}
+	switch {
+	case !v.history.Covered.has(o.Reached):
+		return nil, c.uncovered(c.Histories, o.At)
+	case o.Partial:
+		return v, nil
+	}
+	return v, v.checkFlaws(o.Cluster)
+}
+
+// Onwards gives views that together have all records since v's time which the named cluster builds on, with the
+// deletes that later bases have purged. It fails if a restore has left v's time behind.
+func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
+	at := int64(never)
+	for h := c.History(cmp.Or(cluster, v.history.Cluster)); h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
+		if since := intersection(h.Covered, between(v.Reached, at)); since != nil {
+			views = append(views, &View{At: at, Reached: since[0].From, catalog: c, history: h, partial: true, onwards: true})
+		}
+		if h.Cluster == v.history.Cluster {
+			return views, nil
+		}
+		at = h.Origin.At
+	}
+	return nil, refusef(errs.Invalid, "the state of %s is not one that this cluster had, since a restore has gone back before it; name another time", Format(v.At))
+}
+
+// Flaws are those that the view does without.
+func (v *View) Flaws() []*Flaw { return v.catalog.Flaws }
+
+// Despite gives the same state after a read has failed, if the error is a Flaw and other objects make up for it.
+// A partial view does without what is lost.
+func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
+	flaw, ok := errors.AsType[*Flaw](failed)
+	if !ok {
+		return nil, failed
+	}
+	if v.remains != nil {
+		c, err := v.salvage(ctx, flaw)
+		if err != nil {
+			return nil, err
+		}
+		return c.ViewOf(v.Origin(false))
+	}
+	c, err := v.catalog.Without(ctx, flaw)
+	if err != nil {
+		return nil, err
+	}
+	next, err := c.coveredViewOf(v.Origin(false))
+	if err == nil {
+		next.onwards = v.onwards
+	}
+	return next, err
+}
+
+// Scan visits each key from the token lo to hi once, in order, also if objects are folded meanwhile.
+func (v *View) Scan(ctx context.Context, lo, hi uint64, visit func(*replica.KeyRecord) error) error {
+	return v.scan(ctx, lo, hi, everything, visit)
+}
+
+// ScanTokens is Scan for the keys with some tokens, which ascend. It reads only the pages that may have them.
+func (v *View) ScanTokens(ctx context.Context, tokens []uint64, visit func(*replica.KeyRecord) error) error {
+	wanted := func(lo, hi uint64) bool {
+		i, _ := slices.BinarySearch(tokens, lo)
+		return i < len(tokens) && tokens[i] <= hi
+	}
+	return v.scan(ctx, tokens[0], tokens[len(tokens)-1], wanted, func(r *replica.KeyRecord) error {
+		if token := lsm.Token(r.Key); !wanted(token, token) { // it lacks the records of the pages that were left out
+			return nil
+		}
+		return visit(r)
+	})
+}
+
+func (v *View) scan(ctx context.Context, lo, hi uint64, wanted Wanted, visit func(*replica.KeyRecord) error) error {
+	for {
+		ahead := Between(lo, hi)
+		r := v.NewReader(ctx, func(first, last uint64) bool { return ahead(first, last) && wanted(first, last) })
+		err := func() error {
+			defer r.Close()
+			return r.Read(lo, hi, Sink{Record: func(rec *replica.KeyRecord) error {
+				lo = lsm.Token(rec.Key) + 1 // no object is read between the keys of one token
+				return visit(rec)
+			}})
+		}()
+		if err == nil {
+			return nil
+		}
+		v, err = v.Despite(ctx, err)
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// A plan says where the keys are from some token up to hi.
+type plan struct {
+	hi      uint64
+	base    *Upload // or nil
+	horizon uint64
+	ended   int64
+	sources []source
+}
+
+// A source is an upload whose records count if they were logged by the time cut.
+type source struct {
+	*Upload
+	cut int64
+}
+
+func (v *View) members() int {
+	if v.remains != nil {
+		return v.remains.members
+	}
+	return len(v.history.Epoch.Members)
+}
+
+func (v *View) plan(token uint64) plan {
+	if v.remains != nil {
+		return v.remains.plan(v.catalog, token, v.Reached, v.At)
+	}
+	c, basedBy := v.history.classOf[v.history.Epoch.Ring.Partition(token)], v.At
+	if v.onwards {
+		basedBy = v.Reached
+	}
+	return c.planWith(c.baseFor(v.Reached, basedBy), token, v.At)
+}
+
+// baseFor gives the newest base that covers a time from reached to at, or was made in between. Such a one may have writes
+// that no tail has, as when its node has dropped them and closed before others could testify. The class covers reached.
+func (c *class) baseFor(reached, at int64) *base {
+	hiding := c.hiding(reached, at)
+	i := len(c.bases) - 1
+	for ; c.bases[i].covered.upTo(at) < reached; i-- {
+		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at && !slices.Contains(hiding, b.upload) {
+			break
+		}
+	}
+	return &c.bases[i]
+}
+
+// hiding gives the bases that may lack writes from before reached which an older one has. An owner that testifies by
+// its own base may have some above a later horizon that are in no tail or patch.
+func (c *class) hiding(reached, at int64) (found []*Upload) {
+	for _, b := range slices.Backward(c.bases) {
+		switch {
+		case b.upload == nil:
+		case b.covered.upTo(at) >= max(reached, 1):
+			return found
+		case Millis(b.horizon) < reached && !b.whole.has(reached):
+			found = append(found, b.upload)
+		}
+	}
+	return nil
+}
+
+func (c *class) planWith(b *base, token uint64, at int64) plan {
+	p := plan{hi: store.LastToken, base: b.upload, horizon: b.horizon, ended: b.ended}
+	if b.upload == nil && c.parent != nil {
+		p = (&View{At: c.Origin.At, Reached: c.Origin.Reached, history: c.parent}).plan(token)
+	}
+	_, hi := c.Epoch.Ring.Range(c.Epoch.Ring.Partition(token))
+	p.hi, p.sources = min(p.hi, hi), append(p.sources, c.sources(b, at)...)
+	return p
+}

@@ -1,0 +1,196 @@
+package archiver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+)
+
+// A Config has the settings of kvstore.Archive.
+type Config struct {
+	Remote      *archive.Remote
+	Keep, Every time.Duration
+	// BufferBytes bounds the tail that is being filled. One more may be on its way.
+	BufferBytes int
+	// DiskIsShort reports whether the node needs the room that deleted keys take.
+	DiskIsShort func() bool
+	Ties        *Ties
+	// ComesBackFrom is the archive that the cluster restores by itself after a stop of all nodes, or nil.
+	ComesBackFrom *archive.Remote
+}
+
+// An Archiver writes one node's share of an archive.
+type Archiver struct {
+	Config
+	life    *run.Life
+	store   *store.Store
+	cluster *cluster.Cluster
+
+	collector collector
+	tails     tails
+	upkeep    upkeep
+	draws     atomic.Uint64
+	opened    time.Time
+	hurried   atomic.Bool // see StopRetrying
+
+	mu struct {
+		sync.Mutex
+		last     *archive.Upload   // the newest tail of this start
+		fresh    []*archive.Upload // the tails that upkeep has not taken yet
+		verdict  verdict           // of the last survey
+		faults   [stages]error
+		told     int64    // the highest Status.Until since that survey
+		uploaded int64    // the same, without the time for which nodes were idle
+		streams  []uint64 // of the members that have answered the last Status
+	}
+}
+
+// A stage is a part of the work that can fail by itself.
+type stage int
+
+const (
+	sending stage = iota
+	mending
+	surveying
+	finding   // the node's earlier objects
+	returning // from the archive, after a stop of all nodes
+	tidying
+	stages
+)
+
+// New begins to collect what the node logs. It must precede cluster.Listen.
+func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
+	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
+	a.tails = tails{Archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), left: st.Hold.Resume(), spare: new(batch)}
+	a.upkeep = upkeep{Archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
+	cfg.Remote.KnowsDirectory(cfg.Ties.get().Directory)
+	a.collector.init(a, a.tails.left.Through)
+	st.Tap(a.collector.see)
+	cl.HandleAll(opArchive, a.answer)
+	return a
+}
+
+// Start begins the background work.
+func (a *Archiver) Start() {
+	a.life.Go(a.tails.loop)
+	a.life.Go(a.upkeep.loop)
+	a.life.Go(a.spareDisk)
+}
+
+// Close uploads what is left, once the node has stopped and logs nothing more. It tries until ctx ends, and then
+// tells what the bucket has said last.
+func (a *Archiver) Close(ctx context.Context) error {
+	a.store.AwaitLogged()
+	if !a.collector.hasHeld() || a.store.Loading.Pending() != nil {
+		return nil
+	}
+	var refusal error
+	for {
+		err := a.tails.flush(ctx, ifWritten)
+		if err == nil {
+			err = a.upkeep.mendAtClose(ctx)
+		}
+		if err == nil {
+			err = a.tails.flush(ctx, closing)
+		}
+		isOwner := a.store.Place().Owned.Len() > 0 // else its successors make up for it
+		if err == nil && isOwner && a.tails.overflowed.Load() != 0 {
+			return errDropped
+		}
+		switch {
+		case err != nil && ctx.Err() != nil:
+			return cmp.Or(refusal, err)
+		case a.hurried.Load() || !errors.Is(err, errs.Unavailable):
+			return err
+		}
+		refusal = err
+		_ = run.Pause(ctx, firstRetry)
+	}
+}
+
+var errDropped = errors.New("kvstore: the bucket has not kept up with the writes, and this node could not make up for them before it stopped")
+
+// StopRetrying has Close give up at its next error.
+func (a *Archiver) StopRetrying() { a.hurried.Store(true) }
+
+// spareDisk lets go of the deletes that the archive lacks when the disk runs short. New bases make up for them.
+func (a *Archiver) spareDisk() {
+	const every = 10 * time.Second
+	var before *store.HoldPoint
+	for a.life.Pause(every + a.store.Self.Jitter()) {
+		held := a.store.Hold.Point()
+		stuck := held != nil && held == before && (a.fault(sending) != nil || held.Stream != a.lastTail().Stream)
+		if stuck && a.DiskIsShort() {
+			err := a.store.Hold.Release()
+			a.life.Logger.Warn("kvstore: the disk runs short while the archive is behind; deleted keys are purged, and the archive will need new bases", "err", err)
+		}
+		before = held
+	}
+}
+
+// pacer gives what a job calls between its steps, to pause as the scheduler says.
+func (a *Archiver) pacer(ctx context.Context) func(pace.Job) error {
+	// A step that has taken longer was waiting for the bucket, and a shorter one is not worth a timer.
+	const shortestStep, longestStep = 250 * time.Microsecond, 4 * time.Millisecond
+	since := run.Now()
+	return func(job pace.Job) error {
+		if worked := run.Since(since); worked >= shortestStep && !a.life.Stopped() {
+			_ = run.Pause(ctx, a.store.Throttle.Rest(job, min(worked, longestStep)))
+			since = run.Now()
+		}
+		return run.Ended(ctx)
+	}
+}
+
+// draw gives a number for a name, which no other call on any node is likely to give.
+func (a *Archiver) draw() uint64 { return run.Mix(a.store.Self.Actor + a.draws.Add(1)) }
+
+func (a *Archiver) name(kind archive.Kind, stream uint64, from int64) archive.Name {
+	return archive.Name{Cluster: archive.ClusterOf(a.store.Place().Epoch), Kind: kind, From: from, Through: from, UID: a.store.Self.UID, Stream: stream, Random: a.draw()}
+}
+
+// lastTail is the newest one of this start, or an empty one.
+func (a *Archiver) lastTail() *archive.Upload {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.mu.last == nil {
+		return &archive.Upload{}
+	}
+	return a.mu.last
+}
+
+func (a *Archiver) fault(s stage) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.mu.faults[s]
+}
+
+// note records how a stage has ended, and logs when it begins or ceases to fail.
+func (a *Archiver) note(s stage, err error) {
+	if a.life.Stopped() || errs.Is(err, errInterrupted, errs.Stale) {
+		return
+	}
+	a.mu.Lock()
+	before := a.mu.faults[s]
+	a.mu.faults[s] = err
+	a.mu.Unlock()
+	switch log := a.life.Logger; {
+	case (err == nil) == (before == nil):
+	case err == nil:
+		log.Info("kvstore: a trouble of the archive is over", "was", before)
+	case s == tidying:
+		log.Warn("kvstore: the archive keeps more objects than it needs", "err", err)
+	default:
+		log.Error("kvstore: the archive is in trouble", "err", err)
+	}
+}

@@ -1,0 +1,288 @@
+package archiver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/backup/restore"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+const (
+	// Partitions are stored together until they have chunkBytes or have taken chunkTime. A crash costs one chunk.
+	chunkBytes, chunkTime = 256 << 20, 2 * time.Second
+	loadRetry             = time.Second
+	// loaderBytes is the memory that is reckoned for each share of a restore. Caches and memtables are empty meanwhile.
+	loaderBytes = 64 << 20
+)
+
+// Entered is part of cluster.Origin.
+func (r *Restorer) Entered(e *topology.Epoch) {
+	if r.Store.Loading.Pending() != nil {
+		origin, _ := archive.ParseOrigin(e.Origin) // load reports it
+		r.Store.Clock.Inherit(origin.Ceiling)
+	}
+	if r.Archiver != nil {
+		r.Archiver.Entered()
+	}
+	r.member.Set()
+}
+
+// Progress is part of cluster.Origin.
+func (r *Restorer) Progress() error {
+	owned := r.Store.Place().Owned.Len()
+	err := fmt.Errorf("restoring: %d of this node's %d partitions are loaded", owned-r.Store.Loading.Pending().Len(), owned)
+	if trouble := r.progress.Load(); trouble != nil {
+		return fmt.Errorf("%w; it tries again after: %v", err, *trouble)
+	}
+	return err
+}
+
+// Start has the node load its partitions if it is, or becomes, a founder of a restored cluster.
+func (r *Restorer) Start() {
+	r.Life.Go(func() {
+		ctx := r.Life.Context()
+		if _, err := run.Wait(ctx, run.Forever, r.member); err != nil {
+			return
+		}
+		if r.Store.Loading.Pending() == nil {
+			r.tellWhyNot()
+			return
+		}
+		if err := r.load(ctx); err != nil && !r.Life.Stopped() {
+			r.Cluster.FailRestore(wording.Errorf("%w (the restore goes on at the next start; for another time or source, or for {AllowPartial|--allow-partial}, start all nodes with empty directories)", errs.Public(err)))
+		}
+	})
+}
+
+// tellWhyNot warns if a node with a source does not get its data.
+func (r *Restorer) tellWhyNot() {
+	switch place := r.Store.Place(); {
+	case r.Source == nil || place.Origin != "" && r.Store.Self.Newcomer:
+	case !r.Source.IfArchived:
+		r.Life.Logger.Warn(wording.Of("kvstore: nothing is restored, since this node is a member of a cluster; {Options.RestoreFrom|--restore-from} is for empty nodes that form a new one"))
+	case r.Store.Self.Newcomer && place.Number == 1:
+		r.Life.Logger.Warn("kvstore: the archive is empty, so this cluster begins without data; unless this is its first deploy, check the archive's address and volume")
+	}
+}
+
+// load tries until the node has its partitions, or an error shows that it cannot get them.
+func (r *Restorer) load(ctx context.Context) error {
+	origin, err := archive.ParseOrigin(r.Store.Place().Origin)
+	if err != nil {
+		return err
+	}
+	if r.Source == nil || r.Source.At != origin.Asked || (r.Source.Remote == nil) != (origin.At == 0) {
+		return errs.Invalidf("this node's cluster is being restored to %s; start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with, also if it had no time, or else with an empty directory", archive.Format(origin.Reached))
+	}
+	l := loader{Restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
+	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached), "partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
+	for {
+		if r.Source.Remote == nil {
+			err = r.withBackups(func(c *restore.Copies) error { return l.fromBackups(ctx, c) })
+		} else {
+			err = l.fromArchive(ctx)
+		}
+		if !errs.Is(err, errs.NotReady, errs.Unavailable, errs.Overloaded, errs.NoSpace) {
+			break
+		}
+		r.progress.Store(new(err))
+		if err := run.Pause(ctx, loadRetry); err != nil {
+			return err
+		}
+	}
+	if err != nil {
+		return err
+	}
+	r.Life.Logger.Info("kvstore: restored", "reached", archive.Format(origin.Reached), "bytes", l.bytes.Load(), "took", run.Since(l.began).Round(time.Millisecond))
+	switch {
+	case origin.At == 0 || origin.Reached >= origin.Asked:
+	case origin.Partial:
+		r.Life.Logger.Warn("kvstore: the restore is partial; writes after the time that it has reached may be missing", "reached", archive.Format(origin.Reached))
+	default:
+		r.Life.Logger.Warn("kvstore: the archive ends before the time that was asked for, with nodes that were idle; any writes since then have not reached it", "reached", archive.Format(origin.Reached))
+	}
+	return nil
+}
+
+// A loader stores the pending partitions.
+type loader struct {
+	*Restorer
+	place  *store.Place
+	origin archive.Origin
+	view   *archive.View
+	began  time.Time
+	bytes  atomic.Int64
+}
+
+// A readFunc gives an intake the records from the token lo to hi, and tells their size.
+type readFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
+
+// inShares divides the pending partitions into ranges, and loads these side by side. The first error ends them all.
+func (l *loader) inShares(ctx context.Context, load func(context.Context, ring.Set) error) error {
+	pending := l.Store.Loading.Pending().List()
+	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.loaders+1))
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	run.Each(len(shares), shares, func(share []uint32) {
+		if err := load(ctx, l.place.Ring.NewSet(share...)); err != nil {
+			fail(err)
+		}
+	})
+	return context.Cause(ctx)
+}
+
+func (l *loader) fromBackups(ctx context.Context, copies *restore.Copies) error {
+	if l.originOf(copies) != l.origin {
+		return fmt.Errorf("%w: these are other backups than the restore began with; give all nodes the same", errs.Incompatible)
+	}
+	read := func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
+		var highest uint64
+		err = copies.Read(lo, hi, func(rec lsm.Record) error {
+			highest, bytes = max(highest, rec.Max.Stamp), bytes+len(rec.Key)+len(rec.Value)
+			return in.Add(rec)
+		})
+		l.Store.Clock.Adopt(highest)
+		return bytes, err
+	}
+	return l.inShares(ctx, func(ctx context.Context, share ring.Set) error { return l.ingest(ctx, share, read) })
+}
+
+func (l *loader) fromArchive(ctx context.Context) error {
+	if l.view == nil {
+		catalog, err := l.Source.Remote.Empty().Refresh(ctx)
+		if err == nil {
+			l.view, err = catalog.ViewOf(l.origin)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for err := l.inShares(ctx, l.fromView); err != nil; err = l.inShares(ctx, l.fromView) {
+		view, err := l.view.Despite(ctx, err)
+		if err != nil {
+			return err
+		}
+		l.view = view
+	}
+	if l.origin.Partial {
+		l.tellLosses()
+		return nil
+	}
+	for _, flaw := range l.view.Flaws() {
+		l.Life.Logger.Error("kvstore: the archive has a flaw; other objects had all that the restore needed", "err", flaw)
+	}
+	return nil
+}
+
+// tellLosses names the objects that a partial restore has done without, and this node's partitions that are the worse for it.
+func (l *loader) tellLosses() {
+	for _, flaw := range l.view.Flaws() {
+		l.Life.Logger.Error("kvstore: the restore has done without a flawed object, or some pages of it", "err", flaw)
+	}
+	var lacking []int
+	for p := range l.place.Owned.All() {
+		if l.view.Lacks(l.place.Tokens(p)) {
+			lacking = append(lacking, p)
+		}
+	}
+	if lacking == nil {
+		return
+	}
+	text := fmt.Sprintf("the restore was partial: keys of any age may be missing or outdated in %d of %d partitions (%s); the log names the objects",
+		len(lacking), l.place.Ring.Partitions(), runs(lacking))
+	l.lacks.Store(&text)
+	l.Life.Logger.Error("kvstore: " + text)
+}
+
+// runs words ascending numbers like "3, 7-9".
+func runs(numbers []int) string {
+	var all []string
+	for first, i := 0, 0; i < len(numbers); i++ {
+		switch {
+		case i+1 < len(numbers) && numbers[i+1] == numbers[i]+1:
+			continue
+		case i == first:
+			all = append(all, fmt.Sprint(numbers[i]))
+		default:
+			all = append(all, fmt.Sprintf("%d-%d", numbers[first], numbers[i]))
+		}
+		first = i + 1
+	}
+	return strings.Join(all, ", ")
+}
+
+// Lacks tells what a partial restore has left out at this node, in this start. It is empty if nothing from before the time reached.
+func (r *Restorer) Lacks() string { return *cmp.Or(r.lacks.Load(), new("")) }
+
+func (l *loader) fromView(ctx context.Context, share ring.Set) error {
+	partitions := l.place.Ring
+	reader := l.view.NewReader(ctx, func(lo, hi uint64) bool {
+		p := partitions.Partition(lo)
+		for p < partitions.Partition(hi) && !share.Has(p) {
+			p++
+		}
+		return share.Has(p)
+	})
+	defer reader.Close()
+	return l.ingest(ctx, share, func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
+		err = reader.Read(lo, hi, archive.Sink{
+			Record: func(r *replica.KeyRecord) error {
+				rec, err := store.EngineRecord(r)
+				if err != nil {
+					return err
+				}
+				bytes += len(rec.Key) + len(rec.Value)
+				return in.Add(rec)
+			},
+			Blocks: func(b lsm.Blocks) error {
+				bytes += len(b.Encoded)
+				_, err := in.AddBlocks(b)
+				return err
+			},
+		})
+		return bytes, err
+	})
+}
+
+// ingest stores what read gives for each partition of a share.
+func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) error {
+	for share.Len() > 0 && ctx.Err() == nil {
+		done, bytes, until := l.place.Ring.NewSet(), 0, run.Now().Add(chunkTime)
+		err := l.Store.Loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
+			for p := range share.All() {
+				lo, hi := l.place.Tokens(p)
+				n, err := read(in, lo, hi)
+				if err != nil {
+					return nil, err
+				}
+				done.Add(p)
+				bytes += n
+				if bytes >= chunkBytes || run.Now().After(until) || ctx.Err() != nil {
+					break
+				}
+			}
+			return done, nil
+		})
+		if err != nil {
+			return err
+		}
+		share = share.Without(done)
+		l.progress.Store(nil)
+		l.Life.Logger.Info("kvstore: "+l.Progress().Error(), "bytes", l.bytes.Add(int64(bytes)))
+	}
+	return run.Ended(ctx)
+}

@@ -1,0 +1,318 @@
+package archiver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// The tails of other owners may yet make this node's count, so it waits for patience and one of their intervals.
+	patience = 2 * time.Second
+	// A store of more than smallBytes waits up to roundWithin for a round before its first base. Behind the
+	// horizon one copy is enough.
+	smallBytes, roundWithin = 4 << 20, time.Minute
+)
+
+// A survey is the archive and the members as this node has found them.
+type survey struct {
+	*cluster.View
+	self    uint64
+	history *archive.History
+	able    []uint64         // the members that could upload a base, ascending
+	gap     *store.HoldPoint // where the tails broke off, if a patch can still bridge that
+	shared  bool             // all members that archive do so here
+	mixed   bool             // see isMixed
+}
+
+// A verdict is what a survey has found, for Status.
+type verdict struct {
+	situation
+	// witnesses are the streams of the members whose tails count for all their partitions, from the time since on.
+	// Both are zero unless this node is among them.
+	witnesses []uint64
+	since     int64
+
+	at      int64
+	covered archive.Spans
+}
+
+func (a *Archiver) verdict() verdict {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.mu.verdict
+}
+
+// Counts reports whether the archive has all that it needs of this node, up to its last tail.
+func (a *Archiver) Counts() bool {
+	known := a.verdict()
+	return known.since != 0 && known.situation == a.situation()
+}
+
+var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
+
+// survey reads what is new in the archive. The reports are in the order of v.Nodes, and may be missing.
+func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) (*survey, error) {
+	err := u.tails.flush(ctx, always)
+	last := u.lastTail()
+	now := situation{last.Stream, archive.PlacementOf(v.Epoch)}
+	if now != u.surveyed {
+		u.surveyed, u.unsoundAt, u.patched, u.own = now, run.Now(), nil, nil
+	}
+	u.unfinished = false
+	if err != nil {
+		return nil, err
+	}
+	catalog, err := u.catalog.Refresh(ctx)
+	if err != nil {
+		return nil, err
+	}
+	u.catalog = catalog
+	s := &survey{View: v, self: u.store.Self.UID, history: catalog.History(last.Cluster), shared: true}
+	if s.history == nil || !s.has(last.Stream, last.Through) {
+		u.tails.connected.Store(false) // so that it sends its placement again
+		u.conclude(nil, false)
+		return nil, errVanished
+	}
+	u.own = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
+	if held := u.store.Hold.Point(); held != nil && held.Stream != last.Stream && s.has(held.Stream, held.Through) {
+		s.gap = held
+	}
+	u.note(surveying, cmp.Or(s.meet(reports), u.trouble(s.history)))
+	u.compareSource(ctx, last)
+	s.mixed = s.isMixed(reports, last.Through)
+	return s, nil
+}
+
+// has reports whether a stream in the archive reaches a time.
+func (s *survey) has(stream uint64, through int64) bool {
+	return slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
+}
+
+// meet finds the members that are able, and fails if one writes to another bucket.
+func (s *survey) meet(reports []report) (err error) {
+	s.able = []uint64{s.self}
+	for i, r := range reports {
+		switch n, last := &s.Nodes[i], s.history.LastTail(s.Nodes[i].UID); {
+		case n.Local() || r.Through == 0 || !s.HoldsData(i):
+		case last == nil || last.Through < r.Through:
+			s.shared = false
+			err = wording.Errorf("kvstore: what %s has archived cannot be read here; give all members the same {Options.Archive|--archive and key}, on a volume that they share", n.ID)
+		case r.Able:
+			s.able = append(s.able, n.UID)
+		}
+	}
+	slices.Sort(s.able)
+	return err
+}
+
+// isMixed reports whether more tails that may have holes are to be expected, each of which would call for new bases again.
+func (s *survey) isMixed(reports []report, now int64) bool {
+	const lately = 2 * time.Minute // a node that is not idle uploads at least once in a minute
+	for i, n := range s.Nodes {
+		last := s.history.LastTail(n.UID)
+		if last == nil || !last.MayHaveHoles() || !s.HoldsData(i) {
+			continue
+		}
+		answers := i < len(reports) && reports[i].Through != 0
+		if answers || last.Through >= now || !last.Closed && now-last.Through < lately.Milliseconds() {
+			return true
+		}
+	}
+	return false
+}
+
+// trouble is what an operator should know of the archive as a whole.
+func (u *upkeep) trouble(h *archive.History) error {
+	c := u.catalog
+	switch newest := c.Histories[len(c.Histories)-1]; {
+	case c.Forked() != nil:
+		return c.Forked()
+	case newest != h:
+		return wording.Errorf("kvstore: another cluster, %s, was restored from this archive and writes to it; stop one of the two, or give this one an archive of its own", newest.Cluster)
+	case len(c.Flaws) > 0:
+		return c.Flaws[len(c.Flaws)-1]
+	}
+	return nil
+}
+
+// witnesses gives the streams of the members whose tails count for all that they own, and the UIDs of the other owners.
+func (s *survey) witnesses() (streams, doubted []uint64) {
+	isDoubted := make([]bool, len(s.Nodes))
+	for p := range s.Ring.Partitions() {
+		vouching := s.history.Vouching(p)
+		for _, i := range s.Ring.Owners(p) {
+			isDoubted[i] = isDoubted[i] || !slices.Contains(vouching, s.Nodes[i].UID)
+		}
+	}
+	for i, n := range s.Nodes {
+		if isDoubted[i] {
+			doubted = append(doubted, n.UID)
+		} else if last := s.history.LastTail(n.UID); last != nil {
+			streams = append(streams, last.Stream)
+		}
+	}
+	return streams, doubted
+}
+
+func (s *survey) isJanitor() bool { return s.able[0] == s.self && s.Owned.Len() > 0 }
+
+// isChosen reports whether this node is to make the base of partition p, among the able owners that are not excused. Each gets
+// a range of tokens, so that a restore finds long runs of one node's blocks.
+func (s *survey) isChosen(p int, excused []uint64) bool {
+	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
+		return uid != s.self && (!slices.Contains(s.able, uid) || slices.Contains(excused, uid))
+	})
+	slices.Sort(owners)
+	return owners[p*len(owners)/s.Ring.Partitions()] == s.self
+}
+
+// A chore is the partitions for which this node has to upload something.
+type chore struct {
+	kind       archive.Kind
+	job        pace.Job
+	gap        *store.HoldPoint // that a patch is to bridge
+	partitions ring.Set
+}
+
+// mend makes one upload for the most urgent chore, if there is any.
+func (u *upkeep) mend(ctx context.Context, s *survey) error {
+	chores, sound := u.chores(s)
+	u.conclude(s, sound && s.shared)
+	for _, c := range chores {
+		if c.partitions.Len() == 0 {
+			continue
+		}
+		done, err := u.scan(ctx, s.Place, c)
+		if c.kind == archive.Patch {
+			u.patched = u.patched.Union(done)
+		} else {
+			u.madeBase = true
+		}
+		u.unfinished = err == nil
+		return err
+	}
+	return nil
+}
+
+// chores decides what to upload, and reports whether this node's tails count for all that it owns.
+func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
+	bridge, patch := chore{archive.Patch, pace.Archive, s.gap, s.Ring.NewSet()}, chore{archive.Patch, pace.Archive, nil, s.Ring.NewSet()}
+	base, renewal := chore{archive.Base, pace.Archive, nil, s.Ring.NewSet()}, chore{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
+	needOf, incomplete := u.catalog.Needs(s.history, u.collector.now(), u.Keep), u.store.Damage.Incomplete()
+	waited, closing := run.Since(cmp.Or(u.unsoundAt, run.Now())), u.life.Stopped()
+	engine, began := u.store.Engine().Metrics(), u.lastTail().Began
+	// A node that closes leaves its bases to the others, unless it has dropped writes that they may lack too.
+	// It then begins with a patch, which also counts for a base that another owner stores after this node has closed.
+	isLastChance := closing && u.tails.overflowed.Load() != 0 && !s.Alone()
+	mayWait := !s.Alone() && !isLastChance
+	waits := mayWait && (closing || waited < patience+u.Every)
+	awaitsRound := mayWait && waited < roundWithin && int64(engine.TableBytes)+engine.MemtableBytes > smallBytes &&
+		!slices.ContainsFunc(s.Nodes, func(n cluster.Node) bool { return !n.Up() })
+	sound, hasMadeUp, wakes, putBack := true, true, false, u.Ties.get().PutBack
+	for p := range s.Owned.All() {
+		horizon := u.store.Horizons.At(p).Recorded
+		need, vouching := needOf(p, horizon), s.history.Vouching(p)
+		counts := need.Based && slices.Contains(vouching, s.self)
+		// No upload counts while this node has missed a change of owners. One patch is enough to have the writes that it has dropped.
+		isLeftBehind := need.Term > s.Number
+		sound, hasMadeUp = sound && counts, hasMadeUp && (counts || isLeftBehind && u.patched.Has(p))
+		// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
+		mayRevive := putBack != 0 && archive.Millis(min(horizon, need.Horizon)) <= putBack
+		if need.Suspect {
+			u.wroteAt = run.Now() // so that the next survey comes soon
+		}
+		switch {
+		case incomplete.Has(p) || need.Recovering:
+		case counts && need.Suspect && !s.mixed && !closing && s.isChosen(p, nil):
+			base.partitions.Add(p)
+		case counts && need.Outdated && !closing && s.isChosen(p, nil):
+			renewal.partitions.Add(p)
+		case counts && need.Stale:
+			wakes = true
+		case counts:
+		case mayRevive && archive.Millis(horizon) <= putBack:
+			wakes = true
+		case mayRevive:
+			if s.isChosen(p, vouching) {
+				base.partitions.Add(p)
+			}
+		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.patched.Has(p):
+			bridge.partitions.Add(p)
+		case isLastChance && !u.patched.Has(p):
+			patch.partitions.Add(p)
+		case isLeftBehind || waits:
+		case awaitsRound && !need.Uploaded && archive.Millis(horizon) <= began:
+			wakes = true
+		case need.Based && need.Uploaded && horizon <= need.Horizon:
+			patch.partitions.Add(p)
+		case s.isChosen(p, vouching):
+			base.partitions.Add(p)
+		}
+	}
+	if wakes && !closing {
+		u.wakeRounds()
+	}
+	if hasMadeUp {
+		u.tails.overflowed.CompareAndSwap(u.surveyed.stream, 0)
+	}
+	if bridge.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
+		u.tails.mended.Store(u.surveyed.stream)
+	}
+	return []chore{bridge, patch, base, renewal}, sound
+}
+
+// wakeRounds has the horizons rise although nobody writes, and this node look at them soon.
+func (u *upkeep) wakeRounds() {
+	_, _ = u.store.Clock.Next(u.life.Context(), 0, run.Now().Add(u.life.MaxRequest)) // the next survey tries again
+	u.wroteAt = run.Now()
+}
+
+// conclude publishes the verdict of a survey, which is nil if it has not found this node's tails.
+func (u *upkeep) conclude(s *survey, sound bool) {
+	next := verdict{situation: u.surveyed, at: u.collector.now()}
+	if s != nil {
+		last := s.history.Covered.Last()
+		kept := min(u.pruner.KeepFrom(u.catalog, next.at), last) // earlier times may be pruned before the next survey
+		next.covered = u.catalog.Covered("").Since(kept).Through(last)
+	}
+	u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
+	if sound {
+		u.unsoundAt, next.since = time.Time{}, s.history.LastChange()
+		next.witnesses, _ = s.witnesses()
+		u.Ties.change(func(r *remembered) { r.PutBack = 0 })
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.mu.verdict = next
+	if !sound && (s == nil || len(u.catalog.Flaws) > 0) {
+		u.mu.told, u.mu.uploaded = 0, 0
+	}
+}
+
+// mendAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone or has dropped writes.
+func (u *upkeep) mendAtClose(ctx context.Context) error {
+	// If the last tail was full, the gap behind it shows only with the next one.
+	if u.Counts() && !u.collector.hasNews() || !u.cluster.TrustedHere() {
+		return nil
+	}
+	for {
+		s, err := u.survey(ctx, u.cluster.View(), nil)
+		if err == nil {
+			err = u.mend(ctx, s)
+		}
+		if err != nil || !u.unfinished {
+			return err
+		}
+	}
+}

@@ -1,0 +1,264 @@
+package archiver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/backup/restore"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+const (
+	// chooseEvery is the time between two looks at the archive while no cluster is formed.
+	chooseEvery = 2 * time.Second
+	// lookWithin is how long a cluster that restores nothing waits for a bucket to say that it is in use.
+	lookWithin = 2 * time.Second
+	// dialFor is how long the members of the archived cluster get to answer.
+	dialFor = time.Second
+)
+
+// A Source has the settings of kvstore.RestoreFrom.
+type Source struct {
+	Remote                   *archive.Remote // nil for backups
+	Backups                  []string
+	FS                       vfs.FS
+	At                       int64
+	ClusterID                string
+	IfArchived, AllowPartial bool
+}
+
+// A Restorer is the cluster.Origin of a node. Its exported fields are set before cluster.Listen.
+type Restorer struct {
+	Life     *run.Life
+	Store    *store.Store
+	Cluster  *cluster.Cluster
+	Source   *Source   // or nil
+	Archiver *Archiver // or nil
+
+	loaders  int // how many shares of the partitions are loaded at once
+	choosing sync.Once
+	choice   atomic.Pointer[choice]
+	catalog  *archive.Catalog // owned by whoever chooses
+	quiet    *archive.Catalog // the last one after which no tail was seen to arrive
+	progress atomic.Pointer[error]
+	lacks    atomic.Pointer[string]
+	backups  run.Semaphore // held while they are open, since they have one working directory
+	member   run.Signal
+}
+
+// NewRestorer returns one without a source.
+func NewRestorer(life *run.Life, st *store.Store, memoryBytes int64) *Restorer {
+	loaders := max(min(runtime.GOMAXPROCS(0), int(memoryBytes/loaderBytes)), 2) // one computes while another waits
+	return &Restorer{Life: life, Store: st, loaders: loaders, backups: run.NewSemaphore(1), member: run.NewSignal()}
+}
+
+type choice struct {
+	origin archive.Origin
+	err    error
+}
+
+// A delay is a reason to wait, and so errs.NotReady.
+type delay struct{ error }
+
+func (d delay) Unwrap() []error { return []error{d.error, errs.NotReady} }
+
+// Choose is part of cluster.Origin.
+func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error) {
+	if r.Source == nil && r.Archiver == nil {
+		return "", 0, nil
+	}
+	r.choosing.Do(func() {
+		r.choice.Store(&choice{err: delay{errors.New("it is looking at the archive or the backups")}})
+		if mayWait {
+			r.choose()
+		} else {
+			r.Life.Go(r.chooseLoop)
+		}
+	})
+	c := r.choice.Load()
+	if c.err != nil || c.origin.Cluster == "" {
+		return "", 0, c.err
+	}
+	return c.origin.String(), ring.Token(fmt.Sprint(c.origin.Cluster, " ", c.origin.Asked, c.origin.Generation)) | 1, nil
+}
+
+// chooseLoop keeps the choice current, since the other founders may come much later. Backups do not change.
+func (r *Restorer) chooseLoop() {
+	for r.Store.Place() == nil && !r.Life.Stopped() {
+		r.choose()
+		if r.choice.Load().err == nil && (r.Source == nil || r.Source.Remote == nil) {
+			return
+		}
+		r.Life.Pause(chooseEvery + r.Store.Self.Jitter())
+	}
+}
+
+func (r *Restorer) choose() {
+	var c choice
+	ctx := r.Life.Context()
+	switch {
+	case r.Source == nil:
+	case r.Source.Remote == nil:
+		c.origin, c.err = r.ofBackups()
+	default:
+		c.origin, c.err = r.ofArchive(ctx)
+	}
+	if c.err == nil && r.Archiver != nil {
+		c.err = r.checkTarget(ctx, c.origin)
+	}
+	r.choice.Store(&c)
+}
+
+// checkTarget refuses to form a cluster whose archive is known to be of no use to it. Only a restore waits to know.
+func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error {
+	if r.Source == nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, lookWithin)
+		defer cancel()
+	}
+	listing, err := r.Archiver.Remote.List(ctx)
+	if err == nil {
+		err = listing.Admits(ctx, "", origin)
+	}
+	if r.Source != nil || errors.Is(err, errs.Incompatible) {
+		return err
+	}
+	return nil
+}
+
+func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
+	r.backups.Lock()
+	defer r.backups.Unlock()
+	copies, err := restore.OpenWhole(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At), path.Join(r.Store.Dir(), "sources.tmp"))
+	if errors.Is(err, errs.Locked) { // another founder may be reading a stopped node
+		return delay{err}
+	} else if err != nil {
+		return err
+	}
+	defer copies.Close()
+	return use(copies)
+}
+
+func (r *Restorer) ofBackups() (o archive.Origin, err error) {
+	err = r.withBackups(func(c *restore.Copies) error {
+		o = r.originOf(c)
+		return nil
+	})
+	return o, err
+}
+
+func (r *Restorer) originOf(c *restore.Copies) archive.Origin {
+	return archive.Origin{Cluster: archive.ClusterOf(c.Epoch), Asked: r.Source.At, Reached: max(c.AsOf.UnixMilli(), 0), Ceiling: c.Ceiling()}
+}
+
+func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) {
+	if r.catalog == nil {
+		r.catalog = r.Source.Remote.Empty()
+	}
+	catalog, err := r.catalog.RefreshFor(ctx, r.Source.At, r.Life.Clock)
+	if err != nil || catalog.IsEmpty() && r.Source.IfArchived {
+		return o, err
+	}
+	r.catalog = catalog
+	viewOf := catalog.View
+	if r.Source.AllowPartial {
+		viewOf = catalog.PartialView
+	}
+	view, err := viewOf(r.Source.ClusterID, r.Source.At, r.Life.Clock().UnixMilli())
+	if err != nil {
+		return o, err
+	}
+	o = view.Origin(false)
+	if r.Archiver != nil {
+		target, err := r.Archiver.Remote.List(ctx)
+		if err != nil {
+			return o, err
+		}
+		o = view.Origin(target.HasCluster(o.Cluster))
+		if o.Generation > 0 {
+			err = r.checkNotOlder(ctx, target)
+		}
+		if err != nil {
+			return o, err
+		}
+	}
+	o.Asked = r.Source.At
+	if o.Generation > 0 {
+		err = r.checkEnded(ctx)
+	}
+	return o, err
+}
+
+// checkNotOlder fails if the archive that the new cluster is to continue has later tails than the source, which is then
+// a bucket that the old cluster has left. The source is listed last, so one bucket that grows is never taken for two.
+func (r *Restorer) checkNotOlder(ctx context.Context, target *archive.Catalog) error {
+	end := func(c *archive.Catalog) int64 {
+		return c.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail }).Through
+	}
+	if end(target) <= end(r.catalog) {
+		return nil
+	}
+	source, err := r.Source.Remote.List(ctx)
+	if err != nil || end(target) <= end(source) {
+		return err
+	}
+	return wording.Errorf("%w: {Options.RestoreFrom|--restore-from} ends at %s, but the cluster has gone on in {Options.Archive|--archive} until %s; restore from that one, "+
+		"or else archive to an empty directory or prefix", errs.Incompatible, archive.Format(end(source)), archive.Format(end(target)))
+}
+
+// checkEnded fails if a cluster of the archive still runs: if one of its members answers, or a tail arrives.
+func (r *Restorer) checkEnded(ctx context.Context) error {
+	const advice = "it is not restored a second time: stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}"
+	if len(r.catalog.Histories) == 0 { // a partial restore has found no placement, which a cluster that runs would send again
+		return nil
+	}
+	h := r.catalog.Histories[len(r.catalog.Histories)-1]
+	isOpen := func(m topology.Member) bool {
+		return m.Weight > 0 && (h.LastTail(m.UID) == nil || !h.LastTail(m.UID).Closed)
+	}
+	if !slices.ContainsFunc(h.Epoch.Members, isOpen) {
+		return nil
+	}
+	began, wasQuiet := run.Now(), r.quiet != nil && !hasNewTails(r.catalog, r.quiet)
+	if !wasQuiet && r.choice.Load().err == nil {
+		r.choice.Store(&choice{err: delay{errors.New("it is looking whether a cluster still writes to the archive")}})
+	}
+	if !wasQuiet && r.Store.Place() == nil {
+		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.Silence())
+	}
+	if addr := r.Cluster.FindMember(ctx, h.Epoch, dialFor); addr != "" {
+		return delay{wording.Errorf("a cluster that answers at %s still writes to the archive, and "+advice, addr)}
+	}
+	if wasQuiet {
+		return nil
+	}
+	_ = run.Pause(ctx, r.catalog.Silence()-run.Since(began))
+	listing, err := r.Source.Remote.List(ctx)
+	if err != nil {
+		return err
+	}
+	if hasNewTails(listing, r.catalog) {
+		return delay{wording.Errorf("a cluster still writes to the archive, and " + advice)}
+	}
+	r.quiet = r.catalog
+	return nil
+}
+
+func hasNewTails(now, before *archive.Catalog) bool {
+	return now.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && !before.Has(n) }).Cluster != ""
+}

@@ -1,0 +1,133 @@
+package archiver
+
+import (
+	"context"
+	"iter"
+	"math"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// uploadBytes is the size from which a base or patch takes no further partition, so that an error costs little.
+	uploadBytes = 256 << 20
+	// basePageBytes is the size of a base's pages. The blocks at both ends of a page are stored twice, so
+	// partitions of less than leastBlockBytes go as records.
+	basePageBytes, leastBlockBytes = 512 << 10, 48 << 10
+	// pageLooks is how many records the scan for one page may pass.
+	pageLooks = 4096
+)
+
+// A scanner reads partitions of the engine into an upload.
+type scanner struct {
+	*archive.Writer
+	store      *store.Store
+	blockBytes int // the most that a page gets
+	blocks     []byte
+}
+
+// scan makes one upload of the first partitions of a chore, and tells which it has.
+func (u *upkeep) scan(ctx context.Context, place *store.Place, c chore) (ring.Set, error) {
+	s := scanner{Writer: u.Remote.NewWriter(ctx, u.name(c.kind, u.surveyed.stream, u.collector.now())), store: u.store}
+	defer s.Abandon()
+	s.Epoch, s.Rest, s.ReadBack = place.Number, u.rest(ctx, c.job), true
+	if u.store.Engine().Metrics().TableBytes >= uint64(leastBlockBytes*place.Held.Len()) {
+		s.blockBytes = basePageBytes
+	}
+	if c.gap != nil {
+		s.GapStream, s.GapFrom = c.gap.Stream, c.gap.Through
+	}
+	done, began := place.Ring.NewSet(), u.store.Moment(0)
+	for p := range c.partitions.All() {
+		if s.Bytes >= uploadBytes {
+			break
+		}
+		if err := s.partition(place, p, c.gap); err != nil {
+			return nil, err
+		}
+		done.Add(p)
+	}
+	if u.store.Moment(0) != began || done.Overlaps(u.store.Damage.Incomplete()) || c.gap != nil && u.store.Hold.Point() != c.gap {
+		return nil, errInterrupted
+	}
+	s.Through, s.Clock = u.collector.now(), u.store.Clock.Last()
+	if _, err := s.Finish(); err != nil {
+		return nil, err
+	}
+	u.tails.scanned.Store(s.Through)
+	u.life.Logger.Debug("kvstore: archived", "kind", c.kind, "partitions", done.Len(), "bytes", s.Bytes)
+	return done, nil
+}
+
+func (s *scanner) partition(place *store.Place, p int, gap *store.HoldPoint) error {
+	floor := s.store.Horizons.At(p).Recorded
+	if gap != nil {
+		floor = gap.Horizons[p]
+	}
+	lo, hi := place.Tokens(p)
+	end := s.store.BeginScan(lo, hi)
+	for lo <= hi {
+		page, err := s.page(lo, hi, floor)
+		if err != nil {
+			return errs.FromEngine(err)
+		}
+		if s.Kind == archive.Base || s.Pending() >= archive.PageBytes {
+			err = s.EndPage(page)
+		}
+		if err == nil {
+			err = s.Rest()
+		}
+		if err != nil {
+			return err
+		}
+		lo = page.Hi + 1
+	}
+	if s.Kind == archive.Patch && gap == nil { // deletes up to there may have been purged meanwhile
+		floor = max(floor, s.store.Horizons.At(p).Recorded)
+	}
+	s.Extend(p, floor, gap != nil)
+	return end()
+}
+
+// page reads from the token lo on, and gives the blocks and the range that it has read.
+func (s *scanner) page(lo, hi, floor uint64) (page lsm.Blocks, err error) {
+	if s.Kind == archive.Patch {
+		page.Hi, err = s.records(s.store.Engine().ScanAbove(lo, hi, store.HorizonDot(floor)), floor, hi)
+		return page, err
+	}
+	want := lsm.Blocks{Lo: lo, Hi: hi, Floor: store.HorizonDot(math.MaxUint64), Encoded: s.blocks[:0]}
+	err = s.store.Engine().Export(want, s.blockBytes, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) (err error) {
+		page, s.blocks = got, got.Encoded
+		page.Hi, err = s.records(rest, 0, got.Hi)
+		return err
+	})
+	return page, err
+}
+
+// records adds those of a scan that are above floor, and gives the token up to which it has come.
+func (s *scanner) records(scan iter.Seq2[lsm.Record, error], floor, hi uint64) (uint64, error) {
+	limit, looks, last := archive.PageBytes, pageLooks, uint64(0)
+	if len(s.blocks) > 0 { // a page that ends before its blocks do has stored the rest of them in vain
+		limit, looks = 8*basePageBytes, math.MaxInt
+	}
+	for rec, err := range scan {
+		if err == nil && rec.Token != last && (s.Pending() >= limit || looks <= 0) {
+			return rec.Token - 1, nil
+		}
+		if err == nil && rec.Kind == lsm.Causal && floor > 0 && rec.Max.Stamp > floor { // it may have siblings in tables that were skipped
+			rec, err = s.store.ReadWhole(rec)
+		}
+		if err != nil {
+			return 0, err
+		}
+		if rec.Max.Stamp > floor {
+			s.Add(&rec)
+		}
+		looks, last = looks-1, rec.Token
+	}
+	return hi, nil
+}

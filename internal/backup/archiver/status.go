@@ -1,0 +1,222 @@
+package archiver
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/replica"
+)
+
+// opArchive asks a member how far it has archived. The request is a read request, whose key is a time of 8 bytes
+// through which the member is to upload a tail, and then the UIDs of any members that are to survey. The reply head
+// is followed by a report in JSON.
+const opArchive replica.Op = 52
+
+const (
+	reportWait = 500 * time.Millisecond
+	// maxSpans bounds the covered times in a report. The oldest ones are left out.
+	maxSpans = 32
+)
+
+// A report is what a member says of its part. Its times are those of package archive.
+type report struct {
+	// Through is the end of its last tail. Current is that, or the present time if it has been idle since.
+	Through, Current int64
+	// Stream is that of the tail. Version 0.4.0 tells neither that nor Witnesses.
+	Stream uint64
+	// Since and Witnesses are as in a verdict, if that still holds, and Placement is what it holds for.
+	Since     int64
+	Witnesses []uint64
+	Placement uint64
+	// Able says that it could upload a base.
+	Able bool
+	// Covered is what it has found at the time Surveyed.
+	Covered  archive.Spans
+	Surveyed int64
+	Fault    string
+}
+
+func (a *Archiver) report() report {
+	last, known := a.lastTail(), a.verdict()
+	r := report{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Surveyed: known.at,
+		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
+	if last.Idle {
+		now := a.collector.now() // first, so that no write before it is overlooked
+		if !a.collector.hasNews() && a.lastTail() == last {
+			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
+		}
+	}
+	if known.situation == (situation{last.Stream, a.collector.placement()}) {
+		r.Since, r.Witnesses = known.since, known.witnesses
+	}
+	failed := cmp.Or(a.fault(sending), a.fault(mending))
+	r.Able = failed == nil && !a.store.Damage.Any()
+	if failed == nil && a.Ties.get().PutBack != 0 {
+		failed = errPutBack
+	}
+	if fault := cmp.Or(failed, a.fault(finding), a.fault(surveying), a.fault(returning), a.fault(tidying)); fault != nil {
+		r.Fault = strings.TrimPrefix(fault.Error(), "kvstore: ")
+	}
+	return r
+}
+
+func (a *Archiver) answer(_ *cluster.View, key []byte) []byte {
+	if len(key) >= 8 {
+		a.want(int64(binary.LittleEndian.Uint64(key)))
+	}
+	for i := 8; i+8 <= len(key); i += 8 {
+		if binary.LittleEndian.Uint64(key[i:]) == a.store.Self.UID && a.lastTail().Through != 0 {
+			a.upkeep.urged.Store(true)
+			a.upkeep.wake.Set()
+		}
+	}
+	head := a.store.Head(replica.OK)
+	text, _ := json.Marshal(a.report()) // it never fails
+	return append(head.AppendHead(nil), text...)
+}
+
+// want has this node upload a tail through a time, unless that is ahead of all clocks.
+func (a *Archiver) want(through int64) {
+	if last := a.lastTail().Through; last != 0 && through > max(last, a.tails.wanted.Load()) {
+		a.tails.wanted.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
+		a.tails.wake.Set()
+	}
+}
+
+// ask gives the reports in the order of v.Nodes. That of a member which does not answer is empty.
+func (a *Archiver) ask(ctx context.Context, v *cluster.View, wanted int64, urged ...uint64) []report {
+	key, own := binary.LittleEndian.AppendUint64(nil, uint64(wanted)), make(chan cluster.Answer, 1)
+	for _, uid := range urged {
+		key = binary.LittleEndian.AppendUint64(key, uid)
+	}
+	own <- cluster.Answer{Body: a.answer(v, key)}
+	reports := make([]report, len(v.Nodes))
+	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportWait+a.cluster.Distance(v)))(ctx) {
+		_, text, err := replica.CutReply(answer.Body)
+		if answer.Err == errs.Older && v.HoldsData(i) {
+			reports[i].Fault = wording.For(ctx).Of("it keeps no archive; give all members the same {Options.Archive|--archive}")
+		} else if answer.Err == nil && err == nil {
+			_ = json.Unmarshal(text, &reports[i]) // what does not decode stays empty
+		}
+	}
+	return reports
+}
+
+// A Status is kvstore.ArchiveStatus.
+type Status struct {
+	From, Until int64
+	Behind      time.Duration
+	Gaps        archive.Spans
+	Fault       string
+}
+
+// Status asks the members. It makes no request to the bucket.
+func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
+	reports := a.ask(ctx, v, 0)
+	covered := slices.MaxFunc(reports, func(x, y report) int { return cmp.Compare(x.Surveyed, y.Surveyed) }).Covered
+	placement, since := archive.PlacementOf(v.Epoch), int64(1)
+	var streams []uint64
+	for i := range reports {
+		r := &reports[i]
+		if r.Stream != 0 {
+			streams = append(streams, r.Stream)
+		}
+		if r.Placement != placement {
+			r.Since = 0
+		}
+		since = max(since, r.Since)
+		if r.Fault != "" && (s.Fault == "" || v.Nodes[i].Local()) {
+			s.Fault = fmt.Sprintf("%s: %s", v.Nodes[i].ID, r.Fault)
+		}
+	}
+	until := promised(v, reports, func(r *report) int64 { return r.Current })
+	uploaded := promised(v, reports, func(r *report) int64 { return r.Through })
+	a.mu.Lock()
+	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.told)) > a.Keep {
+		a.mu.told, a.mu.uploaded = 0, 0 // members that have left since may have pruned that time
+	}
+	a.mu.uploaded = max(a.mu.uploaded, uploaded)
+	// A node that was idle no longer counts as having been so if its stream breaks off, by a crash or a bucket that fails.
+	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
+	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
+		a.mu.told = a.mu.uploaded
+	}
+	a.mu.told, a.mu.streams = max(a.mu.told, until), streams
+	s.Until, s.Gaps = max(a.mu.told, covered.Last()), covered.Gaps()
+	a.mu.Unlock()
+	s.From, s.Behind = min(since, s.Until), max(a.store.Clock.Time().Sub(archive.Time(s.Until)), 0)
+	if len(covered) > 0 {
+		s.From = covered[0].From
+	}
+	if ahead := archive.Time(s.Until).Sub(a.cluster.Time()); ahead > time.Minute {
+		s.Fault = cmp.Or(s.Fault, fmt.Sprintf("its times are %v ahead, since clocks were put back; until they have caught up, add that to a time that you ask for", ahead.Round(time.Second)))
+	}
+	if s.Until == 0 {
+		s.Behind = run.Since(a.opened)
+	}
+	return s
+}
+
+// promised is the latest time for which the witnesses of some member's survey testify. Those of two surveys do not add
+// up, since they may count for different bases. reach gives the time of one owner.
+func promised(v *cluster.View, reports []report, reach func(*report) int64) (until int64) {
+	var sinceOfOlder int64 // no survey can name a member of version 0.4.0, so that one speaks for itself
+	for _, r := range reports {
+		if r.Stream == 0 {
+			sinceOfOlder = max(sinceOfOlder, r.Since)
+		}
+	}
+	for i, survey := range reports {
+		agrees := func(r report) bool { return r.Since == survey.Since && slices.Equal(r.Witnesses, survey.Witnesses) }
+		if survey.Since == 0 || slices.ContainsFunc(reports[:i], agrees) {
+			continue
+		}
+		times := make([]int64, len(reports))
+		for j, r := range reports {
+			isWitness := r.Since != 0 && (r.Stream == 0 || slices.Contains(survey.Witnesses, r.Stream))
+			if isWitness && r.Through >= max(survey.Since, sinceOfOlder) {
+				times[j] = reach(&r)
+			}
+		}
+		until = max(until, testified(v, times))
+	}
+	return until
+}
+
+// testified is the latest time that enough owners of every partition have reached. reached is in the order of v.Nodes.
+func testified(v *cluster.View, reached []int64) int64 {
+	until := int64(math.MaxInt64)
+	var times []int64
+	seen := map[uint64]bool{}
+	for p := range v.Ring.Partitions() {
+		var owners uint64
+		for _, i := range v.Ring.Owners(p) {
+			owners += run.Mix(uint64(i))
+		}
+		if seen[owners] && !v.Moving(p) {
+			continue
+		}
+		seen[owners] = true
+		for _, owners := range append(v.Quorums(v.Ring.Owners(p)), v.Target().Owners(p)) {
+			times = times[:0]
+			for _, i := range owners {
+				times = append(times, reached[i])
+			}
+			slices.Sort(times)
+			until = min(until, times[len(times)-archive.Witnesses(len(times))])
+		}
+	}
+	return until
+}

@@ -1,0 +1,250 @@
+package archiver
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/store"
+)
+
+const (
+	firstRetry, lastRetry = 100 * time.Millisecond, 2 * time.Second
+	// refusedRetry follows an error that needs an operator, such as a wrong key.
+	refusedRetry = time.Minute
+	// After the last write come emptyTails without records, each twice as late as the one before. The last one
+	// says that the node is idle.
+	emptyTails = 3
+	// holdEvery is the least time between two moves of the hold, each of which writes a file.
+	holdEvery = 10 * time.Second
+)
+
+// An occasion says when flush makes a tail.
+type occasion int
+
+const (
+	ifWritten occasion = iota
+	always
+	closing
+)
+
+// tails uploads the collector's batches, one at a time.
+type tails struct {
+	*Archiver
+	wake    run.Signal
+	wanted  atomic.Int64  // a member waits for a tail through this time
+	scanned atomic.Int64  // see archive.Header
+	mended  atomic.Uint64 // the stream before which no gap is left to bridge
+	// overflowed is the stream that has begun after records were dropped, until the archive has made up for them.
+	overflowed atomic.Uint64
+	// connected says that the bucket has admitted this node, and has the placement called placed.
+	connected atomic.Bool
+
+	// busy is held across an upload, and guards what follows.
+	busy           run.Semaphore
+	left           store.HoldTail // by the last start
+	stream         store.HoldTail // as far as it is stored
+	placed         uint64
+	sending, spare *batch
+	empty          int // tails in a row
+	sentAt, heldAt time.Time
+}
+
+func (t *tails) loop() {
+	ctx, retry := t.life.Context(), firstRetry
+	for !t.life.Stopped() {
+		next := run.Now().Add(t.Every + t.store.Self.Jitter())
+		var err error
+		switch {
+		case !t.collector.hasHeld():
+		case t.cluster.Ready() || t.lastTail().Through != 0:
+			err = t.flush(ctx, ifWritten)
+			t.note(sending, err)
+		default:
+			next = run.Now().Add(firstRetry + t.store.Self.Jitter())
+		}
+		switch {
+		case err == nil:
+			retry = firstRetry
+			_, _ = run.Wait(ctx, next, t.wake)
+		case errs.Is(err, errs.Incompatible):
+			t.life.Pause(refusedRetry)
+		default:
+			t.upkeep.urged.Store(true)
+			t.life.Pause(retry)
+			retry = min(2*retry, lastRetry)
+		}
+	}
+}
+
+// flush stores all that the node has logged so far.
+func (t *tails) flush(ctx context.Context, when occasion) error {
+	if err := t.busy.LockBefore(ctx, run.Forever); err != nil {
+		return err
+	}
+	defer t.busy.Unlock()
+	if err := t.connect(ctx); err != nil {
+		return err
+	}
+	if when == closing {
+		t.Ties.change(func(r *remembered) { r.Closing = true })
+	}
+	if t.sending != nil {
+		if err := t.send(ctx, false); err != nil {
+			return err
+		}
+	}
+	var hold *store.HoldPoint
+	if when == closing || run.Since(t.heldAt) >= holdEvery {
+		hold, t.heldAt = t.store.Hold.Now(), run.Now()
+	}
+	if when == ifWritten && !t.isDue() {
+		t.moveHold(hold)
+		return nil
+	}
+	t.sending = t.collector.cut(t.spare)
+	if !t.sending.full { // else the horizons may have passed records that were dropped, and a patch from there would lack them
+		t.sending.hold = hold
+	}
+	t.wake.Clear()
+	if !t.sending.follows {
+		t.beginStream(t.sending)
+	}
+	return t.send(ctx, when == closing)
+}
+
+func (t *tails) isDue() bool {
+	pause := t.Every<<t.empty - t.Every/2
+	if t.empty == emptyTails {
+		pause = archive.Heartbeat
+	}
+	return t.collector.hasNews() || run.Since(t.sentAt) >= pause || t.stream.Through < t.wanted.Load()
+}
+
+// connect makes sure that the bucket is this cluster's.
+func (t *tails) connect(ctx context.Context) error {
+	if t.connected.Load() {
+		return nil
+	}
+	epoch := t.store.Place().Epoch
+	origin, err := archive.ParseOrigin(epoch.Origin)
+	if err != nil {
+		return err
+	}
+	listing, err := t.Remote.List(ctx)
+	if err != nil {
+		return err
+	}
+	if err := listing.Admits(ctx, archive.ClusterOf(epoch), origin); err != nil {
+		return err
+	}
+	// The directory may be an older copy, or the bucket another one than last time.
+	last := listing.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.store.Self.UID })
+	t.compareBucket(listing, archive.ClusterOf(epoch))
+	if err := t.compareDirectory(ctx, last); err != nil {
+		return err
+	}
+	t.left.Closed = t.left.Closed && last.Stream == t.left.Stream && last.Through == t.left.Through
+	t.placed = 0
+	t.connected.Store(true)
+	return nil
+}
+
+// beginStream begins one with the batch, or goes on with the one that the last start has closed.
+func (t *tails) beginStream(b *batch) {
+	stream := t.draw()
+	if t.stream.Stream != 0 {
+		t.overflowed.Store(stream)
+		t.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
+			"from", archive.Format(t.stream.Through), "until", archive.Format(b.marks[0].Time))
+	}
+	t.stream = store.HoldTail{Stream: stream, Began: b.marks[0].Time}
+	if t.left.Closed {
+		t.stream, b.marks[0].Time = t.left, t.left.Through
+	}
+	t.left = store.HoldTail{}
+}
+
+func (t *tails) send(ctx context.Context, closed bool) error {
+	b := t.sending
+	if err := t.sendPlacements(ctx, b); err != nil {
+		return err
+	}
+	empty := min(t.empty+1, emptyTails)
+	if b.hasNews() {
+		empty = 0
+	}
+	w := t.Remote.NewWriter(ctx, t.name(archive.Tail, t.stream.Stream, b.marks[0].Time))
+	defer w.Abandon()
+	w.Through = b.through
+	w.Header = archive.Header{Began: t.stream.Began, Marks: b.marks, Idle: empty == emptyTails && !closed, Closed: closed,
+		Every: t.Every.Milliseconds(), Keep: t.Keep.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.store.Clock.Last(),
+		Start: t.store.Self.Actor, Reached: t.store.Clock.Reached()}
+	pause := t.pacer(ctx)
+	w.Rest = func() error {
+		if t.collector.isFilling() { // an overflow would cost the writers more
+			return nil
+		}
+		return pause(pace.Archive)
+	}
+	if err := w.AddBuffer(&b.Buffer); err != nil {
+		return err
+	}
+	u, err := w.Finish()
+	if err != nil {
+		return err
+	}
+	t.stream.Through, t.stream.Closed = b.through, closed
+	t.sending, t.spare, t.empty, t.sentAt = nil, b, empty, run.Now()
+	if u.Idle {
+		t.spare = new(batch)
+	}
+	t.mu.Lock()
+	t.mu.last, t.mu.fresh = u, append(t.mu.fresh, u)
+	t.mu.Unlock()
+	t.collector.sent(u.Idle)
+	t.upkeep.wake.Set()
+	t.moveHold(b.hold)
+	t.Ties.change(func(r *remembered) { r.Stored, r.Directory = true, t.Remote.Directory() })
+	return nil
+}
+
+// sendPlacements uploads those that the batch refers to. Reading them back shows at each start whether the bucket
+// keeps what it gets.
+func (t *tails) sendPlacements(ctx context.Context, b *batch) error {
+	for i, m := range b.marks {
+		if m.Placement <= t.placed {
+			continue
+		}
+		w := t.Remote.NewWriter(ctx, t.name(archive.Placement, m.Placement, b.through))
+		w.ReadBack = true
+		w.Topology, _ = b.epochs[i].AppendBinary(nil) // it never fails
+		if _, err := w.Finish(); err != nil {
+			return err
+		}
+		t.placed = m.Placement
+	}
+	return nil
+}
+
+// moveHold lets compactions purge up to a point before which all is stored, unless a gap has yet to be bridged.
+func (t *tails) moveHold(to *store.HoldPoint) {
+	old := t.store.Hold.Point()
+	switch {
+	case to == nil:
+		return
+	case old == nil:
+	case old.Stream != t.stream.Stream && t.mended.Load() != t.stream.Stream:
+		return
+	case old.Stream == t.stream.Stream && old.Epoch == to.Epoch && slices.Equal(old.Horizons, to.Horizons) && !t.stream.Closed:
+		return
+	}
+	t.stream.Epoch = to.Epoch
+	to.HoldTail = t.stream
+	t.store.Hold.Keep(to)
+}

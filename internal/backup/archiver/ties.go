@@ -1,0 +1,168 @@
+package archiver
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+)
+
+// This file notices that the directory and the archive have gone separate ways: the directory is an older copy, so the
+// archive has writes that the cluster may have given up (rule: archive-follows), or the archive has lost the node's objects.
+
+const keyTies = "archive/ties"
+
+// Ties are what a directory remembers of its archive. They are among the node's own keys, so a copy has those of its moment.
+type Ties struct {
+	store *store.Store
+	mu    struct {
+		sync.Mutex
+		remembered
+	}
+}
+
+type remembered struct {
+	// Start is the last one that has archived, and no tail of another start is as late as Since.
+	Start uint64
+	Since int64
+	// Ceiling is that of the clock when that start had ended, or 0 while it lasts.
+	Ceiling uint64
+	// Closing says that that start has come to its last tail.
+	Closing bool
+	// Stored says that a tail has arrived, in the archive with this Directory if it has one.
+	Stored    bool
+	Directory string
+	// IsBackup says that the directory was one, and has not been compared with the archive since.
+	IsBackup bool
+	// PutBack is a time after all writes that the directory may have lost by being a copy. It is 0 once bases have passed it.
+	PutBack int64
+}
+
+// OpenTies notes what only this start can know. It is for nodes without an archive too, which may get theirs back later.
+func OpenTies(st *store.Store) *Ties {
+	t := &Ties{store: st}
+	_ = json.Unmarshal(st.Keys.Get(keyTies), &t.mu.remembered) // without any the node has never archived
+	t.change(func(r *remembered) {
+		r.IsBackup = r.IsBackup || st.Self.FromCopy
+		if r.Start != 0 && r.Ceiling == 0 {
+			r.Ceiling = max(st.Clock.OldCeiling(), 1)
+		}
+	})
+	return t
+}
+
+func (t *Ties) get() remembered {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.mu.remembered
+}
+
+// change also saves. A full disk must not stop the archive, so after a failure the change holds for this start only.
+func (t *Ties) change(edit func(*remembered)) {
+	t.mu.Lock()
+	before := t.mu.remembered
+	edit(&t.mu.remembered)
+	after := t.mu.remembered
+	t.mu.Unlock()
+	if after != before {
+		text, _ := json.Marshal(after) // it never fails
+		_ = t.store.Keys.Set(store.Bytes(keyTies, text))
+	}
+}
+
+// isBehind reports whether a tail of this node comes from a later state of the directory than the present one.
+func (r remembered) isBehind(tail *archive.Upload) bool {
+	if tail.Start == r.Start {
+		return tail.Reached > r.Ceiling || tail.Closed && !r.Closing
+	}
+	return tail.Start != 0 && tail.Through >= r.Since
+}
+
+var errPutBack = errors.New("kvstore: this node runs on an older copy of its directory, so its uploads count only after new bases; " +
+	"these follow within minutes if all owners are up")
+
+// compareDirectory finds out, once in a start, whether the directory was put back. last is the node's newest tail, if it has any.
+func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
+	known := t.Ties.get()
+	if known.Start == t.store.Self.Actor {
+		return nil
+	}
+	isOlder := last.Cluster != "" && known.IsBackup
+	if last.Cluster != "" && !isOlder {
+		tail, err := t.Remote.Head(ctx, last)
+		if _, flawed := errors.AsType[*archive.Flaw](err); err != nil && !flawed {
+			return err
+		}
+		isOlder = err == nil && known.isBehind(tail)
+	}
+	if isOlder || known.IsBackup || known.PutBack != 0 {
+		if err := t.compareMembers(ctx); err != nil {
+			return err
+		}
+	}
+	if isOlder {
+		if err := t.store.Hold.Release(); err != nil { // no patch may bridge from the tails that were given up
+			return err
+		}
+		t.left = store.HoldTail{}
+		t.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
+	}
+	now := max(t.collector.now(), last.Through+1)
+	t.Ties.change(func(r *remembered) {
+		r.Start, r.Since = t.store.Self.Actor, now
+		r.Ceiling, r.Closing, r.IsBackup = 0, false, false
+		if isOlder {
+			r.PutBack = now
+		}
+	})
+	return nil
+}
+
+// compareMembers fails if the whole cluster has gone back behind a change of its members. No base can mend that,
+// since the archive would go on expecting the tails of the later owners.
+func (t *tails) compareMembers(ctx context.Context) error {
+	catalog, err := t.Remote.Empty().Refresh(ctx)
+	if err != nil {
+		return err
+	}
+	epoch := t.store.Place().Epoch
+	if h := catalog.History(archive.ClusterOf(epoch)); h != nil && !h.LeadsTo(epoch) {
+		return wording.Errorf("%w: the cluster was put back to before a change of its members, which its archive cannot follow; "+
+			"give all members an empty directory or prefix as {Options.Archive|--archive}", errs.Incompatible)
+	}
+	return nil
+}
+
+// compareBucket tells if the archive has nothing of the cluster, although this node has archived before. Another bucket is
+// taken for the operator's choice. The same directory is more likely the mount point of a volume that is missing.
+func (t *tails) compareBucket(listing *archive.Catalog, cluster string) {
+	known, dir := t.Ties.get(), t.Remote.Directory()
+	switch {
+	case listing.HasCluster(cluster) || !known.Stored && t.left.Stream == 0:
+	case dir != "" && dir == known.Directory:
+		t.note(finding, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; see that its volume is mounted, and restart this node", dir))
+	default:
+		t.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; unless that is meant, check its address and volume")
+	}
+}
+
+// compareSource tells if a service that is to come back by itself would look for another archive than this one.
+func (u *upkeep) compareSource(ctx context.Context, last *archive.Upload) {
+	if u.ComesBackFrom == nil || u.sourceCompared {
+		return
+	}
+	_, err := u.ComesBackFrom.Head(ctx, last.Name)
+	if err == nil {
+		u.sourceCompared = true
+		u.note(returning, nil)
+	} else if _, flawed := errors.AsType[*archive.Flaw](err); flawed {
+		u.note(returning, wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, so the cluster would not come back "+
+			"after a stop of all instances; give it the same bucket and keys as {Options.Archive|--archive}"))
+	}
+}

@@ -1,0 +1,266 @@
+package archiver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// A survey reads the new heads of all owners, so the pause between two is one of these times the number of owners.
+	busySurvey, idleSurvey = 15 * time.Second, 8 * time.Hour
+	// A node whose tails do not count, or that waits for a member's, pauses for a quarter of the time that this has
+	// lasted, within these bounds.
+	soonestLook, latestLook = 250 * time.Millisecond, time.Minute
+	// A node counts as busy for so long after a write, by when the horizon has passed that.
+	busyFor = 2 * time.Minute
+)
+
+// errInterrupted ends routine work when a survey is more urgent.
+var errInterrupted = errors.New("kvstore: interrupted")
+
+// A situation is what a survey's verdict holds for.
+type situation struct{ stream, placement uint64 }
+
+// upkeep does all but tails. Its fields are owned by loop, and after that by Close.
+type upkeep struct {
+	*Archiver
+	wake run.Signal
+	// urged says that a survey is due, since an upload has failed or another member has made a base. Anybody may set it.
+	urged atomic.Bool
+
+	catalog *archive.Catalog
+	pruner  archive.Pruner
+
+	surveyed   situation
+	surveyedAt time.Time
+	unsoundAt  time.Time // since when some tails of this node do not count, or zero
+	wroteAt    time.Time
+	unfinished bool              // the last survey has left work
+	patched    ring.Set          // the partitions of which it has made a patch in the surveyed situation
+	own        []*archive.Upload // the tails of that stream
+
+	madeBase bool      // since the last survey that has left nothing to do
+	toUrge   []uint64  // the members that may not know yet that their tails do not count for it
+	remindAt time.Time // or zero
+
+	glancedAt      time.Time
+	sourceCompared bool
+}
+
+func (a *Archiver) situation() situation {
+	return situation{a.lastTail().Stream, a.collector.placement()}
+}
+
+func (u *upkeep) loop() {
+	ctx := u.life.Context()
+	for next := run.Forever; ; next = u.nextSurvey() {
+		wakeAt := next
+		if !u.remindAt.IsZero() && u.remindAt.Before(next) {
+			wakeAt = u.remindAt
+		}
+		_, _ = run.Wait(ctx, wakeAt, u.wake)
+		if u.life.Stopped() {
+			return
+		}
+		urged := u.urged.Swap(false)
+		isDue := urged || u.situation() != u.surveyed || !run.Now().Before(next)
+		if !isDue {
+			isDue = u.glance(ctx)
+		}
+		if isDue {
+			u.attend(ctx)
+		} else if !u.remindAt.IsZero() && !run.Now().Before(u.remindAt) {
+			u.remind(ctx, u.cluster.View(), run.Since(u.surveyedAt))
+		}
+		u.takeFresh()
+		if archive.NextFold(u.own, false, u.Keep) != nil {
+			var err error
+			u.own, err = u.fold(ctx, u.own, false)
+			u.noteTidying(ctx, err)
+		}
+	}
+}
+
+// glance lists the bucket after the heartbeat of an idle node, whose surveys are hours apart. It reports
+// whether another cluster has written there, or an upload has gone that no other node may have folded.
+func (u *upkeep) glance(ctx context.Context) (changed bool) {
+	last := u.lastTail()
+	if !last.Idle || min(run.Since(u.surveyedAt), run.Since(u.glancedAt)) < archive.Heartbeat/2 {
+		return false
+	}
+	u.glancedAt = run.Now()
+	listing, err := u.Remote.Glance(ctx, last.Name)
+	if err != nil {
+		return false // the next heartbeat shows whether the bucket is in trouble
+	}
+	foreign := listing.Newest(func(n archive.Name) bool { return n.Cluster != last.Cluster && !u.catalog.Has(n) })
+	gone := u.catalog.Newest(func(n archive.Name) bool {
+		return n.Cluster == last.Cluster && n.Kind != archive.Tail && !listing.Has(n)
+	})
+	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(u.own, func(t *archive.Upload) bool { return !listing.Has(t.Name) })
+}
+
+func (u *upkeep) nextSurvey() time.Time {
+	owners := time.Duration(u.store.Place().Voters())
+	pause := idleSurvey * owners
+	switch {
+	case u.unfinished:
+		pause = 0
+	case !u.unsoundAt.IsZero():
+		pause = backOff(u.surveyedAt.Sub(u.unsoundAt))
+	case u.surveyedAt.Sub(u.wroteAt) < busyFor:
+		pause = busySurvey * owners
+	}
+	return u.surveyedAt.Add(min(pause, max(archive.Grace(u.Keep), time.Second)) + u.store.Self.Jitter())
+}
+
+// backOff is the pause before another look at something that has been amiss for so long.
+func backOff(lasted time.Duration) time.Duration { return min(max(lasted/4, soonestLook), latestLook) }
+
+// attend surveys the archive and does a bounded part of what it needs.
+func (u *upkeep) attend(ctx context.Context) {
+	defer func() { u.surveyedAt = run.Now() }()
+	v := u.cluster.View()
+	reports := u.ask(ctx, v, u.collector.now())
+	s, err := u.survey(ctx, v, reports)
+	if err == nil {
+		err = u.mend(ctx, s)
+	}
+	u.note(mending, err)
+	if err != nil {
+		u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
+		return
+	}
+	if u.unfinished || !u.unsoundAt.IsZero() {
+		return
+	}
+	if u.madeBase {
+		_, u.toUrge = s.witnesses()
+		u.madeBase = false
+	}
+	u.remind(ctx, v, 0)
+	if s.isJanitor() {
+		u.noteTidying(ctx, u.tidy(ctx, v, s.history))
+	}
+}
+
+// remind asks the members for what this node's verdict needs of them: idle ones have yet to testify for its time, and
+// those whose tails a new base has left out have to survey. Neither would do so for a long time by itself, so
+// a member that is out of reach is asked again. waited is how long that has gone on.
+func (u *upkeep) remind(ctx context.Context, v *cluster.View, waited time.Duration) {
+	since, isOwed := u.verdict().since, false
+	var unheard []uint64
+	for i, r := range u.ask(ctx, v, since, u.toUrge...) {
+		isOwed = isOwed || v.HoldsData(i) && r.Through < since
+		if uid := v.Nodes[i].UID; r.Through == 0 && slices.Contains(u.toUrge, uid) {
+			unheard = append(unheard, uid)
+		}
+	}
+	u.toUrge, u.remindAt = unheard, time.Time{}
+	if isOwed {
+		u.remindAt = run.Now().Add(backOff(waited) + u.store.Self.Jitter())
+	}
+}
+
+// noteTidying has the next survey make up for an object that a fold or pruning has found flawed.
+func (u *upkeep) noteTidying(ctx context.Context, err error) {
+	if flaw, ok := errors.AsType[*archive.Flaw](err); ok {
+		var without *archive.Catalog
+		without, err = u.catalog.Without(ctx, flaw)
+		u.catalog, u.own, u.unfinished = cmp.Or(without, u.catalog), nil, err == nil
+	}
+	u.note(tidying, err)
+}
+
+// tidy prunes the archive, and folds the tails of streams that have ended, also those of earlier clusters.
+func (u *upkeep) tidy(ctx context.Context, v *cluster.View, h *archive.History) error {
+	u.pruner.Rest = u.rest(ctx, pace.Routine)
+	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.verdict().at); err != nil {
+		return err
+	}
+	ended := map[uint64][]*archive.Upload{}
+	for _, t := range h.Tails {
+		if v.Node(t.UID) == nil || h.LastTail(t.UID).Stream != t.Stream {
+			ended[t.Stream] = append(ended[t.Stream], t)
+		}
+	}
+	if all := u.catalog.Histories; all[len(all)-1] == h && u.catalog.Forked() == nil {
+		for _, earlier := range all[:len(all)-1] {
+			for _, t := range earlier.Tails {
+				ended[t.Stream] = append(ended[t.Stream], t)
+			}
+		}
+	}
+	for _, stream := range slices.Sorted(maps.Keys(ended)) {
+		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return u.pruner.Deleted(t.Name) })
+		if _, err := u.fold(ctx, left, true); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeFresh adds the tails since the last survey to own.
+func (u *upkeep) takeFresh() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, t := range u.mu.fresh {
+		if t.Stream == u.surveyed.stream && (len(u.own) == 0 || t.From >= u.own[len(u.own)-1].Through) {
+			u.own = append(u.own, t)
+		}
+		if t.Bytes > 0 {
+			u.wroteAt = run.Now()
+		}
+	}
+	u.mu.fresh = nil
+}
+
+// fold makes fewer of the tails of one stream, and gives those.
+func (u *upkeep) fold(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
+	for {
+		some := archive.NextFold(tails, ended, u.Keep)
+		if some == nil {
+			return tails, nil
+		}
+		folded, err := u.Remote.Fold(ctx, some, u.draw(), u.rest(ctx, pace.Routine))
+		if err != nil {
+			return tails, err
+		}
+		for i := 0; i < len(some) && err == nil; i++ {
+			err = u.Remote.Delete(ctx, some[i])
+		}
+		first := slices.Index(tails, some[0])
+		tails = slices.Replace(tails, first, first+len(some), folded)
+		if err != nil || !ended && !u.unfinished && run.Now().After(u.nextSurvey()) {
+			return tails, err
+		}
+	}
+}
+
+// rest is a pacer that also ends the job when a survey is more urgent, and hurries it while tails wait to be folded.
+func (u *upkeep) rest(ctx context.Context, job pace.Job) func() error {
+	pause := u.pacer(ctx)
+	return func() error {
+		if u.situation() != u.surveyed {
+			return errInterrupted
+		}
+		u.mu.Lock()
+		waiting := len(u.mu.fresh)
+		u.mu.Unlock()
+		if waiting > archive.FoldTails {
+			return pause(pace.Archive)
+		}
+		return pause(job)
+	}
+}

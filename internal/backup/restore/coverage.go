@@ -1,0 +1,198 @@
+package restore
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+// A Verdict says how much of a cluster some copies hold together.
+//
+// A write at Quorum is on a majority of its owners, so N−W+1 complete owners have it between them,
+// whatever each of them missed. That is the measure of a heal, too.
+type Verdict struct {
+	// Missing partitions have no owner that has kept its data. Short ones have too few complete owners.
+	Missing, Short int
+	// AsOf is the moment before which no write at Quorum can be missing, if there are no Gaps.
+	AsOf time.Time
+	// Gaps say why acknowledged writes may be missing, and Notes what else is worth knowing.
+	Gaps, Notes []string
+
+	newest *store.Contents
+}
+
+// Judge checks that the copies, of which there is at least one, can be restored together, and
+// judges what they hold.
+func Judge(copies []*store.Contents) (Verdict, error) {
+	newest := store.Newest(copies)
+	v := Verdict{newest: newest}
+	for _, c := range copies {
+		differs := func(e *topology.Epoch) bool { return e.Number == c.Place.Number && e.Hash() != c.Place.Hash() }
+		if c.Place.Cluster != v.newest.Place.Cluster || slices.ContainsFunc(newest.Chain, differs) {
+			return Verdict{}, fmt.Errorf("%w: %s and %s are of different clusters; restore each cluster by itself", errs.Incompatible, c.Dir, newest.Dir)
+		}
+	}
+	if v.newest.Place.Alone() && len(copies) > 1 { // it stores no horizons
+		return Verdict{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; name only the newest")
+	}
+	byMember := make([][]*store.Contents, len(v.newest.Place.Members))
+	for _, c := range copies {
+		uid := v.newest.Place.Successor(c.UID)
+		if i := slices.IndexFunc(v.newest.Place.Members, func(m topology.Member) bool { return m.UID == uid }); i >= 0 {
+			byMember[i] = append(byMember[i], c)
+		} else {
+			v.notef("%s is of %s, which is no member in epoch %d", c.Dir, c.Node, v.newest.Place.Number)
+		}
+	}
+	v.count(copies, byMember)
+	v.explain(copies, byMember)
+	return v, nil
+}
+
+// count sets Missing, Short and AsOf.
+func (v *Verdict) count(copies []*store.Contents, byMember [][]*store.Contents) {
+	r := v.newest.Place.Ring
+	missing, complete := r.Select(func(int) bool { return true }), map[*store.Contents]ring.Set{}
+	for _, c := range copies {
+		owned := c.Owned(v.newest)
+		missing, complete[c] = missing.Without(owned.Without(c.Lost)), owned.Without(c.Incomplete)
+	}
+	v.Missing = missing.Len()
+	var moments []time.Time
+	for p := range r.Partitions() {
+		short := false
+		for _, owners := range Quorums(r, p) {
+			var taken []time.Time // of the newest copy of each owner
+			for _, i := range owners {
+				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.Contents) bool {
+					// When there were more owners, a majority may have been without those that are left.
+					return !complete[c].Has(p) || len(c.Place.Ring.Owners(p)) > len(r.Owners(p))
+				})
+				if len(usable) > 0 {
+					taken = append(taken, slices.MaxFunc(usable, func(a, b *store.Contents) int { return a.Taken.Compare(b.Taken) }).Taken)
+				}
+			}
+			if !replica.Heals(len(owners), len(taken)) {
+				short = true
+				break
+			}
+			slices.SortFunc(taken, time.Time.Compare)
+			for replica.Heals(len(owners), len(taken)-1) {
+				taken = taken[1:]
+			}
+			moments = append(moments, taken[0])
+		}
+		if short && !missing.Has(p) {
+			v.Short++
+		}
+	}
+	if v.Missing+v.Short == 0 {
+		v.AsOf = slices.MinFunc(moments, time.Time.Compare)
+	}
+}
+
+// Quorums are the groups of a partition's owners of which a majority may have acknowledged a
+// write: all of them, and for LocalQuorum those in each data centre.
+func Quorums(r *ring.Ring, p int) [][]int32 {
+	owners, nodes := r.Owners(p), r.Nodes()
+	all := [][]int32{owners}
+	for _, i := range owners {
+		near := slices.DeleteFunc(slices.Clone(owners), func(j int32) bool { return nodes[j].DataCenter != nodes[i].DataCenter })
+		if near[0] == i && len(near) < len(owners) {
+			all = append(all, near)
+		}
+	}
+	return all
+}
+
+// explain sets Gaps and the rest of the Notes.
+func (v *Verdict) explain(copies []*store.Contents, byMember [][]*store.Contents) {
+	var absent []string
+	for i, of := range byMember {
+		switch id := v.newest.Place.Members[i].ID; {
+		case len(of) > 1:
+			v.notef("%s and %s are both of %s, which counts once", of[0].Dir, of[1].Dir, id)
+		case len(of) == 0 && !v.newest.Place.Standing(i).Lost:
+			absent = append(absent, id)
+		}
+	}
+	total, names := v.newest.Place.Ring.Partitions(), strings.Join(absent, ", ")
+	if v.Missing > 0 {
+		v.gapf("%d of %d partitions have no complete owner among the sources, so their keys may be missing", v.Missing, total)
+	}
+	if v.Short > 0 {
+		v.gapf("%d of %d partitions have only a minority of their owners complete among the sources, so acknowledged writes may be missing, and deleted keys back", v.Short, total)
+	}
+	switch {
+	case absent == nil:
+	case v.Gaps != nil:
+		v.gapf("there is no copy of %s", names)
+	case v.newest.Place.Sloppy:
+		v.gapf("there is no copy of %s, whose hints may be all that there is of a sloppy write", names)
+	default:
+		v.notef("there is no copy of %s; only writes below a quorum can be missing for that", names)
+	}
+	if v.Gaps != nil {
+		v.AsOf = time.Time{}
+	}
+	for _, c := range copies {
+		if c.Lacking > 0 {
+			v.notef("%s lacks data of %d of its %d partitions", c.Dir, c.Lacking, max(c.Lacking, c.Place.Held.Len()))
+		}
+		if c.Place.Number < v.newest.Place.Number {
+			v.notef("%s is of epoch %d, not %d; it counts for the partitions that %s owned in both", c.Dir, c.Place.Number, v.newest.Place.Number, c.Node)
+		}
+	}
+	if v.newest.Place.Move != nil {
+		v.notef("a move of %d partitions was under way; their old owners count", v.newest.Place.InMove.Len())
+	}
+}
+
+func (v *Verdict) gapf(format string, a ...any) { v.Gaps = append(v.Gaps, fmt.Sprintf(format, a...)) }
+
+func (v *Verdict) notef(format string, a ...any) {
+	v.Notes = append(v.Notes, fmt.Sprintf(format, a...))
+}
+
+// admit decides whether the copies are enough for a restore with these options, and logs what it
+// may lack.
+func admit(copies []*store.Contents, o Options, log *slog.Logger) error {
+	v, err := Judge(copies)
+	switch {
+	case err != nil:
+		return err
+	case v.Gaps != nil && o.Strict:
+		return wording.Errorf("%w; add copies of other nodes, or leave out {RestoreOptions.Strict|--strict}", v.Err())
+	case v.Missing > 0 && !o.AllowPartial:
+		return wording.Errorf("%w; add copies of other nodes, or {set RestoreOptions.AllowPartial|give --allow-partial} to restore what there is", v.Err())
+	case v.Gaps != nil:
+		log.Warn("kvstore: the restore may be partial: "+strings.Join(v.Gaps, "; "), "minority", v.Short, "missing", v.Missing, "partitions", v.newest.Place.Ring.Partitions())
+	}
+	for _, note := range v.Notes {
+		log.Warn("kvstore: restore: " + note)
+	}
+	return nil
+}
+
+// Err is nil if there are no gaps.
+func (v *Verdict) Err() error {
+	if v.Gaps == nil {
+		return nil
+	}
+	return gapError(strings.Join(v.Gaps, "; "))
+}
+
+// A gapError is errs.DataLoss in words of its own, since no copy need be damaged.
+type gapError string
+
+func (e gapError) Error() string { return "kvstore: " + string(e) }
+func (gapError) Unwrap() error   { return errs.DataLoss }

@@ -1,0 +1,197 @@
+package restore
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"iter"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/store/series"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+// Distinct leaves out the directories that were named before.
+func Distinct(dirs []string) (distinct []string) {
+	for _, dir := range dirs {
+		if !slices.ContainsFunc(distinct, func(seen string) bool { return path.Clean(seen) == path.Clean(dir) }) {
+			distinct = append(distinct, dir)
+		}
+	}
+	return distinct
+}
+
+// Options are those of kvstore.RestoreOptions that concern the sources.
+type Options struct {
+	Strict, AllowPartial bool
+	ColdDir              string
+	Before               time.Time
+}
+
+// Run makes cfg.Dir the only member of a new cluster, with the data of the directories
+// in from. See kvstore.Restore.
+func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
+	fsys, dir := cfg.FS, cfg.Dir
+	work, lockName := path.Join(dir, store.UnfinishedDir), path.Join(dir, ".restore.lock")
+	if err := checkEmpty(fsys, dir); err != nil {
+		return err
+	}
+	from, err := series.Choose(fsys, from, o.Before)
+	if err != nil {
+		return err
+	}
+	if err := vfs.MakeDir(fsys, dir); err != nil {
+		return errs.FromOpen(dir, err)
+	}
+	lock, err := fsys.Lock(lockName)
+	if err != nil {
+		return errs.FromOpen(dir, err)
+	}
+	defer lock.Close()
+	defer fsys.Remove(lockName)
+	if err := store.RemoveAll(fsys, work); err != nil {
+		return errs.FromOpen(dir, err)
+	}
+	defer store.RemoveAll(fsys, work)
+	s, err := store.OpenIdle(life, cfg, work)
+	if err != nil {
+		return errs.FromOpen(dir, err)
+	}
+	copies := path.Join(work, "sources")
+	err = fill(life, fsys, s, from, copies, o)
+	if err = cmp.Or(err, errs.FromEngine(s.Close())); err != nil {
+		return err
+	}
+	if err := cmp.Or(store.RemoveAll(fsys, copies), fsys.SyncDir(work)); err != nil {
+		return errs.FromOpen(dir, err)
+	}
+	if err := fsys.Rename(work, store.DataDir(dir)); err != nil {
+		return errs.FromOpen(dir, err)
+	}
+	if err := fsys.SyncDir(dir); err != nil {
+		return errs.FromOpen(dir, errors.Join(err, fsys.Rename(store.DataDir(dir), work)))
+	}
+	s.SaveIdentity([]*topology.Epoch{s.Place().Epoch})
+	life.Logger.Info("kvstore: restored as a new cluster", "directory", dir, "node", s.Self.ID, "from", from)
+	return nil
+}
+
+// fill fills an empty store. The sources get working directories under copies.
+func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies string, o Options) error {
+	var c Copies
+	defer c.Close()
+	err := c.open(life, fsys, s, from, copies, o.ColdDir, func(contents []*store.Contents) error { return admit(contents, o, life.Logger) })
+	if err != nil {
+		return err
+	}
+	sources, old := c.sources, c.Epoch
+	var ceiling uint64
+	// One slice of the engine at a time, since Ingest keeps the indexes of all its tables.
+	const width = 1 << 64 / store.IdleSlices
+	for i := range uint64(store.IdleSlices) {
+		written := s.Ingest(func(yield func(lsm.Record) bool) {
+			err = joinSources(sources, old.Ring, i*width, min(i*width+width-1, store.LastToken), func(rec lsm.Record) bool {
+				ceiling = max(ceiling, rec.Max.Stamp)
+				return yield(rec)
+			})
+		})
+		if err = cmp.Or(err, written); err != nil {
+			return err
+		}
+	}
+	format := 1
+	for _, src := range sources {
+		format = max(format, src.store.Format())
+	}
+	// A fencing token is a stamp, and may have been given out for a record that no source has.
+	if format >= 3 {
+		ceiling = max(ceiling, c.Ceiling())
+	}
+	return s.FoundLike(old, format, ceiling)
+}
+
+// joinSources yields one record for each key with a token from lo to hi, in the engine's order.
+func joinSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Record) bool) error {
+	var sources []*cursor
+	for _, src := range all {
+		next, stop := iter.Pull2(src.store.Engine().Salvage(lo, hi))
+		defer stop()
+		sources = append(sources, &cursor{source: src, next: next, used: true})
+	}
+	for {
+		var first *lsm.Record
+		for _, src := range sources {
+			if src.used {
+				if err := src.advance(); err != nil {
+					return store.ExplainSource(src.dir, err)
+				}
+			}
+			if src.more && (first == nil || src.head.Compare(first.Token, first.Key) < 0) {
+				first = &src.head
+			}
+		}
+		if first == nil {
+			return nil
+		}
+		for _, src := range sources {
+			src.used = src.more && src.head.Compare(first.Token, first.Key) == 0
+		}
+		rec, err := joinKey(sources, first.Key, r.Partition(first.Token))
+		if err != nil {
+			return fmt.Errorf("%w: key %s: %w", errs.Corrupt, group.Quote(string(first.Key)), err)
+		}
+		if !yield(rec) {
+			return nil
+		}
+	}
+}
+
+// joinKey joins the sources' records of a key in partition p, and deletes what a complete
+// owner lacks behind its horizon (I5).
+func joinKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
+	var all replica.Record
+	for _, src := range sources {
+		if all, err = replica.Join(all, src.record()); err != nil {
+			return lsm.Record{}, err
+		}
+	}
+	for _, src := range sources {
+		if !src.proven.Has(p) || src.contents.Horizons[p] == 0 || all.Same(src.record()) {
+			continue
+		}
+		deletes, purged, err := replica.Forgotten(all, src.record(), store.HorizonDot(src.contents.Horizons[p]))
+		if purged {
+			all, err = replica.Join(all, deletes)
+		}
+		if err != nil {
+			return lsm.Record{}, err
+		}
+	}
+	return store.EngineRecord(&replica.KeyRecord{Key: key, Record: all})
+}
+
+// checkEmpty refuses a directory with more than a new volume or an unfinished Restore has.
+func checkEmpty(fsys vfs.FS, dir string) error {
+	names, err := fsys.List(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return errs.BadDirectory(dir, err)
+	}
+	for _, name := range names {
+		if name != store.UnfinishedDir && name != "lost+found" && !strings.HasPrefix(name, ".") {
+			return errs.Invalidf("%s is not empty: it has %s; restore into a new directory", dir, name)
+		}
+	}
+	return nil
+}

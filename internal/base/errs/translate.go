@@ -1,0 +1,215 @@
+package errs
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
+)
+
+// table relates each error to its status in an owner's reply, its fault in a
+// coordinator's reply, and the engine's errors that mean it. 0 is none. The first row
+// that matches counts.
+var table = []struct {
+	err    error
+	status replica.Status
+	fault  replica.Fault
+	engine []error
+}{
+	{Uncertain, replica.Uncertain, 0, []error{lsm.ErrUncertain}},
+	{Invalid, replica.Invalid, replica.FaultInvalid, []error{lsm.ErrInvalid, lsm.ErrKeyTooLarge, lsm.ErrValueTooLarge}},
+	{NotReady, replica.NotReady, replica.FaultNotReady, nil},
+	{ReadOnly, replica.ReadOnly, replica.FaultReadOnly, []error{lsm.ErrReadOnly}},
+	{Overloaded, replica.Overloaded, replica.FaultOverloaded, []error{lsm.ErrOverloaded, lsm.ErrExhausted}},
+	{NoSpace, replica.NoSpace, replica.FaultNoSpace, []error{lsm.ErrNoSpace}},
+	{Damaged, replica.Damaged, replica.FaultDamaged, []error{lsm.ErrCorrupt}},
+	{Closed, replica.NotReady, replica.FaultNotReady, []error{lsm.ErrClosed}},
+	{ClockSkew, replica.ClockSkew, replica.FaultClockSkew, nil},
+	{NotOwner, replica.NotOwner, replica.FaultNotOwner, nil},
+	{Stale, replica.Stale, replica.FaultStale, nil},
+	{Behind, replica.Behind, replica.FaultBehind, nil},
+	{Superseded, replica.Superseded, 0, nil},
+	{TooManySiblings, 0, replica.FaultTooManySiblings, nil},
+	{Unavailable, 0, replica.FaultUnavailable, nil},
+	{Timeout, 0, replica.FaultTimeout, nil},
+	{Partial, 0, replica.FaultPartial, nil},
+	{WrongType, 0, replica.FaultWrongType, nil},
+	{Overflow, 0, replica.FaultOverflow, nil},
+	{ValueTooLarge, 0, replica.FaultValueTooLarge, nil},
+	{DataLoss, 0, replica.FaultDataLoss, nil},
+}
+
+// Status is what an owner answers for err: OK for nil, Uncertain for an unknown error.
+func Status(err error) replica.Status {
+	if err == nil {
+		return replica.OK
+	}
+	for _, row := range table {
+		if row.status != 0 && (errors.Is(err, row.err) || Is(err, row.engine...)) {
+			return row.status
+		}
+	}
+	return replica.Uncertain
+}
+
+// FromStatus is the reverse of Status.
+func FromStatus(s replica.Status) error {
+	if s == replica.OK {
+		return nil
+	}
+	for _, row := range table {
+		if row.status == s {
+			return row.err
+		}
+	}
+	return errors.New(s.String())
+}
+
+// Fault is what the coordinator of a forwarded call answers for err, which is not nil.
+func Fault(err error) replica.Fault {
+	for _, row := range table {
+		if row.fault != 0 && errors.Is(err, row.err) {
+			return row.fault
+		}
+	}
+	return replica.FaultPartial
+}
+
+// FromFault is the reverse of Fault.
+func FromFault(f replica.Fault) error {
+	for _, row := range table {
+		if row.fault == f {
+			return row.err
+		}
+	}
+	return fmt.Errorf("fault %d, of a newer version", f)
+}
+
+// FromEngine gives an error of the local engine its kind. nil stays nil.
+func FromEngine(err error) error {
+	if err == nil {
+		return nil
+	}
+	for _, row := range table {
+		switch {
+		case !Is(err, row.engine...):
+		case row.err == Closed:
+			return Closed
+		case row.err == NoSpace:
+			return spaceError{err}
+		default:
+			return fmt.Errorf("%w: %w", row.err, engineError{err})
+		}
+	}
+	return err
+}
+
+// An engineError is one of the engine that follows our own kind, which it must not say again.
+type engineError struct{ error }
+
+// Error leaves out the engine's words for Invalid.
+func (e engineError) Error() string {
+	return strings.Replace(e.error.Error(), lsm.ErrInvalid.Error()+": ", "", 1)
+}
+
+func (e engineError) Unwrap() error { return e.error }
+
+// A spaceError is the engine's ErrNoSpace, worded so that it does not say so twice.
+type spaceError struct{ error }
+
+// Error is one line.
+func (e spaceError) Error() string {
+	if where, ok := strings.CutSuffix(e.error.Error(), ": "+lsm.ErrNoSpace.Error()); ok {
+		return fmt.Sprintf("%v: %s", NoSpace, where)
+	}
+	return NoSpace.Error()
+}
+
+func (e spaceError) Unwrap() []error { return []error{NoSpace, e.error} }
+
+// FromOpen translates an error that was met while dir was being opened.
+func FromOpen(dir string, err error) error {
+	switch {
+	case errors.Is(err, lsm.ErrLocked): // which names the file only
+		return fmt.Errorf("%w, by this process or another; close that first: %s", Locked, dir)
+	case errors.Is(err, lsm.ErrNoSpace):
+		return fmt.Errorf("%w, in %s", spaceError{err}, dir)
+	}
+	for _, m := range []struct{ leaf, root error }{
+		{lsm.ErrIncompatible, Incompatible}, {lsm.ErrCorrupt, Corrupt}, {lsm.ErrInvalid, Invalid},
+	} {
+		if errors.Is(err, m.leaf) {
+			return fmt.Errorf("%w: %s: %w", m.root, dir, engineError{err})
+		}
+	}
+	if errors.Is(err, fs.ErrPermission) {
+		return BadDirectory(dir, fmt.Errorf("%w; the user that runs this process must be able to write there", err))
+	}
+	return fmt.Errorf("kvstore: open %s: %w", dir, err)
+}
+
+// BadDirectory is the error of a place that cannot hold a node's data.
+func BadDirectory(dir string, err error) error {
+	return Invalidf("%s cannot be the data directory: %w", dir, err)
+}
+
+// FromSend translates an error of Peer.Call, after which nothing was sent.
+func FromSend(err error) error {
+	switch {
+	case errors.Is(err, transport.ErrBusy):
+		return Overloaded
+	case errors.Is(err, transport.ErrDeadline):
+		return Timeout
+	}
+	return Down
+}
+
+// FromCall translates the error with which a call to another node completed.
+func FromCall(err error) error {
+	var remote *transport.RemoteError
+	switch {
+	case neverSent(err):
+		return Down
+	case errors.Is(err, transport.ErrDeadline):
+		return Timeout
+	case errors.Is(err, transport.ErrClosed):
+		return Disconnected
+	case errors.As(err, &remote) && replica.Status(remote.Code) != replica.OK:
+		return FromStatus(replica.Status(remote.Code))
+	}
+	return err
+}
+
+// MayHaveActed reports whether the other node may have carried out a call that
+// completed with err. Only a refusal, or a connection that never opened, rules that out.
+func MayHaveActed(err error) bool {
+	if neverSent(err) {
+		return false
+	}
+	var remote *transport.RemoteError
+	return !errors.As(err, &remote) || remote.Code == transport.CodeTooLarge
+}
+
+// neverSent reports whether a call ended since its connection was never open.
+func neverSent(err error) bool {
+	return errors.Is(err, transport.ErrDown) && !errors.Is(err, transport.ErrClosed)
+}
+
+// FromCRDT translates an error about the counter, set or map at key.
+func FromCRDT(key string, err error) error {
+	switch {
+	case errors.Is(err, crdt.ErrOverflow):
+		return fmt.Errorf("%w: key %s", Overflow, group.Quote(key))
+	case errors.Is(err, crdt.ErrLimit):
+		return Invalidf("%v", err)
+	case errors.Is(err, crdt.ErrMalformed): // no damage: checksums find that earlier
+		err = errors.New("it has a plain value, not a counter, set or map")
+	}
+	return fmt.Errorf("%w than the call wants: key %s: %v; use another key, or delete this one first", WrongType, group.Quote(key), err)
+}

@@ -1,0 +1,93 @@
+package outlet
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+)
+
+// JournalLines is how many lines are kept of warnings and errors, and how many of the rest. So a cluster
+// that starts, and tells of each member, pushes no warning out.
+const JournalLines = 50
+
+// A Journal remembers the latest lines of a log, of the level Info and above, whether or not anybody
+// reads that log. The zero value works.
+type Journal struct {
+	mu    sync.Mutex
+	lines []slog.Record // the oldest first
+}
+
+// Tap gives a logger that writes to l and to the journal.
+func (j *Journal) Tap(l *slog.Logger) *slog.Logger {
+	return slog.New(tap{next: l.Handler(), journal: j})
+}
+
+// Recent gives the lines that are kept, the oldest first.
+func (j *Journal) Recent() []slog.Record {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	lines := make([]slog.Record, len(j.lines))
+	for i, r := range j.lines {
+		lines[i] = r.Clone()
+	}
+	return lines
+}
+
+func (j *Journal) add(r slog.Record) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.lines = append(j.lines, r)
+	alike := 0
+	for i, line := range slices.Backward(j.lines) {
+		if warns(line) == warns(r) {
+			alike++
+		}
+		if alike > JournalLines {
+			j.lines = slices.Delete(j.lines, i, i+1)
+			return
+		}
+	}
+}
+
+func warns(r slog.Record) bool { return r.Level >= slog.LevelWarn }
+
+// A tap is a handler that copies lines to a journal.
+type tap struct {
+	next    slog.Handler
+	journal *Journal
+	attrs   []slog.Attr
+}
+
+func (h tap) Enabled(ctx context.Context, l slog.Level) bool {
+	return l >= slog.LevelInfo || h.next.Enabled(ctx, l)
+}
+
+func (h tap) WithAttrs(a []slog.Attr) slog.Handler {
+	return tap{h.next.WithAttrs(a), h.journal, slices.Concat(h.attrs, a)}
+}
+
+// WithGroup leaves the attributes of the journal's lines flat.
+func (h tap) WithGroup(name string) slog.Handler {
+	return tap{h.next.WithGroup(name), h.journal, h.attrs}
+}
+
+func (h tap) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level >= slog.LevelInfo {
+		// Values become text now, so that the journal keeps nothing alive and sees no later change.
+		line := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
+		add := func(a slog.Attr) bool {
+			line.AddAttrs(slog.String(a.Key, a.Value.Resolve().String()))
+			return true
+		}
+		for _, a := range h.attrs {
+			add(a)
+		}
+		r.Attrs(add)
+		h.journal.add(line)
+	}
+	if !h.next.Enabled(ctx, r.Level) {
+		return nil
+	}
+	return h.next.Handle(ctx, r)
+}

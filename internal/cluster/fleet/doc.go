@@ -1,0 +1,13 @@
+// Package fleet decides the roles of instances that a platform starts and stops without asking: which
+// of them own data, which are given up, and when one that is shutting down may close.
+//
+//	           Steer sets a goal               the move ends
+//	standby -----------------------> successor ---------------> owner ----> has the turn, and closes
+//	  |  ^     it stops or fails         |                      |   |
+//	  |  +-------------------------------+----------------------+   | most voters miss it
+//	  v                                    it has handed over       v
+//	dismissed <--------------------------------------------------- lost
+//
+// The functions are pure: they get an epoch and what its members have said in it. Package move gathers
+// that and proposes the result. internal/repair/move/DESIGN.md has the reasons.
+package fleet

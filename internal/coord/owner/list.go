@@ -1,0 +1,65 @@
+package owner
+
+import (
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// OpList is a replica.ScanRequest, answered by a Listed. Older nodes have no handler for it.
+const OpList replica.Op = 31
+
+// A Listed is a page of a scan that also tells whether its records may count as answers to a read.
+//
+//	page | firm 1
+type Listed struct {
+	replica.ScanReply
+	// Firm says that no record is in doubt: see store.Copy.InDoubt.
+	Firm bool
+}
+
+// List is Page, and judges the records as a read would.
+func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
+	mark := o.store.Ballots.Mark()
+	p, err := o.Page(q, deadline)
+	var c store.Copy
+	inDoubt := func(r replica.KeyRecord) bool {
+		c.Record = r.Record
+		c.Doubts = o.store.Ballots.Doubts(mark, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
+		return c.InDoubt() || c.Swept // a page takes long enough for a ballot to end and be forgotten
+	}
+	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, inDoubt)}, err
+}
+
+// answerScan gives the reply to a scan or to OpList. A scan is spared the judging.
+func (o *Owner) answerScan(op replica.Op, q *replica.ScanRequest, deadline time.Time) ([]byte, error) {
+	if op == OpList {
+		p, err := o.List(q, deadline)
+		return p.Append(nil), err
+	}
+	p, err := o.Page(q, deadline)
+	return p.Append(nil), err
+}
+
+// Append appends the encoding of p.
+func (p *Listed) Append(b []byte) []byte {
+	b = p.ScanReply.Append(b)
+	if p.Firm {
+		return append(b, 1)
+	}
+	return append(b, 0)
+}
+
+// DecodeListed reads a reply to OpList whose status is OK.
+func DecodeListed(b []byte) (Listed, error) {
+	last := len(b) - 1
+	if last < 0 || b[last] > 1 {
+		return Listed{}, replica.ErrMalformed
+	}
+	p, err := replica.DecodeScanReply(b[:last])
+	return Listed{p, b[last] == 1}, err
+}

@@ -1,0 +1,50 @@
+package owner
+
+import (
+	"sync/atomic"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/room"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/transport"
+)
+
+// maxAnswering bounds the values that are read for answers and wait to be sent. Each is copied once
+// more, into its message.
+const maxAnswering = 32 << 20
+
+// An Owner serves this node's copy.
+type Owner struct {
+	// Counts are for kvstore.Metrics.
+	Counts struct{ Reads, Writes, Batches, Digests, Rereads atomic.Uint64 }
+
+	life    *run.Life
+	store   *store.Store
+	cluster *cluster.Cluster
+	replies *transport.Flusher
+	// promised and waited wake the loops of prepare.go.
+	promised, waited run.Signal
+	answering        *room.Budget
+}
+
+// New registers the handlers of an owner. replies belongs to the log's goroutine, which
+// flushes it after each group: one write to each connection for all answers.
+func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
+	o := &Owner{life: life, store: st, cluster: cl, replies: replies, answering: room.NewBudget(maxAnswering)}
+	o.promised, o.waited = run.NewSignal(), run.NewSignal()
+	cl.Handle(replica.OpWrite, o.serveWrite)
+	cl.Handle(replica.OpCausal, o.serveWrite)
+	cl.Handle(replica.OpWriteMany, o.serveWriteMany)
+	cl.Handle(replica.OpRead, o.serveRead)
+	cl.Handle(paxos.OpPrepare, o.servePrepare)
+	cl.Handle(paxos.OpRelease, o.serveRelease)
+	cl.HandleLater(replica.OpReadMany, o.serveReadMany)
+	cl.HandleQueued(OpList, o.serveScan)
+	cl.HandleQueued(replica.OpScan, o.serveScan)
+	cl.Handle(replica.OpReadStranded, o.serveRead)
+	cl.HandleQueued(replica.OpScanStranded, o.serveScan)
+	return o
+}

@@ -1,0 +1,202 @@
+package owner
+
+import (
+	"context"
+	"time"
+	"unsafe"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// The odd nanoseconds keep these timers apart from others: a simulation cannot order two of one instant.
+const (
+	// endHoldsEvery is how late a hold may end.
+	endHoldsEvery = 20*time.Millisecond + 23*time.Nanosecond
+	// longestYield is how long a write waits for a ballot that holds its key.
+	longestYield = 100*time.Millisecond + 31*time.Nanosecond
+	// sweepEvery is how long closed promises are kept.
+	sweepEvery = 500*time.Millisecond + 29*time.Nanosecond
+)
+
+// An Answer takes the outcome of a prepare: the copy with OK, and the promise that stands against it
+// with Superseded. The copy's value is valid until it returns. It must not block.
+type Answer func(status replica.Status, c store.Copy, higher uint64)
+
+// Start begins the upkeep of promises, which costs nothing while there are none.
+func (o *Owner) Start() {
+	ballots := &o.store.Ballots
+	o.life.Go(func() {
+		o.whileNeeded(o.waited, endHoldsEvery, ballots.Waiting, func() { ballots.EndHolds(run.Now()) })
+	})
+	o.life.Go(func() {
+		o.whileNeeded(o.promised, sweepEvery, func() bool { return ballots.Size() > 0 }, ballots.Sweep)
+	})
+}
+
+// whileNeeded does work at intervals, from each signal on for as long as it is needed.
+func (o *Owner) whileNeeded(signal run.Signal, every time.Duration, needed func() bool, work func()) {
+	for !o.life.Stopped() {
+		_, _ = run.Wait(o.life.Context(), run.Forever, signal)
+		for needed() && o.life.Pause(every+o.store.Self.Jitter()) {
+			work()
+		}
+	}
+}
+
+func (o *Owner) servePrepare(r cluster.Request) {
+	q, p, err := paxos.DecodePrepare(r.Body)
+	if r.AdmitKey(err, &q) == nil || !o.readable(r) {
+		return
+	}
+	o.Counts.Reads.Add(1)
+	o.Prepare(q.Epoch, p, r.Deadline, o.replyToPrepare(r))
+}
+
+// replyToPrepare gives the Answer for the prepare of another node.
+func (o *Owner) replyToPrepare(r cluster.Request) Answer {
+	return func(status replica.Status, c store.Copy, higher uint64) {
+		var head [128]byte
+		if status != replica.OK {
+			refusal := o.store.Head(status)
+			refusal.Dot = paxos.Dot(higher)
+			r.Reply(refusal.AppendHead(head[:0]), nil)
+			return
+		}
+		reply := o.readReply(r, c, &replica.Request{Firm: true})
+		if !r.TryReply(reply.AppendReadHead(head[:0]), c.Value) {
+			r.Answer(replica.Overloaded)
+		}
+	}
+}
+
+// A preparing is a prepare on its way through this owner.
+type preparing struct {
+	paxos.Prepare
+	owner  *Owner
+	epoch  uint64 // the proposer's
+	answer Answer
+}
+
+// Prepare promises a ballot when it has its turn, and then reads the key. It never blocks.
+func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer Answer) {
+	ballots, p := &o.store.Ballots, &preparing{prepare, o, epoch, answer}
+	p.Decided = p.decided
+	status, higher := ballots.Admit(epoch, p.Token, p.Ballot)
+	switch {
+	case status != replica.OK:
+		answer(status, store.Copy{}, higher)
+	case o.store.Clock.Observe(p.Ballot) != nil:
+		answer(replica.ClockSkew, store.Copy{}, 0)
+	case ballots.Covers(p.Ballot):
+		p.ask()
+	default:
+		started := o.life.Workers.RunWaiting(len(p.Key), func() {
+			if err := ballots.Cover(o.life.Context(), p.Ballot, deadline); err != nil {
+				answer(errs.Status(err), store.Copy{}, 0)
+				return
+			}
+			p.ask()
+		})
+		if !started {
+			answer(replica.Overloaded, store.Copy{}, 0)
+		}
+	}
+}
+
+// ask hands the prepare to the acceptor, which calls decided.
+func (p *preparing) ask() {
+	o := p.owner
+	o.store.Ballots.Prepare(run.Now(), &p.Prepare)
+	o.promised.Set()
+	if o.store.Ballots.Waiting() {
+		o.waited.Set()
+	}
+}
+
+// decided reads the key if the ballot is promised.
+func (p *preparing) decided(status replica.Status, higher uint64) {
+	s := p.owner.store
+	if status == replica.OK { // a move that begins from now on finds the promise
+		status, higher = s.Ballots.Admit(p.epoch, p.Token, p.Ballot)
+	}
+	if status != replica.OK {
+		p.refuse(status, higher)
+		return
+	}
+	key := unsafe.Slice(unsafe.StringData(p.Key), len(p.Key)) // reads do not change it
+	if s.Peek(key, p.show) {
+		return
+	}
+	started := s.Go(func() {
+		c, err := s.Read(key)
+		if err != nil {
+			p.refuse(errs.Status(err), 0)
+			return
+		}
+		p.show(c)
+	})
+	if !started {
+		p.refuse(replica.Overloaded, 0)
+	}
+}
+
+// show answers a prepare that is promised. Its ballot is of no use unless it is above the record.
+func (p *preparing) show(c store.Copy) {
+	if c.Dot.Stamp >= p.Ballot {
+		p.refuse(replica.Superseded, c.Dot.Stamp)
+		return
+	}
+	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.Shown(&p.Prepare, &c.Record, c.Horizon.Stamp)}
+	p.answer(replica.OK, c, 0)
+}
+
+func (p *preparing) refuse(status replica.Status, higher uint64) {
+	p.owner.store.Ballots.Release(run.Now(), &p.Prepare)
+	p.answer(status, store.Copy{}, higher)
+}
+
+// AwaitFree waits while a ballot holds a key, which a write would otherwise overtake.
+func (o *Owner) AwaitFree(ctx context.Context, key []byte, deadline time.Time) {
+	if free := o.store.Ballots.Held(lsm.Token(key), key, run.Now); free != nil {
+		o.awaitFree(ctx, free, deadline)
+	}
+}
+
+// AwaitHold is AwaitFree for as long as the hold lasts.
+func (o *Owner) AwaitHold(ctx context.Context, key []byte, deadline time.Time) {
+	if free := o.store.Ballots.Held(lsm.Token(key), key, run.Now); free != nil {
+		o.waited.Set()
+		_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(paxos.MaxHold)), free) // The write goes on either way.
+	}
+}
+
+func (o *Owner) awaitFree(ctx context.Context, free <-chan struct{}, deadline time.Time) {
+	o.waited.Set()
+	if soon := run.Now().Add(longestYield); soon.Before(deadline) {
+		deadline = soon
+	}
+	_, _ = run.Wait(ctx, deadline, free) // the write goes on either way
+}
+
+func (o *Owner) serveRelease(r cluster.Request) {
+	q, p, err := paxos.DecodePrepare(r.Body)
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
+		o.store.Ballots.Release(run.Now(), &p)
+		r.Answer(replica.OK)
+	}
+}
+
+// voteByCopy is the vote for a record under a ballot that has gone into the log by a reread.
+func (o *Owner) voteByCopy(sent replica.KeyRecord) error {
+	c, err := o.store.Read(sent.Key)
+	if err == nil && (c.Any() || c.Dot != sent.Dot) {
+		return errs.Superseded
+	}
+	return err
+}

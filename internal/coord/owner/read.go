@@ -1,0 +1,158 @@
+package owner
+
+import (
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/worst"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/room"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// digestAbove is the size of a value that is worth a digest.
+const digestAbove = 512
+
+// An answer for many keys ends when it has mostLargeBytes in values above room.FreeBytes. Those are
+// read as well one by one, and its coordinator may have no room for more.
+const mostLargeBytes = 1 << 20
+
+// offerEvery is how often an answer is offered to a full queue.
+const offerEvery = time.Millisecond
+
+// readable reports whether an admitted read may be served now. If not it has dealt with it.
+func (o *Owner) readable(r cluster.Request) bool {
+	switch stranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded; {
+	case r.Op == paxos.OpPrepare && !o.cluster.Trusted(), !r.Trusts() && !(stranded && o.cluster.Stranded()):
+		r.Answer(replica.NotReady)
+	case o.store.Fence.Raised():
+		r.RetryAfter(o.store.Fence.Await)
+	default:
+		return true
+	}
+	return false
+}
+
+// serveRead answers at once if memory knows the key and the connection has room, else from a worker.
+func (o *Owner) serveRead(r cluster.Request) {
+	q, err := replica.DecodeRead(r.Body)
+	if r.AdmitKey(err, &q) == nil || !o.readable(r) {
+		return
+	}
+	o.Counts.Reads.Add(1)
+	answered := false
+	o.store.Peek(q.Key, func(c store.Copy) {
+		var head [128]byte
+		p := o.readReply(r, c, &q)
+		answered = r.TryReply(p.AppendReadHead(head[:0]), p.Record.Value)
+	})
+	if !answered {
+		r.Later(o.serveReadFromDisk)
+	}
+}
+
+func (o *Owner) serveReadFromDisk(r cluster.Request) {
+	q, _ := replica.DecodeRead(r.Body) // serveRead has checked it
+	if o.cluster.Expired(r.Deadline) {
+		r.Answer(replica.Overloaded)
+		return
+	}
+	var claim room.Claim
+	claim.Begin(o.life.Context(), o.answering)
+	defer claim.Release()
+	for {
+		c, err := o.store.Read(q.Key)
+		if err != nil {
+			r.Answer(errs.Status(err))
+			return
+		}
+		p := o.readReply(r, c, &q)
+		size := len(p.Record.Value)
+		if claim.Take(size) {
+			var head [128]byte
+			o.insist(r, p.AppendReadHead(head[:0]), p.Record.Value)
+			return
+		}
+		if claim.Wait(o.life.Context(), r.Deadline, size) != nil {
+			r.Answer(replica.Overloaded)
+			return
+		}
+	}
+}
+
+// insist replies when the connection has room. A plain reply would close one whose queue is full.
+func (o *Owner) insist(r cluster.Request, head, body []byte) {
+	for !r.TryReply(head, body) {
+		if run.Now().After(r.Deadline) || !o.life.Pause(offerEvery) {
+			r.Answer(replica.Overloaded)
+			return
+		}
+	}
+}
+
+// readReply has the record or, if there is none, the horizon behind which
+// that is as good as a delete (rule: covered). During a move the horizon is always told: new
+// owners need no write-back of what lies behind it.
+func (o *Owner) readReply(r cluster.Request, c store.Copy, q *replica.Request) replica.Reply {
+	p := o.store.HeadAt(r.Arrived, replica.OK)
+	if p.Record = c.Record; !c.Found() || o.store.Place().Move != nil {
+		p.Dot = c.Horizon
+	}
+	p.Open = c.OpenTo(q)
+	if q.Digest && (len(c.Value) > digestAbove || worst.Digests && len(c.Value) > 0) {
+		p.Record = c.AsDigest()
+		o.Counts.Digests.Add(1)
+	}
+	return p
+}
+
+func (o *Owner) serveReadMany(r cluster.Request) {
+	q, err := replica.DecodeReadMany(r.Body)
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil && o.readable(r) {
+		claim := o.answering.Claim(o.life.Context())
+		defer claim.Release()
+		p := o.readMany(claim, &q, r.Deadline)
+		o.Counts.Batches.Add(1)
+		o.Counts.Reads.Add(uint64(len(q.Records)))
+		o.insist(r, nil, p.Append(nil))
+	}
+}
+
+// ReadMany reads several keys, as far as they fit into one message and there is room for them.
+// It may wait for the disk.
+func (o *Owner) ReadMany(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
+	claim := o.answering.Claim(o.life.Context())
+	defer claim.Release()
+	return o.readMany(claim, q, deadline)
+}
+
+func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
+	place, size, large, full := o.store.Place(), 0, 0, false
+	answers := make([]replica.ManyAnswer, len(q.Records))
+	for i := range q.Records {
+		key, a := q.Records[i].Key, &answers[i]
+		switch a.Status = place.Admit(q.Epoch, place.Partition(key)); {
+		case a.Status != replica.OK:
+		case full || large >= mostLargeBytes || size > replica.ManyBytes || run.Now().After(deadline):
+			a.Status = replica.Overloaded
+		default:
+			c, err := o.store.Read(key)
+			if full = !claim.Take(len(c.Value)); full {
+				a.Status = replica.Overloaded
+				continue
+			}
+			if c.InDoubt() { // this reply cannot tell that, so the key is read alone
+				a.Status = replica.Superseded
+				continue
+			}
+			a.Record, a.Status, size = c.Record, errs.Status(err), size+len(c.Value)
+			if len(c.Value) > room.FreeBytes {
+				large += len(c.Value)
+			}
+		}
+	}
+	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: answers}
+}

@@ -1,0 +1,159 @@
+package owner
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// Write stores a client's records, or refuses them, and then calls w.Done. It never blocks:
+// a write that must wait for an epoch, or for other owners, does so on a worker.
+func (o *Owner) Write(w *store.Write, deadline time.Time) {
+	w.CanReread, w.CanWait = true, true
+	if verdict := o.store.Take(w); verdict != store.Handled {
+		size := w.Detach()
+		w.Began = time.Time{} // the wait is not the log's
+		slowly, started := func() { o.writeSlowly(w, verdict, deadline) }, false
+		if verdict != store.Reread {
+			started = o.life.Workers.RunWaiting(size, slowly)
+		} else {
+			started = o.life.Workers.Run(slowly)
+		}
+		if !started {
+			w.End(replica.Overloaded)
+		}
+	}
+}
+
+func (o *Owner) writeSlowly(w *store.Write, verdict store.Verdict, deadline time.Time) {
+	for ; verdict == store.Shut || verdict == store.Held; verdict = o.store.Take(w) {
+		if verdict == store.Held { // only once, or a stream of ballots would starve the write
+			w.CanWait = false
+			o.awaitFree(o.life.Context(), w.Free, deadline)
+		}
+		if o.store.AwaitOpen(o.life.Context(), deadline) != nil || o.cluster.Expired(deadline) {
+			w.End(replica.NotReady)
+			return
+		}
+	}
+	if verdict == store.Reread {
+		err := o.reread(w.Epoch, w.Records[0], deadline)
+		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
+			err = o.voteByCopy(w.Records[0])
+		}
+		w.End(errs.Status(err))
+	}
+}
+
+// A remoteWrite is one write of another coordinator on its way through the log.
+type remoteWrite struct {
+	store.Write
+	owner   *Owner
+	request cluster.Request
+	head    []byte // memory for the reply
+}
+
+var remoteWrites sync.Pool
+
+func (o *Owner) serveWrite(r cluster.Request) {
+	q, err := replica.DecodeWrite(r.Body)
+	if r.Op == replica.OpCausal && (!q.Record.Causal || q.Repair) {
+		err = replica.ErrMalformed
+	}
+	if r.AdmitKey(err, &q) == nil {
+		return
+	}
+	if o.store.Clock.ObserveRecord(&q.Record) != nil { // before an empty node counts as having data
+		r.Answer(replica.ClockSkew)
+		return
+	}
+	if q.Record.Dot.Strong() && !q.Repair && !o.cluster.Trusted() { // an older copy does not know its promises
+		r.Answer(replica.NotReady)
+		return
+	}
+	o.Counts.Writes.Add(1)
+	w, _ := remoteWrites.Get().(*remoteWrite)
+	if w == nil {
+		w = &remoteWrite{}
+		w.Origin, w.Done = store.Remote, w.answer
+	}
+	w.owner, w.request, w.Epoch, w.Source = o, r, q.Epoch, replica.Fresh
+	if w.Began = r.Arrived; r.Waited() {
+		w.Began = time.Time{}
+	}
+	w.Records = append(w.Records[:0], replica.KeyRecord{Key: q.Key, Record: q.Record})
+	if q.Repair {
+		w.Source = replica.WrittenBack
+	}
+	if r.Op == replica.OpCausal {
+		w.Detach() // the answer needs the record
+	}
+	o.Write(&w.Write, r.Deadline)
+}
+
+func (w *remoteWrite) answer(error) {
+	switch o, a := w.owner, &w.Answers[0]; {
+	case a.Status == replica.OK && w.request.Op == replica.OpCausal:
+		o.answerCausal(w.request, w.Records[0])
+	case w.Stored > 0, !a.Dot.IsZero():
+		p := o.store.HeadAt(w.request.Arrived, a.Status)
+		p.Dot = a.Dot
+		w.head = p.AppendHead(w.head[:0])
+		if w.InGroup {
+			o.replies.Reply(w.request.Responder, w.head, nil)
+		} else {
+			w.request.Reply(w.head, nil)
+		}
+	default:
+		w.request.Answer(a.Status)
+	}
+	w.owner, w.request, w.Records[0] = nil, cluster.Request{}, replica.KeyRecord{}
+	remoteWrites.Put(w)
+}
+
+// answerCausal tells what this node holds after a causal write, unless that is just what
+// was sent. If it cannot tell, the answer is Uncertain: the write is stored.
+func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
+	answer := func(c store.Copy) {
+		if !c.Found() {
+			r.Answer(replica.Uncertain)
+			return
+		}
+		if c.Same(sent.Record) {
+			c = store.Copy{Doubts: c.Doubts}
+		}
+		var head [128]byte
+		p := o.readReply(r, c, &replica.Request{Firm: true})
+		r.Reply(p.AppendReadHead(head[:0]), p.Record.Value)
+	}
+	if !o.store.Peek(sent.Key, answer) && !o.life.Workers.Run(func() {
+		c, _ := o.store.Read(sent.Key) // not found after an error
+		answer(c)
+	}) {
+		r.Answer(replica.Uncertain)
+	}
+}
+
+func (o *Owner) serveWriteMany(r cluster.Request) {
+	q, err := replica.DecodeWriteMany(r.Body)
+	if slices.ContainsFunc(q.Records, func(r replica.KeyRecord) bool { return r.Causal || len(r.Value) > store.MaxValueBytes }) {
+		err = replica.ErrMalformed
+	}
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
+		o.Counts.Batches.Add(1)
+		o.Counts.Writes.Add(uint64(len(q.Records)))
+		o.WriteMany(&q, store.Remote, r.Deadline, func(p replica.ManyReply) { r.Reply(p.Append(nil), nil) })
+	}
+}
+
+// WriteMany is Write for the plain records of a batch. done must not block.
+func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline time.Time, done func(replica.ManyReply)) {
+	w := &store.Write{Records: q.Records, Epoch: q.Epoch, Origin: from}
+	w.Done = func(error) { done(replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: w.Answers}) }
+	o.Write(w, deadline)
+}

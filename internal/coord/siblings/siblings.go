@@ -1,0 +1,117 @@
+package siblings
+
+import (
+	"slices"
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/vclock"
+)
+
+// The limits of the siblings of one key, which the root package documents.
+const MaxSiblings, MaxSiblingBytes = 100, 1 << 20
+
+// Replace adds value to a set in the place of what seen covers.
+//
+// It leaves out siblings that have expired even by the slowest clock. The history has seen
+// them, so a join drops them at the other owners too, and what they replaced never comes back.
+// Only if there would be too many does it leave out all that are not alive now.
+func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowest time.Time) (vclock.Set, vclock.Version, error) {
+	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return Expired(s, slowest) })
+	next, version := paxos.Replace(set, seen, value)
+	if checkSiblings(next) == nil || !defences.SiblingLimit {
+		return next, version, nil
+	}
+	set.Siblings = slices.DeleteFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone || Expired(s, now) })
+	if next, version = paxos.Replace(set, seen, value); len(next.Siblings) < len(set.Siblings) {
+		return next, version, nil
+	}
+	return next, version, checkSiblings(next)
+}
+
+// checkSiblings fails if a set is beyond the limits. A single value never is.
+func checkSiblings(set vclock.Set) error {
+	n, size := len(set.Siblings), 0
+	for i := range set.Siblings {
+		size += len(set.Siblings[i].Value)
+	}
+	if n < 2 || n <= MaxSiblings && size <= MaxSiblingBytes {
+		return nil
+	}
+	return wording.Errorf("%w: %d with %d bytes; at most %d with %d bytes may stand beside each other: read the key, merge them, and put the result with {Replaces|--replaces}",
+		errs.TooManySiblings, n, size, MaxSiblings, MaxSiblingBytes)
+}
+
+// Alive gives the siblings that are neither deleted nor expired, as callers see them.
+func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
+	merged := takenIn(set)
+	for _, s := range set.Siblings {
+		if !s.Tombstone && !Expired(s, now) && (s.Dot.Strong() || !merged.Contains(s.Dot)) {
+			alive = append(alive, paxos.Shown(s))
+		}
+	}
+	// A seal makes no value newer. It has the value beside it until it is chosen, and counts in its place.
+	slices.SortStableFunc(alive, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
+	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
+}
+
+// takenIn gives the changes that the counter, set or map of a ballot has merged. They stand beside it until it is
+// chosen, and must not lend it their expiry meanwhile (rule: replace-when-chosen).
+func takenIn(set vclock.Set) vclock.History {
+	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
+	if strong < 0 || len(set.Siblings) == 1 {
+		return vclock.History{}
+	}
+	state, _ := crdt.Decode(paxos.Shown(set.Siblings[strong]).Value) // any other value has merged nothing
+	return state.Context()
+}
+
+// Expired reports whether the deadline of a value has passed.
+func Expired(s vclock.Sibling, now time.Time) bool {
+	return s.Deadline != 0 && s.Deadline <= now.UnixMilli()
+}
+
+// LastDeadline is that of the sibling that stays longest, and so of their merged value; 0 is never.
+func LastDeadline(values []vclock.Sibling) (last int64) {
+	for _, s := range values {
+		if s.Deadline == 0 {
+			return 0
+		}
+		last = max(last, s.Deadline)
+	}
+	return last
+}
+
+// MergeStates merges values that are counters, sets or maps. An empty value counts as none: an
+// Update leaves one when it writes back what it found of an absent key.
+func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
+	for i := range values {
+		if len(values[i].Value) == 0 {
+			continue
+		}
+		s, err := crdt.Decode(values[i].Value)
+		if err == nil {
+			s, err = all.MergeSibling(s)
+		}
+		if all = s; err != nil {
+			return crdt.State{}, err
+		}
+	}
+	return all, nil
+}
+
+// AllExpired reports whether a key has no value because its last one has expired.
+func AllExpired(set vclock.Set, now time.Time) (some bool) {
+	for _, s := range set.Siblings {
+		s = paxos.Shown(s)
+		if !s.Tombstone && !Expired(s, now) {
+			return false
+		}
+		some = some || !s.Tombstone
+	}
+	return some && defences.SealExpiry
+}

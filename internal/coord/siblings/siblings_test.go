@@ -1,0 +1,64 @@
+package siblings
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/vclock"
+)
+
+func sibling(stamp uint64, deadline int64) vclock.Sibling {
+	return vclock.Sibling{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Deadline: deadline, Value: []byte("v")}
+}
+
+func TestAliveAreNewestFirst(t *testing.T) {
+	deleted := vclock.Sibling{Dot: vclock.Dot{Stamp: 4, Actor: 1}, Tombstone: true}
+	set := vclock.Set{Siblings: []vclock.Sibling{sibling(1, 0), sibling(2, 1000), sibling(3, 1001), deleted}}
+	require.Equal(t, []vclock.Sibling{sibling(3, 1001), sibling(1, 0)}, Alive(set, time.UnixMilli(1000)))
+}
+
+func TestLastDeadline(t *testing.T) {
+	require.EqualValues(t, 9, LastDeadline([]vclock.Sibling{sibling(1, 9), sibling(2, 5)}))
+	require.Zero(t, LastDeadline([]vclock.Sibling{sibling(1, 9), sibling(2, 0)}))
+}
+
+func TestExpiredSiblingsMakeRoom(t *testing.T) {
+	var set vclock.Set
+	early, late := time.UnixMilli(1), time.UnixMilli(1000)
+	for i := range uint64(MaxSiblings) {
+		var err error
+		set, _, err = Replace(set, vclock.Version{}, sibling(i+1, 1000), early, early)
+		require.NoError(t, err)
+	}
+	_, _, err := Replace(set, vclock.Version{}, sibling(500, 0), early, early)
+	require.ErrorIs(t, err, errs.TooManySiblings)
+
+	set, _, err = Replace(set, vclock.Version{}, sibling(500, 0), late, early)
+	require.NoError(t, err)
+	require.Len(t, set.Siblings, 1)
+}
+
+func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
+	change := func(on crdt.State, d vclock.Dot) crdt.State {
+		next, err := on.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 1}, d)
+		require.NoError(t, err)
+		return next
+	}
+	low, other := vclock.Dot{Stamp: 5, Actor: 1}, vclock.Dot{Stamp: 6, Actor: 3}
+	state := change(crdt.State{}, low)
+	found := paxos.Found{Ballot: 128}
+	found.Set, _ = found.Set.Replace(vclock.Version{}, vclock.Sibling{Dot: low, Value: state.Append(nil)})
+	next := vclock.Sibling{Value: change(state, paxos.Dot(found.Ballot)).Append(nil), Deadline: 1000}
+	sent := found.Beside(new(paxos.Proposal).Write(&found, paxos.Value{Sibling: next, Causal: true}))
+	require.Len(t, sent.Siblings, 2)
+	require.EqualValues(t, 1000, LastDeadline(Alive(sent, time.UnixMilli(1))))
+	require.Empty(t, Alive(sent, time.UnixMilli(1000)))
+
+	unseen, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: other, Value: change(crdt.State{}, other).Append(nil)})
+	require.Len(t, Alive(vclock.Join(sent, unseen), time.UnixMilli(1)), 2)
+}

@@ -1,0 +1,98 @@
+package limits
+
+import (
+	"log/slog"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/lsm/vfs"
+)
+
+func TestOnlyChangesAreLogged(t *testing.T) {
+	var (
+		log strings.Builder
+		m   Monitor
+	)
+	life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	defer life.Stop()
+	var near []bool
+	for _, used := range []int64{84, 86, 120, 81, 79, 84} {
+		m.note(life, []Reading{{Resource: "disk", Used: used, Most: 100, Advice: "{Go|kvctl}"}})
+		near = append(near, m.Readings()[0].Near)
+	}
+	require.Equal(t, []bool{false, true, true, true, false, false}, near)
+	require.Regexp(t, `^.*WARN.*nears a limit: disk" used=86 most=100 advice=Go\n.*INFO.*used=79 most=100\n$`, log.String())
+}
+
+func TestProcess(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs /proc")
+	}
+	read := func(system vfs.FS) map[string]Reading {
+		all := map[string]Reading{}
+		for _, r := range (Gauges{FS: vfs.OS, Dir: t.TempDir(), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
+			System: system, MaxFiles: vfs.MaxFiles}).read() {
+			all[r.Resource] = r
+		}
+		return all
+	}
+	before := read(vfs.OS)
+	require.Greater(t, before["memory"].Used, int64(100<<10))
+	require.Less(t, before["memory"].Used, before["memory"].Most)
+	for range 50 {
+		f, err := vfs.OS.Open("gauges.go")
+		require.NoError(t, err)
+		defer f.Close()
+	}
+	require.InDelta(t, before["descriptors"].Used+50, read(vfs.OS)["descriptors"].Used, 10)
+
+	none := read(vfs.Faulty(vfs.OS, func(vfs.Op) error { return vfs.ErrExhausted }))
+	require.EqualValues(t, vfs.MaxFiles(), none["descriptors"].Used, "there is none left to count them with")
+	require.NotContains(t, read(vfs.NewMem(1)), "descriptors")
+}
+
+// A page is also read while another caller loads the index. That says nothing about memory.
+func TestIndexes(t *testing.T) {
+	read := func(m lsm.Metrics) Reading {
+		all := Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m }, Watched: func() int64 { return 0 }}.read()
+		return all[slices.IndexFunc(all, func(r Reading) bool { return r.Resource == "indexes" })]
+	}
+	ample := read(lsm.Metrics{MetadataBytes: 100, CacheCapacity: 900, PageReads: 1})
+	require.Equal(t, []int64{100, 750}, []int64{ample.Used, ample.Most})
+	require.EqualValues(t, 2100, read(lsm.Metrics{MetadataBytes: 100, CacheCapacity: 900, LeftOutBytes: 2000}).Used)
+}
+
+func TestBudgetBeyondTheMachine(t *testing.T) {
+	there := vfs.OS.Memory()
+	if there == 0 {
+		t.Skip("this system does not tell its memory")
+	}
+	for budget, warned := range map[int64]bool{there + 1: true, there: false} {
+		var log strings.Builder
+		life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		var m Monitor
+		m.Start(life, Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
+			System: vfs.OS, MaxFiles: vfs.MaxFiles, MemoryBytes: budget})
+		life.Stop()
+		require.Equal(t, warned, len(m.Faults()) > 0)
+		require.Equal(t, warned, strings.Contains(log.String(), "Options.MemoryBytes is more than the machine"), log.String())
+	}
+}
+
+func TestAColdVolumeThatIsGone(t *testing.T) {
+	var engine lsm.Metrics
+	g := Gauges{FS: vfs.NewMem(1), ColdDir: "/cold", Engine: func() lsm.Metrics { return engine }}
+	require.NoError(t, g.checkCold(), "nothing is there yet")
+	engine.ColdTables = 1
+	require.ErrorContains(t, g.checkCold(), "mount its volume")
+	require.NoError(t, g.FS.MkdirAll("/cold"))
+	require.ErrorContains(t, g.checkCold(), "it is empty")
+	require.NoError(t, g.FS.MkdirAll("/cold/tree"))
+	require.NoError(t, g.checkCold())
+}

@@ -1,0 +1,98 @@
+package limits
+
+import (
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/wording"
+)
+
+const (
+	// The odd nanoseconds keep these from falling due with other timers of a simulation.
+	firstLook = time.Second + 71*time.Nanosecond
+	lookEvery = 10*time.Second + 71*time.Nanosecond
+	// A limit is near from nearShare on, and until the use falls below farShare.
+	nearShare, farShare = 0.85, 0.8
+)
+
+// A Reading is how much of a resource is used.
+type Reading struct {
+	Resource   string
+	Used, Most int64
+	Near       bool
+	// Advice has the choices of package wording.
+	Advice string
+}
+
+// A Monitor keeps the latest readings. The zero value has none.
+type Monitor struct {
+	latest     atomic.Pointer[[]Reading]
+	overBudget bool // set by Start
+	coldGone   atomic.Pointer[error]
+}
+
+// Start looks at the gauges until life ends.
+func (m *Monitor) Start(life *run.Life, g Gauges) {
+	if g.System != nil {
+		m.checkBudget(life, g.MemoryBytes, g.System.Memory())
+	}
+	life.Go(func() {
+		for wait := firstLook; life.Pause(wait); wait = lookEvery {
+			m.note(life, g.read())
+			m.coldGone.Store(new(g.checkCold()))
+		}
+	})
+}
+
+const overBudget = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"
+
+// checkBudget notes a budget beyond the memory that there is, which is 0 if it is not known.
+func (m *Monitor) checkBudget(life *run.Life, budget, there int64) {
+	m.overBudget = there > 0 && budget > there
+	if m.overBudget {
+		life.Logger.Warn("kvstore: "+wording.Of(overBudget), "budget", budget, "memory", there)
+	}
+}
+
+// Faults tells of resources that are not there as the options say.
+func (m *Monitor) Faults() (faults []error) {
+	if m.overBudget {
+		faults = append(faults, wording.Errorf(overBudget))
+	}
+	if gone := m.coldGone.Load(); gone != nil && *gone != nil {
+		faults = append(faults, *gone)
+	}
+	return faults
+}
+
+// Readings are those of the last look. They must not be changed.
+func (m *Monitor) Readings() []Reading {
+	if all := m.latest.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// note judges new readings, logs those that have become near or are so no longer, and keeps them.
+func (m *Monitor) note(life *run.Life, all []Reading) {
+	wasNear := map[string]bool{}
+	for _, r := range m.Readings() {
+		wasNear[r.Resource] = r.Near
+	}
+	for i := range all {
+		r, share := &all[i], nearShare
+		if wasNear[r.Resource] {
+			share = farShare
+		}
+		r.Near = float64(r.Used) >= share*float64(r.Most)
+		switch {
+		case r.Near == wasNear[r.Resource]:
+		case r.Near:
+			life.Logger.Warn("kvstore: this node nears a limit: "+r.Resource, "used", r.Used, "most", r.Most, "advice", wording.Of(r.Advice))
+		default:
+			life.Logger.Info("kvstore: this node is clear of a limit again: "+r.Resource, "used", r.Used, "most", r.Most)
+		}
+	}
+	m.latest.Store(&all)
+}

@@ -1,0 +1,207 @@
+package hints
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+const (
+	// inboxBytes bounds the hints that wait to be stored. Beyond it they become marks.
+	inboxBytes = 8 << 20
+	// pollEvery is how often the loop looks whether an owner is back.
+	pollEvery = 250 * time.Millisecond
+	// Hints are gathered for gatherFor, to share a sync, or for gatherUrgent if somebody
+	// waits. The delay also keeps the loop from racing with the log in a simulation.
+	gatherFor, gatherUrgent = 20 * time.Millisecond, 2 * time.Millisecond
+	// yieldEvery is how many hints are stored or deleted before other goroutines get a turn.
+	yieldEvery = 16
+)
+
+// Hints are those that one node keeps.
+type Hints struct {
+	// Counts are for kvstore.Metrics.
+	Counts struct{ Kept, Counted, Delivered, Refused, Dropped, Yielded atomic.Uint64 }
+
+	life    *run.Life
+	store   *store.Store
+	cluster *cluster.Cluster
+
+	wake, urgent run.Signal
+	mu           struct {
+		sync.Mutex
+		inbox
+	}
+	pending atomic.Pointer[map[uint64]Backlog]
+	debt    pace.Debt // of pending
+
+	courtesy run.Courtesy // see yieldEvery
+
+	// Owned by loop.
+	handoff        *replica.Handoff
+	marks          map[replica.Mark]uint64 // those on disk, and how often each was set
+	cursors        map[uint64]*cursor      // by owner
+	flights        map[uint64]*flight      // by owner
+	floor          uint64                  // a stamp; durable
+	lowest         uint64                  // no counted hint here is stamped below it
+	recount        bool                    // lowest may be too low by now
+	addressedFor   uint64                  // the epoch that all hints and marks are addressed for: see readdress
+	readdressAfter time.Time               // it is not tried again before
+}
+
+// An inbox is the work that waits for the loop.
+type inbox struct {
+	writes  []*missedWrite
+	bytes   int // of writes
+	marks   map[replica.Mark]bool
+	answers []*delivery
+	calls   []func() // see inLoop
+}
+
+// A missedWrite is to be kept for some owners.
+type missedWrite struct {
+	replica.KeyRecord
+	owners  []uint64
+	epoch   uint64 // in which the owners were chosen
+	forward bool   // to a fallback, if there is one
+	counted bool
+	refused replica.Status       // why a counted one was not kept
+	done    func(replica.Status) // nil if nobody waits
+}
+
+// A Backlog is what is kept for one owner: hints, their size on disk, and marks.
+type Backlog struct {
+	Hints      int
+	Bytes      int64
+	Partitions int
+}
+
+// Open counts what earlier starts left. limit bounds the bytes kept for each owner.
+func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
+	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
+		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*cursor{},
+		flights: map[uint64]*flight{}, lowest: math.MaxUint64}
+	h.mu.marks = map[replica.Mark]bool{}
+	if h.floor, err = st.Keys.Number(store.KeyHintFloor); err != nil {
+		return nil, err
+	}
+	for e, err := range st.ScanOutbox {
+		if err != nil {
+			return nil, err
+		} else if !defences.HintLoad {
+			continue
+		}
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil {
+			h.handoff.Kept(hint.Target, 1, e.Size())
+			if h.lowest = min(h.lowest, countedStamp(&hint)); hint.Counted {
+				st.Fence.HasData()
+			}
+		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
+			h.marks[mark] = 1
+			h.handoff.Marked(mark.Target, 1)
+		}
+	}
+	h.publish()
+	cl.Handle(replica.OpHint, h.serve)
+	return h, nil
+}
+
+// Start begins to store and deliver hints.
+func (h *Hints) Start() { h.life.Go(h.loop) }
+
+// Keep has an acknowledged write kept for the owners that did not confirm it: at the first
+// live fallback, else here. It copies the record and never blocks.
+func (h *Hints) Keep(rec replica.KeyRecord, owners []uint64) {
+	if len(owners) > 0 && defences.Hints {
+		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, forward: true})
+	}
+}
+
+// KeepHere is Keep without a fallback.
+func (h *Hints) KeepHere(rec replica.KeyRecord, owners []uint64) {
+	h.enqueue(missedWrite{KeyRecord: rec, owners: owners})
+}
+
+// Count keeps a counted hint here, for a write that is made in an epoch. done, which must
+// not block, gets OK when the hint is durable.
+func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
+	switch s := h.store.Accepts(); {
+	case s != replica.OK:
+		done(s)
+	case h.store.Place().Number != epoch && !h.store.Place().Movable(), h.store.Damage.Replacing(): // the old directory had the floor
+		done(replica.NotReady)
+	default:
+		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, counted: true, done: done})
+	}
+}
+
+// Pending is what is kept for each member, by UID. It must not be modified.
+func (h *Hints) Pending() map[uint64]Backlog { return *h.pending.Load() }
+
+// Age is for how long this node has kept hints or marks without a break.
+func (h *Hints) Age() time.Duration { return h.debt.Age(run.Now()) }
+
+// Has reports whether a hint of the key, or a mark of its partition, is kept for an owner.
+func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
+	for _, uid := range append(h.store.Place().Predecessors(owner), owner) {
+		a, _ := h.store.ReadOutbox((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
+		b, _ := h.store.ReadOutbox(h.markOf(uid, key).StoreKey())
+		hint, mark = hint || a.Present, mark || b.Present
+	}
+	return hint, mark
+}
+
+// serve keeps hints for another coordinator, and answers when they are durable.
+func (h *Hints) serve(r cluster.Request) {
+	q, err := replica.DecodeHintRequest(r.Body)
+	v := r.Admit(err, q.To, q.Epoch, q.Stamp)
+	if v == nil {
+		return
+	}
+	rec := replica.KeyRecord{Key: q.Key, Record: q.Record}
+	stranger := slices.ContainsFunc(q.Targets, func(uid uint64) bool { return v.Node(uid) == nil })
+	switch _, err := store.LowestStamp(&rec); {
+	case err != nil || stranger || len(rec.Value) > store.MaxRecordBytes || q.Counted && !v.Sloppy:
+		r.Answer(replica.Invalid)
+	case h.store.Clock.ObserveRecord(&q.Record) != nil:
+		r.Answer(replica.ClockSkew)
+	case q.Counted:
+		h.Count(q.Epoch, rec, q.Targets, r.Answer)
+	default:
+		h.enqueue(missedWrite{KeyRecord: rec, owners: q.Targets, done: r.Answer})
+	}
+}
+
+// enqueue hands a write to the loop, or marks its partition if the inbox is full.
+func (h *Hints) enqueue(w missedWrite) {
+	both, n := slices.Concat(w.Key, w.Value), len(w.Key)
+	w.epoch, w.Key, w.Value = cmp.Or(w.epoch, h.store.Place().Number), both[:n:n], both[n:]
+	size, full := w.Size()+int(unsafe.Sizeof(w)), false
+	h.post(w.done != nil, func(in *inbox) {
+		if full = in.bytes+size > inboxBytes; !full {
+			in.writes, in.bytes = append(in.writes, &w), in.bytes+size
+		} else if !w.counted {
+			for _, uid := range w.owners {
+				in.marks[h.markOf(uid, w.Key)] = true
+			}
+		}
+	})
+	if full && w.done != nil {
+		w.done(replica.Overloaded)
+	}
+}
+
+func (h *Hints) markOf(owner uint64, key []byte) replica.Mark {
+	return replica.Mark{Target: owner, Partition: uint32(h.store.Place().Partition(key))}
+}

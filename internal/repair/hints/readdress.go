@@ -1,0 +1,135 @@
+package hints
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+)
+
+// A counted hint may be the only copy of a write, and its owner may have handed the partition
+// over without it. So when the owners change it becomes a hint for each old and new one. Other
+// hints are of writes that owners have, and which moved with the rest (rule: hints-follow).
+
+const (
+	// readdressBytes bounds the hints that are readdressed with one sync.
+	readdressBytes = 64 << 10
+	// readdressRetry is the pause after a failure.
+	readdressRetry = time.Second
+)
+
+// outdated reports whether a hint is counted and its key's owners have changed since.
+func outdated(place *store.Place, hint *replica.Hint) bool {
+	return hint.Counted && place.Movable() && hint.Epoch < place.Ring.Changed(place.Partition(hint.Key)) && defences.Readdress
+}
+
+// readdress deals with outdated hints, and deletes what is kept for nodes that are no members.
+func (h *Hints) readdress() {
+	v := h.cluster.View()
+	if v == nil || !v.Movable() || v.Self < 0 || run.Now().Before(h.readdressAfter) {
+		return
+	}
+	gone := func(uid uint64) bool { return v.Node(v.Successor(uid)) == nil }
+	if (h.addressedFor == v.Number || h.lowest == math.MaxUint64) && !slices.ContainsFunc(h.handoff.Targets(), gone) {
+		return
+	}
+	h.addressedFor = v.Number
+	if err := cmp.Or(h.readdressAll(v, gone), h.dropMarks(gone)); err != nil {
+		h.addressedFor, h.readdressAfter = 0, run.Now().Add(readdressRetry)
+	}
+	for _, owner := range slices.Sorted(maps.Keys(h.cursors)) {
+		h.closeCursor(owner)
+	}
+}
+
+func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed error) {
+	var keys [][]byte
+	var size int64
+	for e, err := range h.store.ScanOutbox {
+		if err != nil || h.life.Stopped() {
+			return cmp.Or(err, errs.Closed)
+		}
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (gone(hint.Target) || outdated(v.Place, &hint)) {
+			keys, size = append(keys, bytes.Clone(e.Key)), size+e.Size()
+		}
+		if size >= readdressBytes {
+			failed, keys, size = cmp.Or(h.replace(v, keys), failed), nil, 0
+		}
+	}
+	return cmp.Or(h.replace(v, keys), failed)
+}
+
+// replace deletes hints and, in the same group of the log, keeps the outdated ones among them for
+// all who hold their keys now. What this node holds itself it stores first.
+func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
+	g := group{index: map[string]int{}, copies: true}
+	own := store.Write{Epoch: v.Number, Source: replica.Counted}
+	var copies []replica.Hint
+	for _, key := range keys {
+		e, failed := h.store.ReadOutbox(key)
+		hint, bad := replica.DecodeHint(e.Key, e.Value)
+		if err = cmp.Or(err, failed); !e.Present || bad != nil {
+			continue
+		}
+		g.index[string(key)], g.entries = len(g.entries), append(g.entries, store.Entry{Key: key, Version: e.Version})
+		h.handoff.Kept(hint.Target, -1, -e.Size())
+		g.counts = append(g.counts, count{hint.Target, -1, -e.Size()})
+		for _, i := range v.Holders(v.Partition(hint.Key)) {
+			if !outdated(v.Place, &hint) {
+				break
+			} else if i == v.Self {
+				own.Records = append(own.Records, hint.KeyRecord)
+			} else {
+				copies = append(copies, replica.Hint{Target: v.Members[i].UID, Epoch: v.Number, Counted: true, KeyRecord: hint.KeyRecord})
+			}
+		}
+	}
+	for i := range copies {
+		err = cmp.Or(err, errs.FromStatus(h.add(&g, &copies[i])))
+	}
+	if err == nil && own.Records != nil {
+		err = h.takeOwn(&own)
+	}
+	if err == nil {
+		err = h.store.WriteOutbox(g.entries)
+	}
+	if h.recount = true; err != nil {
+		h.uncount(g.counts)
+	}
+	return err
+}
+
+// takeOwn delivers hints to this node. As from any owner, Behind is a final answer.
+func (h *Hints) takeOwn(w *store.Write) error {
+	err := h.store.TakeAndWait(w)
+	open := func(a replica.ManyAnswer) bool { return a.Status != replica.OK && a.Status != replica.Behind }
+	if err == errs.Behind && !slices.ContainsFunc(w.Answers, open) {
+		return nil
+	}
+	return err
+}
+
+func (h *Hints) dropMarks(gone func(uint64) bool) error {
+	marks := slices.DeleteFunc(sortedMarks(h.marks), func(m replica.Mark) bool { return !gone(m.Target) })
+	var deletes []store.Entry
+	for _, m := range marks {
+		deletes = append(deletes, h.markEntry(m, false))
+	}
+	if err := h.store.WriteOutbox(deletes); err != nil {
+		return err
+	}
+	for _, m := range marks {
+		delete(h.marks, m)
+		h.handoff.Marked(m.Target, -1)
+	}
+	return nil
+}

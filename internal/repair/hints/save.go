@@ -1,0 +1,172 @@
+package hints
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"slices"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// No hints are added to a log in which clients wait for more than MaxRequest/delayShare.
+const delayShare = 16
+
+// A group collects the entries that are written with one sync.
+type group struct {
+	entries []store.Entry
+	index   map[string]int // in entries, by key
+	counts  []count        // one for each hint
+	// copies says that the hints are here already, for other owners, and so cannot be refused.
+	copies bool
+}
+
+// A count is what a hint has added to the backlog of its owner.
+type count struct {
+	owner uint64
+	hints int
+	bytes int64
+}
+
+// save stores hints, joined with those of the same key and owner, and marks.
+func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
+	g := group{entries: make([]store.Entry, 0, len(writes)), index: make(map[string]int, len(writes)), counts: make([]count, 0, len(writes))}
+	busy, place := h.logIsBusy(), h.store.Place()
+	for i, w := range writes {
+		if i%yieldEvery == 0 {
+			h.courtesy.Yield()
+		}
+		for _, uid := range w.owners {
+			if uid == h.store.Self.UID {
+				continue // a disk that did not take the write does not take a hint of it
+			}
+			status := replica.Overloaded
+			if w.counted && w.epoch < h.addressedFor {
+				h.addressedFor = 0
+			}
+			if busy && !w.counted {
+				h.Counts.Yielded.Add(1)
+			} else if w.counted && !place.Staying(place.Self) {
+				status = replica.NotReady
+			} else {
+				status = h.add(&g, &replica.Hint{Target: uid, Epoch: w.epoch, Counted: w.counted, KeyRecord: w.KeyRecord})
+			}
+			if status != replica.OK && w.counted && defences.CountedRoom {
+				w.refused = status
+			} else if status != replica.OK {
+				marks[h.markOf(uid, w.Key)] = true
+			}
+		}
+	}
+	saved := errs.Status(h.commit(&g, marks))
+	for _, w := range writes {
+		status := cmp.Or(w.refused, saved)
+		if w.counted && status == replica.OK {
+			h.Counts.Counted.Add(1)
+		}
+		if w.done != nil {
+			w.done(status)
+		}
+	}
+}
+
+// logIsBusy reports whether clients' writes wait long for the log, or will soon be refused.
+// With N = 3 and one owner away, hints add half as many bytes again; a mark is one small
+// record for a whole partition.
+func (h *Hints) logIsBusy() bool {
+	return defences.HintYield && (!h.store.Engine().Spare() || h.store.Throttle.Delay() > h.life.MaxRequest/delayShare)
+}
+
+// add puts a hint into the group, or says why it cannot.
+func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
+	key := hint.StoreKey()
+	if len(key) > lsm.MaxKeyBytes {
+		return replica.Invalid
+	}
+	var old store.Entry
+	var err error
+	i, inGroup := g.index[string(key)]
+	if inGroup {
+		old = g.entries[i]
+	} else if old, err = h.store.ReadOutbox(key); err != nil {
+		return errs.Status(err)
+	}
+	added, grown := 1, int64(0)
+	if old.Present {
+		added, grown = 0, -old.Size()
+		if kept, err := replica.DecodeHint(old.Key, old.Value); err == nil && defences.HintJoin {
+			if hint.Record, err = replica.Join(kept.Record, hint.Record); err != nil {
+				return replica.Invalid
+			}
+			if kept.Counted { // the older epoch decides whether it has to be readdressed
+				hint.Counted, hint.Epoch = true, min(hint.Epoch, kept.Epoch)
+			}
+			if hint.Same(kept.Record) && hint.Counted == kept.Counted && hint.Epoch >= kept.Epoch {
+				return replica.OK
+			}
+		}
+	}
+	e := store.Entry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
+	stamp := countedStamp(hint)
+	switch grown += e.Size(); {
+	case !g.copies && hint.Counted && h.belowFloor(stamp) && defences.HintFloor:
+		return replica.Behind
+	case !g.copies && !h.handoff.Admit(hint.Target, grown):
+		return replica.Overloaded
+	case inGroup:
+		g.entries[i] = e
+	default:
+		g.index[string(key)], g.entries = len(g.entries), append(g.entries, e)
+	}
+	h.lowest = min(h.lowest, stamp)
+	h.handoff.Kept(hint.Target, added, grown)
+	g.counts = append(g.counts, count{hint.Target, added, grown})
+	return replica.OK
+}
+
+// commit writes the group, together with those marks that are new.
+func (h *Hints) commit(g *group, marks map[replica.Mark]bool) error {
+	var added []replica.Mark
+	for _, m := range sortedMarks(marks) {
+		if h.marks[m] > 0 {
+			h.marks[m]++
+		} else {
+			added, g.entries = append(added, m), append(g.entries, h.markEntry(m, true))
+		}
+	}
+	if err := h.store.WriteOutbox(g.entries); err != nil {
+		h.Counts.Dropped.Add(uint64(len(g.entries)))
+		h.life.Logger.Warn("kvstore: hints could not be stored; exchanges will find what they were for", "hints", len(g.entries), "err", err)
+		h.uncount(g.counts)
+		h.recount = true
+		return err
+	}
+	h.Counts.Kept.Add(uint64(len(g.counts)))
+	for _, m := range added {
+		h.marks[m] = 1
+		h.handoff.Marked(m.Target, 1)
+	}
+	return nil
+}
+
+// uncount takes hints out of the backlogs.
+func (h *Hints) uncount(counts []count) {
+	for _, c := range counts {
+		h.handoff.Kept(c.owner, -c.hints, -c.bytes)
+	}
+}
+
+// markEntry is the entry that sets or deletes a mark.
+func (h *Hints) markEntry(m replica.Mark, present bool) store.Entry {
+	e, _ := h.store.ReadOutbox(m.StoreKey()) // one that cannot be read counts as never written
+	e.Present = present
+	return e
+}
+
+func sortedMarks[V any](marks map[replica.Mark]V) []replica.Mark {
+	return slices.SortedFunc(maps.Keys(marks), func(a, b replica.Mark) int { return bytes.Compare(a.StoreKey(), b.StoreKey()) })
+}

@@ -1,0 +1,139 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+// This file says what brings a cluster with missing members back. Status, and every change that
+// is refused or stands still, take their advice from here and by the rules that refuse, so that
+// none of them names a call that another turns down.
+
+// A Sighting is what is known of a member: whether it answers, or an empty node does in its place,
+// and of what it has lost data.
+type Sighting struct {
+	Answers, Replacement bool
+	Incomplete           ring.Set
+}
+
+// Advice says what the operator has to do, given a sighting of each member, or is nil.
+func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting) error {
+	s := &survey{View: v, told: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)), archives: m.cluster.Archives()}
+	for i, member := range seen {
+		if s.told[i].Incomplete = member.Incomplete; member.Answers {
+			s.epochs[i] = v.Number
+		} else if member.Replacement {
+			s.replaced = append(s.replaced, v.Nodes[i].ID)
+		}
+	}
+	switch advice := cmp.Or(m.adviseRestore(ctx, s), s.adviseRecovery()); {
+	case advice != nil:
+		return s.withSilentCentre(advice)
+	case v.Policy.Owners > 0:
+		return cmp.Or(s.withSilentCentre(m.adviseRoles(ctx, v)), s.adviseCentreName())
+	}
+	return cmp.Or(s.withSilentCentre(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName())
+}
+
+// missing are the members that do not answer and that the others still count on.
+func (s *survey) missing() []string {
+	return slices.DeleteFunc(s.absent(s.ids()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
+}
+
+// needsForce reports whether going on without these members takes a recovery.
+func (s *survey) needsForce(gone []string) bool {
+	return !s.hasMajority(1) || s.unsure(s.Ring, gone).Len() > 0
+}
+
+// adviseRecovery is nil unless members are missing that cannot be removed.
+func (s *survey) adviseRecovery() error {
+	gone := s.missing()
+	if len(gone) == 0 || !s.needsForce(gone) {
+		return nil
+	}
+	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, which may lose acknowledged writes", strings.Join(gone, " "))
+	if s.archives {
+		recovery = wording.Errorf("%w; only if the archive is of no use, %w, also from the archive's latest state", errUseArchive, recovery)
+	}
+	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, %w", strings.Join(gone, ", "), recovery)
+}
+
+// errUseArchive comes before a recovery, since the archive has the writes that only the lost members had.
+var errUseArchive = wording.Errorf("stop all members and restore the archive, by starting empty nodes with {Options.RestoreFrom|--restore-from}")
+
+// adviseRemoval is for missing members that the others can do without.
+func (s *survey) adviseRemoval() error {
+	gone := slices.DeleteFunc(s.missing(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
+	if len(gone) == 0 {
+		return nil
+	}
+	removal, each := wording.Errorf("{DB.Remove of|'kvctl remove} %s{|'}", gone[0]), "it"
+	if len(gone) > 1 { // one at a time, the first removal would wait for the others
+		removal = wording.Errorf("{DB.Change with Remove of|'kvctl change --remove} %s{|'}", strings.Join(gone, ","))
+	}
+	down := slices.DeleteFunc(slices.Clone(gone), func(id string) bool { return slices.Contains(s.replaced, id) })
+	if len(down) > 1 {
+		each = "each"
+	}
+	if len(down) == 0 {
+		return wording.Errorf("wait for %s, started with an empty directory: such a node takes its old place once the members count the old one as dead, "+
+			"or its log says why not; to do without it, stop it and use %w", strings.Join(gone, ", "), removal)
+	}
+	return wording.Errorf("no answer from %s: start %s, with an empty directory if its own is lost; if gone for good, use %w", strings.Join(down, ", "), each, removal)
+}
+
+// lossWait is how long adviseRestore waits for the members, which have just answered.
+const lossWait = 400 * time.Millisecond
+
+// askSynced is the key of an OpReport whose Incomplete is to leave out partitions of which only
+// unsynced writes may be lost.
+const askSynced = "s"
+
+// adviseRestore is nil unless all owners of some partitions are there and none can heal. They do
+// not pool what they have by themselves: without their horizons, deleted keys would be back.
+func (m *Mover) adviseRestore(ctx context.Context, s *survey) error {
+	orphans := func(incomplete, lostSynced []replica.Report) int {
+		return s.Ring.Select(func(p int) bool {
+			owners := s.Ring.Owners(p)
+			return !slices.ContainsFunc(owners, func(i int32) bool { return s.Standing(int(i)).Expelled || !ring.Set(incomplete[i].Incomplete).Has(p) }) &&
+				slices.ContainsFunc(owners, func(i int32) bool { return ring.Set(lostSynced[i].Incomplete).Has(p) })
+		}).Len()
+	}
+	if orphans(s.told, s.told) == 0 {
+		return nil
+	}
+	// A member that has only just started counts as incomplete too, and after a power cut all heal.
+	incomplete, lostSynced := m.askLosses(s.View, "*"), m.askLosses(s.View, askSynced)
+	n := orphans(incomplete(ctx), lostSynced(ctx))
+	if n == 0 {
+		return nil
+	}
+	way := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, and add the others with empty directories")
+	if s.archives {
+		way = wording.Errorf("%w; or else %w", errUseArchive, way)
+	}
+	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, way)
+}
+
+// askLosses asks all members for their reports, and gives a function that waits for them.
+func (m *Mover) askLosses(v *cluster.View, key string) func(context.Context) []replica.Report {
+	own := make(chan cluster.Answer, 1)
+	wait := m.cluster.AskAll(v, replica.OpReport, []byte(key), own, run.Now().Add(lossWait))
+	own <- cluster.Answer{Body: m.ownReport(v, []byte(key))}
+	return func(ctx context.Context) (reports []replica.Report) {
+		for _, a := range wait(ctx) {
+			r, _ := cluster.Decode(a, replica.DecodeReport) // who does not tell has lost nothing
+			reports = append(reports, r)
+		}
+		return reports
+	}
+}

@@ -1,0 +1,287 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/topology"
+)
+
+// A Change follows one request from its checks to its end:
+//
+//	check ──> hold the nodes to be added, until all are there ──> agree on the goals ──> watch
+//
+// Once the goals are agreed the members reach them without it.
+type Change struct {
+	*Mover
+	request Request
+	// Insist has members that are to be removed declared lost whenever they are down, and not only
+	// if they are at the beginning.
+	Insist bool
+
+	began    time.Time
+	since    uint64   // moves of later epochs belong to it
+	removed  []uint64 // the UIDs of request.Remove
+	holding  []string
+	agreed   bool
+	heard    time.Time // when all that are to be removed last kept up with the epochs
+	progress Progress
+	deadEnd  error // why it cannot end whoever is started or removed, or nil
+}
+
+// NewChange does nothing before Step. Close must follow.
+func (m *Mover) NewChange(r Request) *Change { return &Change{Mover: m, request: r} }
+
+// Step waits a moment, carries the change on, and tells how far it has come.
+func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
+	if c.began.IsZero() {
+		err = c.begin(ctx)
+	} else {
+		_ = c.cluster.AwaitEpoch(ctx, c.cluster.View().Number+1, run.Now().Add(2*pollAfter(run.Since(c.began))))
+	}
+	if err = cmp.Or(err, run.Ended(ctx)); err == nil && !c.agreed {
+		err = c.agreeIfGathered(ctx)
+	}
+	v := c.cluster.View()
+	if err == nil && c.agreed {
+		done, err = c.ended(v)
+	}
+	switch {
+	case err != nil && ctx.Err() != nil && c.agreed:
+		return c.progress, false, wording.Errorf("%w; the change goes on until it ends or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waits())
+	case err != nil && ctx.Err() != nil:
+		return c.progress, false, fmt.Errorf("%w%s", err, c.waits())
+	case err != nil:
+		return c.progress, false, err
+	case done:
+		c.note(ctx, c.survey(ctx, v))
+		p = Progress{Partitions: c.progress.Total, Total: c.progress.Total, Received: c.progress.Received, Bytes: c.progress.Bytes}
+		return p, true, c.spread(ctx)
+	}
+	s := c.survey(ctx, v)
+	if ctx.Err() == nil {
+		c.note(ctx, s)
+		c.deadEnd = c.adviseRestore(ctx, s)
+	}
+	if c.deadEnd != nil {
+		c.progress.Waiting = wording.For(ctx).Tell(c.deadEnd)
+	}
+	if c.Insist {
+		err = c.insist(ctx, s)
+	}
+	return c.progress, false, err
+}
+
+// insist declares members lost that are to be removed and have died, or that stay behind the
+// epoch, as one does whose disk has failed.
+func (c *Change) insist(ctx context.Context, s *survey) error {
+	behind := slices.DeleteFunc(c.remaining(s.View), func(id string) bool {
+		i := s.Ring.Index(id)
+		return s.epochs[i] >= s.Number || s.Standing(i).Lost
+	})
+	switch {
+	case len(behind) == 0:
+		c.heard = run.Now()
+	case run.Since(c.heard) > c.cluster.DeadAfter():
+		return c.agree(ctx, behind...)
+	case slices.ContainsFunc(behind, func(id string) bool { return s.reports[s.Ring.Index(id)].Dead }):
+		return c.agree(ctx)
+	}
+	return nil
+}
+
+func (c *Change) waits() string {
+	if c.progress.Waiting == "" {
+		return ""
+	}
+	return "; " + c.progress.Waiting
+}
+
+// note takes in a survey. Between moves the figures are those of the last one.
+func (c *Change) note(ctx context.Context, s *survey) {
+	p := s.progress(wording.For(ctx))
+	if s.Move == nil {
+		p.Total = c.progress.Total
+		for i := range s.told {
+			if r := &s.told[i]; r.Move > c.since {
+				p.add(r)
+			}
+		}
+		p.Total = max(p.Total, p.Partitions)
+	}
+	c.progress = p
+}
+
+// Close lets go of the nodes that were held. Those that have come then join by themselves.
+func (c *Change) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, id := range c.holding {
+		i := slices.Index(c.mu.holds, id)
+		c.mu.holds = slices.Delete(c.mu.holds, i, i+1)
+	}
+	c.holding = nil
+}
+
+func (c *Change) begin(ctx context.Context) error {
+	c.began, c.heard = run.Now(), run.Now()
+	v, err := c.view()
+	if err == nil {
+		trial := c.request
+		trial.Add = slices.Clone(trial.Add)
+		for i := range trial.Add { // their options are not known yet
+			trial.Add[i].Weight = cmp.Or(trial.Add[i].Weight, 1)
+		}
+		_, _, err = trial.Plan(v.Epoch)
+	}
+	if err = cmp.Or(run.Ended(ctx), err); err != nil {
+		return err
+	}
+	c.since = cmp.Or(v.MoveID(), v.Number+1) - 1
+	for _, id := range c.request.Remove {
+		c.removed = append(c.removed, v.Members[v.Ring.Index(id)].UID)
+	}
+	if len(c.request.Add) == 0 {
+		return nil
+	}
+	if !c.cluster.Listens() {
+		return errs.Invalidf("no node can join this one, which has no {Options.Listen; open|--listen; start} it with an address")
+	}
+	_, away, err := c.look(ctx, c.request.Remove)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	c.holding = c.request.added()
+	c.mu.holds = append(c.mu.holds, c.holding...)
+	c.mu.Unlock()
+	return c.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
+			return nil, nil
+		}
+		return refusal(v.WithHolds(c.store.Self.UID, distinct(append(ownHolds(v), c.holding...))))
+	}, away...)
+}
+
+// agreeIfGathered sets the goals, once all nodes that are to be added can take data.
+func (c *Change) agreeIfGathered(ctx context.Context) error {
+	v, gathered := c.cluster.View(), true
+	var s *survey
+	for _, id := range c.holding {
+		i := v.Ring.Index(id)
+		switch {
+		case v.Self < 0, i < 0 && !v.OnHold(id), i >= 0 && v.Standing(i).Leaving:
+			return errs.Aborted
+		case i >= 0 && s == nil:
+			s = c.survey(ctx, v)
+		}
+		gathered = gathered && i >= 0 && s.reports[i].Fit()
+	}
+	if !gathered {
+		return nil
+	}
+	return c.agree(ctx)
+}
+
+// agree sets the goals. Of the members to be removed, those that are away or behind become lost.
+func (c *Change) agree(ctx context.Context, behind ...string) error {
+	s, away, err := c.look(ctx, c.remaining(c.cluster.View()))
+	if away = distinct(append(away, behind...)); err == nil && s.unsure(s.Ring, away).Len() > s.unsure(s.Ring, nil).Len() {
+		err = majorityLost(s.adviseRecovery())
+	}
+	if err != nil {
+		return err
+	}
+	err = c.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+		goals := c.goals(v)
+		goals.Lose = slices.DeleteFunc(slices.Clone(away), func(id string) bool { return !slices.Contains(goals.Leave, id) })
+		if v.Pursues(goals) {
+			return nil, nil
+		}
+		return c.withGoals(v, goals)
+	})
+	if c.cluster.View().Self < 0 { // this node's own leave has already ended
+		err = nil
+	}
+	c.agreed = c.agreed || err == nil
+	return err
+}
+
+// withGoals gives the epoch to propose. The replicas are judged here once more, and so in the epoch
+// that the change is agreed on: of two that are asked for at once, the second sees the first.
+func (c *Change) withGoals(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
+	next, err := refusal(v.WithChange(goals))
+	if err != nil {
+		return nil, err
+	}
+	return next, c.judgeReplicas(next, c.request.KeepReplicas)
+}
+
+// remaining are the members that are to be removed and are still there. A node that has joined
+// under such a name since is another one.
+func (c *Change) remaining(v *cluster.View) (ids []string) {
+	for _, uid := range c.removed {
+		if n := v.Node(v.Successor(uid)); n != nil {
+			ids = append(ids, n.ID)
+		}
+	}
+	return ids
+}
+
+func (c *Change) goals(v *cluster.View) topology.Change {
+	goals := c.request.goals(v.Epoch)
+	goals.Leave = c.remaining(v)
+	return goals
+}
+
+// ended reports whether the goals are reached. An empty request ends when all others have.
+func (c *Change) ended(v *cluster.View) (done bool, err error) {
+	goals := c.goals(v)
+	if !v.Pursues(goals) {
+		return false, errs.Aborted
+	}
+	done = goals.N == 0 || v.Ring.N() == goals.N && v.Target().N() == goals.N
+	for _, g := range goals.Goals {
+		done = done && v.AtGoal(v.Ring.Index(g.ID))
+	}
+	for _, id := range goals.Leave { // a node that is out cannot watch the others go
+		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
+	}
+	if goals.N == 0 && goals.Goals == nil && c.removed == nil {
+		done = v.Settled()
+	}
+	if !done && v.Self < 0 {
+		return false, c.cluster.NotReady()
+	}
+	return done, nil
+}
+
+// Finish takes all steps of the change, and closes it.
+func (c *Change) Finish(ctx context.Context) error {
+	defer c.Close()
+	for {
+		if _, done, err := c.Step(ctx); done || err != nil {
+			return err
+		}
+	}
+}
+
+// Leave removes this node, unless it is no member any more.
+func (m *Mover) Leave(ctx context.Context) error {
+	switch v := m.cluster.View(); {
+	case v != nil && v.Alone():
+		return errOnlyMember()
+	case v != nil && v.Self < 0 && m.store.Moves.Leftover().Len() > 0:
+		return fmt.Errorf("%w; it has not handed its data over, so its directory may have writes that the cluster lacks", m.cluster.NotReady())
+	case v != nil && v.Self < 0:
+		return m.spread(ctx)
+	}
+	return m.NewChange(Request{Remove: []string{m.store.Self.ID}}).Finish(ctx)
+}

@@ -1,0 +1,216 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// leastWindow is how many pages are fetched at a time even from near sources.
+	leastWindow = 4
+	// windowBytes is shared by the pages of a window, and heldBytes bounds all that are fetched and not
+	// yet stored. They must fit into an owner's send queue, or it closes the connection.
+	windowBytes, heldBytes = 8 << 20, 12 << 20
+	// aheadBytes is the size of a record that any page may have, although it is fetched before its turn.
+	aheadBytes = 256 << 10
+	// leastFull is the smallest page for which partitions are cut. The heads of its messages could fill
+	// a smaller one, and then the pieces would shrink without end.
+	leastFull = 16 << 10
+)
+
+// A feed gives the pages of a pass in the order of their tokens, and keeps a window of them on their way.
+// Where a page ends is known only when it has come, so the feed cuts partitions into pieces that are
+// expected to fit into one. Only one goroutine may use it.
+type feed struct {
+	*pass
+	ctx      context.Context
+	cancel   context.CancelFunc
+	fetching sync.WaitGroup
+
+	queue   []*piece       // all that is left to give, in order
+	given   map[int]cursor // behind the last page of each partition that is under way
+	held    uint64         // the sum of the pieces' held
+	window  pace.Window
+	density density
+	failed  error // why the first partition was left out
+}
+
+// A piece is a range of tokens in one partition.
+type piece struct {
+	partition int
+	lo, hi    uint64
+	got       chan fetched // of capacity 1; nil until it is being fetched
+	held      uint64       // the most that the first source sends for it
+	unwanted  bool         // a piece before it in the partition has failed
+}
+
+type fetched struct {
+	page *page
+	err  error
+	rest *fetched // the page behind this one, if that has been fetched with it
+}
+
+// newFeed begins each of the partitions at its cursor. The caller has to close the feed.
+func (x *pass) newFeed(partitions ring.Set) *feed {
+	f := &feed{pass: x, given: maps.Clone(x.cursors), window: pace.NewWindow(leastWindow)}
+	f.ctx, f.cancel = context.WithCancel(x.life.Context())
+	for _, n := range partitions.List() {
+		p := int(n)
+		lo, hi := x.view.Tokens(p)
+		f.queue = append(f.queue, &piece{partition: p, lo: max(lo, f.given[p].next), hi: hi})
+	}
+	return f
+}
+
+func (f *feed) close() {
+	f.cancel()
+	f.fetching.Wait()
+}
+
+// more reports whether the pass goes on. It ends with its epoch.
+func (f *feed) more() bool {
+	return len(f.queue) > 0 && f.ctx.Err() == nil && f.store.Unchanged(f.began) == nil
+}
+
+// next gives the next page, or nil if it could not be had. Then the rest of its partition is left out.
+func (f *feed) next() *page {
+	f.fetchAhead()
+	head := f.queue[0]
+	got := <-head.got
+	if !head.unwanted && errs.Is(got.err, errs.Overloaded) { // a large record, or a busy owner
+		got = f.fetchPiece(f.requestFor(head))
+	}
+	f.queue, f.held = f.queue[1:], f.held-head.held
+	switch {
+	case head.unwanted:
+		return nil
+	case got.err != nil:
+		f.failed = cmp.Or(f.failed, got.err)
+		f.leaveOut(head.partition)
+		return nil
+	}
+	pg := got.page
+	short := pg.after.next <= head.hi
+	if short {
+		rest := &piece{partition: head.partition, lo: pg.after.next, hi: head.hi}
+		if got.rest != nil {
+			rest.got, rest.held, f.held = make(chan fetched, 1), head.held, f.held+head.held
+			rest.got <- *got.rest
+		}
+		f.queue = slices.Insert(f.queue, 0, rest)
+	}
+	f.density.add(pg.after.next-head.lo, uint64(pg.bytes), f.requestFor(head).bytes, short && got.rest == nil)
+	if before, ok := f.given[pg.partition]; ok {
+		h := &pg.after.horizon
+		h.Promised, h.Recorded = max(h.Promised, before.horizon.Promised), min(h.Recorded, before.horizon.Recorded)
+	}
+	f.given[pg.partition] = pg.after
+	return pg
+}
+
+// stored ends the use of a page that took this node so long to store, and pauses.
+func (f *feed) stored(pg *page, worked, pause time.Duration) {
+	f.window.Answered(pg.took, worked+pause, f.store.Throttle.Crowded())
+	pg.free()
+	f.pause(pause)
+}
+
+// leaveOut gives up the pieces of partition p, which are the first in the queue. A cursor must not pass a gap.
+func (f *feed) leaveOut(p int) {
+	f.queue = slices.DeleteFunc(f.queue, func(pc *piece) bool {
+		pc.unwanted = pc.unwanted || pc.partition == p
+		return pc.unwanted && pc.got == nil
+	})
+}
+
+// fetchAhead begins to fetch the pieces in the window, as far as there is memory for them. The first one is
+// always fetched.
+func (f *feed) fetchAhead() {
+	for i := 0; i < min(f.window.Size(), len(f.queue)); i++ {
+		pc := f.queue[i]
+		if pc.got != nil {
+			continue
+		}
+		r := f.requestFor(pc)
+		r.largest = max(r.bytes, aheadBytes)
+		if i > 0 && f.held+r.largest > heldBytes {
+			return
+		}
+		if r.hi = f.density.cut(pc.lo, pc.hi, r.bytes); r.hi < pc.hi {
+			f.queue = slices.Insert(f.queue, i+1, &piece{partition: pc.partition, lo: r.hi + 1, hi: pc.hi})
+		}
+		pc.hi, pc.held, pc.got, f.held = r.hi, r.largest, make(chan fetched, 1), f.held+r.largest
+		f.fetching.Go(func() { pc.got <- f.fetchPiece(r) })
+	}
+}
+
+func (f *feed) requestFor(pc *piece) pageRequest {
+	r := pageRequest{partition: pc.partition, lo: pc.lo, hi: pc.hi, first: f.given[pc.partition].first}
+	r.bytes = min(f.pageSize(jobOf(f.fill != nil)), windowBytes/uint64(f.window.Size()))
+	if f.cfg.BytesPerSecond > 0 && f.fill == nil {
+		r.bytes = min(r.bytes, uint64(f.cfg.BytesPerSecond))
+	}
+	return r
+}
+
+// fetchPiece gets the first page of a piece. Small pages often end short by chance, and the whole window would
+// then wait for the rest. So it goes on while another page fits into the memory that is held for the piece.
+func (f *feed) fetchPiece(r pageRequest) fetched {
+	began := run.Now()
+	pg, err := f.fetch(r)
+	if err != nil {
+		return fetched{err: err}
+	}
+	pg.took = run.Since(began)
+	got, used := fetched{page: pg}, max(uint64(pg.bytes), smallPageBytes)
+	if pg.after.next <= r.hi && used+r.bytes <= r.largest {
+		r.lo, r.largest, r.first = pg.after.next, r.largest-used, pg.after.first
+		rest := f.fetchPiece(r)
+		got.rest = &rest
+	}
+	return got
+}
+
+// A density predicts how many tokens fit into a page. Tokens are hashes, so it changes only at the keys of
+// a large group, which lie together.
+type density struct {
+	tokens, bytes float64 // of the last pages; each earlier one counts less
+	full          float64 // the size at which sources end a page, which may be below the one asked for
+}
+
+// add takes in a page of so many bytes. If that has left a part of its piece, the earlier ones have misled.
+// A record that is larger than the page that was asked for still takes only one, and counts as that.
+func (d *density) add(tokens, bytes, asked uint64, short bool) {
+	const kept, recovery = 0.75, 1.02
+	bytes = min(bytes, asked)
+	if short {
+		*d = density{full: float64(max(bytes, leastFull))}
+	}
+	d.tokens, d.bytes = kept*d.tokens+float64(tokens), kept*d.bytes+float64(bytes)
+	d.full = min(recovery*d.full, pageBytes)
+}
+
+// cut gives the last token of the first piece from lo to hi, for pages of so many bytes. The pieces are
+// equally wide, and no wider than the last pages together.
+func (d *density) cut(lo, hi, bytes uint64) uint64 {
+	if d.tokens == 0 || bytes < leastFull {
+		return hi
+	}
+	// Blocks take two thirds of a page, and the rest of the margin allows for chance.
+	target := min(float64(bytes)/2, cmp.Or(d.full, pageBytes)*3/4)
+	pieces := math.Ceil(float64(hi-lo) / max(1, d.tokens*min(1, target/d.bytes)))
+	if pieces < 2 {
+		return hi
+	}
+	return lo + uint64(float64(hi-lo)/pieces)
+}

@@ -1,0 +1,136 @@
+package move
+
+import (
+	"bytes"
+	"cmp"
+	"math"
+	"slices"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// A directory that replaces a lost one gets its partitions by the pages of a move, though no
+// partition moves (rule: fill). Package repair decides which, and from whom.
+
+// maxUnproven bounds the bytes of a chunk that are kept out of its tables.
+const maxUnproven = 16 << 20
+
+// A Fill is a heal by pages.
+type Fill struct {
+	// Sources are, for each partition, enough complete owners. They have promised Loss.UpTo since Began.
+	Sources map[int][]uint64
+	Loss    store.Loss
+	Began   store.Moment
+	// Stored is told of each page, and Healed of partitions that are complete again.
+	Stored func(records, bytes int)
+	Healed func(partitions int)
+}
+
+// CannotFill reports whether an error of Fill says that a source is too old to send pages.
+func CannotFill(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invalid) }
+
+// Fill heals the partitions of job. After an error the next call goes on where this one was,
+// unless the epoch has changed or more was lost. Only one goroutine may call it.
+func (m *Mover) Fill(v *cluster.View, job *Fill) error {
+	x := &m.filling
+	if x.Mover, x.view, x.began, x.fill = m, v, job.Began, job; x.valid != job.Began {
+		x.cursors, x.valid = map[int]cursor{}, job.Began
+	}
+	f := x.newFeed(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
+	defer f.close()
+	for f.more() && !CannotFill(f.failed) {
+		if err := x.fillChunk(f); errs.Is(err, errs.Overloaded) { // compactions are behind
+			m.life.Pause(pullRetry)
+		} else if err != nil {
+			return err
+		}
+	}
+	return cmp.Or(f.failed, m.store.Unchanged(job.Began))
+}
+
+// fillSources is sources for a fill. The one with the UID first comes first.
+func (x *pass) fillSources(p int, first uint64) []cluster.Target {
+	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.fill.Sources[p], t.UID) })
+	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == first }); i > 0 {
+		from[0], from[i] = from[i], from[0]
+	}
+	return from
+}
+
+// fillChunk stores pages for a while, and then declares the partitions healed that are whole. Only
+// if it has taken no page does it fail with Overloaded.
+func (x *pass) fillChunk(f *feed) error {
+	reached, until := map[int]cursor{}, run.Now().Add(chunkTime)
+	aside := unproven{above: math.MaxUint64}
+	err := x.store.Moves.Ingest(x.view.Place, func(in *store.Intake) error {
+		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more() && !CannotFill(f.failed); {
+			pg := f.next()
+			if pg == nil {
+				continue
+			}
+			began := run.Now()
+			reached[pg.partition], size = pg.after, size+pg.bytes
+			records, err := pg.store(in, &aside)
+			if err != nil {
+				return err
+			}
+			x.fill.Stored(records, pg.bytes)
+			worked := run.Since(began)
+			f.stored(pg, worked, x.restAfter(pg, worked))
+		}
+		return nil
+	})
+	for i := 0; err == nil && i < len(aside.batches); i++ {
+		err = x.take(aside.batches[i])
+	}
+	if errs.Is(err, errs.Overloaded) && len(reached) > 0 { // the feed has gone past pages that are not stored
+		return errs.NotReady
+	} else if err != nil {
+		return err
+	}
+	done, floors := x.view.Ring.NewSet(), make([]vclock.Dot, x.view.Ring.Partitions())
+	for p, at := range reached {
+		if x.cursors[p] = at; at.done {
+			done.Add(p)
+			floors[p] = store.HorizonDot(at.horizon.Recorded)
+			delete(x.cursors, p)
+		}
+	}
+	if done.Len() == 0 {
+		return nil
+	}
+	if err := x.store.Damage.Healed(x.fill.Loss, done, floors, x.began); errs.Is(err, errs.Overloaded) {
+		return errs.NotReady
+	} else if err != nil {
+		return err
+	}
+	x.fill.Healed(done.Len())
+	return nil
+}
+
+// unproven are the records of a chunk that lie above the horizon. They go through the log: a single one
+// in a table would have the next exchanges and rounds read all of it.
+type unproven struct {
+	above       uint64 // the lowest horizon so far
+	batches     [][]replica.KeyRecord
+	bytes, last int // of all batches, and of the last one
+}
+
+// add takes a copy of r, whose partition has the given horizon, if it belongs here and there is room.
+func (u *unproven) add(r *replica.KeyRecord, horizon uint64) bool {
+	if u.above = min(u.above, horizon); u.above == 0 || r.Dot.Stamp <= u.above || u.bytes+r.Size() > maxUnproven {
+		return false
+	}
+	if n := len(u.batches); n == 0 || u.last+r.Size() > replica.BatchBytes || len(u.batches[n-1]) == replica.BatchRecords {
+		u.batches, u.last = append(u.batches, nil), 0
+	}
+	kept, batch := *r, &u.batches[len(u.batches)-1]
+	kept.Key, kept.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+	*batch, u.bytes, u.last = append(*batch, kept), u.bytes+r.Size(), u.last+r.Size()
+	return true
+}

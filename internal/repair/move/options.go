@@ -1,0 +1,138 @@
+package move
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+// Options are those of a node that a change can override. Each acts only where it differs from
+// the node's last start, so a restart with the same configuration undoes no change. They are
+// stored as JSON.
+type Options struct {
+	Zone, DataCenter string
+	Weight           float64
+	N                int // 0 if it was not given
+}
+
+// optionsRetry is the pause before new options are proposed again.
+const optionsRetry = 5 * time.Second
+
+// last gives the options that were last put into effect. Version 0.1.0 stored none, but did not
+// start with others than the epoch had.
+func (m *Mover) last(v *cluster.View) (o Options) {
+	switch self := v.Members[v.Self]; {
+	case json.Unmarshal(m.store.Keys.Get(store.KeyOptions), &o) == nil:
+		return o
+	case !v.Movable():
+		return Options{self.Zone, self.DataCenter, self.Weight, v.Ring.N()}
+	}
+	return m.cfg.Options
+}
+
+// wanted is the goal that this node's options ask for.
+func (m *Mover) wanted(v *cluster.View, last Options) topology.Change {
+	o, goal := m.cfg.Options, v.Standing(int(v.Self)).Goal
+	if o.Zone != last.Zone {
+		goal.Zone = o.Zone
+	}
+	if o.Weight != last.Weight && (v.Policy.Owners == 0 || goal.Weight > 0) { // a standby gets its weight when it is promoted
+		goal.Weight = o.Weight
+	}
+	if goal.DataCenter = o.DataCenter; v.Standing(int(v.Self)).Leaving || goal == v.Standing(int(v.Self)).Goal {
+		return topology.Change{}
+	}
+	return topology.Change{Goals: []ring.Node{goal}}
+}
+
+// CheckOptions refuses new options that cannot be put into effect at a member.
+func (m *Mover) CheckOptions(v *cluster.View) error {
+	last, n := m.last(v), m.cfg.Options.N
+	if n != 0 && n != last.N && n != v.Ring.N() && n != v.GoalN {
+		return errs.Invalidf("{Options.N|--replicas} is %d, but the cluster was formed with, or changed to, %d, which only {DB.Change|'kvctl change'} changes; leave {N|it} out", n, v.Ring.N())
+	}
+	if wanted := m.wanted(v, last); wanted.Goals != nil {
+		if _, err := v.WithChange(wanted); err != nil {
+			return errs.Invalidf("{Options.DataCenter, Zone, Weight or Proxy|--data-center, --zone, --weight or --proxy} are not those of the last start: %w", err)
+		}
+	}
+	return nil
+}
+
+func (m *Mover) optionsAreNew(v *cluster.View) bool {
+	o, last := m.cfg.Options, m.last(v)
+	return o.Zone != last.Zone || o.Weight != last.Weight || m.wanted(v, last).Goals != nil
+}
+
+// AwaitOptions waits briefly until what is new in this node's options shows as a change.
+func (m *Mover) AwaitOptions(ctx context.Context) {
+	if m.optionsAgreed != nil {
+		_, _ = run.Wait(ctx, run.Now().Add(optionsRetry), m.optionsAgreed)
+	}
+}
+
+// applyOptions has the members agree on what is new in this node's options, and then stores them.
+func (m *Mover) applyOptions(last Options) {
+	for m.cluster.View() == nil {
+		if !m.awaitNext(nil, run.Forever) {
+			return
+		}
+	}
+	if m.optionsAgreed != nil && !m.agreeOnOptions(last) {
+		return
+	}
+	b, _ := json.Marshal(m.cfg.Options)
+	for !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
+		if m.store.Keys.Set(store.Bytes(store.KeyOptions, b)) != nil && !m.life.Pause(optionsRetry) {
+			return
+		}
+	}
+}
+
+const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy} is not in effect yet"
+
+// Faults tells why this node's new options are not in effect, if they are not.
+func (m *Mover) Faults() []error {
+	if fault := m.optionsFault.Load(); fault != nil {
+		return []error{*fault}
+	}
+	return nil
+}
+
+// agreeOnOptions tries until it succeeds, or the node is out of service.
+func (m *Mover) agreeOnOptions(last Options) bool {
+	defer close(m.optionsAgreed)
+	defer m.optionsFault.Store(nil)
+
+	for ctx, told := m.life.Context(), false; m.cluster.AwaitReady(ctx) == nil; told = true {
+		err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+			wanted := m.wanted(v, last)
+			if wanted.Goals == nil {
+				return nil, nil
+			}
+			next, err := v.WithChange(wanted)
+			if err != nil {
+				return nil, err
+			}
+			return next, m.judgeReplicas(next, false)
+		})
+		if err == nil {
+			return m.spread(ctx) == nil
+		}
+		if !told && !m.life.Stopped() {
+			m.life.Logger.Warn("kvstore: "+wording.Of(notInEffect), "err", err)
+		}
+		m.optionsFault.Store(new(wording.Errorf(notInEffect+": %w", err)))
+		m.life.Pause(optionsRetry)
+	}
+	return false
+}

@@ -1,0 +1,266 @@
+package move
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// A cursor is how far the pull of one partition has come.
+type cursor struct {
+	next uint64 // the first token that is missing
+	done bool
+	// first is the source that has turned out to have the highest horizon in a fill, or 0.
+	first uint64
+	// horizon has the highest promise of the old owners, and the lowest horizon of those that have
+	// sent whole pages.
+	horizon replica.Horizon
+}
+
+// A page is what the old owners together have in a range of tokens: the join of its records and blocks.
+type page struct {
+	partition int
+	after     cursor              // behind this page
+	records   []replica.KeyRecord // in the order of a scan, each key once
+	blocks    lsm.Blocks          // of the first source
+	bytes     int                 // of the messages
+	pause     time.Duration       // the longest that an owner asks for
+	took      time.Duration       // to fetch
+	bulk      *memory             // of the first source's answer
+}
+
+// A memory holds an answer and its records.
+type memory struct {
+	body    []byte
+	records []replica.KeyRecord
+}
+
+// memories are those of pages that were stored. A new node has a small heap, so without them the
+// collector would run every few pages.
+var memories = sync.Pool{New: func() any { return new(memory) }}
+
+// free ends the use of the page's records.
+func (pg *page) free() {
+	if cap(pg.bulk.body) <= 2*pageBytes {
+		memories.Put(pg.bulk)
+	}
+}
+
+// sources are the old owners of partition p in the order in which they are asked. The first one
+// sends the bulk: this node if it is one, else a near one, and of those one that gives p up.
+func sources(v *cluster.View, p int) []cluster.Target {
+	lost := func(t cluster.Target) bool { return v.Standing(v.Ring.Index(t.ID)).Lost }
+	rank := func(t cluster.Target) int {
+		switch {
+		case t.Local():
+			return 0
+		case t.Near && t.Outgoing:
+			return 1
+		}
+		return 1 + t.Rank()
+	}
+	all := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return t.Incoming || lost(t) })
+	slices.SortStableFunc(all, func(a, b cluster.Target) int { return cmp.Compare(rank(a), rank(b)) })
+	if !defences.PullAll {
+		return all[:min(len(all), 1)]
+	}
+	return all
+}
+
+// leadOf gives the new owner in this data centre that pulls partition p first, and then sends the bulk to the
+// others, so that it crosses the link once. There is none if an old owner is near, or if it is this node's turn.
+func (x *pass) leadOf(p int, old []cluster.Target) (lead cluster.Target, ok bool) {
+	if x.damaged.Has(p) || slices.ContainsFunc(old, func(t cluster.Target) bool { return t.Near }) {
+		return lead, false
+	}
+	near := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !t.Near || !t.Incoming })
+	if len(near) < 2 {
+		return lead, false
+	}
+	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
+	lead = near[p*len(near)/x.view.Ring.Partitions()] // runs of partitions make fewer tables
+	if lead.Local() || !lead.Up() {
+		return lead, false
+	}
+	connecting := lead.Peer.Remote().Node == "" // as nodes are that have joined together
+	return lead, connecting || lead.SparesLinks()
+}
+
+// A pageRequest asks for the page of a partition that begins at the token lo, and ends at hi or before.
+type pageRequest struct {
+	partition      int
+	lo, hi         uint64
+	bytes, largest uint64 // as in a replica.Pull
+	first          uint64 // as in a cursor
+}
+
+// fetch gets a page, with a cursor that has the horizons of this page alone. The first source sends all its
+// records. Behind its horizon all owners are proven to be equal, so the others send only what they have
+// above it and the first has not.
+func (x *pass) fetch(r pageRequest) (*page, error) {
+	p := r.partition
+	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
+	if x.damaged.Has(p) {
+		q.Promise = x.loss.UpTo
+	}
+	pg, from := &page{partition: p, after: cursor{first: r.first}, bulk: memories.Get().(*memory)}, sources(x.view, p)
+	if x.fill != nil {
+		from = x.fillSources(p, r.first)
+	} else if lead, ok := x.leadOf(p, from); ok {
+		from = slices.Insert(from, 0, lead)
+	}
+	for _, source := range from {
+		if !source.Local() && x.cluster.View().Reach(source.UID) == nil { // before the bulk is sent in vain
+			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
+		}
+	}
+	// Blocks go into tables unread, so only where this node has nothing to compare them with.
+	forgets := (x.fill != nil || x.damaged.Has(p) && defences.PullForgets) && x.holds(r.lo, r.hi)
+	q.Blocks = !forgets && (x.fill != nil || !x.view.Owned.Has(p))
+	if len(from) > 0 {
+		if err := x.askFirst(from, &q, pg); err != nil {
+			return nil, err
+		}
+	}
+	var more []replica.KeyRecord
+	for _, a := range x.askOthers(from, q, p) {
+		if a.err != nil {
+			return nil, a.err
+		}
+		if x.fill != nil && a.Horizon.Recorded > q.Above && defences.FillHighest {
+			pg.free() // the first may be an older copy, with values that this one has purged
+			r.first = a.source.UID
+			return x.fetch(r)
+		}
+		pg.charge(&a)
+		q.Hi, more = min(q.Hi, a.End), append(more, a.Records...)
+	}
+	_, last := x.view.Tokens(p)
+	pg.after.next, pg.after.done, pg.blocks.Hi = q.Hi+1, q.Hi == last, q.Hi
+	if err := pg.merge(more, q.Hi); err != nil || !forgets {
+		return pg, err
+	}
+	return pg, x.forget(pg, q.Lo, store.HorizonDot(q.Above))
+}
+
+// askFirst gets the bulk of a page from the first of the sources, and turns q into the request for the others.
+func (x *pass) askFirst(from []cluster.Target, q *replica.Pull, pg *page) error {
+	a := answer{source: from[0].Node}
+	x.ask(&a, *q, pg.partition, pg.bulk)
+	if a.err != nil {
+		return a.err
+	}
+	pg.charge(&a)
+	pg.after.horizon.Recorded = a.Horizon.Recorded
+	q.Hi, q.Above, q.Blocks = a.End, a.Horizon.Recorded, false
+	for i := 0; i < len(a.Records) && len(from) > 1; i++ {
+		if r := &a.Records[i]; r.Dot.Stamp > q.Above {
+			q.Have = replica.AppendHave(q.Have, lsm.Token(r.Key), r)
+		}
+	}
+	if !a.source.Local() {
+		pg.records = a.Records
+		pg.blocks = lsm.Blocks{Lo: q.Lo, Floor: store.HorizonDot(q.Above), Encoded: a.Blocks}
+	}
+	return nil
+}
+
+// askOthers asks all sources but the first at once.
+func (x *pass) askOthers(from []cluster.Target, q replica.Pull, p int) []answer {
+	if len(from) < 2 {
+		return nil
+	}
+	answers := make([]answer, len(from)-1)
+	var asking sync.WaitGroup
+	for i := range answers {
+		answers[i].source = from[i+1].Node
+		asking.Go(func() { x.ask(&answers[i], q, p, new(memory)) })
+	}
+	asking.Wait()
+	return answers
+}
+
+// An answer is that of one source.
+type answer struct {
+	source *cluster.Node
+	replica.Pulled
+	bytes int // that came over the network
+	err   error
+}
+
+// ask fills in the answer of a's source for partition p.
+func (x *pass) ask(a *answer, q replica.Pull, p int, into *memory) {
+	var got cluster.Answer
+	if q.To, q.Stamp = a.source.UID, x.store.Clock.Now(); a.source.Local() {
+		q.Above = x.store.Horizons.At(p).Recorded
+		head, body, err := x.readPage(x.view, &q, new(pageBuffers))
+		got = cluster.Answer{Body: append(head, body...), Err: err}
+	} else {
+		got = x.cluster.AskBulk(into.body[:0], q.To, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
+		a.bytes = len(got.Body)
+	}
+	a.Pulled, a.err = cluster.Decode(got, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
+	into.body, into.records = got.Body, a.Records
+	if a.err == nil && (a.End < q.Lo || a.End > q.Hi || len(a.Blocks) > 0 && !q.Blocks) {
+		a.err = replica.ErrMalformed
+	}
+	if a.err != nil {
+		a.err = fmt.Errorf("cannot get partition %d from %s: %w", p, a.source.ID, a.err)
+	}
+}
+
+// charge notes the cost of an answer, and its source's promise.
+func (pg *page) charge(a *answer) {
+	pg.bytes, pg.pause = pg.bytes+a.bytes, max(pg.pause, a.Pause)
+	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
+}
+
+// merge joins more records into the page, and leaves out all behind the token end.
+func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
+	if len(more) > 0 {
+		order := func(a, b replica.KeyRecord) int { return store.CompareKeys(a.Key, b.Key) }
+		slices.SortStableFunc(more, order)
+		rest, all := pg.records, make([]replica.KeyRecord, 0, len(pg.records)+len(more))
+		for _, r := range more {
+			n, found := slices.BinarySearchFunc(rest, r, order)
+			if found {
+				n++
+			}
+			all, rest = append(all, rest[:n]...), rest[n:]
+			if last := len(all) - 1; last < 0 || !bytes.Equal(all[last].Key, r.Key) {
+				all = append(all, r)
+			} else if all[last].Record, err = replica.Join(all[last].Record, r.Record); err != nil {
+				return err
+			}
+		}
+		pg.records = append(all, rest...)
+	}
+	for n := len(pg.records); n > 0 && lsm.Token(pg.records[n-1].Key) > end; n-- {
+		pg.records = pg.records[:n-1]
+	}
+	return nil
+}
+
+// store gives the page to an intake, but for the records that aside takes. It counts all of them.
+func (pg *page) store(in *store.Intake, aside *unproven) (records int, err error) {
+	records, err = in.AddBlocks(pg.blocks)
+	for i := 0; i < len(pg.records) && err == nil; i++ {
+		r := &pg.records[i]
+		if aside != nil && aside.add(r, pg.after.horizon.Recorded) {
+			continue
+		}
+		err = in.Add(r)
+	}
+	return records + len(pg.records), err
+}

@@ -1,0 +1,197 @@
+package move
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// What was pulled is made durable after chunkBytes or chunkTime. Each chunk begins a new run,
+	// which the engine has to merge later.
+	chunkBytes, chunkTime = 256 << 20, 5 * time.Second
+	// pullRetry is the pause after a pass that left something to do.
+	pullRetry = 500 * time.Millisecond
+	// pauseAbove is the least pause that is worth a timer. Shorter ones add up.
+	pauseAbove = time.Millisecond
+	// maxOverslept bounds how much of a pause that took too long counts towards the next ones. In a busy
+	// program each takes 10 ms or more, since the goroutine then has to wait for a core.
+	maxOverslept = 100 * time.Millisecond
+)
+
+// pullLoop drops what has moved away, and pulls what moves here.
+func (m *Mover) pullLoop() {
+	x := &pass{Mover: m}
+	for {
+		v, until := m.cluster.View(), run.Forever
+		m.pulling.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.Pending(v.Place).Len() > 0)
+		if v != nil && v.Self >= 0 && v.Movable() {
+			m.life.Pause(m.store.Self.Jitter())
+			err := m.store.Moves.DropLeftover()
+			if err == nil && v.Pulls.Len() > 0 {
+				err = x.run(v)
+			}
+			if m.noteOutcome(v, err); err != nil || v.Pulls.Len() > 0 { // it may lose some again
+				until = run.Now().Add(pullRetry)
+			}
+		}
+		if !m.awaitNext(v, until) {
+			return
+		}
+	}
+}
+
+// noteOutcome keeps the error of a pass for reports.
+func (m *Mover) noteOutcome(v *cluster.View, err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.mu.meter.stuck = ""; err != nil && !errs.Is(err, errs.Stale, errs.Overloaded) {
+		m.mu.meter.stuck = err.Error()
+	}
+	if errors.Is(err, errs.NoSpace) && v.Pulls.Len() > 0 {
+		m.mu.full = run.Now()
+	}
+}
+
+// A pass goes once over the partitions that are pending, in the order of their tokens.
+type pass struct {
+	*Mover
+	view    *cluster.View
+	began   store.Moment
+	loss    store.Loss
+	damaged ring.Set      // gained partitions that loss touches
+	rest    time.Duration // pauses that are due
+	fill    *Fill         // nil in a move
+
+	// cursors are those of partitions of which a part is durable. They last from pass to pass, as
+	// long as the move is the same and no more is lost.
+	cursors map[int]cursor
+	valid   store.Moment
+}
+
+func (x *pass) run(v *cluster.View) error {
+	damage := &x.store.Damage
+	x.view, x.began, x.loss = v, x.store.Moment(v.Number), damage.Assessed()
+	if valid := x.store.Moment(v.MoveID()); valid != x.valid {
+		x.cursors, x.valid = map[int]cursor{}, valid
+	}
+	x.measure(func(t *meter) {
+		if t.move != v.MoveID() {
+			*t = meter{move: v.MoveID(), began: run.Now()}
+		}
+	})
+	x.damaged = v.Gains().Intersect(damage.Incomplete())
+	if x.damaged.Len() == 0 {
+		x.loss = store.Loss{}
+	} else if damage.Since(x.loss) || damage.HealsIn(x.loss) > 0 {
+		return nil // package repair assesses it first
+	}
+	todo := x.store.Moves.Pending(v.Place).Without(x.store.Moves.Leftover())
+	if todo.Len() == 0 || !x.cluster.Trusted() {
+		return nil
+	}
+	f := x.newFeed(todo)
+	defer f.close()
+	for f.more() {
+		if err := x.chunk(f); err != nil {
+			return err
+		}
+	}
+	return f.failed
+}
+
+// chunk stores pages for a while, and then records how far it came.
+func (x *pass) chunk(f *feed) error {
+	defer x.measure(func(t *meter) { t.unsaved = 0 })
+	reached, until := map[int]cursor{}, run.Now().Add(chunkTime)
+	var failed error
+	err := x.store.Moves.Ingest(x.view.Place, func(in *store.Intake) (err error) {
+		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more(); {
+			pg := f.next()
+			if pg == nil {
+				continue
+			}
+			began, records := run.Now(), len(pg.records)
+			if x.view.Owned.Has(pg.partition) { // it has a horizon, so the records must be judged
+				failed = x.take(pg.records)
+			} else if defences.PullAgain || !x.damaged.Has(pg.partition) {
+				records, err = pg.store(in, nil)
+			}
+			if failed != nil || err != nil {
+				return err
+			}
+			reached[pg.partition], size = pg.after, size+pg.bytes
+			x.account(pg, records)
+			worked := run.Since(began)
+			f.stored(pg, worked, max(x.restAfter(pg, worked), atRate(int64(pg.bytes), x.cfg.BytesPerSecond)))
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return cmp.Or(x.record(reached), failed)
+}
+
+// take joins what other old owners have into a partition that this node keeps.
+func (x *pass) take(records []replica.KeyRecord) error {
+	if len(records) == 0 {
+		return nil
+	}
+	return x.store.TakeAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
+}
+
+// account counts a page that is stored.
+func (x *pass) account(pg *page, records int) {
+	x.Counts.BytesIn.Add(uint64(pg.bytes))
+	x.measure(func(t *meter) {
+		t.records, t.bytes = t.records+int64(records), t.bytes+int64(pg.bytes)
+		if pg.after.done {
+			t.partitions, t.unsaved = t.partitions+1, t.unsaved+1
+		}
+	})
+}
+
+// pause rests, as soon as enough is due.
+func (x *pass) pause(d time.Duration) {
+	x.rest += d
+	if began := run.Now(); x.rest > pauseAbove {
+		x.awaitNext(x.view, began.Add(x.rest))
+		x.rest = max(x.rest-run.Since(began), -maxOverslept) // a new epoch only puts the rest off
+	}
+}
+
+// record notes the cursors of durable pages, and tells the store of partitions that are complete.
+func (x *pass) record(reached map[int]cursor) error {
+	done := map[int]replica.Horizon{}
+	for p, at := range reached {
+		if x.cursors[p] = at; at.done {
+			done[p] = at.horizon
+			delete(x.cursors, p)
+		}
+	}
+	if len(done) > 0 {
+		if err := x.store.Moves.Received(x.view.Place, done, x.loss, x.began); err != nil {
+			return err
+		}
+	}
+	if len(reached) > 0 {
+		var r replica.Report
+		pending, own := x.store.Moves.Pending(x.view.Place), Progress{Total: x.view.Pulls.Len()}
+		x.measure(func(t *meter) {
+			t.unsaved = 0
+			t.tell(&r, x.view, pending)
+		})
+		own.add(&r)
+		x.cfg.Moved(own)
+	}
+	return nil
+}

@@ -1,0 +1,158 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+// A Loss is what a recovery has done without.
+type Loss struct {
+	Ring *ring.Ring
+	// Unsure partitions may have lost writes. Of the Gone ones among them no owner was left.
+	Unsure, Gone ring.Set
+}
+
+// Recover expels members that are gone for good although that may lose writes, and waits until
+// the others have copied what is left. See kvstore.DB.ForceRecoverWithDataLoss.
+func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err error) {
+	for began := run.Now(); ; {
+		v := m.cluster.View()
+		if v == nil || v.Self < 0 {
+			return loss, m.cluster.NotReady()
+		}
+		if done, err := checkGone(v, gone, loss.Ring != nil); err != nil {
+			return loss, err
+		} else if done {
+			if loss.Ring == nil { // an earlier call has expelled them
+				loss = m.survey(ctx, v).loss(gone)
+			}
+			break
+		}
+		s := m.survey(ctx, v)
+		if rest := s.withoutReplacements(gone); len(rest) > 0 && len(rest) < len(gone) {
+			gone = rest
+			continue
+		}
+		waiting, err := s.checkRecovery(gone)
+		loss = s.loss(gone) // also if this call waits: one at another member may do all the rest meanwhile
+		if err == nil && waiting == nil {
+			if err = m.expel(ctx, s, gone); err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
+				waiting, err = fmt.Errorf("%w: %w", errs.NotReady, err), nil
+			}
+		}
+		if err != nil {
+			return Loss{}, err
+		}
+		if waiting != nil && (run.Pause(ctx, askAgain) != nil || run.Since(began) > 4*m.cluster.DeadAfter()) {
+			return Loss{}, errors.Join(waiting, run.Ended(ctx))
+		}
+	}
+	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost", "members", gone, "partitions", loss.Unsure.Len(), "without any copy", loss.Gone.Len())
+	c, v := &Change{Mover: m, began: run.Now(), agreed: true}, m.cluster.View()
+	for i, member := range v.Members {
+		if v.Standing(i).Expelled {
+			c.removed = append(c.removed, member.UID)
+		}
+	}
+	for done := false; !done; {
+		if _, done, err = c.Step(ctx); err != nil {
+			return loss, err
+		} else if c.deadEnd != nil {
+			return loss, fmt.Errorf("%w: %w", errs.DataLoss, c.deadEnd)
+		}
+	}
+	return loss, m.cluster.AwaitReady(ctx)
+}
+
+// withoutReplacements leaves out members whose directory is gone indeed, but in whose place an
+// empty one has been admitted. That one stays, and gets its data once the others are expelled.
+func (s *survey) withoutReplacements(gone []string) []string {
+	return slices.DeleteFunc(slices.Clone(gone), func(id string) bool {
+		i := s.Ring.Index(id)
+		return i >= 0 && s.epochs[i] > 0 && s.Predecessors(s.Members[i].UID) != nil &&
+			(!s.reports[i].Answered || ring.Set(s.told[i].Incomplete).Len() > 0)
+	})
+}
+
+// checkGone fails unless gone names other members, and reports whether all are expelled. Once a
+// survey has seen them, they may be dismissed already.
+func checkGone(v *cluster.View, gone []string, surveyed bool) (expelled bool, err error) {
+	if len(gone) == 0 {
+		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
+	}
+	expelled = true
+	for _, id := range gone {
+		switch i := v.Ring.Index(id); {
+		case surveyed && (i < 0 || v.Standing(i).Joining && v.Standing(i).Leaving):
+		case i < 0 || int32(i) == v.Self:
+			return false, errs.Invalidf("%q is no other member; {Status|'kvctl status'} lists them", id)
+		default:
+			expelled = expelled && v.Standing(i).Expelled
+		}
+	}
+	return expelled, nil
+}
+
+var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; {Status|'kvctl status'} tells if anything else is to be done")
+
+// checkRecovery refuses a recovery that is not needed, or says why it is too early for one.
+func (s *survey) checkRecovery(gone []string) (waiting, refused error) {
+	for i, n := range s.Nodes {
+		switch named, r := slices.Contains(gone, n.ID), s.reports[i]; {
+		case named && s.epochs[i] > 0:
+			return nil, errs.Invalidf("%s is not gone: it answers; %w", n.ID, cmp.Or(s.adviseRecovery(), s.adviseRemoval(), errNobodyMissing))
+		case named && !r.Dead:
+			waiting = fmt.Errorf("%w: %s has not been silent for long, or other members hear from it", errs.NotReady, n.ID)
+		case !named && r.Dead && !s.Standing(i).Lost:
+			return nil, errs.Invalidf("%s is dead too; %w", n.ID, cmp.Or(s.adviseRecovery(), s.adviseRemoval()))
+		case !named && !r.Answered && !s.Standing(i).Lost:
+			waiting = fmt.Errorf("%w: %s does not answer; all that are left must run this version and reach each other", errs.NotReady, n.ID)
+		}
+	}
+	if !s.needsForce(gone) && (waiting == nil || len(s.absent(s.ids())) == len(gone)) {
+		return nil, errs.Invalidf("most members, and enough owners of every key, are there, so no write made at {Quorum|quorum} need be lost; %w", cmp.Or(s.adviseRemoval(), errNobodyMissing))
+	}
+	return waiting, nil
+}
+
+func (s *survey) ids() (ids []string) {
+	for _, n := range s.Nodes {
+		ids = append(ids, n.ID)
+	}
+	return ids
+}
+
+// loss counts the new owners of a move as well: those that are gone may have ended it.
+func (s *survey) loss(gone []string) Loss {
+	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(gone, s.Nodes[i].ID) }
+	return Loss{s.Ring, s.unsure(s.Ring, gone).Union(s.unsure(s.Target(), gone)),
+		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
+}
+
+// expel also does without the votes of lost members that do not answer, named or not.
+func (m *Mover) expel(ctx context.Context, s *survey, gone []string) error {
+	v, gone := s.View, slices.Clone(gone)
+	for i, n := range v.Nodes {
+		if v.Standing(i).Lost && !s.reports[i].Answered {
+			gone = append(gone, n.ID)
+		}
+	}
+	next, forced, err := v.Expel(gone...)
+	if err != nil {
+		return errs.Invalidf("%w", err)
+	}
+	if forced {
+		return m.cluster.Force(ctx, v, next)
+	}
+	return m.cluster.Propose(ctx, v, next)
+}

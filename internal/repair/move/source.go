@@ -1,0 +1,153 @@
+package move
+
+import (
+	"iter"
+	"sync"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// maxReading bounds the scans for pages. Each holds a record of every run.
+const maxReading = 4
+
+// pageBuffers hold a page while it is sent; the transport copies it.
+type pageBuffers struct{ records, blocks []byte }
+
+var pageMemory = sync.Pool{New: func() any { return new(pageBuffers) }}
+
+func (m *Mover) servePull(r cluster.Request) {
+	q, err := replica.DecodePull(r.Body)
+	v := r.Admit(err, q.To, q.Epoch, q.Stamp)
+	if v == nil {
+		return
+	}
+	buf := pageMemory.Get().(*pageBuffers)
+	head, body, err := m.readPage(v, &q, buf)
+	if cap(buf.records) <= 2*pageBytes {
+		defer pageMemory.Put(buf)
+	}
+	if err != nil {
+		r.Answer(errs.Status(err))
+		return
+	}
+	if v.Moving(v.Ring.Partition(q.Lo)) {
+		m.Counts.BytesOut.Add(uint64(len(buf.records) + len(buf.blocks)))
+	}
+	r.Reply(head, body)
+}
+
+// readPage answers a Pull with the two parts of a Pulled. This node has entered the asker's epoch,
+// so the page has all that it ever acknowledged without the new owners, or with a lost directory.
+func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (head, body []byte, err error) {
+	if err := m.reading.LockBefore(m.life.Context(), run.Forever); err != nil {
+		return nil, nil, err
+	}
+	defer m.reading.Unlock()
+	p, end := v.Ring.Partition(q.Lo), m.store.BeginScan(q.Lo, q.Hi)
+	if err := m.admitPull(v, q, p); err != nil {
+		return nil, nil, err
+	}
+	began := run.Now()
+	page := outgoing{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
+	job := jobOf(!v.Moving(p))
+	size := m.pageSize(job)
+	page.limit, page.looks = int(min(q.Bytes, size)), int(size/lookBytes)
+	page.records, page.Blocks = buf.records[:0], buf.blocks[:0]
+	withBlocks := q.Blocks && q.Above == 0
+	if withBlocks {
+		// The horizon proves that all owners have what is in the blocks. Records are larger on their way.
+		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.HorizonDot(page.Horizon.Recorded), Encoded: page.Blocks}
+		err = m.store.Engine().Export(want, page.limit*2/3, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) error {
+			page.Blocks, page.End = got.Encoded, got.Hi
+			return m.readRecords(q, rest, &page)
+		})
+	}
+	if !withBlocks || len(page.Blocks) > 0 && len(page.Blocks)+len(page.records) > store.MaxRecordBytes { // the largest record needs a whole frame
+		page.End, page.Blocks, page.records, page.count = q.Hi, page.Blocks[:0], page.records[:0], 0
+		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)), &page)
+	}
+	buf.records, buf.blocks = page.records, page.Blocks
+	if err != nil {
+		return nil, nil, err
+	}
+	if m.store.Horizons.At(p).Recorded > page.Horizon.Recorded { // it may have purged more than it tells
+		return nil, nil, errs.Overloaded
+	}
+	page.Pause = m.store.Throttle.Rest(job, run.Since(began))
+	head = page.AppendHead(nil, page.count)
+	if len(page.Blocks) == 0 {
+		return head, page.records, end()
+	}
+	return page.AppendBlocksHead(append(head, page.records...)), page.Blocks, end()
+}
+
+// An outgoing page is one that is being read.
+type outgoing struct {
+	replica.Pulled
+	records []byte // encoded
+	count   int
+	limit   int // for the bytes of records and blocks
+	looks   int // how many records its scan may pass
+}
+
+// readRecords adds those records of a scan that the asker needs. If the page is full first, it ends earlier.
+func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoing) error {
+	looks, last := page.looks, uint64(0)
+	for rec, err := range scan {
+		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
+		if err == nil && r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above { // it may have siblings in tables that were skipped
+			var whole store.Copy
+			whole, err = m.store.Read(rec.Key)
+			r.Record = whole.Record
+		}
+		if err != nil {
+			return err
+		}
+		full := page.count > 0 && len(page.Blocks)+len(page.records)+r.Size() > page.limit
+		if rec.Token != last && (looks <= 0 || full) {
+			page.End = rec.Token - 1
+			return nil
+		}
+		looks, last = looks-1, rec.Token
+		if r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r) && (!r.Tombstone || defences.PullDeletes) {
+			if q.Largest > 0 && uint64(r.Size()) > q.Largest {
+				return errs.Overloaded
+			}
+			page.records = replica.AppendPulled(page.records, &r)
+			page.count++
+		}
+	}
+	return nil
+}
+
+func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
+	switch _, hi := v.Tokens(p); {
+	case q.Hi > hi:
+		return errs.Invalid
+	case q.Epoch < v.Ring.Changed(p):
+		return errs.Stale
+	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
+		return errs.NotOwner
+	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p): // see leadOf
+		return errs.Overloaded
+	case !m.cluster.Trusted():
+		return errs.NotReady
+	case m.store.Damage.Incomplete().Has(p):
+		return errs.Damaged
+	case q.Promise > m.store.Clock.In(0):
+		return errs.ClockSkew
+	case q.Promise > min(m.promised.Load(), m.store.Horizons.At(p).Promised):
+		// As in a heal: else a write could count the asker's lost copy and, after the pull, this one.
+		if _, err := m.store.Horizons.Promise(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
+			return err
+		}
+		m.promised.Store(q.Promise)
+	}
+	return nil
+}

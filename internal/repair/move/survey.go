@@ -1,0 +1,159 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+const (
+	// surveyWait is how long members may take to answer, and askAgain the pause before a caller
+	// asks those once more that did not.
+	surveyWait, askAgain = 2 * time.Second, 500 * time.Millisecond
+	// overdueAfter is how long a move waits for a joiner that is away, if nothing else waits.
+	overdueAfter = 10 * time.Minute
+	// unfitFor is how long a node takes no new data after its volume was full. Dropping what it
+	// got makes room, but only for the same again.
+	unfitFor = time.Minute
+)
+
+// A survey is what the members have said in one epoch. Its slices are in the order of Nodes.
+type survey struct {
+	*cluster.View
+	reports []topology.Report
+	told    []replica.Report
+	// epochs are those that the members named, even in a refusal; 0 for one that is not there.
+	epochs []uint64
+	// replaced names the members in whose place an empty node has answered.
+	replaced []string
+	// archives says that this node keeps an archive, as all members then should.
+	archives bool
+}
+
+// ownReport is this node's answer to a survey.
+func (m *Mover) ownReport(v *cluster.View, key []byte) []byte {
+	r := replica.Report{Reply: m.store.Head(replica.OK), Incomplete: m.store.Damage.Incomplete()}
+	if r.Epoch = v.Number; string(key) == askSynced {
+		r.Incomplete = m.store.Damage.LostSynced()
+	}
+	pending := m.store.Moves.Pending(v.Place)
+	lacking := v.Held.Intersect(v.InMove)
+	if m.cluster.Trusted() { // else it may be an older copy
+		lacking = lacking.Intersect(m.store.Damage.Incomplete()).Union(pending)
+	}
+	if defences.AwaitPulls {
+		r.Lacking = uint64(lacking.Len())
+	}
+	r.Keeps = v.Sloppy && !v.Settled() && m.hints.KeepsCounted(run.Now().Add(surveyWait/2))
+	r.Instance = m.ownInstance(v)
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.meter.tell(&r, v, pending)
+	if m.store.Engine().Refuses() || run.Since(m.mu.full) < unfitFor {
+		r.Unfit = "its volume is full, or was a moment ago, or its disk fails"
+	} else if v.Self >= 0 && !v.Standing(int(v.Self)).Votes() && v.Held.Len() == 0 {
+		r.Unfit = m.unready()
+	}
+	if r.Serving = true; v.Self >= 0 && v.Departing(int(v.Self)) && !m.cluster.Ready() {
+		m.mu.departing = cmp.Or(m.mu.departing, run.Now())
+		r.Serving = (m.life.Calls.Inside() > 0 || m.store.Moves.Leftover().Len() > 0) && run.Since(m.mu.departing) < m.life.MaxRequest
+	}
+	return r.Append(nil)
+}
+
+// unready says why a joiner or standby must not become part of any quorum yet, or is "".
+func (m *Mover) unready() string {
+	switch {
+	case m.cluster.ClockWrong():
+		return "its clock is far from the others'"
+	case !m.cluster.Ready():
+		return "it is not ready"
+	}
+	return ""
+}
+
+// survey asks all members.
+func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
+	n, own := len(v.Nodes), make(chan cluster.Answer, 1)
+	s := &survey{v, make([]topology.Report, n), make([]replica.Report, n), make([]uint64, n), nil, m.cluster.Archives()}
+	wait := m.cluster.AskAll(v, replica.OpReport, []byte{'*'}, own, run.Now().Add(surveyWait))
+	own <- cluster.Answer{Body: m.ownReport(v, nil), Epoch: v.Number}
+	answers, heardOf := wait(ctx), m.cluster.Gossip()
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	silent := map[uint64]time.Time{}
+	for i, a := range answers {
+		node, r := &v.Nodes[i], &s.reports[i]
+		switch told, err := cluster.Decode(a, replica.DecodeReport); {
+		case err == errs.Older:
+			s.epochs[i], r.Unfit = v.Number, "it runs version 0.1.0; upgrade it"
+		case a.Epoch == 0 || err == errs.NotOwner: // that is another directory
+			since := cmp.Or(m.mu.silent[node.UID], run.Now())
+			if node.Replacement(a) {
+				s.replaced = append(s.replaced, node.ID)
+			}
+			_, known := heardOf[node.ID]
+			r.Dead = node.Dead || !known && run.Since(since) > m.cluster.DeadAfter()
+			r.Overdue, silent[node.UID] = r.Dead && run.Since(since) > overdueAfter, since
+		case err == nil && a.Epoch == v.Number:
+			*r = topology.Report{Answered: true, Unfit: told.Unfit, Lacking: int(min(told.Lacking, ring.MaxPartitions)), Keeps: told.Keeps, Serving: told.Serving}
+			s.told[i] = told
+			fallthrough
+		default:
+			s.epochs[i] = a.Epoch
+		}
+	}
+	m.mu.silent = silent
+	return s
+}
+
+// hasMajority reports whether most voters know at least the given epoch.
+func (s *survey) hasMajority(epoch uint64) bool {
+	votes := 0
+	for i := range s.Nodes {
+		if s.Standing(i).Votes() && s.epochs[i] >= epoch {
+			votes++
+		}
+	}
+	return votes >= replica.Majority(s.Voters())
+}
+
+// absent are those of the named members that did not answer.
+func (s *survey) absent(ids []string) []string {
+	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
+		i := s.Ring.Index(id)
+		return i < 0 || s.epochs[i] > 0
+	})
+}
+
+// unsure are the partitions of which most owners in r are lost, are among gone, or have lost data
+// that they can get back only with the help of those; overall, or in a data centre with several.
+func (s *survey) unsure(r *ring.Ring, gone []string) ring.Set {
+	mostGone := func(owners []int32, p int) bool {
+		away, incomplete := 0, 0
+		for _, i := range owners {
+			if s.Standing(int(i)).Lost || slices.Contains(gone, s.Nodes[i].ID) {
+				away++
+			} else if ring.Set(s.told[i].Incomplete).Has(p) {
+				incomplete++
+			}
+		}
+		return away > 0 && !replica.Heals(len(owners), len(owners)-away-incomplete)
+	}
+	return r.Select(func(p int) bool {
+		return slices.ContainsFunc(s.Quorums(r.Owners(p)), func(owners []int32) bool {
+			return (len(owners) > 1 || len(r.Owners(p)) == 1) && mostGone(owners, p)
+		})
+	})
+}

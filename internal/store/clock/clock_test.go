@@ -1,0 +1,78 @@
+package clock
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/vclock"
+)
+
+var noon = time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
+
+// open starts a clock whose wall clock stands still, and whose ceiling is kept in *ceiling.
+func open(t *testing.T, wall time.Time, ceiling *uint64) *Clock {
+	life := run.NewLife(run.Settings{Clock: func() time.Time { return wall }, MaxClockOffset: time.Second})
+	t.Cleanup(life.Stop)
+	c := &Clock{}
+	c.Open(life, *ceiling, func(next uint64) error {
+		*ceiling = next
+		return nil
+	})
+	return c
+}
+
+func TestStampsRiseOverACrash(t *testing.T) {
+	var ceiling, last uint64
+	for _, wall := range []time.Time{noon, noon.Add(-time.Hour), noon} {
+		stamp, err := open(t, wall, &ceiling).Next(t.Context(), 0, run.Now().Add(time.Minute))
+		require.NoError(t, err)
+		require.Greater(t, stamp, last)
+		require.LessOrEqual(t, stamp, ceiling)
+		last = stamp
+	}
+}
+
+func TestAStampFarAheadIsRefused(t *testing.T) {
+	c := open(t, noon, new(uint64))
+	require.ErrorIs(t, c.Observe(vclock.NewStamp(noon.Add(time.Minute))), errs.ClockSkew)
+	near := vclock.NewStamp(noon.Add(time.Second / 2))
+	require.NoError(t, c.Observe(near))
+	require.Equal(t, near, c.Last())
+}
+
+func TestLeadsDoNotAddUp(t *testing.T) {
+	const lead = 50 * time.Millisecond
+	c := open(t, noon, new(uint64))
+	c.Adopt(c.Ahead(lead))
+	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.Ahead(lead))
+
+	c.Adopt(vclock.NewStamp(noon.Add(time.Hour)))
+	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.Ahead(lead), "the clock was put back")
+}
+
+func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
+	for name, use := range map[string]func(c *Clock) error{
+		"stamps": func(c *Clock) error {
+			_, err := c.Next(t.Context(), 0, run.Now().Add(time.Minute))
+			return err
+		},
+		"takes writes": func(c *Clock) error {
+			c.Use()
+			return c.Refresh()
+		},
+	} {
+		var ceiling uint64
+		for i := range 5 {
+			wall := noon.Add(time.Duration(i) * 300 * time.Millisecond)
+			c := open(t, wall, &ceiling)
+			position, _ := c.Position(false)
+			require.LessOrEqual(t, position, vclock.NewStamp(wall), "a node that %s", name)
+			require.NoError(t, use(c))
+			require.Equal(t, vclock.NewStamp(wall.Add(ceilingAhead)), ceiling, "a node that %s", name)
+		}
+	}
+}

@@ -1,0 +1,73 @@
+package throttle
+
+import (
+	"time"
+
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/replica"
+)
+
+// Owes tells that a job begins to work on a debt of that age. Otherwise a debt is as old as the work on it.
+func (t *Throttle) Owes(job pace.Job, age time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.mu.debts.Owes(run.Now(), job, age)
+}
+
+// Grant is how fast a job may go now.
+func (t *Throttle) Grant(job pace.Job) pace.Grant {
+	var load pace.Load
+	if load.Callers = t.Busy(); load.Callers && t.cores != nil {
+		load.Cores, load.Idle = t.cores.Read()
+	}
+	now := run.Now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	load.Delay, load.Spare, load.Written = t.mu.state.Delay(now), t.mu.state.Rate(now), t.mu.writeRate
+	return pace.Decide(load, job, t.mu.debts.Age(now, job))
+}
+
+// Crowded reports whether no core is idle, whoever keeps them busy.
+func (t *Throttle) Crowded() bool {
+	var load pace.Load
+	if t.cores != nil {
+		load.Cores, load.Idle = t.cores.Read()
+	}
+	return load.Crowded()
+}
+
+// Rest is how long a job has to pause after it has worked for so long.
+func (t *Throttle) Rest(job pace.Job, worked time.Duration) time.Duration {
+	return t.Grant(job).Rest(worked)
+}
+
+// Charge counts n bytes that a job has written to the log, and gives how long it has to wait before more. All jobs
+// draw on one bucket, so their rates do not add up.
+func (t *Throttle) Charge(job pace.Job, n int) time.Duration {
+	rate := float64(t.Grant(job).LogRate)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := run.Now()
+	drained := now.Sub(t.mu.charged).Seconds() * t.mu.drainRate
+	t.mu.inBucket, t.mu.charged, t.mu.drainRate = max(t.mu.inBucket-drained, 0)+float64(n), now, rate
+	wait := time.Duration(max(t.mu.inBucket-backgroundBurst, 0) / rate * float64(time.Second)).Round(time.Millisecond)
+	t.mu.debts.Rests(now.Add(wait), job)
+	return wait
+}
+
+// LogStep is how much of a message of the size full a job may bring to the log at once. Callers' writes queue
+// behind it, so it shrinks with the job's rate.
+func (t *Throttle) LogStep(job pace.Job, full int) int {
+	return int(int64(full) * min(t.Grant(job).LogRate, backgroundRate) / backgroundRate)
+}
+
+// Credit charges a job's batch of n bytes that took a core for worked, and gives what its sender
+// may send next, and when.
+func (t *Throttle) Credit(job pace.Job, n int, worked time.Duration) replica.Credit {
+	grant := t.Grant(job)
+	return replica.Credit{
+		Bytes: uint32(min(grant.Step(replica.BatchBytes), t.LogStep(job, replica.BatchBytes))),
+		After: max(t.Charge(job, n), grant.Rest(worked).Round(time.Millisecond)),
+	}
+}

@@ -1,0 +1,142 @@
+package throttle
+
+import (
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+const (
+	// Background work may write backgroundRate bytes a second as long as clients' writes are not
+	// slowed down, and backgroundBurst at once.
+	backgroundRate, backgroundBurst = 16 << 20, 1 << 20
+	// Reads count as work from busyReads a second on. Rates are measured over rateWindow or more.
+	busyReads, rateWindow = 100, 250 * time.Millisecond
+	// trackAfter is the delay of the log from which records on their way to the disk are
+	// tracked. Below it few reads meet one.
+	trackAfter = 20 * time.Millisecond
+)
+
+// A Throttle watches what clients do, and paces background work by that. Clients never wait for it.
+type Throttle struct {
+	cores *run.IdleMeter // nil: no core counts as idle
+	mu    struct {
+		sync.Mutex
+		state      replica.Throttle
+		debts      pace.Ledger
+		countReads func() uint64
+
+		sampled   time.Time
+		reads     uint64 // counted at the time sampled
+		reading   bool   // they rose quickly before that
+		written   int64  // bytes that clients have written since
+		writeRate int64  // and in a second before
+
+		// The bucket of the log had inBucket bytes at the time charged, and loses drainRate a second.
+		charged             time.Time
+		inBucket, drainRate float64
+
+		// inLog holds the dots of plain records that await their sync, and who waits for each.
+		// Without it every read that meets one would write it back to a log that is already
+		// behind.
+		inLog map[vclock.Dot][]func(error)
+	}
+}
+
+// Init must precede all other calls. A run that has to be repeatable passes no meter.
+func (t *Throttle) Init(cores *run.IdleMeter) {
+	t.cores, t.mu.countReads, t.mu.sampled = cores, func() uint64 { return 0 }, run.Now()
+	t.mu.state = replica.NewThrottle(backgroundRate, backgroundBurst)
+	t.mu.inLog = map[vclock.Dot][]func(error){}
+}
+
+// WatchReads names the function that counts the reads of clients so far. It must not block.
+func (t *Throttle) WatchReads(count func() uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.mu.countReads = count
+}
+
+// Busy reports whether clients have written in the last seconds, or are reading.
+func (t *Throttle) Busy() bool {
+	now := run.Now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if passed := now.Sub(t.mu.sampled); passed >= rateWindow {
+		reads := t.mu.countReads()
+		t.mu.reading = float64(reads-t.mu.reads) >= busyReads*passed.Seconds()
+		t.mu.writeRate = int64(float64(t.mu.written) / passed.Seconds())
+		t.mu.reads, t.mu.written, t.mu.sampled = reads, 0, now
+	}
+	return t.mu.state.Busy(now) || t.mu.reading
+}
+
+// Delay is how long clients' writes have lately taken in the log, or for how long none
+// has finished.
+func (t *Throttle) Delay() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.mu.state.Delay(run.Now())
+}
+
+// Began notes that a client's records go to the log.
+func (t *Throttle) Began(now time.Time, batch []lsm.Record) {
+	if !defences.Yield {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.mu.state.Began(now); t.mu.state.Delay(now) > trackAfter {
+		for i := range batch {
+			if r := &batch[i]; r.Kind != lsm.Causal && t.mu.inLog[r.Max] == nil {
+				t.mu.inLog[r.Max] = nil
+			}
+		}
+	}
+}
+
+// Ended notes that the log has answered.
+func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
+	if !defences.Yield {
+		return
+	}
+	took := run.Since(began) // cheaper than Now
+	now := began.Add(took)
+	t.mu.Lock()
+	if err != nil {
+		t.mu.state.Failed(now)
+	} else {
+		t.mu.state.Served(now, took)
+		for i := range batch {
+			size := int64(len(batch[i].Key) + len(batch[i].Value))
+			t.mu.state.Wrote(size)
+			t.mu.written += size
+		}
+	}
+	var waiting []func(error)
+	for i := 0; i < len(batch) && len(t.mu.inLog) > 0; i++ {
+		waiting = append(waiting, t.mu.inLog[batch[i].Max]...)
+		delete(t.mu.inLog, batch[i].Max)
+	}
+	t.mu.Unlock()
+	for _, done := range waiting {
+		done(err)
+	}
+}
+
+// Follow reports whether rec already awaits its sync. If so done gets the outcome.
+func (t *Throttle) Follow(rec *lsm.Record, done func(error)) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	waiting, ok := t.mu.inLog[rec.Max]
+	if ok = ok && rec.Kind != lsm.Causal; ok {
+		t.mu.inLog[rec.Max] = append(waiting, done)
+	}
+	return ok
+}

@@ -1,0 +1,65 @@
+package throttle
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/vclock"
+)
+
+// TestThrottlePauses: background work pauses while there are clients.
+func TestThrottlePauses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		th.Init(nil)
+		require.Zero(t, th.Rest(pace.Routine, time.Millisecond))
+		th.Began(time.Now(), nil)
+		th.Ended(time.Now(), nil, nil)
+		require.Equal(t, 15*time.Millisecond, th.Rest(pace.Routine, time.Millisecond))
+		require.NoError(t, run.Pause(t.Context(), time.Minute))
+		require.Zero(t, th.Rest(pace.Routine, time.Second), "the clients are gone")
+	})
+}
+
+// TestThrottleFollow: who brings a record that awaits its sync in a slow log is told how that
+// ends, once.
+func TestThrottleFollow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		th.Init(nil)
+		th.Began(time.Now(), nil)
+		batch := []lsm.Record{{Kind: lsm.Value, Max: vclock.Dot{Stamp: 1, Actor: 1}}}
+		var told []error
+		done := func(err error) { told = append(told, err) }
+		for _, err := range []error{nil, lsm.ErrNoSpace} {
+			require.NoError(t, run.Pause(t.Context(), time.Second))
+			began := time.Now()
+			th.Began(began, batch)
+			require.True(t, th.Follow(&batch[0], done))
+			th.Ended(began, batch, err)
+			require.False(t, th.Follow(&batch[0], done))
+		}
+		require.Equal(t, []error{nil, lsm.ErrNoSpace}, told)
+	})
+}
+
+// TestThrottleReads: readers count as clients, unless they are few.
+func TestThrottleReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		var reads uint64
+		th.Init(nil)
+		th.WatchReads(func() uint64 { return reads })
+		for _, n := range []uint64{0, busyReads, busyReads - 1} {
+			reads += n
+			require.NoError(t, run.Pause(t.Context(), time.Second))
+			require.Equal(t, n == busyReads, th.Busy(), "%d reads in a second", n)
+		}
+	})
+}

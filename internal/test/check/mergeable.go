@@ -1,0 +1,179 @@
+package check
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/group"
+)
+
+// A Change is one call that changed a counter, a set or a map.
+type Change struct {
+	Key        string
+	Mutation   crdt.Mutation
+	Start, End time.Duration
+	Outcome    Outcome
+	Err        string
+}
+
+// String is one line.
+func (c Change) String() string {
+	what := ""
+	switch m := c.Mutation; {
+	case m.Remove:
+		what = "removed"
+	case m.Kind == crdt.CounterKind || m.Field.Kind == crdt.CounterKind:
+		what = fmt.Sprintf("counted %+d", m.Delta)
+	case m.Kind == crdt.SetKind || m.Field.Kind == crdt.SetKind:
+		what = fmt.Sprintf("added %q, removed %q", m.Add, m.Drop)
+	default:
+		what = fmt.Sprintf("put %s", describe(m.Value))
+	}
+	return fmt.Sprintf("%v-%v %s %q %s: %v", c.Start, c.End, group.Quote(c.Key), c.Mutation.Field.Name, what, c.Outcome)
+}
+
+// Merged is K9: when all faults were healed and all calls have ended, a counter has every
+// acknowledged change and none that was not applied, a request id counts once, and a set and a
+// register have what the last of their changes left. final are the states by key.
+//
+// Of values that were removed, or whose key was deleted, overwritten or has expired, which deleted
+// tells, nothing is said.
+func Merged(changes []Change, final map[string]crdt.State, deleted func(key string) bool) []Violation {
+	type place struct {
+		key   string
+		field crdt.Field
+	}
+	places := map[place][]Change{}
+	var order []place
+	removed := map[place]bool{}
+	for _, c := range changes {
+		p := place{c.Key, c.Mutation.Field}
+		if places[p] == nil {
+			order = append(order, p)
+		}
+		places[p] = append(places[p], c)
+		removed[p] = removed[p] || c.Mutation.Remove
+	}
+	var violations []Violation
+	for _, p := range order {
+		if removed[p] || deleted(p.key) {
+			continue
+		}
+		s := final[p.key]
+		kind := places[p][0].Mutation.Kind
+		if p.field != (crdt.Field{}) {
+			s, _ = s.Field(p.field)
+			kind = p.field.Kind
+		}
+		why := ""
+		switch kind {
+		case crdt.CounterKind:
+			why = miscounted(places[p], s)
+		case crdt.SetKind:
+			why = misplaced(places[p], s)
+		case crdt.RegisterKind:
+			why = misassigned(places[p], s)
+		}
+		if why != "" {
+			violations = append(violations, Violation{"K9", Op{Key: p.key}, why})
+		}
+	}
+	return violations
+}
+
+// miscounted tells why a count cannot be.
+func miscounted(changes []Change, s crdt.State) string {
+	type request struct {
+		delta   int64
+		applied bool
+	}
+	requests := map[string]request{}
+	var least, most int64
+	count := func(delta int64, applied bool) {
+		if applied || delta < 0 {
+			least += delta
+		}
+		if applied || delta > 0 {
+			most += delta
+		}
+	}
+	for _, c := range changes {
+		switch id := c.Mutation.Request; {
+		case c.Outcome == NotApplied:
+		case id == "":
+			count(c.Mutation.Delta, c.Outcome == Applied)
+		default:
+			requests[id] = request{c.Mutation.Delta, requests[id].applied || c.Outcome == Applied}
+		}
+	}
+	for _, r := range requests {
+		count(r.delta, r.applied)
+	}
+	n, err := s.Count()
+	if err != nil || n < least || n > most {
+		return fmt.Sprintf("a count of %d (%v), where acknowledged calls and those of unknown outcome make %d to %d", n, err, least, most)
+	}
+	return ""
+}
+
+// misplaced tells which element a set should have, or should not.
+func misplaced(changes []Change, s crdt.State) string {
+	elements := map[string]bool{}
+	for _, c := range changes {
+		for _, e := range append(slices.Clone(c.Mutation.Add), c.Mutation.Drop...) {
+			elements[e] = true
+		}
+	}
+	for _, e := range slices.Sorted(maps.Keys(elements)) {
+		adds := func(c *Change) bool { return slices.Contains(c.Mutation.Add, e) }
+		drops := func(c *Change) bool { return !adds(c) && slices.Contains(c.Mutation.Drop, e) }
+		switch {
+		case !s.Contains(e) && settledBy(changes, adds, drops):
+			return fmt.Sprintf("element %q was added, and nobody removed it later", e)
+		case s.Contains(e) && settledBy(changes, drops, adds):
+			return fmt.Sprintf("element %q was removed, and nobody added it later", e)
+		case s.Contains(e) && !slices.ContainsFunc(changes, func(c Change) bool { return c.Outcome != NotApplied && adds(&c) }):
+			return fmt.Sprintf("element %q was never added", e)
+		}
+	}
+	return ""
+}
+
+// settledBy reports whether an acknowledged change of one kind began after all of the other
+// that may have been applied had ended.
+func settledBy(changes []Change, last, others func(*Change) bool) bool {
+	began, ended := time.Duration(-1), time.Duration(-1)
+	for i := range changes {
+		switch c := &changes[i]; {
+		case c.Outcome == NotApplied:
+		case last(c) && c.Outcome == Applied:
+			began = max(began, c.Start)
+		case others(c) && c.Outcome == Unknown: // it may take effect at any time
+			return false
+		case others(c):
+			ended = max(ended, c.End)
+		}
+	}
+	return began > ended
+}
+
+// misassigned tells why a register cannot have what it has.
+func misassigned(changes []Change, s crdt.State) string {
+	for _, v := range s.Values() {
+		if !slices.ContainsFunc(changes, func(c Change) bool { return c.Outcome != NotApplied && bytes.Equal(c.Mutation.Value, v) }) {
+			return fmt.Sprintf("%s was never put", describe(v))
+		}
+	}
+	for i := range changes {
+		c := &changes[i]
+		if settledBy(changes, func(x *Change) bool { return x == c }, func(x *Change) bool { return x != c }) &&
+			!slices.ContainsFunc(s.Values(), func(v []byte) bool { return bytes.Equal(v, c.Mutation.Value) }) {
+			return fmt.Sprintf("%s was put last, and is not there", describe(c.Mutation.Value))
+		}
+	}
+	return ""
+}
