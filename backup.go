@@ -4,17 +4,223 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/backup/archiver"
+	"example.com/kvstore/internal/backup/restore"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/outlet"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/inspect/limits"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm/vfs"
 )
+
+// Checkpoint makes a copy of this node's data in another directory, which must be empty
+// or not there: all that this node held before the call, of other writes some. It is
+// durable on return; after an error there is none. Tables are hard links where the
+// volume allows it, so that it takes little time and space: such a table is one file under
+// two names, and what damages it, truncates it or changes its owner there does so
+// here. Backup makes a copy that shares nothing.
+//
+// The file backup.json in it says of which node, cluster and moment it is, and how many
+// partitions the node was Lacking. Package backup judges whether some copies are a whole cluster.
+//
+// Open of that directory, or of a copy of it, restores the node, after it has read and
+// verified everything: a copy from which something is missing, or in which a bit is
+// wrong, is refused with ErrCorrupt. The copy is of one node, under its name: it must
+// not be opened while the node itself runs. What the copy is too old to have comes from
+// the other owners; if they have none of it either it is gone. Opened so, a copy finds its
+// cluster again whatever its Seeds are. Restore makes a cluster of its own out of copies.
+//
+// It ends with ctx, or with ErrClosed when the node is closed, which does not wait for
+// it.
+func (db *DB) Checkpoint(ctx context.Context, dir string) error {
+	return db.checkpoint(ctx, dir, true)
+}
+
+// Backup is a Checkpoint that shares no file with the node, also on the same volume: it
+// copies and verifies all tables, which takes the time and the space that they take.
+// BackupIncremental copies only what has changed.
+func (db *DB) Backup(ctx context.Context, dir string) error {
+	return db.checkpoint(ctx, dir, false)
+}
+
+func (db *DB) checkpoint(ctx context.Context, dir string, link bool) error {
+	dir = vfs.Abs(db.opts.FS, dir)
+	return db.copyTo(ctx, dir, func(ctx context.Context, note store.Note) error { return db.store.Checkpoint(ctx, dir, link, note) })
+}
+
+// copyTo does what all kinds of copies have in common, around write.
+func (db *DB) copyTo(ctx context.Context, dir string, write func(context.Context, store.Note) error) error {
+	if dir == "" {
+		return errs.Invalidf("the directory of a checkpoint has no name")
+	}
+	return db.background(ctx, func(ctx context.Context) error {
+		if _, ok := db.opts.FS.(ownMemory); ok {
+			return errs.Invalidf("this node keeps all in memory, and so would its copy; {give Open a directory, or Options.FS|start it with --dir}")
+		}
+		note := db.checkpointNote(ctx)
+		if err := write(ctx, note); err != nil {
+			return err
+		}
+		if !note.Ready || note.Lacking > 0 {
+			db.life.Logger.Warn("kvstore: this copy may lack data, as the node does; make another when it has caught up", "directory", dir, "ready", note.Ready, "lacking", note.Lacking)
+		}
+		return nil
+	})
+}
+
+// checkpointNote has what this node is known to lack, also by the hints that others keep for it.
+func (db *DB) checkpointNote(ctx context.Context) store.Note {
+	s, _ := db.Status(ctx) // what makes it fail ends the checkpoint too
+	note := store.Note{Ready: s.Ready}
+	for _, m := range s.Members {
+		if m.Self && s.Ready {
+			note.Lacking = m.Lacking
+		}
+	}
+	return note
+}
+
+// A BackupInfo tells what BackupIncremental did.
+type BackupInfo struct {
+	// Dir is the new backup.
+	Dir string
+	// CopiedBytes of its tables were written. SharedBytes were in the backup before.
+	CopiedBytes, SharedBytes int64
+	// Removed are the directories of old backups.
+	Removed []string
+	// Warnings are for people, and logged too: an earlier backup is damaged, for instance.
+	Warnings []string
+}
+
+// String is one line.
+func (b BackupInfo) String() string {
+	return fmt.Sprintf("%s: %.1f MB copied, %.1f MB shared, %d old removed", b.Dir, float64(b.CopiedBytes)/1e6, float64(b.SharedBytes)/1e6, len(b.Removed))
+}
+
+// BackupIncremental adds a Backup to dir, as a subdirectory that is named by a number and the time,
+// and then removes all but the newest keep. If those may all lack data, the newest that does not is
+// kept as well. To keep one for good, rename it. For a backup of several members, see PruneBackups.
+//
+// It writes only the tables that the backup before lacks. The others are verified there and shared
+// by hard links, so each backup can be checked, restored, copied and deleted by itself. For Restore
+// and backup.Check, dir stands for its newest backup.
+//
+// An error or a crash harms no earlier backup. An old one that cannot be deleted is only a warning.
+//
+// Errors: ErrInvalid for a dir that holds a node, a plain backup or the backups of another node or
+// cluster, ErrLocked while another backup is written there, ErrNotReady before the node has joined.
+func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (BackupInfo, error) {
+	if err := checkKeep(keep); err != nil {
+		return BackupInfo{}, err
+	}
+	dir = vfs.Abs(db.opts.FS, dir)
+	var done store.Increment
+	err := db.copyTo(ctx, dir, func(ctx context.Context, note store.Note) (err error) {
+		if db.cluster.View() == nil { // its empty backups would push others out
+			return db.cluster.NotReady()
+		}
+		done, err = db.store.BackupIncremental(ctx, dir, keep, note)
+		return err
+	})
+	return db.reportBackup(done), err
+}
+
+// PruneBackups removes the older backups that BackupIncremental would have removed with this keep,
+// when it made the one whose BackupInfo.Dir is given. It is for a backup of all members: give each
+// BackupIncremental a keep of math.MaxInt32, and call this only when all have succeeded. Otherwise
+// runs that fail at one member push the last good run out at the others.
+func (db *DB) PruneBackups(ctx context.Context, backup string, keep int) (BackupInfo, error) {
+	if err := checkKeep(keep); err != nil {
+		return BackupInfo{}, err
+	}
+	backup = vfs.Abs(db.opts.FS, backup)
+	var done store.Increment
+	err := db.background(ctx, func(ctx context.Context) (err error) {
+		done, err = db.store.PruneBackups(ctx, backup, keep)
+		return err
+	})
+	return db.reportBackup(done), err
+}
+
+func checkKeep(keep int) error {
+	if keep < 1 {
+		return errs.Invalidf("{keep|--keep} is %d; keep at least the 1 backup that is made", keep)
+	}
+	return nil
+}
+
+// reportBackup logs the warnings, and gives the result in its public form.
+func (db *DB) reportBackup(done store.Increment) BackupInfo {
+	for _, warning := range done.Warnings {
+		db.life.Logger.Warn("kvstore: " + warning)
+	}
+	return BackupInfo(done)
+}
+
+// RestoreOptions are the settings of Restore. The zero value of every field is its
+// default, and Restore works with nil.
+type RestoreOptions struct {
+	// NodeID and Cluster name the new node and its cluster, with the defaults of Options.
+	// They may be the old names: the identity is new all the same.
+	NodeID, Cluster string
+	// AllowPartial restores what there is although some partitions have no complete owner
+	// among the sources. Logger is told how many.
+	AllowPartial bool
+	// Strict refuses sources that are not whole by the measure of backup.Check. Without it one owner of
+	// each partition is enough, although it may have missed acknowledged writes.
+	Strict bool
+	// ColdDir is the Options.ColdDir of sources that are stopped nodes. If each had its own, put
+	// their contents together. Backups and checkpoints need none.
+	ColdDir string
+	// Before chooses, in each directory of DB.BackupIncremental, the newest backup that began before
+	// this second; default the newest. All sources must then be such directories.
+	Before time.Time
+	// Logger gets what was restored, and as warnings what may be missing; nil is silent.
+	Logger *slog.Logger
+	// FS holds the sources and the new directory; default the operating system's.
+	FS vfs.FS
+}
+
+// Restore makes dir, which must be empty or not there, the directory of a new cluster of
+// one node that holds the joined data of the sources. These are checkpoints, backups or
+// directories of stopped nodes, all of one cluster, and are only read. A write or delete
+// that none of them has seen is lost: backup.Check tells beforehand whether there can be any.
+//
+// The new cluster and the old one refuse each other. It keeps N, Partitions and
+// SloppyQuorum; its node has the default Zone, DataCenter and Weight.
+//
+// The result is durable on return. After an error or a crash dir has all of the data or
+// none; if none, call Restore again.
+//
+// Errors: ErrInvalid for a dir that is not empty or a source that is none, ErrLocked for
+// the directory of a running node, ErrCorrupt for a damaged source, ErrIncompatible for
+// sources of different clusters, ErrDataLoss for partitions that no source owns and,
+// with Strict, for any gap.
+func Restore(dir string, from []string, o *RestoreOptions) error {
+	if dir == "" || len(from) == 0 {
+		return errs.Invalidf("Restore needs a directory and at least one source")
+	}
+	o = cmp.Or(o, &RestoreOptions{})
+	if o.Strict && o.AllowPartial {
+		return errs.Invalidf("{RestoreOptions.Strict and AllowPartial|--strict and --allow-partial} exclude each other")
+	}
+	opts := (&Options{NodeID: o.NodeID, Cluster: o.Cluster, Logger: o.Logger, FS: o.FS}).withDefaults(dir)
+	if err := opts.validate(); err != nil {
+		return err
+	}
+	opts.Logger = outlet.Guard(opts.Logger)
+	life := run.NewLife(run.Settings{Clock: opts.Clock, Logger: opts.Logger})
+	defer life.Stop()
+	err := restore.Run(life, opts.storeConfig(dir, nil), from, restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: o.ColdDir, Before: o.Before})
+	return errs.Public(err)
+}
 
 // A Bucket holds the objects of an archive. DirBucket gives one, and so does the module contrib/s3; kvtest.CheckBucket
 // tests your own. Its methods are called concurrently. A call that outlasts its context is left behind.
