@@ -3,6 +3,7 @@ package kvtest
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"example.com/kvstore"
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/test/check"
 	"example.com/kvstore/transport"
@@ -170,4 +172,123 @@ func (c *Cluster) Now() time.Duration { return time.Since(c.start) }
 func (c *Cluster) Trace() uint64 {
 	synctest.Wait()
 	return c.trace.sum()
+}
+
+// Options are the settings of a simulated cluster. The zero value of every
+// field is its default.
+type Options struct {
+	// Nodes is the number of nodes; default 3. Node 0 is its own first member,
+	// the others have it as their seed.
+	Nodes int
+	// Stopped leaves the nodes to be started by Restart. By default Run starts
+	// them, one after the other.
+	Stopped bool
+	// Spares is the number of further nodes, behind those, which Run and Storm leave alone until
+	// Restart starts them: they then join. With spares, nodes have all others as their seeds.
+	Spares int
+	// Configure changes a node's options before each of its starts.
+	Configure func(i int, o *kvstore.Options)
+	// Loss and Duplicate are the shares of messages lost and doubled.
+	Loss, Duplicate float64
+	// MinDelay and MaxDelay bound the time of a message; default 200 µs to 2 ms.
+	// Messages overtake each other.
+	MinDelay, MaxDelay time.Duration
+	// Distance is what a message between two nodes takes on top of that, the same
+	// both ways, for data centres that are far apart. Nil is none.
+	Distance func(from, to int) time.Duration
+	// Link gives the latency, bandwidth and loss between two nodes. Nil, or the zero Link, adds none.
+	Link func(from, to int) Link
+	// MinSync and MaxSync bound the time of a sync of a disk; default 100 µs to
+	// 1 ms. Other operations take no time.
+	MinSync, MaxSync time.Duration
+	// LoseDisks has a Storm destroy disks.
+	LoseDisks bool
+	// Stall is the real time without an event after which the process ends, with all
+	// stacks; default 20 s. A scenario over millions of keys computes longer than that.
+	Stall time.Duration
+
+	keepTrace bool // as text, for this package's own tests
+}
+
+func (o *Options) withDefaults() Options {
+	var c Options
+	if o != nil {
+		c = *o
+	}
+	for _, d := range []struct {
+		v *time.Duration
+		d time.Duration
+	}{{&c.MinDelay, 200 * time.Microsecond}, {&c.MaxDelay, 2 * time.Millisecond}, {&c.MinSync, 100 * time.Microsecond}, {&c.MaxSync, time.Millisecond}} {
+		if *d.v == 0 {
+			*d.v = d.d
+		}
+	}
+	c.MaxDelay, c.MaxSync = max(c.MaxDelay, c.MinDelay+1), max(c.MaxSync, c.MinSync+1)
+	if c.Nodes == 0 {
+		c.Nodes = 3
+	}
+	if c.Stall == 0 {
+		c.Stall = 20 * time.Second
+	}
+	return c
+}
+
+// watch guards the run until the function it returns is called. It lives outside
+// the bubble, where time is real. A bubble without an event is stuck: somebody waits,
+// in a way that stops virtual time, for what only virtual time can bring, or runs in
+// circles.
+func (c *Cluster) watch(name string) (stop func()) {
+	done, gone := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(gone)
+		const looks = 10 // for an event in Stall
+		timer := time.NewTicker(c.o.Stall / looks)
+		defer timer.Stop()
+		for seen, idle := uint64(0), 0; ; {
+			select {
+			case <-done:
+				return
+			case <-timer.C:
+			}
+			events := c.trace.events.Load()
+			if idle++; events != seen {
+				idle = 0
+			}
+			if idle == looks {
+				stacks := make([]byte, 16<<20)
+				stacks = stacks[:runtime.Stack(stacks, true)]
+				// Not t.Fatal: the bubble would never end.
+				die(name, c.Seed, c.o.Stall, stacks)
+			}
+			seen = events
+		}
+	}()
+	return func() { close(done); <-gone }
+}
+
+// threads counts the bubbles that need one thread.
+var threads struct {
+	sync.Mutex
+	users, before int
+}
+
+// oneThread lets goroutines take turns on one thread until the function it
+// returns is called: those that one event wakes then run in one order. With
+// several threads about one trace in a thousand would vary.
+func oneThread() (restore func()) {
+	if parallel {
+		return func() {}
+	}
+	threads.Lock()
+	defer threads.Unlock()
+	if threads.users++; threads.users == 1 {
+		threads.before = runtime.GOMAXPROCS(1)
+	}
+	return func() {
+		threads.Lock()
+		defer threads.Unlock()
+		if threads.users--; threads.users == 0 {
+			runtime.GOMAXPROCS(threads.before)
+		}
+	}
 }

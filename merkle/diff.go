@@ -260,3 +260,13 @@ func (d *Diff) compareEntries(s *selection, theirs []entry, found func(Differenc
 func (e entry) compare(f entry) int {
 	return cmp.Or(cmp.Compare(e.token, f.token), cmp.Compare(e.short, f.short))
 }
+
+var (
+	// ErrMalformed says that bytes are not what this package made for their
+	// purpose: give up the comparison, or build the tree anew.
+	ErrMalformed = errors.New("merkle: malformed bytes")
+
+	// ErrShape says that a request is about a tree of another shape: agree on the
+	// shape, and build both trees anew.
+	ErrShape = errors.New("merkle: the two trees differ in shape")
+)

@@ -1,6 +1,8 @@
 package topology
 
-import "time"
+import (
+	"time"
+)
 
 // A fetch asks one peer for epochs that this node lacks.
 type fetch struct {
@@ -74,4 +76,63 @@ func (a *Agent) learnChain(m *message) {
 		a.fetch = fetch{}
 	}
 	a.hear(m.from.Addr, m.epoch)
+}
+
+// news is the newest epoch as it is sent, if it is Movable. It is encoded once, for the
+// first receiver.
+type news struct {
+	base         *Epoch // what this node had before; nil if nothing
+	whole, delta []byte
+}
+
+// message brings the newest epoch e to a node that has epoch since.
+func (n *news) message(e *Epoch, since uint64) *message {
+	if n.whole == nil {
+		if n.whole, _ = e.AppendBinary(nil); n.base != nil {
+			n.delta = encodeDelta(n.base, n.whole)
+		}
+	}
+	if n.delta != nil && since == n.base.Number {
+		return &message{kind: kindChainDelta, slot: since, value: n.delta}
+	}
+	return &message{kind: kindChain, epochs: [][]byte{n.whole}}
+}
+
+// learnDelta learns the epoch that m rebuilds, or else fetches it.
+func (a *Agent) learnDelta(m *message) {
+	var whole []byte
+	if m.slot == a.Current().Number {
+		whole = applyDelta(a.Current(), m.value)
+	}
+	m.epochs = [][]byte{whole}
+	a.learnChain(m)
+}
+
+// Inquiry is a message that has an agent of any cluster send its epochs after number since to self,
+// which need not be a member. It changes nothing there.
+func Inquiry(self Member, since uint64) []byte {
+	return (&message{kind: kindFetch, from: self, slot: since}).encode()
+}
+
+// Sender gives the address from which a message comes, and the cluster of the node there: zero if
+// it is no member, or msg is no message.
+func Sender(msg []byte) (addr string, cluster [16]byte) {
+	m, err := decodeMessage(msg)
+	if err != nil {
+		return "", cluster
+	}
+	return m.from.Addr, m.cluster
+}
+
+// Answer gives the last epoch in the answer to an Inquiry, or nil if msg is none, and reports
+// whether that is the newest which the sender knows.
+func Answer(msg []byte) (e *Epoch, newest bool) {
+	m, err := decodeMessage(msg)
+	if err != nil || m.kind != kindChain || len(m.epochs) == 0 {
+		return nil, false
+	}
+	if e, err = DecodeEpoch(m.epochs[len(m.epochs)-1]); err != nil {
+		return nil, false
+	}
+	return e, e.Number >= m.epoch
 }

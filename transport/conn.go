@@ -3,11 +3,15 @@ package transport
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/klauspost/compress/s2"
 )
 
 // streamConn is a connection over a byte stream. One goroutine connects it and
@@ -331,5 +335,98 @@ func (r *reader) large(size int) error {
 	c.out.held.Store(r.hold)
 	err = c.receive(msg)
 	r.end(1)
+	return err
+}
+
+// budget bounds the memory of large messages while they are received. It counts
+// in units; a reader takes all units of its message before it allocates.
+type budget struct {
+	turn  chan struct{} // capacity 1: held while units are taken, so nobody holds a part for ever
+	units chan struct{} // what is taken; its capacity is the budget
+}
+
+const budgetUnit = 64 << 10
+
+func newBudget(bytes int) *budget {
+	return &budget{turn: make(chan struct{}, 1), units: make(chan struct{}, (bytes+budgetUnit-1)/budgetUnit)}
+}
+
+func unitsOf(bytes int) int { return (bytes + budgetUnit - 1) / budgetUnit }
+
+// take waits until bytes are free; false if done was closed first. Those who
+// hold units finish or fail within FrameTimeout, so the wait ends.
+func (b *budget) take(bytes int, done <-chan struct{}) bool {
+	select {
+	case b.turn <- struct{}{}:
+	case <-done:
+		return false
+	}
+	defer func() { <-b.turn }()
+	for i := range min(unitsOf(bytes), cap(b.units)) {
+		select {
+		case b.units <- struct{}{}:
+		case <-done:
+			for range i {
+				<-b.units
+			}
+			return false
+		}
+	}
+	return true
+}
+
+// give returns what take took.
+func (b *budget) give(bytes int) {
+	for range min(unitsOf(bytes), cap(b.units)) {
+		<-b.units
+	}
+}
+
+// Messages from minCompressed to maxCompressed bytes are compressed. Smaller ones gain nothing, and the upper
+// limit bounds what a receiver has to allocate.
+const minCompressed, maxCompressed = 256, 1 << 20
+
+// A packing is the memory for one message in both its forms.
+type packing struct{ plain, packed []byte }
+
+var packings = sync.Pool{New: func() any { return new(packing) }}
+
+// compress gives head+body as one message of kindCompressed, or as they are if that saves less than a sixteenth.
+// The result is valid until p is used again.
+func (p *packing) compress(head, body []byte) (_, _ []byte) {
+	p.plain = append(append(p.plain[:0], head...), body...)
+	p.packed = slices.Grow(p.packed[:0], 1+s2.MaxEncodedLen(len(p.plain)))
+	block := s2.Encode(p.packed[1:cap(p.packed)], p.plain)
+	if len(block) > len(p.plain)-len(p.plain)/16 {
+		return head, body
+	}
+	return append(p.packed, kindCompressed), block
+}
+
+// expand is the reverse of compress.
+func (p *packing) expand(msg []byte) (plain []byte, err error) {
+	n, err := s2.DecodedLen(msg[1:])
+	if err != nil || n == 0 || n > maxCompressed {
+		return nil, fmt.Errorf("%w: a compressed message of %d bytes", ErrCorrupt, n)
+	}
+	p.plain, err = s2.Decode(p.plain[:cap(p.plain)], msg[1:])
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	return p.plain, nil
+}
+
+// receive hands a message to the handler, in its plain form.
+func (c *streamConn) receive(msg []byte) error {
+	if msg[0] != kindCompressed || !c.out.compresses.Load() {
+		c.h.Receive(c, msg)
+		return nil
+	}
+	p := packings.Get().(*packing)
+	defer packings.Put(p)
+	plain, err := p.expand(msg)
+	if err == nil {
+		c.h.Receive(c, plain)
+	}
 	return err
 }

@@ -13,7 +13,7 @@ const (
 	kindReply  = 3
 	kindFail   = 4
 	kindLeave  = 5
-	// kindCompressed wraps any of those: see compress.go.
+	// kindCompressed wraps any of those: see packing.
 	kindCompressed = 6
 )
 

@@ -325,3 +325,50 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 		from.opened(mine)
 	}, nil)
 }
+
+// Chances draws the fates of a Network's messages. A fate is a hash of the seed,
+// the link and the number of the message on that link, and of nothing else.
+type Chances struct {
+	Seed               uint64
+	Drop, Duplicate    float64       // probabilities, 0 to 1
+	MinDelay, MaxDelay time.Duration // evenly distributed
+}
+
+// Fate is a NetworkOptions.Fate.
+func (c Chances) Fate(l Link, n uint64) Fate {
+	h := hash(c.Seed, l.From, l.To, n)
+	f := Fate{Drop: chance(mix(h^1), c.Drop), Delay: c.MinDelay}
+	if chance(mix(h^2), c.Duplicate) {
+		f.Copies = 1
+	}
+	if spread := c.MaxDelay - c.MinDelay; spread > 0 {
+		f.Delay += time.Duration(mix(h^3) % uint64(spread))
+	}
+	return f
+}
+
+// chance is true for the given share of all h.
+func chance(h uint64, p float64) bool { return float64(h>>11)/(1<<53) < p }
+
+// hash mixes a seed, two names and a number (FNV-1a, finished with the mixer of
+// SplitMix64). It decides jitter and the fate of messages, so that a seed gives
+// the same ones wherever else a draw is added.
+func hash(seed uint64, a, b string, n uint64) uint64 {
+	const prime = 1099511628211
+	h := uint64(14695981039346656037) ^ mix(seed)
+	for i := range len(a) {
+		h = (h ^ uint64(a[i])) * prime
+	}
+	h = (h ^ 0x100) * prime // no byte: ends the first name
+	for i := range len(b) {
+		h = (h ^ uint64(b[i])) * prime
+	}
+	return mix(h ^ mix(n))
+}
+
+func mix(z uint64) uint64 {
+	z += 0x9e3779b97f4a7c15
+	z = (z ^ z>>30) * 0xbf58476d1ce4e5b9
+	z = (z ^ z>>27) * 0x94d049bb133111eb
+	return z ^ z>>31
+}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -255,4 +257,31 @@ func (e *streamEndpoint) Metrics() Metrics {
 	t := &e.count
 	return Metrics{Open: open, Writes: t.writes.Load(), Reads: t.reads.Load(), Refused: t.refused.Load(),
 		FramesOut: t.framesOut.Load(), FramesIn: t.framesIn.Load(), BytesOut: t.bytesOut.Load(), BytesIn: t.bytesIn.Load()}
+}
+
+// lingerTime is how long a connection that was refused stays, for the other side to read
+// why.
+const lingerTime = 500 * time.Millisecond
+
+// linger waits until the other side has hung up, or lingerTime is over. Closing a TCP
+// connection with something unread in it would destroy what was sent last.
+func linger(nc net.Conn) {
+	half, ok := nc.(interface{ CloseWrite() error })
+	if !ok || half.CloseWrite() != nil || nc.SetReadDeadline(now().Add(lingerTime)) != nil {
+		return
+	}
+	_, _ = io.Copy(io.Discard, io.LimitReader(nc, 64<<10))
+}
+
+// closeListener frees the address at once. To close the socket is not enough: a child that
+// another goroutine is just starting has a copy of it until it runs its program, and keeps
+// the address in use. macOS cannot shut a listener down, so there the address stays in use for
+// that moment.
+func closeListener(ln net.Listener) error {
+	if s, ok := ln.(syscall.Conn); ok {
+		if raw, err := s.SyscallConn(); err == nil {
+			_ = raw.Control(stopListening) // not every system knows that
+		}
+	}
+	return ln.Close()
 }

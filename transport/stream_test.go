@@ -279,3 +279,39 @@ func TestBudget(t *testing.T) {
 	b.give(1)
 	second.Wait()
 }
+
+// TestRefusedWithUnreadBytes: who is turned away before all that it sent was read sees the
+// connection end, and not break, which could destroy what was sent to it last.
+func TestRefusedWithUnreadBytes(t *testing.T) {
+	x := openMux(t, TCP(), MuxConfig{Listen: loopback})
+	nc, err := net.Dial("tcp", x.Addr())
+	require.NoError(t, err)
+	defer nc.Close()
+	require.NoError(t, nc.SetDeadline(time.Now().Add(time.Minute)))
+	_, err = nc.Write(make([]byte, 4<<10))
+	require.NoError(t, err)
+	b, err := io.ReadAll(nc)
+	require.NoError(t, err)
+	require.Empty(t, b)
+}
+
+// A child that is being started has a copy of the listener for a moment.
+func TestAddressIsFreeDespiteCopies(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("macOS cannot shut a listener down, and on Windows children get no copies")
+	}
+	var ln net.Listener
+	listen := func(addr string) (_ net.Listener, err error) {
+		ln, err = net.Listen("tcp", addr)
+		return ln, err
+	}
+	first, err := NewMux(Stream{Listen: listen}, MuxConfig{Listen: loopback, Identity: identity("a")})
+	require.NoError(t, err)
+	copied, err := ln.(*net.TCPListener).File()
+	require.NoError(t, err)
+	defer copied.Close()
+	require.NoError(t, first.Close())
+	again, err := NewMux(TCP(), MuxConfig{Listen: first.Addr(), Identity: identity("a")})
+	require.NoError(t, err, "the copy still has the address")
+	require.NoError(t, again.Close())
+}

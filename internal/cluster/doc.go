@@ -1,16 +1,20 @@
 // Package cluster knows the members, the epoch and who is up, compares clocks, and
 // carries requests between nodes.
 //
-//	View, Node    the epoch and how to reach its members    view.go, health.go
-//	Ask, Send     a request to another node                 ask.go
-//	Handle        a request from another node               request.go
-//	members' loop gossip and the agreement of epochs        members.go, gossip.go, epochs.go
-//	joining       seeds, founding, why a node is not ready  seeds.go, founding.go, expect.go, ready.go
-//	which cluster what the seeds mean; members that call    meeting.go, knocks.go
-//	coming back   a new node whose owners have all stopped  deserted.go
-//	misfits       seeds that are separate stores            misfit.go
-//	clocks        whose wall clock is wrong                 clock*.go
-//	older copies  whether this directory is one             oldercopy.go
+//	New, Config    starting, listening and closing             cluster.go, config.go
+//	View, Node     the epoch and how to reach its members      view.go, health.go, targets.go
+//	Ask, Send      a request to another node                   ask.go
+//	Multicast      one write for the owners in another centre  relay.go
+//	Handle         a request from another node                 request.go
+//	members' loop  gossip and the agreement of epochs          members.go, gossip.go, epochs.go
+//	joining        the seeds; the first epoch of a cluster     seeds.go, founding.go
+//	Ready          whether a node serves, and why not          ready.go
+//	Confined       a node that reaches only its data centre    centres.go
+//	which cluster  seeds and callers of another cluster        foreign.go
+//	same name      two nodes that claim to be one member       duplicate.go
+//	coming back    a new node whose owners have all stopped    rejoin.go
+//	clocks         whose wall clock is wrong                   clocks.go, clockquery.go
+//	older copies   whether this directory is one               oldercopy.go
 //
 // Rules:
 //   - One goroutine owns the gossip and topology state machines. It makes their state

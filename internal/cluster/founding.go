@@ -1,14 +1,18 @@
 package cluster
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/replica"
 	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
@@ -159,4 +163,124 @@ func handshakeFailed(err error) bool {
 	var op *net.OpError
 	ended := errors.Is(err, io.EOF) || errors.As(err, &op) && op.Op != "remote error"
 	return errs.Is(err, transport.ErrBadKey, transport.ErrTLS, transport.ErrVersion) && !ended
+}
+
+// terms are those on which this node forms a cluster with others: see Options.Expect.
+func (m *members) terms() topology.Terms {
+	if m.former() != nil {
+		return topology.Terms{}
+	}
+	return topology.Terms{Expect: m.cfg.Expect, Partitions: m.cfg.Partitions, N: m.cfg.N, Sloppy: m.cfg.SloppyQuorum, Policy: m.cfg.Policy}
+}
+
+// survey tells the agent what names and handshakes say about the seeds.
+func (m *members) survey() topology.Survey {
+	var s topology.Survey
+	s.Origin, s.Source, s.Wait = m.cfg.Origin.Choose(false)
+	if m.seeds.missing() { // first: a name may be found meanwhile
+		s.Wait = errors.New("the seeds cannot be counted until each name has an address")
+	}
+	if m.inquiries.anyOpen() {
+		s.Wait = errors.New("a member of a cluster has called, and is asked whether it knows this node")
+	}
+	s.Addrs = m.seeds.listed()
+	for _, addr := range m.seeds.addrs() {
+		p := m.mux.Peer(addr)
+		switch id := p.Remote(); {
+		case id.Cluster != [16]byte{}:
+			s.Member, m.meeting.metMember = true, true
+		case handshakeFailed(p.Err()):
+			s.Wait = fmt.Errorf("the seed %s runs and may be a member of a cluster", addr)
+		case id.Node == "":
+			p.Dial() // without backoff: who is late is left out
+		case id.Addr == "":
+			p.Close() // it says only on the next connection what it is
+			s.Wait = fmt.Errorf("the seed %s is starting", addr)
+		}
+	}
+	return s
+}
+
+// notFormed adds what is wrong with the seeds to the agent's reason for waiting.
+func (m *members) notFormed(waiting error) error {
+	why := append(reasons{waiting}, m.seeds.trouble()...)
+	for _, addr := range m.seeds.addrs() {
+		if err := m.mux.Peer(addr).Err(); err != nil {
+			why = append(why, fmt.Errorf("%s: %w", addr, err))
+		}
+	}
+	if err := m.rejected.lately(); err != nil {
+		why = append(why, err)
+	}
+	return why
+}
+
+func distinct(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
+
+// An Origin decides which data a new cluster begins with, and loads it. Package archiver has the only one.
+type Origin interface {
+	// Choose gives topology.Epoch.Origin and topology.Terms.Source. Unless it may wait, it fails with NotReady until it
+	// knows them. Errors other than that and Unavailable are final.
+	Choose(mayWait bool) (origin string, source uint64, err error)
+	// Entered is told of each epoch, before any message is answered in it.
+	Entered(*topology.Epoch)
+	// Progress says how far the loading has come.
+	Progress() error
+}
+
+// refuseAfter is how long a node that cannot form its cluster looks for one to join.
+const refuseAfter = 3 * time.Second
+
+// A restoreFailure is a fatal error that AwaitReady gives as it is, since no wait helps.
+type restoreFailure struct{ error }
+
+func (f restoreFailure) Unwrap() error { return f.error }
+
+// FailRestore tells why this node will never have its data.
+func (c *Cluster) FailRestore(err error) { c.members.fail(restoreFailure{err}) }
+
+// loading reports whether this node has yet to load restored data (rule: load-first).
+func (c *Cluster) loading() bool { return c.store.Loading.Pending() != nil }
+
+// enter publishes an epoch that has just come into force.
+func (m *members) enter() {
+	m.hasLoaded = m.hasLoaded || m.loading()
+	m.cfg.Origin.Entered(m.store.Place().Epoch)
+	m.publish()
+}
+
+// checkOrigin fails if this node would have to form a cluster, and never may.
+func (m *members) checkOrigin() error {
+	if m.View() != nil || m.first == nil && m.terms().Expect == 0 || len(m.meeting.clusters) > 0 {
+		return nil
+	}
+	_, _, err := m.cfg.Origin.Choose(false)
+	if err == nil {
+		return nil
+	}
+	m.waiting.Store(&err)
+	if errs.Is(err, errs.NotReady, errs.Unavailable) || run.Since(m.opened) < refuseAfter {
+		return nil
+	}
+	return restoreFailure{err}
+}
+
+// FindMember calls the members of another cluster, and gives the address of one that answers in time, or "". It
+// leaves out the seeds, whose cluster this node would join.
+func (c *Cluster) FindMember(ctx context.Context, of *topology.Epoch, within time.Duration) string {
+	deadline, answers := run.Now().Add(within), make(chan string, len(of.Members)) // never closed
+	for _, m := range of.Members {
+		if c.mux == nil || m.Addr == "" || m.Addr == c.mux.Addr() || slices.Contains(c.members.seeds.addrs(), m.Addr) {
+			continue
+		}
+		c.members.hear(m.Addr, 0) // so that the connection is closed some day, unless this node joins there
+		p := c.mux.Peer(m.Addr)
+		_ = p.Call(replica.OpClock, deadline, []byte{askLogDelay}, nil, completion(func(_ []byte, err error) {
+			if (err == nil || errors.As(err, new(*transport.RemoteError))) && p.Remote().Cluster == of.Cluster {
+				answers <- m.Addr
+			}
+		}), 0)
+	}
+	addr, _ := run.Wait(ctx, deadline, answers)
+	return addr
 }

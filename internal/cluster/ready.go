@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/gossip"
@@ -16,6 +19,7 @@ import (
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/topology"
+	"example.com/kvstore/transport"
 )
 
 // Ready reports whether this node coordinates calls.
@@ -305,3 +309,104 @@ func (r reasons) Error() string {
 }
 
 func (r reasons) Unwrap() []error { return r }
+
+const (
+	// The log names a rejected machine once in sayEvery, and at most maxRejected of them.
+	sayEvery, maxRejected = time.Minute, 16
+	// rejectedFor is how long the error of Ready mentions one.
+	rejectedFor = 10 * time.Second
+)
+
+// rejected are the nodes that connected and did not agree with this one on TLS or on the
+// cluster's key. They are logged here since only one side may know the reason, and the
+// first node of a cluster, which waits for nobody, would never tell it otherwise.
+type rejected struct {
+	log *slog.Logger
+
+	mu struct {
+		sync.Mutex
+		last  error // the newest, and when
+		at    time.Time
+		said  map[string]bool // by machine, since the given time
+		since time.Time
+	}
+}
+
+// note is told of every connection that was turned away.
+func (a *rejected) note(remote string, err error) {
+	if !errors.Is(err, transport.ErrTLS) && !errors.Is(err, transport.ErrBadKey) {
+		return // a port scan, a health check, a node that says itself what is wrong
+	}
+	host, _, _ := net.SplitHostPort(remote)
+	t := run.Now()
+	a.mu.Lock()
+	a.mu.last, a.mu.at = fmt.Errorf("turned away a node at %s: %w", host, err), t
+	if a.mu.said == nil || t.Sub(a.mu.since) > sayEvery {
+		a.mu.said, a.mu.since = map[string]bool{}, t
+	}
+	say := !a.mu.said[host] && len(a.mu.said) < maxRejected
+	if say {
+		a.mu.said[host] = true
+	}
+	a.mu.Unlock()
+	if say {
+		a.log.Warn("kvstore: turned away a node that wanted to connect", "remote", remote, "err", err)
+	}
+}
+
+// lately is the newest, if it was a moment ago.
+func (a *rejected) lately() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.mu.last == nil || run.Now().Sub(a.mu.at) > rejectedFor {
+		return nil
+	}
+	return a.mu.last
+}
+
+// reportEvery is the time between two checks for what an operator should know. A node that
+// is not ready says why every notReadyEvery.
+const reportEvery, notReadyEvery = time.Second, 10 * time.Second
+
+const wrongClock = "the clock of this node is far from most others'; set it right: until then other members coordinate its calls"
+
+// reported is what the log has been told, so that it is told once.
+type reported struct {
+	next, notReady time.Time
+	misfits        atomic.Pointer[map[string]sighting] // by address; any goroutine reads it
+	clock          bool                                // that the own clock is wrong
+}
+
+// report logs trouble that no call would show to somebody who can mend it.
+func (m *members) report(t time.Time) {
+	r, log := &m.reported, m.life.Logger
+	if t.Before(r.next) {
+		return
+	}
+	if r.next.IsZero() {
+		r.notReady = t.Add(notReadyEvery)
+	}
+	r.next = t.Add(reportEvery)
+	if wrong := m.clocks.wrong.Load(); wrong != r.clock {
+		r.clock = wrong
+		if wrong {
+			log.Error("kvstore: " + wrongClock)
+		} else {
+			log.Info("kvstore: the clock of this node is right again")
+		}
+	}
+	v := m.View()
+	if !m.ready.Load() && m.fatal.Load() == nil && !t.Before(r.notReady) {
+		r.notReady = t.Add(notReadyEvery)
+		log.Warn("kvstore: still not ready", "err", m.NotReady())
+	}
+	if v == nil {
+		return
+	}
+	m.findMisfits(v, t)
+	for _, addr := range m.seeds.addrs() {
+		if p := m.mux.Peer(addr); v.Alone() && t.Sub(m.learned) < foundAfter && p.Remote().Node != "" && m.outside(addr) {
+			p.Close() // it may have formed a cluster too: the next connection tells
+		}
+	}
+}

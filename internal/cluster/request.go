@@ -54,7 +54,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 		return
 	}
 	switch serve, holder := c.handlers[r.Op], c.holderOf(r); {
-	case r.Op != replica.OpTopology && c.View().foreign(&r.From): // see knocks.go
+	case r.Op != replica.OpTopology && c.View().foreign(&r.From): // see foreign.go
 		r.Fail(uint8(replica.NotReady), "this node is of another cluster")
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)

@@ -2,6 +2,8 @@ package inspect
 
 import (
 	"context"
+	"encoding/binary"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
@@ -191,4 +193,91 @@ func judge(v *cluster.View, side []int32, p int, all []Condition) (risk danger) 
 		}
 	}
 	return risk
+}
+
+// An answer carries the sum of a member's grants behind its condition, so that a status takes no second
+// question.
+//
+//	replica.ConditionReply | [sum of the grants 8]
+//
+// Released versions refuse a reply with the sum, so it goes only to those who ask for it.
+
+// withGrants is the key of a request that asks for the sum. Versions that have no grants ignore the key.
+const withGrants = "g"
+
+const sumBytes = 8
+
+// An answer is the reply to such a request.
+type answer struct {
+	replica.ConditionReply
+	grants uint64 // 0 if the member has none
+}
+
+func appendGrants(reply []byte, sum uint64) []byte {
+	return binary.LittleEndian.AppendUint64(reply, sum)
+}
+
+// decodeAnswer tells by the length whether there is a sum: the entries that end a ConditionReply have 16
+// bytes each, so a reply with 8 more is none.
+func decodeAnswer(b []byte) (a answer, err error) {
+	a.ConditionReply, err = replica.DecodeConditionReply(b)
+	if end := len(b) - sumBytes; err == replica.ErrMalformed && end > 0 {
+		a.ConditionReply, err = replica.DecodeConditionReply(b[:end])
+		a.grants = binary.LittleEndian.Uint64(b[end:])
+	}
+	return a, err
+}
+
+// What follows is what a node must know of the others to judge its own health.
+
+// OthersAreSlow reports whether at least half of the other members that hold data have a slow log.
+// It waits so long for them.
+func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
+	ctx, cancel := context.WithTimeout(in.life.Context(), wait)
+	defer cancel()
+	var others []*cluster.Node
+	v := in.cluster.View()
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; !n.Local() && n.Up() && v.Members[i].Weight > 0 {
+			others = append(others, n)
+			n.Probe()
+		}
+	}
+	slow := 0
+	for _, n := range others {
+		if n.Degraded || in.cluster.Hangs(ctx, n) {
+			slow++
+		}
+	}
+	return slow > 0 && 2*slow >= len(others)
+}
+
+// KeeperOfMissed names a member that answered that it keeps hints or marks for this node, unless all
+// that answer have missed writes too: overload or a lossy network would turn callers away from all.
+// Only this node's data centre counts, since all of it misses writes while a link is down.
+func (in *Inspector) KeeperOfMissed(v *cluster.View, answers []cluster.Answer) string {
+	keepers := map[uint64]string{} // by the member that has missed writes
+	for target, kept := range in.hints.Pending() {
+		if kept.Hints > 0 || kept.Partitions > 0 {
+			keepers[v.Successor(target)] = "" // this node
+		}
+	}
+	var others []uint64 // that hold data, and have answered
+	for i, a := range answers {
+		if !v.Nodes[i].Near {
+			continue
+		}
+		told, err := cluster.Decode(a, replica.DecodeConditionReply) // another's silence is no fault of this node
+		if err == nil && v.Members[i].Weight > 0 {
+			others = append(others, v.Nodes[i].UID)
+		}
+		for _, kept := range told.Kept {
+			keepers[v.Successor(kept.Target)] = v.Nodes[i].ID
+		}
+	}
+	complete := func(uid uint64) bool { _, missed := keepers[uid]; return !missed }
+	if v.Self < 0 || len(others) > 0 && !slices.ContainsFunc(others, complete) {
+		return ""
+	}
+	return keepers[v.Nodes[v.Self].UID]
 }

@@ -1,7 +1,11 @@
-// Package inspect asks all members how they are, and draws conclusions for operators: what
-// each member lacks and whether it may be stopped (condition.go), who keeps what of a key
-// (explain.go), how busy each is (load.go), how this one compares with the others (others.go),
-// how many keys there are (keys.go), and what a change of members would endanger (risks.go).
+// Package inspect asks all members how they are, and draws conclusions for operators.
+//
+//	how many keys there are; who offers a service           inspect.go
+//	what each member lacks, and whether it may be stopped   condition.go
+//	who keeps what of a key                                 explain.go
+//	how busy each member is                                 load.go
+//	how the members reach each other                        links.go
+//	what a change of members would endanger                 risks.go
 //
 // Rules:
 //   - It changes and repairs nothing.

@@ -1,6 +1,8 @@
 package inspect
 
 import (
+	"context"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,4 +39,100 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 	cl.HandleAll(replica.OpService, in.ownService)
 	cl.HandleAll(opLinks, in.tellLinks)
 	return in
+}
+
+// serviceWait is how long a member may take to tell the address of a service.
+const serviceWait = 500 * time.Millisecond
+
+// Announce sets the address of one of this node's services; "" is none.
+func (in *Inspector) Announce(service, addr string) {
+	if addr == "" {
+		in.services.Delete(service)
+	} else {
+		in.services.Store(service, addr)
+	}
+}
+
+func (in *Inspector) ownService(_ *cluster.View, service []byte) []byte {
+	head := in.store.Head(replica.OK)
+	value, _ := in.services.Load(string(service))
+	addr, _ := value.(string)
+	return append(head.AppendHead(nil), addr...)
+}
+
+// Services gives the addresses of a service, by the ids of the members that tell one.
+func (in *Inspector) Services(ctx context.Context, service string) (map[string]string, error) {
+	v := in.cluster.View()
+	if v == nil || v.Self < 0 {
+		return nil, in.cluster.NotReady()
+	}
+	own := make(chan cluster.Answer, 1)
+	own <- cluster.Answer{Body: in.ownService(v, []byte(service))}
+	addrs := map[string]string{}
+	for i, a := range in.cluster.AskAll(v, replica.OpService, []byte(service), own, run.Now().Add(serviceWait))(ctx) {
+		if _, addr, err := replica.CutReply(a.Body); a.Err == nil && err == nil && len(addr) > 0 {
+			addrs[v.Nodes[i].ID] = string(addr)
+		}
+	}
+	if err := run.Ended(ctx); err != nil {
+		return nil, err
+	}
+	return addrs, nil
+}
+
+// censusLasts is how long an estimate of the keys is given again, so that frequent callers cost no messages.
+const censusLasts = time.Second
+
+// censusWait is how long members have to answer, beside the time that the network takes. Redis's INFO waits
+// for it, and must not hang with a member.
+const censusWait = 80 * time.Millisecond
+
+// A census is an estimate of the cluster's keys, with when it was made.
+type census struct {
+	keys int64
+	at   time.Time
+}
+
+// EstimatedKeys asks the members for their conditions, unless that was done just now, and gives Keys.
+func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
+	if v.Alone() || in.life.Closing.Load() {
+		return in.Keys(v, nil)
+	}
+	if c := in.census.Load(); c != nil && run.Since(c.at) < censusLasts {
+		return c.keys
+	}
+	ctx, cancel := context.WithTimeout(in.life.Context(), censusWait+in.cluster.Patience(v))
+	defer cancel()
+	all, _, _ := in.Conditions(ctx, v)
+	c := &census{in.Keys(v, all), run.Now()}
+	in.census.Store(c)
+	return c.keys
+}
+
+// Keys is about how many keys the cluster has, by the members that have told theirs and lack no data, or
+// else by this node. One node's share says little, since all keys of a group have the same owners.
+func (in *Inspector) Keys(v *cluster.View, all []Condition) int64 {
+	counts := func(i int32) bool {
+		return int(i) < len(all) && all[i].told != nil && all[i].told.Counted && all[i].Incomplete().Len() == 0
+	}
+	var keys, replicas float64
+	seen := make([]bool, len(all))
+	for p := range v.Ring.Partitions() {
+		for _, i := range v.Ring.Owners(p) {
+			if !counts(i) {
+				continue
+			}
+			replicas++
+			if !seen[i] {
+				seen[i], keys = true, keys+float64(all[i].told.Keys)
+			}
+		}
+	}
+	if replicas == 0 {
+		keys, replicas = float64(in.store.Engine().EstimatedKeys()), float64(v.Owned.Len())
+	}
+	if replicas == 0 {
+		return 0
+	}
+	return int64(math.Round(keys * float64(v.Ring.Partitions()) / replicas))
 }

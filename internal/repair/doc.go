@@ -1,12 +1,13 @@
 // Package repair brings the owners of a partition together again. Both ends of each of its
 // protocols are here; DESIGN.md has the reasons.
 //
-//	exchange  two owners compare hash trees and send what differs  exchange*.go
+//	exchange  two owners compare hash trees and send what differs  exchange*.go, comparison.go
 //	sums      they first find out where they may differ at all     sums.go
-//	catch-up  exchanges of what lies above the horizon             catchup.go, needs.go, pass.go
-//	verify    the daily exchange of all records                    verify.go
+//	catch-up  exchanges of what lies above the horizon             catchup.go
+//	verify    the daily exchange of all records                    exchange.go
 //	round     all owners prove a horizon, so tombstones can go     round*.go
 //	heal      an owner that lost data gets it back                 heal.go
+//	batch     an owner takes the records that any of these sends   batch.go
 //
 // Rules:
 //   - An exchange compares records up to a cut in the past, reads each one again before it

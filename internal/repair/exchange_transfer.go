@@ -3,6 +3,7 @@ package repair
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"math"
 	"slices"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
 const (
@@ -198,4 +200,28 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 	default:
 		return cmp.Or(err, errs.Behind)
 	}
+}
+
+// errForgot ends a heal above kept horizons, of which some had to be given up.
+var errForgot = errors.New("a kept horizon was given up")
+
+// checkKept gives up the horizons that this node has kept over a crash and the other side does not
+// share. The directory may be a snapshot, with values that the others have purged (rule: kept-horizon).
+func (x *exchange) checkKept() error {
+	if !x.salvage || !x.above || !defences.SameHorizon {
+		return nil
+	}
+	differ := x.view.Ring.Select(func(p int) bool {
+		return x.partitions.Has(p) && !x.ownFloors[p].IsZero() && x.ownFloors[p] != x.result.floors[p]
+	})
+	if differ.Len() == 0 {
+		return nil
+	}
+	return x.forget(differ)
+}
+
+// forget gives horizons up. It always fails.
+func (x *exchange) forget(partitions ring.Set) error {
+	x.life.Logger.Info("kvstore: the other owners have gone on since this directory was last synced; all of its records are compared", "partitions", partitions.Len())
+	return cmp.Or(x.store.Horizons.Forget(partitions), errForgot)
 }

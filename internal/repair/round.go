@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
 )
 
 const (
@@ -251,4 +253,174 @@ func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, e
 	a := r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.deadline())
 	reply, err := replica.DecodeRoundReply(a.Body) // a refusal may tell what is lost
 	return reply, cmp.Or(a.Err, err)
+}
+
+// To raise a horizon every owner writes to its disk. So the rounds of an idle cluster repeat
+// the horizon that they have, which writes nothing. Their merges still bring the driver what
+// only other owners have taken, and then it is not idle any more.
+//
+// After the last write the horizon is raised twice. A copy of a directory that was made between
+// the first promise and its merge may lack a delete, and only a horizon above that promise
+// exposes it (rule: older-copy).
+
+// raised has, by partition, the last two horizons that this node's rounds have set in an epoch.
+type raised struct {
+	sync.Mutex
+	epoch        uint64
+	last, before []uint64
+}
+
+// note takes in a round that has ended.
+func (h *raised) note(v *cluster.View, partitions ring.Set, horizon uint64) {
+	h.Lock()
+	defer h.Unlock()
+	if n := v.Ring.Partitions(); h.last == nil || h.epoch != v.Number {
+		h.epoch, h.last, h.before = v.Number, make([]uint64, n), make([]uint64, n)
+	}
+	for p := range partitions.All() {
+		if horizon > h.last[p] {
+			h.before[p], h.last[p] = h.last[p], horizon
+		}
+	}
+}
+
+// lowest gives the lowest of each among some partitions; 0 where there was no such round.
+func (h *raised) lowest(v *cluster.View, partitions ring.Set) (last, before uint64) {
+	h.Lock()
+	defer h.Unlock()
+	if h.last == nil || h.epoch != v.Number || partitions.Len() == 0 {
+		return 0, 0
+	}
+	last, before = ^uint64(0), ^uint64(0)
+	for p := range partitions.All() {
+		last, before = min(last, h.last[p]), min(before, h.before[p])
+	}
+	return last, before
+}
+
+// idleRounds is how many rounds that only repeat a horizon a node drives in roundEvery. With several
+// data centres it has hundreds of groups. It then drives enough for each to come up within idleTurns, or the
+// horizon's age would raise an alarm.
+const idleRounds, idleTurns = 6, 20
+
+// dueGroups are the groups for the next rounds: all whose horizon is to rise, and the idle ones
+// whose turn it is.
+func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
+	groups, first, idle := r.Driven(v), *turn, 0
+	for i := range groups {
+		at := (first + i) % len(groups)
+		switch g := groups[at]; {
+		case r.restsAt(v, g) == 0:
+			due = append(due, g)
+		case idle < max(idleRounds, len(groups)/idleTurns+1):
+			due, idle, *turn = append(due, g), idle+1, at+1
+		}
+	}
+	return due
+}
+
+// restsAt is the horizon of a group if raising it is of no use, else 0.
+func (r *Repair) restsAt(v *cluster.View, g cluster.Group) uint64 {
+	last, before := r.raised.lowest(v, g.Partitions)
+	if before > r.store.Clock.UsedUntil() && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
+		return last
+	}
+	return 0
+}
+
+// routineRound runs the round of a group that is due, and raises the horizon only if that is
+// of use.
+func (r *Repair) routineRound(v *cluster.View, g cluster.Group) error {
+	if horizon := r.restsAt(v, g); horizon != 0 {
+		return r.round(v, g, horizon)
+	}
+	if err := r.Round(v, g); err != nil {
+		return err
+	}
+	last, before := r.raised.lowest(v, g.Partitions)
+	if used := r.store.Clock.UsedUntil(); before <= used && used < last && r.life.Pause(secondRaise) {
+		return r.Round(v, g)
+	}
+	return nil
+}
+
+// After an outage a merge may have to read all that is stored, and whatever ends a round loses
+// its work. So a round takes only as many partitions as are merged in a short time, those with the
+// lowest horizons first (rule: short-rounds). Horizons are durable, so this goes on after a restart.
+
+const (
+	// mergeAim is how long one owner's merge should take. One of several partitions is given up
+	// as soon as it is seen to need another mergeLimit.
+	mergeAim, mergeLimit = 20 * time.Second, time.Minute
+	// sizeStep bounds the factor by which a round is larger than the one before. It is that much
+	// smaller after a merge that did not end and told no progress.
+	sizeStep = 8
+	// mergeWhole is the progress of a merge that has fetched everything.
+	mergeWhole = 1 << 40
+)
+
+// errTooLong ends a round that is to begin again with fewer partitions.
+var errTooLong = errors.New("the merge takes too long")
+
+// sizes has how many partitions a round takes, for the groups in which that is not all.
+type sizes struct {
+	sync.Mutex
+	byOwners map[uint64]int
+}
+
+// ownersKey names a group. UIDs are random.
+func ownersKey(owners []uint64) (key uint64) {
+	for _, uid := range owners {
+		key += uid
+	}
+	return key
+}
+
+// next gives those of the partitions of g that its next round takes.
+func (r *Repair) next(v *cluster.View, g cluster.Group) ring.Set {
+	r.sizes.Lock()
+	size := r.sizes.byOwners[ownersKey(g.Owners)]
+	r.sizes.Unlock()
+	if size == 0 || size >= g.Partitions.Len() {
+		return g.Partitions
+	}
+	list, floors := g.Partitions.List(), r.store.Horizons.Floors()
+	slices.SortStableFunc(list, func(a, b uint32) int { return cmp.Compare(floors[a].Stamp, floors[b].Stamp) })
+	return v.Ring.NewSet(list[:size]...)
+}
+
+// limited reports whether the last round of g may have left partitions out for lack of time.
+func (s *sizes) limited(g cluster.Group) bool {
+	s.Lock()
+	defer s.Unlock()
+	return s.byOwners[ownersKey(g.Owners)] != 0
+}
+
+// fit takes in that the slowest merge of a round took, or would have taken, so long. Only a round
+// that was given up makes the next one smaller: on a slow disk even the smallest one takes long.
+func (s *sizes) fit(g cluster.Group, merge time.Duration, ended bool) {
+	s.Lock()
+	defer s.Unlock()
+	key := ownersKey(g.Owners)
+	size := max(int(float64(g.Partitions.Len())*float64(mergeAim)/float64(max(merge, mergeAim/sizeStep))), 1)
+	switch old, limited := s.byOwners[key]; {
+	case !ended:
+		s.byOwners[key] = size
+	case limited && old > g.Partitions.Len(): // it could have taken more than there were
+		delete(s.byOwners, key)
+	case limited:
+		s.byOwners[key] = max(old, size)
+	}
+}
+
+// progress tells how much of a merge with so many others is done, of mergeWhole, when the one with
+// the given index is compared up to the token end.
+func progress(v *cluster.View, partitions ring.Set, index, others int, end uint64) uint64 {
+	var done float64
+	for p := range partitions.All() {
+		if lo, hi := v.Tokens(p); end >= lo {
+			done += float64(min(end, hi)-lo) / float64(hi-lo)
+		}
+	}
+	return uint64((float64(index) + done/float64(partitions.Len())) / float64(others) * mergeWhole)
 }

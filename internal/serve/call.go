@@ -2,9 +2,11 @@ package serve
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/room"
@@ -160,4 +162,120 @@ func offer(to transport.Responder, p *wire.Reply) bool {
 		*buf = b
 	}
 	return to.Offer(b)
+}
+
+var (
+	errLate       = fmt.Errorf("%w: the node has read the write after its deadline", errs.NotReady)
+	errOtherClock = fmt.Errorf("%w: the write was meant for another node, or an earlier start of this one", errs.NotReady)
+)
+
+// A clock is the monotonic time since the node started. Clients give the deadlines of writes by
+// it: the transport's deadline counts from when a request is read, which at a node that was frozen
+// is long after the client has given up (rule: not-late).
+type clock struct {
+	id     uint64 // differs between nodes, and between starts of one
+	origin time.Time
+}
+
+func newClock(node string) clock {
+	now := run.Now()
+	return clock{id: digest(wire.Layout{Node: node, Clock: uint64(now.UnixNano())}), origin: now}
+}
+
+// read is never 0.
+func (k *clock) read(now time.Time) time.Duration { return max(now.Sub(k.origin), 1) }
+
+// left is the time until the earlier of the call's two deadlines.
+func (c *call) left(now time.Time) time.Duration {
+	left := c.deadline.Sub(now)
+	if d := c.q.Deadline; d.Clock != 0 {
+		left = min(left, max(d.At, 0)-c.server.clock.read(now))
+	}
+	return left
+}
+
+// late gives the refusal of a write that must not begin any more. That has a reading, since the
+// client may still be waiting and only have had a poor one.
+func (c *call) late(now time.Time) (p wire.Reply, late bool) {
+	switch k, d := &c.server.clock, c.q.Deadline; {
+	case d.Clock == 0:
+		return p, false
+	case d.Clock != k.id:
+		return failed(errOtherClock), true
+	case k.read(now) < d.At:
+		return p, false
+	default:
+		c.server.cluster.ExpiredRequests.Add(1)
+		p = failed(errLate)
+		p.Reading = k.read(now)
+		return p, true
+	}
+}
+
+const (
+	// maxWorkers leaves room beyond maxRunning for watches, and for refusals that have to wait.
+	maxWorkers = 2 * maxRunning
+	maxIdle    = 512
+)
+
+// workers run calls on goroutines that are used again, the latest first: a new one would spend
+// much of a short call on growing its stack.
+type workers struct {
+	live sync.WaitGroup
+	mu   struct {
+		sync.Mutex
+		count  int
+		idle   []chan *call // capacity 1 each; closed by close
+		closed bool
+	}
+}
+
+// run never blocks. It reports false if all workers are busy.
+func (w *workers) run(c *call) bool {
+	w.mu.Lock()
+	if n := len(w.mu.idle) - 1; n >= 0 {
+		next := w.mu.idle[n]
+		w.mu.idle = w.mu.idle[:n]
+		w.mu.Unlock()
+		next <- c
+		return true
+	}
+	defer w.mu.Unlock()
+	if w.mu.count == maxWorkers {
+		return false
+	}
+	w.mu.count++
+	next := make(chan *call, 1)
+	next <- c
+	w.live.Go(func() {
+		for c := range next {
+			if c.perform(); !w.rest(next) {
+				return
+			}
+		}
+	})
+	return true
+}
+
+// rest reports whether a worker is to wait for another call.
+func (w *workers) rest(next chan *call) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.mu.closed || len(w.mu.idle) == maxIdle {
+		w.mu.count--
+		return false
+	}
+	w.mu.idle = append(w.mu.idle, next)
+	return true
+}
+
+// close waits for all workers. Nobody may call run any more.
+func (w *workers) close() {
+	w.mu.Lock()
+	for _, next := range w.mu.idle {
+		close(next)
+	}
+	w.mu.idle, w.mu.closed = nil, true
+	w.mu.Unlock()
+	w.live.Wait()
 }

@@ -3,9 +3,9 @@
 //
 //	taking requests in, draining    serve.go
 //	who may do what                 access.go
-//	running and answering one       call.go, workers.go
+//	running and answering one       call.go
 //	bounding the memory of reads    read.go
-//	refusing writes that are late   clock.go
+//	refusing writes that are late   call.go
 //	Update and long work            conversation.go
 //	telling of changes              subscription.go
 //

@@ -1,20 +1,23 @@
 // Package store is the only door to a node's own copy of the data, and knows what that
 // copy has promised, proven and lost.
 //
-//	Take, Read  records in and out                    write.go, read.go
-//	Place       the epoch in force, and what is owned  place.go, fence.go
-//	Horizons    promises and horizons by partition     horizons.go, alone.go, age.go
-//	Sums        what was logged above the horizons     sums.go
-//	Damage      what may be missing here               damage.go, salvage.go, older.go
-//	Moves       partitions that come and go            moves.go, intake.go
-//	Loading     what a restore has yet to bring         loading.go
-//	Tap, Hold   what an archive sees, and may lack      observe.go, hold.go
-//	Clock       stamps that never run backwards        package clock
-//	Throttle    how fast background work may go        package throttle
-//	Self, Keys  who the node is, and its own state     self.go, identity.go, keys.go
-//	Claim       directories that make way for new ones  rejoin.go
-//	Checkpoint  copies, and what one says of itself    backup.go, backup_series.go, contents.go
-//	Idle        engines that a restore reads and fills  idle.go
+//	Open, Close       the engine and all that is loaded from it     store.go
+//	Take              a record comes in                             write.go
+//	Read              a record goes out                             read.go, record.go
+//	Place             the epoch in force, and what is owned         place.go, fence.go
+//	Horizons          promises and GC watermarks, by partition      horizons.go
+//	Sums              what was logged above the horizons            sums.go
+//	Ballots           what outlasts a restart of the Paxos acceptor ballots.go
+//	Damage            what may be missing here                      damage.go, oldercopy.go
+//	Moves             partitions that come and go                   moves.go
+//	Entry             hints that wait for other owners              outbox.go
+//	Self, Keys        who the node is, and its own state            identity.go, keys.go
+//	Claim             directories that make way for new ones        rejoin.go
+//	Checkpoint        copies, and what one says of itself           backup.go, backup_series.go
+//	Idle, Loading     engines that a restore reads and fills        restore.go
+//	Tap, Hold         what an archive sees, and may lack            archive.go
+//	Clock             stamps that never run backwards               package clock
+//	Throttle          how fast background work may go               package throttle
 //
 // Rules:
 //   - Nothing else writes to the engine, and every user record enters it through Take.

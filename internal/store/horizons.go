@@ -2,13 +2,17 @@ package store
 
 import (
 	"bytes"
+	"encoding/binary"
+	"fmt"
 	"math"
+	"math/bits"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -188,4 +192,203 @@ func (h *Horizons) purgeable(token uint64) vclock.Dot {
 		stamp = idle
 	}
 	return HorizonDot(stamp)
+}
+
+// horizonChunk is the number of partitions whose horizons share one key.
+const horizonChunk = 64
+
+// A horizonTable has the values of Horizons, by partition. Store.changing guards writes.
+type horizonTable struct {
+	shift              int // from a token to its partition
+	promised, recorded stamps
+	purgeable          stamps // recorded, as compactions see it
+	confirmed          stamps // up to when the last round has found all owners equal: see Age
+	ended              []atomic.Pointer[endedActors]
+	// highest is the highest promise. A write above it need not fetch the stamps of its partition from memory.
+	highest atomic.Uint64
+}
+
+type stamps []atomic.Uint64
+
+// endedActors is what a round found out about actors, and in which epoch.
+type endedActors struct {
+	epoch uint64
+	replica.Ended
+}
+
+func newHorizonTable(n int) *horizonTable {
+	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), promised: make(stamps, n), recorded: make(stamps, n),
+		purgeable: make(stamps, n), confirmed: make(stamps, n), ended: make([]atomic.Pointer[endedActors], n)}
+}
+
+// current gives the table. An epoch must be known.
+func (h *Horizons) current() *horizonTable {
+	if h.table.Load() == nil {
+		h.table.CompareAndSwap(nil, newHorizonTable(h.store.Place().Ring.Partitions()))
+	}
+	return h.table.Load()
+}
+
+// horizonKey is the key that holds partition p.
+func horizonKey(p int) string { return fmt.Sprintf("%s%05d", keyHorizon, p/horizonChunk) }
+
+// load reads the table, and has stamps go on above what was promised.
+func (h *Horizons) load(partitions int) error {
+	t := newHorizonTable(partitions)
+	for first := 0; first < partitions; first += horizonChunk {
+		b := h.store.Keys.Get(horizonKey(first))
+		if size := 16 * min(horizonChunk, partitions-first); b != nil && len(b) != size {
+			return fmt.Errorf("%w: system key %q has %d bytes, expected %d", errs.Corrupt, horizonKey(first), len(b), size)
+		}
+		for p := first; len(b) > 0; p, b = p+1, b[16:] {
+			promised, recorded := binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])
+			t.promise(p, promised)
+			t.recorded[p].Store(recorded)
+			t.purgeable[p].Store(recorded)
+			h.store.Clock.Resume(promised)
+		}
+	}
+	h.table.Store(t)
+	return nil
+}
+
+// settings are the keys that hold the partitions, with a horizon of 0 for those in reset.
+func (t *horizonTable) settings(partitions, reset ring.Set) (settings []Setting) {
+	end := 0
+	for p := range partitions.All() {
+		if p < end {
+			continue
+		}
+		first := p - p%horizonChunk
+		end = min(first+horizonChunk, len(t.promised))
+		var b []byte
+		for q := first; q < end; q++ {
+			recorded := t.recorded[q].Load()
+			if reset.Has(q) {
+				recorded = 0
+			}
+			b = binary.LittleEndian.AppendUint64(b, t.promised[q].Load())
+			b = binary.LittleEndian.AppendUint64(b, recorded)
+		}
+		settings = append(settings, Setting{horizonKey(p), b})
+	}
+	return settings
+}
+
+// promise raises the promise of partition p. Nothing else may write one.
+func (t *horizonTable) promise(p int, stamp uint64) {
+	t.highest.Store(max(t.highest.Load(), stamp))
+	t.promised[p].Store(max(t.promised[p].Load(), stamp))
+}
+
+func (t *horizonTable) promiseAll(partitions ring.Set, stamp uint64) {
+	for p := range partitions.All() {
+		t.promise(p, stamp)
+	}
+}
+
+// forget sets horizons back to 0. Promises stay.
+func (t *horizonTable) forget(partitions ring.Set) {
+	for p := range partitions.All() {
+		t.recorded[p].Store(0)
+		t.purgeable[p].Store(0)
+	}
+}
+
+func (s stamps) raise(partitions ring.Set, to uint64) {
+	for p := range partitions.All() {
+		s[p].Store(max(s[p].Load(), to))
+	}
+}
+
+// Age is how far the oldest horizon of an owned partition lies behind the time. An idle cluster repeats
+// its horizons, and then the age counts from the last repetition. Without any horizon it counts from
+// this node's start. It is 0 for a node that is alone, which needs no rounds.
+func (h *Horizons) Age() (age time.Duration) {
+	place := h.store.Place()
+	if place == nil || place.Alone() {
+		return 0
+	}
+	t, now := h.current(), h.store.Clock.In(0)
+	oldest, none := now, false
+	for p := range place.Owned.All() {
+		if stamp := max(t.recorded[p].Load(), t.confirmed[p].Load()); stamp != 0 {
+			oldest = min(oldest, stamp)
+		} else {
+			none = true
+		}
+	}
+	if none {
+		age = run.Since(h.opened)
+	}
+	return max(age, vclock.StampTime(now).Sub(vclock.StampTime(oldest)))
+}
+
+// Lowest is the lowest horizon of an owned partition, or 0 if this node owns none.
+func (h *Horizons) Lowest() uint64 {
+	place := h.store.Place()
+	if place == nil || place.Owned.Len() == 0 {
+		return 0
+	}
+	t, lowest := h.current(), uint64(math.MaxUint64)
+	for p := range place.Owned.All() {
+		lowest = min(lowest, t.recorded[p].Load())
+	}
+	return lowest
+}
+
+// confirm notes for Age that a round with this horizon is about to be recorded. Store.changing is held.
+func (h *Horizons) confirm(partitions ring.Set, horizon uint64) {
+	t, now := h.current(), h.store.Clock.In(0)
+	for p := range partitions.All() {
+		if t.recorded[p].Load() == horizon {
+			t.confirmed[p].Store(now)
+		} else {
+			t.confirmed[p].Store(max(t.confirmed[p].Load(), horizon))
+		}
+	}
+}
+
+// aloneState is what AdvanceAlone keeps between its calls.
+type aloneState struct {
+	// stamp was the clock's last one at the time at. Store.changing guards both.
+	stamp uint64
+	at    time.Time
+	// idle is the horizon while nothing is stamped above the recorded one. It follows the
+	// wall clock, so that values expire from the disk although nobody writes.
+	idle atomic.Uint64
+}
+
+// AdvanceAlone raises the horizons of a node that is the only member. It needs no round
+// and writes nothing, so it also clears a full volume.
+//
+// All writes are local and none takes longer than MaxRequest, so nothing can arrive that
+// was stamped before then. Nor can anything of an earlier start, whose stamps lie at or
+// below the durable ceiling. Hence these horizons need not be durable: the next start
+// finds a higher one. They follow the stamps, so they rise when the wall clock was put back.
+func (h *Horizons) AdvanceAlone() {
+	s := h.store
+	if !s.Fence.data.Load() || s.Loading.Pending() != nil || !defences.Rounds {
+		return // others may still join, and there is nothing to purge
+	}
+	t, partitions := h.current(), s.Place().Owned.Without(s.Damage.Incomplete())
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	if !s.Place().Alone() {
+		return
+	}
+	if run.Since(h.alone.at) >= s.life.MaxRequest {
+		t.promiseAll(partitions, h.alone.stamp)
+		s.passage.Drain()
+		t.recorded.raise(partitions, h.alone.stamp)
+		s.passage.Drain()
+		_ = s.tree.ApplySync(nil) // after it, all that was accepted is in a memtable or has failed
+		h.alone.stamp, h.alone.at = s.Clock.Last(), run.Now()
+	}
+	for p := range partitions.All() {
+		t.purgeable[p].Store(t.recorded[p].Load())
+	}
+	h.alone.idle.Store(vclock.NewStamp(s.life.Clock().Add(-s.life.MaxClockOffset)))
+	h.Raised.Add(1)
+	s.tree.HorizonMoved()
 }

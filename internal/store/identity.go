@@ -1,18 +1,195 @@
 package store
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
 	"io/fs"
+	"math/rand/v2"
 	"path"
+	"slices"
+	"sync/atomic"
+	"time"
 
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/topology"
+	"example.com/kvstore/vclock"
 )
+
+// Self is who this node is. Its exported fields do not change after Open.
+type Self struct {
+	ID     string
+	UID    uint64 // of the directory
+	Starts uint64 // of the directory, this one included
+	// Actor is drawn anew by each start (I6). The dots of plain writes have it in the form of PlainActor.
+	Actor uint64
+	// Named says that the options give the ID.
+	Named bool
+	// Former is an epoch of the cluster that this node belongs to, if its data is gone or was set
+	// aside and it has not joined since. Such a node must not form a new cluster.
+	Former *topology.Epoch
+	// FromCopy says that the directory was a checkpoint or a backup, and no earlier start has
+	// called ConfirmCopy.
+	FromCopy bool
+	// Newcomer says that no earlier start of the directory was a member, so it has no data.
+	Newcomer bool
+
+	causalActor atomic.Uint64
+	// formerActorsUpTo is a stamp above which no earlier causal actor of this node wrote.
+	formerActorsUpTo atomic.Uint64
+	seed             uint64
+	listen           string
+}
+
+// A Standing tells how firm the place of a plain write is among the other writes of its key. The lowest two
+// bits of its actor have it, so the dot tells what an owner does not store.
+type Standing uint64
+
+const (
+	// Tentative is a write at a majority that is stamped again if too many owners hold a newer one.
+	Tentative Standing = 0
+	// Low is a write that may be acknowledged without a majority. CausalActor is odd like it.
+	Low Standing = 1
+	// Final is a write at a majority that is known to be above all that was acknowledged before its call.
+	Final Standing = 2
+)
+
+// PlainActor is the actor of a plain write.
+func (s *Self) PlainActor(standing Standing) uint64 { return s.Actor&^3 | uint64(standing) }
+
+// StandingOf tells it of the plain write with the dot d. Of one that version 0.3.0 or an older one has
+// stamped, it may say anything.
+func StandingOf(d vclock.Dot) Standing {
+	if d.Actor&1 == 1 {
+		return Low
+	}
+	return Standing(d.Actor & 2)
+}
+
+// CausalActor is the actor of causal writes. It differs from Actor, because a version
+// vector claims all earlier dots of an actor, and it is replaced when data is lost.
+func (s *Self) CausalActor() uint64 { return s.causalActor.Load() }
+
+// replaceCausalActor must precede any causal write to a copy that may lack this node's earlier
+// ones. It gives a stamp that none of those is above. Store.changing is held.
+func (s *Store) replaceCausalActor() (upTo uint64, err error) {
+	upTo = max(s.Clock.Current(), s.Clock.In(s.life.MaxClockOffset))
+	if !defences.FreshActors {
+		return upTo, nil
+	}
+	actor := run.Mix(s.Self.CausalActor()^uint64(s.life.Clock().UnixNano())) | 1
+	if err := s.Keys.Set(Number(keyCausal, actor)); err != nil {
+		return 0, errs.FromEngine(err)
+	}
+	s.Self.formerActorsUpTo.Store(max(upTo, s.Clock.Current()))
+	s.Self.causalActor.Store(actor)
+	return upTo, nil
+}
+
+// Rand is a stream of this node's random choices, repeatable if Options.Seed is set.
+func (s *Self) Rand(stream uint64) *rand.Rand { return run.Rand(s.seed, s.ID+s.listen, stream) }
+
+// Jitter is a delay below a millisecond that keeps the timers of nodes which started
+// together from firing together.
+func (s *Self) Jitter() time.Duration {
+	return time.Duration(run.Mix(s.UID) % uint64(time.Millisecond))
+}
+
+// startEmpty is the advice for a directory that no longer knows who it was. Under another
+// name it would be a new node, and the old one would have to be removed.
+const startEmpty = "start the node with an empty directory, the {NodeID|--node-id} that it had ({Status of|'kvctl status' at} another member shows it) and the others as {Seeds|--seeds}, and they bring its data back"
+
+// identify reads who this node is, or decides it, and counts the start.
+func (s *Store) identify() error {
+	self, dir := &s.Self, s.cfg.Dir
+	id, name := s.Keys.Get(keyNode), s.Keys.Get(keyCluster)
+	starts, err1 := s.Keys.Number(keyStarts)
+	uid, err2 := s.Keys.Number(keyUID)
+	if err := cmp.Or(err1, err2); err != nil {
+		return errs.FromOpen(dir, err)
+	}
+	if s.Damage.KeysLost() {
+		if second, err := s.readIdentity(); err == nil {
+			id, name, uid = []byte(second.ID), []byte(second.Cluster), second.UID
+		} else if id == nil || name == nil || uid == 0 {
+			return fmt.Errorf("%s: the identity of the node was lost with a damaged file, and its second copy cannot be read; %s: %w", dir, wording.Of(startEmpty), err)
+		}
+	}
+	// The time is mixed into all that is drawn, since Options.Seed may repeat.
+	set, wall := s.Keys.setOrDefer, uint64(s.life.Clock().UnixNano())
+	switch {
+	case id == nil:
+		draw := self.Rand(0)
+		set, uid = s.Keys.Set, run.Mix(draw.Uint64()^wall)
+		id = []byte(cmp.Or(self.ID, fmt.Sprintf("%016x", draw.Uint64())))
+	case string(name) != s.cfg.Cluster:
+		return wording.Errorf("%w: %s belongs to cluster %q, {Options.Cluster|--cluster} is %q; set it to that name, or use another directory", errs.Incompatible, dir, name, s.cfg.Cluster)
+	case self.ID != "" && string(id) != self.ID:
+		return wording.Errorf("%w: %s belongs to node %q, {Options.NodeID|--node-id} is %q; a node keeps its id: set that one, or leave {NodeID|--node-id} out, and for another node use another directory", errs.Incompatible, dir, id, self.ID)
+	}
+	self.ID, self.UID, self.Starts = string(id), uid, starts+1
+
+	draw := self.Rand(self.Starts) // rule: fresh-actors
+	self.Actor = max(run.Mix(draw.Uint64()^wall), 2)
+	causal := run.Mix(draw.Uint64()^wall) | 1
+	if !defences.FreshActors {
+		old, _ := s.Keys.Number(keyCausal)
+		causal = cmp.Or(old, causal)
+	}
+	if !defences.CausalActors {
+		causal = self.PlainActor(Tentative)
+	}
+	self.causalActor.Store(causal)
+	return errs.FromEngine(set(Setting{keyNode, id}, Setting{keyCluster, []byte(s.cfg.Cluster)},
+		Number(keyUID, uid), Number(keyStarts, self.Starts), Number(keyCausal, causal)))
+}
+
+// checkWiped notices a directory that has an identity file but no engine. Either the
+// other owners can bring its data back, or the operator has to know.
+func (s *Store) checkWiped() error {
+	data, file := DataDir(s.cfg.Dir), s.identityPath()
+	if files, err := s.cfg.FS.List(data); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return errs.FromOpen(s.cfg.Dir, err)
+	} else if slices.Contains(files, "manifest") || s.Self.FromCopy {
+		return nil
+	}
+	id, err := s.readIdentity()
+	switch {
+	case err != nil && err != errNoIdentity && !s.cfg.HasSeeds:
+		return fmt.Errorf("%w: %s is empty, and %s, which says whose data was there, cannot be read; put the data back (is the volume mounted?), or remove that file to start anew: %w", errs.Corrupt, data, file, err)
+	case err != nil, len(id.Chain) == 0, s.cfg.NodeID != "" && s.cfg.NodeID != id.ID:
+		return nil
+	case id.Cluster != s.cfg.Cluster:
+		return wording.Errorf("%w: %s says that this directory belongs to cluster %q, {Options.Cluster|--cluster} is %q; set it to that name, or use another directory", errs.Incompatible, file, id.Cluster, s.cfg.Cluster)
+	}
+	switch r := id.Chain[len(id.Chain)-1].Ring; {
+	case dismissedIn(id.Chain[len(id.Chain)-1], id.UID): // nobody misses its data
+		return nil
+	case len(r.Nodes()) <= 1 || !r.Replicated():
+		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; put it back (is the volume mounted?), or remove that file to start anew", errs.Corrupt, data, file, id.ID)
+	case !s.cfg.HasSeeds:
+		return wording.Errorf("%w: %s is empty, but %s says that node %q of %d had its data there; put it back (is the volume mounted?), or name the others in {Options.Seeds|--seeds} to get it from them", errs.Corrupt, data, file, id.ID, len(r.Nodes()))
+	}
+	s.life.Logger.Warn("kvstore: the data of this node is gone, the other members have to bring it back", "directory", data, "node", id.ID)
+	return nil
+}
+
+// replicated reports whether other nodes may have copies of this one's data. It is asked
+// before the engine is open.
+func (s *Store) replicated() bool {
+	if id, err := s.readIdentity(); err == nil && len(id.Chain) > 0 {
+		e := id.Chain[len(id.Chain)-1]
+		return s.cfg.Listen != "" && (e.Ring.Replicated() || e.Move != nil)
+	}
+	return s.cfg.Listen != "" && s.cfg.N > 1
+}
 
 // An Identity is a second copy, in a file of its own, of what a node cannot do without:
 // who it is and which epochs it knows. The copy in the engine counts unless it was lost.

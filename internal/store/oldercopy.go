@@ -1,10 +1,112 @@
 package store
 
 import (
+	"encoding/binary"
+	"slices"
+
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/lsm"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
+
+// keyOlder holds a formerSelf. It is described in lsm/FORMAT.md.
+const keyOlder = "node/older"
+
+// A formerSelf is what a directory had proven before it turned out to be an older copy. It forgets
+// its horizons in order to heal. But it has lost nothing of what it had, so if all owners are older
+// copies and none can heal, Restore still tells by these horizons which keys were deleted.
+//
+//	horizon 8, for each partition | doubt 8, any number
+type formerSelf struct {
+	horizons []uint64
+	doubts   []uint64 // the lsm.Range.File of the ranges that stand for age, and for no loss
+}
+
+// formerSelf reads it. A directory that never was an older copy has no doubts.
+func (s *Store) formerSelf() formerSelf {
+	n := s.Place().Ring.Partitions()
+	var words []uint64
+	for b := s.Keys.Get(keyOlder); len(b) >= 8; b = b[8:] {
+		words = append(words, binary.LittleEndian.Uint64(b))
+	}
+	if len(words) < n {
+		return formerSelf{horizons: make([]uint64, n)}
+	}
+	return formerSelf{words[:n], words[n:]}
+}
+
+func (f formerSelf) setting() Setting {
+	var b []byte
+	for _, word := range slices.Concat(f.horizons, f.doubts) {
+		b = binary.LittleEndian.AppendUint64(b, word)
+	}
+	return Setting{keyOlder, b}
+}
+
+// losses are those of the damaged ranges that stand for more than age.
+func (f formerSelf) losses(damaged []lsm.Range) []lsm.Range {
+	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.doubts, r.File) })
+}
+
+// provenHorizons gives, for each partition, the stamp up to which a key that the directory lacks was
+// deleted. It is 0 where the directory has lost something.
+func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
+	place, former := s.Place(), s.formerSelf()
+	incomplete, lost := touched(place, damaged), touched(place, former.losses(damaged))
+	for p := range former.horizons {
+		switch {
+		case lost.Has(p):
+			former.horizons[p] = 0
+		case !incomplete.Has(p):
+			former.horizons[p] = s.Horizons.At(p).Recorded
+		}
+	}
+	return former.horizons
+}
+
+// Proven is Floors, but an older copy that has not healed tells the horizons that it had. They expose
+// a copy that is older still, which it would otherwise take for complete and heal from.
+func (h *Horizons) Proven() []vclock.Dot {
+	var floors []vclock.Dot
+	for _, stamp := range h.store.provenHorizons(h.store.tree.Damaged()) {
+		floors = append(floors, HorizonDot(stamp))
+	}
+	return floors
+}
+
+// lostSynced are the partitions of which the directory has less than some backup of it would have.
+func (s *Store) lostSynced(damaged []lsm.Range) ring.Set {
+	unsynced := func(r lsm.Range) bool { return r.File == 0 }
+	return touched(s.Place(), slices.DeleteFunc(s.formerSelf().losses(damaged), unsynced))
+}
+
+// doubtAsOlder makes all partitions incomplete, and keeps the former self.
+func (s *Store) doubtAsOlder() error {
+	before := s.tree.Damaged()
+	next := formerSelf{horizons: s.provenHorizons(before)}
+	if s.Place().Alone() { // its horizons would delete what others have written since
+		clear(next.horizons)
+	}
+	if err := s.tree.Doubt(0, LastToken, false); err != nil {
+		return err
+	}
+	var added []uint64
+	for _, r := range s.tree.Damaged() {
+		known := slices.ContainsFunc(before, func(old lsm.Range) bool { return old.File == r.File })
+		if !known && !slices.Contains(added, r.File) {
+			added = append(added, r.File)
+		}
+	}
+	if len(added) != 1 { // a file was lost at the same moment
+		return nil
+	}
+	next.doubts = append(s.formerSelf().doubts, added...)
+	if err := s.Keys.Set(next.setting()); err != nil {
+		s.life.Logger.Warn("kvstore: until this directory has healed, a restore takes it for one that has lost data", "err", err)
+	}
+	return nil
+}
 
 // Unpromised reports whether another owner has a horizon, of one of the partitions, that this node
 // never promised. Then its directory is an older copy of itself (rule: older-copy).

@@ -2,10 +2,16 @@ package store
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"slices"
+	"time"
 
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store/sums"
+	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -133,4 +139,175 @@ func (pl *Place) joinedEmpty(old *topology.Epoch, chain []*topology.Epoch) ring.
 		}
 		return false
 	})
+}
+
+// Place is the epoch in force, nil before one is known.
+func (s *Store) Place() *Place { return s.place.Load() }
+
+// Head is what every reply of this node begins with: a status, its stamp and its epoch.
+func (s *Store) Head(status replica.Status) replica.Reply { return s.HeadAt(run.Now(), status) }
+
+// HeadAt is Head for a caller that has lately read run.Now.
+func (s *Store) HeadAt(now time.Time, status replica.Status) replica.Reply {
+	p := replica.Reply{Status: status, Stamp: s.Clock.At(now)}
+	if place := s.Place(); place != nil {
+		p.Epoch = place.Number
+	}
+	return p
+}
+
+// LoadEpochs reads the known epochs, oldest first, and the state of their agreement.
+func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) {
+	if chain, err = s.storedChain(); err != nil {
+		return nil, nil, errs.FromOpen(s.cfg.Dir, err)
+	}
+	if s.Damage.KeysLost() {
+		id, err := s.readIdentity()
+		if n := len(id.Chain); n > 0 && (len(chain) == 0 || id.Chain[n-1].Number > chain[len(chain)-1].Number) {
+			chain = id.Chain
+		}
+		if len(chain) == 0 {
+			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w", s.cfg.Dir, wording.Of(startEmpty), errors.Join(errs.Corrupt, err))
+		}
+		s.Fence.HasData() // it may have had some
+	}
+	if n := len(chain); n > 0 {
+		if err := s.Horizons.load(chain[n-1].Ring.Partitions()); err != nil {
+			return nil, nil, errs.FromOpen(s.cfg.Dir, err)
+		}
+	}
+	return chain, s.Keys.Get(keyTopology), nil
+}
+
+func (s *Store) storedChain() (chain []*topology.Epoch, err error) {
+	if b := s.Keys.Get(keyNewest); b != nil {
+		e, err := topology.DecodeEpoch(b)
+		if err != nil {
+			return nil, fmt.Errorf("%w: the newest epoch: %w", errs.Corrupt, err)
+		}
+		return []*topology.Epoch{e}, nil
+	}
+	for n := uint64(1); ; n++ {
+		b := s.Keys.Get(epochKey(n))
+		if b == nil {
+			return chain, nil
+		}
+		e, err := topology.DecodeEpoch(b)
+		if err != nil {
+			return nil, fmt.Errorf("%w: epoch %d: %w", errs.Corrupt, n, err)
+		}
+		chain = append(chain, e)
+	}
+}
+
+func epochKey(n uint64) string { return fmt.Sprintf("%s%020d", keyEpoch, n) }
+
+// RaiseFormat has the versions refuse the directory that cannot read epochs of a format. It must
+// precede the first of these (rule: format-first).
+func (s *Store) RaiseFormat(format int) error { return errs.FromEngine(s.tree.RaiseFormatTo(format)) }
+
+// SaveEpochs makes epochs durable, and the state of their agreement unless it is nil.
+func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
+	if state == nil && epochs == nil {
+		return nil
+	}
+	return errs.FromEngine(s.Keys.Set(epochSettings(state, epochs)...))
+}
+
+// SaveFirst makes the epoch durable with which this node forms a cluster of its own, before Resume.
+func (s *Store) SaveFirst(chain []*topology.Epoch) error {
+	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), s.Loading.begin(newPlace(chain, s.Self.UID))...)...))
+}
+
+func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) {
+	if state != nil {
+		settings = append(settings, Setting{keyTopology, state})
+	}
+	for _, e := range epochs {
+		b, _ := e.AppendBinary(nil) // it never fails
+		key := keyNewest
+		if !e.Movable() {
+			key = epochKey(e.Number)
+		}
+		settings = append(settings, Setting{key, b})
+	}
+	return settings
+}
+
+// Resume puts the last epoch of a loaded chain in force, while the node is being opened. If
+// keys were lost it saves the chain and the state of its agreement again.
+func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
+	s.SaveIdentity(chain)
+	s.place.Store(newPlace(chain, s.Self.UID))
+	s.Moves.load(s.Place())
+	err := s.Loading.resume(s.Place())
+	if err == nil {
+		err = s.Damage.CheckReplacing()
+	}
+	if err == nil && s.Damage.KeysLost() {
+		err = s.Keys.setOrDefer(append(epochSettings(state, chain), s.Moves.state.Load().settings()...)...)
+	}
+	if err != nil {
+		return errs.FromOpen(s.cfg.Dir, err)
+	}
+	return nil
+}
+
+// Enter makes the new epochs at the end of chain durable, together with the state of
+// their agreement, and puts the last one in force. It calls publish before any write is
+// taken or any horizon is recorded in that epoch.
+//
+// Where a partition gains an owner before the first write, its horizon starts again at zero:
+// the new owner has promised nothing. For moves see Moves.enter.
+//
+// Invariant: what the log took in an earlier epoch is in every snapshot before this node
+// answers anything in the new one.
+func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (err error) {
+	old, place, learned := s.Place(), newPlace(chain, s.Self.UID), chain
+	var more []Setting
+	if old == nil {
+		if more, err = s.Damage.beginReplacing(place); err != nil {
+			return err
+		}
+		more = append(more, s.Loading.begin(place)...)
+	} else if !place.Movable() {
+		learned = chain[old.Number:]
+	}
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))
+	t := s.Horizons.table.Load()
+	var moves *moveState
+	var save, reset ring.Set // horizons
+	if place.Movable() {
+		if moves, reset, err = s.Moves.enter(old, place); err != nil {
+			return err
+		}
+		if save = reset; old.Alone() { // it had them in memory only
+			save = old.Owned
+			s.Horizons.alone.idle.Store(0)
+		}
+		if old.outgrown(place) { // they would delete what the others have written since
+			reset = old.Owned
+		}
+	} else if old != nil {
+		reset = place.joinedEmpty(old.Epoch, chain)
+		save = reset
+	}
+	more = slices.Concat(more, t.settings(save, reset), moves.settings())
+	s.entering.Store(true)
+	defer s.entering.Store(false)
+	s.passage.Drain()
+	if err := s.Keys.Set(append(epochSettings(state, learned), more...)...); err != nil {
+		return errs.FromEngine(err)
+	}
+	t.forget(reset)
+	s.Moves.state.Store(moves)
+	if s.cfg.Listen != "" && place.Ring.Replicated() { // N may have been 1 at the start
+		s.tree.Isolate()
+	}
+	s.place.Store(place)
+	s.Sums.entered()
+	publish()
+	return nil
 }

@@ -12,11 +12,15 @@
 //   - Links and listings hold for one epoch.
 //   - Nothing is queued for a watcher.
 //
-// DESIGN.md has the reasons. The owner's side is reporter.go and index.go. hub.go has the feeds
-// of a node; feed.go, reads.go and proof.go one of them; link.go and listing.go their sources;
-// load.go has the first listing, and forecast.go foresees a feed's size. entries.go, sequence.go and
-// deadlines.go hold the keys.
-// watcher.go gives a feed to one consumer, and teller.go makes events of that, in a client too.
+// DESIGN.md has the reasons.
+//
+//	the owner's side                                reporter.go
+//	the feeds of a node                             hub.go
+//	one feed, and the keys that it holds            feed.go, reads.go, proof.go, entries.go
+//	its sources                                     link.go, listing.go
+//	its first listing, and how large it will be     load.go
+//	a feed for one consumer                         watcher.go
+//	the events made of that, in a client too        teller.go
 //
 // The root package, serve and client may call it.
 package watch

@@ -1,9 +1,14 @@
 package watch
 
 import (
+	"cmp"
+	"container/heap"
 	"slices"
 	"sync/atomic"
+	"time"
 
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -85,4 +90,114 @@ func (es *entries) deleteFunc(drop func(*entry) bool) {
 		}
 		return dropped
 	})
+}
+
+// A sequence holds items in the order of their keys' tokens, in which owners list them. To append a large
+// first state to it takes a fraction of the time that a map would, also in the garbage collector.
+// Whoever has one keeps the items that come out of order in a map.
+type sequence[T interface{ name() string }] struct {
+	items []T
+	last  uint64 // no item has a higher token
+	next  int    // the place behind the item that was found last, where a listing's next key mostly is
+}
+
+// add appends an item if its token is above all others, and reports whether it did.
+func (s *sequence[T]) add(item T) bool {
+	token := ring.Token(item.name())
+	if token <= s.last {
+		return false
+	}
+	if len(s.items) == cap(s.items) {
+		s.items = slices.Grow(s.items, len(s.items)) // append would copy a large slice five times over
+	}
+	s.items, s.last = append(s.items, item), token
+	return true
+}
+
+// find gives the place of a key's item, which is valid until the sequence changes, or nil.
+func (s *sequence[T]) find(key string) *T {
+	i := s.next
+	if i >= len(s.items) || s.items[i].name() != key {
+		token, found := ring.Token(key), false
+		if token <= s.last {
+			i, found = slices.BinarySearchFunc(s.items, token, func(item T, token uint64) int { return cmp.Compare(ring.Token(item.name()), token) })
+		}
+		if !found || s.items[i].name() != key {
+			return nil
+		}
+	}
+	s.next = i + 1
+	return &s.items[i]
+}
+
+// deleteFunc removes the items of which drop reports true.
+func (s *sequence[T]) deleteFunc(drop func(T) bool) {
+	s.items = slices.DeleteFunc(s.items, drop)
+	if len(s.items) < cap(s.items)/4 {
+		s.items = append([]T(nil), s.items...)
+	}
+}
+
+// A deadline is the first among the values of an entry.
+type deadline struct {
+	feed    *feed
+	entry   *entry
+	expires int64 // in Unix milliseconds
+	index   int   // in the heap
+}
+
+// deadlines is a heap of those of all feeds.
+type deadlines []*deadline
+
+// expireLocked has the keys read whose first deadline has passed, since it may have been put off
+// (rule: watch-renewal). It tells how long the next one has, up to a tick.
+func (h *Hub) expireLocked(now instant) time.Duration {
+	for len(h.mu.expiring) > 0 {
+		first, at := h.mu.expiring[0], h.cluster.Time()
+		left := time.UnixMilli(first.expires).Sub(at)
+		if left > 0 {
+			return min(left, tick)
+		}
+		f, e := first.feed, first.entry
+		h.mu.expiring.set(f, e, 0)
+		if !defences.WatchRenewal && f.storeLocked(e, Read{e.state.Load().Value.Record, at}) {
+			f.announceLocked(now)
+		}
+		f.reportLocked(e.key, nil, now+left, now)
+	}
+	return tick
+}
+
+// set gives an entry of a feed a deadline, or none if that is 0. It reports whether that is now the first.
+func (d *deadlines) set(f *feed, e *entry, expires int64) (first bool) {
+	if e.deadline != nil {
+		heap.Remove(d, e.deadline.index)
+		e.deadline = nil
+	}
+	if expires == 0 {
+		return false
+	}
+	e.deadline = &deadline{feed: f, entry: e, expires: expires}
+	heap.Push(d, e.deadline)
+	return e.deadline.index == 0
+}
+
+func (d deadlines) Len() int           { return len(d) }
+func (d deadlines) Less(i, j int) bool { return d[i].expires < d[j].expires }
+
+func (d deadlines) Swap(i, j int) {
+	d[i], d[j] = d[j], d[i]
+	d[i].index, d[j].index = i, j
+}
+
+func (d *deadlines) Push(x any) {
+	x.(*deadline).index = len(*d)
+	*d = append(*d, x.(*deadline))
+}
+
+func (d *deadlines) Pop() any {
+	last := len(*d) - 1
+	x := (*d)[last]
+	*d = slices.Delete(*d, last, last+1)
+	return x
 }

@@ -2,6 +2,8 @@
 //
 //	operations, layout   ops.go
 //	requests, replies    message.go
+//	a client's watches   follow.go
+//	links between nodes  link.go
 //	errors               errors.go
 //	numbers and strings  fields.go
 //

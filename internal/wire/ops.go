@@ -135,3 +135,7 @@ type Layout struct {
 
 // Known is what a client knows when it asks for a Layout.
 type Known struct{ Epoch uint64 }
+
+// AndGet before the mutation of a Mutate asks for the item that it makes. It is no part of the
+// options, so that a node which would not send the item refuses the mutation.
+const AndGet = "\x00"

@@ -2,7 +2,9 @@ package outlet
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"runtime/debug"
 )
 
 // Logger gives a logger whose lines reach l through an outlet. One that has an outlet keeps it, so
@@ -44,4 +46,58 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 		}
 	})
 	return nil
+}
+
+// Guard gives a logger that loses a line when the handler of l panics, and nothing else.
+func Guard(l *slog.Logger) *slog.Logger {
+	switch l.Handler().(type) {
+	case guard, handler:
+		return l
+	}
+	return slog.New(guard{l.Handler()})
+}
+
+// Tell calls a listener of the user. If that panics, the log says so and the caller goes on.
+func Tell[Info any](log *slog.Logger, listener func(Info), info Info) {
+	defer func() {
+		if p := recover(); p != nil {
+			log.Error("an event listener has panicked", "event", info, "panic", p, "stack", string(debug.Stack()))
+		}
+	}()
+	listener(info)
+}
+
+type guard struct{ next slog.Handler }
+
+// Enabled says yes after a panic, so that Handle gets its chance, or counts the line as lost.
+func (g guard) Enabled(ctx context.Context, l slog.Level) (enabled bool) {
+	defer func() { enabled = recover() != nil || enabled }()
+	return g.next.Enabled(ctx, l)
+}
+
+func (g guard) Handle(ctx context.Context, r slog.Record) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("the log handler has panicked: %v", p)
+		}
+	}()
+	return g.next.Handle(ctx, r)
+}
+
+func (g guard) WithAttrs(a []slog.Attr) slog.Handler {
+	return g.derive(func() slog.Handler { return g.next.WithAttrs(a) })
+}
+
+func (g guard) WithGroup(name string) slog.Handler {
+	return g.derive(func() slog.Handler { return g.next.WithGroup(name) })
+}
+
+// derive guards the handler that with gives, and stays with g if it panics.
+func (g guard) derive(with func() slog.Handler) (h slog.Handler) {
+	defer func() {
+		if recover() != nil {
+			h = g
+		}
+	}()
+	return guard{with()}
 }

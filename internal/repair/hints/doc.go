@@ -5,6 +5,11 @@
 // or no time for a hint, a mark says instead that the owner has to exchange the partition.
 // A counted hint stands in for an owner in a Sloppy write.
 //
+//	taking a hint; the loop           hints.go
+//	writing hints and marks to disk   save.go
+//	sending them to their owners      deliver.go
+//	counted hints and their floor     counted.go
+//
 // Rules:
 //   - A hint is deleted only when its owner has the record on disk or has refused it for
 //     good (rule: hint-until-held).

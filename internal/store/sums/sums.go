@@ -8,7 +8,9 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"math/bits"
+	"slices"
 
+	"example.com/kvstore/internal/base/prefetch"
 	"example.com/kvstore/replica"
 )
 
@@ -84,4 +86,135 @@ func (s Sum) Append(dst []byte) []byte {
 // Decode reads a sum from the first Bytes of b.
 func Decode(b []byte) Sum {
 	return Sum{binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])}
+}
+
+// maxSlots bounds the slots of one partition.
+const maxSlots = 8
+
+// Slots are the sums of one partition by spans of stamps, ascending. All calls must give the same
+// width of a span. While the horizon stands still, the oldest slots are folded into one.
+type Slots []slot
+
+// A slot has the sum of records with stamps from low to high.
+type slot struct {
+	low, high uint64
+	sum       Sum
+}
+
+// add counts a sum of one span. No slots are folded across the promise, where the sum of
+// the present round ends and that of the next one begins.
+func (s *Slots) add(x slot, width, promised uint64) {
+	first := x.low - x.low%width
+	i := len(*s)
+	for i > 0 && (*s)[i-1].high >= first {
+		i--
+	}
+	if i < len(*s) && (*s)[i].low/width <= x.low/width {
+		(*s)[i] = (*s)[i].with(x)
+		return
+	}
+	if len(*s) == maxSlots {
+		s.fold(width, promised)
+		s.add(x, width, promised)
+		return
+	}
+	*s = slices.Insert(*s, i, x)
+}
+
+func (a slot) with(b slot) slot {
+	return slot{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
+}
+
+// fold makes one slot of the oldest two that lie on the same side of the promise's span.
+func (s *Slots) fold(width, promised uint64) {
+	i := 0
+	for (*s)[i].low/width <= promised/width && promised/width <= (*s)[i+1].high/width {
+		i++ // at most twice, since slots share no span
+	}
+	*s = slices.Replace(*s, i, i+2, (*s)[i].with((*s)[i+1]))
+}
+
+// Between adds up all that was counted above the horizon and up to a stamp, and what shares a slot
+// with that. Equal sums of more records prove no less.
+func (s Slots) Between(horizon, upTo, width uint64) (sum Sum) {
+	for _, x := range s {
+		if x.high > horizon && x.low/width <= upTo/width {
+			sum = sum.Plus(x.sum)
+		}
+	}
+	return sum
+}
+
+// Drop removes the slots that lie behind a horizon.
+func (s *Slots) Drop(horizon uint64) {
+	*s = slices.DeleteFunc(*s, func(x slot) bool { return x.high <= horizon })
+	if len(*s) == 0 {
+		*s = nil
+	}
+}
+
+// bufferTerms is how many terms a Table collects before it adds them up.
+const bufferTerms = 256
+
+// A Term is the sum of one record, to be counted in a partition under a stamp.
+type Term struct {
+	Partition int
+	Stamp     uint64
+	Sum       Sum
+}
+
+// A Table has the sums of all partitions. It is not safe for concurrent use.
+//
+// Every write passes it on the log's goroutine, and meets a partition that is not in the processor's cache. So
+// a term touches only one flat array, and many do so in one loop, where their cache misses overlap.
+type Table struct {
+	width   uint64
+	horizon func(partition int) replica.Horizon
+	buffer  []Term
+	newest  []slot // by partition, what is not in its slots yet; all of it lies in one span
+	slots   []Slots
+}
+
+// NewTable returns an empty table whose slots span width stamps.
+func NewTable(partitions int, width uint64, horizon func(partition int) replica.Horizon) *Table {
+	return &Table{width: width, horizon: horizon, newest: make([]slot, partitions), slots: make([]Slots, partitions)}
+}
+
+// Add counts terms, whose stamps must be above 0.
+func (t *Table) Add(terms []Term) {
+	t.buffer = append(t.buffer, terms...)
+	if len(t.buffer) >= bufferTerms {
+		t.drain()
+	}
+}
+
+// Slots gives all that has been counted in a partition.
+func (t *Table) Slots(partition int) *Slots {
+	t.drain()
+	t.spill(partition)
+	return &t.slots[partition]
+}
+
+func (t *Table) drain() {
+	for _, x := range t.buffer {
+		prefetch.ToWrite(&t.newest[x.Partition])
+	}
+	for _, x := range t.buffer {
+		newest, added := &t.newest[x.Partition], slot{x.Stamp, x.Stamp, x.Sum}
+		if newest.low != 0 && newest.low/t.width == x.Stamp/t.width {
+			*newest = newest.with(added)
+			continue
+		}
+		t.spill(x.Partition)
+		*newest = added
+	}
+	t.buffer = t.buffer[:0]
+}
+
+// spill moves the newest sum of a partition into its slots.
+func (t *Table) spill(partition int) {
+	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
+		t.slots[partition].add(x, t.width, at.Promised)
+	}
+	t.newest[partition] = slot{}
 }

@@ -73,8 +73,7 @@ type permit struct {
 var permits = map[string]permit{
 	"internal/base/run/wait.go":    {[]string{"time"}, "the default of Options.Clock"},
 	"internal/base/run/random.go":  {[]string{"math/rand/v2"}, "the default of Options.Seed"},
-	"internal/base/names/names.go": {[]string{"net"}, "the DNS"},
-	"internal/base/names/own.go":   {[]string{"net"}, "the addresses of this machine"},
+	"internal/base/names/names.go": {[]string{"net"}, "the DNS, and the addresses of this machine"},
 	"lsm/clock.go":                 {[]string{"time"}, "the default clock of a tree that is used alone"},
 	"lsm/random.go":                {[]string{"crypto/rand"}, "the default source of what nobody may foresee"},
 	"lsm/vfs/abs.go":               {[]string{"os", "path/filepath"}, "the real file system: the working directory"},

@@ -6,6 +6,8 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -146,4 +148,86 @@ func DataDir(dir string) string { return store.DataDir(dir) }
 func DecodeIdentity(b []byte) (id string, uid uint64, epochs int, err error) {
 	k, err := store.DecodeIdentity(b)
 	return k.ID, k.UID, len(k.Chain), err
+}
+
+// FillNoise is Fill with values that do not compress and are stamped just before now. All nodes get the same.
+func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
+	defer forgetSums(db)
+	noise := rand.NewChaCha8([32]byte{})
+	for i := range n {
+		key, value := fmt.Appendf(nil, "key-%012d", i), make([]byte, size)
+		_, _ = noise.Read(value)
+		dot := vclock.Dot{Stamp: vclock.NewStamp(now) - uint64(i), Actor: 1}
+		if err := tree(db).Apply([]lsm.Record{{Token: lsm.Token(key), Key: key, Min: dot, Max: dot, Kind: lsm.Value, Value: value}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// LoseStopped has the stopped node in dir, on o.FS, lose a key as if to damage. Its
+// horizons stay as they were.
+func LoseStopped(dir string, o *kvstore.Options, key string) error {
+	tree, err := lsm.Open(DataDir(dir), &lsm.Options{FS: o.FS, MemoryBytes: 1 << 20})
+	if err != nil {
+		return err
+	}
+	token := lsm.Token([]byte(key))
+	return errors.Join(tree.DropRange(token, token), tree.Doubt(token, token, false), tree.Close())
+}
+
+// StripStopped has the stopped node in dir strip all plain values that have a deadline, as if these had
+// passed while its horizon stood still. It is not for strong writes, whose headers would go too.
+func StripStopped(dir string) error {
+	tree, err := lsm.Open(DataDir(dir), &lsm.Options{
+		MemoryBytes:   1 << 20,
+		Horizon:       func(uint64) vclock.Dot { return vclock.Dot{} },
+		ExpiredBefore: func() int64 { return math.MaxInt64 },
+	})
+	if err != nil {
+		return err
+	}
+	return errors.Join(tree.Flush(), tree.Compact(context.Background()), tree.Close())
+}
+
+// DeleteQuietly gives some owners a delete of a key, just above the value that they hold. No hint
+// tells the others.
+func DeleteQuietly(key string, owners ...*kvstore.DB) error {
+	for _, db := range owners {
+		rec, _, err := tree(db).Read([]byte(key))
+		if err != nil {
+			return err
+		}
+		if rec.Kind == lsm.Tombstone || rec.Max.IsZero() {
+			return fmt.Errorf("%q has no value", key)
+		}
+		rec.Max.Stamp++
+		if err := tree(db).ApplySync([]lsm.Record{{Token: rec.Token, Key: rec.Key, Min: rec.Max, Max: rec.Max, Kind: lsm.Tombstone}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// EndRound does at once what a round does for a key that DeleteQuietly has deleted: the owner that
+// has missed the delete gets it, and all record a horizon above it.
+func EndRound(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
+	if err := DeleteQuietly(key, stale); err != nil {
+		return err
+	}
+	rec, _, err := tree(stale).Read([]byte(key))
+	if err != nil {
+		return err
+	}
+	for _, db := range append(others, stale) {
+		s, v := Store(db), Cluster(db).View()
+		partition := v.Ring.NewSet(uint32(v.Ring.Partition(ring.Token(key))))
+		if _, err := s.Horizons.Promise(partition, rec.Max.Stamp); err != nil {
+			return err
+		}
+		if err := s.Horizons.Record(partition, rec.Max.Stamp, s.Moment(v.Number), nil); err != nil {
+			return err
+		}
+	}
+	return nil
 }

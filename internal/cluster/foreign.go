@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -9,12 +10,142 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
+
+// A node that is no member finds out here which cluster its seeds mean. It deals with that one
+// alone, and with none if they mean several (rule: one-cluster).
+
+// meetWithin is how long silent seeds may take to tell their cluster before others are asked.
+const meetWithin = 2 * time.Second
+
+// A meeting is what a node that is no member knows of its seeds. The loop owns it.
+type meeting struct {
+	// clusters has what each seed last was a member of, by the address that it gives. One that
+	// falls silent stays: its cluster may yet admit this node.
+	clusters map[string][16]byte
+	until    time.Time // of the wait for silent seeds
+	heardAll bool      // each seed has answered or failed, or that wait is over
+	chosen   [16]byte  // the cluster that this node has answered
+	// metMember says that some member has been heard of, after which the agent forms no cluster.
+	metMember bool
+	// memberBoots are the processes that have spoken as members, perhaps after their handshakes.
+	memberBoots map[uint64]bool
+}
+
+// meetSeeds takes in what the handshakes with the seeds have told.
+func (m *members) meetSeeds(now time.Time) {
+	if m.View() != nil {
+		return
+	}
+	meet := &m.meeting
+	if meet.until.IsZero() {
+		meet.until = now.Add(meetWithin)
+	}
+	silent := m.seeds.unanswered()
+	for _, addr := range m.seeds.addrs() {
+		p := m.mux.Peer(addr)
+		id := p.Remote()
+		silent = silent || id.Node == "" && p.Err() == nil
+		if id.Cluster != [16]byte{} && m.seeds.vouch(addr, id.Cluster) {
+			meet.clusters[id.Addr] = id.Cluster
+		}
+	}
+	meet.heardAll = meet.heardAll || !silent || !now.Before(meet.until)
+}
+
+// sole gives the cluster of the seeds, zero if none is a member, and reports false if there are several.
+func (meet *meeting) sole() (cluster [16]byte, ok bool) {
+	for _, c := range meet.clusters {
+		if cluster != [16]byte{} && c != cluster {
+			return [16]byte{}, false
+		}
+		cluster = c
+	}
+	return cluster, true
+}
+
+// answering are the seeds with a connection, through which this node may join now.
+func (m *members) answering() (all []string) {
+	sole, _ := m.meeting.sole()
+	for _, addr := range m.seeds.addrs() {
+		id := m.mux.Peer(addr).Remote()
+		wanted := id.Cluster == [16]byte{} || id.Cluster == sole && m.meeting.heardAll
+		if wanted && id.Node != "" && id.Boot != m.store.Self.Actor && m.seeds.vouch(addr, id.Cluster) {
+			all = append(all, addr)
+		}
+	}
+	return all
+}
+
+// heeds reports whether the agent is to get a message. No cluster admits a node that does not
+// answer it, so this also holds back one that a seed has joined since its handshake.
+func (m *members) heeds(msg []byte) bool {
+	if m.View() != nil {
+		return true
+	}
+	meet := &m.meeting
+	from, cluster := topology.Sender(msg)
+	if cluster == [16]byte{} {
+		return true
+	}
+	m.meetSeeds(run.Now())
+	meet.metMember = true
+	isSender := func(addr string) bool { return m.mux.Peer(addr).Remote().Addr == from && m.seeds.vouch(addr, cluster) }
+	for _, addr := range m.seeds.addrs() {
+		if isSender(addr) {
+			meet.clusters[from] = cluster
+			meet.memberBoots[m.mux.Peer(addr).Remote().Boot] = true
+		}
+	}
+	if sole, ok := meet.sole(); ok {
+		meet.chosen = sole
+	}
+	return len(meet.clusters) == 0 || cluster == meet.chosen
+}
+
+// conflict names the seeds of each cluster, if there are several.
+func (meet *meeting) conflict() error {
+	if _, ok := meet.sole(); ok {
+		return nil
+	}
+	byCluster := map[[16]byte][]string{}
+	for _, addr := range slices.Sorted(maps.Keys(meet.clusters)) {
+		byCluster[meet.clusters[addr]] = append(byCluster[meet.clusters[addr]], addr)
+	}
+	var groups []string
+	for cluster, addrs := range byCluster {
+		groups = append(groups, fmt.Sprintf("%s in cluster %x", strings.Join(addrs, " and "), cluster[:4]))
+	}
+	slices.Sort(groups)
+	return wording.Errorf("the seeds belong to %d different clusters, so this node joins none: %s; start it with the {Options.Seeds|--seeds} of one", len(groups), strings.Join(groups, ", "))
+}
+
+var errBelongs = wording.Errorf("this node belongs to a cluster and forms no other; start the members, or name one in {Options.Seeds|--seeds}, or if all are gone for good, start with an empty directory")
+
+// noteWhyOutside leaves for NotReady why the node is no member.
+func (m *members) noteWhyOutside() {
+	denied, waiting := m.agent.Denied(), m.agent.Waiting()
+	if err := m.meeting.conflict(); err != nil {
+		denied, waiting = nil, err
+	} else if m.seeds.home.Load() != nil && len(m.meeting.clusters) == 0 {
+		waiting = errBelongs
+	}
+	m.denied.Store(orNil(denied))
+	m.waiting.Store(orNil(waiting))
+}
+
+func orNil(err error) *error {
+	if err == nil {
+		return nil
+	}
+	return &err
+}
 
 // A node that has lost its directory knows nothing of its cluster, but the members keep dialing
 // it. So a node that is no member, or has only formed a cluster of itself, asks whoever knocks
@@ -278,4 +409,113 @@ func (m *members) standingClaim() error {
 		return m.claimed(c)
 	}
 	return nil
+}
+
+// A seed or a member's address may lead to a node with which this one can never work. Both go on serving,
+// since neither can tell which is the one to keep, and so no call shows that they are separate stores.
+
+// A misfit is what is wrong with the node at an address.
+type misfit int
+
+const (
+	foreignSeed   misfit = iota + 1 // a seed is of another cluster
+	foreignMember                   // so is the node at a member's address
+	twin                            // a seed runs on a copy of this node's directory
+)
+
+// misfitAdvice has the choices of package wording.
+var misfitAdvice = map[misfit]string{
+	foreignSeed: "a seed belongs to another cluster than this directory does: correct {Options.Seeds|--seeds}. " +
+		"To leave this cluster and join that one, start with an empty directory",
+	foreignMember: "at a member's address answers a node of another cluster. If that member has lost its directory, and was started without seeds, " +
+		"it is a cluster of its own: stop it, and start it with an empty directory, its {NodeID|--node-id} and the other nodes as {Seeds|--seeds}",
+	twin: "a seed runs under this node's name, on a copy of the same directory, and the two share no writes. " +
+		"Keep one, and start the other with an empty directory and a {NodeID|--node-id} of its own",
+}
+
+// A sighting is the last handshake that showed a misfit.
+type sighting struct {
+	misfit misfit
+	at     time.Time
+}
+
+// A sighting is renewed after askAgainAfter, and forgotten after misfitLasts. Handshakes in between may
+// tell nothing, since a node hides its cluster during an inquiry.
+const askAgainAfter, misfitLasts = 5 * time.Second, 30 * time.Second
+
+// findMisfits looks at the connections to seeds and members, and logs each misfit when it appears.
+func (m *members) findMisfits(v *View, now time.Time) {
+	var before map[string]sighting
+	if p := m.reported.misfits.Load(); p != nil {
+		before = *p
+	}
+	found := map[string]sighting{}
+	look := func(addr string, ifForeign misfit, attrs ...any) {
+		if found[addr].misfit != 0 {
+			return
+		}
+		s := m.sight(v, addr, ifForeign, before[addr], now)
+		if s.misfit == 0 {
+			return
+		}
+		found[addr] = s
+		if s.misfit != before[addr].misfit {
+			m.life.Logger.Error("kvstore: "+wording.Of(misfitAdvice[s.misfit]), attrs...)
+		}
+	}
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; n.Peer != nil {
+			look(n.Addr, foreignMember, "peer", n.ID, "addr", n.Addr)
+		}
+	}
+	for _, addr := range m.seeds.addrs() {
+		look(addr, foreignSeed, "seed", addr)
+	}
+	m.reported.misfits.Store(&found)
+}
+
+// sight judges the node at an address by its last handshake, and gives the zero sighting if it fits.
+func (m *members) sight(v *View, addr string, ifForeign misfit, before sighting, now time.Time) sighting {
+	p := m.mux.Peer(addr)
+	id := p.Remote()
+	switch {
+	case errors.Is(p.Err(), transport.ErrWrongCluster), v.foreign(&id):
+		return sighting{ifForeign, now}
+	case id.Cluster == v.Cluster && id.Node == m.store.Self.ID && id.Boot != m.store.Self.Actor:
+		return sighting{twin, now}
+	case id.Cluster == v.Cluster, now.Sub(before.at) > misfitLasts:
+		return sighting{}
+	case id.Node == "" && now.Sub(before.at) > askAgainAfter:
+		p.Dial()
+	}
+	return before
+}
+
+// Faults tells what is wrong with this node's set-up although it serves, and what helps.
+func (c *Cluster) Faults() (faults []error) {
+	if c.clocks.wrong.Load() {
+		faults = append(faults, errors.New(wrongClock))
+	}
+	if unfit := c.members.unfit.Load(); unfit != nil {
+		faults = append(faults, fmt.Errorf("this node has joined, but will not start again with its options: %w", *unfit))
+	}
+	if c.Ready() { // Otherwise NotReady has these.
+		faults = append(faults, c.members.seeds.notFound()...)
+		if err := c.members.rejected.lately(); err != nil {
+			faults = append(faults, wording.Errorf("%w; give all nodes the same {ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err))
+		}
+	}
+	found := c.members.reported.misfits.Load()
+	if found == nil {
+		return faults
+	}
+	addrs := map[misfit][]string{}
+	for _, addr := range slices.Sorted(maps.Keys(*found)) {
+		kind := (*found)[addr].misfit
+		addrs[kind] = append(addrs[kind], addr)
+	}
+	for _, kind := range slices.Sorted(maps.Keys(addrs)) {
+		faults = append(faults, wording.Errorf("%s: "+misfitAdvice[kind], strings.Join(addrs[kind], ", ")))
+	}
+	return faults
 }

@@ -42,3 +42,8 @@ func TestSeedFlags(t *testing.T) {
 		require.Contains(t, string(out), c.want)
 	}
 }
+
+func TestReplayCommand(t *testing.T) {
+	require.Equal(t, testCommand()+" example.com/kvstore/kvtest -count=1 -run '^TestA$/^b c$' -kvtest.seed 7", replayCommand("TestA/b c/seed=7", 7))
+	require.Equal(t, testCommand()+" example.com/kvstore/kvtest -count=1 -run '^TestA$' -kvtest.seed 9", replayCommand("TestA", 9))
+}
