@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log/slog"
 	"maps"
 	"math"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -26,6 +28,8 @@ const (
 	skewAllowed = time.Second
 	// staleFor is the age from which a stale mirror counts as failed, whatever the cause.
 	staleFor = time.Minute
+	// mostWarnings is how many bad values of a mirror are in the log at a time, since a whole group may be bad.
+	mostWarnings = 10
 	// never is the end of a value that does not expire.
 	never = time.Duration(math.MaxInt64)
 )
@@ -81,6 +85,9 @@ func (m *Mirror[T]) keepTime(ctx context.Context) {
 // kvstore.Watcher.
 //
 // ctx bounds that wait only. The mirror goes on until it is closed, or kv is.
+//
+// A value that does not decode is no error here, so that one bad write cannot keep a service from starting.
+// The mirror warns of it in slog.Default, and Err tells why it is bad.
 func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group kvstore.Group) (*Mirror[T], error) {
 	if ctx == nil {
 		return nil, fmt.Errorf("%w: nil context", kvstore.ErrInvalid)
@@ -201,6 +208,9 @@ func (m *Mirror[T]) apply(events iter.Seq2[Event[T], error]) error {
 			if len(untold) > 0 {
 				delete(untold, e.Name())
 			}
+			if err != nil {
+				m.warn(&e)
+			}
 			m.store(&e, err)
 		case err != nil:
 			return err
@@ -231,6 +241,23 @@ func (m *Mirror[T]) prove(asOf time.Time) {
 		m.entries.Load().shared = true
 		close(m.whole)
 	}
+}
+
+// warn logs a value that has turned bad, since readers just see an old value or none. It leaves the
+// codec's error out, which may quote the value.
+func (m *Mirror[T]) warn(e *Event[T]) {
+	m.mu.Lock()
+	known, others := m.mu.bad[e.Name()] != nil, len(m.mu.bad)
+	m.mu.Unlock()
+	if known || others >= mostWarnings {
+		return
+	}
+	trouble := "cannot decode a value"
+	if e.Conflicted() {
+		trouble = "cannot choose among concurrent values"
+	}
+	slog.Warn("typed: a mirror "+trouble+", and keeps the last good one if it has any; Mirror.Err tells more",
+		"key", kvstore.QuoteKey(e.Key), "type", reflect.TypeFor[T]().String())
 }
 
 // store takes a value, or else why it is bad. The last good one then stays as long as the bad one does.

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log"
 	"maps"
 	"math"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -160,6 +162,40 @@ func TestAMirrorKeepsTheLastGoodValue(t *testing.T) {
 		put(t, kv, "a", "2")
 		require.Equal(t, map[string]int{"a": 2}, fresh(m))
 		require.NoError(t, m.Err())
+	})
+}
+
+// logLines takes the place of the standard log's output.
+type logLines chan string
+
+func (l logLines) Write(line []byte) (int, error) {
+	l <- string(line)
+	return len(line), nil
+}
+
+func TestAMirrorWarnsOfBadValuesOnceEach(t *testing.T) {
+	withMirrors(t, func(c *kvtest.Cluster, mirror func(kvstore.KV) *typed.Mirror[int]) {
+		t, kv, lines := c.T, c.Node(1), make(logLines, 100)
+		defer log.SetOutput(log.Writer())
+		log.SetOutput(lines)
+
+		put(t, kv, "good", "1")
+		put(t, kv, "a", "123456.789")
+		m := mirror(kv)
+		require.Len(t, lines, 1)
+		line := <-lines
+		require.Regexp(t, `WARN typed: a mirror cannot decode a value.*a.* of group .*limits.* type=int\n`, line)
+		require.NotContains(t, line, "123456")
+
+		put(t, kv, "a", "still bad")
+		fresh(m)
+		require.Empty(t, lines)
+
+		for i := range 20 {
+			put(t, kv, strings.Repeat("b", i+1), "bad")
+		}
+		fresh(m)
+		require.Len(t, lines, 9)
 	})
 }
 
