@@ -70,14 +70,3 @@ func (db *DB) droppedAuditLines() uint64 {
 	}
 	return dropped
 }
-
-func (db *DB) judge() *access.Judge { return db.access }
-
-func init() {
-	access.Of = func(store any) *access.Judge {
-		if node, ok := store.(interface{ judge() *access.Judge }); ok {
-			return node.judge()
-		}
-		return access.None()
-	}
-}

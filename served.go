@@ -332,9 +332,29 @@ func init() {
 		rec.Value = bytes.Clone(rec.Value)
 		return LastWriterWins.item(string(r.Key), rec, func() time.Time { return at })
 	}
-	bridge.Wrap = func(db any) any { return bridged{db.(*DB)} }
+	bridge.Wrap = inside
+	access.Of = bridge.JudgeOf
 	cluster.ViewOf = func(db any) *cluster.View { return bridged{db.(*DB)}.View() }
 }
+
+// inside is bridge.Wrap.
+func inside(value any) any {
+	switch v := value.(type) {
+	case interface{ bridged() bridged }: // a DB, or a type that embeds one
+		return v.bridged()
+	case *Counter:
+		return &v.at.by
+	case *Set:
+		return &v.at.by
+	case *Map:
+		return &v.at.by
+	}
+	return nil
+}
+
+func (db *DB) bridged() bridged { return bridged{db} }
+
+func (b bridged) Judge() *access.Judge { return b.db.access }
 
 func (b bridged) View() *cluster.View { return b.db.cluster.View() }
 

@@ -26,6 +26,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/web"
 	"example.com/kvstore/internal/wording"
 )
@@ -86,7 +87,7 @@ type handler struct {
 func Handler(db *kvstore.DB, o *Options) http.Handler {
 	o = cmp.Or(o, &Options{})
 	db.MeasureLatencies()
-	h := &handler{db: db, opts: *o, reading: make(chan struct{}, maxReading), guard: web.Guard{Judge: access.Of(db), Token: o.Token, SecondToken: o.SecondToken, Authenticated: o.Authenticated, RequireCertificate: o.RequireCertificate}}
+	h := &handler{db: db, opts: *o, reading: make(chan struct{}, maxReading), guard: web.Guard{Judge: bridge.JudgeOf(db), Token: o.Token, SecondToken: o.SecondToken, Authenticated: o.Authenticated, RequireCertificate: o.RequireCertificate}}
 	if k := o.Keys; k != nil {
 		h.keyGuard = &web.Guard{Judge: h.guard.Judge, Token: k.Token, SecondToken: k.SecondToken, Authenticated: k.Authenticated, RequireCertificate: k.RequireCertificate || o.RequireCertificate}
 	}

@@ -1,33 +1,14 @@
 package admin
 
 import (
-	"cmp"
 	"crypto/x509"
-	"reflect"
-	"runtime"
-	"runtime/debug"
 	"runtime/metrics"
 	"slices"
-	"sync"
 
-	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
 )
 
-// buildInfo tells what the Go tool has recorded of the module kvstore in this program.
-var buildInfo = sync.OnceValue(func() Metric {
-	labels := map[string]string{"version": "unknown", "go_version": runtime.Version()}
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, m := range append(info.Deps, &info.Main) {
-			if m.Path == reflect.TypeFor[kvstore.DB]().PkgPath() {
-				labels["version"] = cmp.Or(cmp.Or(m.Replace, m).Version, "(devel)")
-			}
-		}
-	}
-	return Metric{prefix + "build_info", "The versions of kvstore and Go; always 1.", labels, 1}
-})
-
-const expiryName = prefix + "certificate_expiry_timestamp_seconds"
+const expiryName = "kvstore_certificate_expiry_timestamp_seconds"
 
 // CertificateExpiry is a metric for Options.Metrics that tells when the first of some certificates
 // expires, such as those of one chain. use is its label, such as "node". The console warns two weeks

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/web/metrics"
 )
 
 // A page is written in the text format of Prometheus, version 0.0.4.
@@ -44,17 +45,26 @@ func (p *page) metrics(all []Metric) {
 	for _, m := range all {
 		switch {
 		case m.Name == p.name:
-		case strings.HasSuffix(m.Name, "_total"):
+		case metrics.IsCounter(m.Name):
 			p.family(m.Name, "counter", m.Help)
 		default:
 			p.family(m.Name, "gauge", m.Help)
 		}
 		var labels []string
-		for _, name := range slices.Sorted(maps.Keys(m.Labels)) {
+		for _, name := range labelNames(m) {
 			labels = append(labels, name, m.Labels[name])
 		}
 		p.sample("", strconv.FormatFloat(m.Value, 'f', -1, 64), labels...)
 	}
+}
+
+// labelNames gives them in the order of the page. That of the node's names is not the alphabet's, and
+// scripts may match it.
+func labelNames(m Metric) []string {
+	if m.Name == "kvstore_node_info" {
+		return []string{"cluster", "node", "zone", "data_center"}
+	}
+	return slices.Sorted(maps.Keys(m.Labels))
 }
 
 func (p *page) histogram(h kvstore.Latency) {

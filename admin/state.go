@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/web/metrics"
 	"example.com/kvstore/internal/wording"
 )
 
@@ -60,12 +61,12 @@ func (h *handler) readState(ctx context.Context) (*state, error) {
 		return nil, err
 	}
 	m, now := h.db.Metrics(), run.Now()
-	metrics := append(clusterMetrics(&status), h.nodeMetrics(&m)...)
-	metrics = slices.DeleteFunc(metrics, func(m Metric) bool { return math.IsNaN(m.Value) || math.IsInf(m.Value, 0) }) // JSON has none
+	samples := h.withServiceMetrics(append(metrics.OfCluster(&status), metrics.OfNode(&m)...))
+	samples = slices.DeleteFunc(samples, func(m Metric) bool { return math.IsNaN(m.Value) || math.IsInf(m.Value, 0) }) // JSON has none
 	members := membersOf(&status, h.loads.peek(2*h.pace()+loadsLast))
 	return &state{
-		Time: now.UnixMilli(), Pace: h.pace().Milliseconds(), Verdict: judge(&status, members, metrics, now),
-		Status: status, Members: members, Metrics: metrics, Latencies: m.Latencies, Events: eventsOf(h.db.RecentLog()),
+		Time: now.UnixMilli(), Pace: h.pace().Milliseconds(), Verdict: judge(&status, members, samples, now),
+		Status: status, Members: members, Metrics: samples, Latencies: m.Latencies, Events: eventsOf(h.db.RecentLog()),
 		ShowsKeys: h.keyGuard != nil, Module: h.opts.ConsoleModule,
 	}, nil
 }

@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/internal/web"
 )
@@ -84,7 +85,7 @@ func (c *call) crowdedOut() bool { return c.buffered.Beside()-c.held > c.opts.Ma
 
 // countsReads reports whether the store is known to count values before it reads them.
 func (c *call) countsReads() bool {
-	_, node := c.kv.(*kvstore.DB)
+	_, node := bridge.Observed(c.kv).(*kvstore.DB)
 	return node
 }
 

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/pause"
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/internal/web"
@@ -96,7 +96,7 @@ type handler struct {
 func newHandler(kv kvstore.KV, o Options) *handler {
 	return &handler{
 		kv: kv, opts: o, buffered: room.NewBudget(o.MaxBufferedBytes), pauses: pause.NewWatch(),
-		guard: web.Guard{Judge: access.Of(kv), Token: o.Token, SecondToken: o.SecondToken, Authenticated: o.Authenticated, RequireCertificate: o.RequireCertificate},
+		guard: web.Guard{Judge: bridge.JudgeOf(kv), Token: o.Token, SecondToken: o.SecondToken, Authenticated: o.Authenticated, RequireCertificate: o.RequireCertificate},
 	}
 }
 

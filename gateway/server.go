@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/pause"
 	"example.com/kvstore/internal/web"
 )
@@ -45,7 +45,7 @@ type Server struct {
 // certificates or Options.Authenticated. One that cannot be used is kvstore.ErrListen.
 func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 	opts := o.withDefaults()
-	l, err := listen(addr, &opts, access.Of(kv).HasGrants())
+	l, err := listen(addr, &opts, bridge.JudgeOf(kv).HasGrants())
 	if err != nil {
 		return nil, err
 	}

@@ -18,6 +18,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/bridge"
 )
 
 // This file reads the file of --grants, and follows its changes. No error quotes the file, since any
@@ -97,7 +98,7 @@ func (f *grantsFile) follow(ctx context.Context, db *kvstore.DB, log *slog.Logge
 			err = db.SetGrants(f.grants)
 		}
 		if err != nil {
-			access.Of(db).RefuseChange(err)
+			bridge.JudgeOf(db).RefuseChange(err)
 			log.Warn("--grants: what is there now cannot be used; the node goes on with the grants that it has read before", "err", err)
 		} else if changed {
 			log.Info("--grants: the file was read again", "grants", len(f.grants))

@@ -21,9 +21,9 @@ import (
 	"example.com/kvstore/admin"
 	"example.com/kvstore/contrib/resp"
 	"example.com/kvstore/gateway"
-	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/base/outlet"
 	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/web"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -222,7 +222,7 @@ func (s *server) tellConsole() {
 // tellNode asks for no token, so that kvctl need not send its own to a port that it does not know.
 // Showing a certificate gives nothing away, so one is needed here as on the other paths.
 func (s *server) tellNode(w http.ResponseWriter, r *http.Request) {
-	guard := web.Guard{Judge: access.Of(s.db), Authenticated: true, RequireCertificate: s.config.asksForCertificate()}
+	guard := web.Guard{Judge: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.asksForCertificate()}
 	if _, admitted := guard.Admit(w, r); !admitted {
 		return
 	}

@@ -1,6 +1,7 @@
-// Package bridge is all that contrib/resp uses of the store beyond its public names. That module has
-// versions of its own, and its released ones must build with every later store: so a name here is never
-// removed or changed, while the packages behind it are free to change.
+// Package bridge is the way to what the root package does not export. It is all that contrib/resp and
+// kvotel use of the store beyond its public names. Their modules have versions of their own, and the
+// released ones must build with every later store: so a name that they use is never removed or changed,
+// while the packages behind it are free to change.
 package bridge
 
 import (
@@ -30,8 +31,9 @@ type Node[Item, Level any] interface {
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (Item, error)
 }
 
-// Wrap gives the Node of a *kvstore.DB. The root package sets it.
-var Wrap func(db any) any
+// Wrap gives the inside of a value of the root package, such as the Node of a *kvstore.DB, and nil for
+// any other. The root package sets it. The functions of this package say which values it takes.
+var Wrap func(value any) any
 
 // NodeOf gives the Node of a *kvstore.DB.
 func NodeOf[Item, Level any](db any) Node[Item, Level] { return Wrap(db).(Node[Item, Level]) }
@@ -60,8 +62,36 @@ const (
 	ClassAdmin     = access.Admin
 )
 
-// JudgeOf gives the Judge of a *kvstore.DB.
-func JudgeOf(db any) *Judge { return access.Of(db) }
+// JudgeOf gives the Judge of a *kvstore.DB, or of a store that embeds or observes one. That of any other
+// store has no grants.
+func JudgeOf(store any) *Judge {
+	if node, ok := Wrap(Observed(store)).(interface{ Judge() *Judge }); ok {
+		return node.Judge()
+	}
+	return access.None()
+}
+
+// An Observer is embedded by a store that passes each call to Store unchanged. Those who treat a node in
+// a way of its own then do the same for the observer: a gateway must not lose the node's grants.
+type Observer struct{ Store any }
+
+func (o Observer) observed() any { return o.Store }
+
+// Observed gives the store behind any Observers.
+func Observed(store any) any {
+	if o, ok := store.(interface{ observed() any }); ok {
+		return Observed(o.observed())
+	}
+	return store
+}
+
+// Intercept gives a kvstore.Counter, Set or Map like handle, whose calls go to what via makes of the
+// handle's kvstore.Mutator.
+func Intercept[Handle, Mutator any](handle Handle, via func(Mutator) Mutator) Handle {
+	by := Wrap(&handle).(*Mutator)
+	*by = via(*by)
+	return handle
+}
 
 // These errors and functions are documented where they are defined.
 var (

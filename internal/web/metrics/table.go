@@ -1,8 +1,8 @@
-package admin
+package metrics
 
 import "example.com/kvstore"
 
-// This file lists the metrics that have one sample. /metrics and the console both read it.
+// This file lists the metrics that have one sample.
 
 // A row is one metric, without the prefix of its name, and how to take it from a reading.
 type row[Reading any] struct {

@@ -1,0 +1,172 @@
+// Package metrics says which series a node has, for /metrics, the console and contrib/telemetry/kvprom.
+// That module has versions of its own, and its released ones must build with every later store: so this
+// path and its exported names stay.
+package metrics
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+
+	"example.com/kvstore"
+)
+
+// prefix begins the names of a node's own metrics.
+const prefix = "kvstore_"
+
+// These describe the one histogram, which is made of kvstore.Metrics.Latencies.
+const (
+	LatencyName = prefix + "call_duration_seconds"
+	LatencyHelp = "Duration of the calls to this node, by call and level."
+)
+
+// A Sample is the value of a counter or a gauge. Samples of one name differ in the values of their labels.
+type Sample struct {
+	Name, Help string
+	Labels     map[string]string
+	Value      float64
+}
+
+// IsCounter reports whether the metric of that name is a counter, rather than a gauge.
+func IsCounter(name string) bool { return strings.HasSuffix(name, "_total") }
+
+// Read gives all that a node has to tell. health says whether the node is ready. A node that is closed
+// tells nothing of its cluster.
+func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) error) ([]Sample, []kvstore.Latency) {
+	var (
+		trouble error
+		asking  sync.WaitGroup // both may wait for a member that is frozen
+	)
+	asking.Go(func() { trouble = health(ctx) })
+	s, err := db.Status(ctx)
+	asking.Wait()
+
+	all := []Sample{readiness(trouble)}
+	if err == nil {
+		all = append(all, nodeInfo(&s))
+		all = append(all, OfCluster(&s)...)
+	}
+	m := db.Metrics()
+	return append(all, OfNode(&m)...), m.Latencies
+}
+
+// Kinds gives at least one sample of each name that Read can give, with the names of its labels. The
+// values mean nothing.
+func Kinds() []Sample {
+	s := &kvstore.Status{Members: make([]kvstore.MemberStatus, 1)}
+	m := &kvstore.Metrics{Limits: make([]kvstore.Limit, 1)}
+	return slices.Concat([]Sample{readiness(nil), nodeInfo(s)}, OfCluster(s), OfNode(m))
+}
+
+func readiness(trouble error) Sample {
+	return Sample{Name: prefix + "ready", Help: "Whether /readyz succeeds.", Value: number(trouble == nil)}
+}
+
+func nodeInfo(s *kvstore.Status) Sample {
+	self := readCluster(s).self
+	labels := map[string]string{"cluster": s.Cluster, "node": s.NodeID, "zone": self.Zone, "data_center": self.DataCenter}
+	return Sample{prefix + "node_info", "The names of this node; always 1.", labels, 1}
+}
+
+// OfNode gives the samples that need no other member.
+func OfNode(m *kvstore.Metrics) []Sample {
+	var near, used []Sample
+	for _, l := range m.Limits {
+		labels := map[string]string{"resource": l.Resource}
+		near = append(near, Sample{prefix + "limit_near", "Whether the node is near a limit; its status says what to change.", labels, number(l.Near)})
+		used = append(used, Sample{prefix + "limit_used_ratio", "The share that is used of something that can run out.", labels, float64(l.Used) / float64(l.Most)})
+	}
+	return slices.Concat(take(nodeRows, m), []Sample{buildInfo()}, near, used)
+}
+
+func readCluster(s *kvstore.Status) *clusterReading {
+	r := &clusterReading{Status: s}
+	for _, m := range s.Members {
+		if m.Self {
+			r.self = m
+		}
+		if m.Silent {
+			r.silent++
+		}
+	}
+	return r
+}
+
+// OfCluster gives what a status tells.
+func OfCluster(s *kvstore.Status) (all []Sample) {
+	in := map[string]float64{}
+	for _, m := range s.Members {
+		in[m.State]++
+	}
+	for _, state := range []string{"alive", "suspect", "dead", "unknown"} {
+		all = append(all, Sample{prefix + "members", "Members, by their state as this node sees it.", map[string]string{"state": state}, in[state]})
+	}
+	return slices.Concat(all, take(clusterRows, readCluster(s)), ofLinks(s))
+}
+
+// buildInfo tells what the Go tool has recorded of the module kvstore in this program.
+var buildInfo = sync.OnceValue(func() Sample {
+	labels := map[string]string{"version": "unknown", "go_version": runtime.Version()}
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, m := range append(info.Deps, &info.Main) {
+			if m.Path == reflect.TypeFor[kvstore.DB]().PkgPath() {
+				labels["version"] = cmp.Or(cmp.Or(m.Replace, m).Version, "(devel)")
+			}
+		}
+	}
+	return Sample{prefix + "build_info", "The versions of kvstore and Go; always 1.", labels, 1}
+})
+
+// ofLinks adds up this node's links by the zone that they lead to. A series for each member would make
+// their number squared.
+func ofLinks(s *kvstore.Status) (all []Sample) {
+	type site struct{ centre, zone string }
+	type total struct{ down, trip, sent, received float64 }
+	siteOf, totals := map[string]site{}, map[site]*total{}
+	for _, m := range s.Members {
+		siteOf[m.ID] = site{m.DataCenter, m.Zone}
+		totals[siteOf[m.ID]] = new(total)
+	}
+	for _, l := range s.Links {
+		if t := totals[siteOf[l.To]]; l.From == s.NodeID {
+			*t = total{t.down + number(!l.Up), max(t.trip, l.RoundTrip.Seconds()), t.sent + float64(l.SentBytes), t.received + float64(l.ReceivedBytes)}
+		}
+	}
+	for to, t := range totals {
+		labels := map[string]string{"to_data_center": to.centre, "to_zone": to.zone}
+		all = append(all,
+			Sample{prefix + "links_down", "Members that this node does not reach, by their zone.", labels, t.down},
+			Sample{prefix + "link_round_trip_seconds", "The longest round trip to a member, by its zone.", labels, t.trip},
+			Sample{prefix + "link_sent_bytes_total", "Requests of this node to the members of a zone.", labels, t.sent},
+			Sample{prefix + "link_received_bytes_total", "Replies to this node from the members of a zone.", labels, t.received})
+	}
+	slices.SortFunc(all, func(a, b Sample) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(fmt.Sprint(a.Labels), fmt.Sprint(b.Labels)))
+	})
+	return all
+}
+
+func take[Reading any](rows []row[Reading], r Reading) []Sample {
+	all := make([]Sample, len(rows))
+	for i, row := range rows {
+		all[i] = Sample{Name: prefix + row.name, Help: row.help, Value: number(row.value(r))}
+	}
+	return all
+}
+
+// number is any kind of number as a float, or a bool as 0 or 1.
+func number(value any) float64 {
+	switch value {
+	case true:
+		return 1
+	case false:
+		return 0
+	}
+	return reflect.ValueOf(value).Convert(reflect.TypeFor[float64]()).Float()
+}
