@@ -112,19 +112,27 @@ func TestTheIndexHasEveryPage(t *testing.T) {
 	}
 }
 
-// TestRecipesAreTheShop wants each block of the page in the example, and each function of the example on the page.
-func TestRecipesAreTheShop(t *testing.T) {
-	page, shop := texts(t, ".md")["docs/recipes.md"], texts(t, ".go")["examples/shop/shop.go"]
+// TestRecipesAreTestedCode wants each block of the page in code that has tests, and each function of that code on the page.
+func TestRecipesAreTestedCode(t *testing.T) {
+	const shop, sessions = "examples/shop/shop.go", "contrib/resp/libraries/sessions/"
+	page, sources := texts(t, ".md")["docs/recipes.md"], texts(t, ".go")
+	if sources[sessions+"doc.go"] == "" {
+		t.Skip("a downloaded module lacks those that are nested in it")
+	}
+	code := sources[shop]
+	if strings.Contains(page, "func sessionKey") {
+		code += sources[sessions+"token.go"] + sources[sessions+"scs.go"] + sources[sessions+"gorilla.go"]
+	}
 	blocks := codeBlock.FindAllStringSubmatch(page, -1)
 	require.NotEmpty(t, blocks)
 	for _, block := range blocks {
 		for paragraph := range strings.SplitSeq(block[2], "\n\n") {
-			if !strings.Contains(shop, paragraph) {
-				t.Errorf("examples/shop/shop.go does not have this part of docs/recipes.md:\n%s", paragraph)
+			if !strings.Contains(code, paragraph) {
+				t.Errorf("neither %s nor %s has this part of docs/recipes.md:\n%s", shop, sessions, paragraph)
 			}
 		}
 	}
-	for _, function := range regexp.MustCompile(`(?m)^func .*`).FindAllString(shop, -1) {
+	for _, function := range regexp.MustCompile(`(?m)^func .*`).FindAllString(code, -1) {
 		if !strings.Contains(page, function) {
 			t.Errorf("docs/recipes.md does not show %s", function)
 		}

@@ -1,0 +1,38 @@
+package sessions
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"example.com/kvstore"
+)
+
+type scsStore struct {
+	db       kvstore.KV
+	lifetime time.Duration // that of the manager
+}
+
+func (s scsStore) Find(token string) (data []byte, found bool, err error) {
+	it, err := s.db.Get(context.Background(), sessionKey(token))
+	if errors.Is(err, kvstore.ErrNotFound) {
+		return nil, false, nil
+	}
+	return it.Value, len(it.Value) > 0, err
+}
+
+func (s scsStore) Commit(token string, data []byte, expiry time.Time) error {
+	_, err := s.db.Update(context.Background(), sessionKey(token), func(it kvstore.Item) ([]byte, error) {
+		if it.Found() && len(it.Value) == 0 {
+			return nil, errLoggedOut
+		}
+		return data, nil
+	}, kvstore.ExpiresAt(expiry))
+	return err
+}
+
+// Delete leaves an empty value, by which Commit tells an ended session from a new one.
+func (s scsStore) Delete(token string) error {
+	_, err := s.db.Put(context.Background(), sessionKey(token), nil, kvstore.Strong, kvstore.TTL(s.lifetime))
+	return err
+}
