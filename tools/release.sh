@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tags the present commit as a release of the store, of contrib/resp, of contrib/s3 and of kvctl.
+# Tags the present commit as a release of the store, of the modules in contrib and of kvctl.
 #
 #   tools/release.sh v0.4.0
 #
@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-nested=(contrib/resp contrib/s3 cmd/kvctl)
+nested=(contrib/resp contrib/s3 contrib/telemetry cmd/kvctl)
 
 fail() {
 	echo "tools/release.sh: $*" >&2

@@ -21,6 +21,7 @@ version=v0.9.0
 go mod download -C cmd/kvctl
 go mod download -C contrib/resp
 go mod download -C contrib/s3
+go mod download -C contrib/telemetry
 go mod download
 cache=$(go env GOMODCACHE)/cache/download
 
@@ -69,4 +70,6 @@ go get "$module/contrib/resp@$version"
 printf 'package user\n\nimport _ "%s/contrib/resp"\n' "$module" >user.go
 go build "$quickly" .
 [[ $(go list -m -f '{{.Version}}' "$module") == "$version" ]] || fail "contrib/resp does not require the store of its own version"
+go mod download "$module/contrib/telemetry@$version"
+grep -qF "$module $version" "$GOMODCACHE/$module/contrib/telemetry@$version/go.mod" || fail "contrib/telemetry does not require the store of its own version"
 echo "ok"

@@ -1,0 +1,169 @@
+// Package kvotel gives each call of a kvstore.Store a span of OpenTelemetry.
+//
+//	store := kvotel.Wrap(db)
+//
+// The spans follow the conventions for database clients. Each is named after its call: get, get_many,
+// put, delete, update, touch, apply, scan, watch, or mutate for a change of a counter, set or map. The span
+// of a scan lasts as long as its loop, and that of a watch until the watch has first caught up.
+//
+// A span has no value, and no key unless WithKeys is given. Since the text of an error may quote either,
+// a span tells only which kind of error it was. A key that is not found and a condition that does not hold
+// are answers, and no errors.
+package kvotel
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
+)
+
+// An Option is a setting of Wrap.
+type Option func(*settings)
+
+type settings struct {
+	provider trace.TracerProvider
+	keys     bool
+}
+
+// WithTracerProvider names the provider of the spans. The default is the global one, which may be set
+// after Wrap.
+func WithTracerProvider(p trace.TracerProvider) Option {
+	return func(s *settings) { s.provider = p }
+}
+
+// WithKeys puts the keys of each call into the attribute db.query.text, at most ten. Leave it out if keys
+// hold tokens or personal data.
+func WithKeys() Option {
+	return func(s *settings) { s.keys = true }
+}
+
+// Wrap gives a store that passes each call to s, in a span. It is a kvstore.Mutator or MutateGetter if s
+// is one, and a gateway in front of it heeds the grants of s. Keep s to close it.
+func Wrap(s kvstore.Store, opts ...Option) kvstore.Store {
+	var given settings
+	for _, o := range opts {
+		o(&given)
+	}
+	t := newTracer(given)
+	wrapped := &store{bridge.Observer{Store: s}, t, s}
+	switch m := s.(type) {
+	case kvstore.MutateGetter:
+		return &mutateGetterStore{wrapped, mutateGetter{mutator{t, m}, m}}
+	case kvstore.Mutator:
+		return &mutatorStore{wrapped, mutator{t, m}}
+	}
+	return wrapped
+}
+
+type store struct {
+	bridge.Observer
+	tracer *tracer
+	inner  kvstore.Store
+}
+
+// Get has a short way of its own, since a read from memory is so fast that even a defer shows.
+func (s *store) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
+	if s.tracer.skips(ctx) {
+		return s.inner.Get(ctx, key, opts...)
+	}
+	return s.getInSpan(ctx, key, opts)
+}
+
+func (s *store) getInSpan(ctx context.Context, key string, opts []kvstore.GetOption) (it kvstore.Item, err error) {
+	ctx, span := s.tracer.start(ctx, opGet, key)
+	defer end(span, &err)
+	return s.inner.Get(ctx, key, opts...)
+}
+
+func (s *store) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) (items []kvstore.Item, err error) {
+	ctx, span := s.tracer.start(ctx, opGetMany, keys...)
+	defer end(span, &err)
+	setBatchSize(span, len(keys))
+	return s.inner.GetMany(ctx, keys, opts...)
+}
+
+func (s *store) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (v kvstore.Version, err error) {
+	ctx, span := s.tracer.start(ctx, opPut, key)
+	defer end(span, &err)
+	return s.inner.Put(ctx, key, value, opts...)
+}
+
+func (s *store) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) (err error) {
+	ctx, span := s.tracer.start(ctx, opDelete, key)
+	defer end(span, &err)
+	return s.inner.Delete(ctx, key, opts...)
+}
+
+func (s *store) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (it kvstore.Item, err error) {
+	ctx, span := s.tracer.start(ctx, opUpdate, key)
+	defer end(span, &err)
+	return s.inner.Update(ctx, key, fn, opts...)
+}
+
+func (s *store) Touch(ctx context.Context, key string, ttl time.Duration) (err error) {
+	ctx, span := s.tracer.start(ctx, opTouch, key)
+	defer end(span, &err)
+	return s.inner.Touch(ctx, key, ttl)
+}
+
+func (s *store) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) (err error) {
+	var keys []string
+	if s.tracer.keys && b != nil {
+		for key := range b.All() {
+			keys = append(keys, key)
+		}
+	}
+	ctx, span := s.tracer.start(ctx, opApply, keys...)
+	defer end(span, &err)
+	if b != nil {
+		setBatchSize(span, b.Len())
+	}
+	return s.inner.Apply(ctx, b, opts...)
+}
+
+func (s *store) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+	return func(yield func(kvstore.Item, error) bool) {
+		var failed error
+		ctx, span := s.tracer.start(ctx, opScan, keysIn(opts)...)
+		defer end(span, &failed)
+		for it, err := range s.inner.Scan(ctx, opts...) {
+			if err != nil {
+				failed = err
+			}
+			if !yield(it, err) {
+				return
+			}
+		}
+	}
+}
+
+// Watch ends its span early, because a watch may last as long as the process, and a span is exported only
+// when it has ended.
+func (s *store) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
+	return func(yield func(kvstore.Event, error) bool) {
+		ctx, span := s.tracer.start(ctx, opWatch, keysIn(opts)...)
+		defer end(span, new(error))
+		for e, err := range s.inner.Watch(ctx, opts...) {
+			if err != nil || e.Kind == kvstore.CaughtUp {
+				end(span, &err)
+			}
+			if !yield(e, err) {
+				return
+			}
+		}
+	}
+}
+
+// keysIn gives the key or the prefix that a scan or a watch is limited to, if there is one.
+func keysIn[Option any](opts []Option) []string {
+	call, _ := kvstore.CallOf(opts) // the store refuses bad options itself
+	if limit := call.Key + call.Prefix; limit != "" {
+		return []string{limit}
+	}
+	return nil
+}

@@ -1,0 +1,76 @@
+package kvotel
+
+import (
+	"context"
+
+	"example.com/kvstore"
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/bridge"
+)
+
+// The handles are those of the inner store, which need not be a Mutator, and may choose another key.
+
+func (s *store) Counter(key string) kvstore.Counter {
+	return bridge.Intercept(s.inner.Counter(key), s.traced)
+}
+
+func (s *store) Set(key string) kvstore.Set {
+	return bridge.Intercept(s.inner.Set(key), s.traced)
+}
+
+func (s *store) Map(key string) kvstore.Map {
+	return bridge.Intercept(s.inner.Map(key), s.traced)
+}
+
+// traced gives m with spans, and with MutateAndGet only if m has it.
+func (s *store) traced(m kvstore.Mutator) kvstore.Mutator {
+	if getter, ok := m.(kvstore.MutateGetter); ok {
+		return mutateGetter{mutator{s.tracer, m}, getter}
+	}
+	return mutator{s.tracer, m}
+}
+
+type mutator struct {
+	tracer *tracer
+	inner  kvstore.Mutator
+}
+
+func (m mutator) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
+	ctx, span := m.tracer.start(ctx, opGet, key)
+	defer end(span, &err)
+	return m.inner.Get(ctx, key, opts...)
+}
+
+func (m mutator) Mutate(ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency) (err error) {
+	ctx, span := m.tracer.start(ctx, opMutate, key)
+	defer end(span, &err)
+	return m.inner.Mutate(ctx, key, change, level)
+}
+
+type mutateGetter struct {
+	mutator
+	getter kvstore.MutateGetter
+}
+
+func (m mutateGetter) MutateAndGet(ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency) (it kvstore.Item, err error) {
+	ctx, span := m.tracer.start(ctx, opMutate, key)
+	defer end(span, &err)
+	return m.getter.MutateAndGet(ctx, key, change, level)
+}
+
+// A mutatorStore wraps a store that is a Mutator.
+type mutatorStore struct {
+	*store
+	mutator
+}
+
+// Get chooses one of the two that are embedded.
+func (s *mutatorStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
+	return s.store.Get(ctx, key, opts...)
+}
+
+// A mutateGetterStore wraps a store that is a MutateGetter, as a node and a client are.
+type mutateGetterStore struct {
+	*store
+	mutateGetter
+}

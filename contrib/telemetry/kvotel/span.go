@@ -1,0 +1,168 @@
+package kvotel
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"strings"
+
+	"go.opentelemetry.io/otel"
+	"go.opentelemetry.io/otel/codes"
+	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
+	"go.opentelemetry.io/otel/trace"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
+)
+
+// maxKeys is how many keys of one call a span shows.
+const maxKeys = 10
+
+// An operation is a kind of call, with what all of its spans begin with.
+type operation struct {
+	name    string
+	options []trace.SpanStartOption
+}
+
+func newOperation(name string) *operation {
+	return &operation{name, []trace.SpanStartOption{
+		trace.WithSpanKind(trace.SpanKindClient),
+		trace.WithAttributes(semconv.DBSystemNameKey.String("kvstore"), semconv.DBOperationName(name)),
+	}}
+}
+
+var (
+	opGet     = newOperation("get")
+	opGetMany = newOperation("get_many")
+	opPut     = newOperation("put")
+	opDelete  = newOperation("delete")
+	opUpdate  = newOperation("update")
+	opTouch   = newOperation("touch")
+	opApply   = newOperation("apply")
+	opMutate  = newOperation("mutate")
+	opScan    = newOperation("scan")
+	opWatch   = newOperation("watch")
+)
+
+type tracer struct {
+	spans trace.Tracer
+	keys  bool
+	// placeholder is what OpenTelemetry has as its global provider until one is set. It is nil if the
+	// provider was known at Wrap.
+	placeholder trace.TracerProvider
+}
+
+func newTracer(s settings) *tracer {
+	t := &tracer{keys: s.keys}
+	if s.provider == nil {
+		s.provider = otel.GetTracerProvider()
+		if isPlaceholder(s.provider) {
+			t.placeholder = s.provider
+		}
+	}
+	t.spans = s.provider.Tracer(reflect.TypeFor[Option]().PkgPath(), trace.WithSchemaURL(semconv.SchemaURL))
+	return t
+}
+
+// isPlaceholder goes by the provider's package, since OpenTelemetry has no call that tells. If that
+// package moves, calls only get slower, and a test fails.
+func isPlaceholder(p trace.TracerProvider) bool {
+	t := reflect.TypeOf(p)
+	return t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "go.opentelemetry.io/otel/internal/global"
+}
+
+// skips reports whether a call gets no span. The placeholder would allocate twice for a span that nobody
+// sees, which is a large share of a read from memory. A nil context is for the store to refuse.
+func (t *tracer) skips(ctx context.Context) bool {
+	unset := t.placeholder != nil && otel.GetTracerProvider() == t.placeholder
+	return unset || ctx == nil
+}
+
+// start begins the span of a call. The span is nil if the call gets none.
+func (t *tracer) start(ctx context.Context, op *operation, keys ...string) (context.Context, trace.Span) {
+	if t.skips(ctx) {
+		return ctx, nil
+	}
+	ctx, span := t.spans.Start(ctx, op.name, op.options...)
+	if t.keys && span.IsRecording() {
+		span.SetAttributes(semconv.DBQueryText(queryText(op, keys)))
+	}
+	return ctx, span
+}
+
+func queryText(op *operation, keys []string) string {
+	words := []string{op.name}
+	for _, key := range keys[:min(len(keys), maxKeys)] {
+		words = append(words, kvstore.QuoteKey(key))
+	}
+	if len(keys) > maxKeys {
+		words = append(words, "...")
+	}
+	return strings.Join(words, " ")
+}
+
+// setBatchSize leaves a call of one key alone, which the conventions do not count as a batch.
+func setBatchSize(span trace.Span, keys int) {
+	if span != nil && keys != 1 {
+		span.SetAttributes(semconv.DBOperationBatchSize(keys))
+	}
+}
+
+// end ends a span, which may be nil or have ended, with the result of its call.
+func end(span trace.Span, result *error) {
+	if span == nil {
+		return
+	}
+	if err := *result; isFailure(err) && span.IsRecording() {
+		name, description := classify(err)
+		span.SetAttributes(semconv.ErrorTypeKey.String(name))
+		span.SetStatus(codes.Error, description)
+	}
+	span.End()
+}
+
+func isFailure(err error) bool {
+	if conflict, ok := errors.AsType[*kvstore.ConflictError](err); ok {
+		return !conflict.Refused
+	}
+	return err != nil && !errors.Is(err, kvstore.ErrNotFound)
+}
+
+// errorTypes are the values of the attribute error.type. The first that matches counts.
+var errorTypes = []struct {
+	name string
+	kind error
+}{
+	{"canceled", context.Canceled},
+	{"timeout", context.DeadlineExceeded},
+	{"unavailable", kvstore.ErrUnavailable},
+	{"partial", kvstore.ErrPartial},
+	{"overloaded", kvstore.ErrOverloaded},
+	{"conflict", kvstore.ErrConflict},
+	{"too_many_siblings", kvstore.ErrTooManySiblings},
+	{"wrong_type", kvstore.ErrWrongType},
+	{"overflow", kvstore.ErrOverflow},
+	{"key_too_large", kvstore.ErrKeyTooLarge},
+	{"value_too_large", kvstore.ErrValueTooLarge},
+	{"join_refused", kvstore.ErrJoinRefused},
+	{"not_ready", kvstore.ErrNotReady},
+	{"clock_skew", kvstore.ErrClockSkew},
+	{"no_space", kvstore.ErrNoSpace},
+	{"read_only", kvstore.ErrReadOnly},
+	{"data_loss", kvstore.ErrDataLoss},
+	{"corrupt", kvstore.ErrCorrupt},
+	{"incompatible", kvstore.ErrIncompatible},
+	{"closed", kvstore.ErrClosed},
+	{"denied", bridge.ErrDenied},
+	{"invalid", kvstore.ErrInvalid},
+}
+
+// classify describes an error in constant words. One of an Update's function is of no known kind.
+func classify(err error) (name, description string) {
+	for _, t := range errorTypes {
+		if errors.Is(err, t.kind) {
+			return t.name, t.kind.Error()
+		}
+	}
+	return semconv.ErrorTypeOther.Value.AsString(), ""
+}
