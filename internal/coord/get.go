@@ -10,6 +10,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/room"
@@ -339,6 +340,60 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, disk bool) (got 
 	}
 	if own, err := c.store.Read(bytesOf(key)); err == nil {
 		take(own)
+	}
+	return got, ok
+}
+
+// levelIn is the level at which a call for the key must be made: the one asked for, or Quorum if
+// that is higher and the session has no room for the key. s may be nil.
+func (c *Coordinator) levelIn(s *session.Session, key string, level Level) Level {
+	v := c.cluster.View()
+	if s.HasRoom(key) || v == nil {
+		return level
+	}
+	owners := len(v.Ring.Owners(v.Partition(bytesOf(key))))
+	if need, err := level.Required(owners); err == nil && need < replica.Majority(owners) && level != EachQuorum {
+		return Quorum
+	}
+	return level
+}
+
+// getInSession reads at the level, and then at higher ones while the answer lacks what the
+// context's session has seen.
+func (c *Coordinator) getInSession(ctx context.Context, key string, level Level) (Found, error) {
+	s := session.Of(ctx)
+	if s == nil {
+		return c.get(ctx, key, level)
+	}
+	for _, l := range [...]Level{c.levelIn(s, key, level), Quorum, All} {
+		got, err := c.get(ctx, key, l)
+		if err != nil || got.purgedUpTo > 0 && s.Max(key).Stamp <= got.purgedUpTo { // what it saw was deleted
+			return got, err
+		}
+		set, err := got.Set()
+		if version := (vclock.Version{Past: set.History}); err != nil {
+			return Found{}, err
+		} else if s.Covered(key, version) {
+			s.Note(key, version)
+			return got, nil
+		}
+	}
+	f := Failure{Op: OpGet, Key: key, Level: level}
+	return Found{}, f.Because(fmt.Errorf("%w: no owner that answered has what the session has seen", errs.Unavailable))
+}
+
+// Peek is a Get that never waits. It is ok if the level needs only this node's copy, and that
+// is in memory. Siblings are left to Get, since merging them may take long.
+func (c *Coordinator) Peek(key string, level Level) (got Found, ok bool) {
+	if c.mustReadElsewhere() {
+		return Found{}, false
+	}
+	if got, ok = c.getFromMemory(context.Background(), key, level); ok && got.Causal {
+		set, err := got.Set()
+		ok = err == nil && len(set.Siblings) <= 1
+	}
+	if ok {
+		c.Counts.Gets.Add(1)
 	}
 	return got, ok
 }

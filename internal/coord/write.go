@@ -1,0 +1,231 @@
+package coord
+
+import (
+	"context"
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord/session"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// A Write is a put, a delete or an update on its way, here or forwarded by another node.
+type Write struct {
+	Op, Key string
+	Value   []byte
+	Options
+	// A Causal write supersedes Seen and nothing else.
+	Causal bool
+	// A Mutation makes the value, of the counter, set or map that the key holds. With StrictType an empty
+	// value that a plain put has stored is of the wrong type, and does not count as none.
+	Mutation   *crdt.Mutation
+	StrictType bool
+	// Reports says that the caller is given the value that the Mutation has made.
+	Reports bool
+	// Step is nil but for an Update of the Redis protocol.
+	Step *Step
+
+	above vclock.Dot // it must be stamped above this
+
+	plainWrite
+
+	// Of a causal write.
+	sole  bool           // a value that Seen does not cover is a Conflict
+	base  replica.Record // what was read for a Mutation
+	from  string         // the address of the node that forwarded it, or ""
+	stuck func()         // if not nil it is called when the owner that has the write hangs
+}
+
+func (w *Write) failure() Failure {
+	return Failure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.tried, sloppy: w.Sloppy}
+}
+
+// Put carries out a put or a delete and gives its version.
+func (c *Coordinator) Put(ctx context.Context, w *Write) (vclock.Version, error) {
+	c.count(w)
+	return c.put(ctx, w)
+}
+
+func (c *Coordinator) count(w *Write) {
+	if w.Op == OpPut {
+		c.Counts.Puts.Add(1)
+	} else {
+		c.Counts.Deletes.Add(1)
+	}
+}
+
+func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version, err error) {
+	s := session.Of(ctx)
+	if w.Level = c.levelIn(s, w.Key, w.Level); s != nil && defences.SessionFloor {
+		w.above = s.Max(w.Key)
+	}
+	switch path := c.pathOf(w); {
+	case path == ballotPath:
+		version, err = c.putStrong(ctx, *w)
+	case path == causalPath:
+		version, err = c.putCausal(ctx, *w)
+	case !w.tried && c.mustWriteElsewhere():
+		var out result
+		out, err = c.handOver(ctx, *w)
+		version = out.version
+	default:
+		version, err = c.putPlain(ctx, w)
+	}
+	if err != nil {
+		if !declined(err) {
+			c.Counts.FailedWrites.Add(1)
+		}
+		return vclock.Version{}, err
+	}
+	s.Note(w.Key, version)
+	return version, nil
+}
+
+// declined reports whether a write has ended because its condition does not hold, which is no failure.
+func declined(err error) bool {
+	conflict, ok := err.(*Conflict)
+	return ok && !conflict.Unknown || err == errs.NotFound
+}
+
+// stamp issues a stamp, unless other nodes would refuse it or the deadline has passed. The time is
+// read last: the process may stand still anywhere before (rule: not-late).
+func (c *Coordinator) stamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
+	if err := c.cluster.CheckStamps(); err != nil {
+		return 0, err
+	}
+	stamp, err := c.store.Clock.Next(ctx, above, deadline)
+	if err == nil && run.Since(deadline) > 0 && defences.Expiry {
+		return 0, errs.Timeout
+	}
+	return stamp, err
+}
+
+// expiry is the deadline of a value that is stamped now. It reads the clock only if it must.
+func (c *Coordinator) expiry(o *Options) int64 {
+	if o.TTL == 0 {
+		return o.Expires
+	}
+	return o.Deadline(c.cluster.AgreedTime())
+}
+
+// A path is how a write is ordered with the others of its key.
+type path uint8
+
+const (
+	// plainPath supersedes whatever was stamped before it: put.go.
+	plainPath path = iota
+	// causalPath supersedes what its author has seen: causal.go.
+	causalPath
+	// ballotPath is one step in the key's order, by Paxos: propose.go.
+	ballotPath
+)
+
+// pathFor is the one place that chooses the path of a write. ballots says that the cluster's format has
+// them, and owners is how many the key has.
+func pathFor(w *Write, ballots bool, owners int) path {
+	mayPropose := ballots && !w.Sloppy && w.Level.Majority(owners)
+	switch {
+	case w.Level == Strong:
+		return ballotPath
+	case w.Op != OpUpdate && w.Causal:
+		return causalPath
+	case w.Op != OpUpdate:
+		return plainPath
+	case !mayPropose:
+		return causalPath
+	case w.Mutation != nil, w.Step != nil:
+		// A causal change carries the whole value, and would bring back a counter that a delete had missed.
+		return ballotPath
+	case w.Causal: // the node's resolver wants to see concurrent values
+		return causalPath
+	}
+	return ballotPath
+}
+
+// pathOf is pathFor in the present epoch.
+func (c *Coordinator) pathOf(w *Write) path {
+	v := c.cluster.View()
+	if v == nil || w.Op != OpUpdate { // a put or a delete does not depend on it
+		return pathFor(w, false, 0)
+	}
+	return pathFor(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
+}
+
+// Options are all that the caller of a write has said besides its key and value. They travel as one
+// value, from the caller to the node that carries the write out, so that none is dropped on the way.
+type Options struct {
+	Level   Level
+	TTL     time.Duration // 0 is for ever
+	Expires int64         // in Unix milliseconds; if not 0 it takes the place of TTL
+	Sloppy  bool
+	// Replaces says that the caller gave Seen: what a causal write supersedes.
+	Replaces bool
+	Seen     vclock.Version
+
+	// Messages carry the rest by AppendMore, without looking into it.
+
+	// IfAbsent and IfUnchanged are conditions. The version of the second is Seen.
+	IfAbsent, IfUnchanged bool
+	// KeepTTL keeps the deadline of the value that is replaced. Touch keeps all but the deadline.
+	KeepTTL, Touch bool
+}
+
+// Deadline is when a value expires that is written now, in Unix milliseconds; 0 is never.
+func (o *Options) Deadline(now time.Time) int64 {
+	if o.Expires != 0 || o.TTL == 0 {
+		return o.Expires
+	}
+	return now.Add(o.TTL).UnixMilli()
+}
+
+// Conditional reports whether the write depends on what the key holds.
+func (o *Options) Conditional() bool { return o.IfAbsent || o.IfUnchanged || o.Touch }
+
+func (o *Options) moreFlags() [4]*bool {
+	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
+}
+
+// HasMore reports whether AppendMore has anything to add.
+func (o *Options) HasMore() bool { return o.Conditional() || o.KeepTTL }
+
+// AppendMore encodes the options that version 0.2.0 does not have.
+//
+//	flags 1 | version as text, with IfUnchanged
+func (o *Options) AppendMore(b []byte) []byte {
+	var flags byte
+	for i, set := range o.moreFlags() {
+		if *set {
+			flags |= 1 << i
+		}
+	}
+	b = append(b, flags)
+	if o.IfUnchanged {
+		text, _ := o.Seen.MarshalText() // it never fails
+		b = append(b, text...)
+	}
+	return b
+}
+
+var errNewerOption = errs.Invalidf("the write has an option that this node does not know; upgrade the node")
+
+// DecodeMore is the reverse. It refuses what it does not know, since that would change the meaning.
+func (o *Options) DecodeMore(b []byte) error {
+	all := o.moreFlags()
+	if len(b) == 0 || b[0] == 0 || b[0]>>len(all) != 0 {
+		return errNewerOption
+	}
+	for i, flag := range all {
+		*flag = b[0]>>i&1 == 1
+	}
+	if o.IfUnchanged {
+		return o.Seen.UnmarshalText(b[1:])
+	}
+	if len(b) > 1 {
+		return errNewerOption
+	}
+	return nil
+}
