@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -58,6 +59,19 @@ type reading struct {
 
 	horizons []replica.FloorRun // nil unless they were asked for, and told
 	fromCopy bool               // told with them: it runs on a backup
+}
+
+// An estimate says how far a clock is ahead of the local one, give or take within.
+type estimate struct{ offset, within time.Duration }
+
+func (e estimate) compare(other estimate) int {
+	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.within, other.within))
+}
+
+// nearestTo moves an offset that was agreed before only as far as the estimate demands. A reading that
+// spans a pause is off by up to half of it, and would otherwise take the place of a precise one.
+func (e estimate) nearestTo(agreed time.Duration) time.Duration {
+	return min(max(agreed, e.offset-e.within), e.offset+e.within)
 }
 
 // ClockWrong reports whether this node's wall clock is far from most others.
@@ -200,10 +214,11 @@ func (c *clocks) expireLocked() {
 func (c *clocks) judgeLocked() (confirmed bool) {
 	c.expireLocked()
 	wall, now, bound := c.life.Clock(), run.Now(), c.life.MaxClockOffset
-	offsets, closeThen, closeNow := make([]time.Duration, 1, len(c.mu.readings)+1), 1, 1 // the local clock counts too
+	offsets := make([]estimate, 1, len(c.mu.readings)+1) // The local clock counts too.
+	closeThen, closeNow := 1, 1
 	for _, r := range c.mu.readings {
 		offset := r.wall.Add(now.Sub(r.at)).Sub(wall)
-		offsets = append(offsets, offset)
+		offsets = append(offsets, estimate{offset, r.within})
 		if r.apart <= bound {
 			closeThen++
 		}
@@ -211,12 +226,15 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 			closeNow++
 		}
 	}
-	slices.Sort(offsets)
+	slices.SortFunc(offsets, estimate.compare)
 	median, majority := offsets[len(offsets)/2], replica.Majority(len(offsets))
-	agree := slices.DeleteFunc(offsets, func(d time.Duration) bool { return (d - median).Abs() > bound })
-	offset := median
-	if agreed := c.agreed.Load(); agreed != nil && len(agree) < majority {
+	agree := slices.DeleteFunc(offsets, func(e estimate) bool { return (e.offset - median.offset).Abs() > bound })
+	offset := median.offset
+	if agreed := c.agreed.Load(); agreed != nil {
 		offset = agreed.Time.Add(now.Sub(agreed.At)).Sub(wall)
+		if len(agree) >= majority {
+			offset = median.nearestTo(offset)
+		}
 	}
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
@@ -230,7 +248,7 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 	case closeNow >= enough:
 		c.agreed.Store(&clock.SharedTime{Time: wall.Round(0), At: now})
 	case len(agree) >= enough:
-		c.agreed.Store(&clock.SharedTime{Time: wall.Add(median).Round(0), At: now})
+		c.agreed.Store(&clock.SharedTime{Time: wall.Add(offset).Round(0), At: now})
 	}
 	c.shareLocked(wall, closeNow >= majority)
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumLocked())

@@ -279,3 +279,28 @@ func TestSimConditionNeedsItsSession(t *testing.T) {
 		require.ErrorIs(t, err, kvstore.ErrUnavailable)
 	})
 }
+
+// TestCallsAtAllSeeWritesAtOne: a write at One and a read at All intersect, also if the read is part of a call
+// that takes a ballot.
+func TestCallsAtAllSeeWritesAtOne(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read = kvstore.One }}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		awaitWhole(c)
+		for i := range 12 {
+			writer, reader := i%3, (i+1)%3
+			count, text := fmt.Sprint("count", i), fmt.Sprint("text", i)
+			c.Partition([]int{writer})
+			require.NoError(t, db(c, writer).Counter(count).Add(ctx, 1, kvstore.One))
+			put(t, db(c, writer), text, "1", kvstore.One)
+			c.Heal()
+
+			sum, err := db(c, reader).Counter(count).AddAndGet(ctx, 1, kvstore.All)
+			require.NoError(t, err)
+			require.EqualValues(t, 2, sum)
+			it, err := db(c, reader).Update(ctx, text, increment, kvstore.All)
+			require.NoError(t, err)
+			require.Equal(t, "2", string(it.Value))
+			c.Settle()
+		}
+	})
+}

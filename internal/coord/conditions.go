@@ -94,6 +94,16 @@ func (c *Coordinator) bringSession(ctx context.Context, w *Write) error {
 	return nil
 }
 
+// gatherFromAll lets a call at All see what a read at All would, such as a write at One. A ballot asks only a
+// majority, so a read brings there what any owner holds.
+func (c *Coordinator) gatherFromAll(ctx context.Context, w *Write) error {
+	if w.Level != All {
+		return nil
+	}
+	_, err := c.Read(ctx, w.Key, All)
+	return err
+}
+
 // checkCondition gives why the condition of a write does not hold, or nil.
 func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	switch {

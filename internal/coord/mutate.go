@@ -49,6 +49,9 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 		c.probeFirstOwner(w.Key)
 		w.base, err = c.ReadBase(ctx, w.Key, &w.Options)
 	}
+	if err == nil && proposes && w.Reports {
+		err = c.gatherFromAll(ctx, w)
+	}
 	switch {
 	case err != nil:
 		return made, err

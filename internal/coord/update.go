@@ -84,6 +84,9 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 			return Updated{}, u.failure.Because(kindOf(err))
 		}
 	}
+	if err := c.gatherFromAll(ctx, w); err != nil {
+		return Updated{}, asPartOf(OpUpdate, err)
+	}
 	out, err := u.run()
 	switch {
 	case err != nil:

@@ -260,6 +260,7 @@ func rollBack(s *sim, h *harm) func() {
 		s.platform.destroy(s.Cluster, i)
 		successor := s.startBeside(i, h)
 		for began := s.Now(); !s.stuck && s.Node(successor).DB().Health(s.T.Context()) != nil; time.Sleep(100*time.Millisecond + 13) {
+			s.supervise()
 			if s.Now()-began > 5*time.Minute {
 				s.giveUp("the rollback hangs")
 			}
