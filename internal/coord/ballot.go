@@ -51,15 +51,17 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	if err := c.chooseVoters(ctx, b, f, deadline); err != nil {
 		return paxos.Found{}, err
 	}
-	call, prepare := c.reads.Get(), b.Prepare
-	prepare.Hold = min(b.Hold+heldTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxHold)
+	call := c.reads.Get()
 	if call == nil {
 		return paxos.Found{}, f.Because(errTooManyReads)
 	}
+	prepare := b.Prepare
+	prepare.Hold = min(b.Hold+heldTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxHold)
 	call.prepare, call.asksAll = &prepare, b.asksAll
 	out := call.read(ctx, b.view, b.targets, b.need, false, f, run.Now(), deadline)
 	set, err := out.Set()
-	if out.Verdict == replica.Done && err == nil && !out.dispute {
+	promised := out.Verdict == replica.Done && err == nil && !out.dispute
+	if promised {
 		holders := holdersNeeded(b.targets, Quorum, b.need, out.settled)
 		return paxos.Found{Ballot: b.Ballot, Set: set, Horizon: out.purgedUpTo, Chosen: c.isChosen(b.targets, holders, &out)}, nil
 	}
@@ -126,11 +128,11 @@ func (c *Coordinator) chooseVoters(ctx context.Context, b *ballot, f *Failure, d
 
 // unlessNewerEpoch gives why a phase has failed, or nil if it may succeed in the next epoch.
 func (c *Coordinator) unlessNewerEpoch(ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict) error {
-	if epoch = max(epoch, c.store.Place().Number); epoch > b.view.Number {
-		return c.cluster.AwaitEpoch(ctx, epoch, deadline)
+	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
+		return c.cluster.AwaitEpoch(ctx, newest, deadline)
 	}
 	for _, r := range f.Replicas {
-		if r.Err == errs.Stale || r.Err == errs.Behind { // it is entering one, or has promised a horizon
+		if r.Err == errs.Stale || r.Err == errs.Behind { // The owner is entering an epoch, or has promised a horizon.
 			return nil
 		}
 	}
@@ -139,8 +141,9 @@ func (c *Coordinator) unlessNewerEpoch(ctx context.Context, b *ballot, f *Failur
 
 // outbidUnless gives the error of the call f if err or its deadline has ended it, and else errOutbid.
 func (c *Coordinator) outbidUnless(ctx context.Context, f *Failure, deadline time.Time, err error) error {
-	if err == nil && (ctx.Err() != nil || !run.Now().Before(deadline)) {
-		f.Cause, err = errOutbid, WaitError(ctx, replica.Pending)
+	if err == nil && !hasTime(ctx, deadline) {
+		f.Cause = errOutbid
+		err = WaitError(ctx, replica.Pending)
 	}
 	if err != nil {
 		return f.Because(err)

@@ -34,7 +34,8 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 	if w.Op == OpDelete && !w.Replaces {
 		got, err := c.ReadBase(ctx, w.Key, &w.Options)
 		set, bad := got.Set()
-		if err = cmp.Or(err, bad); err != nil || !got.Found() {
+		err = cmp.Or(err, bad)
+		if err != nil || !got.Found() {
 			return vclock.Version{}, asPartOf(OpDelete, err)
 		}
 		w.Seen = vclock.Version{Past: set.History}
@@ -72,7 +73,8 @@ func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (result, error)
 		if failed != errAllRefused {
 			return out, failed
 		}
-		if epoch = max(epoch, c.store.Place().Number); epoch <= v.Number {
+		epoch = max(epoch, c.store.Place().Number)
+		if epoch <= v.Number {
 			return result{}, f.Because(cmp.Or(c.cluster.CheckStamps(), errs.Partial))
 		}
 		v, err = c.catchUp(ctx, epoch, deadline)
@@ -119,7 +121,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		return result{}, err
 	}
 	w.above = vclock.Dot{}
-	shadowed := false // the last attempt was
+	shadowed := false // A plain write has hidden the last attempt.
 	for attempt := 0; ; attempt++ {
 		call := c.writes.Get() // first, so that an overloaded node stores nothing
 		if call == nil {
@@ -142,7 +144,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		f.Unknown = true // until enough others have it too
 		call.ownOpen = c.store.Ballots.Doubts(step.mark, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
 		beside, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
-		if err == errOutbid || (err == nil && w.ordered(v) && c.metBallot(w.Key, &step, beside)) {
+		votedBesideBallot := err == nil && w.ordered(v) && c.metBallot(w.Key, &step, beside)
+		if err == errOutbid || votedBesideBallot {
 			out, again, err := c.settleCausal(ctx, &w, &step, deadline)
 			if err != nil || !again {
 				return out, err
@@ -151,7 +154,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 				return result{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row", errs.Timeout, MaxAttempts))
 			}
 			w.Seen, w.base = step.version, out.Record
-			w.above, shadowed = out.Dot, false
+			w.above = out.Dot
+			shadowed = false
 			continue
 		}
 		if err != nil {
@@ -159,10 +163,12 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		}
 		held, err := replica.Join(step.record, beside)
 		set, bad := held.Set()
-		switch err = cmp.Or(err, bad); {
+		err = cmp.Or(err, bad)
+		visible := set.Floor.Less(step.dot)
+		switch {
 		case err != nil:
 			return result{}, f.Because(err)
-		case set.Floor.Less(step.dot) || !defences.Restamp:
+		case visible || !defences.Restamp:
 			if w.Mutation != nil {
 				held = step.record // the others may hold the next change already
 			}
@@ -178,7 +184,9 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		// A plain write that this node had not heard of hides this one. The next attempt goes
 		// above it and supersedes the first (rule: not-shadowed).
 		c.Counts.Restamps.Add(1)
-		w.Seen, w.above, w.base, shadowed = step.version, set.Max(), held, true
+		w.Seen, w.base = step.version, held
+		w.above = set.Max()
+		shadowed = true
 	}
 }
 
@@ -234,11 +242,13 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 	c.awaitSeal(ctx, v, w, deadline) // before the lock, so that writes wait side by side
 	unlock := func() {}
 	if defences.KeyLocks {
-		if unlock, err = c.applying.Lock(ctx, w.Key, deadline); err != nil {
+		unlock, err = c.applying.Lock(ctx, w.Key, deadline)
+		if err != nil {
 			return step, err
 		}
 	}
-	if step, err = c.nextCausal(ctx, v, w, deadline); err != nil {
+	step, err = c.nextCausal(ctx, v, w, deadline)
+	if err != nil {
 		unlock()
 		return step, err
 	}
@@ -251,15 +261,18 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 		unlock() // not before the log has answered, which may be after the caller has left
 		synced <- cmp.Or(err, errs.FromStatus(local.Answers[0].Status))
 	}
-	if c.store.Take(local) != store.Handled {
+	verdict := c.store.Take(local)
+	if verdict != store.Handled {
 		unlock()
 		_ = c.store.AwaitOpen(ctx, deadline) // so that the next attempt is in the new epoch
 		return step, refusal{errs.Stale}
 	}
-	switch failed, err := run.Wait(ctx, deadline, synced); {
-	case err == nil && (failed == nil || failed != errs.Behind && !defences.SyncFirst):
+	failed, err := run.Wait(ctx, deadline, synced)
+	ignoresFailure := failed != errs.Behind && !defences.SyncFirst
+	switch {
+	case err == nil && (failed == nil || ignoresFailure):
 		return step, nil
-	case err != nil || errs.Status(failed) == replica.Uncertain: // such a log takes nothing more
+	case err != nil || errs.Status(failed) == replica.Uncertain: // The log may have the record, and takes nothing more.
 		f.Unknown = true
 		return step, cmp.Or(err, failed)
 	default:
@@ -272,8 +285,12 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 func (c *Coordinator) stillValid(v *cluster.View, p int, step *causalStep) bool {
 	h := c.store.Horizons.At(p)
 	late := (step.dot.Stamp <= h.Promised || h.Recorded != step.horizon) && defences.Late
-	return !late && (!step.tookOver || h.Promised == step.horizon) &&
-		step.dot.Actor == c.store.Self.CausalActor() && v.Number == c.store.Place().Number
+	takeOverLapsed := step.tookOver && h.Promised != step.horizon
+	if late || takeOverLapsed {
+		return false
+	}
+	sameActor := step.dot.Actor == c.store.Self.CausalActor()
+	return sameActor && v.Number == c.store.Place().Number
 }
 
 // nextCausal makes the record of a causal write from the local copy. The key is locked.
@@ -299,18 +316,21 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 		return c.nextMutation(ctx, v, w, set, step, deadline)
 	}
 	now, seen := c.cluster.AgreedTime(), w.Seen
-	if w.sole && slices.ContainsFunc(paxos.WithoutSeen(set, seen).Siblings, func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.Expired(s, now) }) {
+	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.Expired(s, now) }
+	if w.sole && slices.ContainsFunc(paxos.WithoutSeen(set, seen).Siblings, unseen) {
 		return step, &Conflict{Key: w.Key, Held: replica.FromSet(set)}
 	}
-	if step.dot, err = c.causalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline); err != nil {
+	step.dot, err = c.causalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
+	if err != nil {
 		return step, err
 	}
 	if !defences.KeepUnseen {
 		seen = vclock.Version{Past: set.History}
 	}
 	value := vclock.Sibling{Dot: step.dot, Tombstone: w.Op == OpDelete, Deadline: c.expiry(&w.Options), Value: w.Value}
-	slowest := run.Earlier(now, vclock.StampTime(step.dot.Stamp)).Add(-c.life.MaxClockOffset) // of all members
-	if set, step.version, err = siblings.Replace(set, seen, value, now, slowest); err == nil {
+	slowestClock := run.Earlier(now, vclock.StampTime(step.dot.Stamp)).Add(-c.life.MaxClockOffset)
+	set, step.version, err = siblings.Replace(set, seen, value, now, slowestClock)
+	if err == nil {
 		step.record = replica.FromSet(set)
 	}
 	return step, err
@@ -343,11 +363,12 @@ func (c *Coordinator) readOwn(ctx context.Context, key string, deadline time.Tim
 	}
 	var own store.Copy
 	read := make(chan error, 1)
-	if !c.store.Go(func() {
+	started := c.store.Go(func() {
 		var err error
 		own, err = c.store.Read(bytesOf(key))
 		read <- err
-	}) {
+	})
+	if !started {
 		read <- errs.Overloaded
 	}
 	if failed, err := run.Wait(ctx, deadline, read); err != nil || failed != nil {
@@ -379,9 +400,11 @@ func (c *Coordinator) metBallot(key string, step *causalStep, beside replica.Rec
 // If one of them has superseded it already, again says that it must be made anew above the result.
 func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalStep, deadline time.Time) (made result, again bool, err error) {
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
-	call.failure.Unknown, call.above, call.alone = true, step.dot.Stamp, true
+	call.failure.Unknown = true
+	call.above = step.dot.Stamp
+	call.alone = true
 	own, err := step.record.Set()
-	if w.Mutation != nil { // the cluster has begun to take ballots just now, and the change must not count twice
+	if w.Mutation != nil { // The cluster has begun to take ballots just now, and the change must not count twice.
 		err = errOvertaken
 	}
 	if err != nil {

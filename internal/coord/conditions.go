@@ -46,7 +46,11 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 // seemsRefused reports whether the condition of a put or a delete does not hold for this node's copy.
 func (c *Coordinator) seemsRefused(w *Write) (refused bool) {
 	key, v := []byte(w.Key), c.cluster.View()
-	if !(w.IfAbsent || w.IfUnchanged) || v == nil || !v.Owned.Has(v.Partition(key)) {
+	if !w.IfAbsent && !w.IfUnchanged {
+		return false
+	}
+	hasCopy := v != nil && v.Owned.Has(v.Partition(key))
+	if !hasCopy {
 		return false
 	}
 	c.store.Peek(key, func(own store.Copy) {
@@ -73,7 +77,7 @@ func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
 	now := c.cluster.AgreedTime()
 	err = checkCondition(w, set, siblings.Alive(set, now))
 	switch {
-	case siblings.AllExpired(set, now): // just now
+	case siblings.AllExpired(set, now): // The value has expired since the read, so a ballot must decide.
 		return nil
 	case err == errs.Conflict:
 		return &Conflict{Key: w.Key, Level: Strong, Held: got.Record}
@@ -125,10 +129,11 @@ func unchanged(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 		return v.Max().IsZero()
 	}
 	newest := paxos.Shown(set.Siblings[0])
+	mayNameSeal := len(v.Past.V) > 0 && v.Max().Strong()
 	switch {
 	case len(alive) == 0 && !newest.Tombstone:
 		return false
-	case set.IsPlain() && (len(v.Past.V) == 0 || !v.Max().Strong()): // else v may name a seal of the value
+	case set.IsPlain() && !mayNameSeal:
 		return v.Max() == newest.Dot
 	}
 	unseen := func(s vclock.Sibling) bool { return !v.Contains(s.Dot) }
@@ -143,8 +148,9 @@ func decidePut(w *Write, set vclock.Set, now time.Time) decision {
 	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.Deadline(now)}}
 	switch {
 	case w.Touch:
-		// It keeps the version, so that a causal delete of what was read before goes for it too.
-		value.Dot, value.Value, value.Causal = alive[0].Dot, alive[0].Value, staysCausal(set, alive)
+		// A Touch keeps the version, so that a causal delete of what was read before goes for it too.
+		value.Dot, value.Value = alive[0].Dot, alive[0].Value
+		value.Causal = staysCausal(set, alive)
 		if len(alive) > 1 {
 			state, _ := siblings.MergeStates(alive) // checkCondition has seen to that
 			value.Value = state.Append(nil)
@@ -173,7 +179,8 @@ func staysCausal(set vclock.Set, alive []vclock.Sibling) bool {
 	return !set.IsPlain() && isMergeable(alive)
 }
 
-// settle ends a read that has not found a firm majority. It has seen a record with the stamp above.
+// settle ends a read that has not found a firm majority by taking a ballot. That ballot goes above the stamp of
+// the record that the read has seen.
 func (c *Coordinator) settle(ctx context.Context, key string, level Level, above uint64, deadline time.Time) (Found, error) {
 	if level != Strong {
 		level = Quorum // the read has had its answers

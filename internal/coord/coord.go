@@ -112,5 +112,10 @@ func (c *Coordinator) catchUp(ctx context.Context, epoch uint64, deadline time.T
 	return c.cluster.Finishing()
 }
 
+// hasTime reports whether a call may go on: its context has not ended, and its deadline has not come.
+func hasTime(ctx context.Context, deadline time.Time) bool {
+	return ctx.Err() == nil && run.Now().Before(deadline)
+}
+
 // bytesOf views a key's bytes. They must not be modified.
 func bytesOf(key string) []byte { return unsafe.Slice(unsafe.StringData(key), len(key)) }

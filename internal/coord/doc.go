@@ -1,17 +1,22 @@
 // Package coord carries out one call of a caller at the owners of its keys. It deals in
 // records and versions; the root package makes items of them. DESIGN.md and BALLOTS.md have the reasons.
 //
-//	which way       path.go chooses plain, causal or ballot for every write
-//	reads           get.go, readstep.go, readcall.go, writeback.go, dispute.go, session.go
-//	scans           scan*.go
-//	plain writes    put.go, plain.go, writecall.go, tally.go, usage.go, ahead.go; writestep.go has their states
-//	causal writes   causal*.go, update_causal.go
-//	strong calls    conditions.go, update.go, mutate.go, redis.go; mixed.go for causal writes that meet a ballot
-//	ballots         propose.go is one call, line.go those of a key, round.go, phase.go and ballot.go one ballot;
-//	                roundstep.go has its states
-//	many keys       getmany.go, putmany.go
-//	by another node forward*.go
-//	who is enough   level.go, targets.go, joint.go
+//	reads           get.go, readcall.go, writeback.go; readstep.go has their decisions
+//	writes          write.go chooses the plain, causal or ballot path for each
+//	plain writes    plain.go, writecall.go, tally.go; ../paxos/write.go has their states
+//	causal writes   causal.go, update_causal.go
+//	strong calls    conditions.go, update.go; mutate.go for counters, sets and maps
+//	ballots         propose.go is one call in its key's line, round.go the calls that share a ballot, and
+//	                ballot.go its messages; ../paxos/round.go has the states
+//	many keys       getmany.go, putmany.go, shares.go, scan.go, scan_pages.go
+//	by another node forward.go
+//	who is enough   level.go, targets.go
+//	errors          failure.go
+//
+// A plain Put that meets an Update waits at the owners while the Update's ballot holds the key. Stamped above
+// that ballot, it then replaces the Update's value. Stamped below it, it meets objections, and finds out by
+// a read whether the Update has seen it. If so the Put has taken effect, and if not it is stamped again.
+// An Update that a Put has overtaken runs again on the Put's value.
 //
 // Rules:
 //   - Answers count only within one epoch; a call that meets a newer one goes on in it.

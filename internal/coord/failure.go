@@ -63,8 +63,9 @@ func (e *Failure) Error() string {
 	default:
 		fmt.Fprintf(&b, "%v: scan behind %s at %v: ", e.Kind, group.Quote(e.Key), level)
 	}
+	mayBeStored := e.Unknown && !e.reads()
 	switch {
-	case e.Required == 0 && (len(e.Replicas) > 0 || e.Unknown && !e.reads()):
+	case e.Required == 0 && (len(e.Replicas) > 0 || mayBeStored):
 		b.WriteString("handed to another member, no usable answer came")
 	case e.Required == 0:
 		b.WriteString("over before anything was sent")
@@ -121,7 +122,9 @@ func (e Failure) Because(cause error) error {
 // sharedRefusal is the kind of error that every failed replica gave, if there is one. Damaged
 // copies are a loss only if there are no others, as there may be in another data centre.
 func (e *Failure) sharedRefusal() error {
-	if len(e.Replicas) > 0 && !e.Level.local() && !slices.ContainsFunc(e.Replicas, func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }) {
+	undamaged := func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }
+	allDamaged := len(e.Replicas) > 0 && !slices.ContainsFunc(e.Replicas, undamaged)
+	if allDamaged && !e.Level.local() {
 		return errs.DataLoss
 	}
 	for _, kind := range []error{errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.NoSpace, errs.ReadOnly, errs.Invalid} {

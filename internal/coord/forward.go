@@ -30,6 +30,7 @@ var errAllRefused = errors.New("no member coordinates the call")
 func (c *Coordinator) mustReadElsewhere() bool {
 	return c.cluster.CheckWallClock() != nil && defences.HandOver
 }
+
 func (c *Coordinator) mustWriteElsewhere() bool {
 	return c.cluster.CheckStamps() != nil && defences.HandOver
 }
@@ -85,8 +86,9 @@ func (c *Coordinator) delegate(ctx context.Context, v *cluster.View, candidates 
 		default:
 			out, err = c.forward(ctx, v, t.Node, w, &epoch, deadline)
 		}
-		no, ok := err.(refusal)
-		if !ok || w.Causal && !t.Down && !defences.NextOwner {
+		no, isRefusal := err.(refusal)
+		staysAnyway := w.Causal && !t.Down && !defences.NextOwner
+		if !isRefusal || staysAnyway {
 			return out, epoch, err
 		}
 		f.Replicas = append(f.Replicas, ReplicaError{Node: t.ID, Err: no.error, Took: run.Since(began)})
@@ -96,8 +98,19 @@ func (c *Coordinator) delegate(ctx context.Context, v *cluster.View, candidates 
 
 // request is w as a message. writeOf is the reverse.
 func (w *Write) request() *replica.ForwardRequest {
-	q := &replica.ForwardRequest{Level: uint8(w.Level), Get: w.Op == OpGet, Tombstone: w.Op == OpDelete, Sole: w.sole, Sloppy: w.Sloppy, TTL: w.TTL, Seen: w.Seen, Value: w.Value}
-	if q.Key, q.Plain = bytesOf(w.Key), !w.Causal && !q.Get; q.Plain {
+	q := &replica.ForwardRequest{
+		Level:     uint8(w.Level),
+		Get:       w.Op == OpGet,
+		Plain:     w.Op != OpGet && !w.Causal,
+		Tombstone: w.Op == OpDelete,
+		Sole:      w.sole,
+		Sloppy:    w.Sloppy,
+		TTL:       w.TTL,
+		Seen:      w.Seen,
+		Value:     w.Value,
+	}
+	q.Key = bytesOf(w.Key)
+	if q.Plain {
 		q.Seen = vclock.Version{Own: w.above}
 	}
 	if w.Mutation != nil {
@@ -109,7 +122,9 @@ func (w *Write) request() *replica.ForwardRequest {
 // forward has another member coordinate w, and raises *epoch to that of its answer.
 func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time) (result, error) {
 	f, q := w.failure(), w.request()
-	q.To, q.Epoch, q.Stamp = to.UID, v.Number, c.store.Clock.Sent()
+	q.To = to.UID
+	q.Epoch = v.Number
+	q.Stamp = c.store.Clock.Sent()
 	if w.Expires != 0 { // the message has only a duration
 		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.AgreedTime()), 1)
 	}
@@ -120,17 +135,21 @@ func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.
 	c.Counts.Forwards.Add(1)
 	a, err := c.awaitForward(ctx, to, c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline), w.stuck)
 	*epoch = max(*epoch, a.Epoch)
+	// A read whose answer was lost may go to another member, if there is time.
+	mustEnd := a.Unsure && (!f.reads() || a.Err == errs.Timeout)
 	switch {
-	case err != nil, a.Unsure && (!f.reads() || a.Err == errs.Timeout):
-		f.Unknown, f.Replicas = !f.reads(), []ReplicaError{{Node: to.ID, Err: cmp.Or(a.Err, errs.NoAnswer)}}
+	case err != nil, mustEnd:
+		f.Unknown = !f.reads()
+		f.Replicas = []ReplicaError{{Node: to.ID, Err: cmp.Or(a.Err, errs.NoAnswer)}}
 		return result{}, f.Because(cmp.Or(err, a.Err))
-	case a.Err == errs.Timeout: // before it was sent
+	case a.Err == errs.Timeout: // The time was over before the call was sent.
 		return result{}, f.Because(a.Err)
 	case a.Err != nil:
 		return result{}, refusal{a.Err}
 	}
 	p, err := replica.DecodeForwardReply(a.Body)
-	if f.Unknown = !f.reads() && (err != nil || p.Unknown); err != nil {
+	f.Unknown = !f.reads() && (err != nil || p.Unknown)
+	if err != nil {
 		return result{}, f.Because(err)
 	}
 	_ = c.store.Clock.ObserveRecord(&p.Held) // it is true even if too far ahead, and not stored here
@@ -163,7 +182,9 @@ func faultError(p *replica.ForwardReply, f *Failure, node string) error {
 	if p.Fault == replica.FaultConflict {
 		return &Conflict{Key: f.Key, Held: p.Held, Unknown: f.Unknown}
 	}
-	f.Required, f.Received, f.Alive = int(p.Required), int(p.Received), int(p.Alive)
+	f.Required = int(p.Required)
+	f.Received = int(p.Received)
+	f.Alive = int(p.Alive)
 	kind := errs.FromFault(p.Fault)
 	told := fmt.Errorf("%w, says %s: %s", kind, node, p.Text)
 	switch {
@@ -201,21 +222,28 @@ func writeOf(q *replica.ForwardRequest) (w Write, err error) {
 func (c *Coordinator) serveForward(r cluster.Request) {
 	q, malformed := replica.DecodeForward(bytes.Clone(r.Body))
 	w, err := writeOf(&q)
+	err = cmp.Or(malformed, err)
+	w.from = r.From
 	var v *cluster.View
-	if w.from, err = r.From, cmp.Or(malformed, err); w.Causal {
+	if w.Causal {
 		v = r.AdmitKey(err, &q.Request)
 	} else {
 		v = r.Admit(err, q.To, q.Epoch, q.Stamp)
 	}
 	r.Deadline = c.sendersDeadline(q.Stamp, r.Deadline)
 	switch {
-	case v == nil:
+	case v == nil: // The request was not admitted, and has its answer.
 	case !c.cluster.Ready():
 		r.Answer(replica.NotReady)
 	case c.cluster.CheckStamps() != nil, c.store.Clock.ObserveRecord(&q.Base) != nil:
 		r.Answer(replica.ClockSkew)
-	case q.Stamp != 0 && c.cluster.Expired(r.Deadline), !c.forwarded.Run(func() { c.coordinateFor(r, v, &w) }):
+	case q.Stamp != 0 && c.cluster.Expired(r.Deadline):
 		r.Answer(replica.Overloaded)
+	default:
+		started := c.forwarded.Run(func() { c.coordinateFor(r, v, &w) })
+		if !started {
+			r.Answer(replica.Overloaded)
+		}
 	}
 }
 
@@ -253,15 +281,21 @@ func (c *Coordinator) coordinateFor(r cluster.Request, v *cluster.View, w *Write
 
 func (c *Coordinator) answerForward(r cluster.Request, out result, err error) {
 	p := replica.ForwardReply{Reply: c.store.Head(replica.OK), Version: out.version, Held: out.Record}
-	if p.Dot.Stamp = out.purgedUpTo; err != nil {
+	p.Dot.Stamp = out.purgedUpTo
+	if err != nil {
 		p.Fault, p.Text = errs.Fault(err), err.Error()
 	}
 	switch e := err.(type) {
 	case nil, refusal:
 	case *Conflict:
-		p.Fault, p.Text, p.Unknown, p.Held = replica.FaultConflict, "", e.Unknown, e.Held
+		p.Fault, p.Text = replica.FaultConflict, ""
+		p.Unknown = e.Unknown
+		p.Held = e.Held
 	case *Failure:
-		p.Unknown, p.Required, p.Received, p.Alive = e.Unknown, uint8(e.Required), uint8(e.Received), uint8(e.Alive)
+		p.Unknown = e.Unknown
+		p.Required = uint8(e.Required)
+		p.Received = uint8(e.Received)
+		p.Alive = uint8(e.Alive)
 	default:
 		p.Unknown = !errs.NotApplied(err)
 	}

@@ -114,7 +114,8 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 	if got, ok := c.getFromMemory(ctx, key, level); ok && ctx.Err() == nil {
 		return got, nil
 	}
-	r, token, start := reading{failure: Failure{Op: OpGet, Key: key, Level: level}}, ring.Token(key), run.Now()
+	r := reading{failure: Failure{Op: OpGet, Key: key, Level: level}}
+	token, start := ring.Token(key), run.Now()
 	c.store.Prefetch(token)
 	f := &r.failure
 	var err error
@@ -137,7 +138,8 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 		if failed != nil {
 			return Found{}, failed
 		}
-		if f.Required == 1 && targets[0].Local() && level != Strong {
+		ownCopySuffices := f.Required == 1 && targets[0].Local() && level != Strong
+		if ownCopySuffices {
 			if got, ok := c.getLocal(ctx, key, len(targets) == 1 && ctx.Done() == nil); ok {
 				return got, nil
 			}
@@ -156,7 +158,7 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 			return c.settle(ctx, key, level, out.Dot.Stamp, r.deadline)
 		}
 		epoch := max(out.epoch, c.store.Place().Number)
-		if err != nil && epoch > v.Number && run.Now().Before(r.deadline) && ctx.Err() == nil {
+		if err != nil && epoch > v.Number && hasTime(ctx, r.deadline) {
 			err = c.cluster.AwaitEpoch(ctx, epoch, r.deadline)
 		}
 	}
@@ -165,12 +167,15 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 
 // ask is one attempt.
 func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time) readResult {
-	call.shunned, call.overlooksFloors = r.witnesses.shunned(targets, need), r.doubt == overlookedFloors
+	call.shunned = r.witnesses.shunned(targets, need)
+	call.overlooksFloors = r.doubt == overlookedFloors
 	until := r.deadline
-	if r.doubt == askedOthers { // they may hang, and the read can do without them
-		call.shunned, until = append(call.shunned, r.doubted.shunned(targets, need)...), run.Earlier(until, run.Now().Add(patienceFor(targets)))
+	if r.doubt == askedOthers { // The others may hang, and the read can do without them.
+		call.shunned = append(call.shunned, r.doubted.shunned(targets, need)...)
+		until = run.Earlier(until, run.Now().Add(patienceFor(targets)))
 	}
-	return call.read(ctx, v, targets, need, !r.whole && len(targets) <= replica.MaxDigests, &r.failure, start, until)
+	digests := !r.whole && len(targets) <= replica.MaxDigests
+	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
 }
 
 // follow decides what comes after an attempt, and does that unless it ends the read.
@@ -210,14 +215,17 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 	case stepWhole:
 		r.whole = true
 	case stepOthers:
-		r.doubt, r.doubted, r.whole = askedOthers, uidsOf(targets, out.open), true
+		r.doubt = askedOthers
+		r.doubted = uidsOf(targets, out.open)
+		r.whole = true
 	case stepOverlookFloors:
 		r.doubt, err = overlookedFloors, run.Ended(ctx)
 	case stepLook:
 		err = r.pause(ctx, facts.agreed)
 	case stepBallot:
 		err = nil
-		if out.Verdict == replica.Done && f.Level != Quorum && f.Level != Strong { // or the ballot's majority may miss a part
+		// The read may have found a part at owners outside the ballot's majority, so it brings that to them first.
+		if out.Verdict == replica.Done && f.Level != Quorum && f.Level != Strong {
 			out.unsettled = true
 			_, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
 		}
@@ -235,8 +243,9 @@ func (r *reading) noteOverwritten(ctx context.Context, targets []cluster.Target,
 		r.doubt, r.doubted = askedOthers, uidsOf(targets, ^(out.holders|among(targets, out.objectors)))
 		_ = run.Pause(ctx, time.Millisecond) // the context is judged below
 	}
-	r.overwritten, r.lastOverwritten = r.overwritten+1, out.Dot
-	if ctx.Err() == nil && run.Now().Before(r.deadline) {
+	r.overwritten++
+	r.lastOverwritten = out.Dot
+	if hasTime(ctx, r.deadline) {
 		return nil
 	}
 	r.failure.Cause = errOverwritten
@@ -257,8 +266,15 @@ func (r *reading) pause(ctx context.Context, agreed bool) error {
 
 // factsOf sums up an attempt, and notes the witnesses of a disputed value.
 func (c *Coordinator) factsOf(r *reading, targets []cluster.Target, need, holders replica.Need, out *readResult) (facts readFacts, err error) {
-	facts = readFacts{strong: r.failure.Level == Strong, lacksRoom: out.lacksRoom > 0, enough: out.Verdict == replica.Done,
-		unclear: out.unclear && defences.Digests, agreed: out.agreed && out.open != 0, looks: r.looks, doubt: r.doubt}
+	facts = readFacts{
+		strong:    r.failure.Level == Strong,
+		lacksRoom: out.lacksRoom > 0,
+		enough:    out.Verdict == replica.Done,
+		unclear:   out.unclear && defences.Digests,
+		agreed:    out.agreed && out.open != 0,
+		looks:     r.looks,
+		doubt:     r.doubt,
+	}
 	if !facts.enough {
 		return facts, nil
 	}
@@ -266,14 +282,18 @@ func (c *Coordinator) factsOf(r *reading, targets []cluster.Target, need, holder
 		c.Counts.DigestMisses.Add(1)
 		return facts, nil
 	}
-	facts.spans = out.spans && out.purgedUpTo > r.recorded && !holders.None() && c.store.Place().Strong()
+	atMajority := !holders.None()
+	newHorizon := out.purgedUpTo > r.recorded
+	facts.spans = out.spans && newHorizon && atMajority && c.store.Place().Strong()
 	if out.dispute && !facts.spans {
 		facts.disputed, err = r.witnesses.add(targets, out.holders, holders, &r.failure)
 		r.whole = true
 	}
-	facts.needsFirm = facts.strong || !holders.None() && (out.open != 0 || paxos.Proposed(&out.Record))
+	mayLoseToBallot := atMajority && (out.open != 0 || paxos.Proposed(&out.Record))
+	facts.needsFirm = facts.strong || mayLoseToBallot
 	if facts.needsFirm {
-		facts.chosen, facts.others = c.isChosen(targets, holders, out), need.Possible(out.open|unresponsive(targets), len(targets))
+		facts.chosen = c.isChosen(targets, holders, out)
+		facts.others = need.Possible(out.open|unresponsive(targets), len(targets))
 	}
 	if facts.strong && (out.Causal || out.Deadline != 0) {
 		set, bad := out.Set()
@@ -301,7 +321,8 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 		return Found{}, false
 	}
 	v := c.cluster.View()
-	if enough := level == One || level == LocalOne || level == Quorum && v.Alone(); !enough || v.Move != nil || !v.Owned.Has(v.Partition(bytesOf(key))) {
+	oneCopySuffices := level == One || level == LocalOne || (level == Quorum && v.Alone())
+	if !oneCopySuffices || v.Move != nil || !v.Owned.Has(v.Partition(bytesOf(key))) {
 		return Found{}, false
 	}
 	return c.getLocal(ctx, key, false)
@@ -335,7 +356,8 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, disk bool) (got 
 			got = found(own.Record, own.Horizon.Stamp)
 		}
 	}
-	if c.store.Peek(bytesOf(key), take) || !disk {
+	inMemory := c.store.Peek(bytesOf(key), take)
+	if inMemory || !disk {
 		return got, ok
 	}
 	if own, err := c.store.Read(bytesOf(key)); err == nil {
@@ -367,13 +389,16 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 	}
 	for _, l := range [...]Level{c.levelIn(s, key, level), Quorum, All} {
 		got, err := c.get(ctx, key, l)
-		if err != nil || got.purgedUpTo > 0 && s.Max(key).Stamp <= got.purgedUpTo { // what it saw was deleted
+		seenIsPurged := got.purgedUpTo > 0 && s.Max(key).Stamp <= got.purgedUpTo
+		if err != nil || seenIsPurged {
 			return got, err
 		}
 		set, err := got.Set()
-		if version := (vclock.Version{Past: set.History}); err != nil {
+		if err != nil {
 			return Found{}, err
-		} else if s.Covered(key, version) {
+		}
+		version := vclock.Version{Past: set.History}
+		if s.Covered(key, version) {
 			s.Note(key, version)
 			return got, nil
 		}
@@ -382,13 +407,14 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 	return Found{}, f.Because(fmt.Errorf("%w: no owner that answered has what the session has seen", errs.Unavailable))
 }
 
-// Peek is a Get that never waits. It is ok if the level needs only this node's copy, and that
+// Peek is a Get that never waits, for callers in another process. It is ok if the level needs only this node's copy, and that
 // is in memory. Siblings are left to Get, since merging them may take long.
 func (c *Coordinator) Peek(key string, level Level) (got Found, ok bool) {
 	if c.mustReadElsewhere() {
 		return Found{}, false
 	}
-	if got, ok = c.getFromMemory(context.Background(), key, level); ok && got.Causal {
+	got, ok = c.getFromMemory(context.Background(), key, level)
+	if ok && got.Causal {
 		set, err := got.Set()
 		ok = err == nil && len(set.Siblings) <= 1
 	}

@@ -24,14 +24,18 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, f
 	}
 	c.Counts.FailedGets.Add(uint64(len(keys) - len(todo)))
 	got := make([]Found, len(keys))
-	if level != Strong && session.Of(ctx) == nil && len(todo) > 1 && !c.mustReadElsewhere() && !c.Stranded(level) {
+	oneByOne := level == Strong || session.Of(ctx) != nil || len(todo) <= 1
+	if !oneByOne && !c.mustReadElsewhere() && !c.Stranded(level) {
 		todo = c.getTogether(ctx, keys, level, todo, got)
 	}
 	claim := room.Of(ctx)
 	run.Each(OneByOne, todo, func(i int) {
 		if claim.Short() {
 			failed[i] = room.ErrFull
-		} else if got[i], failed[i] = c.getInSession(ctx, keys[i], level); failed[i] != nil && !claim.Short() {
+			return
+		}
+		got[i], failed[i] = c.getInSession(ctx, keys[i], level)
+		if failed[i] != nil && !claim.Short() {
 			c.Counts.FailedGets.Add(1)
 		}
 	})
@@ -49,6 +53,14 @@ type keyRead struct {
 }
 
 func (k *keyRead) pending() bool { return k.Verdict() == replica.Pending }
+
+// needsNoRepair reports whether enough owners have given the same answer, and hold its record if it has one.
+func (k *keyRead) needsNoRepair() bool {
+	if k.Verdict() != replica.Done || !k.Agreed() {
+		return false
+	}
+	return !k.Joined().Found() || k.holders.Met(k.HolderSet())
+}
 
 // askNext adds the key, the n-th of its call, to the share of its next owner if that has room.
 func (k *keyRead) askNext(n int, all *shares) {
@@ -72,7 +84,8 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 	for _, i := range todo {
 		p := v.Partition(bytesOf(keys[i]))
 		targets, need, err := choose(v, p, &Failure{Op: OpGet, Level: level}, nil)
-		if err != nil || len(need.Groups) > 0 && !v.Moving(p) {
+		countsByCentre := len(need.Groups) > 0 && !v.Moving(p)
+		if err != nil || countsByCentre {
 			left = append(left, i)
 			continue
 		}
@@ -88,7 +101,7 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 		return todo
 	}
 	for _, k := range reads {
-		if k.Verdict() == replica.Done && k.Agreed() && (!k.Joined().Found() || k.holders.Met(k.HolderSet())) {
+		if k.needsNoRepair() {
 			got[k.index] = found(k.Joined(), 0)
 		} else {
 			left = append(left, k.index)
@@ -109,21 +122,17 @@ func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first s
 	c.sendShares(v, replica.OpReadMany, first, answered, deadline)
 	spareAt, silent := run.Now().Add(first.patience()), slices.Clone(first)
 	for outstanding := len(first); outstanding > 0 && slices.ContainsFunc(reads, (*keyRead).pending); {
-		if s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered); err == nil {
+		s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered)
+		if err == nil {
 			outstanding--
 			silent = slices.DeleteFunc(silent, func(other *share) bool { return other == s })
-			if n := s.room(); !room.Take(ctx, n) || slices.ContainsFunc(s.reply.Answers, leftOut) && room.Of(ctx).Hurried() {
-				return max(n, 1)
-			}
-			for n, at := range s.slots {
-				if s.failed.err != nil || s.reply.Answers[n].Status != replica.OK || c.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) != nil {
-					reads[at.key].Fail(at.target)
-				} else {
-					reads[at.key].Answer(at.target, s.reply.Answers[n].Record)
-				}
+			lacksRoom = c.countShare(ctx, s, reads)
+			if lacksRoom > 0 {
+				return lacksRoom
 			}
 			continue
-		} else if ctx.Err() != nil || !spareAt.Before(deadline) {
+		}
+		if ctx.Err() != nil || !spareAt.Before(deadline) {
 			return 0
 		}
 		for _, s := range silent {
@@ -138,6 +147,25 @@ func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first s
 		c.Counts.SpareReads.Add(uint64(len(spares)))
 		c.sendShares(v, replica.OpReadMany, spares, answered, deadline)
 		outstanding, spareAt = outstanding+len(spares), run.Now().Add(spares.patience())
+	}
+	return 0
+}
+
+// countShare counts an owner's answer for each key of its share. If the caller has no room for the values it
+// counts nothing, and gives their size.
+func (c *Coordinator) countShare(ctx context.Context, s *share, reads []*keyRead) (lacksRoom int) {
+	size := s.room()
+	fits := room.Take(ctx, size)
+	if !fits || (slices.ContainsFunc(s.reply.Answers, leftOut) && room.Of(ctx).Hurried()) {
+		return max(size, 1)
+	}
+	for n, at := range s.slots {
+		answered := s.failed.err == nil && s.reply.Answers[n].Status == replica.OK
+		if answered && c.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) == nil {
+			reads[at.key].Answer(at.target, s.reply.Answers[n].Record)
+		} else {
+			reads[at.key].Fail(at.target)
+		}
 	}
 	return 0
 }

@@ -85,7 +85,8 @@ func (c Level) groups(targets []cluster.Target, owners uint64) (groups []replica
 	}
 	var centres []string
 	for i, t := range targets {
-		if owners>>i&1 == 0 || c.local() && !t.Near {
+		tooFar := c.local() && !t.Near
+		if owners>>i&1 == 0 || tooFar {
 			continue
 		}
 		if !slices.Contains(centres, t.Centre) {
@@ -93,7 +94,8 @@ func (c Level) groups(targets []cluster.Target, owners uint64) (groups []replica
 		}
 		g := &groups[slices.Index(centres, t.Centre)]
 		g.Of |= 1 << i
-		if g.Count = 1; c != LocalOne {
+		g.Count = 1
+		if c != LocalOne {
 			g.Count = replica.Majority(bits.OnesCount64(g.Of))
 		}
 	}
@@ -106,7 +108,10 @@ func (c Level) groups(targets []cluster.Target, owners uint64) (groups []replica
 // Majority reports whether the level needs a majority of so many owners, or more. One is no such
 // level even if there is a single owner.
 func (c Level) Majority(owners int) bool {
-	return c == Quorum || c == All || c == EachQuorum || c == Strong || c > AtLeast+1 && int(c-AtLeast) >= replica.Majority(owners)
+	if c > AtLeast+1 {
+		return int(c-AtLeast) >= replica.Majority(owners)
+	}
+	return c == Quorum || c == All || c == EachQuorum || c == Strong
 }
 
 // local reports whether only owners in the own data centre count.

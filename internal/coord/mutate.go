@@ -42,7 +42,8 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 	w.Level = c.levelIn(s, w.Key, w.Level)
 	proposes := c.pathOf(w) == ballotPath
 	// A ballot reads a majority. A read before it brings there what the session or a higher level has seen.
-	if !proposes || s != nil || c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1 {
+	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
+	if !proposes || s != nil || readsMore {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline)
 		defer cancel()
@@ -97,14 +98,16 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 			return issue(f, above), nil, nil
 		})
 		// An expired value has to be superseded, or a node with a slower clock could still build on it.
-		if err != nil || next.Tombstone && !siblings.AllExpired(f.Set, now) {
+		removesNothing := next.Tombstone && !siblings.AllExpired(f.Set, now)
+		if err != nil || removesNothing {
 			return decision{answer: err}, nil
 		}
 		next.Dot = vclock.Dot{}
 		return decision{write: &paxos.Value{Sibling: next, Causal: true}}, nil
 	}
 	out, err := call.run()
-	if err = cmp.Or(err, out.answer); err != nil {
+	err = cmp.Or(err, out.answer)
+	if err != nil {
 		return replica.Record{}, err
 	}
 	if out.wrote == nil {
@@ -123,7 +126,9 @@ func leavesItem(m *crdt.Mutation) bool {
 // sequence, as package crdt requires, and states that were changed apart are siblings until the next
 // change merges them.
 func (c *Coordinator) MutateCausal(ctx context.Context, w Write, base replica.Record) (replica.Record, error) {
-	w.Op, w.Causal, w.base = OpUpdate, true, base
+	w.Op = OpUpdate
+	w.Causal = true
+	w.base = base
 	if set, err := base.Set(); err == nil && w.StrictType && isEmptyPut(set, c.cluster.AgreedTime()) {
 		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed) // the message has no room for StrictType
 	}
@@ -150,7 +155,8 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 		read, err = replica.Join(read, deletes)
 	}
 	base, bad := read.Set()
-	if err = cmp.Or(err, bad); err != nil {
+	err = cmp.Or(err, bad)
+	if err != nil {
 		return step, errs.Invalidf("what was read of key %s: %v", group.Quote(w.Key), err)
 	}
 	set := vclock.Join(own, base)
@@ -174,7 +180,8 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 // without a value gives a tombstone, since an empty value would never expire. issue gives the change
 // a dot above a stamp, and may tell which actors have ended: see endedActors.
 func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)) (vclock.Sibling, error) {
-	key, m, alive := w.Key, w.Mutation, siblings.Alive(set, now)
+	key, m := w.Key, w.Mutation
+	alive := siblings.Alive(set, now)
 	before, err := siblings.MergeStates(alive)
 	if w.StrictType && isEmptyPut(set, now) {
 		err = crdt.ErrMalformed
@@ -195,7 +202,9 @@ func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue fun
 	}
 	value := after.Append(nil)
 	// What two sides have made too large together may still be made smaller.
-	if n := len(value); n > store.MaxValueBytes || n > c.cfg.MaxValueBytes && n > len(before.Append(nil)) {
+	n := len(value)
+	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > len(before.Append(nil))
+	if growsBeyondLimit || n > store.MaxValueBytes {
 		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", errs.ValueTooLarge, after.Kind(), n, c.cfg.MaxValueBytes)
 	}
 	next := vclock.Sibling{Dot: dot, Value: value, Deadline: siblings.LastDeadline(alive)}

@@ -16,9 +16,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A plainWrite is what a plain write carries from one attempt to the next. writeFacts.next decides what it does.
+// A plainWrite is what a plain write carries from one attempt to the next. paxos.WriteFacts.Next decides what it does.
 type plainWrite struct {
-	state   writeState
+	state   paxos.WriteState
 	tried   bool // owners may have it already
 	remakes int
 
@@ -46,12 +46,12 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		if err != nil {
 			return none, f.Because(err)
 		}
-		if w.state == inquiring {
+		if w.state == paxos.Inquiring {
 			step, failed := c.inquire(ctx, w, &f)
 			if failed != nil {
 				return none, failed
 			}
-			if step.ends() {
+			if step.Ends() {
 				return c.endPlain(ctx, w, step, &f, deadline)
 			}
 			c.takeStep(w, step)
@@ -63,11 +63,11 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		}
 		step := c.afterSend(w, &out, v.Number, out.epoch > v.Number)
 		switch {
-		case step == writeFail:
+		case step == paxos.WriteFail:
 			return none, f.Because(WaitError(ctx, out.Verdict))
-		case step.ends():
+		case step.Ends():
 			return c.endPlain(ctx, w, step, &f, deadline)
-		case step == writeFollowEpoch:
+		case step == paxos.WriteFollowEpoch:
 			v, err = c.catchUp(ctx, out.epoch, deadline)
 		default:
 			v, err = c.cluster.Finishing()
@@ -95,7 +95,7 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 		return out, f.Because(errTooManyWrites)
 	}
 	switch {
-	case w.state == tracing: // Every objection is to be told.
+	case w.state == paxos.Tracing: // Every objection is to be told.
 		heard = 0
 	case store.StandingOf(w.sent.Dot) == store.Final:
 		heard = math.MaxUint64
@@ -113,20 +113,20 @@ func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Tar
 }
 
 // afterSend decides what follows an attempt in an epoch, alone or in a batch, and prepares the next attempt.
-func (c *Coordinator) afterSend(w *Write, out *writeResult, epoch uint64, newerEpoch bool) writeStep {
+func (c *Coordinator) afterSend(w *Write, out *writeResult, epoch uint64, newerEpoch bool) paxos.WriteStep {
 	w.usage = out.usage
 	facts := w.facts()
-	facts.verdict, facts.newerEpoch = out.Verdict, newerEpoch
-	facts.outbid, facts.ballotAbove = out.outbid, out.ballotAbove
-	facts.inOrder, facts.inDoubt = out.inOrder, out.inDoubt
+	facts.Verdict, facts.NewerEpoch = out.Verdict, newerEpoch
+	facts.Outbid, facts.BallotAbove = out.outbid, out.ballotAbove
+	facts.InOrder, facts.InDoubt = out.inOrder, out.inDoubt
 
-	step := facts.next()
+	step := facts.Next()
 	switch step {
-	case writeRestamp:
+	case paxos.WriteRestamp:
 		c.restamp(w, out.newer, out.heard, epoch)
-	case writeResend:
+	case paxos.WriteResend:
 		w.noteHeard(out.heard, epoch)
-	case writeInquire:
+	case paxos.WriteInquire:
 		w.metBallot = w.metBallot || out.outbid || out.ballotAbove
 	}
 	c.takeStep(w, step)
@@ -135,57 +135,57 @@ func (c *Coordinator) afterSend(w *Write, out *writeResult, epoch uint64, newerE
 
 // inquire reads the key, to find out what has become of a write that a ballot has outbid, or that a silent owner
 // may have. If it were simply stamped again, the release of a lock could remove the next holder too.
-func (c *Coordinator) inquire(ctx context.Context, w *Write, f *Failure) (writeStep, error) {
+func (c *Coordinator) inquire(ctx context.Context, w *Write, f *Failure) (paxos.WriteStep, error) {
 	f.Unknown = true
 	got, err := c.Read(ctx, w.Key, Quorum)
 	if err != nil {
-		return writeFail, f.Because(kindOf(err))
+		return paxos.WriteFail, f.Because(kindOf(err))
 	}
 	w.held, err = got.Set()
 	if err != nil {
-		return writeFail, f.Because(err)
+		return paxos.WriteFail, f.Because(err)
 	}
 	facts := w.facts()
-	facts.covered = w.held.Contains(w.sent.Dot)
-	if facts.covered {
-		facts.fate = (&paxos.Found{Set: w.held}).FateOfPlain(w.sent.Dot)
+	facts.Covered = w.held.Contains(w.sent.Dot)
+	if facts.Covered {
+		facts.Fate = (&paxos.Found{Set: w.held}).FateOfPlain(w.sent.Dot)
 	}
-	return facts.next(), nil
+	return facts.Next(), nil
 }
 
 // facts gives what the write knows from its attempts so far.
-func (w *plainWrite) facts() writeFacts {
-	facts := writeFacts{state: w.state, metBallot: w.metBallot, remakes: w.remakes}
+func (w *plainWrite) facts() paxos.WriteFacts {
+	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, Remakes: w.remakes}
 	if w.usage != nil {
-		facts.use = w.usage.verdict
+		facts.Use = w.usage.verdict
 	}
 	return facts
 }
 
 // takeStep puts a write into the state that a step leads to.
-func (c *Coordinator) takeStep(w *Write, step writeStep) {
+func (c *Coordinator) takeStep(w *Write, step paxos.WriteStep) {
 	switch step {
-	case writeResend, writeRestamp:
-		w.state = sending
-	case writeRemake:
-		w.state = sending
+	case paxos.WriteResend, paxos.WriteRestamp:
+		w.state = paxos.Sending
+	case paxos.WriteRemake:
+		w.state = paxos.Sending
 		w.remakes++
 		c.restamp(w, w.held.Max(), nil, w.heardIn)
-	case writeInquire:
-		w.state = inquiring
-	case writeTrace:
-		w.state = tracing
+	case paxos.WriteInquire:
+		w.state = paxos.Inquiring
+	case paxos.WriteTrace:
+		w.state = paxos.Tracing
 	}
 }
 
 // endPlain ends a call whose write has been acknowledged, or has met a ballot.
-func (c *Coordinator) endPlain(ctx context.Context, w *Write, step writeStep, f *Failure, deadline time.Time) (vclock.Version, error) {
+func (c *Coordinator) endPlain(ctx context.Context, w *Write, step paxos.WriteStep, f *Failure, deadline time.Time) (vclock.Version, error) {
 	switch step {
-	case writeAcknowledge:
+	case paxos.WriteAcknowledge:
 		return PlainVersion(w.sent.Dot), nil
-	case writeSpread:
+	case paxos.WriteSpread:
 		return PlainVersion(w.sent.Dot), c.spread(ctx, f, w.held, deadline)
-	case writePropose:
+	case paxos.WritePropose:
 		return c.proposePlain(ctx, w, f, deadline)
 	}
 	return vclock.Version{}, f.Because(errOvertaken)

@@ -209,7 +209,8 @@ func (c *strongCall) joinLocked() error {
 	case len(l.calls) > keylock.MaxWaiters:
 		return errLineFull
 	}
-	l.calls, c.line = append(l.calls, c), l
+	l.calls = append(l.calls, c)
+	c.line = l
 	return nil
 }
 
@@ -231,7 +232,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 		}
 	}
 	c.leave()
-	if c.ended { // just in time
+	if c.ended { // A round has ended the call just before it left.
 		return true, nil
 	}
 	c.failure.Cause = errTurn
@@ -265,15 +266,17 @@ func (c *strongCall) leaveLocked() (abandoned *round) {
 		return nil
 	}
 	r := l.round
-	if r != nil && c.decided == r && c.out.wrote != nil && !c.ended {
+	writeIsInRound := r != nil && c.decided == r && c.out.wrote != nil
+	if writeIsInRound && !c.ended {
 		if r.sent || r.insists {
 			c.failure.Unknown = true
-		} else { // its write must not be sent after the caller has been told that it was not
+		} else { // The write must not be sent after the caller has been told that it was not.
 			r.void = true
 		}
 	}
 	i := slices.Index(l.calls, c)
-	l.calls, c.line = slices.Delete(l.calls, i, i+1), nil
+	l.calls = slices.Delete(l.calls, i, i+1)
+	c.line = nil
 	c.proposal.Interrupt()
 	if len(l.calls) > 0 {
 		if l.holder == c {
@@ -282,7 +285,7 @@ func (c *strongCall) leaveLocked() (abandoned *round) {
 		return nil
 	}
 	delete(c.lines.byKey, l.key)
-	if l.holder == nil { // the phase sees to its round
+	if l.holder == nil { // A shared phase has the turn, and releases its round itself.
 		l.cancel()
 		return nil
 	}

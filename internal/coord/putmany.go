@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/session"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
 )
 
@@ -26,8 +27,10 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 		if w := &writes[i]; failed[i] == nil {
 			last[w.Key] = i
 			valid++
-			if _, ok := sequence[w.Key]; !ok && (c.pathOf(w) != plainPath || w.Sloppy || allSingly) {
-				sequence[w.Key], sequences = len(sequences), append(sequences, nil)
+			singly := allSingly || w.Sloppy || c.pathOf(w) != plainPath
+			if _, known := sequence[w.Key]; singly && !known {
+				sequence[w.Key] = len(sequences)
+				sequences = append(sequences, nil)
 			}
 		}
 	}
@@ -97,7 +100,9 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 	for _, i := range todo {
 		w, n := &writes[i], len(b.keys)
 		k := &b.keys[:n+1][n]
-		k.index, k.failure, k.answers = i, w.failure(), answers[n*owners:][:0:owners]
+		k.index = i
+		k.failure = w.failure()
+		k.answers = answers[n*owners:][:0:owners]
 		var need replica.Need
 		k.targets, need, err = choose(v, v.Partition(bytesOf(w.Key)), &k.failure, targets[n*owners:][:0:owners])
 		if err != nil {
@@ -134,10 +139,10 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets)
 		newerEpoch := k.decided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number
 		switch c.afterSend(w, &out, v.Number, newerEpoch) {
-		case writeFail:
+		case paxos.WriteFail:
 			fail(k.index, k.failure.Because(WaitError(ctx, out.Verdict)))
 			continue
-		case writeFollowEpoch:
+		case paxos.WriteFollowEpoch:
 			_ = c.cluster.AwaitEpoch(ctx, k.epoch, deadline) // If that fails, the next attempt says why.
 		}
 		left = append(left, k.index)
@@ -151,14 +156,21 @@ func (b *batch) awaitVerdicts(ctx context.Context, deadline time.Time) {
 	for {
 		var until time.Time
 		for n := range b.keys {
-			if k := &b.keys[n]; !k.decided(k.targets) && !k.outbid {
+			k := &b.keys[n]
+			open := !k.decided(k.targets)
+			if open && !k.outbid {
 				until = deadline
 				break
-			} else if k.refusedSoFar() || !k.decided(k.targets) || k.heedsBallots && (k.mayYetSucceed(k.targets) || k.mayYetTellUse(k.targets)) {
+			}
+			if open || k.worthAWait(k.targets) {
 				until = run.Earlier(deadline, run.Now().Add(patienceFor(k.targets)))
 			}
 		}
-		if until.IsZero() || !b.countNext(ctx, until) {
+		if until.IsZero() {
+			return
+		}
+		came := b.countNext(ctx, until)
+		if !came {
 			return
 		}
 	}
@@ -198,12 +210,17 @@ func (b *batch) keepHints(deadline time.Time) {
 			}
 		}
 	}
-	if b.outstanding == 0 || !b.life.Workers.Run(func() {
+	if b.outstanding == 0 {
+		keep()
+		return
+	}
+	started := b.life.Workers.Run(func() {
 		// The transport ends every request at the deadline, but a disk that hangs does not.
 		for b.countNext(b.life.Context(), deadline.Add(time.Second)) {
 		}
 		keep()
-	}) {
+	})
+	if !started {
 		keep()
 	}
 }

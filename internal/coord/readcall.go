@@ -82,40 +82,42 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	defer c.release()
 	c.sweeper.wake()
 	c.refs.Store(1)
-	first := len(targets)
-	c.op, c.joint, c.sentIn = replica.OpRead, v.Move != nil && v.Moving(v.Partition(bytesOf(f.Key))), v.Number
+	c.op = replica.OpRead
 	spareAfter := cluster.SpareAfter
 	if c.prepare != nil {
-		c.op, spareAfter = paxos.OpPrepare, spareVoterAfter
-	}
-	if !c.asksAll {
-		first = askedAtFirst(targets, need, c.joint, start)
+		c.op = paxos.OpPrepare
+		spareAfter = spareVoterAfter
 	}
 	if f.stranded {
 		c.op = replica.OpReadStranded
 	}
-	c.until, c.asks = deadline, replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: c.overlooksFloors}
-	c.key, c.targets, c.head = bytesOf(f.Key), append(c.targets[:0], targets...), c.head[:0]
-	q := replica.Request{Epoch: v.Number, Stamp: c.store.Clock.At(start), Key: c.key, Firm: f.Level == Strong, Repair: c.overlooksFloors}
-	for i, t := range targets { // the first owner gives the whole record, and so do spares
-		q.To, q.Digest = t.UID, digests && i > 0 && i < first
-		c.head = q.AppendRead(c.head)
-		if c.prepare != nil {
-			c.head = c.prepare.Append(c.head)
-		}
+	c.key = bytesOf(f.Key)
+	c.joint = v.Move != nil && v.Moving(v.Partition(c.key))
+	c.sentIn = v.Number
+	c.until = deadline
+	c.asks = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: c.overlooksFloors}
+
+	first := len(targets)
+	if !c.asksAll {
+		first = askedAtFirst(targets, need, c.joint, start)
 	}
+	c.targets = append(c.targets[:0], targets...)
+	c.encodeRequests(first, digests, f.Level == Strong, start)
+
 	c.mu.Lock()
-	c.state.Reset(need, len(targets))
-	c.caller, c.lacksRoom, c.open, c.promised = ctx, 0, 0, 0
-	c.start, c.spareAt = start, start.Add(spareAfter+cluster.LongestRoundTrip(targets[:first]))
-	c.waiting, c.deadline, c.first, c.asked, c.epoch, c.horizon = true, deadline, first, 0, 0, 0
-	c.answers, c.values = slices.Grow(c.answers[:0], len(targets))[:len(targets)], slices.Grow(c.values[:0], len(targets))[:len(targets)]
-	clear(c.answers)
+	c.resetLocked(need)
+	c.caller = ctx
+	c.first = first
+	c.start = start
+	c.spareAt = start.Add(spareAfter + cluster.LongestRoundTrip(targets[:first]))
+	c.deadline = deadline
+	c.waiting = true
 	c.mu.Unlock()
 
-	local := -1 // comes last, so that the others work meanwhile
+	local := -1 // This node is asked last, so that the others work meanwhile.
 	for range first {
-		if i := c.next(); i >= 0 && targets[i].Local() {
+		i := c.next()
+		if i >= 0 && targets[i].Local() {
 			local = i
 		} else {
 			c.ask(i)
@@ -131,20 +133,63 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		return readResult{lacksRoom: n}
 	}
 	s := &c.state
+	// If a spare has had its turn, then the silent owners are not merely waiting for theirs.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
-		c.noteSilentLocked(run.Now()) // a spare has had its turn, so they are not merely waiting for theirs
+		c.noteSilentLocked(run.Now())
 	}
-	out := readResult{unclear: !s.Settle(), Verdict: s.Verdict(), start: start, agreed: s.Agreed(), damaged: s.AllDamaged(), epoch: c.epoch}
-	out.holders, out.settled = s.HolderSet(), s.Joined().Dot.Stamp <= c.horizon
-	out.open, out.promised = c.open, c.promised
-	out.dispute, out.spans = s.Disputed() && defences.Disputed, s.SpansRound() && defences.SpannedRound
+	isClear := s.Settle()
+	out := readResult{
+		Verdict:  s.Verdict(),
+		start:    start,
+		holders:  s.HolderSet(),
+		open:     c.open,
+		promised: c.promised,
+		agreed:   s.Agreed(),
+		dispute:  s.Disputed() && defences.Disputed,
+		spans:    s.SpansRound() && defences.SpannedRound,
+		unclear:  !isClear,
+		damaged:  s.AllDamaged(),
+		settled:  s.Joined().Dot.Stamp <= c.horizon,
+		epoch:    c.epoch,
+	}
 	if out.Verdict != replica.Done {
-		f.Received, f.Replicas = s.Answered(), ReplicaErrors(targets[:c.asked], c.answers, start)
+		f.Received = s.Answered()
+		f.Replicas = ReplicaErrors(targets[:c.asked], c.answers, start)
 	}
 	joined, horizon := s.Joined(), s.Horizon()
 	c.mu.Unlock()
 	out.Found = found(joined, horizon)
 	return out
+}
+
+// encodeRequests puts one request for each target into head, all of the same size. With digests only the
+// first owner and the spares are asked for the whole record.
+func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time) {
+	q := replica.Request{Epoch: c.sentIn, Stamp: c.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.overlooksFloors}
+	c.head = c.head[:0]
+	for i := range c.targets {
+		q.To = c.targets[i].UID
+		q.Digest = digests && i > 0 && i < first
+		c.head = q.AppendRead(c.head)
+		if c.prepare != nil {
+			c.head = c.prepare.Append(c.head)
+		}
+	}
+}
+
+// resetLocked forgets the answers of the call's last use, and keeps their memory.
+func (c *readCall) resetLocked(need replica.Need) {
+	n := len(c.targets)
+	c.state.Reset(need, n)
+	c.lacksRoom = 0
+	c.asked = 0
+	c.epoch = 0
+	c.horizon = 0
+	c.open = 0
+	c.promised = 0
+	c.values = slices.Grow(c.values[:0], n)[:n]
+	c.answers = slices.Grow(c.answers[:0], n)[:n]
+	clear(c.answers)
 }
 
 // next claims the next target to ask, or returns -1.
@@ -161,7 +206,8 @@ func (c *readCall) next() int {
 // askMore asks the next target. During a move it asks all, since that one may be of the wrong side.
 func (c *readCall) askMore() {
 	for i := c.next(); i >= 0; i = c.next() {
-		if c.ask(i); !c.joint {
+		c.ask(i)
+		if !c.joint {
 			return
 		}
 	}
@@ -173,33 +219,55 @@ func (c *readCall) ask(i int) {
 		return
 	}
 	c.refs.Add(1)
-	if t, size := &c.targets[i], len(c.head)/len(c.targets); slices.Contains(c.shunned, t.UID) {
+	switch t := &c.targets[i]; {
+	case slices.Contains(c.shunned, t.UID):
 		c.note(i, store.Copy{}, 0, errDisputed)
-	} else if !t.Local() {
-		if err := t.Peer.Call(c.op, c.until, c.head[i*size:(i+1)*size], nil, c, uint64(i)); err != nil {
+	case !t.Local():
+		size := len(c.head) / len(c.targets)
+		err := t.Peer.Call(c.op, c.until, c.head[i*size:(i+1)*size], nil, c, uint64(i))
+		if err != nil {
 			c.note(i, store.Copy{}, 0, errs.FromSend(err))
 		}
-	} else if c.prepare != nil {
-		c.owner.Prepare(c.sentIn, *c.prepare, c.until, func(status replica.Status, held store.Copy, higher uint64) {
-			if status != replica.OK {
-				held.Horizon = paxos.Dot(higher)
-			}
-			c.note(i, held, c.store.Place().Number, errs.FromStatus(status))
-		})
-	} else if !c.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) }) && !c.store.Go(func() {
+	case c.prepare != nil:
+		c.prepareLocally(i)
+	default:
+		c.readLocally(i)
+	}
+}
+
+// prepareLocally asks this node, which is target i, for its promise.
+func (c *readCall) prepareLocally(i int) {
+	c.owner.Prepare(c.sentIn, *c.prepare, c.until, func(status replica.Status, held store.Copy, higher uint64) {
+		if status != replica.OK {
+			held.Horizon = paxos.Dot(higher)
+		}
+		c.note(i, held, c.store.Place().Number, errs.FromStatus(status))
+	})
+}
+
+// readLocally reads the copy of this node, which is target i. It leaves the disk to a worker.
+func (c *readCall) readLocally(i int) {
+	inMemory := c.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) })
+	if inMemory {
+		return
+	}
+	started := c.store.Go(func() {
 		own, err := c.store.Read(c.key)
 		c.note(i, own, c.store.Place().Number, err)
-	}) {
+	})
+	if !started {
 		c.note(i, store.Copy{}, 0, errs.Overloaded)
 	}
 }
 
 // Complete takes the answer of another node. It must not block.
 func (c *readCall) Complete(tag uint64, body []byte, err error) {
-	var p replica.Reply
 	if err != nil {
-		err = errs.FromCall(err)
-	} else if p, err = replica.DecodeReadReply(body); err == nil {
+		c.note(int(tag), store.Copy{}, 0, errs.FromCall(err))
+		return
+	}
+	p, err := replica.DecodeReadReply(body)
+	if err == nil {
 		c.cluster.Heard(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)
 	}
@@ -215,14 +283,18 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 		err = cmp.Or(c.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	if held.Any() && (!c.targets[i].Local() || held.OpenTo(&c.asks)) { // as another owner tells it
+	// Another owner has left out the doubts that the request does not ask for. Those of this node go here.
+	if held.Any() && (!c.targets[i].Local() || held.OpenTo(&c.asks)) {
 		c.open |= 1 << i
 	}
 	if err == errs.Superseded {
 		c.promised = max(c.promised, held.Horizon.Stamp)
 	}
 	took := run.Since(c.start)
-	if c.answers[i] = (Answer{true, err, took}); err == nil && i < c.first && (c.prepare == nil || took < spareVoterAfter+c.targets[i].RoundTrip()) {
+	c.answers[i] = Answer{true, err, took}
+	// The time says nothing of an owner that was asked late, or at which a prepare has waited for its turn.
+	waitedForTurn := c.prepare != nil && took >= spareVoterAfter+c.targets[i].RoundTrip()
+	if err == nil && i < c.first && !waitedForTurn {
 		c.targets[i].NoteRead(c.start.Add(took), took)
 	}
 	switch {
@@ -233,7 +305,8 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	case err == nil && held.Found():
 		c.values[i] = append(c.values[i][:0], held.Value...)
 		held.Value = c.values[i]
-		if c.state.Answer(i, held.Record); !c.targets[i].Incoming {
+		c.state.Answer(i, held.Record)
+		if !c.targets[i].Incoming {
 			c.horizon = max(c.horizon, held.Horizon.Stamp)
 		}
 	case err == nil:
@@ -304,6 +377,10 @@ func (c *readCall) release() {
 	if c.refs.Add(-1) != 0 {
 		return
 	}
-	c.key, c.shunned, c.prepare, c.asksAll, c.overlooksFloors = nil, nil, nil, false, false
+	c.key = nil
+	c.shunned = nil
+	c.prepare = nil
+	c.asksAll = false
+	c.overlooksFloors = false
 	c.reads.Put(c)
 }

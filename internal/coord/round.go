@@ -127,7 +127,9 @@ func (p *phase) boarding() []*strongCall {
 	defer p.lines.Unlock()
 	calls := p.line.calls
 	n := min(len(calls), 1)
-	for n < min(len(calls), paxos.MaxBatch) && !calls[0].alone && !calls[n].alone && calls[n].hold == firstHold {
+	// A call with a longer hold has a slow function, which would keep the others waiting.
+	mayBoard := func(c *strongCall) bool { return !calls[0].alone && !c.alone && c.hold == firstHold }
+	for n < min(len(calls), paxos.MaxBatch) && mayBoard(calls[n]) {
 		n++
 	}
 	for _, c := range calls[:n] {
@@ -147,35 +149,12 @@ func (p *phase) beginRound(r *round) error {
 		return nil
 	}
 	p.chooseBallot(r)
-	p.Counts.Ballots.Add(1)
-	var err error
-	asked := run.Now()
-	r.found, err = p.prepare(p.ctx, &r.ballot, p.failure, p.deadline)
-	took := run.Since(asked)
-	if err == nil && (l.trip == 0 || took < l.trip) {
-		l.trip = took
-	}
-	amongWrites := err == nil && !r.reads && !r.low && !r.leads && r.amongPlainWrites(l.trip)
-	if amongWrites {
-		p.release(&r.ballot)
-		err = errOutbid
-	}
-	switch furthest := cluster.LongestRoundTrip(r.targets); {
-	case amongWrites:
-		l.way = furthest / 2
-	case r.refusedBy != 0: // A proposer with a near majority needs no lead.
-		l.way = max(l.way, min(took, furthest)/2)
-	}
-	l.busy, l.above = true, max(l.above, r.Ballot, r.refusedBy)
-	if r.refusedBy != l.released { // else its release has yet to arrive
-		l.lowAbove = max(l.lowAbove, r.refusedBy)
-	}
-	switch err {
-	case nil:
-	case errOutbid:
+	err := p.getPromises(r)
+	if err == errOutbid {
 		p.noteOutbid(r)
 		return nil
-	default:
+	}
+	if err != nil {
 		return err
 	}
 	if r.low && !r.found.Chosen {
@@ -192,6 +171,36 @@ func (p *phase) beginRound(r *round) error {
 	return nil
 }
 
+// getPromises prepares the round's ballot, and notes in the line what its next ballot must know.
+func (p *phase) getPromises(r *round) (err error) {
+	l := p.line
+	p.Counts.Ballots.Add(1)
+	asked := run.Now()
+	r.found, err = p.prepare(p.ctx, &r.ballot, p.failure, p.deadline)
+	took := run.Since(asked)
+	if err == nil && (l.trip == 0 || took < l.trip) {
+		l.trip = took
+	}
+
+	writesAtPresentTime := !r.reads && !r.low && !r.leads
+	furthest := cluster.LongestRoundTrip(r.targets)
+	switch {
+	case err == nil && writesAtPresentTime && r.amongPlainWrites(l.trip):
+		p.release(&r.ballot)
+		err = errOutbid
+		l.way = furthest / 2
+	case r.refusedBy != 0: // A proposer with a near majority needs no lead.
+		l.way = max(l.way, min(took, furthest)/2)
+	}
+	l.busy = true
+	l.above = max(l.above, r.Ballot, r.refusedBy)
+	// A low ballot need not go above the line's own, whose release has yet to arrive.
+	if r.refusedBy != l.released {
+		l.lowAbove = max(l.lowAbove, r.refusedBy)
+	}
+	return err
+}
+
 // amongPlainWrites reports whether a plain write was stamped within about a round trip of the ballot. Others
 // are then likely to be on their way above it. They would overtake the round's record, and wipe out what
 // tells its calls whether they have taken effect. A round of reads has nothing to lose by that.
@@ -206,7 +215,7 @@ func (p *phase) backOff() error {
 		longest := min(time.Millisecond<<min(failed-3, 16), maxPause)
 		_ = run.Pause(p.ctx, time.Duration(p.draw()%uint64(longest))) // the context is judged below
 	}
-	if p.ctx.Err() == nil && run.Now().Before(p.deadline) {
+	if hasTime(p.ctx, p.deadline) {
 		return nil
 	}
 	if p.line.failed > 0 {
@@ -219,17 +228,21 @@ func (p *phase) backOff() error {
 // owners promise none twice. So a node whose own stamps are wrong can propose too.
 func (p *phase) chooseBallot(r *round) {
 	l, key := p.line, p.failure.Key
-	reads, inDoubt, above := true, false, uint64(0)
+	reads, inDoubt := true, false
+	var above uint64
 	p.lines.Lock()
 	for _, call := range r.calls {
-		reads, inDoubt, above = reads && call.reads, inDoubt || call.proposal.InDoubt(), max(above, call.above)
+		reads = reads && call.reads
+		inDoubt = inDoubt || call.proposal.InDoubt()
+		above = max(above, call.above)
 	}
 	hold := min(max(l.hold, r.calls[0].hold), paxos.MaxHold)
 	p.lines.Unlock()
 	r.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.draw(), Hold: hold}
 	r.asksAll = l.busy || p.store.Ballots.Contests(r.Token, vclock.Dot{})
 	r.reads = reads
-	r.low = (reads || l.onlySeals) && !inDoubt && l.lows < maxLowBallots && defences.LowSeals
+	writesNothing := (reads || l.onlySeals) && !inDoubt
+	r.low = writesNothing && l.lows < maxLowBallots && defences.LowSeals
 
 	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
 	switch known := max(p.store.Clock.Sent(), l.above, above); {
@@ -262,7 +275,8 @@ func (p *phase) noteOutbid(r *round) {
 func (c *strongCall) resolveDispute() error {
 	c.leave()
 	_, err := c.getHere(c.ctx, c.failure.Key, Quorum)
-	if err = c.outbidUnless(c.ctx, &c.failure, c.deadline, kindOf(err)); err != errOutbid {
+	err = c.outbidUnless(c.ctx, &c.failure, c.deadline, kindOf(err))
+	if err != errOutbid {
 		return err
 	}
 	return nil
@@ -278,10 +292,13 @@ func (c *strongCall) decideIn(r *round) error {
 		return err
 	case c.ctx.Err() != nil || run.Since(c.deadline) > 0:
 		return c.failure.Because(cmp.Or(run.Ended(c.ctx), errs.Timeout))
-	case c.line == nil: // its function was slow, and the others have gone on
+	case c.line == nil: // Its function was slow, and the others have gone on.
 		return nil
 	}
-	c.decided, c.out.held, c.out.horizon, c.out.answer = r, r.batch.Set, r.found.Horizon, d.answer
+	c.decided = r
+	c.out.held = r.batch.Set
+	c.out.horizon = r.found.Horizon
+	c.out.answer = d.answer
 	switch {
 	case d.postpone:
 		c.out.postponed = true
@@ -308,18 +325,17 @@ func (r *round) write(v paxos.Value) *vclock.Set {
 // endRound has the decisions of a round chosen, or gives the round up.
 func (p *phase) endRound(r *round) error {
 	l := p.line
-	record, sends, ok := p.conclude(r)
-	if !ok || !sends {
-		p.release(&r.ballot)
-	}
-	var err error
+	record, step := p.conclude(r)
 	failure := *p.failure
 	failure.Unknown = false
-	if ok && sends {
+	var err error
+	if step.Sends() {
 		err = p.accept(p.ctx, &r.ballot, r.toSend(record), &failure, p.deadline)
-	}
-	if ok && sends && err == nil {
-		p.trim(r, record)
+		if err == nil {
+			p.trim(r, record)
+		}
+	} else {
+		p.release(&r.ballot)
 	}
 	if err == errOutbid {
 		p.noteOutbid(r)
@@ -330,27 +346,35 @@ func (p *phase) endRound(r *round) error {
 	defer p.lines.Unlock()
 	l.round = nil
 	switch {
-	case !ok:
+	case step.Retries():
 		return nil
 	case err == nil:
 		l.retries = retries{}
 		r.endCallsLocked(l, record)
 		return nil
 	}
-	for _, call := range r.calls {
-		if call.line != l || call.decided != r || call.out.wrote == nil || !r.batch.Wrote() {
-			continue
-		}
-		if r.overtaken && (len(r.found.Siblings) == 0 || r.found.IsPlain()) { // a causal write would leave the record beside it
-			call.proposal.Overtaken()
-		}
-		call.failure.Unknown = call.failure.Unknown || failure.Unknown
-	}
+	r.noteNotChosenLocked(l, failure.Unknown)
 	if err == errOutbid {
 		return nil
 	}
-	failure.Unknown = p.failure.Unknown // what may have been stored need not be this call's write
+	failure.Unknown = p.failure.Unknown // What may have been stored need not be this call's write.
 	return failure.Because(err)
+}
+
+// noteNotChosenLocked tells the calls whose writes were in the round's record what may have become of them.
+func (r *round) noteNotChosenLocked(l *line, mayBeStored bool) {
+	// A causal write that has overtaken the record leaves it beside itself, where it can still be seen.
+	neverSeen := r.overtaken && (len(r.found.Siblings) == 0 || r.found.IsPlain())
+	for _, call := range r.calls {
+		tookPart := call.line == l && call.decided == r
+		if !tookPart || call.out.wrote == nil || !r.batch.Wrote() {
+			continue
+		}
+		if neverSeen {
+			call.proposal.Overtaken()
+		}
+		call.failure.Unknown = call.failure.Unknown || mayBeStored
+	}
 }
 
 // toSend is the record with the siblings that stay beside it until it is chosen, unless no owner would take so much.
@@ -370,11 +394,12 @@ func (p *phase) trim(r *round, record vclock.Set) {
 	}
 }
 
-// conclude gives what the key holds if the round is chosen, and whether that must be sent. It is not ok
-// if the round must be given up. Otherwise the writes of its calls are in doubt from now on.
-func (p *phase) conclude(r *round) (record vclock.Set, sends, ok bool) {
+// conclude decides how a round goes on, and gives what the key holds if it is chosen. The writes of its calls
+// are in doubt from now on, if they are to be sent.
+func (p *phase) conclude(r *round) (record vclock.Set, step paxos.RoundStep) {
 	if r.replace != nil {
-		r.found.Set, r.found.Chosen = *r.replace, false
+		r.found.Set = *r.replace
+		r.found.Chosen = false
 	}
 	if r.batch.Wrote() {
 		*r.last = r.batch.Record()
@@ -383,48 +408,48 @@ func (p *phase) conclude(r *round) (record vclock.Set, sends, ok bool) {
 	p.lines.Lock()
 	defer p.lines.Unlock()
 	l.onlySeals = false
-	switch r.factsLocked(l).next() {
-	case roundAbandon:
+	step = r.factsLocked(l).Next()
+	switch step {
+	case paxos.RoundAbandon:
 		l.voided = true
-	case roundRetryHigh:
+	case paxos.RoundRetryHigh:
 		l.lows = maxLowBallots
-	case roundRetryLonger:
+	case paxos.RoundRetryLonger:
 		l.hold = min(2*r.Hold, paxos.MaxHold)
-	case roundRetryLow:
+	case paxos.RoundRetryLow:
 		l.onlySeals = r.replace == nil
 		l.lowAbove = max(l.lowAbove, found.Max().Stamp)
 		l.released = r.Ballot
-	case roundAnswer:
-		return found.Set, false, true
-	case roundSendWrites:
+	case paxos.RoundAnswer:
+		record = found.Set
+	case paxos.RoundSendWrites:
 		r.sendWritesLocked(l)
-		return *r.last, true, true
-	case roundSendExpiry:
-		return found.Expire(), true, true
-	case roundSendSeal:
+		record = *r.last
+	case paxos.RoundSendExpiry:
+		record = found.Expire()
+	case paxos.RoundSendSeal:
 		p.Counts.Seals.Add(1)
-		return found.Seal(), true, true
+		record = found.Seal()
 	}
-	return record, false, false
+	return record, step
 }
 
 // factsLocked sums up a round, and the calls of the line that have decided in it.
-func (r *round) factsLocked(l *line) roundFacts {
-	facts := roundFacts{
-		void:     r.void,
-		writes:   r.batch.Wrote(),
-		low:      r.low,
-		lapsed:   run.Since(r.began) > r.Hold,
-		settled:  !r.expire && r.replace == nil,
-		sealable: r.found.Sealable(),
-		expires:  r.expire,
+func (r *round) factsLocked(l *line) paxos.RoundFacts {
+	facts := paxos.RoundFacts{
+		Writes:   r.batch.Wrote(),
+		Low:      r.low,
+		Lapsed:   run.Since(r.began) > r.Hold,
+		Settled:  !r.expire && r.replace == nil,
+		Sealable: r.found.Sealable(),
+		Expires:  r.expire,
 	}
 	var inDoubt, someLate, someAwait bool
 	for _, call := range l.calls {
 		if call.decided != r {
 			continue
 		}
-		facts.settled = facts.settled && call.proposal.NeedsNoSeal(&r.found, call.final)
+		facts.Settled = facts.Settled && call.proposal.NeedsNoSeal(&r.found, call.final)
 		inDoubt = inDoubt || call.proposal.InDoubt()
 		if run.Since(call.deadline) > 0 {
 			someLate = true
@@ -432,10 +457,8 @@ func (r *round) factsLocked(l *line) roundFacts {
 			someAwait = true
 		}
 	}
-	if !someAwait || (someLate && !r.insists) {
-		facts.void = true
-	}
-	facts.maySealLow = !inDoubt && r.replace == nil && l.lows < maxLowBallots && defences.LowSeals
+	facts.Void = r.void || !someAwait || (someLate && !r.insists)
+	facts.MaySealLow = !inDoubt && r.replace == nil && l.lows < maxLowBallots && defences.LowSeals
 	return facts
 }
 
@@ -463,7 +486,10 @@ func (r *round) endCallsLocked(l *line, record vclock.Set) {
 			continue
 		}
 		if call.out.postponed {
-			call.proposal, call.written, call.decided = paxos.Proposal{Node: call.proposal.Node}, nil, nil
+			// None of the call's writes can take effect any more, so it begins anew.
+			call.proposal = paxos.Proposal{Node: call.proposal.Node}
+			call.written = nil
+			call.decided = nil
 			continue
 		}
 		call.ended = true
@@ -548,7 +574,8 @@ func (c *strongCall) own(err error) error {
 		return c.failure.Because(err)
 	}
 	f := *shared
-	f.Op, f.Level, f.Unknown = c.failure.Op, c.failure.Level, c.failure.Unknown
+	f.Op, f.Level = c.failure.Op, c.failure.Level
+	f.Unknown = c.failure.Unknown
 	if f.Kind == errs.Partial && f.Cause != nil { // Because has moved the kind there, for another call's outcome
 		f.Kind, f.Cause = f.Cause, nil
 	}

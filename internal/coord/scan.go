@@ -53,7 +53,8 @@ type Scan struct {
 func (c *Coordinator) NewScan(level Level, prefix, after string) *Scan {
 	s := &Scan{Coordinator: c, level: level, prefix: prefix, after: after, span: maxSpan, wait: firstPageWait, strikes: map[uint64]int{}}
 	s.lo, s.end = group.Tokens(prefix)
-	if s.end = min(s.end, store.LastToken); after != "" {
+	s.end = min(s.end, store.LastToken)
+	if after != "" {
 		s.lo = max(s.lo, ring.Token(after))
 	}
 	return s
@@ -87,7 +88,8 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 	failed := map[uint64]error{} // by UID: these are not asked for this page again
 	for range MaxAttempts + 2*replica.MaxOwners {
 		v, err := s.Readable(ctx, s.level, deadline)
-		if err = cmp.Or(err, s.cluster.CheckTime()); err != nil { // a scan is never handed over
+		err = cmp.Or(err, s.cluster.CheckTime()) // A scan is never handed over to a node with a better clock.
+		if err != nil {
 			return nil, false, f.Because(err)
 		}
 		p := v.Ring.Partition(s.lo)
@@ -104,7 +106,8 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 		case len(chosen) == 0:
 			return nil, false, tooFew
 		}
-		st, start, until := s.stretchAt(v, s.lo, p+s.span, chosen, failed), run.Now(), deadline
+		st := s.stretchAt(v, s.lo, p+s.span, chosen, failed)
+		start, until := run.Now(), deadline
 		if spare && defences.SpareReads {
 			until = run.Earlier(deadline, start.Add(s.wait))
 		}
@@ -112,14 +115,17 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 		pages, answers := st.await(ctx, until)
 		if len(pages) < len(chosen) {
 			f.Received, f.Replicas = len(pages), ReplicaErrors(chosen, answers, start)
-			if ctx.Err() != nil || !run.Now().Before(deadline) {
+			if !hasTime(ctx, deadline) {
 				return nil, false, f.Because(WaitError(ctx, replica.Pending))
 			}
-			if slices.ContainsFunc(answers, func(a Answer) bool { return a.Err == errs.Stale }) && s.cluster.AwaitEpoch(ctx, v.Number+1, deadline) == nil {
-				clear(failed)
-			} else {
-				s.blame(chosen, answers, failed)
+			if slices.ContainsFunc(answers, func(a Answer) bool { return a.Err == errs.Stale }) {
+				err := s.cluster.AwaitEpoch(ctx, v.Number+1, deadline)
+				if err == nil {
+					clear(failed)
+					continue
+				}
 			}
+			s.blame(chosen, answers, failed)
 			continue
 		}
 		if tooFew != nil {

@@ -89,7 +89,11 @@ func (s *Scan) ask(v *cluster.View, stretches []*stretch, budget *atomic.Int64, 
 			read(refused)
 		}
 	}
-	if len(local) > 0 && !s.store.Go(func() { readAll(false) }) {
+	if len(local) == 0 {
+		return
+	}
+	started := s.store.Go(func() { readAll(false) })
+	if !started {
 		readAll(true)
 	}
 }
@@ -117,7 +121,8 @@ func (st *stretch) await(ctx context.Context, until time.Time) (pages []page, an
 		if err != nil {
 			break
 		}
-		if answers[r.from] = (Answer{Done: true, Err: r.err, Took: run.Since(st.asked)}); r.err == nil {
+		answers[r.from] = Answer{Done: true, Err: r.err, Took: run.Since(st.asked)}
+		if r.err == nil {
 			pages = append(pages, r.page)
 		}
 	}
@@ -147,13 +152,8 @@ func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRe
 	var r replica.Read
 	records = make([]replica.KeyRecord, 0, len(pages[0].Records))
 	for {
-		var key []byte // the next one in the order
-		for _, p := range pages {
-			if len(p.Records) > 0 && (key == nil || !bytes.Equal(p.Records[0].Key, key) && store.CompareKeys(p.Records[0].Key, key) < 0) {
-				key = p.Records[0].Key
-			}
-		}
-		if key == nil || last != nil && store.CompareKeys(key, last) > 0 {
+		key := firstKey(pages)
+		if key == nil || (last != nil && store.CompareKeys(key, last) > 0) {
 			if err := s.readAgain(ctx, records, differ); err != nil {
 				return nil, nil, err
 			}
@@ -171,13 +171,29 @@ func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRe
 		got := found(r.Joined(), 0)
 		agreed := true
 		for i := range pages {
-			agreed = agreed && (r.Holds(i) || pages[i].incoming && got.Dot.Stamp <= horizon)
+			willPullIt := pages[i].incoming && got.Dot.Stamp <= horizon
+			agreed = agreed && (r.Holds(i) || willPullIt)
 		}
 		if r.Verdict() != replica.Done || !agreed || s.store.Clock.ObserveRecord(&got.Record) != nil {
 			differ = append(differ, len(records))
 		}
 		records = append(records, replica.KeyRecord{Key: key, Record: got.Record})
 	}
+}
+
+// firstKey gives the key that comes first in any of the pages, or nil if they are all used up.
+func firstKey(pages []page) (first []byte) {
+	for i := range pages {
+		if len(pages[i].Records) == 0 {
+			continue
+		}
+		key := pages[i].Records[0].Key
+		// Most keys are equal, and telling that is cheaper than hashing them for their order.
+		if first == nil || (!bytes.Equal(key, first) && store.CompareKeys(key, first) < 0) {
+			first = key
+		}
+	}
+	return first
 }
 
 // readAgain replaces some of the records by what a read gives. The reads run side by side, so
@@ -189,7 +205,8 @@ func (s *Scan) readAgain(ctx context.Context, records []replica.KeyRecord, some 
 			return
 		}
 		got, err := s.get(ctx, string(records[i].Key), s.level)
-		if records[i].Record = got.Record; err != nil {
+		records[i].Record = got.Record
+		if err != nil {
 			failed.CompareAndSwap(nil, &err)
 		}
 	})

@@ -91,7 +91,9 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 	now := run.Now()
 	for _, s := range all {
 		s.sent = now
-		s.request.To, s.request.Epoch, s.request.Stamp = s.to.UID, v.Number, c.store.Clock.Now()
+		s.request.To = s.to.UID
+		s.request.Epoch = v.Number
+		s.request.Stamp = c.store.Clock.Now()
 	}
 	for left := slices.Clone(all); len(left) > 0; {
 		s, q := left[0], &left[0].request
@@ -111,8 +113,11 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 			err = c.cluster.Send(s.to, op, q.AppendWrite(nil), nil, deadline, remote)
 		case !s.to.Local():
 			err = c.cluster.Send(s.to, op, q.AppendRead(nil), nil, deadline, remote)
-		case !c.store.Go(func() { local(c.owner.ReadMany(q, deadline)) }):
-			err = errs.Overloaded
+		default:
+			started := c.store.Go(func() { local(c.owner.ReadMany(q, deadline)) })
+			if !started {
+				err = errs.Overloaded
+			}
 		}
 		if err != nil {
 			remote(cluster.Answer{Err: err})

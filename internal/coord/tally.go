@@ -47,7 +47,7 @@ type ack struct {
 	overwritten bool
 }
 
-// ackOf reads an owner's reply.
+// ackOf reads an owner's reply. It is the one place that takes the paxos.Use out of an objection's stamp.
 func (c *Coordinator) ackOf(status replica.Status, newer vclock.Dot, epoch uint64) ack {
 	switch {
 	case status == replica.OK:
@@ -60,31 +60,38 @@ func (c *Coordinator) ackOf(status replica.Status, newer vclock.Dot, epoch uint6
 	return ack{err: errs.FromStatus(status), unsure: status == replica.Uncertain, newer: newer, use: paxos.UseOf(newer), epoch: epoch}
 }
 
-// A tally counts the owners' answers to one write, made alone or in a batch.
+// A tally counts the owners' answers to one write, made alone or in a batch. An owner votes for the write,
+// objects to it, or fails. One that objects has stored the write too, but holds or has promised something above it.
+// Sets of owners have a bit for each target.
 type tally struct {
 	replica.Write
-	start   time.Time
+	need  replica.Need
+	start time.Time
+
+	// These describe the write, and are set before the first answer.
+
+	// heedsBallots says that the write is ordered with strong calls. It is not simply stamped above a ballot
+	// that stands against it, since a strong write may have been built on it already (rule: plain-once).
+	heedsBallots bool
+	underBallot  bool   // the record is a ballot's, and so is never stamped again
+	writeBack    bool   // the record is one that a read has found
+	heard        uint64 // the owners that have answered an earlier attempt: see plainWrite.heard
+	earlier      *usage // what owners have told in earlier attempts under the same dot, or nil
+
+	// These sum up the answers.
+
 	answers []Answer // by target
 	pending int
-	unsure  bool   // an owner that failed may have the write
-	stale   bool   // one refused it for its epoch
-	epoch   uint64 // the newest that a refusal named
-	// heard has a bit for each target that has answered an earlier attempt: see plainWrite.heard.
-	heard uint64
-	// With heedsBallots a ballot that an owner holds against the write costs only that owner's vote,
-	// and sets outbid. The write is not simply stamped above it: a strong write may have been built on
-	// this one already (rule: plain-once). Nothing that is sent under a ballot is stamped again.
-	heedsBallots, underBallot, outbid bool
-	// writeBack says that the record is a read's, and overwritten that a newer write has reached an owner before it.
-	writeBack, overwritten bool
-	// belowLowWrite says that an owner holds a newer write which may have been acknowledged without a majority.
-	belowLowWrite bool
-	// stored has a bit for each target that has stored the write. The others have one for each that has
-	// told that paxos.Use of it. A vote counts as Used.
-	stored, used, unused, overtaken uint64
-	// earlier is what the owners have told in earlier attempts under the same dot, or nil.
-	earlier *usage
-	need    replica.Need
+	stored  uint64 // the owners that have voted or objected
+	// used, unused and overtaken are the owners that have told that paxos.Use. A vote counts as Used.
+	used, unused, overtaken uint64
+
+	outbid        bool   // an owner has objected with a ballot, or to one
+	overwritten   bool   // a newer write has reached an owner before this write-back
+	belowLowWrite bool   // an owner holds a newer write that may have been acknowledged without a majority
+	unsure        bool   // an owner that has not voted may have the write
+	stale         bool   // an owner has refused it for its epoch
+	epoch         uint64 // the newest that a refusal named
 }
 
 // heedsBallots reports whether the write f is ordered with strong calls.
@@ -102,43 +109,64 @@ func (t *tally) note(i int, a ack) { t.noteAfter(run.Since(t.start), i, a) }
 
 // noteAfter counts the answer of target i, which took so long.
 func (t *tally) noteAfter(took time.Duration, i int, a ack) {
-	if a.open && t.heedsBallots && defences.CausalVotes {
-		a.err, a.newer = errs.Superseded, paxos.Dot(0) // It counts as the objection of a ballot.
+	a = t.interpret(a)
+	t.noteUse(i, a)
+
+	objects := a.err == errs.Superseded
+	byBallot := t.underBallot || (t.heedsBallots && a.newer.Strong())
+	heardBefore := t.heard>>i&1 == 1
+	switch {
+	case a.err == nil:
+		t.Ack(i)
+	case objects && byBallot:
+		t.Fail(i)
+		t.outbid = true
+		t.unsure = true
+	case objects && heardBefore: // What supersedes the write there has come since the call began, so it is concurrent.
+		a.err = nil
+		t.Ack(i)
+	case objects:
+		t.Superseded(i, a.newer)
+		t.belowLowWrite = t.belowLowWrite || store.StandingOf(a.newer) == store.Low
+	default:
+		t.Fail(i)
+		t.unsure = t.unsure || a.unsure
+		t.stale = t.stale || a.err == errs.Stale
+		t.epoch = max(t.epoch, a.epoch)
+	}
+	t.answers[i] = Answer{true, a.err, took}
+	t.pending--
+}
+
+// interpret turns the two answers into objections that an owner gives as successes, since it cannot know
+// whether they matter to the write.
+func (t *tally) interpret(a ack) ack {
+	if a.open && t.heedsBallots && defences.CausalVotes { // The open ballot may not have seen the causal write.
+		a.err = errs.Superseded
+		a.newer = paxos.Dot(0)
 		a.use = paxos.Unused
 	}
 	if a.overwritten && t.writeBack {
-		a.err, t.overwritten = errs.Superseded, true
+		a.err = errs.Superseded
+		t.overwritten = true
 	}
-	if a.err == nil || a.err == errs.Superseded {
+	return a
+}
+
+// noteUse files what target i has told of the write's past there.
+func (t *tally) noteUse(i int, a ack) {
+	votes, objects := a.err == nil, a.err == errs.Superseded
+	if votes || objects {
 		t.stored |= 1 << i
 	}
 	switch {
 	case a.use == paxos.Overtaken:
 		t.overtaken |= 1 << i
-	case a.use == paxos.Used, a.err == nil:
+	case a.use == paxos.Used, votes:
 		t.used |= 1 << i
-	case a.use == paxos.Unused && a.err == errs.Superseded:
+	case a.use == paxos.Unused && objects:
 		t.unused |= 1 << i
 	}
-	outbid := a.err == errs.Superseded && (t.underBallot || t.heedsBallots && a.newer.Strong())
-	if a.err == errs.Superseded && !outbid && t.heard>>i&1 == 1 {
-		a.err = nil // it has stored the write, and what supersedes that is concurrent
-	}
-	switch {
-	case a.err == nil:
-		t.Ack(i)
-	case outbid:
-		t.Fail(i)
-		t.outbid, t.unsure = true, true
-	case a.err == errs.Superseded:
-		t.Superseded(i, a.newer)
-		t.belowLowWrite = t.belowLowWrite || store.StandingOf(a.newer) == store.Low
-	default:
-		t.Fail(i)
-		t.unsure, t.stale, t.epoch = t.unsure || a.unsure, t.stale || a.err == errs.Stale, max(t.epoch, a.epoch)
-	}
-	t.answers[i] = Answer{true, a.err, took}
-	t.pending--
 }
 
 // result sums up the answers so far.
@@ -177,7 +205,20 @@ func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
 			hopeful |= 1 << i
 		}
 	}
-	return t.need.Met(hopeful) || !isMajority(targets, votes) && isMajority(targets, hopeful)
+	mayGainMajority := !isMajority(targets, votes) && isMajority(targets, hopeful)
+	return t.need.Met(hopeful) || mayGainMajority
+}
+
+// worthAWait reports whether the answers that are missing can change what the caller of a write that has
+// not succeeded is told.
+func (t *tally) worthAWait(targets []cluster.Target) bool {
+	if !t.writeBack && t.refusedSoFar() {
+		return true
+	}
+	if !t.heedsBallots || t.overwritten {
+		return false
+	}
+	return t.mayYetSucceed(targets) || t.mayYetTellUse(targets)
 }
 
 // votes has a bit for each target that has acknowledged the write.
@@ -208,8 +249,14 @@ func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 // verdict is Verdict, but for a write that may have been read and lacks answers that its level needs in any
 // case. These tell whether it has taken effect, so it waits for them, or fails, and is not stamped again on a guess.
 func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
-	if t.Verdict() != replica.Restamp || t.outbid || t.writeBack || t.need.Met(t.stored) || t.inOrder(targets) || !t.mayHaveBeenRead(targets) {
+	wouldRestamp := t.Verdict() == replica.Restamp && !t.outbid && !t.writeBack
+	if !wouldRestamp {
 		return t.Verdict()
+	}
+	lacksAnswers := !t.need.Met(t.stored)
+	inDoubt := !t.inOrder(targets) && t.mayHaveBeenRead(targets)
+	if !lacksAnswers || !inDoubt {
+		return replica.Restamp
 	}
 	hopeful := t.stored
 	for i, a := range t.answers {
@@ -235,8 +282,12 @@ func (t *tally) refusedSoFar() bool {
 // report puts into f how a write stands that has not met its level. An owner that holds a
 // newer write may keep this one as well.
 func (t *tally) report(f *Failure, targets []cluster.Target) {
-	f.Received, f.Replicas = t.Acked(), ReplicaErrors(targets, t.answers, t.start)
-	f.Unknown = f.Unknown || t.Verdict() == replica.Restamp || (t.Acked() > 0 || t.unsure || t.pending > 0) && defences.Outcomes
+	f.Received = t.Acked()
+	f.Replicas = ReplicaErrors(targets, t.answers, t.start)
+	mayBeStored := t.Acked() > 0 || t.unsure || t.pending > 0
+	if t.Verdict() == replica.Restamp || (mayBeStored && defences.Outcomes) {
+		f.Unknown = true
+	}
 }
 
 // noteSilent counts a wait in vain for an owner's vote as a slow read. The next writes that meet an objection
@@ -253,7 +304,8 @@ func (t *tally) noteSilent(targets []cluster.Target) {
 // answered are the owners that have stored the write, and told whether they hold a newer one.
 func (t *tally) answered(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
-		if a.Done && targets[i].StandIn == nil && (a.Err == nil || a.Err == errs.Superseded) && !t.outbid {
+		stored := a.Done && (a.Err == nil || a.Err == errs.Superseded)
+		if stored && targets[i].StandIn == nil && !t.outbid {
 			uids = append(uids, targets[i].UID)
 		}
 	}
@@ -273,8 +325,9 @@ func among(targets []cluster.Target, uids []uint64) (set uint64) {
 // missed are the owners for which a hint of the write is of use.
 func (t *tally) missed(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
-		final := targets[i].StandIn == nil && (a.Err == errs.Superseded || a.Err == errs.Behind)
-		if !a.Done || a.Err != nil && !final {
+		voted := a.Done && a.Err == nil
+		hasNewer := targets[i].StandIn == nil && (a.Err == errs.Superseded || a.Err == errs.Behind)
+		if !voted && !hasNewer {
 			uids = append(uids, targets[i].UID)
 		}
 	}
@@ -332,7 +385,7 @@ func (t *tally) usage(targets []cluster.Target) *usage {
 // mayYetTellUse reports whether a plain write has met a ballot, no majority has used it, and an owner that
 // is not known to be slow has yet to answer. Without that answer the owner counts for nothing in later attempts.
 func (t *tally) mayYetTellUse(targets []cluster.Target) bool {
-	metBallot := t.outbid || t.earlier != nil && t.objected()
+	metBallot := t.outbid || (t.earlier != nil && t.objected())
 	if !metBallot || t.underBallot || t.stale || t.use(targets) == paxos.Used {
 		return false
 	}

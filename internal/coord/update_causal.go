@@ -207,7 +207,8 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 		return nil, errs.Closed
 	}
 	defer u.life.Calls.Leave()
-	w.Causal, w.sole, w.Seen = true, true, vclock.Version{Past: shown.History}
+	w.Causal, w.sole = true, true
+	w.Seen = vclock.Version{Past: shown.History}
 	w.Level = u.levelIn(session.Of(ctx), u.key, w.Level)
 	out, err := u.routeCausal(ctx, w)
 	if conflict, ok := err.(*Conflict); ok && !conflict.Unknown {
@@ -215,13 +216,17 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 		return nil, err
 	}
 	set, bad := out.Set()
-	if err = cmp.Or(err, bad); err != nil {
+	err = cmp.Or(err, bad)
+	if err != nil {
 		return nil, err
 	}
-	u.held, u.stored, u.replaced = out.Record, out.version.Max(), shown.Siblings
+	u.held = out.Record
+	u.stored = out.version.Max()
+	u.replaced = shown.Siblings
 	wrote := &Updated{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
+	others := slices.DeleteFunc(siblings.Alive(set, u.cluster.AgreedTime()), u.isStored)
 	switch i := slices.IndexFunc(set.Siblings, u.isStored); {
-	case i >= 0 && len(slices.DeleteFunc(siblings.Alive(set, u.cluster.AgreedTime()), u.isStored)) > 0:
+	case i >= 0 && len(others) > 0:
 		return nil, nil
 	case i >= 0:
 		wrote.Deadline = set.Siblings[i].Deadline
@@ -236,7 +241,8 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 // outcome makes the error of a step that of the whole Update, which is unknown if an attempt
 // was stored and not taken back.
 func (u *causalUpdate) outcome(err error) error {
-	if asPartOf(OpUpdate, err); u.stored.IsZero() {
+	err = asPartOf(OpUpdate, err)
+	if u.stored.IsZero() {
 		return err
 	}
 	switch e := err.(type) {

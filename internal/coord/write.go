@@ -33,7 +33,7 @@ type Write struct {
 
 	plainWrite
 
-	// Of a causal write.
+	// These belong to a causal write.
 	sole  bool           // a value that Seen does not cover is a Conflict
 	base  replica.Record // what was read for a Mutation
 	from  string         // the address of the node that forwarded it, or ""
@@ -60,7 +60,8 @@ func (c *Coordinator) count(w *Write) {
 
 func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version, err error) {
 	s := session.Of(ctx)
-	if w.Level = c.levelIn(s, w.Key, w.Level); s != nil && defences.SessionFloor {
+	w.Level = c.levelIn(s, w.Key, w.Level)
+	if s != nil && defences.SessionFloor {
 		w.above = s.Max(w.Key)
 	}
 	switch path := c.pathOf(w); {
@@ -87,8 +88,10 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 
 // declined reports whether a write has ended because its condition does not hold, which is no failure.
 func declined(err error) bool {
-	conflict, ok := err.(*Conflict)
-	return ok && !conflict.Unknown || err == errs.NotFound
+	if conflict, ok := err.(*Conflict); ok {
+		return !conflict.Unknown
+	}
+	return err == errs.NotFound
 }
 
 // stamp issues a stamp, unless other nodes would refuse it or the deadline has passed. The time is
@@ -116,7 +119,7 @@ func (c *Coordinator) expiry(o *Options) int64 {
 type path uint8
 
 const (
-	// plainPath supersedes whatever was stamped before it: put.go.
+	// plainPath supersedes whatever was stamped before it: plain.go.
 	plainPath path = iota
 	// causalPath supersedes what its author has seen: causal.go.
 	causalPath

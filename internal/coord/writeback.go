@@ -23,7 +23,8 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // the record may have lost it since, and healed without it. The error is errOutbid if a ballot
 // may take the record's place, and errOverwritten if a newer write has come first.
 func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
-	if !read.Record.Found() || read.agreed && holders.Met(read.holders) || !defences.WriteBack {
+	nobodyLacksIt := read.agreed && holders.Met(read.holders)
+	if !read.Record.Found() || nobodyLacksIt || !defences.WriteBack {
 		return false, nil
 	}
 	if !defences.WaitBack {
@@ -32,8 +33,11 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 	var space targetRoom
 	behind, asked := space[:0], uint64(0)
 	for i, t := range targets {
-		if read.holders>>i&1 == 0 && !t.Down && !(t.Incoming && read.settled) {
-			behind, asked = append(behind, t), asked|1<<i
+		holds := read.holders>>i&1 == 1
+		willPullIt := t.Incoming && read.settled
+		if !holds && !willPullIt && !t.Down {
+			behind = append(behind, t)
+			asked |= 1 << i
 		}
 	}
 	need := holders.Rest(read.holders, asked)
@@ -66,9 +70,12 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 		return false, errOutbid
 	}
 	if out.Verdict == replica.Done {
-		return !need.None() && run.Since(read.start) >= c.store.Damage.HealsAfter() && defences.LookAgain, nil
+		tookLong := !need.None() && run.Since(read.start) >= c.store.Damage.HealsAfter()
+		return tookLong && defences.LookAgain, nil
 	}
-	f.Received, f.Unknown, read.epoch = f.Received+bits.OnesCount64(read.holders), false, max(read.epoch, out.epoch) // a read stores nothing new
+	f.Received += bits.OnesCount64(read.holders)
+	f.Unknown = false // A read stores nothing new.
+	read.epoch = max(read.epoch, out.epoch)
 	return false, WaitError(ctx, out.Verdict)
 }
 

@@ -68,14 +68,19 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.targets, c.self = append(c.targets[:0], targets...), -1
 	c.mu.Lock()
 	c.tally.reset(need, len(targets), run.Now())
+	c.tally.heedsBallots = heedsBallots(f, targets)
+	c.tally.underBallot = q.Record.Dot.Strong()
+	c.tally.writeBack = q.Repair
 	c.tally.heard, c.heard = c.heard, 0
 	c.tally.earlier, c.earlier = c.earlier, nil
-	if q.Repair && (f.Op != OpGet || need.None()) { // only a read that rests on the copies minds a ballot against them
+	// An objection to a copy matters only if the answer of a read rests on that copy.
+	readRestsOnIt := f.Op == OpGet && !need.None()
+	if q.Repair && !readRestsOnIt {
 		c.tally.heard = math.MaxUint64
 	}
-	c.tally.heedsBallots, c.tally.underBallot, c.tally.writeBack = heedsBallots(f, targets), q.Record.Dot.Strong(), q.Repair
 	c.local.Began = c.tally.start
-	if c.waiting, c.deadline = true, deadline; need.None() {
+	c.waiting, c.deadline = true, deadline
+	if need.None() {
 		c.wakeLocked()
 	}
 	c.mu.Unlock()
@@ -128,7 +133,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 		default:
 			replica.Redirect(c.head, t.UID)
 			if err := t.Peer.Call(op, deadline, c.head, q.Record.Value, c, uint64(i)); err != nil {
-				refusal, unsent = errs.FromSend(err), unsent|1<<i
+				refusal = errs.FromSend(err)
+				unsent |= 1 << i
 				c.note(i, ack{err: refusal})
 			}
 		}
@@ -140,7 +146,9 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	case unsent != 0 && !need.Possible(unsent, len(c.targets)): // a copy here would only make the outcome unknown
 		c.note(c.self, ack{err: refusal})
 	default:
-		c.local.Records[0], c.local.Epoch, c.local.Source = replica.KeyRecord{Key: q.Key, Record: q.Record}, v.Number, replica.Fresh
+		c.local.Records[0] = replica.KeyRecord{Key: q.Key, Record: q.Record}
+		c.local.Epoch = v.Number
+		c.local.Source = replica.Fresh
 		if q.Repair {
 			c.local.Source = replica.WrittenBack
 		}
@@ -154,8 +162,11 @@ func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, d
 	var to []*cluster.Node
 	var tags []uint64
 	for j, t := range c.targets {
-		if j == i || j > i && skip>>j&1 == 0 && t.StandIn == nil && t.SharesLink(c.targets[i].Node) {
-			to, tags, asked = append(to, t.Node), append(tags, uint64(j)), asked|1<<j
+		unasked := j > i && skip>>j&1 == 0 && t.StandIn == nil
+		if j == i || (unasked && t.SharesLink(c.targets[i].Node)) {
+			to = append(to, t.Node)
+			tags = append(tags, uint64(j))
+			asked |= 1 << j
 		}
 	}
 	c.cluster.Multicast(to, op, slices.Concat(c.head, value), deadline, func(n int, reply []byte, err error) { c.Complete(tags[n], reply, err) })
@@ -227,26 +238,31 @@ func (c *writeCall) localDone(logErr error) {
 // note counts the answer of target i and drops its reference.
 func (c *writeCall) note(i int, a ack) {
 	c.mu.Lock()
-	switch c.tally.note(i, a); {
-	case c.ahead:
+	c.tally.note(i, a)
+	if c.ahead {
 		c.catchUpLocked(a)
-	case !c.waiting, !c.tally.decided(c.targets) && !c.tally.outbid:
-	case c.worthAWait(): // but the rest may hang, and another attempt does without them
-		c.deadline = run.Earlier(c.deadline, run.Now().Add(patienceFor(c.targets)))
-	case c.tally.decided(c.targets) || c.tally.outbid && c.tally.need.Met(c.tally.stored):
-		c.wakeLocked()
-	case c.tally.outbid:
-		c.deadline = run.Earlier(c.deadline, run.Now().Add(patienceFor(c.targets)))
+	} else if c.waiting {
+		c.shortenWaitLocked()
 	}
 	c.mu.Unlock()
 	c.release()
 }
 
-// worthAWait reports whether the answers that are missing can change what the caller of a write that has
-// not succeeded is told.
-func (c *writeCall) worthAWait() bool {
+// shortenWaitLocked wakes the coordinator if the answers so far are all that it needs. If further ones
+// would merely be of use it waits for them only briefly, since their owners may hang.
+func (c *writeCall) shortenWaitLocked() {
 	t := &c.tally
-	return !t.writeBack && t.refusedSoFar() || t.heedsBallots && !t.overwritten && (t.mayYetSucceed(c.targets) || t.mayYetTellUse(c.targets))
+	decided := t.decided(c.targets)
+	if !decided && !t.outbid {
+		return
+	}
+	// A write that is outbid goes on with an inquiry, for which enough owners should have stored it.
+	mayGoOn := decided || t.need.Met(t.stored)
+	if mayGoOn && !t.worthAWait(c.targets) {
+		c.wakeLocked()
+		return
+	}
+	c.deadline = run.Earlier(c.deadline, run.Now().Add(patienceFor(c.targets)))
 }
 
 // release drops one reference. With the last one it is known which owners need a hint.
@@ -301,10 +317,12 @@ func (c *writeCall) isAheadLocked() bool {
 // holdBackLocked counts an acknowledged write that is ahead. If too many are, it waits until this
 // one has caught up, without mu.
 func (c *writeCall) holdBackLocked(ctx context.Context, deadline time.Time) {
-	if c.ahead = c.isAheadLocked(); !c.ahead {
+	c.ahead = c.isAheadLocked()
+	if !c.ahead {
 		return
 	}
-	if c.lead.writes.Add(1) <= maxAhead || c.lead.stuck.Load() {
+	ahead := c.lead.writes.Add(1)
+	if ahead <= maxAhead || c.lead.stuck.Load() {
 		return
 	}
 	now := run.Now()
@@ -321,7 +339,8 @@ func (c *writeCall) holdBackLocked(ctx context.Context, deadline time.Time) {
 
 // catchUpLocked takes an answer to a write that is ahead.
 func (c *writeCall) catchUpLocked(a ack) {
-	if c.ahead = c.isAheadLocked(); c.ahead {
+	c.ahead = c.isAheadLocked()
+	if c.ahead {
 		return
 	}
 	c.lead.writes.Add(-1)

@@ -166,11 +166,12 @@ func (a *Acceptor) addLocked(first *entry, token uint64, key string) *entry {
 // ballot belongs to one proposer, and its dot to one record.
 func (a *Acceptor) promiseLocked(now time.Time, e *entry, p *Prepare) decision {
 	promise := max(e.ballot, a.ranges[rangeOf(p.Token)].floor.Load())
-	if p.Ballot < promise || p.Ballot == promise && defences.StrictBallots {
+	if p.Ballot < promise || (p.Ballot == promise && defences.StrictBallots) {
 		return decision{p, replica.Superseded, promise}
 	}
 	p.before, e.before = e.ballot, e.ballot
-	e.ballot, e.id, e.heldUntil = p.Ballot, p.ID, now.Add(p.Hold)
+	e.ballot, e.id = p.Ballot, p.ID
+	e.heldUntil = now.Add(p.Hold)
 	if worst.Holds {
 		e.heldUntil = now
 	}
@@ -208,7 +209,10 @@ func (a *Acceptor) Shown(p *Prepare, r *replica.Record, horizon uint64) (firm bo
 	if e != nil && e.ballot == p.Ballot {
 		e.shown, e.hasShown = asShown(r, horizon), earlierClosed || earlierShown
 	}
-	return floorClosed(a.Floor(p.Token), r, horizon) && (earlierClosed || earlierShown && !defences.Lapsed)
+	if !defences.Lapsed {
+		earlierClosed = earlierClosed || earlierShown
+	}
+	return earlierClosed && floorClosed(a.Floor(p.Token), r, horizon)
 }
 
 // shows reports whether all open promises of the entry, which may be nil, were given with r.
@@ -228,9 +232,9 @@ func asShown(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// floorClosed is closed for a floor. That does not count against a causal record above it which has
-// never met a ballot, or every causal write after a heal or a move would need one. A delete does
-// need one: the floor may stand for a seal that would bring the value back.
+// floorClosed is the function closed for a floor. A floor does not count against a causal record above it that
+// has never met a ballot, or every causal write after a heal or a move would need a ballot. A causal delete
+// does need one, since the floor may stand for a seal that would bring the value back.
 func floorClosed(floor uint64, r *replica.Record, horizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= floor || floor <= horizon {
 		return closed(floor, r, horizon)
@@ -238,7 +242,8 @@ func floorClosed(floor uint64, r *replica.Record, horizon uint64) bool {
 	set, err := r.Set()
 	metBallot := set.Floor.Strong() || slices.ContainsFunc(set.V, vclock.Dot.Strong)
 	deletes := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone }) && defences.DeleteFloor
-	return err == nil && (set.Contains(Dot(floor)) || !metBallot && !deletes)
+	exempt := !metBallot && !deletes
+	return err == nil && (exempt || set.Contains(Dot(floor)))
 }
 
 // closed reports whether a record, or the horizon, leaves no room for the value of a ballot. A causal
@@ -311,7 +316,8 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (highe
 		mu.Unlock()
 	}
 	// The floor is read last, since an entry may turn into it.
-	if higher = max(higher, r.floor.Load()); higher == 0 || !d.Less(Dot(higher)) {
+	higher = max(higher, r.floor.Load())
+	if !d.Less(Dot(higher)) {
 		higher = 0
 	}
 	tell(decisions)
@@ -372,7 +378,8 @@ func (a *Acceptor) Doubts(mark, token uint64, key []byte, r *replica.Record, hor
 		}
 		mu.Unlock()
 	}
-	d.Floor, d.Swept = !floorClosed(a.Floor(token), r, horizon), mark != a.drops.Load()
+	d.Floor = !floorClosed(a.Floor(token), r, horizon)
+	d.Swept = mark != a.drops.Load()
 	return d
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
@@ -67,12 +68,37 @@ func (s *search) decide(w *world, c int, f *Found) choice {
 		return choice{}
 	case kind >= causalPut:
 		return choice{result: anew}
-	case kind >= plainPut && f.Contains(own):
-		if fate := f.FateOfPlain(own); fate == Applied || fate == Overwritten && w.use(c) != Unused {
-			return choice{unknown: fate == Overwritten && w.use(c) == Untraced}
+	case kind >= plainPut:
+		switch s.stepOfPlain(w, c, f) {
+		case WriteSpread:
+			return choice{}
+		case WriteGiveUp:
+			return choice{unknown: true}
+		case WriteRemake:
+			return choice{result: anew}
 		}
 	}
 	return write
+}
+
+// stepOfPlain runs the plain write's decision. The ballot that has found f stands for its inquiry, and the
+// owners that have promised it for those that answer its tracing. A write that is to be sent again has had
+// that chance in the phase before, so it goes on under the ballot.
+func (s *search) stepOfPlain(w *world, c int, f *Found) WriteStep {
+	own := s.records[w.calls[c].own].Dot
+	facts := WriteFacts{State: Inquiring, Covered: f.Contains(own), Use: w.use(c), MetBallot: true, Remakes: MaxRemakes}
+	if facts.Covered {
+		facts.Fate = f.FateOfPlain(own)
+	}
+	if s.remakes && w.calls[c].tries == 1 {
+		facts.Remakes = 0
+	}
+	step := facts.Next()
+	if step == WriteTrace {
+		facts.State, facts.Verdict = Tracing, replica.Restamp
+		step = facts.Next()
+	}
+	return step
 }
 
 // apply is a call on one copy of the key.

@@ -11,11 +11,11 @@
 // accepted values without knowing of them. The price is that a copy is not a vote: repair may bring
 // a record that has lost to every owner. A read therefore needs a majority of firm answers.
 //
-//	header.go    what a strong record has in front of its value, and how callers see it
-//	acceptor.go  an owner's promises, its votes, and whether its answer is firm
+//	round.go     the states of a ballot, and how it goes on when its calls have decided
+//	write.go     the states of a plain write, and what it does when it meets a ballot
 //	objection.go what an owner says against a write, and whether that write was used before
-//	sweep.go     holds that run out, and promises that can be forgotten
-//	message.go   a prepare on the wire
+//	acceptor.go  an owner's promises, its votes, and whether its answer is firm
 //	proposal.go  the records that a proposer sends, and what has become of those that it has sent
-//	batch.go     calls that share a ballot
+//	header.go    what a strong record has in front of its value, and how callers see it
+//	message.go   a prepare on the wire
 package paxos

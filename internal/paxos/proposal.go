@@ -29,7 +29,9 @@ func (f *Found) since() Header {
 	}
 	h := headerOf(&f.Siblings[i])
 	if slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return !s.Dot.Strong() }) {
-		h.Since, h.SincePlain, h.Expiry = f.Max(), false, false // they may descend from strong writes of which no receipt tells
+		// Those causal writes may descend from strong writes of which no receipt tells.
+		h.Since = f.Max()
+		h.SincePlain, h.Expiry = false, false
 	}
 	return h
 }
@@ -43,7 +45,8 @@ func (f *Found) Seal() vclock.Set {
 	if len(f.Siblings) > 0 {
 		shown = Shown(f.Siblings[0])
 	}
-	if h.Version = shown.Dot; !defences.SealVersion {
+	h.Version = shown.Dot
+	if !defences.SealVersion {
 		h.Version = Dot(f.Ballot)
 	}
 	return vclock.Plain(f.sibling(&h, shown))
@@ -150,10 +153,12 @@ func lacksUnderBallot(set vclock.Set, d vclock.Dot) bool {
 // With Overwritten only the owners can tell whether it was seen before: see Use.
 func (f *Found) FateOfPlain(d vclock.Dot) Fate {
 	i := strongSibling(f.Set)
+	stillHeld := i < 0 && f.Floor == d
+	builtOn := i >= 0 && headerOf(&f.Siblings[i]).Since == d
 	switch {
-	case i < 0 && f.Floor == d, i >= 0 && headerOf(&f.Siblings[i]).Since == d:
+	case stillHeld, builtOn:
 		return Applied
-	case f.Floor == d, f.since().Since.Less(d):
+	case f.Floor == d, f.since().Since.Less(d): // The strong writes in f began with something older.
 		return Lost
 	}
 	return Overwritten
@@ -289,8 +294,11 @@ func (p *Proposal) Fate(f *Found) (fate Fate, ballot uint64) {
 			return Unknown, 0
 		}
 	}
+	neverExposed := first.Stamp == 0
+	receiptsReachBack := h.Since.Less(first)
+	notInHistory := len(f.Siblings) > 0 && !f.Contains(first)
 	switch {
-	case first.Stamp == 0, h.Since.Less(first), len(f.Siblings) > 0 && !f.Contains(first), !defences.Since:
+	case neverExposed, receiptsReachBack, notInHistory, !defences.Since:
 		return Lost, 0
 	case h.SincePlain:
 		return Overwritten, p.exposed

@@ -31,6 +31,8 @@ type scene struct {
 	missedFirst, sweeps, purges, dropsReceipts bool
 	// tracesUse is needed with two plain writes. Elsewhere it would only multiply the states.
 	tracesUse bool
+	// remakes has a plain write stamped again once before it takes a ballot.
+	remakes bool
 	// moves has for each call the epoch in which it runs, if the owners change.
 	moves []uint8
 	// large says that its states take over 20 s.
@@ -57,6 +59,7 @@ var scenes = []scene{
 	{name: "releases", stamps: 3, calls: []caller{{create, 1}, {create, 1}, {create, 1}}},
 	{name: "crashes", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}, {get, 0}}, crashes: 1},
 	{name: "a plain put", first: plain, stamps: 2, calls: []caller{{plainPut, 1}, {update, 1}, {get, 0}}},
+	{name: "a plain put is made again", first: plain, stamps: 3, calls: []caller{{plainPut, 2}, {update, 1}}, remakes: true},
 	{name: "a plain delete", first: plain, stamps: 3, calls: []caller{{plainDelete, 1}, {create, 1}}, crashes: 1},
 	{name: "a shared ballot", first: plain, stamps: 3, calls: []caller{{sharedUpdate, 2}, {update, 1}}},
 	{name: "a shared ballot and a plain put", first: plain, stamps: 3, calls: []caller{{sharedUpdate, 2}, {plainPut, 1}}},

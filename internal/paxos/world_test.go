@@ -16,7 +16,8 @@ import (
 
 // This file has the world of the search: one key, its owners, and the steps of calls and faults.
 // What an owner promises and answers, and what a proposer sends and concludes, is decided by the
-// code of this package and by replica.Read. The steps stand for the packages that call it.
+// code of this package and by replica.Read. That includes the decisions of a round, of a plain write and of an
+// objection. The steps stand for the packages that call it.
 //
 // No message is kept. A request that has not been carried out may be at any time, or never, and a
 // record that was ever sent may reach any owner later, as it does by a hint or an exchange.
@@ -65,7 +66,7 @@ type call struct {
 	early                bool  // it was reading when the round began
 	inDoubt              uint8 // a bit for each ballot under which it has sent its write
 	after                uint8 // a bit for each call that had answered when it began
-	again                bool  // a causal write has been superseded unseen
+	again                bool  // a plain or causal write has been superseded unseen
 }
 
 const key, token = "key", 0
@@ -292,7 +293,7 @@ func (s *search) stepsOfCall(w *world, c int, yield step) {
 	}
 	for n := uint8(1); n <= s.stamps; n++ {
 		switch {
-		case k.phase == idle && kind == plainDelete, k.phase == idle && kind == plainPut:
+		case (k.phase == idle || k.again) && (kind == plainPut || kind == plainDelete):
 			try("call %d stamps its write below ballot %d", int(n), func(next *world) bool { return s.stampPlain(next, c, n) })
 		case k.phase == idle && kind >= causalPut, k.again:
 			for i := range 3 {
@@ -438,12 +439,18 @@ func (s *search) propose(w *world, c int) {
 		}
 	}
 	k.result = s.texts.number(d.result)
-	switch {
-	case next != answered:
+	if next != answered {
 		w.release(c)
 		w.enter(c, next)
 		return
-	case d.write != nil:
+	}
+	facts := RoundFacts{
+		Writes:   d.write != nil,
+		Settled:  !d.seal && p.NeedsNoSeal(&f, s.calls[c].kind == get),
+		Sealable: f.Sealable(),
+	}
+	switch facts.Next() {
+	case RoundSendWrites:
 		k.inDoubt |= 1 << k.ballot
 		batch := NewBatch(f, p.Node, p.ReceiptsFrom)
 		if s.calls[c].kind == sharedUpdate { // another call has its turn first, and a third one writes nothing
@@ -454,17 +461,21 @@ func (s *search) propose(w *world, c int) {
 		}
 		batch.Write(*d.write)
 		k.sending = s.send(w, batch.Record())
-	case !d.seal && p.NeedsNoSeal(&f, s.calls[c].kind == get):
+	case RoundAnswer:
 		w.release(c)
 		s.chosen(w, c)
 		return
-	default:
+	case RoundSendSeal:
 		k.sending = s.send(w, f.Seal())
+	default:
+		w.release(c)
+		w.enter(c, between)
+		return
 	}
 	w.enter(c, accepting)
 }
 
-// chosen ends a call whose decision stands, unless that is to make its causal write anew.
+// chosen ends a call whose decision stands, unless that is to make its write anew.
 func (s *search) chosen(w *world, c int) {
 	if k := &w.calls[c]; s.texts.values[k.result] == anew {
 		k.again, k.result, k.sending = true, 0, 0
@@ -539,7 +550,13 @@ func (w *world) use(c int) Use {
 func (s *search) stampPlain(w *world, c int, n uint8) bool {
 	d := vclock.Dot{Stamp: ballotOf(n-1) + 1, Actor: uint64(20 + c)}
 	k := &w.calls[c]
-	k.own = s.send(w, vclock.Plain(s.valueOf(c, d)))
+	if k.again && n <= k.ballot {
+		return false
+	}
+	for i := range w.owners {
+		w.owners[i].used &^= 1 << c
+	}
+	k.own, k.again = s.send(w, vclock.Plain(s.valueOf(c, d))), false
 	k.sending = k.own
 	w.enter(c, writing)
 	return true

@@ -161,27 +161,23 @@ func (p *preparing) refuse(status replica.Status, higher uint64) {
 	p.answer(status, store.Copy{}, higher)
 }
 
-// AwaitFree waits while a ballot holds a key, which a write would otherwise overtake.
+// AwaitFree waits briefly while a ballot holds a key, which a write would otherwise overtake.
 func (o *Owner) AwaitFree(ctx context.Context, key []byte, deadline time.Time) {
-	if free := o.store.Ballots.Held(lsm.Token(key), key, run.Now); free != nil {
-		o.awaitFree(ctx, free, deadline)
-	}
+	o.awaitFree(ctx, o.store.Ballots.Held(lsm.Token(key), key, run.Now), longestYield, deadline)
 }
 
 // AwaitHold is AwaitFree for as long as the hold lasts.
 func (o *Owner) AwaitHold(ctx context.Context, key []byte, deadline time.Time) {
-	if free := o.store.Ballots.Held(lsm.Token(key), key, run.Now); free != nil {
-		o.waited.Set()
-		_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(paxos.MaxHold)), free) // The write goes on either way.
-	}
+	o.awaitFree(ctx, o.store.Ballots.Held(lsm.Token(key), key, run.Now), paxos.MaxHold, deadline)
 }
 
-func (o *Owner) awaitFree(ctx context.Context, free <-chan struct{}, deadline time.Time) {
-	o.waited.Set()
-	if soon := run.Now().Add(longestYield); soon.Before(deadline) {
-		deadline = soon
+// awaitFree waits until free is closed, unless that is nil. The write goes on whether or not the hold has ended.
+func (o *Owner) awaitFree(ctx context.Context, free <-chan struct{}, longest time.Duration, deadline time.Time) {
+	if free == nil {
+		return
 	}
-	_, _ = run.Wait(ctx, deadline, free) // the write goes on either way
+	o.waited.Set()
+	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(longest)), free)
 }
 
 func (o *Owner) serveRelease(r cluster.Request) {

@@ -25,8 +25,11 @@ const offerEvery = time.Millisecond
 
 // readable reports whether an admitted read may be served now. If not it has dealt with it.
 func (o *Owner) readable(r cluster.Request) bool {
-	switch stranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded; {
-	case r.Op == paxos.OpPrepare && !o.cluster.Trusted(), !r.Trusts() && !(stranded && o.cluster.Stranded()):
+	acceptsStranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded
+	switch {
+	case r.Op == paxos.OpPrepare && !o.cluster.Trusted(): // An older copy does not know its promises.
+		r.Answer(replica.NotReady)
+	case !r.Trusts() && !(acceptsStranded && o.cluster.Stranded()):
 		r.Answer(replica.NotReady)
 	case o.store.Fence.Raised():
 		r.RetryAfter(o.store.Fence.Await)
@@ -98,11 +101,13 @@ func (o *Owner) insist(r cluster.Request, head, body []byte) {
 // owners need no write-back of what lies behind it.
 func (o *Owner) readReply(r cluster.Request, c store.Copy, q *replica.Request) replica.Reply {
 	p := o.store.HeadAt(r.Arrived, replica.OK)
-	if p.Record = c.Record; !c.Found() || o.store.Place().Move != nil {
+	p.Record = c.Record
+	if !c.Found() || o.store.Place().Move != nil {
 		p.Dot = c.Horizon
 	}
 	p.Open = c.OpenTo(q)
-	if q.Digest && (len(c.Value) > digestAbove || worst.Digests && len(c.Value) > 0) {
+	large := len(c.Value) > digestAbove || (worst.Digests && len(c.Value) > 0)
+	if q.Digest && large {
 		p.Record = c.AsDigest()
 		o.Counts.Digests.Add(1)
 	}
@@ -130,17 +135,21 @@ func (o *Owner) ReadMany(q *replica.ManyRequest, deadline time.Time) replica.Man
 }
 
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
-	place, size, large, full := o.store.Place(), 0, 0, false
+	place := o.store.Place()
+	var size, large int
+	full := false
 	answers := make([]replica.ManyAnswer, len(q.Records))
 	for i := range q.Records {
 		key, a := q.Records[i].Key, &answers[i]
-		switch a.Status = place.Admit(q.Epoch, place.Partition(key)); {
+		a.Status = place.Admit(q.Epoch, place.Partition(key))
+		switch {
 		case a.Status != replica.OK:
 		case full || large >= mostLargeBytes || size > replica.ManyBytes || run.Now().After(deadline):
 			a.Status = replica.Overloaded
 		default:
 			c, err := o.store.Read(key)
-			if full = !claim.Take(len(c.Value)); full {
+			full = !claim.Take(len(c.Value))
+			if full {
 				a.Status = replica.Overloaded
 				continue
 			}
@@ -148,7 +157,8 @@ func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline tim
 				a.Status = replica.Superseded
 				continue
 			}
-			a.Record, a.Status, size = c.Record, errs.Status(err), size+len(c.Value)
+			a.Record, a.Status = c.Record, errs.Status(err)
+			size += len(c.Value)
 			if len(c.Value) > room.FreeBytes {
 				large += len(c.Value)
 			}

@@ -34,7 +34,8 @@ func (o *Owner) reread(epoch uint64, late replica.KeyRecord, deadline time.Time)
 	take := there
 	if late.Causal {
 		// What supersedes an old sibling may be purged here, so the record is not stored alone.
-		if take, err = replica.Join(known, late.Record); err != nil {
+		take, err = replica.Join(known, late.Record)
+		if err != nil {
 			return errs.Damaged
 		}
 	} else if !there.Found() || there.Dot.Stamp <= before.Recorded {

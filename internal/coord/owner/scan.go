@@ -61,7 +61,8 @@ func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanRe
 	}
 	var kept chunk
 	p.Records = make([]replica.KeyRecord, 0, firstRecords)
-	looks, size, began := 0, 0, run.Now()
+	var looks, size int
+	began := run.Now()
 	until := began.Add(deadline.Sub(began) / 2) // so that a short page arrives in time
 	now := vclock.NewStamp(o.cluster.Time())    // a horizon may be ahead of the time, by which values expire
 	for rec, err := range o.store.Engine().Scan(q.Lo, min(q.Hi, store.LastToken)) {
@@ -71,7 +72,9 @@ func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanRe
 		if err == nil && len(q.After) > 0 && store.CompareKeys(rec.Key, q.After) <= 0 {
 			continue
 		}
-		if err != nil || looks == pageLooks || len(p.Records) == PageRecords || size >= PageBytes || looks > 0 && run.Since(until) > 0 {
+		full := looks == pageLooks || len(p.Records) == PageRecords || size >= PageBytes
+		late := looks > 0 && run.Since(until) > 0
+		if err != nil || full || late {
 			p.More = true
 			break
 		}

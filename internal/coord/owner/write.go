@@ -34,7 +34,7 @@ func (o *Owner) writeSlowly(w *store.Write, verdict store.Verdict, deadline time
 	for ; verdict == store.Shut || verdict == store.Held; verdict = o.store.Take(w) {
 		if verdict == store.Held { // only once, or a stream of ballots would starve the write
 			w.CanWait = false
-			o.awaitFree(o.life.Context(), w.Free, deadline)
+			o.awaitFree(o.life.Context(), w.Free, longestYield, deadline)
 		}
 		if o.store.AwaitOpen(o.life.Context(), deadline) != nil || o.cluster.Expired(deadline) {
 			w.End(replica.NotReady)
@@ -82,8 +82,11 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		w = &remoteWrite{}
 		w.Origin, w.Done = store.Remote, w.answer
 	}
-	w.owner, w.request, w.Epoch, w.Source = o, r, q.Epoch, replica.Fresh
-	if w.Began = r.Arrived; r.Waited() {
+	w.owner, w.request = o, r
+	w.Epoch = q.Epoch
+	w.Source = replica.Fresh
+	w.Began = r.Arrived
+	if r.Waited() { // The wait is not the log's.
 		w.Began = time.Time{}
 	}
 	w.Records = append(w.Records[:0], replica.KeyRecord{Key: q.Key, Record: q.Record})
@@ -112,7 +115,8 @@ func (w *remoteWrite) answer(error) {
 	default:
 		w.request.Answer(a.Status)
 	}
-	w.owner, w.request, w.Records[0] = nil, cluster.Request{}, replica.KeyRecord{}
+	w.owner, w.request = nil, cluster.Request{}
+	w.Records[0] = replica.KeyRecord{}
 	remoteWrites.Put(w)
 }
 
@@ -131,10 +135,15 @@ func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
 		p := o.readReply(r, c, &replica.Request{Firm: true})
 		r.Reply(p.AppendReadHead(head[:0]), p.Record.Value)
 	}
-	if !o.store.Peek(sent.Key, answer) && !o.life.Workers.Run(func() {
-		c, _ := o.store.Read(sent.Key) // not found after an error
+	inMemory := o.store.Peek(sent.Key, answer)
+	if inMemory {
+		return
+	}
+	started := o.life.Workers.Run(func() {
+		c, _ := o.store.Read(sent.Key) // After an error the copy has no record, and answer deals with that.
 		answer(c)
-	}) {
+	})
+	if !started {
 		r.Answer(replica.Uncertain)
 	}
 }

@@ -27,7 +27,8 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 		return next, version, nil
 	}
 	set.Siblings = slices.DeleteFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone || Expired(s, now) })
-	if next, version = paxos.Replace(set, seen, value); len(next.Siblings) < len(set.Siblings) {
+	next, version = paxos.Replace(set, seen, value)
+	if len(next.Siblings) < len(set.Siblings) {
 		return next, version, nil
 	}
 	return next, version, checkSiblings(next)
@@ -39,7 +40,8 @@ func checkSiblings(set vclock.Set) error {
 	for i := range set.Siblings {
 		size += len(set.Siblings[i].Value)
 	}
-	if n < 2 || n <= MaxSiblings && size <= MaxSiblingBytes {
+	withinLimits := n <= MaxSiblings && size <= MaxSiblingBytes
+	if n < 2 || withinLimits {
 		return nil
 	}
 	return wording.Errorf("%w: %d with %d bytes; at most %d with %d bytes may stand beside each other: read the key, merge them, and put the result with {Replaces|--replaces}",
@@ -97,9 +99,10 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 		if err == nil {
 			s, err = all.MergeSibling(s)
 		}
-		if all = s; err != nil {
+		if err != nil {
 			return crdt.State{}, err
 		}
+		all = s
 	}
 	return all, nil
 }
