@@ -40,7 +40,7 @@ type edges struct {
 // below that directory which have no line of their own. A package that does not
 // exist yet may have its line already.
 //
-// A new edge is a decision: say why in docs/internals/architecture.md, then add it here.
+// A new edge is a decision: say why in docs/internals/walkthrough.md, then add it here.
 var graph = map[string]edges{
 	// Leaves: pure values, useful alone.
 	"ring":   {modules: []string{xxhash}},
