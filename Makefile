@@ -32,12 +32,12 @@ thorough:
 bench:
 	go test -run '^$$' -bench . -benchmem ./...
 
-# The engine beside others: 40 minutes on two quiet cores, an hour at most; replaces
+# The engine beside Pebble: under an hour on two quiet cores; replaces
 # bench/engine/results. Other flags only print, unless they include -out: ENGINE=-quick
-# takes a minute, ENGINE=-long four hours, ENGINE="-workloads fill,ycsb" measures a part.
+# takes a minute, ENGINE=-long hours, ENGINE="-workloads fill,ycsb" measures a part.
 bench-engine: ENGINE ?= -deadline 50m -timeout 3m -disk 8 -out results
 bench-engine:
-	cd bench/engine && go run . $(ENGINE)
+	cd bench/engine && go run -tags peers . $(ENGINE)
 
 # The long forms of the tests: all crash points, many seeds, large clusters, real
 # processes. Takes hours; prints what it did, and says what it could not run on this machine.
@@ -49,10 +49,9 @@ torture:
 	go test -C cmd/kvctl -race -count=1 ./...
 	go test -C contrib/resp -race -short -tags=invariants -count=1 ./...
 	KVSTORE_TORTURE=1 go test -C cmd/kvctl -count=1 -timeout 1h -v -run TestPlatform . -handover 1000
-	KVSTORE_TORTURE=1 go test -C bench/cluster -tags peers,dragonboat -count=1 .
-	KVSTORE_TORTURE=1 go test -C bench/engine -count=1 .
+	go vet -C bench -tags peers,dragonboat ./...
+	KVSTORE_TORTURE=1 go test -C bench -tags peers,dragonboat -count=1 -p 1 ./...
 	go test -C contrib/resp -count=1 -timeout 2h -v -run TestGeneratedScripts . -scripts 100000
-	KVSTORE_TORTURE=1 go test -C bench/large -count=1 .
 	KVSTORE_TORTURE=1 go test -v -tags=invariants -count=1 -timeout 24h ./...
 
 cover:

@@ -4,11 +4,6 @@
 # and test go without, as a user's program does.
 tags=-tags=invariants
 
-# Without this tag Pebble, a peer in bench/engine, has Zstandard compiled from C.
-nested_tags=-tags=pebblegozstd
-# The peers of bench/cluster are analysed here, and run by `make torture`.
-analysed_tags=$nested_tags,peers,dragonboat
-
 # GOGC for the compiler, the linker and the analysers: a sixth less time for more memory.
 tool_gc=400
 

@@ -60,7 +60,7 @@ func TestTCPCallAllocatesNothing(t *testing.T) {
 	}))
 }
 
-// BenchmarkTCPCall has both ends in one process; bench/transport has them in two.
+// BenchmarkTCPCall has both ends in one process.
 func BenchmarkTCPCall(b *testing.B) {
 	for _, callers := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("callers=%d", callers), func(b *testing.B) {

@@ -4,10 +4,12 @@ step_nested() {
 	for module in $(modules); do
 		echo "in $module:"
 		if has_packages "$module"; then
-			show go vet -C "$module" "$analysed_tags" ./...
-			show go test -C "$module" "$nested_tags" -vet=off -count=1 -timeout 15m ./...
+			show go vet -C "$module" ./...
+			show go test -C "$module" -vet=off -count=1 -timeout 15m ./...
 		fi
 	done
+	# The peers of the benchmarks take minutes to compile, so only types are checked here. `make torture` runs them.
+	GOFLAGS="$GOFLAGS -tags=peers,dragonboat" show go run -C bench ../tools/crosscheck/main.go linux/amd64
 	show go mod verify -C tools
 }
 

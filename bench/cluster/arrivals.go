@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// openCallers is how many times -callers share a fixed rate, so that one seldom waits for its last call.
+const openCallers = 4
+
 // Arrivals are puts, or Updates if the mix says so, that come at a fixed rate, whatever became of
 // the earlier ones. The next free caller takes each, and repeats it until it succeeds.
 type arrivals struct {

@@ -36,6 +36,16 @@ func newData(keys, valueBytes int) *data {
 	return d
 }
 
+func keyName(i int) string { return fmt.Sprintf("key-%012d", i) }
+
+func noise(key int) uint64 { return uint64(key) * 0x9e3779b97f4a7c15 }
+
+// A share is the keys whose number modulo Parts is Part.
+type share struct{ Part, Parts int }
+
+// split gives the i-th of n shares of a share.
+func (s share) split(i, n int) share { return share{s.Part + i*s.Parts, n * s.Parts} }
+
 func (d *data) key(i int) string {
 	if i < len(d.keys) {
 		return d.keys[i]

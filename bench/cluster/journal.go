@@ -78,7 +78,7 @@ func readResults(file string) (results []result, err error) {
 }
 
 // save writes name.jsonl and name.md, unless name is empty.
-func save[T any](name string, results []T, table string) error {
+func save(name string, results []result, table string) error {
 	if name == "" {
 		return nil
 	}

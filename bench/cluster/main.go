@@ -18,17 +18,15 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, burst, seconds, phases, lasting, held, light, strong, strong-failure, released, busy"
+const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, strong, strong-failure, released, busy"
 
 // options are the settings of a whole measurement.
 type options struct {
 	nodes, callers, keys, valueBytes, rounds int
-	watches                                  int
 	time, warm, every                        time.Duration
 	deadline, patience                       time.Duration
 	suite, systems, workloads                string
 	beside                                   []program
-	move, moveValues, list                   string
 	dir, profiles, tables                    string
 	released                                 string // the program for the nodes of that system
 	saveAs                                   string // -out and -label
@@ -65,24 +63,19 @@ func parse(args []string) (o options) {
 	f.StringVar(&o.released, "released", "", "this benchmark built against an earlier version: the `program` for the nodes of the system released")
 	f.IntVar(&o.nodes, "nodes", 3, "nodes, one process each")
 	f.IntVar(&o.callers, "callers", 64, "callers in all, spread over the nodes")
-	f.IntVar(&o.keys, "keys", 0, "keys; each has 16 bytes; default 100,000, or 1,000,000 with -move")
+	f.IntVar(&o.keys, "keys", 100_000, "keys; each has 16 bytes")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
-	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 1s for seconds, 2s for busy, 3m for lasting and held, 3s for phases and with -move")
-	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure and burst, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held, light and with -move")
+	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 1s for seconds, 2s for busy, 3m for lasting and held, 3s for phases")
+	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held and light")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases")
 	f.DurationVar(&o.patience, "patience", 0, "a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
 	f.DurationVar(&o.every, "every", time.Second, "sync interval of the unsynced workload")
-	f.StringVar(&o.move, "move", "", "instead of the workloads: measure moves of data; all, or some of "+strings.Join(moveParts, ","))
-	f.StringVar(&o.list, "list", "", "instead of the workloads: list groups of 50 keys among these `numbers` of keys, such as 100000,10000000")
-	f.IntVar(&o.watches, "watch", 0, "instead of the workloads: measure the delay of a watch, and the cost of this `number` of them")
-	f.StringVar(&o.moveValues, "move-values", "1024,16384", "further sizes of values for -move rate and fresh")
-	f.StringVar(&o.profiles, "profiles", "", "directory for CPU profiles of each process in the measured time, or in the joins of -move")
-	f.StringVar(&o.profiles, "move-profiles", "", "the same as -profiles")
+	f.StringVar(&o.profiles, "profiles", "", "directory for CPU profiles of each process in the measured time")
 	f.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")
 	f.BoolVar(&o.perf, "perf", false, "count kvstore's system calls with perf stat (Linux, needs permission)")
 	out := f.String("out", "", "directory for the results, as JSON lines and as a table; default none")
-	label := f.String("label", "", "name of the result files, which a run replaces; default path for embedded, else the suite or move")
+	label := f.String("label", "", "name of the result files, which a run replaces; default path for embedded, else the suite")
 	f.BoolVar(&o.resume, "resume", false, "keep the cells that -out has, and measure those that are missing or failed")
 	f.StringVar(&o.tables, "tables", "", "measure nothing: print the tables of a suite's .jsonl `file`")
 	if _ = f.Parse(args); f.NArg() > 0 {
@@ -90,18 +83,11 @@ func parse(args []string) (o options) {
 		os.Exit(2)
 	}
 
-	name, keys, measured, s := o.suite, 100_000, 5*time.Second, suites[o.suite]
-	switch {
-	case o.move != "":
-		name, keys, measured, s = "move", 1_000_000, 3*time.Second, suite{warm: time.Second}
-	case o.list != "":
-		name, measured, s = "list", 2*time.Second, suite{warm: time.Second}
-	case o.watches > 0:
-		name, measured, s = "watch", 2*time.Second, suite{warm: time.Second}
-	case name == "embedded":
+	name, s := o.suite, suites[o.suite]
+	if name == "embedded" {
 		name = "path"
 	}
-	o.keys, o.time = cmp.Or(o.keys, keys), cmp.Or(o.time, s.time, measured)
+	o.time = cmp.Or(o.time, s.time, 5*time.Second)
 	given := map[string]bool{}
 	f.Visit(func(f *flag.Flag) { given[f.Name] = true })
 	if !given["warm"] {
@@ -124,36 +110,10 @@ func run(ctx context.Context, o options) (tables string, err error) {
 			return "", err
 		}
 	}
-	heading := o.describe(fmt.Sprintf("%d rounds of %v", o.rounds, o.time)) + "\n\n"
-	switch {
-	case o.tables != "":
+	if o.tables != "" {
 		results, err := readResults(o.tables)
 		return tabulate(results), err
-	case o.move != "":
-		lines, table, err := measureMoves(ctx, o)
-		if err != nil {
-			return "", err
-		}
-		return heading + table, save(o.saveAs, lines, heading+table)
-	case o.list != "":
-		lines, err := measureListings(ctx, o)
-		if err != nil {
-			return "", err
-		}
-		tables = tabulateListings(o, lines)
-		return tables, save(o.saveAs, lines, tables)
-	case o.watches > 0:
-		lines, err := measureWatches(ctx, o)
-		if err != nil {
-			return "", err
-		}
-		tables = tabulateWatches(o, lines)
-		return tables, save(o.saveAs, lines, tables)
 	}
-	return runSuite(ctx, o)
-}
-
-func runSuite(ctx context.Context, o options) (tables string, err error) {
 	groups, err := plan(o)
 	if err != nil {
 		return "", err
@@ -174,11 +134,8 @@ func runSuite(ctx context.Context, o options) (tables string, err error) {
 
 // setting tells how the cells of a suite are measured.
 func (o options) setting() string {
-	return "Suite " + o.suite + ": " + o.describe(fmt.Sprintf("%v measured after %v, deadline %v, sync interval %v where unsynced", o.time, o.warm, o.deadline, o.every))
-}
-
-// describe tells what a table was measured on.
-func (o options) describe(times string) string {
-	return fmt.Sprintf("%d nodes, N=3, %d callers in all, keys 16 B, values %d B, %d keys, %s. %s, %s/%s, %d CPUs.",
-		o.nodes, o.callers, o.valueBytes, o.keys, times, runtime.Version(), runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
+	return fmt.Sprintf("Suite %s: %d nodes, N=3, %d callers in all, keys 16 B, values %d B, %d keys, "+
+		"%v measured after %v, deadline %v, sync interval %v where unsynced. %s, %s/%s, %d CPUs.",
+		o.suite, o.nodes, o.callers, o.valueBytes, o.keys, o.time, o.warm, o.deadline, o.every,
+		runtime.Version(), runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
 }

@@ -33,9 +33,6 @@ type nodeConfig struct {
 	Keys            int
 	ValueBytes      int
 	Joins           bool // the cluster of Seeds, which has formed
-	Moves           bool // a node of -move, which the rest is for
-	Expect          int
-	MoveRate        int64
 }
 
 func (c nodeConfig) index() int    { return slices.Index(c.Seeds, c.Listen) }
@@ -51,7 +48,6 @@ type command struct {
 	Rate        float64   // arrive, run: calls a second of all callers; run takes 0 for no limit
 	ValueBytes  int       // run: of values from now on; 0 leaves them as they are
 	Profile     string    // run, endure: a file for a CPU profile
-	More        bool      // run: the next follows at once, so a profile goes on
 	Share       share     // endure: the keys of this process
 	Fault       time.Time // endure: when another node fails
 }
@@ -89,9 +85,7 @@ func runAsNode() bool {
 	}
 	var c nodeConfig
 	err := json.Unmarshal([]byte(text), &c)
-	if err == nil && c.Moves {
-		err = serveMoves(c, os.Stdin, os.Stdout)
-	} else if err == nil {
+	if err == nil {
 		err = serve(c, os.Stdin, os.Stdout)
 	}
 	if err != nil {
@@ -109,7 +103,6 @@ type child struct {
 	holder meter.Process // of the data
 	acked  [][]int       // from "endure" for "verify"
 
-	watches  *watches  // from "watch" to "unwatch"
 	arrivals *arrivals // from "arrive" to "cease"
 }
 
@@ -154,7 +147,7 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 	switch c.Do {
 	case "open": // the answer says that it is
 	case "ready":
-		return within(ctx, maxOrder, c.node.ready)
+		return within(ctx, maxStart, c.node.ready)
 	case "leads":
 		a.Leads = c.node.leads()
 	case "state":
@@ -172,20 +165,8 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 		return c.touchCounter(ctx)
 	case "close":
 		return c.node.(kvNode).db.Close()
-	case "groups":
-		return c.fillGroups(ctx)
-	case "list":
-		return c.listGroups(ctx, &a.Tally)
-	case "watch":
-		return c.beginWatches()
-	case "unwatch":
-		a.Tally = c.endWatches()
-	case "hot":
-		return c.putHot(ctx)
-	case "rest":
-		return c.rest(ctx, a)
 	case "joined":
-		return await(ctx, func() bool { return owns(c.node.(kvNode).db, c.id) })
+		return await(ctx, func() bool { return c.node.(kvNode).owns(c.id) })
 	case "arrive":
 		c.arrivals = c.arrive(func() int { return rand.IntN(len(c.keys)) })
 	case "cease":
@@ -216,9 +197,7 @@ func (c *child) observe(ctx context.Context, from time.Time, a *answer) (err err
 	c.holder.ResetPeak()
 	time.Sleep(time.Until(from))
 	if c.Profile != "" {
-		err = profile(c.Profile)
-	}
-	if !c.More {
+		err = startProfile(c.Profile)
 		defer pprof.StopCPUProfile()
 	}
 	err = errors.Join(err, c.count(ctx, &a.Before))
@@ -241,4 +220,13 @@ func (c *child) count(ctx context.Context, to *counters) (err error) {
 		to.CPU, err = n.cpuTime(ctx)
 	}
 	return err
+}
+
+// startProfile begins a CPU profile in a new file.
+func startProfile(name string) error {
+	f, err := os.Create(name)
+	if err != nil {
+		return err
+	}
+	return pprof.StartCPUProfile(f)
 }

@@ -27,7 +27,7 @@ type outcome struct {
 	Syscalls     float64 `json:"syscalls_per_op,omitzero"`
 	Peak         float64 `json:"peak_resident_mb,omitzero"` // sum of the nodes' peaks
 	AnError      string  `json:"an_error,omitzero"`
-	Figures      figures `json:"figures,omitzero"` // of a failure, a burst or phases
+	Figures      figures `json:"figures,omitzero"` // of a failure or phases
 	Series       *series `json:"series,omitzero"`
 }
 

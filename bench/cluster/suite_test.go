@@ -72,13 +72,6 @@ func TestFailure(t *testing.T) {
 	require.Equal(t, []float64{0}, results[0].Figures.values("", "lost"))
 }
 
-func TestBurst(t *testing.T) {
-	t.Parallel()
-	results, err := brief(t, t.TempDir(), "-suite", "burst", "-workloads", "get-after-burst")
-	require.NoError(t, err)
-	require.Contains(t, tabulate(results), "second 1 / before")
-}
-
 func TestFailedCellsAreSkippedAndResumed(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("sh"); err != nil && os.Getenv("CI") == "" {

@@ -10,6 +10,11 @@ import (
 	"time"
 )
 
+const (
+	poll     = 20 * time.Millisecond // between attempts
+	maxStart = 3 * time.Minute       // until a node is ready
+)
+
 // A system is a kind of cluster and the way in which callers reach it.
 type system struct {
 	open func(nodeConfig) (node, error)
@@ -82,6 +87,14 @@ func persist(ctx context.Context, attempt time.Duration, call func(context.Conte
 			return fmt.Errorf("gave up: %w", err)
 		}
 	}
+}
+
+// await returns when done reports true, or ctx ends.
+func await(ctx context.Context, done func() bool) error {
+	for ctx.Err() == nil && !done() {
+		time.Sleep(poll)
+	}
+	return ctx.Err()
 }
 
 // within gives a call a deadline, unless d is 0.

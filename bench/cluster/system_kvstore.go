@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"slices"
+	"time"
 
 	"example.com/kvstore"
 )
@@ -79,4 +81,23 @@ func (n kvNode) fill(ctx context.Context, keys []string, values [][]byte) error 
 		b.Put(key, values[i])
 	}
 	return retry(ctx, func() error { return n.db.Apply(ctx, &b, kvstore.All) })
+}
+
+// owns reports whether a move to the named node has been committed.
+func (n kvNode) owns(id string) bool {
+	r := n.db.Ring()
+	if r == nil {
+		return false
+	}
+	i := int32(r.Index(id))
+	return r.Select(func(p int) bool { return slices.Contains(r.Owners(p), i) }).Len() > 0
+}
+
+// retry repeats a call while its error says that this may help.
+func retry(ctx context.Context, call func() error) error {
+	for ; ; time.Sleep(poll) {
+		if err := call(); err == nil || !kvstore.Retryable(err) || ctx.Err() != nil {
+			return err
+		}
+	}
 }

@@ -91,7 +91,7 @@ func openNATS(c nodeConfig) (node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Start(); !s.ReadyForConnections(maxOrder) {
+	if s.Start(); !s.ReadyForConnections(maxStart) {
 		return nil, errors.New("the NATS server has not started")
 	}
 	return &natsNode{server: s, first: c.index() == 0}, nil

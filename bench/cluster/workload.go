@@ -108,9 +108,4 @@ var suites = map[string]suite{
 		systems:   []string{"kvstore", "etcd", "nats", "raft", "redis-nowait"},
 		warm:      3 * time.Second, deadline: 500 * time.Millisecond, measure: (*cluster).failure,
 	},
-	"burst": {
-		workloads: []workload{{name: "get-after-burst", mix: mix{Gets: 100}}, {name: "put-after-burst"}},
-		systems:   []string{"kvstore"},
-		warm:      3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).burst,
-	},
 }

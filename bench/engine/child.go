@@ -44,6 +44,7 @@ type result struct {
 	P50          float64 `json:"p50_us"`
 	P99          float64 `json:"p99_us"`
 	P999         float64 `json:"p999_us"`
+	Longest      float64 `json:"longest_us"`
 	CPU          float64 `json:"cpu_us_per_op"` // of the process, background work and garbage collection included
 	Allocs       float64 `json:"allocs_per_op"`
 	DeviceReads  float64 `json:"device_read_bytes_per_op"`
@@ -126,7 +127,7 @@ func (j job) run() (result, error) {
 
 func (j job) open(p peer) (engine, error) {
 	w := j.Workload
-	c := config{dir: j.Dir, synced: w.Synced, callers: w.Callers, cacheBytes: j.CacheBytes, memtableBytes: j.MemtableBytes,
+	c := config{dir: j.Dir, synced: w.Synced, cacheBytes: j.CacheBytes, memtableBytes: j.MemtableBytes,
 		memoryBytes: w.MemoryBytes}
 	if w.FewFiles {
 		tables, err := countTables(j.Dir)
@@ -145,16 +146,7 @@ func (j job) load(p peer) error {
 		return err
 	}
 	w := j.Workload
-	if l, ok := e.(loader); ok {
-		key, value := make([]byte, keyBytes), make([]byte, w.ValueBytes)
-		err = l.load(int(w.Keys), func(i int) ([]byte, []byte) {
-			putKey(key, uint64(i))
-			putValue(value, uint64(i), 0)
-			return key, value
-		})
-	} else {
-		_, err = drive(e, workload{Fill: true, ValueBytes: w.ValueBytes, Callers: w.Callers, Ops: w.Keys}, driveOptions{})
-	}
+	_, err = drive(e, workload{Fill: true, ValueBytes: w.ValueBytes, Callers: w.Callers, Ops: w.Keys}, driveOptions{})
 	if err == nil {
 		_, err = j.drain(e, func() uint64 { n, _ := diskBytes(j.Dir, nil); return n })
 	}
@@ -228,6 +220,7 @@ func (j job) measure(p peer) (r result, err error) {
 	r.Ops, r.Seconds = n.tally.Count(), n.took.Seconds()
 	r.OpsPerSecond = ops / r.Seconds
 	r.P50, r.P99, r.P999 = n.tally.Micros(0.50), n.tally.Micros(0.99), n.tally.Micros(0.999)
+	r.Longest = n.tally.Micros(1)
 	r.CPU = micros(after.cpu-before.cpu) / ops
 	r.Allocs = float64(after.mallocs-before.mallocs) / ops
 	r.DeviceReads = float64(after.read-before.read) / ops

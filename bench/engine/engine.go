@@ -21,19 +21,14 @@ type engine interface {
 }
 
 // A scanner is an engine whose keys are ordered: visit gets up to n values of
-// the keys from a key on. kvstore's tree orders keys by their hash and pogreb
-// does not order them at all; neither can scan a range of keys.
+// the keys from a key on. kvstore's tree orders keys by their hash, so it
+// cannot scan a range of keys.
 type scanner interface {
 	scan(from []byte, n int, visit func(key, value []byte)) error
 }
 
 // A budgeted engine keeps its memory below so many bytes.
 type budgeted interface{ memoryBudget() int64 }
-
-// A loader is an engine that has a quicker way to write many keys at once.
-type loader interface {
-	load(n int, item func(i int) (key, value []byte)) error
-}
 
 // A config is what every adapter translates into the options of its engine. All
 // engines get the same memory.
@@ -44,7 +39,6 @@ type config struct {
 	memtableBytes int64 // where it has memtables
 	memoryBytes   int64 // if set, for everything, instead of these two
 	openFiles     int   // if set, bounds the open tables
-	callers       int   // goroutines that will write at once
 }
 
 // A peer is one row of the register of engines.
@@ -62,14 +56,9 @@ type peer struct {
 // ours is the engine that the others are compared with.
 const ours = "kvstore"
 
+// peers gets Pebble from its file, which takes a minute to compile and is behind the build tag "peers".
 var peers = []peer{
 	{name: ours, open: openKvstore, logs: []string{".log", "reserve"}},
-	{name: "pebble", open: openPebble, scans: true, logs: []string{".log"}},
-	{name: "badger", open: openBadger, scans: true, logs: []string{".mem", ".vlog"}},
-	{name: "goleveldb", open: openGoleveldb, scans: true, logs: []string{".log"}},
-	{name: "bbolt", open: openBbolt, scans: true},
-	{name: "pogreb", open: openPogreb},
-	{name: "pebble-blobs", open: openPebbleBlobs, scans: true, logs: []string{".log"}, extra: true},
 	{name: "nothing", open: openNothing, extra: true},
 }
 
@@ -87,7 +76,7 @@ func peerNamed(name string) (peer, error) {
 			return p, nil
 		}
 	}
-	return peer{}, fmt.Errorf("no engine %q; there are %s", name, strings.Join(peerNames(), ", "))
+	return peer{}, fmt.Errorf("no engine %q; there are %s (Pebble needs a build with -tags peers)", name, strings.Join(peerNames(), ", "))
 }
 
 // chosenPeers gives the engines of a comma-separated list, or all that are not extra.

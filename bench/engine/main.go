@@ -1,14 +1,14 @@
-// Engine measures the storage engine of kvstore, package lsm, beside others for
-// Go: Pebble, Badger, goleveldb, bbolt and pogreb. How each is configured, and
-// why, stands in the comment of its adapter.
+// Engine measures the storage engine of kvstore, package lsm, beside Pebble. How each is
+// configured, and why, stands in the comment of its adapter. Pebble needs the build tag "peers".
 //
-//	go run . -quick                             # a look at everything, about a minute: tiny sizes, no claim
-//	go run . -out results                       # the main rows, 40 minutes on two cores
-//	go run . -long                              # every workload with every engine, and longer: four hours
-//	go run . -from results/a.jsonl,results/b.jsonl -out results -label both
-//	go run . -engines kvstore,pebble -workloads 'fill,read-uniform/*'
-//	go run . -verify -quick                     # every read is compared with what was written
-//	go run . -large 50000000 -keep /big         # gets from a store whose indexes exceed the memory
+//	go build -tags peers .
+//	./engine -quick                             # a look at everything, about a minute: tiny sizes, no claim
+//	./engine -out results                       # the main rows, under an hour on two cores
+//	./engine -long                              # every workload, and longer: hours
+//	./engine -from results/a.jsonl,results/b.jsonl -out results -label both
+//	./engine -workloads 'fill,read-uniform/*'
+//	./engine -verify -quick                     # every read is compared with what was written
+//	./engine -large 50000000 -keep /big         # gets from a store whose indexes exceed the memory
 //
 // Every measurement runs in a process of its own that opens one store. A round
 // runs every workload with its engines, one right after the other and in another
@@ -91,7 +91,7 @@ func main() {
 		}
 	}
 	flag.Bool("quick", false, "tiny sizes and one round, to see that everything works")
-	flag.Bool("long", false, "every workload with every engine, and longer measurements")
+	flag.Bool("long", false, "every workload, and longer measurements")
 	flag.DurationVar(&o.deadline, "deadline", 0, "end the run after this time, with the results it has; default none")
 	flag.DurationVar(&o.timeout, "timeout", 30*time.Minute, "drop an engine from the run if one load or measurement takes longer")
 	flag.Float64Var(&o.diskGiB, "disk", 0, "drop an engine from the run if one of its stores takes more GiB; default no limit")
@@ -113,7 +113,7 @@ func main() {
 	flag.Int64Var(&o.largeMemory, "memory", 64<<20, "bytes of all the memory of an engine with -large; ample is 16 times that")
 	flag.StringVar(&o.keep, "keep", "", "directory in which the data sets of -large stay, to be used again or grown; -rounds 0 only fills them")
 	flag.StringVar(&o.workloads, "workloads", "", "comma-separated names, patterns or families; default the main ones, with -long or -quick all")
-	flag.StringVar(&o.engines, "engines", "", "comma-separated engines; default all but pebble-blobs and nothing, in the main workloads fewer")
+	flag.StringVar(&o.engines, "engines", "", "comma-separated engines; default kvstore, and pebble if it is built in")
 	flag.StringVar(&o.dir, "dir", "", "where the stores are, default a temporary directory; use a real disk")
 	flag.StringVar(&o.profiles, "profiles", "", "directory for a CPU profile of each measurement; default none")
 	flag.BoolVar(&o.verify, "verify", false, "check every value that is read, and all of them after closing and opening again; not for figures")
@@ -175,7 +175,7 @@ func report(o options, from string) error {
 
 // command gives the line that a shell takes to do the same again, as a paragraph of code.
 func command(args []string) string {
-	line := "    go run ."
+	line := "    go run -tags peers ."
 	for _, arg := range args {
 		if strings.ContainsAny(arg, " *?[") {
 			arg = "'" + arg + "'"

@@ -48,7 +48,7 @@ func TestAdapters(t *testing.T) {
 
 func testAdapter(t *testing.T, p peer, synced bool) {
 	const keys, size = 200, 100
-	c := config{dir: t.TempDir(), synced: synced, callers: 1, cacheBytes: 1 << 20, memtableBytes: 1 << 20}
+	c := config{dir: t.TempDir(), synced: synced, cacheBytes: 1 << 20, memtableBytes: 1 << 20}
 	e, err := p.open(c)
 	require.NoError(t, err)
 	key, value, scratch := make([]byte, keyBytes), make([]byte, size), make([]byte, size)
@@ -120,17 +120,6 @@ func testAdapter(t *testing.T, p peer, synced bool) {
 		require.NoError(t, s.scan([]byte(want[len(want)-3]), 50, func(k, _ []byte) { got = append(got, string(k)) }))
 		require.Equal(t, want[len(want)-3:], got, "the end of the keys ends a scan")
 	}
-	if l, ok := e.(loader); ok {
-		require.NoError(t, l.load(keys, func(i int) ([]byte, []byte) {
-			putKey(key, keys+uint64(i))
-			putValue(value, keys+uint64(i), 0)
-			return key, value
-		}))
-		v := verifier{e: e, valueBytes: size}
-		for i := range uint64(keys) {
-			require.NoError(t, v.check(keys+i))
-		}
-	}
 	require.NoError(t, e.close())
 }
 
@@ -138,18 +127,17 @@ func testAdapter(t *testing.T, p peer, synced bool) {
 var tiny = profile{rounds: 1, time: 30 * time.Millisecond, warm: 5 * time.Millisecond, overwrite: 600 * time.Millisecond, limit: time.Second,
 	quiet: 20 * time.Millisecond, keys: 2_000, many: 3_000, most: 4_000, fillBytes: 1 << 20, bigBytes: 1 << 20, cacheBytes: 1 << 20, memtableBytes: 1 << 20}
 
-// Workloads run with our engine, and all its answers are right, also after
+// Workloads run with each engine that is built in, and all its answers are right, also after
 // it was closed and opened again. With KVSTORE_TORTURE=1 that covers every workload.
 func TestRound(t *testing.T) {
 	t.Parallel()
 	out := filepath.Join(t.TempDir(), "results", "tiny")
-	o := options{profile: tiny, dir: t.TempDir(), engines: "kvstore,bbolt", verify: true, out: out}
+	o := options{profile: tiny, dir: t.TempDir(), verify: true, out: out}
 	if os.Getenv("KVSTORE_TORTURE") == "" {
 		o.workloads = "fill/8KiB-16,ycsb/A,ycsb/E,reopen/killed,overwrite"
 	}
 	results, err := measure(t.Context(), o)
 	require.NoError(t, err)
-	var scanned []string
 	for _, r := range results {
 		if r.Workload == "ycsb/E" && r.Engine == ours {
 			require.Equal(t, errNoScan.Error(), r.Error)
@@ -157,16 +145,12 @@ func TestRound(t *testing.T) {
 		}
 		require.Empty(t, r.Error)
 		require.NotZero(t, r.Ops, r.Workload)
-		if r.Workload == "ycsb/E" {
-			scanned = append(scanned, r.Engine)
-		}
 		if drains(r.Workload) {
 			require.NotZero(t, r.Drained)
 			require.LessOrEqual(t, r.Drained, r.OpsPerSecond)
 			require.NotZero(t, r.Tables)
 		}
 	}
-	require.Equal(t, []string{"bbolt"}, scanned)
 	left, err := os.ReadDir(o.dir)
 	require.NoError(t, err)
 	require.Empty(t, left, "the stores are removed")
@@ -197,7 +181,9 @@ func TestLarge(t *testing.T) {
 	o.large, o.rounds = 2000, 1
 	results, err := measure(t.Context(), o)
 	require.NoError(t, err)
-	require.Len(t, results, 2*len(largeWorkloads(o)))
+	engines, err := chosenPeers("")
+	require.NoError(t, err)
+	require.Len(t, results, len(engines)*len(largeWorkloads(o)))
 	for _, r := range results {
 		require.NotZero(t, r.Ops, r.Workload)
 		require.Equal(t, r.Engine == ours, r.Shape.Outlines > 0, r.Workload)
@@ -210,22 +196,17 @@ func TestLarge(t *testing.T) {
 
 // The default is the main rows; flags reach all others.
 func TestPlan(t *testing.T) {
-	engines := func(o options) map[string]int {
+	names := func(o options) (names []string) {
 		steps, err := plan(o)
 		require.NoError(t, err)
-		n := map[string]int{}
-		for _, s := range steps {
-			n[s.Name] = len(s.engines)
+		for _, w := range steps {
+			names = append(names, w.Name)
 		}
-		return n
+		return names
 	}
-	n := engines(options{profile: standard})
-	require.Len(t, n, len(mainRows(standard)), "every main row is a workload")
-	require.Equal(t, 6, n["ycsb/A"])
-	require.Equal(t, 2, n["ycsb/B"])
-	require.Equal(t, 1, engines(options{profile: standard, engines: "bbolt"})["ycsb/B"])
-	require.Equal(t, map[string]int{"ycsb/F": 6}, engines(options{profile: standard, workloads: "ycsb/F"}))
-	require.Len(t, engines(options{profile: long}), len(workloads(long)))
+	require.ElementsMatch(t, mainRows(standard), names(options{profile: standard}))
+	require.Equal(t, []string{"ycsb/F"}, names(options{profile: standard, workloads: "ycsb/F"}))
+	require.Len(t, names(options{profile: long}), len(workloads(long)))
 }
 
 // An engine that hangs or fills the disk is waited for once, and the others go on.
@@ -239,16 +220,16 @@ func TestLimits(t *testing.T) {
 		o.rounds, o.overwrite = 2, time.Minute
 		return measure(t.Context(), o)
 	}
-	results, err := run(`"bbolt"`, options{engines: "bbolt,nothing", workloads: "ycsb/C", timeout: 2 * time.Second})
+	results, err := run(`"Engine":"kvstore"`, options{engines: "kvstore,nothing", workloads: "ycsb/C", timeout: 2 * time.Second})
 	require.ErrorContains(t, err, "dropped in load")
 	for _, r := range results {
-		require.Equal(t, r.Engine == "bbolt", r.Error != "", "%+v", r)
+		require.Equal(t, r.Engine == "kvstore", r.Error != "", "%+v", r)
 	}
 	_, err = run(`"Write":true`, options{engines: "nothing", workloads: "reopen/killed", timeout: 300 * time.Millisecond})
 	require.ErrorContains(t, err, "-timeout")
-	_, err = run("", options{engines: "bbolt", workloads: "overwrite", diskGiB: 1e-6})
+	_, err = run("", options{engines: "kvstore", workloads: "overwrite", diskGiB: 1e-6})
 	require.ErrorContains(t, err, "-disk")
-	_, err = run(`"bbolt"`, options{engines: "bbolt", workloads: "fill", deadline: 100 * time.Millisecond})
+	_, err = run(`"Engine":"kvstore"`, options{engines: "kvstore", workloads: "fill", deadline: 100 * time.Millisecond})
 	require.ErrorContains(t, err, "-deadline")
 }
 
@@ -274,7 +255,7 @@ func TestLies(t *testing.T) {
 
 // Result pages begin with the command that made them.
 func TestCommand(t *testing.T) {
-	require.Equal(t, "    go run . -quick -workloads 'fill/*,ycsb'\n", command([]string{"-quick", "-workloads", "fill/*,ycsb"}))
+	require.Equal(t, "    go run -tags peers . -quick -workloads 'fill/*,ycsb'\n", command([]string{"-quick", "-workloads", "fill/*,ycsb"}))
 }
 
 // The zipfian draw is as frequent as its definition says.

@@ -34,6 +34,10 @@ func measure(ctx context.Context, o options) ([]result, error) {
 	if err != nil {
 		return nil, err
 	}
+	engines, err := chosenPeers(o.engines)
+	if err != nil {
+		return nil, err
+	}
 	if o.deadline > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, o.deadline, fmt.Errorf("the run reached -deadline %v", o.deadline))
@@ -66,16 +70,16 @@ func measure(ctx context.Context, o options) ([]result, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(m.dir)
-	if err := m.load(steps); err != nil {
+	if err := m.load(steps, engines); err != nil {
 		return nil, err
 	}
 	for round := range o.rounds {
 		if err := m.floor(round); err != nil {
 			return m.results, err
 		}
-		for i, s := range steps {
-			for k := range s.engines {
-				w, p := s.workload, s.engines[(k+i+round)%len(s.engines)] // nobody is always first
+		for i, w := range steps {
+			for k := range engines {
+				p := engines[(k+i+round)%len(engines)] // nobody is always first
 				r, err := m.one(round, p, w)
 				if ctx.Err() != nil {
 					return m.results, context.Cause(ctx)
@@ -120,11 +124,11 @@ func (m *measurement) add(round int, r result) error {
 
 // load makes every data set that some step starts from. An engine that cannot load
 // one is dropped.
-func (m *measurement) load(steps []step) error {
+func (m *measurement) load(steps []workload, engines []peer) error {
 	var made []string
 	for _, s := range steps {
 		w := workload{Name: "load", Keys: s.Keys, ValueBytes: s.ValueBytes, Callers: 16, Large: s.Large}
-		for _, p := range s.engines {
+		for _, p := range engines {
 			home := m.home(p, w)
 			if s.Fill || slices.Contains(made, home) || m.dropped[p.name] != nil {
 				continue

@@ -1,3 +1,5 @@
+//go:build peers
+
 package main
 
 import (
@@ -5,6 +7,7 @@ import (
 	"errors"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -13,6 +16,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
+
+func init() {
+	peers = slices.Insert(peers, 1,
+		peer{name: "pebble", open: openPebble, scans: true, logs: []string{".log"}},
+		peer{name: "pebble-blobs", open: openPebbleBlobs, scans: true, logs: []string{".log"}, extra: true})
+}
 
 // pebbleEngine is Pebble with the settings of its authors' own benchmark
 // (cmd/pebble) and of CockroachDB: newest format, 64 MiB memtables of which four

@@ -79,7 +79,7 @@ func tabulate(results []result) string {
 	var b strings.Builder
 	all := rows(results)
 	names := enginesOf(results)
-	if slices.Contains(names, ours) && len(names) > 1 {
+	if slices.Contains(names, ours) {
 		b.WriteString("Throughput of " + ours + " divided by that of the others; above 1 it is faster. Median of the rounds (lowest to highest).\n" +
 			"Empty: not run. n/a: it failed, or it cannot scan a range of keys, as " + ours + " itself, whose tree is in the order of hashes.\n\n")
 		t := meter.NewTable(append([]string{"workload", ours + " /s"}, without(names, ours)...)...)
@@ -109,7 +109,7 @@ func tabulate(results []result) string {
 		"included. Space: bytes on disk for each byte of keys and values, all files; tables: without logs, at the end and at worst. RSS: peak above that of the\n" +
 		"process without a store, mapped files included; of budget: the same divided by the memory that the engine was told to keep to, where it takes such an\n" +
 		"option; anon: the highest seen without files. Open: data in the page cache. Steady: the worst half second by the median one.\n\n")
-	t := meter.NewTable("workload", "engine", "/s", "slowest, fastest", "drained /s", "p50 us", "p99 us", "p99.9 us", "CPU us/op", "allocs/op", "device B read/op",
+	t := meter.NewTable("workload", "engine", "/s", "slowest, fastest", "drained /s", "p50 us", "p99 us", "p99.9 us", "max ms", "CPU us/op", "allocs/op", "device B read/op",
 		"write", "space", "tables", "worst", "RSS MiB", "of budget", "anon MiB", "open ms", "steady")
 	for _, g := range groups(results) {
 		figures(t, g)
@@ -164,6 +164,7 @@ func figures(t *meter.Table, g []result) {
 		show("%.1f", func(r result) float64 { return r.P50 }),
 		show("%.1f", func(r result) float64 { return r.P99 }),
 		show("%.0f", func(r result) float64 { return r.P999 }),
+		show("%.1f", func(r result) float64 { return r.Longest / 1e3 }),
 		show("%.2f", func(r result) float64 { return r.CPU }),
 		show("%.2f", func(r result) float64 { return r.Allocs }),
 		show("%.0f", func(r result) float64 { return r.DeviceReads }),

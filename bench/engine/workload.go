@@ -166,3 +166,31 @@ func countName(n uint64) string {
 	}
 	return fmt.Sprint(n)
 }
+
+// mainRows names the workloads of the default run.
+func mainRows(p profile) []string {
+	small, large := countName(p.keys), countName(p.many)
+	return []string{
+		"fill-sync/100B-1", "fill-sync/100B-16", "fill-sync/100B-64", "fill-sync/100B-256",
+		"fill/100B-16", "fill/1KiB-16", "fill/8KiB-16",
+		"read-uniform/" + small, "read-first/" + small, "read-zipf/" + small, "read-absent/" + small,
+		"read-uniform/" + large, "read-zipf/" + large, "read-absent/" + large,
+		"beyond-cache/cold", "beyond-cache/warm",
+		"ycsb/A", "ycsb/B",
+		"reopen/closed", "reopen/killed",
+		"overwrite/1KiB-16",
+	}
+}
+
+// plan gives the workloads of a round. One that a flag names is never left out.
+func plan(o options) ([]workload, error) {
+	if o.large > 0 {
+		return chosenWorkloads(largeWorkloads(o), o.workloads)
+	}
+	all := workloads(o.profile)
+	if o.mainOnly && o.workloads == "" {
+		wanted := mainRows(o.profile)
+		all = slices.DeleteFunc(all, func(w workload) bool { return !slices.Contains(wanted, w.Name) })
+	}
+	return chosenWorkloads(all, o.workloads)
+}

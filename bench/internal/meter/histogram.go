@@ -56,7 +56,8 @@ func (h *Histogram) Count() uint64 {
 
 // Quantile gives the latency that a share q of the operations did not exceed.
 func (h *Histogram) Quantile(q float64) time.Duration {
-	rank := uint64(q * float64(h.Count()))
+	count := h.Count()
+	rank := min(uint64(q*float64(count)), count-1)
 	var n uint64
 	for b, c := range h.Buckets {
 		n += c

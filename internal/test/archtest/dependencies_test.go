@@ -21,10 +21,10 @@ func TestDependenciesAreExplained(t *testing.T) {
 	}
 }
 
-// TestBenchmarkPinsFollow: bench/cluster holds some libraries at the store's versions, and would
+// TestBenchmarkPinsFollow: bench holds some libraries at the store's versions, and would
 // silently stay behind when those are upgraded.
 func TestBenchmarkPinsFollow(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join(root, "bench", "cluster", "go.mod"))
+	text, err := os.ReadFile(filepath.Join(root, "bench", "go.mod"))
 	if os.IsNotExist(err) {
 		t.Skip("a downloaded module lacks those that are nested in it")
 	} else if err != nil {
@@ -34,7 +34,7 @@ func TestBenchmarkPinsFollow(t *testing.T) {
 	for _, r := range requires {
 		pin := r.path + " => " + r.path + " "
 		if strings.Contains(string(text), pin) && !strings.Contains(string(text), pin+r.version+"\n") {
-			t.Errorf("bench/cluster/go.mod pins another version of %s than the store's; set it to %s", r.path, r.version)
+			t.Errorf("bench/go.mod pins another version of %s than the store's; set it to %s", r.path, r.version)
 		}
 	}
 }

@@ -1,9 +1,10 @@
 // Host measures kvstore through its root package in a program that is busy, small or brief.
 //
-//	go run -C bench/engine -tags pebblegozstd ./host -trials 'busy|service'
+//	go run -C bench/host -tags peers . -trials 'busy|service'
 //
 // Each trial has a yardstick, which is Pebble or the same work in an idle program. The two take turns, each
 // in a process of its own. A ratio above 1 says that the trial did better than its yardstick.
+// Without the build tag "peers" only kvstore is measured.
 package main
 
 import (
@@ -99,11 +100,15 @@ func compare(out io.Writer, wanted *regexp.Regexp, s settings, rounds int) error
 			if err != nil {
 				return err
 			}
+			ours = append(ours, our)
+			if openPebble == nil {
+				continue
+			}
 			their, err := measure(job{settings: s, Trial: t.name, Yardstick: true})
 			if err != nil {
 				return err
 			}
-			ours, theirs = append(ours, our), append(theirs, their)
+			theirs = append(theirs, their)
 		}
 		addRows(table, t.name, ours, theirs)
 	}
@@ -142,12 +147,19 @@ func addRows(table *meter.Table, trial string, ours, theirs [][]figure) {
 	for i, f := range ours[0] {
 		var our, their, ratios []float64
 		for round := range ours {
-			a, b := ours[round][i].Value, theirs[round][i].Value
+			our = append(our, ours[round][i].Value)
+		}
+		if len(theirs) == 0 {
+			table.Add(trial, f.Unit, meter.Short(meter.Median(our)), "", "")
+			continue
+		}
+		for round := range theirs {
+			a, b := our[round], theirs[round][i].Value
 			ratio := b / a
 			if f.MoreIsBetter {
 				ratio = a / b
 			}
-			our, their, ratios = append(our, a), append(their, b), append(ratios, ratio)
+			their, ratios = append(their, b), append(ratios, ratio)
 		}
 		table.Add(trial, f.Unit, meter.Short(meter.Median(our)), meter.Short(meter.Median(their)), meter.Ranged(ratios))
 	}

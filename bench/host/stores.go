@@ -7,8 +7,6 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"example.com/kvstore"
 )
 
@@ -25,10 +23,11 @@ func (j job) open(name string, nodes int) store {
 	if !j.Yardstick {
 		return openCluster(dir, nodes)
 	}
-	db, err := pebble.Open(dir, &pebble.Options{Logger: quiet{pebble.DefaultLogger}})
-	check(err)
-	return pebbleStore{db}
+	return openPebble(dir)
 }
+
+// openPebble is nil unless the build has the tag "peers".
+var openPebble func(dir string) store
 
 // A cluster is nodes in this process. The first one takes all calls.
 type cluster []*kvstore.DB
@@ -74,23 +73,6 @@ func (c cluster) close() {
 		check(db.Close())
 	}
 }
-
-type pebbleStore struct{ db *pebble.DB }
-
-func (s pebbleStore) put(key string, value []byte) { check(s.db.Set([]byte(key), value, pebble.Sync)) }
-
-func (s pebbleStore) get(key string) {
-	_, value, err := s.db.Get([]byte(key))
-	check(err)
-	check(value.Close())
-}
-
-func (s pebbleStore) close() { check(s.db.Close()) }
-
-// quiet leaves out what Pebble tells at each start.
-type quiet struct{ pebble.Logger }
-
-func (quiet) Infof(string, ...any) {}
 
 func key(i int) string { return fmt.Sprintf("user/%011d", i) }
 
