@@ -28,6 +28,12 @@ const (
 	minPause = 500 * time.Microsecond // less is carried over: timers are no better
 	maxPause = 10 * time.Millisecond  // of one write; beyond it the hard limits decide
 
+	// Lazy writers run ahead of their rate by lazyPause, and then all pause once. Their writes take
+	// microseconds, so with minPause one write in ten would pause.
+	lazyPause = maxPause
+	// maxBacklog bounds how far writers can be ahead of their rate. What they write beyond it is not charged.
+	maxBacklog = lazyPause + maxPause
+
 	recordBytes = 28 // of a record in the log, beside key and value, about
 
 	regulateBytes = 256 << 10 // of the log, between looks at the pressure
@@ -57,14 +63,14 @@ type throttle struct {
 	free atomic.Int64  // when the next byte is due, nanoseconds
 }
 
-// reserve gives how long the writer of n bytes has to wait.
+// reserve charges n bytes, and gives how far their writer is ahead of the rate.
 func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration {
 	cost := int64(float64(n) / float64(rate) * float64(time.Second))
 	for {
 		free := h.free.Load()
-		// Unused time is not saved up, and the backlog is capped at maxPause.
-		from := min(max(free, int64(now)), int64(now+maxPause))
-		if h.free.CompareAndSwap(free, min(from+cost, int64(now+maxPause))) {
+		// Unused time is not saved up, and the backlog is capped at maxBacklog.
+		from := min(max(free, int64(now)), int64(now+maxBacklog))
+		if h.free.CompareAndSwap(free, min(from+cost, int64(now+maxBacklog))) {
 			return time.Duration(from) - now
 		}
 	}
@@ -96,17 +102,20 @@ func (t *Tree) elapsed() time.Duration { return since(t.opened) }
 // pressure is that of the tables.
 func (t *Tree) pressure() float64 { return math.Float64frombits(t.load.tables.Load()) }
 
-// slowDown makes the writer of n bytes wait, if it has to.
-func (t *Tree) slowDown(n int) {
+// slowDown makes the writer of n bytes wait, if writers are ahead of their rate by least or more.
+func (t *Tree) slowDown(n int, least time.Duration) {
 	rate := t.load.writers.rate.Load()
 	if rate == 0 {
 		return
 	}
-	if d := t.load.writers.reserve(t.elapsed(), n, rate); d >= minPause {
-		t.stats.delays.Add(1)
-		t.stats.delayed.Add(uint64(d))
-		t.pause(d)
+	ahead := t.load.writers.reserve(t.elapsed(), n, rate)
+	if ahead < least {
+		return
 	}
+	d := min(ahead, maxPause)
+	t.stats.delays.Add(1)
+	t.stats.delayed.Add(uint64(d))
+	t.pause(d)
 }
 
 // pause waits, at most until Close.
@@ -138,7 +147,7 @@ func (t *Tree) regulate() {
 	p := max((full-memorySoft)/(memoryHard-memorySoft), t.pressure())
 	t.load.writers.rate.Store(admitted(p, t.load.drain.Load()))
 	if n := t.load.unpaced.Swap(0); n > 0 {
-		t.slowDown(int(n))
+		t.slowDown(int(n), minPause)
 	}
 }
 

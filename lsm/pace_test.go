@@ -40,7 +40,7 @@ func TestThrottle(t *testing.T) {
 		for range 8 {
 			all.Go(func() {
 				for range 256 {
-					tree.slowDown(1 << 10)
+					tree.slowDown(1<<10, minPause)
 				}
 			})
 		}
@@ -51,14 +51,37 @@ func TestThrottle(t *testing.T) {
 		tree.load.writers.rate.Store(1)
 		for range 5 {
 			began = tree.elapsed()
-			tree.slowDown(1 << 20)
+			tree.slowDown(1<<20, minPause)
 			require.LessOrEqual(t, tree.elapsed()-began, maxPause, "no write waits longer")
 		}
 		tree.load.writers.rate.Store(1 << 20)
 		time.Sleep(2 * maxPause)
 		began = tree.elapsed()
-		tree.slowDown(1)
+		tree.slowDown(1, minPause)
 		require.Zero(t, tree.elapsed()-began, "what came too early is forgotten as well")
+		require.NoError(t, tree.Close())
+	})
+}
+
+// TestLazyWritersPauseSeldom: they keep to the rate, and yet fewer than one write in a hundred waits.
+func TestLazyWritersPauseSeldom(t *testing.T) {
+	const writers, writes, rate = 16, 2000, 200_000 << 10
+	synctest.Test(t, func(t *testing.T) {
+		tree := open(t, small(vfs.NewMem(1)))
+		tree.load.writers.rate.Store(rate)
+		began := tree.elapsed()
+		var all sync.WaitGroup
+		for range writers {
+			all.Go(func() {
+				for range writes {
+					tree.slowDown(1<<10, lazyPause)
+				}
+			})
+		}
+		all.Wait()
+		due := writers * writes << 10 * time.Second / rate
+		require.InDelta(t, due, tree.elapsed()-began, float64(maxBacklog))
+		require.Less(t, tree.stats.delays.Load(), uint64(writers*writes/100))
 		require.NoError(t, tree.Close())
 	})
 }

@@ -154,8 +154,12 @@ func (t *Tree) apply(batch []Record, sync bool, w *waiter) error {
 	if err != nil {
 		return err
 	}
-	t.slowDown(size)
 	lazy := t.o.Sync.lazy && !sync
+	if lazy {
+		t.slowDown(size, lazyPause)
+	} else {
+		t.slowDown(size, minPause)
+	}
 	e := wal.Entry{Batch: batch, Sync: sync}
 	for {
 		if t.refusing.Load() {

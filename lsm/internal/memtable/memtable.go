@@ -113,7 +113,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	s := t.shard(r.Token)
 	x := s.index.Load()
 	prefetch.ToWrite(&x.chains[x.chain(r.Token)])
-	s.mu.Lock()
+	base.Lock(&s.mu.Mutex)
 	if s.mu.top.Less(r.Max) {
 		s.mu.top = r.Max
 	}

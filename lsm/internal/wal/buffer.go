@@ -170,7 +170,7 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 	for i := range e.Batch {
 		size += base.EncodedLen(&e.Batch[i])
 	}
-	b.mu.Lock()
+	base.Lock(&b.mu.Mutex)
 	if err := b.mu.err; err != nil {
 		b.mu.Unlock()
 		return false, err
