@@ -1,11 +1,13 @@
 package lsm
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -13,6 +15,7 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/table"
+	"example.com/kvstore/lsm/internal/wal"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -312,4 +315,186 @@ func (r *recovery) verify(m table.Meta) error {
 		return err
 	}
 	return errors.Join(f.Sync(), f.Close())
+}
+
+// Sharing tells where the tables of a backup came from.
+type Sharing struct {
+	// Copied bytes were written, and Shared ones are hard links to the earlier backup.
+	Copied, Shared int64
+	// Unlinked says that the volume made no hard link to some table, which was therefore copied.
+	Unlinked bool
+	// Damage is the first thing that was found wrong with the earlier backup. The new one is without it.
+	Damage error
+}
+
+// BackupBeside is Backup that copies only the tables which the backup in the directory earlier
+// lacks. The others become hard links to its files, which are read and verified for that. Each of
+// the two can be opened, copied and removed by itself. earlier is not changed, and may be "".
+func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, error) {
+	dir, earlier = vfs.Abs(t.o.FS, dir), vfs.Abs(t.o.FS, earlier)
+	b := beside{t: t, dir: earlier, has: map[table.Meta]bool{}}
+	if earlier != "" {
+		state, err := manifest.ReadCheckpoint(t.o.FS, earlier)
+		if errors.Is(err, ErrExhausted) {
+			return Sharing{}, err
+		}
+		b.Damage = err
+		for i := 0; err == nil && i < len(state.Tables); i++ {
+			b.has[state.Tables[i].Meta] = true
+		}
+	}
+	err := t.checkpoint(ctx, dir, b.bring)
+	return b.Sharing, err
+}
+
+// beside brings tables from an earlier backup where it can.
+type beside struct {
+	Sharing
+	t   *Tree
+	dir string
+	// has goes by all properties, the hash among them: a tree that was restored from a copy uses
+	// numbers again.
+	has map[table.Meta]bool
+}
+
+func (b *beside) bring(ctx context.Context, f *tableFile, name string) error {
+	if err := b.t.goesOn(ctx); err != nil {
+		return err
+	}
+	sound, err := b.sound(f.Meta)
+	if err != nil {
+		return err
+	}
+	if sound {
+		linked, err := b.t.link(path.Join(b.dir, base.TableName(f.ID)), name)
+		if err != nil {
+			return err
+		}
+		if linked {
+			b.Shared += int64(f.Bytes)
+			return nil
+		}
+		b.Unlinked = true
+		clear(b.has) // to verify the others would be in vain
+	}
+	b.Copied += int64(f.Bytes)
+	return b.t.copyTable(ctx, f, name)
+}
+
+// sound reports whether the earlier backup has a table. It reads all of it, and notes what is wrong
+// with it. An error says nothing about the table.
+func (b *beside) sound(m table.Meta) (bool, error) {
+	if !b.has[m] {
+		return false, nil
+	}
+	f, err := b.t.o.FS.Open(path.Join(b.dir, base.TableName(m.ID)))
+	if err == nil {
+		err = errors.Join(verifyTable(f, m), f.Close())
+	}
+	if errors.Is(err, ErrExhausted) {
+		return false, err
+	}
+	if b.Damage == nil {
+		b.Damage = err
+	}
+	return err == nil, nil
+}
+
+// Inspect is CheckFS that creates no file, not even the lock, and also gives what the program keeps
+// about itself: of each key at SystemToken the record with the highest dot, in the order of the
+// keys. There are none if the report has Problems. cold may be empty.
+func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err error) {
+	names, err := fsys.List(dir)
+	if err != nil {
+		return Report{}, nil, fmt.Errorf("lsm: listing the directory: %w", err)
+	}
+	finished := slices.Contains(names, base.CheckpointName) && !slices.Contains(names, base.ManifestName)
+	if !finished && slices.Contains(names, base.LockName) { // any number may read a checkpoint
+		lock, failed := fsys.Lock(path.Join(dir, base.LockName))
+		if failed != nil {
+			return Report{}, nil, fmt.Errorf("lsm: locking %s: %w", dir, failed)
+		}
+		defer func() { err = errors.Join(err, lock.Close()) }()
+	}
+	c := checker{fsys: fsys, dir: dir, home: cold}
+	if err := c.run(); err != nil || len(c.report.Problems) > 0 {
+		return c.report, nil, err
+	}
+	found := newest{}
+	if err := found.read(&c, names); err != nil {
+		return c.report, nil, err
+	}
+	return c.report, slices.SortedFunc(maps.Values(found), func(a, b Record) int { return bytes.Compare(a.Key, b.Key) }), nil
+}
+
+// newest collects the records at SystemToken, by key.
+type newest map[string]Record
+
+func (n newest) add(r *Record) {
+	if r.Token != SystemToken {
+		return
+	}
+	if old, ok := n[string(r.Key)]; !ok || old.Max.Less(r.Max) {
+		kept := *r
+		kept.Key, kept.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+		n[string(r.Key)] = kept
+	}
+}
+
+// read goes through the tables and the log of a directory that c has found sound, and that has the
+// files names.
+func (n newest) read(c *checker, names []string) error {
+	state, err := manifest.Read(c.fsys, c.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		state, err = manifest.ReadCheckpoint(c.fsys, c.dir)
+	}
+	if err != nil {
+		return err
+	}
+	for _, m := range state.Tables {
+		dir := c.dir
+		if m.Cold {
+			dir = c.cold
+		}
+		if m.MaxToken == SystemToken && !state.Dropped[m.ID].Contains(SystemToken) {
+			if err := n.readTable(c.fsys, path.Join(dir, base.TableName(m.ID)), m.Meta); err != nil {
+				return err
+			}
+		}
+	}
+	var logs []uint64
+	for _, name := range names {
+		if segment, ok := base.ParseLogName(name); ok && segment >= state.LogFrom {
+			logs = append(logs, segment)
+		}
+	}
+	slices.Sort(logs)
+	_, err = wal.Replay(c.fsys, c.dir, state.LogFrom, state.LogEnd, logs, func(_ uint64, _ int64, b []byte) error {
+		for len(b) > 0 {
+			r, size, err := base.DecodeRecord(b)
+			if err != nil {
+				return err
+			}
+			n.add(&r)
+			b = b[size:]
+		}
+		return nil
+	})
+	return err
+}
+
+func (n newest) readTable(fsys vfs.FS, name string, m table.Meta) error {
+	f, err := fsys.Open(name)
+	if err != nil {
+		return err
+	}
+	r, err := table.Open(f, m)
+	if err != nil {
+		return errors.Join(err, f.Close())
+	}
+	it := r.Iter(SystemToken, SystemToken)
+	for it.Next() {
+		n.add(it.Record())
+	}
+	return errors.Join(it.Close(), r.Close())
 }

@@ -1,6 +1,8 @@
 package lsm
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -107,13 +109,13 @@ type job struct {
 	slice int
 	runs  []*run
 	level uint8
-	span  base.Span  // all tokens, or those of a piece: see piece.go
+	span  base.Span  // all tokens, or those of a piece: see inPieces
 	into  uint64     // the number of the run, one of runs, that a piece adds to; 0: a new one
 	whole bool       // nothing else is in the slice's tables
 	cold  bool       // it writes to the cold directory
 	frees bool       // it makes room, and may use what is held for that
 	merge *merge     // that asked for it; nil for the picker's own
-	table *tableFile // the only table of its one run to rewrite: see trim.go; nil: all
+	table *tableFile // the only table of its one run to rewrite: see pickTrim; nil: all
 }
 
 func (j *job) bytes() (n uint64) {
@@ -476,4 +478,221 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, changed *sta
 		}
 	}
 	return m.Err()
+}
+
+// A large merge is done in pieces. Each is a compaction of its own, of a range of tokens. It notes
+// that range as dropped from the tables that reach beyond it, and adds its result to a run of the
+// level that the merge is for. Then the picker decides anew.
+//
+// Nothing is remembered between pieces. The next one begins at the oldest table of its runs, which
+// is where the last one ended, also after a restart. So a bottom is merged round and round.
+
+// pieceBytes is what a piece reads, about. No merge reads much more than twice that.
+const pieceBytes = 512 << 20
+
+// inPieces reports whether a merge of so many bytes is too large to be done at once.
+func (t *Tree) inPieces(bytes uint64) bool { return bytes > 2*t.o.pieceBytes }
+
+// cutLocked narrows a job to its next piece. The result goes to the largest run that can take it,
+// else to a new one.
+func (t *Tree) cutLocked(j *job) {
+	start := j.oldestToken()
+	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
+		// An upper run takes only what it lacks. Merging it too would be levelling.
+		return r.level != j.level || t.mu.busy[r] || !slices.Contains(j.runs, r) && r.find(start) != nil
+	})
+	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })
+	inputs := j.runs
+	for _, target := range targets {
+		if j.runs = inputs; !slices.Contains(inputs, target) {
+			j.runs = append(slices.Clip(inputs), target)
+		}
+		if j.span = t.pieceAt(j, start, target); !t.inPieces(j.bytes()) {
+			j.into = target.files[0].Run
+			return
+		}
+	}
+	j.runs = inputs
+	j.span = t.pieceAt(j, start, &run{})
+}
+
+// oldestToken is the first token that is left of the oldest table of a job.
+func (j *job) oldestToken() uint64 {
+	oldest := j.runs[0].files[0]
+	for _, r := range j.runs {
+		for _, f := range r.files {
+			if f.ID < oldest.ID {
+				oldest = f
+			}
+		}
+	}
+	if left := oldest.left(j.v.dropped[oldest.ID]); len(left) > 0 {
+		return left[0].Lo
+	}
+	return oldest.MinToken
+}
+
+// pieceAt gives the tokens of a piece that has start in it. It divides no table of target, and leaves
+// no small rest before it or at the end of the slice.
+func (t *Tree) pieceAt(j *job, start uint64, target *run) base.Span {
+	whole, size := t.sliceSpan(j.slice), t.o.pieceBytes
+	lo := whole.Lo
+	if f := target.find(start); f != nil {
+		start = f.MinToken
+	}
+	if before := target.between(lo, start); len(before) > 0 {
+		if n := len(before); before[n-1].MaxToken < start {
+			lo = before[n-1].MaxToken + 1
+		} else if n > 1 {
+			lo = before[n-2].MaxToken + 1
+		}
+	}
+	if lo < start && j.bytesIn(base.Span{Lo: lo, Hi: start - 1}) > size/2 {
+		lo = start
+	}
+	hi := start
+	for last := whole.Hi; hi < last; {
+		if mid := hi + (last-hi)/2; j.bytesIn(base.Span{Lo: lo, Hi: mid}) < size {
+			hi = mid + 1
+		} else {
+			last = mid
+		}
+	}
+	if f := target.find(hi); f != nil {
+		hi = f.MaxToken
+	}
+	if hi < whole.Hi && j.bytesIn(base.Span{Lo: hi + 1, Hi: whole.Hi}) < size/4 {
+		hi = whole.Hi
+	}
+	return base.Span{Lo: lo, Hi: hi}
+}
+
+// sliceSpan gives the tokens of a slice.
+func (t *Tree) sliceSpan(slice int) base.Span {
+	lo := uint64(slice) << t.sliceShift
+	return base.Span{Lo: lo, Hi: lo | (1<<t.sliceShift - 1)}
+}
+
+// bytesIn estimates what the runs of a job hold of some tokens.
+func (j *job) bytesIn(span base.Span) uint64 {
+	bytes := 0.0
+	for _, r := range j.runs {
+		for _, f := range r.between(span.Lo, span.Hi) {
+			tokens := 0.0
+			for _, x := range f.left(j.v.dropped[f.ID]).Meeting(span) {
+				tokens += float64(min(x.Hi, span.Hi)-max(x.Lo, span.Lo)) + 1
+			}
+			bytes += float64(f.Bytes) * tokens / (float64(f.MaxToken-f.MinToken) + 1)
+		}
+	}
+	return uint64(bytes)
+}
+
+// A merge is a call of Compact. Its fields are guarded by Tree.mu until ready is
+// closed.
+type merge struct {
+	ctx     context.Context
+	todo    []int // slices that are still to be merged
+	running int   // compactions for it
+	err     error
+	ready   chan struct{} // closed when todo is empty and nothing is running
+}
+
+func (m *merge) failLocked(err error) {
+	if err != nil && m.err == nil {
+		m.err = err
+		m.todo = nil
+	}
+}
+
+// Compact flushes, and merges everything into one run for each slice. What readers see
+// depends on the records alone, and not on when they came; so do the bytes of the tables,
+// as long as no horizon let something be purged before the rest came. It is for tests and
+// benchmarks.
+func (t *Tree) Compact(ctx context.Context) error {
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	m := &merge{ctx: ctx, ready: make(chan struct{})}
+	for s := range 1 << (64 - t.sliceShift) {
+		m.todo = append(m.todo, s)
+	}
+	t.mu.Lock()
+	closed := t.mu.closed
+	if !closed {
+		t.mu.merges = append(t.mu.merges, m)
+	}
+	t.mu.Unlock()
+	if closed {
+		return ErrClosed
+	}
+	kick(t.compactKick)
+	select {
+	case <-m.ready:
+		return m.err
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-t.stopping:
+		return ErrClosed
+	}
+}
+
+// mergeLocked gives the next compaction that Compact asked for. A slice waits
+// until nothing in it is busy.
+func (t *Tree) mergeLocked(v *version) *job {
+	for _, m := range t.mu.merges {
+		for i := 0; i < len(m.todo); i++ {
+			s := m.todo[i]
+			runs := v.slices[s]
+			if slices.ContainsFunc(runs, func(r *run) bool { return t.mu.busy[r] }) {
+				continue
+			}
+			m.todo = slices.Delete(m.todo, i, i+1)
+			if v.settled(runs) {
+				i--
+				continue
+			}
+			m.running++
+			return &job{slice: s, runs: runs, level: compaction.Bottom, merge: m}
+		}
+	}
+	return nil
+}
+
+// settled reports whether a merge of the runs would give what is there.
+func (v *version) settled(runs []*run) bool {
+	if len(runs) == 0 {
+		return true
+	}
+	return len(runs) == 1 && runs[0].level == compaction.Bottom && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
+		return f.Tombstones+f.Expiring > 0 || len(v.dropped[f.ID]) > 0
+	})
+}
+
+// heldLocked reports whether Compact waits for a slice.
+func (t *Tree) heldLocked(slice int) bool {
+	return slices.ContainsFunc(t.mu.merges, func(m *merge) bool { return slices.Contains(m.todo, slice) })
+}
+
+// answerMerges ends the calls of Compact that are done, or cannot be.
+func (t *Tree) answerMerges() {
+	failure := t.failure()
+	if failure == nil && t.stopped.Load() {
+		failure = ErrClosed
+	}
+	t.mu.Lock()
+	var done []*merge
+	t.mu.merges = slices.DeleteFunc(t.mu.merges, func(m *merge) bool {
+		m.failLocked(m.ctx.Err())
+		m.failLocked(failure)
+		if len(m.todo) > 0 || m.running > 0 {
+			return false
+		}
+		done = append(done, m)
+		return true
+	})
+	t.mu.Unlock()
+	for _, m := range done {
+		close(m.ready)
+	}
 }

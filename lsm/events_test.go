@@ -3,9 +3,8 @@ package lsm
 import (
 	"context"
 	"errors"
-	"log/slog"
-
 	"fmt"
+	"log/slog"
 	"os"
 	"strings"
 	"sync"
@@ -179,4 +178,20 @@ func TestTreeOutlastsFaultyReaders(t *testing.T) {
 	require.NoError(t, tree.Put(key(0), key(0)))
 	require.NoError(t, tree.Flush())
 	require.NoError(t, tree.Close())
+}
+
+func TestObserve(t *testing.T) {
+	for _, policy := range []SyncPolicy{SyncAlways, SyncEvery(time.Hour), SyncNever} {
+		o := small(vfs.NewMem(1))
+		o.Sync = policy
+		tree := open(t, o)
+		var seen []string
+		tree.Observe(func(r Record) { seen = append(seen, string(r.Key)+"="+string(r.Value)) })
+		require.NoError(t, tree.Put([]byte("a"), []byte("1")))
+		require.Equal(t, []string{"a=1"}, seen, "before the write returns")
+		tree.Observe(nil)
+		require.NoError(t, tree.Put([]byte("b"), []byte("2")))
+		require.Len(t, seen, 1)
+		require.NoError(t, tree.Close())
+	}
 }

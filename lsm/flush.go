@@ -2,10 +2,16 @@ package lsm
 
 import (
 	"errors"
+	"fmt"
+	"path"
 	"time"
 
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/lsm/internal/manifest"
+	"example.com/kvstore/lsm/internal/memtable"
+	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -220,3 +226,317 @@ func (t *Tree) writeManifest(write func() error) error {
 
 // number gives the next file number.
 func (t *Tree) number() uint64 { return t.nextFile.Add(1) - 1 }
+
+// maxTableBytes is the size at which a table of a run ends and the next begins.
+const maxTableBytes = 128 << 20
+
+// An output writes records, in order, to one run for each slice. A run goes on in
+// another table when one is large, but never within a token. While a table is written,
+// the one before it is finished and synced on another goroutine: disk and processor
+// would else wait for each other at the end of each.
+type output struct {
+	t      *Tree
+	level  uint8
+	cold   bool   // the tables go to the cold directory
+	intake bool   // the tables may become a bottom, whatever their level is now: see place
+	bytes  uint64 // of the run of one slice, as far as is known; 0: unknown
+	slice  int
+	run    uint64    // the number of its first table
+	last   uint64    // token
+	now    *building // the table being written; nil between tables
+	before *building // the table being finished; nil for none
+	tables []*tableFile
+	spread time.Duration // that spread has held it back
+}
+
+// building is a table that is not in the tree yet.
+type building struct {
+	file   vfs.File
+	writer *table.Writer
+	manifest.Table
+	awaits  awaited // the first of its records for which the horizon is to come
+	special bool    // it has a causal record, or one of a system token
+	// Set by finish, before it closes done.
+	table *tableFile // without its file
+	err   error
+	done  chan struct{}
+}
+
+// finish completes the table, and loads of it what fits.
+func (b *building) finish(t *Tree) {
+	meta, err := b.writer.Finish()
+	if err == nil {
+		b.Meta = meta
+		b.table = &tableFile{t: t, Table: b.Table, awaits: b.awaits, plain: !b.special}
+		if err = b.table.load(b.file); err != nil {
+			_ = b.table.discard() // only memory so far
+		}
+	}
+	b.err = err
+	close(b.done) // not after a panic: whoever waits would meet half a table, and hide it
+}
+
+func (o *output) add(r *Record) error {
+	if err := o.write(r); err != nil {
+		return o.failed(err)
+	}
+	return nil
+}
+
+// failed gives the error for the caller, after one of writing.
+func (o *output) failed(err error) error {
+	if o.cold {
+		return o.t.coldRefused(err)
+	}
+	return err
+}
+
+func (o *output) write(r *Record) error {
+	if err := o.reach(r.Token, o.t.o.maxTableBytes); err != nil {
+		return err
+	}
+	o.note(r)
+	return o.now.writer.Add(r)
+}
+
+// addBlock adds the records of a block of e. A table that would have to code them anew ends early.
+func (o *output) addBlock(e *table.Excerpt, b *table.Block) error {
+	first, last := b.Records[0].Token, b.Records[len(b.Records)-1].Token
+	if o.t.slice(first) != o.t.slice(last) { // the other tree has fewer slices
+		for i := range b.Records {
+			if err := o.add(&b.Records[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	full := o.t.o.maxTableBytes
+	if o.now != nil && !o.now.writer.Adopts(e) {
+		full /= 16
+	}
+	if err := o.reach(first, full); err != nil {
+		return err
+	}
+	for i := range b.Records {
+		o.note(&b.Records[i])
+	}
+	return o.now.writer.AddBlock(b)
+}
+
+// reach makes sure that the table being written is one for the token. A table with full bytes takes
+// no further token.
+func (o *output) reach(token, full uint64) error {
+	s := o.t.slice(token)
+	if o.now != nil && (s != o.slice || token != o.last && o.now.writer.EstimatedSize() >= full) {
+		if err := o.end(); err != nil {
+			return err
+		}
+	}
+	if o.now == nil {
+		return o.begin(s)
+	}
+	return nil
+}
+
+// note is told of each record of the table being written.
+func (o *output) note(r *Record) {
+	o.last = r.Token
+	o.now.special = o.now.special || r.Kind == Causal || r.Token >= FirstSystemToken
+}
+
+// begin starts a table of slice s.
+func (o *output) begin(s int) error {
+	if o.cold {
+		if err := o.t.makeColdDir(); err != nil {
+			return err
+		}
+	}
+	id := o.t.number()
+	if o.run == 0 || s != o.slice {
+		o.slice, o.run = s, id
+	}
+	f, err := o.t.o.FS.Create(o.name(id))
+	if err != nil {
+		return fmt.Errorf("lsm: creating a table: %w", err)
+	}
+	o.now = &building{
+		file: f, writer: table.NewWriter(f, id, o.tableOptions()),
+		Table: manifest.Table{Meta: table.Meta{ID: id}, Slice: uint32(s), Level: o.level, Run: o.run, Cold: o.cold},
+		done:  make(chan struct{}),
+	}
+	return nil
+}
+
+// tableOptions gives those of the table that is about to be written: upper runs,
+// which are small, get better filters.
+func (o *output) tableOptions() table.WriterOptions {
+	w := o.t.o.tableOptions()
+	w.Memory = o.t.memory
+	if (o.level == compaction.Bottom || o.intake) && o.t.o.ZstdBottom {
+		w.Compression = table.Zstd
+	}
+	if o.bytes > 0 {
+		w.BitsPerKey = compaction.FilterBits(w.BitsPerKey, o.level, o.bytes, o.t.bottomBytes(o.slice))
+	}
+	return w
+}
+
+// bottomBytes gives the size of the bottom of a slice, 0 if there is none.
+func (t *Tree) bottomBytes(slice int) (n uint64) {
+	v := t.acquire(0)
+	if v == nil {
+		return 0
+	}
+	defer t.release(v, 0)
+	for _, r := range v.slices[slice] {
+		if r.level == compaction.Bottom {
+			n = max(n, r.bytes)
+		}
+	}
+	return n
+}
+
+// sideBySide is the size of a memtable from which two goroutines make its tables.
+const sideBySide = 4 << 20
+
+// outputs make the tables of one memtable, side by side.
+type outputs []*output
+
+// writeAll makes tables of a memtable, of which bytes go to each slice: for a large one
+// those of the lower half of all tokens on a goroutine of its own, since writers wait for
+// the memory. What it gives together with an error is to be abandoned.
+func (t *Tree) writeAll(m *mem, bytes uint64) (outputs, []*tableFile, error) {
+	sorting := t.sortBreather(m)
+	view := m.QuietView(sorting.Breathe)
+	defer view.Close()
+	size := m.Bytes() / int64(max(view.Len(), 1))
+	if t.sliceShift == 64 || m.Bytes() < sideBySide {
+		o := &output{t: t, bytes: bytes, spread: sorting.Paused}
+		tables, err := o.writeView(m, view, size)
+		return outputs{o}, tables, err
+	}
+	below, rest := view.Split(1 << 63) // the lower half of the slices, and the upper
+	low, high := &output{t: t, bytes: bytes, spread: sorting.Paused}, &output{t: t, bytes: bytes, spread: sorting.Paused}
+	var tables []*tableFile
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		tables, err = low.writeView(m, below, size)
+	}()
+	more, otherErr := high.writeView(m, rest, size)
+	<-done
+	return outputs{low, high}, append(tables, more...), errors.Join(err, otherErr)
+}
+
+// abandon is output.abandon for all of them.
+func (os outputs) abandon(err error) error {
+	for _, o := range os {
+		o.abandon(err)
+	}
+	return err
+}
+
+// spread is how long they were held back.
+func (os outputs) spread() (most time.Duration) {
+	for _, o := range os {
+		most = max(most, o.spread)
+	}
+	return most
+}
+
+// writeView makes tables of some records of a memtable, which take about size bytes each
+// there.
+func (o *output) writeView(m *mem, view *memtable.View, size int64) ([]*tableFile, error) {
+	began := o.t.elapsed()
+	for i := range view.Len() {
+		if i%yieldRecords == 0 {
+			o.t.load.flushing.Add(size * yieldRecords)
+			if part := float64(i) / float64(view.Len()); !o.t.lags(m, part) {
+				o.spread += o.t.spread(m, began, part)
+			}
+		}
+		r := view.At(i)
+		if err := o.add(&r); err != nil {
+			return nil, err
+		}
+	}
+	o.spread += o.t.handOver(m, view)
+	return o.finish()
+}
+
+func (o *output) dir() string {
+	if o.cold {
+		return o.t.cold
+	}
+	return o.t.dir
+}
+
+func (o *output) name(id uint64) string { return path.Join(o.dir(), base.TableName(id)) }
+
+// end has the table that is being written finished, after the one before it.
+func (o *output) end() error {
+	if err := o.wait(); err != nil {
+		return err
+	}
+	o.before, o.now = o.now, nil
+	go o.before.finish(o.t)
+	return nil
+}
+
+// wait waits for the table that is being finished.
+func (o *output) wait() error {
+	b := o.before
+	if b == nil {
+		return nil
+	}
+	<-b.done
+	if b.err != nil {
+		return b.err
+	}
+	b.table.adopt(b.file, 0)
+	o.tables = append(o.tables, b.table)
+	o.before = nil
+	return nil
+}
+
+// finish makes all tables durable under their names.
+func (o *output) finish() ([]*tableFile, error) {
+	if o.now != nil {
+		if err := o.end(); err != nil {
+			return nil, o.failed(err)
+		}
+	}
+	if err := o.wait(); err != nil {
+		return nil, o.failed(err)
+	}
+	if len(o.tables) > 0 && defences.TableDirSync {
+		if err := o.t.o.FS.SyncDir(o.dir()); err != nil {
+			return nil, o.failed(fmt.Errorf("lsm: syncing the directory: %w", err))
+		}
+	}
+	return o.tables, nil
+}
+
+// abandon removes what was written, and returns err. What it cannot remove is
+// left to the next Open; so is everything once the tree has failed, because an
+// edit that failed may be in the manifest all the same.
+func (o *output) abandon(err error) error {
+	o.wait() // a table that could not be finished goes like the one being written
+	remove := o.t.failure() == nil
+	for _, b := range []*building{o.before, o.now} {
+		if b == nil {
+			continue
+		}
+		b.writer.Close()
+		b.file.Close()
+		if remove {
+			o.t.o.FS.Remove(o.name(b.ID))
+		}
+	}
+	for _, f := range o.tables {
+		f.obsolete.Store(remove)
+		f.discard()
+	}
+	return err
+}

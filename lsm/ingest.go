@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"errors"
+	"fmt"
 	"iter"
 	"math"
 	"slices"
@@ -9,6 +10,7 @@ import (
 
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/manifest"
+	"example.com/kvstore/lsm/internal/table"
 )
 
 // Ingest makes tables of records directly, past log and memtable, as a stream
@@ -162,3 +164,169 @@ func (t *Tree) hold() bool {
 }
 
 func (t *Tree) letGo() { t.holders.Done() }
+
+// An Intake writes what [Tree.Import] takes in. Records and blocks each come in (token, key) order.
+// Neither is kept beyond the call. After an error the Import can only fail.
+type Intake struct {
+	t       *Tree
+	records layer
+	blocks  [maxLayers]layer // by the place of an excerpt in its Blocks
+	block   table.Block
+	one     [1]Record // that Add works on; a variable would be allocated for each
+	unseen  int       // bytes since the last look at the volume
+	err     error
+}
+
+// A layer is the part of an intake that becomes one run in each slice.
+type layer struct {
+	output
+	token uint64 // of the last record
+	key   []byte // nil before the first
+}
+
+// lookBytes is how much is taken in between two looks at the room of the volume.
+const lookBytes = 16 << 20
+
+func (t *Tree) newIntake() *Intake {
+	in := &Intake{t: t}
+	for _, l := range in.layers() {
+		l.t = t
+	}
+	if t.writesCold() { // a merge has to take them to the other volume
+		return in
+	}
+	for i := range in.blocks {
+		in.blocks[i].level = 1
+	}
+	in.blocks[0].level, in.records.intake = compaction.Bottom, true
+	return in
+}
+
+func (in *Intake) layers() []*layer {
+	all := []*layer{&in.records}
+	for i := range in.blocks {
+		all = append(all, &in.blocks[i])
+	}
+	return all
+}
+
+// Add takes one record.
+func (in *Intake) Add(r Record) error {
+	if in.err == nil {
+		in.err = in.add(r)
+	}
+	return in.err
+}
+
+func (in *Intake) add(r Record) error {
+	in.one[0] = r
+	size, err := in.t.check(in.one[:])
+	if err != nil {
+		return err
+	}
+	if err := in.advance(&in.records, in.one[:], size); err != nil {
+		return err
+	}
+	return in.records.add(&in.one[0])
+}
+
+// advance notes that a layer gets records, which ascend, if they may follow what it has.
+func (in *Intake) advance(l *layer, records []Record, size int) error {
+	if in.t.closing.Load() {
+		return ErrClosed
+	}
+	if in.unseen += size; in.unseen >= lookBytes {
+		kick(in.t.space.look)
+		in.unseen = 0
+	}
+	first, last := &records[0], &records[len(records)-1]
+	if l.key != nil && first.Compare(l.token, l.key) <= 0 {
+		return fmt.Errorf("%w: records are not in the order of tokens and keys: token %016x after %016x", ErrInvalid, first.Token, l.token)
+	}
+	l.token, l.key = last.Token, append(l.key[:0], last.Key...)
+	return nil
+}
+
+// AddBlocks takes what [Tree.Export] gave, and tells how many records that was. It checks each of
+// them as Add does.
+func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
+	for i, rest := 0, b.Encoded; len(rest) > 0 && in.err == nil; i++ {
+		var e *table.Excerpt
+		if e, rest, err = table.CutExcerpt(rest); err != nil || i == maxLayers {
+			in.err = fmt.Errorf("%w: %w", ErrInvalid, table.ErrExcerpt)
+			break
+		}
+		var n int
+		n, in.err = in.addExcerpt(&in.blocks[i], e, &b)
+		records += n
+	}
+	return records, in.err
+}
+
+func (in *Intake) addExcerpt(l *layer, e *table.Excerpt, of *Blocks) (records int, err error) {
+	for b, err := range e.Blocks(&in.block) {
+		if err != nil {
+			return records, fmt.Errorf("%w: %w", ErrInvalid, err)
+		}
+		if b.Records[0].Token > of.Hi {
+			break
+		}
+		for len(b.Records) > 0 && b.Records[0].Token < of.Lo {
+			b.Records = b.Records[1:]
+		}
+		for len(b.Records) > 0 && b.Records[len(b.Records)-1].Token > of.Hi {
+			b.Records = b.Records[:len(b.Records)-1]
+		}
+		if len(b.Records) == 0 {
+			continue
+		}
+		size, err := in.t.checkStored(b.Records, of)
+		if err != nil {
+			return records, err
+		}
+		if err := in.advance(l, b.Records, size); err != nil {
+			return records, err
+		}
+		if err := l.addBlock(e, b); err != nil {
+			return records, err
+		}
+		records += len(b.Records)
+	}
+	return records, nil
+}
+
+// checkStored is check for records that stay in their blocks, and so cannot be put right.
+func (t *Tree) checkStored(records []Record, of *Blocks) (size int, err error) {
+	for i := range records {
+		r := &records[i]
+		kind, low, high, deadline := r.Kind, r.Min, r.Max, r.Deadline
+		if err := t.checkRecord(r); err != nil {
+			return 0, err
+		}
+		if r.Kind != kind || r.Min != low || r.Max != high || r.Deadline != deadline || of.Floor.Less(high) {
+			return 0, fmt.Errorf("%w: the dots of a record in a block are not as stated", ErrInvalid)
+		}
+		size += len(r.Key) + len(r.Value)
+	}
+	return size, t.roomFor(records)
+}
+
+// finish makes the tables durable, and gives those of each layer.
+func (in *Intake) finish() (layers [][]*tableFile, err error) {
+	for _, l := range in.layers() {
+		tables, err := l.finish()
+		if err != nil {
+			return nil, err
+		}
+		layers = append(layers, tables)
+	}
+	return slices.DeleteFunc(layers, func(tables []*tableFile) bool { return len(tables) == 0 }), nil
+}
+
+// abandon removes what was written, and returns err.
+func (in *Intake) abandon(err error) error {
+	for _, l := range in.layers() {
+		l.abandon(err)
+	}
+	return err
+}

@@ -2,20 +2,26 @@ package lsm
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"math"
 	"path"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
+	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/offheap"
+	"example.com/kvstore/lsm/internal/table"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -235,4 +241,231 @@ func TestGraceUnderLoad(t *testing.T) {
 	}
 	stop.Store(true)
 	wg.Wait()
+}
+
+// TestUpperFiltersOutrankTheCache: they may take what indexes must leave to the cache.
+func TestUpperFiltersOutrankTheCache(t *testing.T) {
+	const share = 64 << 10
+	o := &Options{FS: vfs.NewMem(1), Sync: SyncNever, Slices: 1, CacheBytes: share, pick: neverPick}
+	tree := open(t, o)
+	for i := range 18 * 3000 {
+		require.NoError(t, tree.Put(key(i), nil))
+		if i%3000 == 2999 {
+			require.NoError(t, tree.Flush())
+		}
+	}
+	require.NoError(t, tree.Close())
+	tree = open(t, o)
+	defer tree.Close()
+	for i := range 18 {
+		_, ok, err := tree.Get(key(i * 3000))
+		require.True(t, ok && err == nil, "%v", err)
+	}
+	m := tree.Metrics()
+	require.Greater(t, m.MetadataBytes, int64(share*3/4))
+	require.LessOrEqual(t, m.MetadataBytes, int64(share*15/16))
+	require.LessOrEqual(t, m.MetadataBytes+m.CacheCapacity, int64(share))
+}
+
+// TestGetWithLittle: what a get reads stays small when indexes and filters do not fit into memory,
+// or tables have no descriptor. The filters of upper runs are the last to go.
+func TestGetWithLittle(t *testing.T) {
+	const keys, upper, gets, size = 12_000, 3, 1000, 400
+	disk := vfs.NewMem(1)
+	options := func(fs vfs.FS) *Options {
+		return &Options{FS: fs, Sync: SyncNever, Slices: 1, CacheBytes: -1, pick: neverPick, maxTableBytes: 256 << 10}
+	}
+	tree, value := open(t, options(disk)), make([]byte, size)
+	for i := range keys {
+		rand.Read(value)
+		require.NoError(t, tree.Put(key(i), value))
+		if i == keys-upper*100-1 {
+			require.NoError(t, tree.Compact(t.Context()))
+		} else if i > keys-upper*100 && i%100 == 99 {
+			require.NoError(t, tree.Flush())
+		}
+	}
+	tables := tree.Metrics().Tables
+	require.Greater(t, tables, 20)
+	require.NoError(t, tree.Close())
+
+	for _, c := range []struct {
+		name   string
+		memory int64 // for metadata
+		files  int
+		reads  float64
+	}{
+		{"plenty", 1 << 20, 0, 1.1},
+		{"few descriptors", 1 << 20, tables / 10, 1.1},
+		{"no filters of the bottom", int64(tables+upper)*4200 + 16<<10, 0, 1.1},
+		{"only upper filters", upper*4096 + int64(tables)*700, 0, 2.1},
+		{"only upper filters, and few descriptors", upper*4096 + int64(tables)*700, tables / 10, 2.1},
+		{"nothing", 1, 1, 2 * (upper + 1)},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var reads, bytes atomic.Int64
+				o := options(vfs.Faulty(disk.CrashSynced(), func(op vfs.Op) error {
+					if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") {
+						reads.Add(1)
+						bytes.Add(int64(op.Len))
+					}
+					return nil
+				}))
+				o.MaxOpenFiles = c.files
+				tree := open(t, o)
+				defer tree.Close()
+				synctest.Wait()
+				tree.metadata.limit = c.memory
+				var before Metrics
+				for pass := range 2 {
+					before = tree.Metrics()
+					reads.Store(0)
+					bytes.Store(0)
+					for i := range gets {
+						got, ok, err := tree.Get(key(i*11 + pass))
+						require.True(t, ok && err == nil && len(got) == size, "%v", err)
+					}
+				}
+				require.LessOrEqual(t, float64(reads.Load())/gets, c.reads)
+				require.LessOrEqual(t, float64(bytes.Load())/gets, c.reads*4200)
+				m := tree.Metrics()
+				require.LessOrEqual(t, m.MetadataBytes, max(c.memory, m.OutlineBytes))
+				require.Equal(t, c.memory < 1<<20, m.LeftOutBytes > 0)
+				require.Equal(t, m.Opens-before.Opens, m.Evicted-before.Evicted, "nothing but descriptors changes hands")
+			})
+		})
+	}
+}
+
+// TestFiltersShareMemory: with room for half of the filters, few tables are read in vain, no filter is
+// loaded again and again, and all are whole once there is room.
+func TestFiltersShareMemory(t *testing.T) {
+	const runs, keys, gets = 4, 20_000, 1000
+	tree := open(t, &Options{FS: vfs.NewMem(1), Sync: SyncNever, MemtableBytes: 8 << 20, CacheBytes: -1, Slices: 1, pick: neverPick})
+	defer func() { require.NoError(t, tree.Close()) }()
+	for i := range runs * keys {
+		require.NoError(t, tree.Put(key(i), []byte("v")))
+		if (i+1)%keys == 0 {
+			require.NoError(t, tree.Flush())
+		}
+	}
+	m := &tree.metadata
+	allow := func(shares int64) {
+		m.mu.Lock()
+		m.limit = m.mu.outlines + m.mu.upper[0][table.WholeFilter]*shares/table.WholeFilter
+		m.trimLocked()
+		tree.releaseAll(m.unlock()...)
+	}
+	inVain := func() float64 { // for each table above the oldest
+		before := tree.stats.falsePositives.Load()
+		for i := range gets {
+			requireGet(t, tree, key(i), "v")
+		}
+		return float64(tree.stats.falsePositives.Load()-before) / gets / (runs - 1)
+	}
+
+	allow(9)
+	require.Less(t, inVain(), 0.2)
+	settled := tree.Metrics()
+	require.LessOrEqual(t, settled.MetadataBytes, m.limit)
+	require.Positive(t, settled.LeftOutBytes)
+	require.Greater(t, inVain(), 0.03)
+	require.Equal(t, settled.Evicted, tree.Metrics().Evicted)
+
+	allow(0)
+	require.InDelta(t, 1, inVain(), 0.01)
+	allow(9)
+	inVain()
+	allow(4 * table.WholeFilter)
+	require.Less(t, inVain(), 0.03)
+	require.Zero(t, tree.Metrics().LeftOutBytes)
+}
+
+// TestIngestedBottomRanksLast: it is written as a flush is, but its filters must not push out theirs.
+func TestIngestedBottomRanksLast(t *testing.T) {
+	o := small(vfs.NewMem(1))
+	o.Slices, o.Compression, o.pick = 1, NoCompression, neverPick
+	tree := open(t, o)
+	defer func() { require.NoError(t, tree.Close()) }()
+	require.NoError(t, tree.Ingest(func(yield func(Record) bool) {
+		r := Record{Key: []byte("key"), Kind: Value, Value: make([]byte, 5*tree.o.MemtableBytes)}
+		r.Token, r.Min.Stamp, r.Max.Stamp = Token(r.Key), 1, 1
+		yield(r)
+	}))
+	m := &tree.metadata
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	require.Zero(t, m.mu.upper[0])
+	require.Empty(t, m.mu.parts[0])
+}
+
+// TestOpenFilesStay does all that makes, moves and removes files where one that is open
+// stays: on Windows.
+func TestOpenFilesStay(t *testing.T) {
+	defer func(before int64) { manifest.MinRewriteBytes = before }(manifest.MinRewriteBytes)
+	manifest.MinRewriteBytes = 1 << 10 // so that it is written anew many times
+	disk := vfs.Windows(vfs.NewMem(1))
+	options := func() *Options {
+		o := isolating(disk)
+		o.MaxOpenFiles = 3 // tables are closed and opened again
+		o.ColdDir, o.ColdAfter = "cold", time.Nanosecond
+		return o
+	}
+	c := content{}
+	for range 3 {
+		tree := open(t, options())
+		for i := range 2000 {
+			k := key(i)
+			require.NoError(t, tree.Put(k, k))
+			c[string(k)] = string(k)
+			if i%500 == 0 {
+				require.NoError(t, tree.Flush())
+				c.exactly(t, "open", tree)
+			}
+		}
+		more := content{"more": "v", "and": "w"}
+		require.NoError(t, tree.Ingest(slices.Values(more.ordered(1<<40))))
+		c = c.plus(more)
+		require.NoError(t, tree.Compact(context.Background()))
+		c.exactly(t, "compacted", tree)
+		require.NoError(t, tree.moveCold())
+		require.NoError(t, tree.Scrub(context.Background()))
+		require.NoError(t, tree.DropRange(0, 0))
+		require.NoError(t, tree.failure())
+		require.NoError(t, tree.Close())
+	}
+	tree := open(t, options())
+	require.NoError(t, tree.Checkpoint("copy"))
+	require.NoError(t, tree.Backup(context.Background(), "backup"))
+	require.NoError(t, tree.Close())
+	c.restored(t, "checkpoint", disk, "copy")
+	c.restored(t, "backup", disk, "backup")
+	report, err := CheckFS(disk, "db", "cold")
+	require.NoError(t, err)
+	require.Empty(t, report.Problems)
+}
+
+// TestEvictedTableIsClosed: a table that was closed to make room for another, and waits for
+// readers that may be in it, is closed before its file is removed.
+func TestEvictedTableIsClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk, _ := damagedDisk(t, 60)
+		o := small(vfs.Windows(disk))
+		o.MaxOpenFiles, o.pick = 1, neverPick
+		tree := open(t, o)
+		synctest.Wait()                    // until the background has let go of the tables
+		in := tree.metadata.grace.enter(0) // a reader
+		for i := 0; len(tree.metadata.mu.going) == 0; i++ {
+			_, _, err := tree.Get(key(i))
+			require.NoError(t, err)
+		}
+		leave(in)
+		require.NoError(t, tree.DropRange(0, math.MaxUint64))
+		synctest.Wait()
+		require.NoError(t, tree.sweep())
+		require.NoError(t, tree.failure())
+		require.Empty(t, filesOf(t, disk, "db", ".table"))
+		require.NoError(t, tree.Close())
+	})
 }

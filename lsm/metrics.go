@@ -2,9 +2,12 @@ package lsm
 
 import (
 	"fmt"
+	"math"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"example.com/kvstore/lsm/internal/compaction"
 )
 
 // stats are the counters behind Metrics.
@@ -172,4 +175,96 @@ func (m Metrics) String() string {
 		m.MemoryBudget, m.MemtableBytes, m.IdleMemoryBytes, m.LogBufferBytes, m.MetadataBytes, m.CacheBytes, m.CacheCapacity)
 	line("metadata", "%d bytes of %d open tables, %d opens, %d evictions", m.MetadataBytes, m.OpenTables, m.Opens, m.Evicted)
 	return b.String()
+}
+
+// MaxLevel is the level of the bottom runs; those above it count up from 0, where
+// flushes go.
+const MaxLevel = compaction.Bottom
+
+// A LevelMetrics says what is on one level, of all slices together.
+type LevelMetrics struct {
+	Level, Runs, Tables int
+	Bytes, Records      uint64
+}
+
+func levelName(level int) string {
+	if level == MaxLevel {
+		return "the bottom"
+	}
+	return fmt.Sprintf("level %d", level)
+}
+
+// levels gives the levels that hold anything, ascending.
+func (v *version) levels() (all []LevelMetrics) {
+	var on [MaxLevel + 1]LevelMetrics
+	for _, s := range v.slices {
+		for _, r := range s {
+			l := &on[r.level]
+			l.Runs++
+			l.Tables += len(r.files)
+			l.Bytes += r.bytes
+			for _, f := range r.files {
+				l.Records += f.Count
+			}
+		}
+	}
+	for i, l := range on {
+		if l.Runs > 0 {
+			l.Level = i
+			all = append(all, l)
+		}
+	}
+	return all
+}
+
+// SpaceAmplification is what tables take for each byte of the bottom runs: at
+// most so much more than if everything were merged. It is 1 while nothing has
+// reached the bottom.
+func (m Metrics) SpaceAmplification() float64 {
+	for _, l := range m.Levels {
+		if l.Level == MaxLevel {
+			return float64(m.TableBytes) / float64(l.Bytes)
+		}
+	}
+	return 1
+}
+
+// EstimatedKeys is about how many keys have a value, without those of system tokens. It reads
+// nothing. Records count as the last survey has found, which sees those of memtables only while the
+// tree is calm. Until then a value counts as a new key, and a tombstone as the end of one.
+func (t *Tree) EstimatedKeys() int64 {
+	v := t.acquire(0)
+	if v == nil {
+		return 0
+	}
+	defer t.release(v, 0)
+	keys := float64(v.balance() - v.mems[len(v.mems)-1].miscount.Load())
+	for _, runs := range v.slices {
+		for _, r := range runs {
+			alive := r.alive.Load()
+			for _, f := range r.files {
+				n := float64(f.Count - min(v.droppedIn(f), f.Count))
+				if alive != nil {
+					keys += n * *alive
+				} else {
+					keys += n - 2*float64(f.Tombstones)
+				}
+			}
+		}
+	}
+	return int64(math.Round(max(keys, 0)))
+}
+
+// balance is the Balance of all memtables.
+func (v *version) balance() (keys int64) {
+	for _, m := range v.mems {
+		keys += int64(m.Balance())
+	}
+	return keys
+}
+
+// recount notes how many keys the memtables were found to add to the tables when they had a balance.
+// Overwrites and deletes of absent keys make the difference. It holds until the oldest is flushed.
+func (v *version) recount(balance int64, added float64) {
+	v.mems[len(v.mems)-1].miscount.Store(balance - int64(math.Round(added)))
 }

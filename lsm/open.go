@@ -8,7 +8,9 @@ import (
 	"io/fs"
 	"math/bits"
 	"path"
+	"runtime"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"example.com/kvstore/lsm/internal/base"
@@ -496,4 +498,181 @@ func (r *recovery) clean() error {
 		}
 	}
 	return t.log.Release(r.mems[0].first)
+}
+
+// A refill replays the log into memtables on several goroutines, while the next groups
+// are read. Joins commute, so order does not matter; the goroutines divide the records
+// by token.
+type refill struct {
+	dir   string
+	batch []logged
+	bytes int // in batch
+
+	running sync.WaitGroup // of the batch before
+	mu      struct {
+		sync.Mutex
+		err     error
+		damaged uint64 // with err, the segment of the first group that holds no records
+		top     uint64 // the highest stamp
+	}
+}
+
+// A logged group is one of the log, with the memtable that it belongs to.
+type logged struct {
+	m       *mem
+	segment uint64
+	off     int64
+	records []byte
+}
+
+const (
+	// refillBytes is when a batch is handed over. Two are in memory.
+	refillBytes = 1 << 20
+	maxRefills  = 4 // goroutines
+)
+
+// add queues a group and takes ownership of its records.
+func (f *refill) add(g logged) error {
+	f.batch = append(f.batch, g)
+	f.bytes += len(g.records)
+	if f.bytes < refillBytes {
+		return nil
+	}
+	return f.hand()
+}
+
+// hand starts applying the batch once the previous one is done.
+func (f *refill) hand() error {
+	err := f.wait()
+	batch := f.batch
+	f.batch, f.bytes = nil, 0
+	if err != nil || len(batch) == 0 {
+		return err
+	}
+	n := min(max(runtime.GOMAXPROCS(0), 1), maxRefills)
+	for i := range n {
+		f.running.Go(func() { f.apply(batch, uint64(i), uint64(n)) })
+	}
+	return nil
+}
+
+func (f *refill) wait() error {
+	f.running.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.mu.err
+}
+
+// flush returns when all that was added is in its memtable.
+func (f *refill) flush() error {
+	if err := f.hand(); err != nil {
+		return err
+	}
+	return f.wait()
+}
+
+// apply applies the part of a batch whose tokens have the remainder i by n.
+func (f *refill) apply(batch []logged, i, n uint64) {
+	top, damaged := uint64(0), uint64(0)
+	var bad error
+	for _, g := range batch {
+		for b, off := g.records, g.off; len(b) > 0 && bad == nil; {
+			rec, size, err := base.DecodeRecord(b)
+			if err != nil {
+				bad = base.Corrupt(path.Join(f.dir, base.LogName(g.segment)), off, "a record", err)
+				damaged = g.segment
+				break
+			}
+			if rec.Token%n == i {
+				top = max(top, rec.Max.Stamp)
+				g.m.Apply(&rec)
+			}
+			b, off = b[size:], off+int64(size)
+		}
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.top = max(f.mu.top, top)
+	if f.mu.err == nil {
+		f.mu.err, f.mu.damaged = bad, damaged
+	}
+}
+
+// damaged gives the segment of the group that flush has failed for.
+func (f *refill) damaged() uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.mu.damaged
+}
+
+// highest gives the highest stamp of all that was applied.
+func (f *refill) highest() uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.mu.top
+}
+
+// A tree opens even on a completely full volume with no reserve or room file to give
+// up. It replays the log and serves reads, and refuses writes until there is space for
+// a new segment.
+
+// makeRoom retries opening on a full volume: first after releasing the reserved space,
+// then in a mode that needs no space.
+func makeRoom(open func(full bool) (*Tree, error), o *Options, dir string, err error) (*Tree, error) {
+	for _, name := range []string{base.ReserveName, base.RoomName} {
+		if o.FS.Remove(path.Join(dir, name)) == nil {
+			o.Logger.Warn("lsm: the volume is full; what was kept for that is used", "file", name, "error", err)
+			t, again := open(false)
+			if !errors.Is(again, ErrNoSpace) {
+				return t, again
+			}
+			err = again
+		}
+	}
+	o.Logger.Warn("lsm: the volume is full, and nothing can be written before there is room", "error", err)
+	return open(true)
+}
+
+// wait starts the log without a segment, because creating one failed with cause.
+//
+// The possibly unsynced tail must be durable before it becomes visible. It is rewritten
+// in place, and again in the first group of the next segment.
+func (r *recovery) wait(from uint64, found wal.Recovered, cause error) error {
+	t := r.t
+	if !t.o.full || !errors.Is(cause, ErrNoSpace) || t.log.Err() != nil || from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
+		return cause
+	}
+	if len(found.Tail) > 0 {
+		for _, n := range found.Live {
+			if n < found.At.Segment {
+				continue
+			}
+			name := path.Join(t.dir, base.LogName(n))
+			f, err := t.o.FS.OpenReadWrite(name)
+			if err != nil {
+				return err
+			}
+			if err := errors.Join(manifest.WriteAgain(f, name), f.Close()); err != nil {
+				return err
+			}
+		}
+	}
+	t.tail = slices.Clone(found.Tail)
+	t.refusing.Store(t.o.Sync.lazy)
+	r.mems[0].first = slices.Concat(found.Live, []uint64{from})[0]
+	return nil
+}
+
+// applyTail inserts that tail into the new segment's memtable as well, so that
+// tombstones that supersede its records are not purged while the log still has them.
+func (t *Tree) applyTail(m *mem) {
+	for b := t.tail; len(b) > 0; {
+		r, n, err := base.DecodeRecord(b)
+		if err != nil {
+			panic(fmt.Sprintf("lsm: a record that was recovered: %v", err))
+		}
+		m.Apply(&r)
+		b = b[n:]
+	}
+	t.tail = nil
 }

@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"math"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -287,4 +288,217 @@ func (t *Tree) sortBreather(m *mem) *work.Breather {
 		}
 		return (sortShare - 1) * worked
 	})
+}
+
+const (
+	// A compaction is paced once it has read paceBytes, and until it has read as much with no writer at work.
+	paceBytes = 512 << 10
+	// stepBytes is what it reads between looks at the clock, in some 100 us. A call may have to wait
+	// for that long at each of its own steps.
+	stepBytes = 64 << 10
+	// maxLate bounds the time that a compaction makes up for, as after a timer that was late.
+	maxLate = time.Millisecond
+	// maxTurn bounds how long a compaction keeps a processor that it had to wait for.
+	maxTurn = 2 * time.Millisecond
+)
+
+// A pacer holds back one compaction.
+type pacer struct {
+	t      *Tree
+	bytes  int           // read since the last look
+	step   int           // after how many comes the next
+	left   int64         // of what load.reading has of this compaction
+	raw    int64         // what is left of its keys and values, uncompressed
+	due    time.Duration // when its pace allows what it has read
+	logged uint64        // bytes of the log at the last look
+	alone  int           // bytes read since the log last grew, up to paceBytes
+	turn   time.Duration // until when it need not yield
+	// patient says that it was not asked for, and is not to make room: it yields to readers too.
+	patient bool
+}
+
+func (t *Tree) newPacer(bytes uint64) *pacer {
+	t.load.reading.Add(int64(bytes))
+	return &pacer{t: t, step: paceBytes, left: int64(bytes), due: t.elapsed(), alone: paceBytes, logged: t.stats.logBytes.Load()}
+}
+
+// done ends a compaction, wherever it got to.
+func (p *pacer) done() { p.t.load.reading.Add(-p.left) }
+
+// yield lets others run, after the compaction has worked for half as long as they did last
+// time. Among lazy writers it would else starve until they have to be throttled hard.
+func (p *pacer) yield() {
+	if began := p.t.elapsed(); began >= p.turn {
+		p.t.load.courtesy.Yield()
+		now := p.t.elapsed()
+		p.turn = now + min((now-began)/2, maxTurn)
+	}
+}
+
+// read is called for all bytes that the compaction reads.
+func (p *pacer) read(bytes int) {
+	p.bytes += bytes
+	if p.bytes < p.step {
+		return
+	}
+	t := p.t
+	n := min(int64(p.bytes), p.left)
+	p.left -= n
+	p.raw -= int64(p.bytes)
+	debt := t.load.pending.Load() + t.load.reading.Add(-n)
+	var leisure time.Duration
+	if p.patient && !t.mergesAwaited() {
+		leisure = t.leisure()
+	}
+	if leisure > 0 {
+		debt = max(debt, p.raw) // the size of compressed tables is used up long before their end
+	}
+	rate := float64(max(debt, minPaced)) / t.paceTime(leisure).Seconds()
+	now, logged := t.elapsed(), t.stats.logBytes.Load()
+	p.alone = min(p.alone+p.bytes, paceBytes)
+	if logged != p.logged {
+		p.alone = 0
+	}
+	p.due += time.Duration(float64(p.bytes) / rate * float64(time.Second))
+	p.due = min(max(p.due, now-maxLate), now+10*maxPause)
+	p.bytes, p.step, p.logged = 0, stepBytes, logged
+	if p.alone == paceBytes && leisure == 0 || t.pressure() > 0 {
+		p.due = now
+	} else if p.due-now >= minPause {
+		t.pause(p.due - now)
+	}
+}
+
+// Flushes and compactions take their pace from the time in which the last memtable filled.
+// After a burst of writes that is short, although no more work is coming. So while readers are
+// busy, the pace follows what is written now.
+const (
+	leisureWindow = 50 * time.Millisecond // over which rates are taken, at least
+	busyReads     = 2000                  // a second
+	maxLeisure    = time.Minute           // beyond every bound of a pace
+)
+
+// readers is what the background knows of them.
+type readers struct {
+	mu struct {
+		sync.Mutex
+		at      time.Duration // when the window began
+		reads   int64         // until then
+		logged  uint64        // likewise, bytes
+		leisure time.Duration // in the window before
+	}
+	reads [readSlots]holders // since Open
+}
+
+// leisure is how long a memtable would take to fill at the present rate; 0 unless readers
+// are busy.
+func (t *Tree) leisure() time.Duration {
+	r := &t.load.readers
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	window := t.elapsed() - r.mu.at
+	if window < leisureWindow {
+		return r.mu.leisure
+	}
+	reads, logged := int64(0), t.stats.logBytes.Load()
+	for i := range r.reads {
+		reads += r.reads[i].Load()
+	}
+	r.mu.leisure = 0
+	if float64(reads-r.mu.reads) >= busyReads*window.Seconds() {
+		filled := float64(max(logged-r.mu.logged, 1)) / float64(t.o.MemtableBytes)
+		r.mu.leisure = time.Duration(min(float64(window)/filled, float64(maxLeisure)))
+	}
+	r.mu.at, r.mu.reads, r.mu.logged = r.mu.at+window, reads, logged
+	return r.mu.leisure
+}
+
+// mergesAwaited reports whether a call of Compact, or a volume that is nearly full, waits for
+// the compactions that run.
+func (t *Tree) mergesAwaited() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.mu.merges) > 0 || t.space.tight.Load()
+}
+
+// A tree at rest tidies up what is not worth it under load, and gives memory and log segments back.
+const (
+	// restAfter is how long after the last flush or busy writer the tree is at rest;
+	// restAfterOpen is how long after Open, for what the last process left.
+	restAfter     = 5 * time.Second
+	restAfterOpen = time.Second
+	// Writers are busy from busyBytes a second on. They put the rest off for at most maxBusy for each
+	// memtable, since only a tree at rest looks for garbage in memtables.
+	busyBytes = 256 << 10
+	maxBusy   = 30 * time.Second
+)
+
+// rest says whether writers have gone quiet.
+type rest struct {
+	timer *time.Timer
+	now   atomic.Bool
+	// These are owned by logLoop.
+	noted     time.Duration // the last call of noteLogged
+	busySince time.Duration // when writers of the active memtable were first busy; 0: never
+}
+
+// noteLogged puts the rest off if so many bytes since the last call mean that writers are busy.
+func (t *Tree) noteLogged(bytes uint64) {
+	now := t.elapsed()
+	busy := float64(bytes) > busyBytes*(now-t.rest.noted).Seconds()
+	t.rest.noted = now
+	if !busy {
+		return
+	}
+	if t.rest.busySince == 0 {
+		t.rest.busySince = now
+	}
+	if now-t.rest.busySince < maxBusy {
+		t.putOffRest()
+	}
+}
+
+// beginRest is called by the timer.
+func (t *Tree) beginRest() {
+	t.rest.now.Store(true)
+	t.memory.Keep(0)
+	kick(t.compactKick)
+}
+
+// putOffRest ends the rest, if it has begun, and lets the next begin in restAfter.
+func (t *Tree) putOffRest() {
+	t.rest.now.Store(false)
+	t.memory.Keep(math.MaxInt64)
+	t.rest.timer.Reset(restAfter)
+}
+
+// A debtClock tells for how long compactions have been due without beginning. Under a lasting load some always
+// are, so it counts from the last time that all which were due at an earlier time had begun.
+type debtClock struct {
+	mu struct {
+		sync.Mutex
+		since  time.Duration // when the bytes up to paidAt were due
+		paidAt uint64        // of all bytes that compactions have begun with; 0: none are due
+	}
+}
+
+// note takes in how many bytes compactions have begun with so far, and how many more are due.
+func (c *debtClock) note(now time.Duration, begun, due uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case due == 0:
+		c.mu.paidAt = 0
+	case begun >= c.mu.paidAt:
+		c.mu.since, c.mu.paidAt = now, begun+due
+	}
+}
+
+func (c *debtClock) age(now time.Duration) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.paidAt == 0 {
+		return 0
+	}
+	return max(now-c.mu.since, 0)
 }

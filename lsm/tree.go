@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"sync"
 	"sync/atomic"
@@ -257,4 +258,80 @@ func (t *Tree) sweep() error {
 		errs = append(errs, f.discard())
 	}
 	return errors.Join(errs...)
+}
+
+// Close flushes a log of middling size. Otherwise a program that is run often and writes little would
+// replay the same log at each Open. A shorter one is not worth its tables, and a longer one would delay Close.
+const (
+	shortLogBytes = 128 << 10
+	longLogBytes  = 32 << 20
+)
+
+// A lastFlush is the flush that Close waits for.
+type lastFlush struct {
+	flushed, refused <-chan struct{} // nil if there is none
+}
+
+// beginLastFlush seals the active memtable if its flush is worthwhile, and has neither to queue nor to
+// make room. It is called by logLoop when all is committed.
+func (t *Tree) beginLastFlush() {
+	m := t.active.Load()
+	logged := m.raw.Load()
+	if logged <= shortLogBytes || logged > longLogBytes || t.log.Segment() == 0 {
+		return
+	}
+	if t.newestSealed() != nil || t.crowded() || t.full.Load() || t.space.tight.Load() {
+		return
+	}
+	t.mu.Lock()
+	refused := t.mu.refused
+	t.mu.Unlock()
+	err := t.rotate(false)
+	switch {
+	case err == nil:
+		t.last = lastFlush{m.flushed, refused}
+	case t.log.Err() != nil:
+		t.fail(err)
+	}
+}
+
+// awaitLastFlush follows the end of logLoop. If the flush finds no space, the log keeps the records.
+func (t *Tree) awaitLastFlush() {
+	if t.last.flushed == nil {
+		return
+	}
+	select {
+	case <-t.last.flushed:
+	case <-t.last.refused:
+	case <-t.failed:
+	}
+}
+
+// Format is the format version of the directory: 1, unless it was raised.
+func (t *Tree) Format() int { return int(t.manifest.State().Version()) }
+
+// RaiseFormat is RaiseFormatTo(2).
+func (t *Tree) RaiseFormat() error { return t.RaiseFormatTo(2) }
+
+// RaiseFormatTo gives the directory a format version up to 4, for good: releases that know
+// only lower ones refuse it, and its later checkpoints and backups, with ErrIncompatible. The
+// change is atomic, and durable on return; after an error the directory has either version.
+// If it has that version already, or a higher one, there is no I/O.
+func (t *Tree) RaiseFormatTo(version int) error {
+	if version < 1 || version > manifest.NewestVersion {
+		return fmt.Errorf("%w: format version %d; there are 1 to %d", ErrInvalid, version, manifest.NewestVersion)
+	}
+	if !t.hold() {
+		return ErrClosed
+	}
+	defer t.letGo()
+	if t.Format() >= version {
+		return nil
+	}
+	t.edits <- struct{}{}
+	defer func() { <-t.edits }()
+	if err := t.writable(); err != nil {
+		return err
+	}
+	return t.writeManifest(func() error { return t.manifest.Raise(uint16(version)) })
 }

@@ -5,7 +5,12 @@ package vfs
 
 import (
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
+	"path"
+	"strings"
+	"syscall"
 )
 
 // FS is a file system. Names are slash-separated paths. Implementations are
@@ -81,3 +86,84 @@ var (
 	// ErrLocked says that another holder has the lock.
 	ErrLocked = errors.New("vfs: locked by another holder")
 )
+
+// MakeDir creates a directory and whatever is missing above it, so that a power
+// cut does not take it away again. The entry of dir itself is synced even when
+// dir is there, and so is that of the one above a new one: an earlier process may have
+// been killed before it did that.
+func MakeDir(fsys FS, dir string) error {
+	if trimmed := strings.TrimRight(dir, "/"); trimmed != "" {
+		dir = trimmed
+	}
+	parent := path.Dir(dir)
+	if parent == dir {
+		return nil
+	}
+	_, missing := fsys.Stat(dir)
+	if errors.Is(missing, fs.ErrNotExist) {
+		// The entry of one that is there may be above what this process may read: then
+		// another one has made it.
+		if err := MakeDir(fsys, parent); err != nil && !errors.Is(err, fs.ErrPermission) {
+			return err
+		}
+	}
+	if err := fsys.MkdirAll(dir); err != nil {
+		if missing != nil && errors.Is(err, fs.ErrExist) {
+			return fmt.Errorf("%s is a link to a directory that is not there; is its volume mounted? %w", dir, err)
+		}
+		return err
+	}
+	err := fsys.SyncDir(parent)
+	if errors.Is(err, fs.ErrPermission) {
+		// A directory that this process may enter but not list (mode 0711) cannot be opened
+		// to be synced. File systems with a journal write the entry of a new directory with
+		// the directory itself, and one that was there is somebody else's.
+		err = fsys.SyncDir(dir)
+	}
+	return err
+}
+
+// ErrExhausted says that there was no file descriptor or no memory left for an
+// operation. It did nothing, and succeeds again once there is some; the text says which
+// limit was met and how to raise it.
+var ErrExhausted = errors.New("vfs: no file descriptor or memory left")
+
+// Lacking reports whether an operation failed for want of something that may be there
+// again soon: it is an ErrNoSpace or an ErrExhausted. What only writes, opens or creates
+// did nothing then, and may be tried again. What a sync says is final all the same.
+func Lacking(err error) bool { return errors.Is(err, ErrNoSpace) || errors.Is(err, ErrExhausted) }
+
+// An exhaustedError is an ErrExhausted with its cause.
+type exhaustedError struct {
+	advice string
+	cause  error
+}
+
+func (e *exhaustedError) Error() string        { return fmt.Sprintf("vfs: %s (%v)", e.advice, e.cause) }
+func (e *exhaustedError) Is(target error) bool { return target == ErrExhausted }
+func (e *exhaustedError) Unwrap() error        { return e.cause }
+
+// osError adds ErrNoSpace or ErrExhausted to the errors that mean it, keeping the cause.
+func osError(err error) error {
+	if err == nil || Lacking(err) {
+		return err
+	}
+	advice := ""
+	switch {
+	case isNoSpace(err):
+		return fmt.Errorf("%w (%w)", ErrNoSpace, err)
+	case errors.Is(err, syscall.EMFILE):
+		advice = "no file descriptor is left"
+		if n := MaxFiles(); n > 0 {
+			advice = fmt.Sprintf("all %d file descriptors of this process are in use", n)
+		}
+		advice += "; close connections and files, or raise the limit (ulimit -n, LimitNOFILE of a systemd unit)"
+	case errors.Is(err, syscall.ENFILE):
+		advice = "all file descriptors of the system are in use; close some, or raise its limit (sysctl fs.file-max)"
+	case isNoMemory(err):
+		advice = "the system has no memory left for it; free some, or raise the limit of the container"
+	default:
+		return err
+	}
+	return &exhaustedError{advice, err}
+}

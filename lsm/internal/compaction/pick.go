@@ -16,6 +16,7 @@
 package compaction
 
 import (
+	"math"
 	"slices"
 
 	"example.com/kvstore/lsm/internal/manifest"
@@ -55,7 +56,7 @@ type Run struct {
 	Bytes     uint64
 	Records   uint64
 	Purgeable uint64 // records that a merge of the whole slice can drop
-	Unproven  uint64 // bytes of tables with records above the horizon: see unproven.go
+	Unproven  uint64 // bytes of tables with records above the horizon: see keptApart
 	Busy      bool   // a compaction reads it: leave it
 	Wasteful  bool   // a merge of the whole slice is worth it, whatever Purgeable says
 }
@@ -314,4 +315,79 @@ func tier(slices [][]Run, c Conditions, free func(int) bool) (Job, bool) {
 		}
 	}
 	return best, most > 0
+}
+
+// Replicas compare what lies above their horizon, and skip only whole tables. A merge spreads a few
+// such records over all that it writes. If the horizon then stands still, since a replica is away,
+// the next comparison reads what is stored instead of what was written. So runs with unproven
+// records are merged only with each other, until the horizon has passed them or they are large.
+
+const (
+	// UnprovenShare is the part of a bottom up to which unproven runs are kept apart. Together with
+	// what the picker leaves above the bottoms it stays below the beginning of Pressure.
+	UnprovenShare = 0.25
+	// fewRuns is how many runs a slice may have while a level waits for Width of one kind.
+	fewRuns = 2 * Width
+)
+
+// keptApart gives a function that tells which runs of a slice stay out of merges with the others.
+// None does in a wasteful slice: its garbage may be what these runs have replaced.
+func keptApart(runs []Run, c Conditions) func(Run) bool {
+	var unproven, bottom uint64
+	wasteful := false
+	for _, r := range runs {
+		wasteful = wasteful || r.Wasteful
+		if r.Level == Bottom {
+			unproven, bottom = unproven+r.Unproven, bottom+r.Bytes
+		} else if r.Unproven > 0 {
+			unproven += r.Bytes
+		}
+	}
+	if wasteful || float64(unproven) >= UnprovenShare*c.scale()*float64(bottom) {
+		return func(Run) bool { return false }
+	}
+	return func(r Run) bool { return r.Level != Bottom && r.Unproven > 0 }
+}
+
+// alike narrows the chosen runs of a level to those of the kind that it has most of, proven or
+// unproven. It gives none if these are fewer than Width, and the slice can wait for more.
+func alike(runs []Run, chosen []int, c Conditions) []int {
+	apart := keptApart(runs, c)
+	most := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })
+	if 2*len(most) < len(chosen) {
+		most = slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return !apart(runs[i]) })
+	}
+	if len(most) < Width && len(runs) <= fewRuns {
+		return nil
+	}
+	return most
+}
+
+const (
+	// bottomBits is the part of the mean bits a key that the filter of a bottom
+	// gets, and bitsPerHalving what a filter gets more for each time that its run
+	// is half as large: 1/ln 2, so that its false positives halve as well.
+	bottomBits     = 0.87
+	bitsPerHalving = 1 / math.Ln2
+	// mostBits bounds a filter, as a multiple of the mean.
+	mostBits = 1.8
+)
+
+// FilterBits gives the bits a key for the filter of a run, for a mean of bits
+// over all runs (Dayan, Athanassoulis, Idreos: Monkey, SIGMOD 2017, section 4).
+//
+// A read of an absent key asks every run. The sum of their false positives is
+// lowest, for given memory, when the rate of each is proportional to its size:
+// what the bottom loses by a bit less for each of its many keys, the few keys above
+// it gain many times over. Bytes are those of the run, bottom those of the slice's
+// bottom, 0 if there is none.
+func FilterBits(bits float64, level uint8, bytes, bottom uint64) float64 {
+	switch {
+	case bits <= 0 || bottom == 0 && level != Bottom:
+		return bits
+	case level == Bottom:
+		return bottomBits * bits
+	}
+	more := bitsPerHalving * math.Log2(float64(bottom)/float64(max(bytes, 1)))
+	return min(bottomBits*bits+max(more, 0), mostBits*bits)
 }

@@ -241,3 +241,30 @@ func (t *Table) Seal() { t.sealed.Store(true) }
 // Quiet reports whether the memtable is sealed and all writers have left, so
 // that it never changes again.
 func (t *Table) Quiet() bool { return t.sealed.Load() && t.writers.Load() == 0 }
+
+// PrefetchSlot asks the processor for the part of the index where a token is looked for.
+func (t *Table) PrefetchSlot(token uint64) {
+	if t.some.Load() {
+		x := t.shard(token).index.Load()
+		prefetch.Word(&x.slots[base.Mix(token)&uint64(len(x.slots)-1)])
+	}
+}
+
+// PrefetchRecord waits for that part, and asks for the record.
+func (t *Table) PrefetchRecord(token uint64) {
+	if !t.some.Load() {
+		return
+	}
+	s := t.shard(token)
+	x := s.index.Load()
+	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
+		slot := &x.slots[i&uint64(len(x.slots)-1)]
+		switch p := slot.ref(); {
+		case p == 0:
+			return
+		case slot.token.Load() == token:
+			prefetch.Head((*s.slabs.Load())[p.slab()][p.off():])
+			return
+		}
+	}
+}

@@ -190,3 +190,54 @@ func (r *Reader) unpack(x *Index, i int, stored []byte, s *Scratch) (block, erro
 func (r *Reader) malformed(x *Index, i int) error {
 	return base.Corrupt(r.name, int64(x.offset[i]), "a block of records", "something else")
 }
+
+// aroundBytes is the size of what is read around a block, and its alignment.
+const aroundBytes = 512 << 10
+
+// around brings what surrounds a block into the page cache when the block is the
+// first that is read there: a set of tables that fits in memory then warms up at the
+// rate at which the disk reads in sequence, instead of that of single blocks. Nothing
+// is asked for twice, so that it costs no more than to read the file once.
+type around struct {
+	allowed func() bool
+	asked   base.Bits // a bit for each aroundBytes of the file
+}
+
+func newAround(bytes uint64, allowed func() bool) *around {
+	return &around{allowed, base.NewBits(bytes / aroundBytes)}
+}
+
+// touch is called before what lies at off is read.
+func (a *around) touch(f vfs.File, off uint64) {
+	chunk := off / aroundBytes
+	if a.asked.Has(chunk) || !a.allowed() || !a.asked.Add(chunk) {
+		return
+	}
+	f.ReadAhead(int64(chunk*aroundBytes), aroundBytes)
+}
+
+const (
+	// A stretch is so many blocks in a row.
+	stretchBlocks = 8
+	// maxStretchBytes keeps out stretches with large records, which gain nothing by being
+	// read together.
+	maxStretchBytes = 64 << 10
+)
+
+// Stretch iterates over the few blocks around a token, with one read. It gives each stretch
+// once, and nil after that, or if the index is not in memory.
+func (r *Reader) Stretch(token uint64) *Iter {
+	if r.index == nil {
+		return nil
+	}
+	_, i := r.index.blocks(token)
+	if i < 0 || !r.index.given.Add(uint64(i/stretchBlocks)) {
+		return nil
+	}
+	first := i - i%stretchBlocks
+	end := min(first+stretchBlocks, len(r.index.first))
+	if r.index.offset[end]-r.index.offset[first] > maxStretchBytes {
+		return nil
+	}
+	return &Iter{r: *r, x: r.index, hi: r.meta.MaxToken, next: first, ahead: first, end: end, read: maxStretchBytes}
+}

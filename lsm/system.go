@@ -1,6 +1,10 @@
 package lsm
 
-import "time"
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"time"
+)
 
 // systemNow is the only place where the tree reads the time.
 func systemNow() time.Time { return time.Now() }
@@ -18,4 +22,11 @@ func stoppedTimer(f func()) *time.Timer {
 	t := time.AfterFunc(time.Hour, f)
 	t.Stop()
 	return t
+}
+
+// systemRandom is the default of Options.Random.
+func systemRandom() uint64 {
+	var b [8]byte
+	rand.Read(b[:]) // never fails
+	return binary.LittleEndian.Uint64(b[:])
 }

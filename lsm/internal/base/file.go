@@ -2,7 +2,12 @@ package base
 
 import (
 	"encoding/binary"
+	"fmt"
+	"hash/crc32"
 	"strconv"
+	"strings"
+
+	"example.com/kvstore/lsm/internal/defences"
 )
 
 // HeaderBytes is the size of the header that starts every file.
@@ -80,3 +85,74 @@ func DecodeHeader(b []byte, m Magic, newest uint16, file string) (Header, error)
 	}
 	return h, nil
 }
+
+// Base names of the files in a directory of the engine.
+const (
+	ManifestName    = "manifest"
+	ManifestTmpName = "manifest.tmp"
+	LockName        = "lock"
+	ReserveName     = "reserve"
+	ScrubName       = "scrub"
+	RoomName        = "room"
+	CheckpointName  = "checkpoint"
+	// CheckpointTmpName marks a checkpoint that is not finished.
+	CheckpointTmpName = "checkpoint.tmp"
+	tableSuffix       = ".table"
+	logSuffix         = ".log"
+
+	// DamagedSuffix follows the name of a file that was set aside.
+	DamagedSuffix = ".damaged"
+)
+
+// TableName gives the base name of a table file.
+func TableName(number uint64) string { return fmt.Sprintf("%08d%s", number, tableSuffix) }
+
+// LogName gives the base name of a segment of the commit log.
+func LogName(number uint64) string { return fmt.Sprintf("%08d%s", number, logSuffix) }
+
+// ParseTableName gives the number in a name made by TableName.
+func ParseTableName(name string) (number uint64, ok bool) { return parse(name, tableSuffix, TableName) }
+
+// ParseLogName gives the number in a name made by LogName.
+func ParseLogName(name string) (number uint64, ok bool) { return parse(name, logSuffix, LogName) }
+
+func parse(name, suffix string, format func(uint64) string) (uint64, bool) {
+	digits, ok := strings.CutSuffix(name, suffix)
+	if !ok {
+		return 0, false
+	}
+	n, err := strconv.ParseUint(digits, 10, 64)
+	return n, err == nil && format(n) == name // the one spelling only
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// Checksum is the CRC32C of the place, then the parts: the file's number and
+// the offset of the content within it, 8 bytes each, little-endian. Content
+// that was written to another place, or to another file, does not verify.
+func Checksum(file uint64, off int64, content []byte) uint32 {
+	if !defences.ChecksumPlace {
+		file, off = 0, 0
+	}
+	// Byte by byte and not from a slice, which hash/crc32 would let escape.
+	sum := extend64(extend64(0xffffffff, file), uint64(off))
+	return Extend(^sum, content)
+}
+
+// extend64 takes the 8 bytes of v, lowest first, into an inverted checksum.
+func extend64(sum uint32, v uint64) uint32 {
+	for range 8 {
+		sum = castagnoli[byte(sum)^byte(v)] ^ sum>>8
+		v >>= 8
+	}
+	return sum
+}
+
+// Extend continues a checksum over more content.
+func Extend(sum uint32, content []byte) uint32 {
+	return crc32.Update(sum, castagnoli, content)
+}
+
+// A LogEnd is the last group that a log had, durably, when it was closed. The zero
+// value is that of none.
+type LogEnd struct{ Segment, Sequence uint64 }
