@@ -14,7 +14,7 @@ import (
 // The record cache stands between the memtables and the tables.
 //
 // Invariant: a cached copy is the join of all visible records of its key, except those
-// whose writer has inserted them into a memtable and not yet called showCached. Joining
+// whose writer has inserted them into a memtable and not yet called publishCached. Joining
 // a copy with the memtables of any version acquired earlier thus gives the full record
 // without reading a table, and reads are monotonic.
 //
@@ -35,9 +35,9 @@ import (
 //
 // Expiry is evaluated on read, for cached copies too. Absence is never cached.
 
-// showCached writes a record through that its memtable shows by now. It is called
+// publishCached writes a record through that its memtable shows by now. It is called
 // before the writer leaves the memtable.
-func (t *Tree) showCached(r *Record) {
+func (t *Tree) publishCached(r *Record) {
 	if defences.WriteThrough {
 		t.cache.Update(r)
 	}

@@ -152,7 +152,7 @@ func TestCloseWithoutGauge(t *testing.T) {
 			}
 			return nil
 		})))
-		time.Sleep(roomEvery + 1)
+		time.Sleep(headroomEvery + 1)
 		require.NoError(t, tree.Close())
 	})
 }

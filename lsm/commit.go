@@ -3,7 +3,6 @@ package lsm
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -14,9 +13,13 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// lingerFor is how long a busy log collects records that nobody waits for, to save system calls.
-// The odd nanoseconds keep it apart from the other timers of a simulation.
-const lingerFor = 2*time.Millisecond + 13*time.Nanosecond
+// The log commits batches in groups, so that one write and one sync serve all writers that have come
+// since the last. The policy decides the order of the steps:
+//
+//	SyncAlways             write, sync, publish in the memtable, complete    commitSynced
+//	SyncEvery, SyncNever   publish, complete, write, sync when that is due   commitLazy, in lazy.go
+//
+// The functions of this file run on logLoop, or on a lone writer that stands in for it: see lead.
 
 // A syncTimer tells logLoop when SyncEvery asks for a sync.
 type syncTimer struct {
@@ -25,279 +28,219 @@ type syncTimer struct {
 	due   atomic.Bool // set by the timer
 }
 
-// logLoop is the log's goroutine: it takes whatever was submitted, writes and
-// syncs it as one group, shows it, and completes it. The log's Writer and the
-// active memtable's place in the log are its own, but while a lone writer stands
-// in for it.
+// logLoop commits one group after the other, until Close or a failure. It owns the log's Writer and
+// the active memtable's place in the log, except while a lone writer stands in for it.
 func (t *Tree) logLoop() {
 	defer t.background.Done()
 	linger := stoppedTimer(t.queue.Kick)
-	var goroutines, threads work.Courtesy
+	var yields groupYields
 	for {
-		switch {
-		case t.closing.Load():
-		case t.o.Sync.lazy && t.company && (t.sync.timer == nil || t.sync.armed): // so no sync comes later
-			linger.Reset(lingerFor)
-			t.queue.Doze()
-			linger.Stop()
-		default:
-			t.queue.Wait(!t.company)
+		if t.o.Sync.lazy {
+			t.awaitLazyGroup(linger)
+		} else {
+			t.awaitSyncedGroup(&yields)
 		}
-		if t.company && !t.o.Sync.lazy {
-			// The writers that the last group woke are about to submit again:
-			// let them, one sync then serves them all. Threads and processes that share
-			// the core are often about to add to the group too.
-			goroutines.Yield()
-			goroutines.Yield()
-			if t.o.FS == vfs.OS {
-				threads.Offer(work.YieldThread)
-			}
-		}
-		last := t.closing.Load()
-		if some := t.commitNext(); last && !some || t.failure() != nil {
+		// Close shuts the queue before it sets closing. So a group that is taken after
+		// closing was seen, and is empty, proves that nothing is left.
+		closing := t.closing.Load()
+		committed := t.commitNext()
+		drained := closing && !committed
+		if drained || t.failure() != nil {
 			break
 		}
 	}
+	t.endLog()
+}
+
+// groupYields are the two ways in which logLoop steps back. Each is left out while it costs too much.
+type groupYields struct{ goroutines, threads work.Courtesy }
+
+// awaitSyncedGroup returns when a group is worth a sync, or logLoop has something else to look at.
+func (t *Tree) awaitSyncedGroup(yields *groupYields) {
+	if !t.closing.Load() {
+		t.queue.Wait(!t.severalWriters)
+	}
+	if !t.severalWriters {
+		return
+	}
+	// The writers that the last group woke are about to submit again. If they run first, one sync
+	// serves them all. Threads and processes that share the core often add to the group too.
+	yields.goroutines.Yield()
+	yields.goroutines.Yield()
+	if t.o.FS == vfs.OS {
+		yields.threads.Offer(work.YieldThread)
+	}
+}
+
+// endLog closes the log, and answers all who still wait for logLoop.
+func (t *Tree) endLog() {
 	if t.failure() == nil {
 		t.beginLastFlush()
 	}
-	// Nothing is appended any more: Close and fail close the queue before they
-	// say so. Only a failure leaves something in it.
+	// Nothing is appended any more, since Close and fail shut the queue first.
+	// Only a failure leaves entries in it.
 	t.queue.Take()
 	t.completeRest(t.failure())
 	if t.sync.timer != nil {
 		t.sync.timer.Stop()
 	}
-	if err := t.log.Close(); err != nil && t.failure() == nil {
+	err := t.log.Close()
+	if err != nil && t.failure() == nil {
 		t.fail(err)
 	}
 	t.mu.Lock()
 	t.mu.logDone = true
 	t.mu.Unlock()
-	err := t.failure()
-	if err == nil {
-		err = ErrClosed
+	reason := t.failure()
+	if reason == nil {
+		reason = ErrClosed
 	}
-	t.answerRotations(nil, err)
+	t.answerRotations(nil, reason)
 }
 
-// commitNext commits what was submitted since the last call, if anything.
-func (t *Tree) commitNext() (some bool) {
+// commitNext commits what was submitted since the last call, and reports whether there was anything.
+func (t *Tree) commitNext() (committed bool) {
 	t.regulate()
-	refused := t.admit()
-	for t.waitForSpace(&wal.Group{}, refused) {
-		refused = t.admit()
+	if t.o.Sync.lazy {
+		committed = t.commitLazy()
+	} else {
+		committed = t.commitSynced()
 	}
-	g := t.queue.Take()
-	if refused == nil && !t.o.Sync.lazy {
-		refused = t.coverGroup(&g)
+	t.noteLogBytes()
+	return committed
+}
+
+// commitSynced commits the next group under SyncAlways. Nobody sees a record, or is told that it
+// is written, before it is durable. So a group that finds no space can simply be refused.
+func (t *Tree) commitSynced() (committed bool) {
+	_, err := t.prepareMemtable()
+	g := t.takeGroup()
+	if err == nil {
+		err = t.coverGroup(&g)
 	}
-	t.company = len(g.Entries) > 1
-	t.commit(g, refused)
-	t.noteRaw()
+	attempted := err == nil
+	if attempted {
+		if !defences.GroupVisible {
+			t.publish(g, everyEntry)
+		}
+		err = t.persist(g)
+	}
+	if err == nil {
+		err = t.failure() // Something else may have failed meanwhile.
+	}
+	switch {
+	case err == nil:
+		t.publish(g, everyEntry)
+	case t.passingShortage(err):
+		// The writers may try again.
+	default:
+		err = t.failGroup(err, attempted)
+	}
+	t.completeGroup(g, err)
 	return len(g.Entries) > 0
 }
 
-// admit makes room for the next group, or says why there is none. Under a lazy policy the
-// memtable has its records already, and more come while it is written.
-func (t *Tree) admit() error {
-	err := t.rotateIfDue()
-	n := t.held()
-	if t.coversLittle(n) {
+// prepareMemtable rotates the active memtable if that is due, and gives the size of the one that takes
+// the next group. An error says why no group can be written now.
+func (t *Tree) prepareMemtable() (size int64, err error) {
+	err = t.rotateIfDue()
+	size = t.activeSize()
+	if t.coversLittle(size) {
 		kick(t.prepareKick)
 	}
-	if err != nil || !t.o.Sync.lazy || t.closing.Load() {
-		return err
-	}
-	if err = t.cover(n); t.space.tight.Load() {
-		return nil // all that comes is what makes room
-	}
-	return err
+	return size, err
 }
 
-// coverGroup grows the reserve to cover g. Deletes and the node's own state proceed
-// even if it cannot grow.
+// takeGroup takes all that was submitted. The group is valid until the next call.
+func (t *Tree) takeGroup() wal.Group {
+	g := t.queue.Take()
+	t.severalWriters = len(g.Entries) > 1
+	return g
+}
+
+// coverGroup grows the reserve, so that the memtable can still be flushed once it has g. If there is no
+// space for that, it lets only deletes and the node's own state pass, since these are needed to free some.
 func (t *Tree) coverGroup(g *wal.Group) error {
-	err := t.cover(t.held() + int64(len(g.Bytes)))
+	err := t.cover(t.activeSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.tight.Load() {
-		return nil
+		return nil // While space is tight, checkHeadroom has refused the values already.
 	}
 	kick(t.space.look)
-	for i := range g.Entries {
-		for j := range g.Entries[i].Batch {
-			if r := &g.Entries[i].Batch[j]; r.Kind != Tombstone && r.Token < FirstSystemToken {
-				return err
-			}
-		}
+	if storesUserValue(g) {
+		return err
 	}
 	return nil
 }
 
-// held is the size of the active memtable, for the log's goroutine.
-func (t *Tree) held() int64 {
-	t.noteRaw()
+func storesUserValue(g *wal.Group) bool {
+	for i := range g.Entries {
+		batch := g.Entries[i].Batch
+		for j := range batch {
+			if batch[j].Kind != Tombstone && batch[j].Token < FirstSystemToken {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// activeSize is the size of the active memtable, with all that was logged so far.
+func (t *Tree) activeSize() int64 {
+	t.noteLogBytes()
 	return t.active.Load().size()
 }
 
-// noteRaw tells other goroutines how much of the log belongs to the active memtable.
-func (t *Tree) noteRaw() {
+// noteLogBytes tells other goroutines, which may not ask the log, how much of it belongs to the active memtable.
+func (t *Tree) noteLogBytes() {
 	m := t.active.Load()
 	m.raw.Store(m.logged + t.log.Bytes())
 }
 
-// waitForSpace handles a full volume under a lazy policy. Records in g and in the queue
-// are already acknowledged and cannot be refused, so it waits for space. New writes,
-// flushes and callers waiting for the group get an error meanwhile. It reports whether
-// to retry.
-func (t *Tree) waitForSpace(g *wal.Group, err error) bool {
-	full := t.o.Sync.lazy && vfs.Lacking(err) && t.log.Err() == nil && t.failure() == nil && !t.closing.Load()
-	if full != t.refusing.Load() {
-		if full {
-			t.lacks("group of the log", err)
-		}
-		t.refusing.Store(full)
-	}
-	if !full {
-		return false
-	}
-	t.syncBeforeWait()
-	for _, e := range append(g.Drop(), t.queue.Drop()...) {
-		complete(&e, t.logFull())
-	}
-	t.queue.Unpark() // again and again: one may have looked at refusing before
-	t.answerRotations(nil, err)
-	if t.o.GroupDone != nil {
-		t.o.GroupDone()
-	}
-	timer := time.NewTimer(retryAfter)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-t.room:
-	case <-t.failed:
-	case <-t.ending:
-	}
-	return true
-}
-
-// syncBeforeWait is for SyncEvery: what is in the log must not wait for its sync as long as
-// the log waits. An error stays with the log, and ends the wait.
-func (t *Tree) syncBeforeWait() {
-	if t.sync.timer != nil {
-		_ = t.log.Sync()
-	}
-}
-
-// complete tells the outcome of an entry, once.
-func complete(e *wal.Entry, err error) {
-	if done := e.Done; done != nil {
-		e.Done = nil
-		done(err)
-	}
-}
-
-// commit carries a group through write, sync, memtable and completions. With
-// refused not nil there was no place for it.
-func (t *Tree) commit(g wal.Group, refused error) {
-	lazy := t.o.Sync.lazy
-	if lazy && refused == nil {
-		t.show(g, func(e *wal.Entry) bool { return !e.Sync && !e.Applied })
-		t.completeAll(g, false, nil)
-	}
-	if !defences.GroupVisible && !lazy && refused == nil {
-		t.show(g, func(*wal.Entry) bool { return true })
-	}
-	err := refused
-	if err == nil {
-		for err = t.persist(g); t.waitForSpace(&g, err); {
-			err = t.persist(g)
-		}
-	}
-	if err == nil {
-		err = t.failure() // of something else meanwhile
-	}
-	if err != nil && (lazy || t.log.Err() != nil || !vfs.Lacking(err)) && defences.FailedSync {
-		// What was accepted under a lazy policy cannot be refused any more; and
-		// nothing may follow a failed sync.
-		err = t.fail(err)
-		if refused == nil {
-			err = fmt.Errorf("%w: %w", ErrUncertain, err)
-		}
-	}
-	if err == nil {
-		t.show(g, func(e *wal.Entry) bool { return !lazy || e.Sync })
-	}
-	if !lazy || refused != nil {
-		t.completeAll(g, false, err)
-	}
-	t.completeAll(g, true, err) // last, since ApplySync is a barrier
-	if t.o.GroupDone != nil && len(g.Entries) > 0 {
-		t.o.GroupDone()
-	}
-}
-
-// completeRest completes what is left of the last group.
-func (t *Tree) completeRest(err error) {
-	g := t.queue.Taken()
-	for i := range g.Entries {
-		complete(&g.Entries[i], err)
-	}
-}
-
-// completeAll completes the entries that wait for a sync whatever the policy, or
-// the others.
-func (t *Tree) completeAll(g wal.Group, sync bool, err error) {
-	for i := range g.Entries {
-		if g.Entries[i].Sync == sync {
-			complete(&g.Entries[i], err)
-		}
-	}
-}
-
-// persist writes the group and syncs it if anything asks for that.
+// persist writes the group, and syncs the log if the policy or one of the entries asks for that.
 func (t *Tree) persist(g wal.Group) error {
 	if len(g.Bytes) > wal.GroupHeaderBytes {
-		err := t.append(g.Bytes)
-		if errors.Is(err, ErrNoSpace) && t.lendRoom() {
+		if err := t.writeGroup(g); err != nil {
+			return err
+		}
+	}
+	if t.o.Sync.lazy {
+		return t.syncIfDue(g)
+	}
+	return t.syncLog()
+}
+
+// writeGroup writes a group that has records. On a full volume it borrows from the headroom of merges.
+func (t *Tree) writeGroup(g wal.Group) error {
+	err := t.append(g.Bytes)
+	if errors.Is(err, ErrNoSpace) {
+		lent := t.lendHeadroom()
+		if lent {
 			err = t.append(g.Bytes)
 		}
-		if err != nil {
-			return err
-		}
-		t.stats.groups.Add(1)
-		t.stats.logBytes.Add(uint64(len(g.Bytes)))
-		t.stats.batches.Add(uint64(len(g.Entries)))
 	}
-	due := !t.o.Sync.lazy || slices.ContainsFunc(g.Entries, func(e wal.Entry) bool { return e.Sync })
-	if t.sync.due.Swap(false) {
-		t.sync.armed, due = false, true
+	if err != nil {
+		return err
 	}
-	if due && t.log.Unsynced() {
-		if err := t.log.Sync(); err != nil {
-			return err
-		}
-		t.stats.syncs.Add(1)
-	}
-	if t.sync.timer != nil && t.log.Unsynced() && !t.sync.armed {
-		t.sync.armed = true
-		t.sync.timer.Reset(t.o.Sync.every)
-	}
+	t.stats.groups.Add(1)
+	t.stats.logBytes.Add(uint64(len(g.Bytes)))
+	t.stats.batches.Add(uint64(len(g.Entries)))
 	return nil
 }
 
-// append writes a group to the log. When the segment in use, one of the first, has no room
-// for it, it becomes the first one of a larger segment, and the memtable goes on.
+// append writes a group to the log. The first segments are small, so a group may not fit. It then
+// begins a larger segment, and the memtable goes on.
 func (t *Tree) append(group []byte) error {
 	if t.log.Segment() == 0 || t.log.Fits(len(group)) {
 		return t.log.Write(group)
 	}
 	before := t.log.Bytes()
 	if err := t.rotateLog(group); err != nil {
-		if t.log.Err() == nil {
-			t.log.Outgrow() // as far as the volume allows
-			return t.log.Write(group)
+		if t.log.Err() != nil {
+			return err
 		}
-		return err
+		// There is no space for another segment, so this one grows as far as the volume allows.
+		t.log.Outgrow()
+		return t.log.Write(group)
 	}
 	m := t.active.Load()
 	m.segments++
@@ -306,35 +249,67 @@ func (t *Tree) append(group []byte) error {
 	return nil
 }
 
-// show joins the records of the chosen entries into the active memtable, in
-// order, and sets their Newer.
-func (t *Tree) show(g wal.Group, chosen func(*wal.Entry) bool) {
-	last := len(g.Entries) // lazy writers have mostly shown their records themselves
-	for last > 0 && !chosen(&g.Entries[last-1]) {
-		last--
+// syncLog makes all that was written durable.
+func (t *Tree) syncLog() error {
+	if !t.log.Unsynced() {
+		return nil
 	}
-	m, v := t.active.Load(), t.acquire(0)
+	if err := t.log.Sync(); err != nil {
+		return err
+	}
+	t.stats.syncs.Add(1)
+	return nil
+}
+
+// passingShortage reports whether err is a lack of space, descriptors or memory that has left the log intact.
+func (t *Tree) passingShortage(err error) bool { return vfs.Lacking(err) && t.log.Err() == nil }
+
+// failGroup ends all writing for cause, and gives the error for the group's writers. Nothing may follow
+// a failed sync, since the kernel may have dropped the pages. If the write was attempted, the group
+// may be in the log all the same.
+func (t *Tree) failGroup(cause error, attempted bool) error {
+	if !defences.FailedSync {
+		return cause
+	}
+	err := t.fail(cause)
+	if attempted {
+		return fmt.Errorf("%w: %w", ErrUncertain, err)
+	}
+	return err
+}
+
+func everyEntry(*wal.Entry) bool { return true }
+
+// publish joins the records of the chosen entries into the active memtable, in order, and sets their
+// Newer. It reads keys and values from the log's buffer, since a caller of Submit may have reused its own.
+func (t *Tree) publish(g wal.Group, chosen func(*wal.Entry) bool) {
+	// Lazy writers have mostly published their records themselves, which then need no decoding.
+	entries := g.Entries
+	for len(entries) > 0 && !chosen(&entries[len(entries)-1]) {
+		entries = entries[:len(entries)-1]
+	}
+	m := t.active.Load()
+	v := t.acquire(0)
 	defer t.release(v, 0)
-	b := g.Bytes[wal.GroupHeaderBytes:]
-	for i := range last {
-		if i%PrefetchTokens == 0 && last > 1 {
-			t.prefetchEntries(v, g.Entries[i:min(last, i+PrefetchTokens)], chosen)
+	encoded := g.Bytes[wal.GroupHeaderBytes:]
+	for i := range entries {
+		if i%PrefetchTokens == 0 && len(entries) > 1 {
+			t.prefetchEntries(v, entries[i:min(len(entries), i+PrefetchTokens)], chosen)
 		}
-		e := &g.Entries[i]
-		take := chosen(e)
+		e := &entries[i]
+		wanted := chosen(e)
 		for j := range e.Batch {
-			r, n, err := base.DecodeRecord(b)
+			r, size, err := base.DecodeRecord(encoded)
 			if err != nil {
 				panic(fmt.Sprintf("lsm: a record in the log's buffer: %v", err))
 			}
-			b = b[n:]
-			if !take {
-				continue
+			encoded = encoded[size:]
+			if wanted {
+				r.Exact = e.Batch[j].Exact
+				inActive := m.Apply(&r)
+				t.published(&r)
+				e.Batch[j].Newer = v.newer(t, &r, inActive)
 			}
-			r.Exact = e.Batch[j].Exact
-			inActive := m.Apply(&r)
-			t.shown(&r)
-			e.Batch[j].Newer = v.newer(t, &r, inActive)
 		}
 	}
 }
@@ -348,4 +323,36 @@ func (t *Tree) prefetchEntries(v *version, entries []wal.Entry, chosen func(*wal
 		}
 	}
 	t.prefetch(v.mems[:1], tokens)
+}
+
+// completeGroup tells the outcome to all writers of g that still wait. Those of ApplySync come last,
+// because that call is a barrier: when it returns, all earlier batches have their outcome.
+func (t *Tree) completeGroup(g wal.Group, err error) {
+	completeEach(g, notBarrier, err)
+	completeEach(g, isBarrier, err)
+	if t.o.GroupDone != nil && len(g.Entries) > 0 {
+		t.o.GroupDone()
+	}
+}
+
+func isBarrier(e *wal.Entry) bool  { return e.Sync }
+func notBarrier(e *wal.Entry) bool { return !e.Sync }
+
+// completeRest completes what is left of the last group that was taken.
+func (t *Tree) completeRest(err error) { completeEach(t.queue.Taken(), everyEntry, err) }
+
+func completeEach(g wal.Group, chosen func(*wal.Entry) bool, err error) {
+	for i := range g.Entries {
+		if chosen(&g.Entries[i]) {
+			complete(&g.Entries[i], err)
+		}
+	}
+}
+
+// complete tells the outcome of an entry, unless it has one.
+func complete(e *wal.Entry, err error) {
+	if done := e.Done; done != nil {
+		e.Done = nil
+		done(err)
+	}
 }

@@ -159,7 +159,7 @@ func (t *Tree) compactNext() (again bool, err error) {
 	}
 	kick(t.compactKick) // another goroutine may find more
 	if j.frees && !j.cold && t.free() < int64(j.bytes()) {
-		t.useRoom()
+		t.useHeadroom()
 	}
 	do := t.compact
 	if j.table != nil {
@@ -184,7 +184,7 @@ func (t *Tree) begin() (j *job, err error) {
 		if v == nil {
 			return nil, nil
 		}
-		shapes, room := t.shapes(v), t.mergeRoom()
+		shapes, room := t.shapes(v), t.mergeHeadroom()
 		trim, c := t.pickTrim(v, room), t.conditions(room)
 		t.mu.Lock()
 		if t.version.Load() != v { // what is busy is so in the current version
@@ -218,9 +218,9 @@ func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.Conditions) {
 	t.load.tables.Store(math.Float64bits(compaction.Pressure(shapes, maxRuns, c)))
 }
 
-// mergeRoom is how many bytes a compaction that begins now may write: what is free,
+// mergeHeadroom is how many bytes a compaction that begins now may write: what is free,
 // but for what those that run may still need.
-func (t *Tree) mergeRoom() int64 { return t.free() - t.load.reading.Load() }
+func (t *Tree) mergeHeadroom() int64 { return t.free() - t.load.reading.Load() }
 
 // slack is compaction.Conditions.Slack: two memtables, where the volume has room to spare.
 func (t *Tree) slack(room int64) uint64 { return uint64(min(2*t.o.MemtableBytes, max(room/8, 0))) }

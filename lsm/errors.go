@@ -73,7 +73,7 @@ func (t *Tree) lacking() error {
 // notFlushed is the error for callers that need a memtable to be flushed.
 func (t *Tree) notFlushed() error { return fmt.Errorf("lsm: flushing a memtable: %w", t.lacking()) }
 
-// logFull is the error for writers while a lazy log waits: see waitForSpace.
+// logFull is the error for writers while a lazy log waits: see untilSpace.
 func (t *Tree) logFull() error {
 	return fmt.Errorf("lsm: the log has no room for what was accepted before: %w", t.lacking())
 }

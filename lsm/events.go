@@ -113,9 +113,9 @@ func (t *Tree) Observe(see func(Record)) {
 	t.observer.Store(&see)
 }
 
-// shown follows when a memtable has begun to show a record.
-func (t *Tree) shown(r *Record) {
-	t.showCached(r)
+// published tells the cache and the observer of a record that reads now find in a memtable.
+func (t *Tree) published(r *Record) {
+	t.publishCached(r)
 	if see := t.observer.Load(); see != nil {
 		(*see)(*r)
 	}

@@ -69,7 +69,7 @@ func (t *Tree) flushLoop() {
 			case <-t.stopping:
 			}
 		} else if err := t.flush(m, next); vfs.Lacking(err) && t.failure() == nil {
-			if errors.Is(err, ErrNoSpace) && (t.useReserve() || t.lendRoom()) {
+			if errors.Is(err, ErrNoSpace) && (t.useReserve() || t.lendHeadroom()) {
 				continue
 			}
 			t.lacks("flush", err)
@@ -83,7 +83,7 @@ func (t *Tree) flushLoop() {
 			t.fail(err)
 		} else {
 			t.full.Store(false)
-			kick(t.room)
+			kick(t.flushEnded)
 			kick(t.compactKick)
 			if t.space.tight.Load() {
 				kick(t.space.shrunk)
@@ -97,7 +97,7 @@ func (t *Tree) flushLoop() {
 func (t *Tree) replenish(retry *time.Timer) {
 	if t.reserve.covers.Load() > 0 {
 		if !t.crowded() && t.full.Swap(false) {
-			kick(t.room)
+			kick(t.flushEnded)
 		}
 		return
 	}
@@ -107,7 +107,7 @@ func (t *Tree) replenish(retry *time.Timer) {
 		t.lack.Store(&err)
 	}
 	if t.full.Swap(full) != full {
-		kick(t.room)
+		kick(t.flushEnded)
 	}
 	if err != nil {
 		retry.Reset(retryAfter)
@@ -124,7 +124,7 @@ func (t *Tree) refuse(err error) {
 	close(t.mu.refused)
 	t.mu.refused = make(chan struct{})
 	t.mu.Unlock()
-	kick(t.room)
+	kick(t.flushEnded)
 }
 
 // oldestSealed gives the memtable to flush, and the one after it.
@@ -215,7 +215,7 @@ func (t *Tree) writeManifest(write func() error) error {
 	if errors.Is(err, ErrNoSpace) && t.useReserve() {
 		err = write()
 	}
-	if errors.Is(err, ErrNoSpace) && t.lendRoom() {
+	if errors.Is(err, ErrNoSpace) && t.lendHeadroom() {
 		err = write()
 	}
 	if err != nil && t.manifest.Apply(manifest.Edit{}) != nil {

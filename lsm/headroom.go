@@ -27,7 +27,7 @@ type space struct {
 	short  atomic.Int64  // bytes that must become free for that to end
 	gauge  atomic.Int64  // so many bytes of the log until the next look
 	latest atomic.Int64  // and until the spare space may be gone, as a byte also takes room in the reserve and in a table
-	look   chan struct{} // capacity 1: wakes roomLoop
+	look   chan struct{} // capacity 1: wakes headroomLoop
 	looked chan struct{} // capacity 1: wakes awaitGauge
 	shrunk chan struct{} // capacity 1: wakes surveyLoop while tight is set
 	held   atomic.Int64  // bytes of the room file
@@ -35,18 +35,18 @@ type space struct {
 }
 
 const (
-	// roomEvery is how often an idle tree checks free space. See surveyEvery for the
+	// headroomEvery is how often an idle tree checks free space. See surveyEvery for the
 	// odd nanoseconds.
-	roomEvery = 10*time.Second + 53*time.Nanosecond
+	headroomEvery = 10*time.Second + 53*time.Nanosecond
 	// gaugeWithin is how long writers wait for a look at a volume that may be nearly full.
 	gaugeWithin = time.Second
 	// Free space is checked again after 1/slackShare of the spare space was written.
 	// That amount is at least leastSlack and, since other programs use the volume too,
 	// at most 1/slackShare of a memtable.
 	slackShare, leastSlack = 4, 64 << 10
-	// mostMergeRoom bounds the room for merges: volumes of which this would be a large part
+	// maxMergeHeadroom bounds the room for merges: volumes of which this would be a large part
 	// have small slices.
-	mostMergeRoom = 1 << 30
+	maxMergeHeadroom = 1 << 30
 	// lentShare is the part of the room for merges that the log and flushes may have, as a divisor.
 	lentShare = 4
 	// noteBytes bounds a value of a system key, other than those of SystemToken, that counts as
@@ -54,14 +54,14 @@ const (
 	noteBytes = 64
 )
 
-// gauge has roomLoop look at the volume when so much was logged that its room may have become
+// gauge has headroomLoop look at the volume when so much was logged that its room may have become
 // short. It is called by logLoop before each group.
 func (t *Tree) gauge() {
 	logged := int64(t.stats.logBytes.Load())
 	if logged < t.space.gauge.Load() {
 		return
 	}
-	// If roomLoop is held up, writers would take the room that deletes and merges need.
+	// If headroomLoop is held up, writers would take the room that deletes and merges need.
 	if logged >= t.space.latest.Load()+leastSlack && !t.space.tight.Load() {
 		t.awaitGauge()
 		return
@@ -69,7 +69,7 @@ func (t *Tree) gauge() {
 	kick(t.space.look)
 }
 
-// awaitGauge waits for roomLoop's next look at the volume. A volume that does not tell its free
+// awaitGauge waits for headroomLoop's next look at the volume. A volume that does not tell its free
 // space in time holds writers up once. Until it answers, only the file system can refuse them.
 func (t *Tree) awaitGauge() {
 	select {
@@ -87,13 +87,13 @@ func (t *Tree) awaitGauge() {
 	}
 }
 
-// roomLoop watches the room of the volume.
-func (t *Tree) roomLoop() {
+// headroomLoop watches the room of the volume.
+func (t *Tree) headroomLoop() {
 	defer t.workers.Done()
 	if i, err := t.o.FS.Stat(path.Join(t.dir, base.RoomName)); err == nil { // of the last process
 		t.space.held.Store(i.Size)
 	}
-	timer := time.NewTimer(roomEvery)
+	timer := time.NewTimer(headroomEvery)
 	defer timer.Stop()
 	for {
 		select {
@@ -106,12 +106,12 @@ func (t *Tree) roomLoop() {
 		}
 		merge, slack := t.gaugeNow()
 		kick(t.space.looked)
-		t.keepRoom(merge, slack)
+		t.keepHeadroom(merge, slack)
 		if t.space.tight.Load() {
 			kick(t.compactKick) // a trim may fit by now
 			timer.Reset(retryAfter)
 		} else {
-			timer.Reset(roomEvery)
+			timer.Reset(headroomEvery)
 		}
 	}
 }
@@ -147,23 +147,25 @@ func (t *Tree) gaugeNow() (merge, slack int64) {
 	t.space.gauge.Store(logged + min(max(slack/slackShare, leastSlack), t.o.MemtableBytes/slackShare))
 	tight := slack < 0
 	t.space.short.Store(-slack)
-	if was := t.space.tight.Swap(tight); was != tight {
+	was := t.space.tight.Swap(tight)
+	if was != tight {
 		t.o.Logger.Warn("lsm: the volume is nearly full, or was", "values are refused", tight, "free", free, "set aside", aside)
 		kick(t.space.shrunk)
 	}
 	return merge, slack
 }
 
-// keepRoom has the room for merges in a file as long as the volume is short of it. It is
-// called by roomLoop alone.
-func (t *Tree) keepRoom(merge, slack int64) {
+// keepHeadroom has the room for merges in a file as long as the volume is short of it. It is
+// called by headroomLoop alone.
+func (t *Tree) keepHeadroom(merge, slack int64) {
 	name, held := path.Join(t.dir, base.RoomName), t.space.held.Load()
 	want := min(merge, merge+slack)
+	nearlyRight := held > 0 && held >= want-want/slackShare && held <= want+want/slackShare
 	switch {
 	case slack > 2*merge+leastSlack:
-		t.useRoom()
+		t.useHeadroom()
 		return
-	case want < leastSlack, held > 0 && held >= want-want/slackShare && held <= want+want/slackShare:
+	case want < leastSlack, nearlyRight:
 		return
 	}
 	t.space.held.Store(0)
@@ -179,19 +181,24 @@ func (t *Tree) keepRoom(merge, slack int64) {
 	t.space.held.Store(want)
 }
 
-// useRoom gives the room that is kept in a file to a merge.
-func (t *Tree) useRoom() {
-	if t.space.held.Swap(0) > 0 {
+// useHeadroom gives the room that is kept in a file to a merge.
+func (t *Tree) useHeadroom() {
+	held := t.space.held.Swap(0)
+	if held > 0 {
 		t.o.FS.Remove(path.Join(t.dir, base.RoomName))
 	}
 }
 
-// lendRoom releases part of the room file for the log or a flush, once, and reports
+// lendHeadroom releases part of the room file for the log or a flush, once, and reports
 // whether it did.
-func (t *Tree) lendRoom() bool {
+func (t *Tree) lendHeadroom() bool {
 	held := t.space.held.Load()
 	left := held - held/lentShare
-	if t.space.lent.Load() || held == 0 || !t.space.held.CompareAndSwap(held, left) {
+	if t.space.lent.Load() || held == 0 {
+		return false
+	}
+	claimed := t.space.held.CompareAndSwap(held, left)
+	if !claimed {
 		return false
 	}
 	t.space.lent.Store(true)
@@ -217,18 +224,20 @@ func (t *Tree) setAside(v *version) (memory, merge int64) {
 		}
 		merge = max(merge, bytes)
 	}
-	merge = min(merge, mostMergeRoom)
+	merge = min(merge, maxMergeHeadroom)
 	return memory + memory/4, merge + merge/(lentShare-1) + leastSlack
 }
 
-// roomFor refuses a batch for which there is no room.
-func (t *Tree) roomFor(batch []Record) error {
+// checkHeadroom refuses a batch that would take space which deletes and merges need.
+func (t *Tree) checkHeadroom(batch []Record) error {
 	if !t.space.tight.Load() || t.closing.Load() || t.failure() != nil {
-		return nil // or refused for another reason
+		return nil // A tree that is closed or has failed gives that reason instead.
 	}
 	for i := range batch {
-		if !frees(&batch[i]) && (t.o.Vital == nil || !t.o.Vital(&batch[i])) {
-			kick(t.space.look) // there may be room now
+		r := &batch[i]
+		allowed := frees(r) || (t.o.Vital != nil && t.o.Vital(r))
+		if !allowed {
+			kick(t.space.look) // Space may have been freed since the last look.
 			return fmt.Errorf("lsm: delete data, or make %d MB free: what is left is kept for deletes and for merges, which make room: %w", t.space.short.Load()>>20+1, ErrNoSpace)
 		}
 	}

@@ -308,7 +308,7 @@ func (t *Tree) checkStored(records []Record, of *Blocks) (size int, err error) {
 		}
 		size += len(r.Key) + len(r.Value)
 	}
-	return size, t.roomFor(records)
+	return size, t.checkHeadroom(records)
 }
 
 // finish makes the tables durable, and gives those of each layer.

@@ -1,10 +1,214 @@
 package lsm
 
 import (
+	"errors"
 	"slices"
+	"time"
 
 	"example.com/kvstore/lsm/internal/defences"
+	"example.com/kvstore/lsm/internal/wal"
 )
+
+// Under a lazy policy, which is SyncEvery or SyncNever, a write is acknowledged once it is in the log's
+// buffer and in the memtable. The log follows behind. It cannot refuse what was acknowledged, so on a full
+// volume it waits. Only ApplySync waits for the disk.
+
+// lingerFor is how long a busy log collects records that nobody waits for, to save system calls.
+// The odd nanoseconds keep it apart from the other timers of a simulation.
+const lingerFor = 2*time.Millisecond + 13*time.Nanosecond
+
+// applyLazy returns when the batch is in the buffer and visible. It waits only while the buffer is full.
+func (t *Tree) applyLazy(batch []Record, w *waiter) error {
+	for {
+		if t.refusing.Load() {
+			return t.logFull()
+		}
+		err := t.appendLazy(batch)
+		if !errors.Is(err, ErrOverloaded) {
+			return err
+		}
+		t.waitForBuffer(w)
+	}
+}
+
+// appendLazy hands a batch to the log and publishes it at once, on the writer's goroutine.
+//
+// Invariant: the memtable is entered before the batch is in the buffer, so that
+// the batch goes to this memtable's segments or to later ones, never to earlier
+// ones, which are released sooner.
+func (t *Tree) appendLazy(batch []Record) error {
+	m := t.enter()
+	err := t.queue.Append(wal.Entry{Batch: batch, Applied: true})
+	if err == nil && len(batch) > 0 {
+		t.publishBatch(m, batch)
+	}
+	t.leave(m)
+	return err
+}
+
+// publishBatch joins a batch into m, which its writer has entered, and sets the records' Newer.
+func (t *Tree) publishBatch(m *mem, batch []Record) {
+	slot := int(batch[0].Token % readSlots)
+	v := t.acquire(slot)
+	if v == nil {
+		return // The tree was closed meanwhile, and its log has the batch.
+	}
+	for i := range batch {
+		r := &batch[i]
+		inActive := m.Apply(r)
+		t.published(r)
+		r.Newer = v.newer(t, r, inActive)
+	}
+	t.release(v, slot)
+}
+
+// enter announces a writer to the active memtable, which is not flushed until the writer has left.
+func (t *Tree) enter() *mem {
+	for {
+		m := t.active.Load()
+		open := m.Enter()
+		if open {
+			return m
+		}
+		t.leave(m) // It was sealed meanwhile.
+	}
+}
+
+// leave ends what enter began. The last writer of a sealed memtable wakes flushLoop.
+func (t *Tree) leave(m *mem) {
+	last := m.Leave()
+	if last {
+		kick(t.flushKick)
+	}
+}
+
+// awaitLazyGroup returns when a group is worth a write, or logLoop has something else to look at.
+func (t *Tree) awaitLazyGroup(linger *time.Timer) {
+	if t.closing.Load() {
+		return
+	}
+	// The timer of SyncEvery is started by a write. Until it runs, lingering would delay the sync.
+	delaysSync := t.sync.timer != nil && !t.sync.armed
+	if !t.severalWriters || delaysSync {
+		t.queue.Wait(!t.severalWriters)
+		return
+	}
+	linger.Reset(lingerFor)
+	t.queue.Doze()
+	linger.Stop()
+}
+
+// commitLazy commits the next group under a lazy policy. An error that waiting does not cure ends
+// all writing, since the group has records that were acknowledged.
+func (t *Tree) commitLazy() (committed bool) {
+	err := t.untilSpace(&wal.Group{}, t.admitLazy)
+	g := t.takeGroup()
+	committed = len(g.Entries) > 0
+	attempted := err == nil
+	if attempted {
+		t.publish(g, isSubmitted)
+		completeEach(g, notBarrier, nil)
+		err = t.untilSpace(&g, func() error { return t.persist(g) })
+	}
+	if err == nil {
+		err = t.failure() // Something else may have failed meanwhile.
+	}
+	if err == nil {
+		t.publish(g, isBarrier)
+	} else {
+		err = t.failGroup(err, attempted)
+	}
+	t.completeGroup(g, err)
+	return committed
+}
+
+// isSubmitted reports whether an entry is of Submit, which leaves publishing to the log and needs no sync.
+func isSubmitted(e *wal.Entry) bool { return !e.Sync && !e.Applied }
+
+// admitLazy prepares the memtable and the reserve for the next group, or says why there is no space.
+// It does not look at the group: the memtable has those records already, and more come while it is written.
+func (t *Tree) admitLazy() error {
+	size, err := t.prepareMemtable()
+	if err != nil || t.closing.Load() {
+		return err
+	}
+	err = t.cover(size)
+	if t.space.tight.Load() {
+		return nil // Values are refused already, and what still comes frees space.
+	}
+	return err
+}
+
+// syncIfDue syncs the log if an entry of g or the timer of SyncEvery asks for that. It starts the
+// timer for what stays unsynced.
+func (t *Tree) syncIfDue(g wal.Group) error {
+	asked := slices.ContainsFunc(g.Entries, func(e wal.Entry) bool { return e.Sync })
+	expired := t.sync.due.Swap(false)
+	if expired {
+		t.sync.armed = false
+	}
+	if asked || expired {
+		if err := t.syncLog(); err != nil {
+			return err
+		}
+	}
+	timerIdle := t.sync.timer != nil && !t.sync.armed
+	if timerIdle && t.log.Unsynced() {
+		t.sync.armed = true
+		t.sync.timer.Reset(t.o.Sync.every)
+	}
+	return nil
+}
+
+// untilSpace repeats step while that fails for lack of space, and has new writes refused meanwhile.
+// g is the group that step writes.
+func (t *Tree) untilSpace(g *wal.Group, step func() error) error {
+	for {
+		err := step()
+		mustWait := t.passingShortage(err) && t.failure() == nil && !t.closing.Load()
+		if mustWait != t.refusing.Load() {
+			if mustWait {
+				t.lacks("group of the log", err)
+			}
+			t.refusing.Store(mustWait)
+		}
+		if !mustWait {
+			return err
+		}
+		t.waitForSpace(g, err)
+	}
+}
+
+// waitForSpace waits until there may be space again. All who wait for the log get an error first, and
+// their entries are taken out of g and of the buffer. Those that were acknowledged stay.
+func (t *Tree) waitForSpace(g *wal.Group, cause error) {
+	t.syncBeforeWait()
+	for _, e := range append(g.Drop(), t.queue.Drop()...) {
+		complete(&e, t.logFull())
+	}
+	// A writer may have looked at refusing just before it was set, and parked since. So each wait unparks.
+	t.queue.Unpark()
+	t.answerRotations(nil, cause)
+	if t.o.GroupDone != nil {
+		t.o.GroupDone()
+	}
+	timer := time.NewTimer(retryAfter)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-t.flushEnded:
+	case <-t.failed:
+	case <-t.ending:
+	}
+}
+
+// syncBeforeWait keeps the promise of SyncEvery when logLoop is about to wait for an unknown time.
+// An error stays with the log, and ends the wait.
+func (t *Tree) syncBeforeWait() {
+	if t.sync.timer != nil {
+		_ = t.log.Sync()
+	}
+}
 
 // Under a lazy policy a writer inserts its records into the memtable itself, and the
 // log goroutine may write them only after that memtable was sealed. Such records,

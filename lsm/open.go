@@ -49,7 +49,7 @@ func Open(dir string, o *Options) (*Tree, error) {
 	}
 	t, err := openLocked(dir, opts, lock)
 	if errors.Is(err, ErrNoSpace) {
-		t, err = makeRoom(func(full bool) (*Tree, error) {
+		t, err = openOnFullVolume(func(full bool) (*Tree, error) {
 			opts.full = full
 			return openLocked(dir, opts, lock)
 		}, &opts, dir, err)
@@ -68,7 +68,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 		o: opts, dir: dir, lock: lock,
 		queue:       wal.NewBuffer(opts.LogBufferBytes),
 		edits:       make(chan struct{}, 1),
-		room:        make(chan struct{}, 1),
+		flushEnded:  make(chan struct{}, 1),
 		flushKick:   make(chan struct{}, 1),
 		prepareKick: make(chan struct{}, 1),
 		compactKick: make(chan struct{}, 1),
@@ -131,7 +131,7 @@ func (t *Tree) start() {
 	go t.flushLoop()
 	go t.tendLoop()
 	go t.surveyLoop()
-	go t.roomLoop()
+	go t.headroomLoop()
 	for range compactors() {
 		go t.compactLoop()
 	}
@@ -150,18 +150,18 @@ const shortLog = 16
 
 // A recovery makes a tree out of what is in its directory.
 type recovery struct {
-	t      *Tree
-	tables []uint64 // files found, ascending
-	cold   []uint64 // and in the cold directory
-	logs   []uint64
-	unused []uint64      // segments of the log that hold nothing
-	copied bool          // there is a checkpoint file
-	cut    bool          // or one that was never finished
-	mems   []*mem        // oldest first
-	refill refill        // what fills them
-	last   uint64        // the segment that was visited last
-	top    uint64        // the highest stamp found
-	loss   manifest.Edit // what is not there any more
+	t           *Tree
+	tables      []uint64 // files found, ascending
+	cold        []uint64 // and in the cold directory
+	logs        []uint64
+	unused      []uint64      // segments of the log that hold nothing
+	copied      bool          // there is a checkpoint file
+	cut         bool          // or one that was never finished
+	mems        []*mem        // oldest first
+	replayQueue replayQueue   // what fills them
+	last        uint64        // the segment that was visited last
+	top         uint64        // the highest stamp found
+	loss        manifest.Edit // what is not there any more
 }
 
 func (r *recovery) run() error {
@@ -289,16 +289,16 @@ func (r *recovery) replay(from uint64, closed base.LogEnd) error {
 	t := r.t
 	i, _ := slices.BinarySearch(r.logs, from)
 	idle, logs := r.logs[:i:i], r.logs[i:]
-	r.refill.dir = t.dir
+	r.replayQueue.dir = t.dir
 	found, err := wal.Replay(t.o.FS, t.dir, from, closed, logs, r.visit)
-	if bad := r.refill.flush(); bad != nil && (err == nil || errors.Is(err, ErrCorrupt)) {
+	if bad := r.replayQueue.flush(); bad != nil && (err == nil || errors.Is(err, ErrCorrupt)) {
 		// A good group that does not hold records is met later than it is read.
 		err = bad
-		if n := r.refill.damaged(); found.Damaged == 0 || n < found.Damaged {
+		if n := r.replayQueue.damaged(); found.Damaged == 0 || n < found.Damaged {
 			found.Damaged = n
 		}
 	}
-	r.top = max(r.top, r.refill.highest())
+	r.top = max(r.top, r.replayQueue.highest())
 	damaged := t.o.Isolate && errors.Is(err, ErrCorrupt)
 	if err != nil && !damaged {
 		return err
@@ -410,7 +410,7 @@ func (r *recovery) visit(segment uint64, off int64, b []byte) error {
 		m = r.mems[n-1]
 	}
 	if segment != r.last {
-		if err := r.refill.flush(); err != nil {
+		if err := r.replayQueue.flush(); err != nil {
 			return err
 		}
 	}
@@ -428,7 +428,7 @@ func (r *recovery) visit(segment uint64, off int64, b []byte) error {
 	r.last = segment
 	m.raw.Add(int64(len(b)))
 	m.logged = m.raw.Load()
-	return r.refill.add(logged{m, segment, off, b})
+	return r.replayQueue.add(logged{m, segment, off, b})
 }
 
 // publish makes the first version.
@@ -500,10 +500,10 @@ func (r *recovery) clean() error {
 	return t.log.Release(r.mems[0].first)
 }
 
-// A refill replays the log into memtables on several goroutines, while the next groups
+// A replayQueue replays the log into memtables on several goroutines, while the next groups
 // are read. Joins commute, so order does not matter; the goroutines divide the records
 // by token.
-type refill struct {
+type replayQueue struct {
 	dir   string
 	batch []logged
 	bytes int // in batch
@@ -526,60 +526,60 @@ type logged struct {
 }
 
 const (
-	// refillBytes is when a batch is handed over. Two are in memory.
-	refillBytes = 1 << 20
-	maxRefills  = 4 // goroutines
+	// replayBatchBytes is when a batch is handed over. Two are in memory.
+	replayBatchBytes = 1 << 20
+	maxReplayers     = 4 // goroutines
 )
 
 // add queues a group and takes ownership of its records.
-func (f *refill) add(g logged) error {
-	f.batch = append(f.batch, g)
-	f.bytes += len(g.records)
-	if f.bytes < refillBytes {
+func (q *replayQueue) add(g logged) error {
+	q.batch = append(q.batch, g)
+	q.bytes += len(g.records)
+	if q.bytes < replayBatchBytes {
 		return nil
 	}
-	return f.hand()
+	return q.hand()
 }
 
 // hand starts applying the batch once the previous one is done.
-func (f *refill) hand() error {
-	err := f.wait()
-	batch := f.batch
-	f.batch, f.bytes = nil, 0
+func (q *replayQueue) hand() error {
+	err := q.wait()
+	batch := q.batch
+	q.batch, q.bytes = nil, 0
 	if err != nil || len(batch) == 0 {
 		return err
 	}
-	n := min(max(runtime.GOMAXPROCS(0), 1), maxRefills)
+	n := min(max(runtime.GOMAXPROCS(0), 1), maxReplayers)
 	for i := range n {
-		f.running.Go(func() { f.apply(batch, uint64(i), uint64(n)) })
+		q.running.Go(func() { q.apply(batch, uint64(i), uint64(n)) })
 	}
 	return nil
 }
 
-func (f *refill) wait() error {
-	f.running.Wait()
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.mu.err
+func (q *replayQueue) wait() error {
+	q.running.Wait()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.mu.err
 }
 
 // flush returns when all that was added is in its memtable.
-func (f *refill) flush() error {
-	if err := f.hand(); err != nil {
+func (q *replayQueue) flush() error {
+	if err := q.hand(); err != nil {
 		return err
 	}
-	return f.wait()
+	return q.wait()
 }
 
 // apply applies the part of a batch whose tokens have the remainder i by n.
-func (f *refill) apply(batch []logged, i, n uint64) {
+func (q *replayQueue) apply(batch []logged, i, n uint64) {
 	top, damaged := uint64(0), uint64(0)
 	var bad error
 	for _, g := range batch {
 		for b, off := g.records, g.off; len(b) > 0 && bad == nil; {
 			rec, size, err := base.DecodeRecord(b)
 			if err != nil {
-				bad = base.Corrupt(path.Join(f.dir, base.LogName(g.segment)), off, "a record", err)
+				bad = base.Corrupt(path.Join(q.dir, base.LogName(g.segment)), off, "a record", err)
 				damaged = g.segment
 				break
 			}
@@ -590,35 +590,35 @@ func (f *refill) apply(batch []logged, i, n uint64) {
 			b, off = b[size:], off+int64(size)
 		}
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.mu.top = max(f.mu.top, top)
-	if f.mu.err == nil {
-		f.mu.err, f.mu.damaged = bad, damaged
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.mu.top = max(q.mu.top, top)
+	if q.mu.err == nil {
+		q.mu.err, q.mu.damaged = bad, damaged
 	}
 }
 
 // damaged gives the segment of the group that flush has failed for.
-func (f *refill) damaged() uint64 {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.mu.damaged
+func (q *replayQueue) damaged() uint64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.mu.damaged
 }
 
 // highest gives the highest stamp of all that was applied.
-func (f *refill) highest() uint64 {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.mu.top
+func (q *replayQueue) highest() uint64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.mu.top
 }
 
 // A tree opens even on a completely full volume with no reserve or room file to give
 // up. It replays the log and serves reads, and refuses writes until there is space for
 // a new segment.
 
-// makeRoom retries opening on a full volume: first after releasing the reserved space,
+// openOnFullVolume retries opening on a full volume: first after releasing the reserved space,
 // then in a mode that needs no space.
-func makeRoom(open func(full bool) (*Tree, error), o *Options, dir string, err error) (*Tree, error) {
+func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir string, err error) (*Tree, error) {
 	for _, name := range []string{base.ReserveName, base.RoomName} {
 		if o.FS.Remove(path.Join(dir, name)) == nil {
 			o.Logger.Warn("lsm: the volume is full; what was kept for that is used", "file", name, "error", err)

@@ -15,9 +15,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// TestRefill recovers a log of several batches with old and new records of each
+// TestReplayQueue recovers a log of several batches with old and new records of each
 // key among them.
-func TestRefill(t *testing.T) {
+func TestReplayQueue(t *testing.T) {
 	const keys, rounds = 3000, 8
 	disk := vfs.NewMem(1)
 	o := small(disk)
@@ -43,7 +43,7 @@ func TestRefill(t *testing.T) {
 	o.FS = disk.CrashSynced() // Close would flush the log
 	require.NoError(t, tree.Close())
 	tree = open(t, o)
-	require.Greater(t, tree.Metrics().ReplayedBytes, uint64(2*refillBytes), "more than one batch")
+	require.Greater(t, tree.Metrics().ReplayedBytes, uint64(2*replayBatchBytes), "more than one batch")
 	for i := range keys {
 		r, ok, err := tree.Read(key(i))
 		require.NoError(t, err)
@@ -54,9 +54,9 @@ func TestRefill(t *testing.T) {
 	require.NoError(t, tree.Close())
 }
 
-// TestRefillMalformed requires an error for a group that passes its checksum and
+// TestReplayQueueMalformed requires an error for a group that passes its checksum and
 // holds no records, whenever it is met.
-func TestRefillMalformed(t *testing.T) {
+func TestReplayQueueMalformed(t *testing.T) {
 	o, err := small(vfs.NewMem(1)).withDefaults()
 	require.NoError(t, err)
 	tree := open(t, &o)
@@ -65,7 +65,7 @@ func TestRefillMalformed(t *testing.T) {
 	defer m.Free()
 	d := vclock.Dot{Stamp: 77, Actor: 1}
 	good := base.AppendRecord(nil, &Record{Token: 5, Key: []byte("k"), Kind: Value, Min: d, Max: d})
-	f := &refill{dir: "db"}
+	f := &replayQueue{dir: "db"}
 	require.NoError(t, f.add(logged{m, 9, 40, good}))
 	require.NoError(t, f.flush())
 	require.Equal(t, uint64(77), f.highest())

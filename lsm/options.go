@@ -203,7 +203,7 @@ type Options struct {
 	// Logger gets what happens in the background. Nil: silent.
 	Logger *slog.Logger
 
-	// full says that nothing can be written while the tree is opened: see makeRoom.
+	// full says that nothing can be written while the tree is opened: see openOnFullVolume.
 	full bool
 
 	// tableMemory is for indexes and filters, bounded by metadataBytes and extraFilterBytes,

@@ -129,7 +129,7 @@ func (t *Tree) pause(d time.Duration) {
 	timer.Stop()
 }
 
-// regulate is called by logLoop before each group.
+// regulate sets the rate of writers by the pressure. It is called by logLoop before each group.
 func (t *Tree) regulate() {
 	t.gauge()
 	logged := t.stats.logBytes.Load()
@@ -147,8 +147,10 @@ func (t *Tree) regulate() {
 	full := float64(n) / float64(t.o.MemtableBytes*int64(t.o.MaxMemtables))
 	p := max((full-memorySoft)/(memoryHard-memorySoft), t.pressure())
 	t.load.writers.rate.Store(admitted(p, t.load.drain.Load()))
-	if n := t.load.unpaced.Swap(0); n > 0 {
-		t.slowDown(int(n), minPause)
+	// Submit never waits, so logLoop waits in the place of its callers.
+	unpaced := t.load.unpaced.Swap(0)
+	if unpaced > 0 {
+		t.slowDown(int(unpaced), minPause)
 	}
 }
 

@@ -329,7 +329,7 @@ func TestMergePutOff(t *testing.T) {
 	})
 }
 
-// awaitLook returns when roomLoop has begun and ended a look at the volume. The third request
+// awaitLook returns when headroomLoop has begun and ended a look at the volume. The third request
 // finds room only when the second was taken, and so the first was served.
 func awaitLook(tree *Tree) {
 	for range 3 {

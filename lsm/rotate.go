@@ -8,7 +8,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// maxSegments bounds the log segments behind one memtable: each Open adds one.
+// maxSegments bounds the log segments behind one memtable, since each Open adds one.
 const maxSegments = 8
 
 // A rotation asks logLoop to seal the active memtable.
@@ -43,42 +43,68 @@ func (t *Tree) rotateLog(group []byte) error {
 // rotateIfDue begins a new memtable and segment when the active one is full or a
 // rotation was asked for. An error says why nothing can be written now.
 func (t *Tree) rotateIfDue() error {
-	t.mu.Lock()
-	asked := len(t.mu.rotations) > 0
-	forced := slices.ContainsFunc(t.mu.rotations, func(r *rotation) bool { return r.force })
-	t.mu.Unlock()
+	asked, forced := t.askedRotations()
 	m := t.active.Load()
-	over := max(m.Bytes(), m.logged+t.log.Bytes()) >= t.load.limit || m.segments > maxSegments || t.log.Segment() == 0
-	if !asked && !over {
+	full := t.isFull(m)
+	if !asked && !full {
 		return nil
 	}
-	if m.Count() == 0 && !over && !forced {
+	if !full && !forced && m.Count() == 0 {
+		// There is nothing to seal, so the callers wait only for the flushes that are under way.
 		t.answerRotations(t.newestSealed(), nil)
 		return nil
 	}
-	err := t.waitForRoom()
-	if err == nil && !t.closing.Load() {
-		if err = t.rotate(over); t.log.Err() != nil {
-			err = t.fail(err)
-		} else if err == nil {
-			t.limitNext(over)
-		}
-	}
+	err := t.waitAndRotate(full)
 	if asked {
 		if err == nil && t.closing.Load() {
 			err = ErrClosed
 		}
 		t.answerRotations(t.newestSealed(), err)
 	}
-	if errors.Is(err, ErrClosed) || !over || vfs.Lacking(err) && t.closing.Load() {
-		return nil // the segment that is there takes the group
+	// A failed rotation holds up the group only if the memtable is full. Close does not wait
+	// for space either: the present segment takes what is left.
+	closing := errors.Is(err, ErrClosed) || (vfs.Lacking(err) && t.closing.Load())
+	if !full || closing {
+		return nil
 	}
 	return err
 }
 
-// waitForRoom blocks while too many memtables wait to be flushed. Writers then
+// askedRotations reports whether a caller waits for a rotation, and whether one wants it of an empty memtable too.
+func (t *Tree) askedRotations() (asked, forced bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	forced = slices.ContainsFunc(t.mu.rotations, func(r *rotation) bool { return r.force })
+	return len(t.mu.rotations) > 0, forced
+}
+
+// isFull reports whether the active memtable m must be replaced before another group is written.
+// Its log counts too, since that grows with each overwrite and the next Open would have to replay it.
+func (t *Tree) isFull(m *mem) bool {
+	size := max(m.Bytes(), m.logged+t.log.Bytes())
+	noSegment := t.log.Segment() == 0 // The tree was opened on a full volume.
+	return size >= t.load.limit || m.segments > maxSegments || noSegment
+}
+
+// waitAndRotate rotates once there may be one more memtable, unless Close has begun by then.
+func (t *Tree) waitAndRotate(full bool) error {
+	err := t.waitForFlush()
+	if err != nil || t.closing.Load() {
+		return err
+	}
+	err = t.rotate(full)
+	if t.log.Err() != nil {
+		return t.fail(err)
+	}
+	if err == nil {
+		t.limitNext(full)
+	}
+	return err
+}
+
+// waitForFlush blocks while too many memtables wait to be flushed. Writers then
 // wait in turn, or are refused, when the log's buffer is full.
-func (t *Tree) waitForRoom() error {
+func (t *Tree) waitForFlush() error {
 	for {
 		v := t.acquire(0)
 		n := len(v.mems)
@@ -95,7 +121,7 @@ func (t *Tree) waitForRoom() error {
 	}
 }
 
-// stall waits until a flush has made room, or has failed to.
+// stall waits until a flush has ended or failed, and reports the wait.
 func (t *Tree) stall() {
 	i := StallInfo{Reason: "memtables wait to be flushed"}
 	if t.crowded() {
@@ -105,39 +131,40 @@ func (t *Tree) stall() {
 	began := t.elapsed()
 	tell(t.o.Logger, t.o.Events.StallBegan, i)
 	t.syncBeforeWait()
-	<-t.room
+	<-t.flushEnded
 	i.Took = t.elapsed() - began
 	t.stats.stalled.Add(uint64(i.Took))
 	tell(t.o.Logger, t.o.Events.StallEnded, i)
 }
 
 // rotate seals the active memtable and puts an empty one, with a segment of its
-// own, before it. full says that it is not sealed early.
+// own, before it. With full it has reached its limit; otherwise a caller has asked.
 func (t *Tree) rotate(full bool) error {
 	first := append(make([]byte, wal.GroupHeaderBytes), t.tail...)
 	err := t.rotateLog(first)
-	if errors.Is(err, ErrNoSpace) && t.log.Err() == nil && t.lendRoom() {
-		err = t.rotateLog(first)
+	if errors.Is(err, ErrNoSpace) && t.log.Err() == nil {
+		lent := t.lendHeadroom()
+		if lent {
+			err = t.rotateLog(first)
+		}
 	}
 	if err != nil {
 		return err
 	}
-	old, now := t.active.Load(), t.elapsed()
-	if took := int64(now - t.load.rotated); full || took > t.load.filled.Load() {
-		t.load.filled.Store(took)
-	}
-	t.load.rotated, t.rest.busySince = now, 0
+	old := t.active.Load()
+	t.noteFillTime(full)
 	keys := old.Count()
 	if !full && t.calm() {
-		keys = 0 // an index for as many keys would stay empty
+		keys = 0 // An index for as many keys as before would stay empty.
 	}
 	m := t.newMem(t.log.Segment(), keys)
 	t.applyTail(m)
 	t.change(func(v *version) { v.mems = slices.Insert(v.mems, 0, m) })
 	t.active.Store(m)
+	// The flush must know of its waiters before it begins, or it would take its time at first.
 	t.mu.Lock()
 	for _, r := range t.mu.rotations {
-		r.waitsFor(old) // before the flush begins, which would else take its time at first
+		r.waitsFor(old)
 	}
 	t.mu.Unlock()
 	old.Seal()
@@ -146,11 +173,24 @@ func (t *Tree) rotate(full bool) error {
 	return nil
 }
 
+// noteFillTime notes how long the active memtable has lasted, which paces its flush. One that is
+// sealed early would have lasted longer, so it can only raise the estimate.
+func (t *Tree) noteFillTime(full bool) {
+	now := t.elapsed()
+	took := int64(now - t.load.rotated)
+	if full || took > t.load.filled.Load() {
+		t.load.filled.Store(took)
+	}
+	t.load.rotated = now
+	t.rest.busySince = 0
+}
+
 // prepareLoop makes the next log segment, and room in the reserve, ahead of logLoop.
 func (t *Tree) prepareLoop() {
 	defer t.workers.Done()
 	for !t.stopped.Load() && t.failure() == nil {
-		if err := t.prepareSegment(); err != nil && !vfs.Lacking(err) {
+		err := t.prepareSegment()
+		if err != nil && !vfs.Lacking(err) {
 			t.fail(err)
 		}
 		t.coverAhead()
@@ -162,6 +202,7 @@ func (t *Tree) prepareLoop() {
 	}
 }
 
+// newestSealed gives the memtable that was sealed last, or nil if all are flushed.
 func (t *Tree) newestSealed() *mem {
 	v := t.acquire(0)
 	defer t.release(v, 0)
@@ -171,6 +212,7 @@ func (t *Tree) newestSealed() *mem {
 	return v.mems[1]
 }
 
+// answerRotations tells all who have asked for a rotation to wait for the flush of m, or gives them err.
 func (t *Tree) answerRotations(m *mem, err error) {
 	t.mu.Lock()
 	rotations := t.mu.rotations

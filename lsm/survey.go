@@ -264,7 +264,7 @@ func (t *Tree) tolerated(runs []*run, n int) (bytes, share float64) {
 			bottom += r.bytes
 		}
 	}
-	return max(leastWaste, float64(t.slack(t.mergeRoom()))/float64(n)), compaction.Tolerated(all, bottom)
+	return max(leastWaste, float64(t.slack(t.mergeHeadroom()))/float64(n)), compaction.Tolerated(all, bottom)
 }
 
 // A measure is what a merge of a sample reads and writes, as bytes of the whole slice.

@@ -57,16 +57,16 @@ type Tree struct {
 
 	queue *wal.Buffer
 	// Owned by logLoop, or who stands in for it, except where noted.
-	log     *wal.Writer // but Prepare, Release, Segments and DropNext
-	tail    []byte      // records for its first segment: see recovery.wait
-	sync    syncTimer
-	company bool      // the last group was of several writers
-	last    lastFlush // Close reads it when logLoop has ended
+	log            *wal.Writer // but Prepare, Release, Segments and DropNext
+	tail           []byte      // records for its first segment: see recovery.wait
+	sync           syncTimer
+	severalWriters bool      // the last group was of several writers
+	last           lastFlush // Close reads it when logLoop has ended
 
 	manifest *manifest.Manifest
 	edits    chan struct{} // capacity 1: the turn to edit the manifest
 
-	room        chan struct{} // capacity 1: wakes logLoop when a memtable was flushed
+	flushEnded  chan struct{} // capacity 1: wakes logLoop when a memtable was flushed, or cannot be
 	flushKick   chan struct{} // capacity 1: wakes flushLoop
 	prepareKick chan struct{} // capacity 1: wakes prepareLoop
 	compactKick chan struct{} // capacity 1: wakes a compactLoop
@@ -91,7 +91,7 @@ type Tree struct {
 	ending       chan struct{} // closed by Close at its beginning
 	full         atomic.Bool   // flushes find no space, or wait for a merge that does not, or the reserve has none
 	reserve      reserve
-	refusing     atomic.Bool           // a lazy log waits for space: see waitForSpace
+	refusing     atomic.Bool           // a lazy log waits for space: see untilSpace
 	lack         atomic.Pointer[error] // what was missing last; see lacking
 	stats        stats
 
@@ -159,7 +159,7 @@ func (t *Tree) fail(cause error) error {
 		tell(t.o.Logger, t.o.Events.Failed, ErrorInfo{cause})
 		close(t.failed)
 		t.queue.Kick()
-		kick(t.room)
+		kick(t.flushEnded)
 		kick(t.flushKick)
 		kick(t.compactKick)
 	}
@@ -192,7 +192,7 @@ func (t *Tree) Close() error {
 	t.closing.Store(true)
 	close(t.ending)
 	t.queue.Kick()
-	kick(t.room)
+	kick(t.flushEnded)
 	t.await("the log to be written and synced", t.background.Wait)
 	t.await("the last flush", t.awaitLastFlush)
 	if err == nil {

@@ -44,35 +44,35 @@ func (t *Tree) Delete(key []byte) error {
 	return t.write(Record{Kind: Tombstone, Key: key})
 }
 
-// write stamps r and applies it, again while the key may hold a newer dot, from
-// Apply or from before the clock was set back.
+// write stamps r and applies it. The key may hold a newer dot, from Apply or from before the clock
+// was set back. That would hide the write, so it is repeated with a stamp above that dot.
 func (t *Tree) write(r Record) error {
 	w := t.waiters.Get().(*waiter)
-	var above uint64
-	var err error
-	applied := false
-	for {
-		var stamp uint64
-		if stamp, err = t.clock.Next(above); err != nil {
-			err = fmt.Errorf("lsm: stamping a write: %w", err)
-			break
+	r.Token = base.Token(r.Key)
+	newer, err := t.writeAbove(0, &r, w)
+	for err == nil && !newer.IsZero() && defences.Restamp {
+		newer, err = t.writeAbove(newer.Stamp, &r, w)
+		if err != nil {
+			// An earlier attempt is in the tree, and what it met may only have seemed newer.
+			err = fmt.Errorf("%w: %w", ErrUncertain, err)
 		}
-		r.Token = base.Token(r.Key)
-		r.Max = vclock.Dot{Stamp: stamp, Actor: LocalActor}
-		r.Min = r.Max
-		w.batch[0] = r
-		if err = t.apply(w.batch[:], false, w); err != nil || w.batch[0].Newer.IsZero() || !defences.Restamp {
-			break
-		}
-		above, applied = w.batch[0].Newer.Stamp, true
 	}
-	if err != nil && applied {
-		// An attempt is in the tree; what it met may only have seemed newer.
-		err = fmt.Errorf("%w: %w", ErrUncertain, err)
-	}
-	w.batch[0] = Record{}
+	w.batch[0] = Record{} // The pool must not keep the caller's key and value.
 	t.waiters.Put(w)
 	return err
+}
+
+// writeAbove applies r with a new stamp, which is above the given one, and gives its Newer.
+func (t *Tree) writeAbove(above uint64, r *Record, w *waiter) (newer vclock.Dot, err error) {
+	stamp, err := t.clock.Next(above)
+	if err != nil {
+		return vclock.Dot{}, fmt.Errorf("lsm: stamping a write: %w", err)
+	}
+	r.Max = vclock.Dot{Stamp: stamp, Actor: LocalActor}
+	r.Min = r.Max
+	w.batch[0] = *r
+	err = t.apply(w.batch[:], false, w)
+	return w.batch[0].Newer, err
 }
 
 // Apply joins records that carry their dots, in any order, any number of times.
@@ -120,7 +120,8 @@ func (t *Tree) Submit(batch []Record, done func(error)) {
 // policy it does so before returning. If the log is lagging it behaves like Submit,
 // which gives back-pressure to callers that wait for done.
 func (t *Tree) SubmitHere(batch []Record, done func(error)) {
-	if tried, err := t.TryApply(batch); tried {
+	tried, err := t.TryApply(batch)
+	if tried {
 		done(err)
 	} else {
 		t.Submit(batch, done)
@@ -134,16 +135,17 @@ func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
 		return false, nil
 	}
 	size, err := t.check(batch)
-	switch {
-	case err != nil:
-	case t.refusing.Load():
-		err = t.logFull()
-	default:
-		if err = t.appendLazy(wal.Entry{Batch: batch}); err == nil {
-			t.load.unpaced.Add(int64(size))
-		}
+	if err != nil {
+		return true, err
 	}
-	return true, err
+	if t.refusing.Load() {
+		return true, t.logFull()
+	}
+	if err := t.appendLazy(batch); err != nil {
+		return true, err
+	}
+	t.load.unpaced.Add(int64(size))
+	return true, nil
 }
 
 // Spare reports whether less than half of Options.LogBufferBytes waits for the log.
@@ -155,38 +157,27 @@ func (t *Tree) apply(batch []Record, sync bool, w *waiter) error {
 	if err != nil {
 		return err
 	}
-	lazy := t.o.Sync.lazy && !sync
-	if lazy {
+	if t.o.Sync.lazy && !sync {
 		t.slowDown(size, lazyPause)
-	} else {
-		t.slowDown(size, minPause)
+		return t.applyLazy(batch, w)
 	}
-	e := wal.Entry{Batch: batch, Sync: sync}
+	t.slowDown(size, minPause)
+	return t.applyDurably(wal.Entry{Batch: batch, Sync: sync, Done: w.done}, w)
+}
+
+// applyDurably hands e to the log, and waits on w until it is synced.
+func (t *Tree) applyDurably(e wal.Entry, w *waiter) error {
 	for {
 		if t.refusing.Load() {
 			return t.logFull()
 		}
-		var err error
-		leads := false
-		if lazy {
-			err = t.appendLazy(e)
-		} else {
-			e.Done = w.done
-			if t.o.Sync.lazy {
-				err = t.queue.Append(e) // the log's goroutine may have to wait for space
-			} else {
-				leads, err = t.queue.Lead(e)
-			}
-		}
-		switch {
-		case errors.Is(err, ErrOverloaded):
-			t.stats.stalls.Add(1)
-			t.queue.WaitRoom(w.park)
+		leads, err := t.enqueue(e)
+		if errors.Is(err, ErrOverloaded) {
+			t.waitForBuffer(w)
 			continue
-		case err != nil:
+		}
+		if err != nil {
 			return err
-		case lazy:
-			return nil
 		}
 		if leads {
 			t.lead()
@@ -196,66 +187,36 @@ func (t *Tree) apply(batch []Record, sync bool, w *waiter) error {
 	}
 }
 
-// lead stands in for the log's goroutine. A panic of what the user hung in, which the
-// writer may recover from, ends all writing, and the rest of the group is told that
-// nobody knows how far it came.
+// enqueue appends e to the log's buffer, and reports whether its writer has to commit it. Under a lazy
+// policy it never has, since that commit may wait for space on behalf of others.
+func (t *Tree) enqueue(e wal.Entry) (leads bool, err error) {
+	if t.o.Sync.lazy {
+		return false, t.queue.Append(e)
+	}
+	return t.queue.Lead(e)
+}
+
+// waitForBuffer blocks a writer that has found the log's buffer full.
+func (t *Tree) waitForBuffer(w *waiter) {
+	t.stats.stalls.Add(1)
+	t.queue.WaitNotFull(w.park)
+}
+
+// lead commits a group in the place of logLoop, which saves a lone writer two context switches.
+//
+// A callback of the user may panic, and the writer may recover from that. Nobody knows then how far
+// the group came, so all writing ends, and the group's other writers get ErrUncertain.
 func (t *Tree) lead() {
-	done := false
+	returned := false
 	defer func() {
-		if !done {
+		if !returned {
 			err := t.fail(errors.New("lsm: a writer panicked while it committed a group"))
 			t.completeRest(fmt.Errorf("%w: %w", ErrUncertain, err))
 		}
-		t.queue.HandBack(!t.company)
+		t.queue.HandBack(!t.severalWriters)
 	}()
 	t.commitNext()
-	done = true
-}
-
-// appendLazy hands a batch to the log and shows it at once, so that its writer
-// need not wait for anybody.
-//
-// Invariant: the memtable is entered before the batch is in the buffer, so that
-// the batch goes to this memtable's segments or to later ones, never to earlier
-// ones, which are released sooner.
-func (t *Tree) appendLazy(e wal.Entry) error {
-	e.Applied = true
-	m := t.enter()
-	err := t.queue.Append(e)
-	if err == nil {
-		slot := 0
-		if len(e.Batch) > 0 {
-			slot = int(e.Batch[0].Token % readSlots)
-		}
-		if v := t.acquire(slot); v != nil {
-			for i := range e.Batch {
-				r := &e.Batch[i]
-				inActive := m.Apply(r)
-				t.shown(r)
-				r.Newer = v.newer(t, r, inActive)
-			}
-			t.release(v, slot)
-		}
-	}
-	t.leave(m)
-	return err
-}
-
-// enter announces a writer to the active memtable.
-func (t *Tree) enter() *mem {
-	for {
-		m := t.active.Load()
-		if m.Enter() {
-			return m
-		}
-		t.leave(m)
-	}
-}
-
-func (t *Tree) leave(m *mem) {
-	if m.Leave() {
-		kick(t.flushKick)
-	}
+	returned = true
 }
 
 // check verifies a batch, brings it into normal form, and gives its size in the
@@ -271,7 +232,7 @@ func (t *Tree) check(batch []Record) (size int, err error) {
 	if size > MaxBatchBytes {
 		return 0, fmt.Errorf("%w: a batch of %d bytes, the limit is %d", ErrInvalid, size, MaxBatchBytes)
 	}
-	return size, t.roomFor(batch)
+	return size, t.checkHeadroom(batch)
 }
 
 // checkRecord verifies one record, and brings it into normal form.
@@ -304,8 +265,10 @@ func (t *Tree) checkRecord(r *Record) error {
 // Memtables are asked for the key. A table is only asked for its highest dot, which may be another key's,
 // unless r wants an exact answer. What was lost, or cannot be read, counts as held in either case.
 func (v *version) newer(t *Tree, r *Record, inActive vclock.Dot) vclock.Dot {
-	inMemory, bound := higher(inActive, v.newerInSealed(r)), v.tableBound(t, r)
-	switch rough := higher(inMemory, bound); {
+	inMemory := higher(inActive, v.newerInSealed(r))
+	bound := v.tableBound(t, r)
+	rough := higher(inMemory, bound)
+	switch {
 	case !r.Exact || rough.IsZero():
 		return higher(rough, v.lostBound(r))
 	case r.Kind == Causal:
@@ -346,7 +309,9 @@ func (v *version) newerInSealed(r *Record) (newer vclock.Dot) {
 // lostBound is the highest dot above r's that a damaged range may have had of its key.
 func (v *version) lostBound(r *Record) (bound vclock.Dot) {
 	for i := range v.damaged {
-		if d := &v.damaged[i]; d.Lo <= r.Token && r.Token <= d.Hi && d.MaxDot != unknownDot {
+		d := &v.damaged[i]
+		coversKey := d.Lo <= r.Token && r.Token <= d.Hi
+		if coversKey && d.MaxDot != unknownDot {
 			bound = higher(bound, above(d.MaxDot, r))
 		}
 	}
@@ -369,7 +334,9 @@ func (v *version) tableBound(t *Tree, r *Record) vclock.Dot {
 		if !r.Max.Less(u.maxDot) {
 			break
 		}
-		if f := u.find(r.Token); f != nil && r.Max.Less(f.MaxDot) && f.admits(r.Token) && !v.hides(f, r.Token) {
+		f := u.find(r.Token)
+		hasNewerDot := f != nil && r.Max.Less(f.MaxDot)
+		if hasNewerDot && f.admits(r.Token) && !v.hides(f, r.Token) {
 			return f.MaxDot
 		}
 	}
@@ -382,7 +349,8 @@ func (v *version) newerInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
-	l.r, l.found = *r, true // so the lookup ends at the first table that is older
+	// With r counted as found, the lookup ends at the first table that is older.
+	l.r, l.found = *r, true
 	if l.tables(t, v, r.Token, r.Key) != nil {
 		return bound
 	}

@@ -70,10 +70,10 @@ func (g *Group) Drop() (dropped []Entry) {
 
 // A Parker is what a writer waits on while the buffer is full. It is reused, by
 // one writer at a time.
-type Parker struct{ room chan struct{} } // capacity 1, never closed
+type Parker struct{ wake chan struct{} } // capacity 1, never closed
 
 // NewParker returns a parker.
-func NewParker() *Parker { return &Parker{room: make(chan struct{}, 1)} }
+func NewParker() *Parker { return &Parker{wake: make(chan struct{}, 1)} }
 
 // A Buffer collects batches for the log's goroutine, which takes them whole. A
 // writer who finds it asleep may stand in for it: see Lead. All methods but Wait, Doze,
@@ -186,10 +186,16 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 	}
 	prefetch.ToAppend(g.Bytes, size)
 	g.Entries = append(g.Entries, e)
-	b.mu.urgent = b.mu.urgent || !e.Applied || len(g.Bytes) >= min(dozeBytes, b.limit/4)
+	awaited := !e.Applied
+	worthWriting := len(g.Bytes) >= min(dozeBytes, b.limit/4)
+	if awaited || worthWriting {
+		b.mu.urgent = true
+	}
 	wake := b.mu.asleep && (b.mu.urgent || !b.mu.dozing)
-	leads = wake && willing && b.mu.alone
-	b.mu.asleep = b.mu.asleep && !wake
+	if wake {
+		b.mu.asleep = false
+		leads = willing && b.mu.alone
+	}
 	b.mu.Unlock()
 	if wake && !leads {
 		b.wake <- struct{}{}
@@ -197,9 +203,9 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 	return leads, nil
 }
 
-// WaitRoom blocks on p until the buffer has been emptied or closed, or Unpark. Others may
+// WaitNotFull blocks on p until the buffer has been emptied or closed, or Unpark. Others may
 // have filled it again by then.
-func (b *Buffer) WaitRoom(p *Parker) {
+func (b *Buffer) WaitNotFull(p *Parker) {
 	b.mu.Lock()
 	if b.mu.err != nil || len(b.mu.group.Bytes) < b.limit {
 		b.mu.Unlock()
@@ -207,7 +213,7 @@ func (b *Buffer) WaitRoom(p *Parker) {
 	}
 	b.mu.parked = append(b.mu.parked, p)
 	b.mu.Unlock()
-	<-p.room
+	<-p.wake
 }
 
 // Spare reports whether less than half of the buffer is filled.
@@ -268,7 +274,8 @@ const dozeBytes = 128 << 10
 func (b *Buffer) Doze() { b.wait(false, true) }
 
 func (b *Buffer) wait(alone, doze bool) {
-	if b.idle(alone, doze) {
+	asleep := b.sleepIfIdle(alone, doze)
+	if asleep {
 		// Invariant: who clears asleep sends exactly one wake, or leads and hands
 		// back, so that the channel is empty whenever asleep is set.
 		<-b.wake
@@ -281,18 +288,23 @@ func (b *Buffer) wait(alone, doze bool) {
 // HandBack ends what Lead began. The log's goroutine sleeps on unless there is
 // something for it.
 func (b *Buffer) HandBack(alone bool) {
-	if !b.idle(alone, false) {
+	asleep := b.sleepIfIdle(alone, false)
+	if !asleep {
 		b.wake <- struct{}{}
 	}
 }
 
-// idle has the next writer wake the log's goroutine, unless there is something
-// for it already.
-func (b *Buffer) idle(alone, doze bool) bool {
+// sleepIfIdle has the next writer wake the log's goroutine, unless there is something
+// for it already. It reports whether that goroutine is to sleep.
+func (b *Buffer) sleepIfIdle(alone, doze bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	idle := (len(b.mu.group.Entries) == 0 || doze && !b.mu.urgent) && !b.mu.kicked
-	b.mu.asleep, b.mu.alone, b.mu.dozing = idle, alone, doze
+	empty := len(b.mu.group.Entries) == 0
+	canWait := doze && !b.mu.urgent
+	idle := (empty || canWait) && !b.mu.kicked
+	b.mu.asleep = idle
+	b.mu.alone = alone
+	b.mu.dozing = doze
 	b.mu.kicked = false
 	return idle
 }
@@ -302,7 +314,8 @@ func (b *Buffer) idle(alone, doze bool) bool {
 func (b *Buffer) Take() Group {
 	b.reset(&b.spare)
 	b.mu.Lock()
-	b.mu.group, b.spare, b.mu.urgent = b.spare, b.mu.group, false
+	b.mu.group, b.spare = b.spare, b.mu.group
+	b.mu.urgent = false
 	parked := b.mu.parked
 	b.mu.parked = nil
 	b.mu.Unlock()
@@ -317,6 +330,6 @@ func (b *Buffer) Taken() Group { return b.spare }
 // is empty.
 func release(parked []*Parker) {
 	for _, p := range parked {
-		p.room <- struct{}{}
+		p.wake <- struct{}{}
 	}
 }

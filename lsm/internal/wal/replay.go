@@ -150,92 +150,145 @@ func (r *replayer) missing(dir string, next uint64) error {
 	return base.Corrupt(path.Join(dir, base.LogName(r.closed.Segment)), end, fmt.Sprintf("groups up to %d", r.closed.Sequence), "the end of the log")
 }
 
-// segment reads the groups of one segment. A segment without any valid group
-// was never used, unless it must be there.
-func (r *replayer) segment(fs vfs.FS, dir string, number uint64, must bool) error {
-	name := path.Join(dir, base.LogName(number))
-	f, err := fs.Open(name)
+// A segmentFile is a segment that is being replayed.
+type segmentFile struct {
+	*window
+	name   string
+	number uint64
+	salt   uint64
+	length int64 // that its head says it was made with
+}
+
+func (s *segmentFile) readError(err error) error {
+	return fmt.Errorf("lsm: reading %s: %w", s.name, err)
+}
+
+// segment replays one segment. One without any valid group was never used, unless it is required.
+func (r *replayer) segment(fs vfs.FS, dir string, number uint64, required bool) error {
+	s := &segmentFile{name: path.Join(dir, base.LogName(number)), number: number}
+	f, err := fs.Open(s.name)
 	if err != nil {
 		return fmt.Errorf("lsm: opening a log segment: %w", err)
 	}
 	defer f.Close()
-	w, err := newWindow(f)
+	s.window, err = newWindow(f)
 	if err != nil {
-		return fmt.Errorf("lsm: reading %s: %w", name, err)
+		return s.readError(err)
 	}
-	head, err := w.bytes(0, headBytes)
+	head, err := s.bytes(0, headBytes)
 	if err != nil {
-		return fmt.Errorf("lsm: reading %s: %w", name, err)
+		return s.readError(err)
 	}
-	salt, length, bad := decodeHead(head, number, name)
-	if errors.Is(bad, base.ErrIncompatible) {
-		return bad
+	salt, length, badHead := decodeHead(head, number, s.name)
+	if badHead != nil {
+		return s.judgeHead(badHead, required)
 	}
-	salted := bad == nil
+	s.salt, s.length = salt, length
+	end, err := r.groups(s)
+	if err != nil {
+		return err
+	}
+	return r.judgeEnd(s, end, required)
+}
+
+// judgeHead returns badHead, the error of a head that does not verify, unless the segment was never used.
+func (s *segmentFile) judgeHead(badHead error, required bool) error {
+	if required || errors.Is(badHead, base.ErrIncompatible) {
+		return badHead
+	}
+	// A segment gets its head before anything else, also when it is recycled. So any
+	// byte behind the head shows that it was whole once.
+	written, err := s.written(headBytes)
+	if err != nil {
+		return s.readError(err)
+	}
+	if written && defences.TornOrDamaged {
+		return badHead
+	}
+	return nil
+}
+
+// A chainEnd is where the valid groups of a segment end.
+type chainEnd struct {
+	off int64
+	// damage describes what lies there. It is the error to return if the chain was longer once.
+	damage error
+}
+
+// groups takes in the groups of s for as long as they continue the chain.
+func (r *replayer) groups(s *segmentFile) (chainEnd, error) {
 	off := int64(headBytes)
-	for first := true; bad == nil; first = false {
-		g, records, ok, err := w.group(number, salt, off)
+	for {
+		g, records, ok, err := s.group(s.number, s.salt, off)
 		if err != nil {
-			return fmt.Errorf("lsm: reading %s: %w", name, err)
+			return chainEnd{}, s.readError(err)
 		}
-		switch {
-		case !ok:
-			bad = base.Corrupt(name, off, "a log group", "bytes that do not verify")
-		case g.synced >= g.sequence:
-			err = base.Corrupt(name, off, "a group that was not durable when it was written", fmt.Sprintf("group %d with %d durable", g.sequence, g.synced))
-		case first:
-			err = r.follow(g, name, off)
-		case g.sequence != r.last().Sequence+1 || int64(g.previous) != r.last().End:
-			bad = base.Corrupt(name, off, fmt.Sprintf("group %d", r.last().Sequence+1), fmt.Sprintf("group %d", g.sequence))
+		if !ok {
+			return chainEnd{off, base.Corrupt(s.name, off, "a log group", "bytes that do not verify")}, nil
 		}
-		if err != nil {
-			return err
+		if g.synced >= g.sequence {
+			found := fmt.Sprintf("group %d with %d durable", g.sequence, g.synced)
+			return chainEnd{}, base.Corrupt(s.name, off, "a group that was not durable when it was written", found)
 		}
-		if bad != nil {
-			break
+		if off == headBytes {
+			if err := r.follow(g, s.name, off); err != nil {
+				return chainEnd{}, err
+			}
+			r.out.Live = append(r.out.Live, s.number)
+		} else if !r.last().precedes(g) {
+			wanted := fmt.Sprintf("group %d", r.last().Sequence+1)
+			return chainEnd{off, base.Corrupt(s.name, off, wanted, fmt.Sprintf("group %d", g.sequence))}, nil
 		}
-		if first {
-			r.out.Live = append(r.out.Live, number)
-		}
-		if err := r.add(g, number, off, records); err != nil {
-			return err
+		if err := r.add(g, s.number, off, records); err != nil {
+			return chainEnd{}, err
 		}
 		off += g.bytes()
 	}
-	unused := len(r.out.Live) == 0 || r.out.Live[len(r.out.Live)-1] != number
-	if !unused {
-		r.cut = nil
-		if w.size < length && !(r.whole && number == r.closed.Segment) {
-			cut, err := w.cut(salt, off)
-			if err != nil {
-				return fmt.Errorf("lsm: reading %s: %w", name, err)
-			}
-			if cut {
-				r.cut = base.Corrupt(name, off, fmt.Sprintf("a segment of %d bytes", length), fmt.Sprintf("one that was cut to %d", w.size))
-			}
+}
+
+// precedes reports whether g was written directly after the group that ends at e.
+func (e *end) precedes(g group) bool {
+	return g.sequence == e.Sequence+1 && int64(g.previous) == e.End
+}
+
+// judgeEnd tells the natural end of a segment from damage. The bytes behind the end are old or torn,
+// unless a group among them says that the one which is missing was durable.
+func (r *replayer) judgeEnd(s *segmentFile, end chainEnd, required bool) error {
+	used := end.off > headBytes
+	if !used && required {
+		return end.damage
+	}
+	missing := uint64(1)
+	if used {
+		if err := r.noteCut(s, end.off); err != nil {
+			return err
 		}
+		missing = r.last().Sequence + 1
 	}
-	if unused && must {
-		return bad
-	}
-	// Bytes behind the end are old or torn, unless a group among them says
-	// that what should be here was durable.
-	next := uint64(1)
-	if !unused {
-		next = r.last().Sequence + 1
-	}
-	var found bool
-	if salted {
-		found, err = w.search(number, salt, off, next)
-	} else {
-		// A segment has its head before anything else, also when it is recycled.
-		found, err = w.written(off)
-	}
+	wasDurable, err := s.search(s.number, s.salt, end.off, missing)
 	if err != nil {
-		return fmt.Errorf("lsm: reading %s: %w", name, err)
+		return s.readError(err)
 	}
-	if found && defences.TornOrDamaged {
-		return bad
+	if wasDurable && defences.TornOrDamaged {
+		return end.damage
+	}
+	return nil
+}
+
+// noteCut notes whether s, whose groups end at off, has lost its end. That is damage only if no
+// other segment continues the chain, so each one that is used replaces the note.
+func (r *replayer) noteCut(s *segmentFile, off int64) error {
+	r.cut = nil
+	trimmedByClose := r.whole && s.number == r.closed.Segment
+	if s.size >= s.length || trimmedByClose {
+		return nil
+	}
+	cut, err := s.cut(s.salt, off)
+	if err != nil {
+		return s.readError(err)
+	}
+	if cut {
+		r.cut = base.Corrupt(s.name, off, fmt.Sprintf("a segment of %d bytes", s.length), fmt.Sprintf("one that was cut to %d", s.size))
 	}
 	return nil
 }

@@ -14,11 +14,11 @@ import (
 // MaxGroupBytes bounds the records of one group.
 const MaxGroupBytes = 1 << 30
 
-// The first segments have FirstRoom bytes, which tests lower. After one was filled the next
-// ones are roomFactor times as large, up to SegmentBytes.
-var FirstRoom int64 = 1 << 20
+// The first segments have FirstCapacity bytes, which tests lower. After one was filled the next
+// ones are growthFactor times as large, up to SegmentBytes.
+var FirstCapacity int64 = 1 << 20
 
-const roomFactor = 8
+const growthFactor = 8
 
 // writeBackBytes is how much is written before the disk is asked to begin with it.
 const writeBackBytes = 1 << 20
@@ -54,33 +54,33 @@ type Position struct {
 // be called by another goroutine; all other methods belong to the log's.
 //
 // Invariant: after an error from Write that is not vfs.Lacking, after any error
-// from Sync, and after one from Rotate that is not undone, nothing more is written: the kernel may have dropped the dirty pages, and a retry would call
-// durable what is not.
+// from Sync, and after one from Rotate that is not undone, nothing more is written:
+// the kernel may have dropped the dirty pages, and a retry would call durable what is not.
 type Writer struct {
-	o       WriterOptions
-	file    vfs.File // nil before the first Rotate
-	at      Position // of the last group
-	number  uint64   // of the segment that file is
-	salt    uint64   // and its salt
-	off     int64    // where its next group goes
-	room    int64    // how long it may become before the log goes on in a larger one
-	size    int64    // how long it was before its first group
-	started int64    // up to which write-back was begun
-	filled  int64    // up to which the segment's blocks were written, ever
-	zeroed  bool     // they were filled further since the last sync
-	cached  int64    // from where on its groups may be in the system's cache
-	synced  uint64   // highest sequence known to be durable
-	err     error
+	o        WriterOptions
+	file     vfs.File // nil before the first Rotate
+	at       Position // of the last group
+	number   uint64   // of the segment that file is
+	salt     uint64   // and its salt
+	off      int64    // where its next group goes
+	capacity int64    // how long it may become before the log goes on in a larger one
+	size     int64    // how long it was before its first group
+	started  int64    // up to which write-back was begun
+	filled   int64    // up to which the segment's blocks were written, ever
+	zeroed   bool     // they were filled further since the last sync
+	cached   int64    // from where on its groups may be in the system's cache
+	synced   uint64   // highest sequence known to be durable
+	err      error
 
 	making chan struct{} // capacity 1: a semaphore around making a segment
 	next   *segment      // made ahead by Prepare, nil if there is none; owned by who holds making
 	free   struct {
 		sync.Mutex
-		live    []uint64 // segments in use, ascending
-		idle    []uint64 // released, to be recycled
-		ahead   int      // 1 while there is a next one
-		room    int64    // for the next segments
-		largest int64    // see Largest
+		live     []uint64 // segments in use, ascending
+		idle     []uint64 // released, to be recycled
+		ahead    int      // 1 while there is a next one
+		capacity int64    // for the next segments
+		largest  int64    // see Largest
 
 		// filled has, of segments that this Writer has filled and are not in use
 		// now, how far.
@@ -93,12 +93,12 @@ type Writer struct {
 // Invariant: its number is above that of the segment in use, which is why one is
 // made at a time, and used before another is made.
 type segment struct {
-	file   vfs.File
-	number uint64
-	salt   uint64
-	room   int64 // as in Writer
-	size   int64
-	filled int64
+	file     vfs.File
+	number   uint64
+	salt     uint64
+	capacity int64 // as in Writer
+	size     int64
+	filled   int64
 }
 
 // NewWriter continues the chain after at. Live are the numbers of the segments
@@ -142,7 +142,7 @@ func (w *Writer) RotateSparing(b []byte) error { return w.rotate(b, false) }
 func (w *Writer) rotate(b []byte, allocate bool) error {
 	syncFile := vfs.File.SyncData
 	if !w.o.Ahead {
-		syncFile = vfs.File.Sync // hardly any writer waits for it
+		syncFile = vfs.File.Sync // Hardly any writer waits for this sync.
 	}
 	if defences.SegmentSync {
 		if err := w.syncWith(syncFile); err != nil {
@@ -150,8 +150,8 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 		}
 	}
 	w.free.Lock()
-	if w.off > w.room/2 {
-		w.free.room = max(w.free.room, min(roomFactor*w.room, w.o.SegmentBytes))
+	if w.off > w.capacity/2 {
+		w.free.capacity = max(w.free.capacity, min(growthFactor*w.capacity, w.o.SegmentBytes))
 	}
 	w.free.Unlock()
 	s, err := w.take(headBytes+int64(len(b)), allocate)
@@ -161,22 +161,9 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 		}
 		return err
 	}
-	g, err := w.follow(b, s.salt)
-	if err == nil {
-		g.seal(b, s.number, headBytes)
-		if _, err = s.file.WriteAt(b, headBytes); err == nil {
-			err = syncFile(s.file)
-		}
-	}
+	sequence, err := w.begin(s, b, syncFile)
 	if err != nil {
-		err = fmt.Errorf("lsm: beginning log segment %d: %w", s.number, err)
-		if !vfs.Lacking(err) {
-			s.file.Close()
-			w.err = err
-		} else if !w.undo(s) {
-			w.err = err
-		}
-		return err
+		return w.abandon(s, fmt.Errorf("lsm: beginning log segment %d: %w", s.number, err))
 	}
 	if w.file != nil {
 		if err := w.file.Close(); err != nil {
@@ -184,16 +171,57 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 			return errors.Join(w.err, s.file.Close())
 		}
 	}
-	before, filled := w.number, max(w.filled, w.off)
-	w.file, w.number, w.salt, w.off, w.filled = s.file, s.number, s.salt, headBytes+int64(len(b)), s.filled
-	w.room, w.size, w.cached = s.room, s.size, 0
-	w.at = Position{Segment: s.number, Sequence: g.sequence, End: w.off}
-	w.synced, w.started = g.sequence, w.off
+	w.switchTo(s, Position{Segment: s.number, Sequence: sequence, End: headBytes + int64(len(b))})
+	return nil
+}
+
+// begin makes b the first group of s, durably, and gives its sequence.
+func (w *Writer) begin(s *segment, b []byte, syncFile func(vfs.File) error) (sequence uint64, err error) {
+	g, err := w.follow(b, s.salt)
+	if err != nil {
+		return 0, err
+	}
+	g.seal(b, s.number, headBytes)
+	if _, err := s.file.WriteAt(b, headBytes); err != nil {
+		return 0, err
+	}
+	return g.sequence, syncFile(s.file)
+}
+
+// abandon gives up a segment whose first group has failed with err, and returns err. The present
+// segment goes on only after a shortage, and only if the new one is gone for good.
+func (w *Writer) abandon(s *segment, err error) error {
+	if !vfs.Lacking(err) {
+		s.file.Close()
+		w.err = err
+		return err
+	}
+	undone := w.undo(s)
+	if !undone {
+		w.err = err
+	}
+	return err
+}
+
+// switchTo makes s the segment in use. Its first group is durable, and ends at at.
+func (w *Writer) switchTo(s *segment, at Position) {
 	w.free.Lock()
 	w.free.live = append(w.free.live, s.number)
-	w.free.filled[before] = filled
+	w.free.filled[w.number] = max(w.filled, w.off)
 	w.free.Unlock()
-	return nil
+
+	w.file = s.file
+	w.number = s.number
+	w.salt = s.salt
+	w.capacity = s.capacity
+	w.size = s.size
+	w.filled = s.filled
+	w.cached = 0
+
+	w.at = at
+	w.off = at.End
+	w.started = at.End
+	w.synced = at.Sequence
 }
 
 // Prepare makes the next segment, unless there is one, so that Rotate need not.
@@ -213,18 +241,18 @@ func (w *Writer) Prepare() error {
 }
 
 // take gives the segment that was made ahead, or makes one, with room for some bytes.
-func (w *Writer) take(room int64, allocate bool) (*segment, error) {
+func (w *Writer) take(capacity int64, allocate bool) (*segment, error) {
 	w.making <- struct{}{}
 	defer func() { <-w.making }()
 	if s := w.next; s != nil {
 		w.setNext(nil)
-		if s.room >= min(room, w.o.SegmentBytes) {
+		if s.capacity >= min(capacity, w.o.SegmentBytes) {
 			return s, nil
 		}
 		s.file.Close()
 		w.o.FS.Remove(w.name(s.number)) // it was never used, and does no harm
 	}
-	return w.create(room, allocate)
+	return w.create(capacity, allocate)
 }
 
 // setNext is called by who holds making.
@@ -239,11 +267,11 @@ func (w *Writer) setNext(s *segment) {
 }
 
 // create makes a segment, from a released one if there is any.
-func (w *Writer) create(room int64, allocate bool) (*segment, error) {
+func (w *Writer) create(capacity int64, allocate bool) (*segment, error) {
 	w.free.Lock()
-	room = max(room, min(max(w.free.room, FirstRoom), w.o.SegmentBytes))
+	capacity = max(capacity, min(max(w.free.capacity, FirstCapacity), w.o.SegmentBytes))
 	w.free.Unlock()
-	s := &segment{number: w.o.Number(), salt: w.o.Salt(), room: room}
+	s := &segment{number: w.o.Number(), salt: w.o.Salt(), capacity: capacity}
 	name := w.name(s.number)
 	err := w.recycle(s, name, allocate)
 	if err == nil && s.file == nil {
@@ -263,22 +291,22 @@ func (w *Writer) create(room int64, allocate bool) (*segment, error) {
 		return nil, fmt.Errorf("lsm: creating log segment %s: %w", name, err)
 	}
 	w.free.Lock()
-	w.free.largest = max(w.free.largest, s.room)
+	w.free.largest = max(w.free.largest, s.capacity)
 	w.free.Unlock()
 	return s, nil
 }
 
-// prepare gives the file of a segment its head and, with allocate, its room.
+// prepare gives the file of a segment its head and, with allocate, its capacity.
 func (w *Writer) prepare(f vfs.File, s *segment, allocate bool) error {
 	size, err := f.Size()
 	if err != nil {
 		return err
 	}
-	s.room = max(s.room, size)
-	if allocate && size < s.room {
-		switch err := f.Allocate(0, s.room); {
+	s.capacity = max(s.capacity, size)
+	if allocate && size < s.capacity {
+		switch err := f.Allocate(0, s.capacity); {
 		case err == nil:
-			size = s.room
+			size = s.capacity
 		case !vfs.Lacking(err): // else one that grows will do
 			return err
 		}
@@ -383,11 +411,11 @@ func (w *Writer) Write(b []byte) error {
 // Fits reports whether a group of n bytes has its place in the segment. Otherwise the log
 // should go on in another one, which is larger. One of SegmentBytes may be outgrown.
 func (w *Writer) Fits(n int) bool {
-	return w.off+int64(n) <= w.room || w.room >= w.o.SegmentBytes
+	return w.off+int64(n) <= w.capacity || w.capacity >= w.o.SegmentBytes
 }
 
-// Outgrow gives the segment more room, since there is no other one now.
-func (w *Writer) Outgrow() { w.room = max(w.room, w.off) + FirstRoom }
+// Outgrow gives the segment more capacity, since there is no other one now.
+func (w *Writer) Outgrow() { w.capacity = max(w.capacity, w.off) + FirstCapacity }
 
 // follow gives the header of the group that follows the last one.
 func (w *Writer) follow(b []byte, salt uint64) (group, error) {
@@ -530,7 +558,7 @@ func (w *Writer) Shed() error {
 // It may be called by any goroutine.
 func (w *Writer) Shrink() error {
 	w.free.Lock()
-	w.free.room, w.free.largest = 0, 0
+	w.free.capacity, w.free.largest = 0, 0
 	w.free.Unlock()
 	return errors.Join(w.Shed(), w.DropNext())
 }
