@@ -11,7 +11,7 @@
 //	/console/ a page for people: how the cluster is, and where a key lives
 //
 // The first two are open to all. Without credentials the others are served on loopback only.
-// docs/monitoring.md and docs/console.md have more.
+// docs/monitoring.md has more.
 package admin
 
 import (
@@ -56,7 +56,7 @@ type Options struct {
 	// goroutines. See RuntimeMetrics and CertificateExpiry.
 	Metrics func() []Metric
 	// ConsoleModule is the path of a JavaScript module that you serve on the same origin, and that
-	// adds a panel of its own to the console. docs/console.md tells what it is called with.
+	// adds a panel of its own to the console. docs/monitoring.md tells what it is called with.
 	ConsoleModule string
 }
 

@@ -119,10 +119,7 @@ func TestRecipesAreTestedCode(t *testing.T) {
 	if sources[sessions+"doc.go"] == "" {
 		t.Skip("a downloaded module lacks those that are nested in it")
 	}
-	code := sources[shop]
-	if strings.Contains(page, "func sessionKey") {
-		code += sources[sessions+"token.go"] + sources[sessions+"scs.go"] + sources[sessions+"gorilla.go"]
-	}
+	code := sources[shop] + sources[sessions+"token.go"] + sources[sessions+"scs.go"] + sources[sessions+"gorilla.go"]
 	blocks := codeBlock.FindAllStringSubmatch(page, -1)
 	require.NotEmpty(t, blocks)
 	for _, block := range blocks {

@@ -1,0 +1,138 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"go/format"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+var (
+	// pagePart matches a block of code with the line that introduces it, or an address to open in a browser.
+	pagePart = regexp.MustCompile("(?m)^(.*)\n\n```(\\w+)\n((?s:.*?))^```|<(http://127[^>]+)>")
+	saveAs   = regexp.MustCompile("Save this as `([\\w.]+)`:$")
+)
+
+// A step is some commands of a page, and what the page shows as their output.
+type step struct {
+	commands string
+	output   string // "..." stands for any text
+}
+
+// stepsOf gives what a reader of the page does: save files, type commands, and open addresses.
+func stepsOf(t *testing.T, page string) (steps []step) {
+	for _, part := range pagePart.FindAllStringSubmatch(page, -1) {
+		introduction, language, code, address := part[1], part[2], part[3], part[4]
+		file := saveAs.FindStringSubmatch(introduction)
+		switch {
+		case address != "":
+			steps = append(steps, step{commands: "curl -fsS " + address + "\n", output: "...</html>"})
+		case language == "sh":
+			steps = append(steps, step{commands: code, output: "..."})
+		case language == "text":
+			steps[len(steps)-1].output = code
+		case file != nil:
+			formatted, err := format.Source([]byte(code))
+			require.NoError(t, err)
+			require.Equal(t, string(formatted), code)
+			steps = append(steps, step{commands: fmt.Sprintf("cat >%s <<'END'\n%sEND\n", file[1], code)})
+		}
+	}
+	return steps
+}
+
+// freePorts gives a prefix that makes a free port with each of the digits 1 to 3, as the tutorial's 747 and 808 do.
+// The ports are below those that the system hands out by itself.
+func freePorts(t *testing.T, from int) int {
+	isFree := func(port int) bool {
+		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
+		return err == nil && l.Close() == nil
+	}
+	for prefix := from; prefix < 3200; prefix++ {
+		if isFree(10*prefix+1) && isFree(10*prefix+2) && isFree(10*prefix+3) {
+			return prefix
+		}
+	}
+	t.Fatal("no ports are free")
+	return 0
+}
+
+// TestTutorial follows docs/tutorial.md and then docs/backup.md in one shell. At the end it builds the tutorial's program
+// with the change that docs/production.md makes to it.
+func TestTutorial(t *testing.T) {
+	for _, program := range []string{"bash", "curl", "openssl"} {
+		if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") == "" {
+			t.Skip(err)
+		}
+	}
+	t.Parallel()
+	repository, err := filepath.Abs("../..")
+	require.NoError(t, err)
+	nodePorts := freePorts(t, 2000+os.Getpid()%1000)
+	httpPorts := freePorts(t, nodePorts+1)
+	here := strings.NewReplacer("../kvstore", repository, ":747", fmt.Sprint(":", nodePorts), ":808", fmt.Sprint(":", httpPorts))
+	var steps []step
+	for _, page := range []string{"tutorial.md", "backup.md"} {
+		steps = append(steps, stepsOf(t, here.Replace(readPage(t, page)))...)
+	}
+	steps = append(steps, productionSteps(t, here.Replace(readPage(t, "production.md")))...)
+
+	const separator = "==== the next step\n"
+	var script strings.Builder
+	for _, s := range steps {
+		fmt.Fprintf(&script, "%sprintf '%s'\n", s.commands, separator)
+	}
+	outputs := strings.Split(runShell(t, script.String()), separator)
+	require.Len(t, outputs, len(steps)+1)
+	for i, s := range steps {
+		want := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(s.output)), `\.\.\.`, ".*")
+		require.Regexp(t, "(?s)^"+want+"$", strings.TrimSpace(outputs[i]), s.commands)
+	}
+}
+
+// productionSteps are those of the page's first section, with its line put into main.go. The other sections need Kubernetes.
+func productionSteps(t *testing.T, page string) []step {
+	section, _, found := strings.Cut(page, "\n## 2.")
+	require.True(t, found)
+	edit := regexp.MustCompile("(?s)before the call of `FromEnv`:\n\n```go\n(.*?)```").FindStringSubmatch(section)
+	require.NotNil(t, edit)
+	insert := fmt.Sprintf("cat >lines <<'END'\n%sEND\nsed -i '/options := /r lines' main.go\n", edit[1])
+	return append([]step{{commands: insert}}, stepsOf(t, section)...)
+}
+
+// runShell runs the script in an empty directory, and ends all processes that it leaves.
+func runShell(t *testing.T, script string) string {
+	dir, programs := t.TempDir(), t.TempDir()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute) // the pages have loops that wait for ever
+	defer cancel()
+	sh := exec.CommandContext(ctx, "bash", "-ec", script)
+	sh.Dir, sh.WaitDelay = dir, time.Second
+	sh.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	// The test stays off the network. The module cache has all that the program needs, but may lack what the tests of
+	// its dependencies import, which "go mod tidy" overlooks with -e.
+	sh.Env = append(os.Environ(), "GOPROXY=off", "GOSUMDB=off", "GOFLAGS=-e -buildvcs=false "+os.Getenv("GOFLAGS"),
+		"GOBIN="+programs, "PATH="+programs+":"+os.Getenv("PATH"))
+	var stderr strings.Builder
+	sh.Stderr = &stderr
+	stdout, err := sh.Output()
+	if sh.Process != nil {
+		_ = syscall.Kill(-sh.Process.Pid, syscall.SIGKILL) // it fails if none is left
+	}
+	logs, _ := filepath.Glob(filepath.Join(dir, "notes", "*.log"))
+	for _, name := range logs {
+		text, _ := os.ReadFile(name)
+		t.Logf("%s:\n%s", filepath.Base(name), text)
+	}
+	require.NoError(t, err, "%s\n%s", stdout, &stderr)
+	return string(stdout)
+}
