@@ -120,7 +120,7 @@ func runShell(t *testing.T, script string) string {
 	sh.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	// The test stays off the network. The module cache has all that the program needs, but may lack what the tests of
 	// its dependencies import, which "go mod tidy" overlooks with -e.
-	sh.Env = append(os.Environ(), "GOPROXY=off", "GOSUMDB=off", "GOFLAGS=-e -buildvcs=false "+os.Getenv("GOFLAGS"),
+	sh.Env = append(os.Environ(), "GOPROXY=off", "GOSUMDB=off", "GOFLAGS=-e -buildvcs=false -ldflags=-w "+os.Getenv("GOFLAGS"),
 		"GOBIN="+programs, "PATH="+programs+":"+os.Getenv("PATH"))
 	var stderr strings.Builder
 	sh.Stderr = &stderr
