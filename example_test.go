@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
@@ -184,4 +185,48 @@ func ExampleDB_Checkpoint() {
 	it, err := restored.Get(ctx, "greeting")
 	fmt.Println(string(it.Value), err)
 	// Output: hello <nil>
+}
+
+// What the Put of a fake does with its arguments.
+func ExampleCallOf() {
+	opts := []kvstore.PutOption{kvstore.All, kvstore.TTL(time.Minute), kvstore.Replaces(kvstore.NewVersion(1))}
+	call, err := kvstore.CallOf(opts)
+	it := kvstore.NewItem("key", []byte("value"))
+	it.Version = kvstore.NewVersion(2)
+	fmt.Println(call.Level, call.TTL, it.Found(), it.Version.After(*call.Replaces), err)
+	// Output: all 1m0s true true <nil>
+}
+
+func ExampleDB_Watch() {
+	db, err := kvstore.Open("", nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	flags := kvstore.Group("flags")
+	if _, err := db.Put(ctx, flags.Key("dark-mode"), []byte("on")); err != nil {
+		log.Fatal(err)
+	}
+
+	for e, err := range db.Watch(ctx, flags) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		switch e.Kind {
+		case kvstore.Stored:
+			fmt.Printf("%s is %s\n", e.Name(), e.Value)
+		case kvstore.CaughtUp:
+			if err := db.Delete(ctx, flags.Key("dark-mode")); err != nil {
+				log.Fatal(err)
+			}
+		case kvstore.Deleted, kvstore.Expired:
+			fmt.Println(e.Name(), "is gone")
+			return
+		}
+	}
+	// Output:
+	// dark-mode is on
+	// dark-mode is gone
 }

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"example.com/kvstore"
+	"example.com/kvstore/client"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -245,5 +246,21 @@ func TestJoinerCostsNoQuorum(t *testing.T) {
 		for c.await(1, "joining"); c.get(1, "/readyz") != "ok\n"; time.Sleep(100 * time.Millisecond) {
 			require.Contains(c.T, c.get(0, "/status"), `"NoQuorum": 0`)
 		}
+	})
+}
+
+func TestNotReadyWhileCloseWaitsForClients(t *testing.T) {
+	withProbes(t, kvtest.Options{}, func(c probed) {
+		cl, db := c.Client(&client.Options{SeedsOnly: true}, 0), c.Node(0).DB()
+		c.SlowDisk(2, 5*time.Second)
+		done := make(chan error, 2)
+		go func() { done <- cl.Delete(ctx, "k", kvstore.All) }()
+		time.Sleep(100 * time.Millisecond)
+		go func() { done <- db.Close() }()
+		time.Sleep(2 * time.Second)
+		code := get(Handler(db, nil), "/readyz").Code
+		<-done
+		<-done
+		require.Equal(c.T, 503, code)
 	})
 }

@@ -11,7 +11,10 @@
 package typed
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"iter"
 	"reflect"
@@ -133,4 +136,58 @@ func (v *Values[T]) decode(it kvstore.Item) (Item[T], error) {
 		return Item[T]{Item: it}, fmt.Errorf("%w than %v: key %s: %w", kvstore.ErrWrongType, reflect.TypeFor[T](), kvstore.QuoteKey(it.Key), err)
 	}
 	return Item[T]{it, value}, nil
+}
+
+// A Codec turns values into bytes and back. It is called from many goroutines.
+type Codec[T any] interface {
+	Encode(T) ([]byte, error)
+	// Decode may keep the bytes.
+	Decode([]byte) (T, error)
+}
+
+// jsonCodec is the codec in place of nil.
+type jsonCodec[T any] struct{}
+
+// Encode passes a pointer, so that a MarshalJSON of *T counts, as its UnmarshalJSON does.
+func (jsonCodec[T]) Encode(value T) ([]byte, error) { return json.Marshal(&value) }
+
+// Decode refuses a null that no T is written as. Package json would leave the zero value.
+func (c jsonCodec[T]) Decode(b []byte) (value T, err error) {
+	if isNull(b) {
+		if zero, _ := c.Encode(value); !isNull(zero) {
+			return value, errors.New("the value is null")
+		}
+	}
+	err = json.Unmarshal(b, &value)
+	return value, err
+}
+
+func isNull(b []byte) bool { return string(bytes.TrimSpace(b)) == "null" }
+
+// An Event is a kvstore.Event with its Value decoded, if it is of the kind Stored.
+type Event[T any] struct {
+	kvstore.Event
+	Value T
+}
+
+// Watch follows a kvstore.Key, a Group or a Prefix: see [kvstore.DB.Watch]. A value that does not
+// decode, or has a conflict, comes as a Stored event with its error, and the watch goes on if the caller
+// does. Over a KV that is no kvstore.Watcher it is ErrInvalid.
+func (v *Values[T]) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[Event[T], error] {
+	return func(yield func(Event[T], error) bool) {
+		watcher, ok := v.kv.(kvstore.Watcher)
+		if !ok {
+			yield(Event[T]{}, fmt.Errorf("%w: %T has no method Watch", kvstore.ErrInvalid, v.kv))
+			return
+		}
+		for e, err := range watcher.Watch(ctx, opts...) {
+			var it Item[T]
+			if err == nil && e.Kind == kvstore.Stored {
+				it, err = v.decode(e.Item)
+			}
+			if !yield(Event[T]{e, it.Value}, err) {
+				return
+			}
+		}
+	}
 }

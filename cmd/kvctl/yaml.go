@@ -2,11 +2,16 @@ package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"io"
+	"regexp"
 	"slices"
 	"sort"
+	"strconv"
 
 	"go.yaml.in/yaml/v3"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // lineOfSyntaxError gives the first line at which a text can no longer become YAML. The parser's own error
@@ -30,4 +35,31 @@ func isYAML(text []byte) bool {
 			return err == io.EOF
 		}
 	}
+}
+
+// inUTF8 decodes a file by its byte order mark, if it has one. PowerShell and Notepad write those.
+func inUTF8(text []byte) []byte {
+	decoded, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), text)
+	if err != nil || bytes.ContainsRune(decoded, '\ufffd') {
+		return text // the parser of YAML refuses what is no text
+	}
+	return decoded
+}
+
+// jsonEscapes matches each escape in a string of JSON, and a surrogate pair as one.
+var jsonEscapes = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|\\.`)
+
+// asYAML rewrites the escapes that only JSON has, if text is JSON: those of slashes, and surrogate pairs.
+func asYAML(text []byte) []byte {
+	if !json.Valid(text) {
+		return text
+	}
+	return jsonEscapes.ReplaceAllFunc(text, func(escape []byte) []byte {
+		if len(escape) == 2 && escape[1] != '/' {
+			return escape
+		}
+		var meant string
+		_ = json.Unmarshal([]byte(`"`+string(escape)+`"`), &meant) // it is part of valid JSON
+		return bytes.Trim([]byte(strconv.QuoteToASCII(meant)), `"`)
+	})
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"reflect"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -57,4 +59,59 @@ func wanting[T any](what string, parse func(string) (T, error)) func(string) (T,
 		}
 		return value, err
 	}
+}
+
+// VariablePrefix begins the name of each variable.
+const VariablePrefix = "KVSTORE_"
+
+// Names are the flags of 'kvctl serve'. Each has a variable.
+var Names = strings.Fields(`
+	admin-token admin-token-file advertise allow-partial archive archive-every archive-keep archive-key
+	archive-key-file archive-unencrypted at autoscale bootstrap client-ca cluster cluster-id cluster-key
+	cluster-key-file cold-after cold-bottom cold-dir config conflicts data-center dir drain expect
+	gossip-interval grants hint-bytes http if-archived listen log-level max-clock-offset max-connections
+	max-key-bytes max-request max-value-bytes memory-bytes move-bytes-per-second node-id owners partitions
+	persistent proxy read redis redis-advertise rejoin replace-after replicas restore-from
+	second-admin-token second-admin-token-file second-archive-key second-archive-key-file second-token
+	second-token-file seeds sloppy-quorum stop-within suspect-after sync tls-ca tls-cert tls-key token
+	token-file watch-bytes weight write zone zstd`)
+
+// otherNames are the library's options whose flags have another name.
+var otherNames = map[string]string{"n": "replicas", "clienttoken": "token", "secondclienttoken": "secondtoken", "clientcas": "clientca", "tls": "tlscert"}
+
+// notForNodes matches the variables of kvctl's other commands and of tests, and those that Kubernetes sets
+// for a service whose name begins with kvstore.
+var notForNodes = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|OUTPUT|LOCK_TOKEN|THOROUGH|TORTURE)=|^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
+
+// VariableOf gives KVSTORE_NODE_ID for node-id.
+func VariableOf(name string) string {
+	return VariablePrefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+}
+
+// Spells reports whether spelling is some way to write the name of a flag, or that of its option.
+func Spells(spelling, name string) bool {
+	spelling, name = Fold(spelling), Fold(name)
+	return spelling == name || otherNames[spelling] == name
+}
+
+// Unknown has a sentence for each variable that looks like a setting and is none. It quotes no value,
+// since that may be a secret.
+func Unknown() (doubts []string) {
+	all := environment()
+	for _, pair := range slices.Sorted(slices.Values(all)) {
+		variable, value, _ := strings.Cut(pair, "=")
+		rest, ours := strings.CutPrefix(strings.ToUpper(variable), VariablePrefix)
+		if !ours || value == "" || notForNodes.MatchString(pair) {
+			continue
+		}
+		i := slices.IndexFunc(Names, func(name string) bool { return Spells(rest, name) })
+		if i < 0 {
+			doubts = append(doubts, fmt.Sprintf("%s is no setting and is ignored; the names are those of 'kvctl serve --help'", variable))
+			continue
+		}
+		if right := VariableOf(Names[i]); Variable(strings.TrimPrefix(right, VariablePrefix)) != value {
+			doubts = append(doubts, fmt.Sprintf("%s is no setting and is ignored; use %s", variable, right))
+		}
+	}
+	return doubts
 }
