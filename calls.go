@@ -139,17 +139,31 @@ func ExpiresAt(t time.Time) PutOption {
 	return expiresOption(max(t.UnixMilli(), 1))
 }
 
-type sloppyOption uint8
+// These options of writes take no argument.
+const (
+	// IfAbsent lets a Put or a Delete take effect only if the key has no value. Otherwise the error is a
+	// ConflictError with the current Item, and nothing was written. Of all callers that try at the same
+	// time, through any nodes, one succeeds.
+	//
+	// A condition raises the level of its call to Strong.
+	IfAbsent absentOption = 1
 
-// Sloppy lets a Put or Delete count hints: for each owner that is down another member
-// keeps the write, durably, and counts towards the level in its place, until it has
-// handed the write over. So writes go on where fewer owners are up than the level needs.
-// Reads do not ask those members: what was written is not lost, but may not be seen at
-// any level before it was handed over.
-//
-// It needs a cluster that was formed with Options.SloppyQuorum; elsewhere it is
-// ErrInvalid. A causal write needs one live owner all the same, which coordinates it.
-const Sloppy sloppyOption = 1
+	// KeepTTL lets a Put or an Update change the value and leave its expiry as it is. A TTL beside it
+	// counts only if the key has no value. Such a Put reads the key first, as Update does.
+	KeepTTL keepTTLOption = 1
+
+	// Sloppy lets a Put or Delete count hints: for each owner that is down another member
+	// keeps the write, durably, and counts towards the level in its place, until it has
+	// handed the write over. So writes go on where fewer owners are up than the level needs.
+	// Reads do not ask those members: what was written is not lost, but may not be seen at
+	// any level before it was handed over.
+	//
+	// It needs a cluster that was formed with Options.SloppyQuorum; elsewhere it is
+	// ErrInvalid. A causal write needs one live owner all the same, which coordinates it.
+	Sloppy sloppyOption = 1
+)
+
+type sloppyOption uint8
 
 func (sloppyOption) putOption()    {}
 func (sloppyOption) deleteOption() {}

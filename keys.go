@@ -247,13 +247,6 @@ func (db *DB) changed(w coord.Write, it Item, fn func(Item) ([]byte, error)) (co
 
 type absentOption uint8
 
-// IfAbsent lets a Put or a Delete take effect only if the key has no value. Otherwise the error is a
-// ConflictError with the current Item, and nothing was written. Of all callers that try at the same
-// time, through any nodes, one succeeds.
-//
-// A condition raises the level of its call to Strong.
-const IfAbsent absentOption = 1
-
 func (absentOption) putOption()    {}
 func (absentOption) deleteOption() {}
 
@@ -272,10 +265,6 @@ func (unchangedOption) deleteOption() {}
 func IfUnchanged(v Version) WriteOption { return unchangedOption{v} }
 
 type keepTTLOption uint8
-
-// KeepTTL lets a Put or an Update change the value and leave its expiry as it is. A TTL beside it
-// counts only if the key has no value. Such a Put reads the key first, as Update does.
-const KeepTTL keepTTLOption = 1
 
 func (keepTTLOption) putOption() {}
 

@@ -10,11 +10,13 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// MaxBatch bounds the keys of one GetMany and the operations of one Batch: 4,096.
-const MaxBatch = replica.ManyKeys
-
-// MaxBatchBytes bounds the keys and values of one Batch together: 8 MiB.
-const MaxBatchBytes = replica.ManyBytes
+// Limits of the calls for several keys.
+const (
+	// MaxBatch bounds the keys of one GetMany and the operations of one Batch: 4,096.
+	MaxBatch = replica.ManyKeys
+	// MaxBatchBytes bounds the keys and values of one Batch together: 8 MiB.
+	MaxBatchBytes = replica.ManyBytes
+)
 
 // GetMany reads several keys at the level in opts, else Options.Read, with one
 // message to each owner that is asked. Items come in the order of keys; of a key

@@ -25,13 +25,15 @@ const (
 // A SyncPolicy says when a write is acknowledged: see lsm.SyncPolicy.
 type SyncPolicy = lsm.SyncPolicy
 
-// SyncAlways acknowledges a write when it is on disk (group commit). The
-// default.
-var SyncAlways = lsm.SyncAlways
-
-// SyncNever acknowledges a write when it is in the log's buffer and leaves the
-// rest to the operating system. See SyncEvery for what a node may lose with it.
-var SyncNever = lsm.SyncNever
+// These policies have no interval.
+var (
+	// SyncAlways acknowledges a write when it is on disk (group commit). The
+	// default.
+	SyncAlways = lsm.SyncAlways
+	// SyncNever acknowledges a write when it is in the log's buffer and leaves the
+	// rest to the operating system. See SyncEvery for what a node may lose with it.
+	SyncNever = lsm.SyncNever
+)
 
 // SyncEvery acknowledges a write when it is in the log's buffer and syncs the
 // log every d. With d of zero or less it is SyncAlways.
