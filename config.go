@@ -235,44 +235,13 @@ func (o *Options) valuesFromEnv() error {
 	if len(o.Seeds) == 0 && settings.Variable("SEEDS") != "" {
 		o.Seeds = settings.List(settings.Variable("SEEDS"))
 	}
-	return errors.Join(
-		settings.Fill(&o.NodeID, "NODE_ID", settings.Text),
-		settings.Fill(&o.Cluster, "CLUSTER", settings.Text),
-		settings.Fill(&o.Listen, "LISTEN", settings.Text),
-		settings.Fill(&o.Advertise, "ADVERTISE", settings.Text),
-		settings.Fill(&o.Zone, "ZONE", settings.Text),
-		settings.Fill(&o.DataCenter, "DATA_CENTER", settings.Text),
-		settings.Fill(&o.ColdDir, "COLD_DIR", settings.Text),
-		settings.Fill(&o.Expect, "EXPECT", settings.Int),
-		settings.Fill(&o.N, "REPLICAS", settings.Int),
-		settings.Fill(&o.Partitions, "PARTITIONS", settings.Int),
-		settings.Fill(&o.Weight, "WEIGHT", settings.Float),
-		settings.Fill(&o.Bootstrap, "BOOTSTRAP", settings.Bool),
-		settings.Fill(&o.Rejoin, "REJOIN", settings.Bool),
-		settings.Fill(&o.SloppyQuorum, "SLOPPY_QUORUM", settings.Bool),
-		settings.Fill(&o.Proxy, "PROXY", settings.Bool),
-		settings.Fill(&o.ColdBottom, "COLD_BOTTOM", settings.Bool),
-		settings.Fill(&o.Zstd, "ZSTD", settings.Bool),
-		settings.Fill(&o.MemoryBytes, "MEMORY_BYTES", settings.Size),
-		settings.Fill(&o.WatchBytes, "WATCH_BYTES", settings.Size),
-		settings.Fill(&o.HintBytes, "HINT_BYTES", settings.Size),
-		settings.Fill(&o.MoveBytesPerSecond, "MOVE_BYTES_PER_SECOND", settings.Size),
-		settings.Fill(&o.MaxKeyBytes, "MAX_KEY_BYTES", settings.Size),
-		settings.Fill(&o.MaxValueBytes, "MAX_VALUE_BYTES", settings.Size),
-		settings.Fill(&o.ColdAfter, "COLD_AFTER", settings.Duration),
-		settings.Fill(&o.MaxClockOffset, "MAX_CLOCK_OFFSET", settings.Duration),
-		settings.Fill(&o.MaxRequest, "MAX_REQUEST", settings.Duration),
-		settings.Fill(&o.GossipInterval, "GOSSIP_INTERVAL", settings.Duration),
-		settings.Fill(&o.SuspectAfter, "SUSPECT_AFTER", settings.Duration),
-		settings.Fill(&o.Sync, "SYNC", settings.Sync),
-		settings.Fill(&o.Owners, "OWNERS", settings.Int),
-		settings.Fill(&o.Persistent, "PERSISTENT", settings.Bool),
-		settings.Fill(&o.ReplaceAfter, "REPLACE_AFTER", settings.Duration),
-		settings.Fill(&o.StopWithin, "STOP_WITHIN", settings.Duration),
-		settings.Fill(&o.Read, "READ", ParseConsistency),
-		settings.Fill(&o.Write, "WRITE", ParseConsistency),
-		settings.Fill(&o.Conflicts, "CONFLICTS", settings.OneOf(LastWriterWins, KeepSiblings)),
-	)
+	var failed []error
+	for _, r := range o.table() {
+		if r.fromEnv != nil {
+			failed = append(failed, r.fromEnv())
+		}
+	}
+	return errors.Join(failed...)
 }
 
 func (o *Options) secretsFromEnv() error {

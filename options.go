@@ -357,24 +357,77 @@ func setDefault[T comparable](v *T, d T) {
 func (o Options) String() string {
 	e := o.withDefaults("-")
 	var b strings.Builder
-	for _, l := range []struct {
-		name  string
-		value any
-	}{
-		{"NodeID", e.NodeID}, {"Cluster", e.Cluster}, {"Listen", e.Listen}, {"Advertise", e.Advertise},
-		{"Zone", e.Zone}, {"DataCenter", e.DataCenter}, {"Seeds", e.Seeds}, {"Expect", e.Expect}, {"Bootstrap", e.Bootstrap}, {"Rejoin", e.Rejoin},
-		{"Owners", e.Owners}, {"Persistent", e.Persistent}, {"ReplaceAfter", e.ReplaceAfter}, {"StopWithin", e.StopWithin},
-		{"Archive", e.Archive != nil}, {"RestoreFrom", e.RestoreFrom != nil},
-		{"N", e.N}, {"SloppyQuorum", e.SloppyQuorum}, {"Read", e.Read}, {"Write", e.Write}, {"Conflicts", e.Conflicts}, {"Partitions", e.Partitions}, {"Weight", e.Weight}, {"Proxy", e.Proxy},
-		{"Sync", e.Sync}, {"MemoryBytes", e.MemoryBytes}, {"HintBytes", e.HintBytes}, {"WatchBytes", e.WatchBytes}, {"MoveBytesPerSecond", e.MoveBytesPerSecond}, {"ColdDir", e.ColdDir}, {"ColdAfter", e.ColdAfter}, {"ColdBottom", e.ColdBottom}, {"Zstd", e.Zstd}, {"MaxKeyBytes", e.MaxKeyBytes}, {"MaxValueBytes", e.MaxValueBytes},
-		{"MaxClockOffset", e.MaxClockOffset}, {"MaxRequest", e.MaxRequest}, {"GossipInterval", e.GossipInterval},
-		{"SuspectAfter", e.SuspectAfter}, {"ClusterKey", len(e.ClusterKey) > 0}, {"TLS", e.TLS != nil},
-		{"ClientToken", e.ClientToken != ""}, {"AdminToken", e.AdminToken != ""}, {"ClientCAs", e.ClientCAs != nil},
-		{"SecondClientToken", e.SecondClientToken != ""}, {"SecondAdminToken", e.SecondAdminToken != ""}, {"Grants", len(e.Grants)}, {"Seed", e.Seed},
-	} {
-		fmt.Fprintf(&b, "%-15s %v\n", l.name, l.value)
+	for _, r := range e.table() {
+		fmt.Fprintf(&b, "%-15s %v\n", r.name, r.value)
 	}
 	return b.String()
+}
+
+// A row is an option, as String and FromEnv know it.
+type row struct {
+	name  string
+	value any // of a secret, only whether it is set
+	// fromEnv fills the option from its variable. It is nil if there is none, or FromEnv has more to do for it.
+	fromEnv func() error
+}
+
+// plainRow is that of an option which is printed as it is, and parsed from one variable.
+func plainRow[T any](name string, field *T, variable string, parse func(string) (T, error)) row {
+	return row{name, *field, func() error { return settings.Fill(field, variable, parse) }}
+}
+
+// table lists the options in the order of String.
+func (o *Options) table() []row {
+	return []row{
+		plainRow("NodeID", &o.NodeID, "NODE_ID", settings.Text),
+		plainRow("Cluster", &o.Cluster, "CLUSTER", settings.Text),
+		plainRow("Listen", &o.Listen, "LISTEN", settings.Text),
+		plainRow("Advertise", &o.Advertise, "ADVERTISE", settings.Text),
+		plainRow("Zone", &o.Zone, "ZONE", settings.Text),
+		plainRow("DataCenter", &o.DataCenter, "DATA_CENTER", settings.Text),
+		{name: "Seeds", value: o.Seeds},
+		plainRow("Expect", &o.Expect, "EXPECT", settings.Int),
+		plainRow("Bootstrap", &o.Bootstrap, "BOOTSTRAP", settings.Bool),
+		plainRow("Rejoin", &o.Rejoin, "REJOIN", settings.Bool),
+		plainRow("Owners", &o.Owners, "OWNERS", settings.Int),
+		plainRow("Persistent", &o.Persistent, "PERSISTENT", settings.Bool),
+		plainRow("ReplaceAfter", &o.ReplaceAfter, "REPLACE_AFTER", settings.Duration),
+		plainRow("StopWithin", &o.StopWithin, "STOP_WITHIN", settings.Duration),
+		{name: "Archive", value: o.Archive != nil},
+		{name: "RestoreFrom", value: o.RestoreFrom != nil},
+		plainRow("N", &o.N, "REPLICAS", settings.Int),
+		plainRow("SloppyQuorum", &o.SloppyQuorum, "SLOPPY_QUORUM", settings.Bool),
+		plainRow("Read", &o.Read, "READ", ParseConsistency),
+		plainRow("Write", &o.Write, "WRITE", ParseConsistency),
+		plainRow("Conflicts", &o.Conflicts, "CONFLICTS", settings.OneOf(LastWriterWins, KeepSiblings)),
+		plainRow("Partitions", &o.Partitions, "PARTITIONS", settings.Int),
+		plainRow("Weight", &o.Weight, "WEIGHT", settings.Float),
+		plainRow("Proxy", &o.Proxy, "PROXY", settings.Bool),
+		plainRow("Sync", &o.Sync, "SYNC", settings.Sync),
+		plainRow("MemoryBytes", &o.MemoryBytes, "MEMORY_BYTES", settings.Size),
+		plainRow("HintBytes", &o.HintBytes, "HINT_BYTES", settings.Size),
+		plainRow("WatchBytes", &o.WatchBytes, "WATCH_BYTES", settings.Size),
+		plainRow("MoveBytesPerSecond", &o.MoveBytesPerSecond, "MOVE_BYTES_PER_SECOND", settings.Size),
+		plainRow("ColdDir", &o.ColdDir, "COLD_DIR", settings.Text),
+		plainRow("ColdAfter", &o.ColdAfter, "COLD_AFTER", settings.Duration),
+		plainRow("ColdBottom", &o.ColdBottom, "COLD_BOTTOM", settings.Bool),
+		plainRow("Zstd", &o.Zstd, "ZSTD", settings.Bool),
+		plainRow("MaxKeyBytes", &o.MaxKeyBytes, "MAX_KEY_BYTES", settings.Size),
+		plainRow("MaxValueBytes", &o.MaxValueBytes, "MAX_VALUE_BYTES", settings.Size),
+		plainRow("MaxClockOffset", &o.MaxClockOffset, "MAX_CLOCK_OFFSET", settings.Duration),
+		plainRow("MaxRequest", &o.MaxRequest, "MAX_REQUEST", settings.Duration),
+		plainRow("GossipInterval", &o.GossipInterval, "GOSSIP_INTERVAL", settings.Duration),
+		plainRow("SuspectAfter", &o.SuspectAfter, "SUSPECT_AFTER", settings.Duration),
+		{name: "ClusterKey", value: len(o.ClusterKey) > 0},
+		{name: "TLS", value: o.TLS != nil},
+		{name: "ClientToken", value: o.ClientToken != ""},
+		{name: "AdminToken", value: o.AdminToken != ""},
+		{name: "ClientCAs", value: o.ClientCAs != nil},
+		{name: "SecondClientToken", value: o.SecondClientToken != ""},
+		{name: "SecondAdminToken", value: o.SecondAdminToken != ""},
+		{name: "Grants", value: len(o.Grants)},
+		{name: "Seed", value: o.Seed},
+	}
 }
 
 // ownMemory is the file system of a node without a directory. Nobody else can reach it.
