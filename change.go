@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/older"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/inspect"
@@ -165,10 +164,6 @@ func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r R
 // Most members, and most of those with data, must be up. All must be known to run a version later than 0.2.0, or else the error is ErrNotReady
 // and names the others. No data is rewritten, and calls go on meanwhile.
 func (db *DB) Upgrade(ctx context.Context) error { return db.background(ctx, db.move.Upgrade) }
-
-func init() {
-	older.BeforeFormat3 = func(options any) { options.(*Options).beforeFormat3 = true }
-}
 
 // A Plan tells what a Change would do.
 type Plan struct {

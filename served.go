@@ -14,14 +14,11 @@ import (
 	"time"
 
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/wire"
-	"example.com/kvstore/replica"
 )
 
 // served is a DB as the serve.Node of its clients: it makes calls of their requests.
@@ -319,66 +316,4 @@ func jsonReply(value any, err error) (p wire.Reply) {
 		p.Err = sentError(err)
 	}
 	return p
-}
-
-// bridged is a DB as package bridge gives it to contrib/resp.
-type bridged struct{ db *DB }
-
-var _ bridge.Node[Item, Consistency] = bridged{}
-
-func init() {
-	archive.ItemOf = func(r *replica.KeyRecord, at time.Time) (any, error) {
-		rec := r.Record
-		rec.Value = bytes.Clone(rec.Value)
-		return LastWriterWins.item(string(r.Key), rec, func() time.Time { return at })
-	}
-	bridge.Wrap = inside
-	access.Of = bridge.JudgeOf
-	cluster.ViewOf = func(db any) *cluster.View { return bridged{db.(*DB)}.View() }
-}
-
-// inside is bridge.Wrap.
-func inside(value any) any {
-	switch v := value.(type) {
-	case interface{ bridged() bridged }: // a DB, or a type that embeds one
-		return v.bridged()
-	case *Counter:
-		return &v.at.by
-	case *Set:
-		return &v.at.by
-	case *Map:
-		return &v.at.by
-	}
-	return nil
-}
-
-func (db *DB) bridged() bridged { return bridged{db} }
-
-func (b bridged) Judge() *access.Judge { return b.db.access }
-
-func (b bridged) View() *cluster.View { return b.db.cluster.View() }
-
-func (b bridged) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
-	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, fn)
-	return err
-}
-
-func (b bridged) ReadBase(ctx context.Context, key string, level Consistency) (Item, error) {
-	db := b.db
-	if err := db.checkKey(key); err != nil {
-		return Item{Key: key}, err
-	}
-	if err := db.enter(ctx); err != nil {
-		return Item{Key: key}, err
-	}
-	defer db.life.Calls.Leave()
-	base, err := db.coord.ReadBase(ctx, key, &coord.Options{Level: coord.Level(cmp.Or(level, db.opts.Write))})
-	if err != nil {
-		return Item{Key: key}, db.outward(err)
-	}
-	return db.item(key, base)
-}
-
-func (b bridged) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
-	return b.db.mutateAndGet(ctx, coord.Write{Key: key, Mutation: &m, StrictType: true}, level)
 }

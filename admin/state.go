@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/web/metrics"
 	"example.com/kvstore/internal/wording"
 )
@@ -67,7 +68,7 @@ func (h *handler) readState(ctx context.Context) (*state, error) {
 	members := membersOf(&status, h.loads.peek(2*h.pace()+loadsLast))
 	return &state{
 		Time: now.UnixMilli(), Pace: h.pace().Milliseconds(), Verdict: judge(&status, members, samples, now),
-		Status: status, Members: members, Metrics: samples, Latencies: m.Latencies, Events: eventsOf(h.db.RecentLog()),
+		Status: status, Members: members, Metrics: samples, Latencies: m.Latencies, Events: eventsOf(bridge.MemberOf(h.db).RecentLog()),
 		ShowsKeys: h.keyGuard != nil, Module: h.opts.ConsoleModule,
 	}, nil
 }

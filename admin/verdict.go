@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/internal/bridge"
 )
 
 // A tone is how much something matters.
@@ -58,7 +58,7 @@ func allIsWell(s *kvstore.Status, members []member) finding {
 
 // judgeQuorums tells of members that are away, and of what that means for calls.
 func judgeQuorums(s *kvstore.Status, members []member) []finding {
-	advice := sentence(wording.AdviceBeyondFields(s)) // The rest has findings of its own.
+	advice := sentence(bridge.AdviceBeyondFields(s)) // The rest has findings of its own.
 	if !s.Ready {
 		return []finding{{bad, s.NodeID + " is not ready, and takes no calls.", cmp.Or(advice, "Its recent events tell what it waits for.")}}
 	}

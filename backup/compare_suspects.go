@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )
@@ -63,8 +64,8 @@ func (c *comparer) confirm(ctx context.Context) error {
 				return err
 			}
 		}
-		it, err := archive.ItemOf(r, run.Now())
-		archived[string(r.Key)] = it.(kvstore.Item)
+		it, err := bridge.ItemOf[kvstore.Item](r, run.Now())
+		archived[string(r.Key)] = it
 		return err
 	})
 	for err == nil && len(suspects) > 0 {

@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -68,8 +69,8 @@ func (s *Snapshot) items(ctx context.Context, lo, hi uint64, matches func(key []
 				if !matches(r.Key) {
 					return nil
 				}
-				it, err := archive.ItemOf(r, at)
-				if err == nil && !yield(it.(kvstore.Item), nil) {
+				it, err := bridge.ItemOf[kvstore.Item](r, at)
+				if err == nil && !yield(it, nil) {
 					return errEnough
 				}
 				return err

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	judging "example.com/kvstore/internal/base/access"
@@ -234,7 +235,7 @@ func TestAChangeEndsWhatItRevokesAndNothingElse(t *testing.T) {
 		require.ErrorIs(t, errOf(old.Get(ctx, "cart/2")), client.ErrDenied)
 		require.ErrorIs(t, errOf(db.Get(ctx, "cart/1")), kvstore.ErrNotFound)
 		require.NoError(t, as("ops-token").AbortChange(ctx))
-		require.Empty(t, judgedIn(db.RecentLog()), "the console shows these lines to all")
+		require.Empty(t, judgedIn(bridge.MemberOf(db).RecentLog()), "the console shows these lines to all")
 	})
 	for _, line := range []string{
 		`the grants are set" grants="[shop ops]"`,

@@ -22,7 +22,6 @@ import (
 	"example.com/kvstore/contrib/resp"
 	"example.com/kvstore/gateway"
 	"example.com/kvstore/internal/base/outlet"
-	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/web"
 	"example.com/kvstore/lsm/vfs"
@@ -174,7 +173,7 @@ func (s *server) openNode(addr string) (err error) {
 		l.Close()
 	}
 	o := s.config.node
-	settings.GiveDoubts(&o, &s.config.lasting)
+	bridge.OptionsOf(&o).GiveDoubts(&s.config.lasting)
 	o.Grants = s.config.grants.grants
 	if o.Listen = addr; !s.config.expectGiven {
 		o.Expect = expected(&o)

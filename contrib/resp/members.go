@@ -119,7 +119,7 @@ func (m *members) rest(v *bridge.View) time.Duration {
 
 // epoch is the node's, or 0 while it is no member.
 func (m *members) epoch(ctx context.Context) uint64 {
-	_, epoch, _ := m.db.Intent(ctx)
+	_, epoch, _ := bridge.MemberOf(m.db).Intent(ctx)
 	return epoch
 }
 
@@ -173,7 +173,7 @@ func (m *members) survey(ctx context.Context) *layout {
 	defer m.began.Store(nil)
 	var asking sync.WaitGroup
 	asking.Go(func() {
-		if addrs, err := m.db.Services(ctx, service); err == nil {
+		if addrs, err := bridge.MemberOf(m.db).Services(ctx, service); err == nil {
 			m.addrs = addrs
 		}
 	})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/kvtest"
 )
 
@@ -18,9 +19,9 @@ func TestEpochsCostNoSurveys(t *testing.T) {
 		s := serve(make(pipes), db, Options{})
 		defer s.Close()
 		for i := range 20 {
-			_, epoch, err := db.Intent(ctx)
+			_, epoch, err := bridge.MemberOf(db).Intent(ctx)
 			require.NoError(c.T, err)
-			_, err = db.SwapIntent(ctx, epoch, fmt.Append(nil, i))
+			_, err = bridge.MemberOf(db).SwapIntent(ctx, epoch, fmt.Append(nil, i))
 			require.NoError(c.T, err)
 			time.Sleep(100 * time.Millisecond)
 		}

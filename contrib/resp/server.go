@@ -102,7 +102,7 @@ func serve(listener net.Listener, db *kvstore.DB, o Options) *Server {
 	s.members.level = cmp.Or(o.Read, db.Settings().Read)
 	s.members.turn, s.members.wanted = make(chan struct{}, 1), make(chan struct{}, 1)
 	s.members.latest.Store(&layout{replaced: make(chan struct{})})
-	db.Announce(service, s.members.addr)
+	bridge.MemberOf(db).Announce(service, s.members.addr)
 	changed := s.judge.Changed()
 	s.background.Go(func() { s.expelRevoked(changed) })
 	s.serving.Go(s.accept)
@@ -118,7 +118,7 @@ func (s *Server) Addr() string { return s.listener.Addr().String() }
 func (s *Server) Close() (err error) {
 	s.closeOnce.Do(func() {
 		s.closing.Store(true)
-		s.db.Announce(service, "")
+		bridge.MemberOf(s.db).Announce(service, "")
 		err = s.listener.Close()
 		for _, c := range s.connections() {
 			_ = c.socket.SetReadDeadline(time.Now())

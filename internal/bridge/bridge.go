@@ -31,8 +31,8 @@ type Node[Item, Level any] interface {
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (Item, error)
 }
 
-// Wrap gives the inside of a value of the root package, such as the Node of a *kvstore.DB, and nil for
-// any other. The root package sets it. The functions of this package say which values it takes.
+// Wrap gives what only the root package can make of a value, such as the Node of a *kvstore.DB, or else
+// nil. The root package sets it. Call it through the functions of this package, which know the types.
 var Wrap func(value any) any
 
 // NodeOf gives the Node of a *kvstore.DB.

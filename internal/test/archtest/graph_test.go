@@ -72,7 +72,7 @@ var graph = map[string]edges{
 	// Between nodes.
 	"internal/base/group":     {imports: []string{"ring"}, modules: []string{xxhash}},
 	"internal/base/names":     {},
-	"internal/base/older":     {},
+	"internal/base/older":     {imports: []string{"internal/bridge"}},
 	"internal/base/outlet":    {},
 	"internal/secret":         {},
 	"internal/wording":        {},
@@ -104,7 +104,7 @@ var graph = map[string]edges{
 	"internal/coord/keylock":   {imports: part()},
 	"internal/paxos":           {imports: []string{"internal/base/prefetch", "internal/base/defences", "internal/base/worst", "replica", "ring", "vclock"}, modules: []string{xxhash}},
 	"internal/strong":          {imports: []string{"internal/coord"}},
-	"internal/bridge":          {imports: part("internal/base/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
+	"internal/bridge":          {imports: part("internal/base/settings", "internal/base/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
 	"internal/inspect":         {imports: part("internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: wholeNodes},
 	"internal/inspect/limits":  {imports: part("lsm", "lsm/vfs")},
@@ -119,13 +119,13 @@ var graph = map[string]edges{
 	"internal/serve":           {imports: part("internal/base/access", "internal/coord/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
-	".": {imports: part("internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/older", "internal/base/outlet", "internal/coord/owner",
+	".": {imports: part("internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
 		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport"), tests: []string{"internal/test/launch"}},
 
 	// Above the root.
-	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/test/sim", "kvtest", "lsm/vfs"}},
+	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
 	"admin":        {imports: []string{".", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/test/sim", "kvtest"}},
-	"backup":       {imports: part(".", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
+	"backup":       {imports: part(".", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/test/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
 	"lock":         {imports: []string{".", "client", "internal/coord", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},

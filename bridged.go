@@ -1,0 +1,95 @@
+package kvstore
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/replica"
+)
+
+// This file has all that other packages reach through package bridge.
+
+func init() {
+	bridge.Wrap = inside
+	access.Of = bridge.JudgeOf
+	cluster.ViewOf = func(db any) *cluster.View { return bridged{db.(*DB)}.View() }
+}
+
+// inside is bridge.Wrap.
+func inside(value any) any {
+	switch v := value.(type) {
+	case interface{ bridged() bridged }: // a DB, or a type that embeds one
+		return v.bridged()
+	case *Options:
+		return bridgedOptions{v}
+	case *Status:
+		return v.adviceBeyondFields
+	case *replica.KeyRecord:
+		return func(at time.Time) (Item, error) {
+			rec := v.Record
+			rec.Value = bytes.Clone(rec.Value)
+			return LastWriterWins.item(string(v.Key), rec, func() time.Time { return at })
+		}
+	case *Counter:
+		return &v.at.by
+	case *Set:
+		return &v.at.by
+	case *Map:
+		return &v.at.by
+	}
+	return nil
+}
+
+type bridgedOptions struct{ o *Options }
+
+var _ bridge.Options = bridgedOptions{}
+
+func (b bridgedOptions) GiveDoubts(d *settings.Doubts) { b.o.doubts = d }
+
+func (b bridgedOptions) BeforeFormat3() { b.o.beforeFormat3 = true }
+
+// bridged is a DB as package bridge gives it.
+type bridged struct{ db *DB }
+
+var _ bridge.Node[Item, Consistency] = bridged{}
+
+func (db *DB) bridged() bridged { return bridged{db} }
+
+func (b bridged) Member() bridge.Member { return b.db }
+
+func (b bridged) Judge() *access.Judge { return b.db.access }
+
+func (b bridged) View() *cluster.View { return b.db.cluster.View() }
+
+func (b bridged) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
+	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, fn)
+	return err
+}
+
+func (b bridged) ReadBase(ctx context.Context, key string, level Consistency) (Item, error) {
+	db := b.db
+	if err := db.checkKey(key); err != nil {
+		return Item{Key: key}, err
+	}
+	if err := db.enter(ctx); err != nil {
+		return Item{Key: key}, err
+	}
+	defer db.life.Calls.Leave()
+	base, err := db.coord.ReadBase(ctx, key, &coord.Options{Level: coord.Level(cmp.Or(level, db.opts.Write))})
+	if err != nil {
+		return Item{Key: key}, db.outward(err)
+	}
+	return db.item(key, base)
+}
+
+func (b bridged) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
+	return b.db.mutateAndGet(ctx, coord.Write{Key: key, Mutation: &m, StrictType: true}, level)
+}
