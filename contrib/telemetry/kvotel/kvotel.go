@@ -66,15 +66,7 @@ type store struct {
 	inner  kvstore.Store
 }
 
-// Get has a short way of its own, since a read from memory is so fast that even a defer shows.
 func (s *store) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
-	if s.tracer.skips(ctx) {
-		return s.inner.Get(ctx, key, opts...)
-	}
-	return s.getInSpan(ctx, key, opts)
-}
-
-func (s *store) getInSpan(ctx context.Context, key string, opts []kvstore.GetOption) (it kvstore.Item, err error) {
 	ctx, span := s.tracer.start(ctx, opGet, key)
 	defer end(span, &err)
 	return s.inner.Get(ctx, key, opts...)

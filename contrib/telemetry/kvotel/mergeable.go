@@ -74,3 +74,12 @@ type mutateGetterStore struct {
 	*store
 	mutateGetter
 }
+
+// Get takes a short way while there is no provider. A node that is alone reads so fast that each further
+// call shows, since it copies the item.
+func (s *mutateGetterStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
+	if s.store.tracer.skips(ctx) {
+		return s.getter.Get(ctx, key, opts...)
+	}
+	return s.store.Get(ctx, key, opts...)
+}
