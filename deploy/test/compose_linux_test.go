@@ -87,7 +87,7 @@ func (p *project) follow(block string) (text string) {
 		case words[0] != "docker":
 			text = shell(p.t, p.dir, line)
 		case strings.HasPrefix(line, "docker build -f deploy/Dockerfile -t "):
-			p.image, p.tag = buildImage(p.t), words[5]
+			p.image, p.tag = buildImage(p.t, kvctlDockerfile), words[5]
 		case strings.HasPrefix(line, "docker compose exec "):
 			text = succeed(p.t, p.running[words[3]].exec(words[4:]...), patience)
 		case strings.HasPrefix(line, "docker compose up --wait --force-recreate "):

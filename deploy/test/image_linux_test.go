@@ -10,30 +10,35 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
-// An image is what the Dockerfile makes.
+// An image is what a Dockerfile makes.
 type image struct {
 	root, user           string
 	env, entrypoint, cmd []string
+	// crashAfter makes it a bad version, whose process dies so long after each start. 0 is never.
+	crashAfter time.Duration
 }
 
-var built struct {
+const kvctlDockerfile, shopDockerfile = "deploy/Dockerfile", "examples/shop/Dockerfile"
+
+var built = struct {
 	sync.Mutex
-	image *image
-}
+	images map[string]*image
+}{images: map[string]*image{}}
 
-// buildImage follows the Dockerfile, once for all tests. The Go of this machine stands for the first stage.
-func buildImage(t *testing.T) *image {
+// buildImage follows a Dockerfile, once for all tests. The Go of this machine stands for the first stage.
+func buildImage(t *testing.T, dockerfile string) *image {
 	built.Lock()
 	defer built.Unlock()
-	if built.image != nil {
-		return built.image
+	if m := built.images[dockerfile]; m != nil {
+		return m
 	}
 	clone, workdir, m := newClone(t), "", &image{root: newDir(t)}
-	for line := range strings.Lines(read(t, clone, "deploy/Dockerfile")) {
+	for line := range strings.Lines(read(t, clone, dockerfile)) {
 		instruction, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
 		words := strings.Fields(rest)
 		switch instruction {
@@ -68,7 +73,7 @@ func buildImage(t *testing.T) *image {
 			t.Fatalf("the test does not know %s", instruction)
 		}
 	}
-	built.image = m
+	built.images[dockerfile] = m
 	return m
 }
 
@@ -105,6 +110,9 @@ func (m *image) run(t *testing.T, name string, h host, user string, env, args []
 		args = m.cmd
 	}
 	c.process = start(t, name, c.exec(slices.Concat(m.entrypoint, args)...))
+	if m.crashAfter > 0 {
+		time.AfterFunc(m.crashAfter, c.kill)
+	}
 	return c
 }
 
@@ -122,7 +130,7 @@ func (c *container) exec(args ...string) *exec.Cmd { return c.command(c.root, c.
 
 func TestImage(t *testing.T) {
 	t.Parallel()
-	m := buildImage(t)
+	m := buildImage(t, kvctlDockerfile)
 	program, err := elf.Open(m.root + "/usr/local/bin/kvctl")
 	require.NoError(t, err)
 	defer program.Close()

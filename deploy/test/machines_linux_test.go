@@ -55,7 +55,7 @@ func TestMachines(t *testing.T) {
 		all[name] = newMachine(t, n, 2+i, machines, name+".example.com")
 	}
 	// The Go tool finds this up to date, so that kvctl is not built twice.
-	must(t, "install", "-D", buildImage(t).root+"/usr/local/bin/kvctl", clone+"/bin/kvctl")
+	must(t, "install", "-D", buildImage(t, kvctlDockerfile).root+"/usr/local/bin/kvctl", clone+"/bin/kvctl")
 	write(t, clone+"/service/main.go", blocks(page, "go")[0], 0o644)
 	shell(t, repository+"/cmd/kvctl", "CGO_ENABLED=0 go build -o "+clone+"/bin/myservice "+clone+"/service/main.go")
 	write(t, clone+"/stand-ins/ssh", ssh, 0o755)

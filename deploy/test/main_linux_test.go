@@ -26,6 +26,9 @@ const (
 
 var repository, _ = filepath.Abs("../..")
 
+// torture is read before furnish clears the variables.
+var torture = os.Getenv("KVSTORE_TORTURE") != ""
+
 func TestMain(m *testing.M) {
 	var err error
 	switch os.Getenv("KVSTORE_DEPLOY") {
@@ -89,7 +92,7 @@ func newClone(t *testing.T) string {
 	dir := newDir(t)
 	must(t, "cp", "-R", repository+"/deploy", dir)
 	must(t, "rm", "-rf", dir+"/deploy/secrets")
-	must(t, "ln", "-s", repository+"/cmd", repository+"/contrib", dir)
+	must(t, "ln", "-s", repository+"/cmd", repository+"/contrib", repository+"/examples", dir)
 	return dir
 }
 

@@ -30,6 +30,9 @@ func newNetwork(t *testing.T) *network {
 	return n
 }
 
+// gateway is the address of the test itself.
+func (n *network) gateway() string { return fmt.Sprintf("10.0.%d.1", n.number) }
+
 // A host is a network namespace with an address.
 type host struct{ namespace, addr string }
 

@@ -1,0 +1,162 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A cluster is one test's part of Kubernetes: a namespace whose pods run on machines of their own. So tests share
+// a control plane and do not meet. The cluster adds what that lacks: kubelets, volumes, and the network of services.
+type cluster struct {
+	*controlPlane
+	t         *testing.T
+	clone     string
+	namespace string
+	machines  []string
+	network   *network
+	images    map[string]*image
+	services  services
+	running   sync.WaitGroup
+
+	mu      sync.Mutex
+	pods    map[string]*pod   // by UID, from their binding until the API server forgets them
+	started int               // how many pods there have been
+	secrets map[string]secret // by name
+	claims  map[string]string // the directory of each claim, by name
+	// mishaps are the ends of containers that did not go as the platform had asked.
+	mishaps []string
+}
+
+func newCluster(t *testing.T, c *controlPlane, machines int, images map[string]*image) *cluster {
+	k := &cluster{controlPlane: c, t: t, clone: newClone(t), network: newNetwork(t), images: images,
+		pods: map[string]*pod{}, secrets: map[string]secret{}, claims: map[string]string{}}
+	k.namespace = fmt.Sprint("test", k.network.number)
+	t.Cleanup(k.running.Wait)
+	write(t, k.clone+"/kubeconfig", c.kubeconfig(k.namespace), 0o600)
+	k.ask("POST", "/api/v1/namespaces", document{"metadata": document{
+		"name":        k.namespace,
+		"labels":      document{"pod-security.kubernetes.io/warn": "restricted"},
+		"annotations": document{"scheduler.alpha.kubernetes.io/node-selector": k.ownMachines()},
+	}})
+	for i := range machines {
+		k.register(fmt.Sprint(k.namespace, "-machine", i))
+	}
+	await(t, func() error { return c.call(t.Context(), "GET", k.path("serviceaccounts/default"), nil) })
+	k.background(k.renewLeases)
+	k.background(k.serveNames)
+	k.background(func() error { return watch(t.Context(), c, k.path("secrets"), k.noteSecret) })
+	k.background(func() error { return watch(t.Context(), c, k.path("persistentvolumeclaims"), k.provision) })
+	k.background(func() error { return watch(t.Context(), c, k.path("pods"), k.notePod) })
+	k.background(func() error {
+		return watch(t.Context(), c, "/apis/discovery.k8s.io/v1/namespaces/"+k.namespace+"/endpointslices", k.services.note)
+	})
+	return k
+}
+
+// ownMachines selects the machines of this cluster.
+func (k *cluster) ownMachines() string { return "test=" + k.namespace }
+
+func (k *cluster) path(rest string) string { return "/api/v1/namespaces/" + k.namespace + "/" + rest }
+
+// background runs a part of the platform, which may fail only because the test has ended.
+func (k *cluster) background(part func() error) {
+	k.running.Go(func() { k.expect(part()) })
+}
+
+func (k *cluster) expect(err error) {
+	if err != nil && k.t.Context().Err() == nil {
+		k.t.Error(err)
+	}
+}
+
+// ask sends a request that must succeed. Any goroutine may call it.
+func (k *cluster) ask(method, path string, body document) {
+	k.expect(k.call(k.t.Context(), method, path, body))
+}
+
+func (k *cluster) log(format string, a ...any) {
+	k.t.Helper()
+	k.t.Log(time.Now().Format("15:04:05.0"), fmt.Sprintf(format, a...))
+}
+
+// follow runs a block of commands, and gives the output of the last. Only 'kubectl exec' is not the real one, since
+// the API server would pass it on to a kubelet.
+func (k *cluster) follow(block string) (text string) {
+	k.t.Helper()
+	for line := range strings.Lines(block) {
+		k.log("$ %s", strings.TrimSpace(line))
+		if words := strings.Fields(line); strings.HasPrefix(line, "kubectl exec ") && words[3] == "--" {
+			text = succeed(k.t, k.container(words[2]).exec(words[4:]...), patience)
+			continue
+		}
+		line = strings.ReplaceAll(line, "kubectl apply", "kubectl apply --validate=strict --warnings-as-errors")
+		line = strings.ReplaceAll(line, ".default.svc", "."+k.namespace+".svc")
+		cmd := exec.Command("sh", "-c", line)
+		cmd.Dir = k.clone
+		cmd.Env = append(os.Environ(), "KUBECONFIG="+k.clone+"/kubeconfig", "HOME="+k.dir)
+		text = succeed(k.t, cmd, 2*patience)
+	}
+	return text
+}
+
+// pod gives the one of this name that the kubelets run.
+func (k *cluster) pod(name string) *pod {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, p := range k.pods {
+		if p.Metadata.Name == name {
+			return p
+		}
+	}
+	require.FailNow(k.t, "there is no pod "+name)
+	return nil
+}
+
+func (k *cluster) container(name string) *container { return k.pod(name).current().container }
+
+// count gives how many pods the kubelets have, and how many of them are in some state.
+func (k *cluster) count(is func(podState) bool) (such, all int) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, p := range k.pods {
+		if is(p.current()) {
+			such++
+		}
+	}
+	return such, len(k.pods)
+}
+
+// awaitPods waits until there are exactly so many, all of them ready and none deleted.
+func (k *cluster) awaitPods(want int) {
+	k.t.Helper()
+	await(k.t, func() error {
+		ready, all := k.count(func(s podState) bool { return s.ready && !s.deleted })
+		if ready != want || all != want {
+			return fmt.Errorf("%d of %d pods are ready, not %d", ready, all, want)
+		}
+		return nil
+	})
+}
+
+func (k *cluster) noteMishap(mishap string) {
+	k.log("%s", mishap)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.mishaps = append(k.mishaps, mishap)
+}
+
+// takeMishaps gives those since the last call.
+func (k *cluster) takeMishaps() []string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	mishaps := k.mishaps
+	k.mishaps = nil
+	return mishaps
+}
