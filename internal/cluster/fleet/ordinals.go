@@ -29,7 +29,8 @@ func displaces(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
 		inZone[zone(j)]++
 	}
 	higher := slices.DeleteFunc(slices.Clone(owners), func(j int) bool {
-		return compareOrdinals(e, j, i) < 0 || zone(j) != zone(i) && inZone[zone(j)] <= inZone[zone(i)]
+		spreadsLess := zone(j) != zone(i) && inZone[zone(j)] <= inZone[zone(i)]
+		return compareOrdinals(e, j, i) < 0 || spreadsLess
 	})
 	if len(higher) == 0 || slices.Contains(owners, i) {
 		return 0, false

@@ -48,7 +48,8 @@ func (s *steering) chooseOwners(centre []int) {
 	}
 	if s.policy.Persistent && s.isCalm(centre) {
 		chosen = towardsLowOrdinals(s.Epoch, chosen, slices.DeleteFunc(slices.Clone(centre), func(i int) bool {
-			return claims[i] > demoted || s.next[i].Leaving || !s.owns(i) && s.members[i].Uptime < steadyAfter
+			youngStandby := !s.owns(i) && s.members[i].Uptime < steadyAfter
+			return claims[i] > demoted || s.next[i].Leaving || youngStandby
 		}))
 	}
 	for _, i := range centre {
@@ -126,7 +127,10 @@ func (s *steering) claimOfOwner(i int) claim {
 		s.waiting = why
 	}
 	// A persistent owner hands over only if the turn will not come in time.
-	blocksTurn := func(j int) bool { return j != i && (s.waitsToStop(j) || s.owns(j) && s.missed(j, hurriedAfter)) }
+	blocksTurn := func(j int) bool {
+		missingOwner := s.owns(j) && s.missed(j, hurriedAfter)
+		return j != i && (s.waitsToStop(j) || missingOwner)
+	}
 	switch {
 	case s.tookDiskAlong(i), s.waitsToStop(i) && s.anyMember(blocksTurn), m.Answered && m.Weight == 0:
 		return going

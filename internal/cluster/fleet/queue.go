@@ -42,7 +42,8 @@ func (q *Queue) BeginsAgain(now time.Time, e *topology.Epoch, grace time.Duratio
 	}
 	queued := false
 	for i := range e.Members {
-		queued = queued || handsOver(e, i) && e.Standing(i).Goal.Weight == 0 && e.Move.To.Nodes()[i].Weight > 0
+		awaitsNextMove := handsOver(e, i) && e.Standing(i).Goal.Weight == 0 && e.Move.To.Nodes()[i].Weight > 0
+		queued = queued || awaitsNextMove
 	}
 	moved := now.Sub(q.began)
 	waited := moved

@@ -122,8 +122,9 @@ func centres(e *topology.Epoch) (all [][]int) {
 // dropStandbys dismisses those that have closed for good, or have long been away.
 func (s *steering) dropStandbys() {
 	for i, m := range s.members {
-		if st := &s.next[i]; !s.HoldsData(i) && (m.Silent && s.tookDiskAlong(i) || s.missed(i, s.policy.ReplaceAfter)) {
-			st.Leaving, st.Lost = true, true
+		closedForGood := m.Silent && s.tookDiskAlong(i)
+		if !s.HoldsData(i) && (closedForGood || s.missed(i, s.policy.ReplaceAfter)) {
+			s.next[i].Leaving, s.next[i].Lost = true, true
 		}
 	}
 }

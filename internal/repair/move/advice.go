@@ -29,7 +29,8 @@ type Sighting struct {
 func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting) error {
 	s := &survey{View: v, told: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)), archives: m.cluster.Archives()}
 	for i, member := range seen {
-		if s.told[i].Incomplete = member.Incomplete; member.Answers {
+		s.told[i].Incomplete = member.Incomplete
+		if member.Answers {
 			s.epochs[i] = v.Number
 		} else if member.Replacement {
 			s.replaced = append(s.replaced, v.Nodes[i].ID)
@@ -104,8 +105,9 @@ func (m *Mover) adviseRestore(ctx context.Context, s *survey) error {
 	orphans := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {
 			owners := s.Ring.Owners(p)
-			return !slices.ContainsFunc(owners, func(i int32) bool { return s.Standing(int(i)).Expelled || !ring.Set(incomplete[i].Incomplete).Has(p) }) &&
-				slices.ContainsFunc(owners, func(i int32) bool { return ring.Set(lostSynced[i].Incomplete).Has(p) })
+			expelledOrWhole := func(i int32) bool { return s.Standing(int(i)).Expelled || !ring.Set(incomplete[i].Incomplete).Has(p) }
+			hasLostSynced := func(i int32) bool { return ring.Set(lostSynced[i].Incomplete).Has(p) }
+			return !slices.ContainsFunc(owners, expelledOrWhole) && slices.ContainsFunc(owners, hasLostSynced)
 		}).Len()
 	}
 	if orphans(s.told, s.told) == 0 {

@@ -37,11 +37,13 @@ func (m *Mover) look(ctx context.Context, ids []string) (s *survey, away []strin
 	away = ids
 	for n := 1; ; n++ {
 		v, err := m.view()
-		if err = cmp.Or(run.Ended(ctx), err); err != nil {
+		err = cmp.Or(run.Ended(ctx), err)
+		if err != nil {
 			return nil, nil, err
 		}
 		s = m.survey(ctx, v)
-		switch away = s.absent(away); {
+		away = s.absent(away)
+		switch {
 		case s.hasMajority(1) && (n == looks || len(away) == 0):
 			return s, away, run.Ended(ctx)
 		case n == looks:
@@ -68,9 +70,14 @@ func (m *Mover) agree(ctx context.Context, patience time.Duration, step func(*cl
 		if next == nil || err != nil {
 			return err
 		}
-		switch err = m.cluster.Propose(ctx, v, next, despite...); {
+		err = m.cluster.Propose(ctx, v, next, despite...)
+		switch {
 		case errors.Is(err, topology.ErrOlderMembers):
-			if run.Since(began) > patience || run.Pause(ctx, pollSoon) != nil {
+			if run.Since(began) > patience {
+				return m.olderMembers(ctx, v, err)
+			}
+			interrupted := run.Pause(ctx, pollSoon) != nil
+			if interrupted {
 				return m.olderMembers(ctx, v, err)
 			}
 		case err != nil && (ctx.Err() != nil || run.Since(began) > agreeWithin):
@@ -131,7 +138,8 @@ func (m *Mover) Abort(ctx context.Context) error {
 	err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		open := v.Movable() && (v.Move != nil || v.Holds != nil || v.GoalN != v.Ring.N())
 		for i := range v.Standings {
-			open = open || !v.AtGoal(i) && !v.Departing(i)
+			onItsWay := !v.AtGoal(i) && !v.Departing(i)
+			open = open || onItsWay
 		}
 		if !open {
 			return nil, nil

@@ -46,7 +46,8 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	} else {
 		_ = c.cluster.AwaitEpoch(ctx, c.cluster.View().Number+1, run.Now().Add(2*pollAfter(run.Since(c.began))))
 	}
-	if err = cmp.Or(err, run.Ended(ctx)); err == nil && !c.agreed {
+	err = cmp.Or(err, run.Ended(ctx))
+	if err == nil && !c.agreed {
 		err = c.agreeIfGathered(ctx)
 	}
 	v := c.cluster.View()
@@ -141,7 +142,8 @@ func (c *Change) begin(ctx context.Context) error {
 		}
 		_, _, err = trial.Plan(v.Epoch)
 	}
-	if err = cmp.Or(run.Ended(ctx), err); err != nil {
+	err = cmp.Or(run.Ended(ctx), err)
+	if err != nil {
 		return err
 	}
 	c.since = cmp.Or(v.MoveID(), v.Number+1) - 1
@@ -193,7 +195,8 @@ func (c *Change) agreeIfGathered(ctx context.Context) error {
 // agree sets the goals. Of the members to be removed, those that are away or behind become lost.
 func (c *Change) agree(ctx context.Context, behind ...string) error {
 	s, away, err := c.look(ctx, c.remaining(c.cluster.View()))
-	if away = distinct(append(away, behind...)); err == nil && s.unsure(s.Ring, away).Len() > s.unsure(s.Ring, nil).Len() {
+	away = distinct(append(away, behind...))
+	if err == nil && s.unsure(s.Ring, away).Len() > s.unsure(s.Ring, nil).Len() {
 		err = majorityLost(s.adviseRecovery())
 	}
 	if err != nil {
@@ -247,7 +250,8 @@ func (c *Change) ended(v *cluster.View) (done bool, err error) {
 	if !v.Pursues(goals) {
 		return false, errs.Aborted
 	}
-	done = goals.N == 0 || v.Ring.N() == goals.N && v.Target().N() == goals.N
+	hasReplicas := v.Ring.N() == goals.N && v.Target().N() == goals.N
+	done = goals.N == 0 || hasReplicas
 	for _, g := range goals.Goals {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}

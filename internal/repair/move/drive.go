@@ -53,7 +53,8 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 		return next
 	}
 	rank := driverRank(v)
-	if rank < 0 || age < time.Duration(rank)*standInAfter || !m.cluster.Trusted() || m.cluster.ClockWrong() {
+	hasTurn := rank >= 0 && age >= time.Duration(rank)*standInAfter
+	if !hasTurn || !m.cluster.Trusted() || m.cluster.ClockWrong() {
 		return nil
 	}
 	if v.Settled() && !m.rolesInDoubt(v) {
@@ -73,7 +74,9 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 		return nil
 	}
 	for i, r := range s.reports {
-		if st := v.Standing(i); v.Move == nil && st.Joining && !st.Leaving && (age < gatherFor || age < gatherAtMost && !r.Dead && !r.Fit()) {
+		joins := v.Standing(i).Joining && !v.Standing(i).Leaving
+		mayBecomeFit := age < gatherAtMost && !r.Dead && !r.Fit()
+		if v.Move == nil && joins && (age < gatherFor || mayBecomeFit) {
 			return nil
 		}
 	}

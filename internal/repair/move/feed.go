@@ -146,10 +146,14 @@ func (f *feed) fetchAhead() {
 		if i > 0 && f.held+r.largest > heldBytes {
 			return
 		}
-		if r.hi = f.density.cut(pc.lo, pc.hi, r.bytes); r.hi < pc.hi {
+		r.hi = f.density.cut(pc.lo, pc.hi, r.bytes)
+		if r.hi < pc.hi {
 			f.queue = slices.Insert(f.queue, i+1, &piece{partition: pc.partition, lo: r.hi + 1, hi: pc.hi})
 		}
-		pc.hi, pc.held, pc.got, f.held = r.hi, r.largest, make(chan fetched, 1), f.held+r.largest
+		pc.hi = r.hi
+		pc.held = r.largest
+		pc.got = make(chan fetched, 1)
+		f.held += r.largest
 		f.fetching.Go(func() { pc.got <- f.fetchPiece(r) })
 	}
 }

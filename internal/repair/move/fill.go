@@ -38,7 +38,11 @@ func CannotFill(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invali
 // unless the epoch has changed or more was lost. Only one goroutine may call it.
 func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	x := &m.filling
-	if x.Mover, x.view, x.began, x.fill = m, v, job.Began, job; x.valid != job.Began {
+	x.Mover = m
+	x.view = v
+	x.began = job.Began
+	x.fill = job
+	if x.valid != job.Began {
 		x.cursors, x.valid = map[int]cursor{}, job.Began
 	}
 	f := x.newFeed(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
@@ -95,7 +99,8 @@ func (x *pass) fillChunk(f *feed) error {
 	}
 	done, floors := x.view.Ring.NewSet(), make([]vclock.Dot, x.view.Ring.Partitions())
 	for p, at := range reached {
-		if x.cursors[p] = at; at.done {
+		x.cursors[p] = at
+		if at.done {
 			done.Add(p)
 			floors[p] = store.HorizonDot(at.horizon.Recorded)
 			delete(x.cursors, p)
@@ -123,7 +128,9 @@ type unproven struct {
 
 // add takes a copy of r, whose partition has the given horizon, if it belongs here and there is room.
 func (u *unproven) add(r *replica.KeyRecord, horizon uint64) bool {
-	if u.above = min(u.above, horizon); u.above == 0 || r.Dot.Stamp <= u.above || u.bytes+r.Size() > maxUnproven {
+	u.above = min(u.above, horizon)
+	aboveHorizon := u.above > 0 && r.Dot.Stamp > u.above
+	if !aboveHorizon || u.bytes+r.Size() > maxUnproven {
 		return false
 	}
 	if n := len(u.batches); n == 0 || u.last+r.Size() > replica.BatchBytes || len(u.batches[n-1]) == replica.BatchRecords {
@@ -131,6 +138,8 @@ func (u *unproven) add(r *replica.KeyRecord, horizon uint64) bool {
 	}
 	kept, batch := *r, &u.batches[len(u.batches)-1]
 	kept.Key, kept.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
-	*batch, u.bytes, u.last = append(*batch, kept), u.bytes+r.Size(), u.last+r.Size()
+	*batch = append(*batch, kept)
+	u.bytes += r.Size()
+	u.last += r.Size()
 	return true
 }

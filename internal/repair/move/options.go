@@ -48,7 +48,8 @@ func (m *Mover) wanted(v *cluster.View, last Options) topology.Change {
 	if o.Weight != last.Weight && (v.Policy.Owners == 0 || goal.Weight > 0) { // a standby gets its weight when it is promoted
 		goal.Weight = o.Weight
 	}
-	if goal.DataCenter = o.DataCenter; v.Standing(int(v.Self)).Leaving || goal == v.Standing(int(v.Self)).Goal {
+	goal.DataCenter = o.DataCenter
+	if v.Standing(int(v.Self)).Leaving || goal == v.Standing(int(v.Self)).Goal {
 		return topology.Change{}
 	}
 	return topology.Change{Goals: []ring.Node{goal}}
@@ -57,7 +58,8 @@ func (m *Mover) wanted(v *cluster.View, last Options) topology.Change {
 // CheckOptions refuses new options that cannot be put into effect at a member.
 func (m *Mover) CheckOptions(v *cluster.View) error {
 	last, n := m.last(v), m.cfg.Options.N
-	if n != 0 && n != last.N && n != v.Ring.N() && n != v.GoalN {
+	isNew := n != 0 && n != last.N
+	if isNew && n != v.Ring.N() && n != v.GoalN {
 		return errs.Invalidf("{Options.N|--replicas} is %d, but the cluster was formed with, or changed to, %d, which only {DB.Change|'kvctl change'} changes; leave {N|it} out", n, v.Ring.N())
 	}
 	if wanted := m.wanted(v, last); wanted.Goals != nil {
@@ -92,7 +94,8 @@ func (m *Mover) applyOptions(last Options) {
 	}
 	b, _ := json.Marshal(m.cfg.Options)
 	for !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
-		if m.store.Keys.Set(store.Bytes(store.KeyOptions, b)) != nil && !m.life.Pause(optionsRetry) {
+		err := m.store.Keys.Set(store.Bytes(store.KeyOptions, b))
+		if err != nil && !m.life.Pause(optionsRetry) {
 			return
 		}
 	}

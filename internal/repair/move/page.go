@@ -126,7 +126,8 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 		}
 	}
 	// Blocks go into tables unread, so only where this node has nothing to compare them with.
-	forgets := (x.fill != nil || x.damaged.Has(p) && defences.PullForgets) && x.holds(r.lo, r.hi)
+	heals := x.fill != nil || (x.damaged.Has(p) && defences.PullForgets)
+	forgets := heals && x.holds(r.lo, r.hi)
 	q.Blocks = !forgets && (x.fill != nil || !x.view.Owned.Has(p))
 	if len(from) > 0 {
 		if err := x.askFirst(from, &q, pg); err != nil {
@@ -147,7 +148,9 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 		q.Hi, more = min(q.Hi, a.End), append(more, a.Records...)
 	}
 	_, last := x.view.Tokens(p)
-	pg.after.next, pg.after.done, pg.blocks.Hi = q.Hi+1, q.Hi == last, q.Hi
+	pg.after.next = q.Hi + 1
+	pg.after.done = q.Hi == last
+	pg.blocks.Hi = q.Hi
 	if err := pg.merge(more, q.Hi); err != nil || !forgets {
 		return pg, err
 	}
@@ -163,7 +166,9 @@ func (x *pass) askFirst(from []cluster.Target, q *replica.Pull, pg *page) error 
 	}
 	pg.charge(&a)
 	pg.after.horizon.Recorded = a.Horizon.Recorded
-	q.Hi, q.Above, q.Blocks = a.End, a.Horizon.Recorded, false
+	q.Hi = a.End
+	q.Above = a.Horizon.Recorded
+	q.Blocks = false
 	for i := 0; i < len(a.Records) && len(from) > 1; i++ {
 		if r := &a.Records[i]; r.Dot.Stamp > q.Above {
 			q.Have = replica.AppendHave(q.Have, lsm.Token(r.Key), r)
@@ -202,7 +207,8 @@ type answer struct {
 // ask fills in the answer of a's source for partition p.
 func (x *pass) ask(a *answer, q replica.Pull, p int, into *memory) {
 	var got cluster.Answer
-	if q.To, q.Stamp = a.source.UID, x.store.Clock.Now(); a.source.Local() {
+	q.To, q.Stamp = a.source.UID, x.store.Clock.Now()
+	if a.source.Local() {
 		q.Above = x.store.Horizons.At(p).Recorded
 		head, body, err := x.readPage(x.view, &q, new(pageBuffers))
 		got = cluster.Answer{Body: append(head, body...), Err: err}
@@ -212,7 +218,9 @@ func (x *pass) ask(a *answer, q replica.Pull, p int, into *memory) {
 	}
 	a.Pulled, a.err = cluster.Decode(got, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
 	into.body, into.records = got.Body, a.Records
-	if a.err == nil && (a.End < q.Lo || a.End > q.Hi || len(a.Blocks) > 0 && !q.Blocks) {
+	outOfRange := a.End < q.Lo || a.End > q.Hi
+	unwantedBlocks := len(a.Blocks) > 0 && !q.Blocks
+	if a.err == nil && (outOfRange || unwantedBlocks) {
 		a.err = replica.ErrMalformed
 	}
 	if a.err != nil {
@@ -238,9 +246,13 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 				n++
 			}
 			all, rest = append(all, rest[:n]...), rest[n:]
-			if last := len(all) - 1; last < 0 || !bytes.Equal(all[last].Key, r.Key) {
+			last := len(all) - 1
+			if last < 0 || !bytes.Equal(all[last].Key, r.Key) {
 				all = append(all, r)
-			} else if all[last].Record, err = replica.Join(all[last].Record, r.Record); err != nil {
+				continue
+			}
+			all[last].Record, err = replica.Join(all[last].Record, r.Record)
+			if err != nil {
 				return err
 			}
 		}

@@ -97,7 +97,8 @@ func (s *survey) progress(reader wording.Reader) (p Progress) {
 		p.Waiting = "an owner has lost data that only a removed member has; " + reader.Tell(errStartOrRecover)
 	}
 	for i := 0; i < len(s.told) && s.Move != nil; i++ {
-		if p.add(&s.told[i]); p.Waiting == "" && s.told[i].Stuck != "" {
+		p.add(&s.told[i])
+		if p.Waiting == "" && s.told[i].Stuck != "" {
 			p.Waiting = fmt.Sprintf("%s: %s", s.Nodes[i].ID, s.told[i].Stuck)
 		}
 	}

@@ -39,7 +39,8 @@ func (m *Mover) pullLoop() {
 			if err == nil && v.Pulls.Len() > 0 {
 				err = x.run(v)
 			}
-			if m.noteOutcome(v, err); err != nil || v.Pulls.Len() > 0 { // it may lose some again
+			m.noteOutcome(v, err)
+			if err != nil || v.Pulls.Len() > 0 { // it may lose some again
 				until = run.Now().Add(pullRetry)
 			}
 		}
@@ -53,7 +54,8 @@ func (m *Mover) pullLoop() {
 func (m *Mover) noteOutcome(v *cluster.View, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.mu.meter.stuck = ""; err != nil && !errs.Is(err, errs.Stale, errs.Overloaded) {
+	m.mu.meter.stuck = ""
+	if err != nil && !errs.Is(err, errs.Stale, errs.Overloaded) {
 		m.mu.meter.stuck = err.Error()
 	}
 	if errors.Is(err, errs.NoSpace) && v.Pulls.Len() > 0 {
@@ -79,7 +81,9 @@ type pass struct {
 
 func (x *pass) run(v *cluster.View) error {
 	damage := &x.store.Damage
-	x.view, x.began, x.loss = v, x.store.Moment(v.Number), damage.Assessed()
+	x.view = v
+	x.began = x.store.Moment(v.Number)
+	x.loss = damage.Assessed()
 	if valid := x.store.Moment(v.MoveID()); valid != x.valid {
 		x.cursors, x.valid = map[int]cursor{}, valid
 	}
@@ -173,7 +177,8 @@ func (x *pass) pause(d time.Duration) {
 func (x *pass) record(reached map[int]cursor) error {
 	done := map[int]replica.Horizon{}
 	for p, at := range reached {
-		if x.cursors[p] = at; at.done {
+		x.cursors[p] = at
+		if at.done {
 			done[p] = at.horizon
 			delete(x.cursors, p)
 		}

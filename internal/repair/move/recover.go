@@ -46,14 +46,19 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		waiting, err := s.checkRecovery(gone)
 		loss = s.loss(gone) // also if this call waits: one at another member may do all the rest meanwhile
 		if err == nil && waiting == nil {
-			if err = m.expel(ctx, s, gone); err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
+			err = m.expel(ctx, s, gone)
+			if err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
 				waiting, err = fmt.Errorf("%w: %w", errs.NotReady, err), nil
 			}
 		}
 		if err != nil {
 			return Loss{}, err
 		}
-		if waiting != nil && (run.Pause(ctx, askAgain) != nil || run.Since(began) > 4*m.cluster.DeadAfter()) {
+		if waiting == nil {
+			continue
+		}
+		interrupted := run.Pause(ctx, askAgain) != nil
+		if interrupted || run.Since(began) > 4*m.cluster.DeadAfter() {
 			return Loss{}, errors.Join(waiting, run.Ended(ctx))
 		}
 	}
@@ -65,9 +70,11 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		}
 	}
 	for done := false; !done; {
-		if _, done, err = c.Step(ctx); err != nil {
+		_, done, err = c.Step(ctx)
+		if err != nil {
 			return loss, err
-		} else if c.deadEnd != nil {
+		}
+		if c.deadEnd != nil {
 			return loss, fmt.Errorf("%w: %w", errs.DataLoss, c.deadEnd)
 		}
 	}
@@ -79,8 +86,12 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 func (s *survey) withoutReplacements(gone []string) []string {
 	return slices.DeleteFunc(slices.Clone(gone), func(id string) bool {
 		i := s.Ring.Index(id)
-		return i >= 0 && s.epochs[i] > 0 && s.Predecessors(s.Members[i].UID) != nil &&
-			(!s.reports[i].Answered || ring.Set(s.told[i].Incomplete).Len() > 0)
+		if i < 0 || s.epochs[i] == 0 {
+			return false
+		}
+		replaces := s.Predecessors(s.Members[i].UID) != nil
+		mayLackData := !s.reports[i].Answered || ring.Set(s.told[i].Incomplete).Len() > 0
+		return replaces && mayLackData
 	})
 }
 
@@ -92,8 +103,10 @@ func checkGone(v *cluster.View, gone []string, surveyed bool) (expelled bool, er
 	}
 	expelled = true
 	for _, id := range gone {
-		switch i := v.Ring.Index(id); {
-		case surveyed && (i < 0 || v.Standing(i).Joining && v.Standing(i).Leaving):
+		i := v.Ring.Index(id)
+		dismissed := i < 0 || (v.Standing(i).Joining && v.Standing(i).Leaving)
+		switch {
+		case surveyed && dismissed:
 		case i < 0 || int32(i) == v.Self:
 			return false, errs.Invalidf("%q is no other member; {Status|'kvctl status'} lists them", id)
 		default:

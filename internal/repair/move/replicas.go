@@ -23,7 +23,8 @@ func Replicas(r *ring.Ring) (held, wanted int) {
 func shortfall(before, after *ring.Ring) string {
 	had, wished := Replicas(before)
 	held, wanted := Replicas(after)
-	if held >= wanted || held >= had && wanted-held <= wished-had {
+	noWorse := held >= had && wanted-held <= wished-had
+	if held >= wanted || noWorse {
 		return ""
 	}
 	return fmt.Sprintf("the change leaves each key with %d of the %d replicas that are wanted", held, wanted)

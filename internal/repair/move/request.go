@@ -73,7 +73,9 @@ func (r *Request) check(e *topology.Epoch) error {
 	}
 	added := r.added()
 	for n, id := range added {
-		if i := e.Ring.Index(id); i >= 0 && !e.Standing(i).Joining || slices.Contains(added[:n], id) {
+		i := e.Ring.Index(id)
+		isMember := i >= 0 && !e.Standing(i).Joining
+		if isMember || slices.Contains(added[:n], id) {
 			return errs.Invalidf("{Change.Add|--add} names %q, which is a member already or is named twice; {call Change|begin the change} before the node starts, or leave it out", id)
 		}
 	}

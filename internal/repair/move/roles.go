@@ -103,8 +103,9 @@ func anyStop(v *cluster.View) bool {
 
 // rolesInDoubt reports whether a survey may lead to other roles. A cluster in which all is well needs none.
 func (m *Mover) rolesInDoubt(v *cluster.View) bool {
-	return v.Policy != m.cfg.Policy || anyStop(v) || len(m.missed()) > 0 || fleet.Displaced(v.Epoch) ||
-		slices.ContainsFunc(v.Nodes, func(n cluster.Node) bool { return !n.Up() || fleet.Vacant(v.Epoch, n.Centre) })
+	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.Vacant(v.Epoch, n.Centre) }
+	membersChange := anyStop(v) || len(m.missed()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
+	return v.Policy != m.cfg.Policy || membersChange || fleet.Displaced(v.Epoch)
 }
 
 // steer is fleet.Steer of what the members have said.

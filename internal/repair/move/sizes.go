@@ -90,10 +90,12 @@ func (m *Mover) sample(v *cluster.View, partitions ring.Set) (sizes []replica.Si
 	read := uint64(0)
 	for p := range partitions.Without(m.store.Damage.Incomplete()).All() {
 		size, whole, err := m.sizeOf(ctx, v, p)
-		if err == nil && (whole || sizes == nil && size > 0) {
+		onlyEstimate := sizes == nil && size > 0
+		if err == nil && (whole || onlyEstimate) {
 			sizes = append(sizes, replica.Size{Partition: uint64(p), Bytes: size})
 		}
-		if read += size; read >= sampleBytes || ctx.Err() != nil {
+		read += size
+		if read >= sampleBytes || ctx.Err() != nil {
 			break
 		}
 	}

@@ -68,8 +68,13 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (he
 			return m.readRecords(q, rest, &page)
 		})
 	}
-	if !withBlocks || len(page.Blocks) > 0 && len(page.Blocks)+len(page.records) > store.MaxRecordBytes { // the largest record needs a whole frame
-		page.End, page.Blocks, page.records, page.count = q.Hi, page.Blocks[:0], page.records[:0], 0
+	// The largest record needs a whole frame.
+	tooLarge := len(page.Blocks) > 0 && len(page.Blocks)+len(page.records) > store.MaxRecordBytes
+	if !withBlocks || tooLarge {
+		page.End = q.Hi
+		page.Blocks = page.Blocks[:0]
+		page.records = page.records[:0]
+		page.count = 0
 		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)), &page)
 	}
 	buf.records, buf.blocks = page.records, page.Blocks
@@ -101,7 +106,8 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 	looks, last := page.looks, uint64(0)
 	for rec, err := range scan {
 		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
-		if err == nil && r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above { // it may have siblings in tables that were skipped
+		mayHaveSkippedSiblings := r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above
+		if err == nil && mayHaveSkippedSiblings {
 			var whole store.Copy
 			whole, err = m.store.Read(rec.Key)
 			r.Record = whole.Record
@@ -115,7 +121,8 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 			return nil
 		}
 		looks, last = looks-1, rec.Token
-		if r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r) && (!r.Tombstone || defences.PullDeletes) {
+		askerLacks := r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r)
+		if askerLacks && (!r.Tombstone || defences.PullDeletes) {
 			if q.Largest > 0 && uint64(r.Size()) > q.Largest {
 				return errs.Overloaded
 			}

@@ -45,8 +45,10 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if ctx.Err() == nil || waiting == nil { // a step that was cut short tells nothing new
 			waiting = WithOwnersHint(latest, why)
 		}
-		switch late := ctx.Err() != nil || run.Since(began) > standbyWithin; {
-		case why == nil && (late || !m.hasHintsToDeliver(v)), late && !needed:
+		late := ctx.Err() != nil || run.Since(began) > standbyWithin
+		mayClose := why == nil && (late || !m.hasHintsToDeliver(v))
+		switch {
+		case mayClose, late && !needed:
 			return latest, nil
 		case ctx.Err() != nil:
 			return latest, fmt.Errorf("%w; %w", waiting, run.Ended(ctx))
@@ -66,7 +68,9 @@ func WithOwnersHint(v *cluster.View, trouble error) error {
 		return trouble
 	}
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; !n.Local() && !n.Up() && v.Standing(i).Stop != 0 && v.HoldsData(i) {
+		n := &v.Nodes[i]
+		hasShutDown := !n.Local() && !n.Up() && v.Standing(i).Stop != 0
+		if hasShutDown && v.HoldsData(i) {
 			return wording.Errorf("%w; if instances do not come back with their names and directories, set {Options.Owners|--owners}, so that they hand their data over", trouble)
 		}
 	}

@@ -42,7 +42,8 @@ type survey struct {
 // ownReport is this node's answer to a survey.
 func (m *Mover) ownReport(v *cluster.View, key []byte) []byte {
 	r := replica.Report{Reply: m.store.Head(replica.OK), Incomplete: m.store.Damage.Incomplete()}
-	if r.Epoch = v.Number; string(key) == askSynced {
+	r.Epoch = v.Number
+	if string(key) == askSynced {
 		r.Incomplete = m.store.Damage.LostSynced()
 	}
 	pending := m.store.Moves.Pending(v.Place)
@@ -64,9 +65,11 @@ func (m *Mover) ownReport(v *cluster.View, key []byte) []byte {
 	} else if v.Self >= 0 && !v.Standing(int(v.Self)).Votes() && v.Held.Len() == 0 {
 		r.Unfit = m.unready()
 	}
-	if r.Serving = true; v.Self >= 0 && v.Departing(int(v.Self)) && !m.cluster.Ready() {
+	r.Serving = true
+	if v.Self >= 0 && v.Departing(int(v.Self)) && !m.cluster.Ready() {
 		m.mu.departing = cmp.Or(m.mu.departing, run.Now())
-		r.Serving = (m.life.Calls.Inside() > 0 || m.store.Moves.Leftover().Len() > 0) && run.Since(m.mu.departing) < m.life.MaxRequest
+		busy := m.life.Calls.Inside() > 0 || m.store.Moves.Leftover().Len() > 0
+		r.Serving = busy && run.Since(m.mu.departing) < m.life.MaxRequest
 	}
 	return r.Append(nil)
 }
@@ -104,7 +107,8 @@ func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
 				s.replaced = append(s.replaced, node.ID)
 			}
 			_, known := heardOf[node.ID]
-			r.Dead = node.Dead || !known && run.Since(since) > m.cluster.DeadAfter()
+			neverHeardOf := !known && run.Since(since) > m.cluster.DeadAfter()
+			r.Dead = node.Dead || neverHeardOf
 			r.Overdue, silent[node.UID] = r.Dead && run.Since(since) > overdueAfter, since
 		case err == nil && a.Epoch == v.Number:
 			*r = topology.Report{Answered: true, Unfit: told.Unfit, Lacking: int(min(told.Lacking, ring.MaxPartitions)), Keeps: told.Keeps, Serving: told.Serving}

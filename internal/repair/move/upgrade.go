@@ -85,9 +85,13 @@ func (m *Mover) awaitBallots(ctx context.Context) (err error) {
 		if v := m.cluster.View(); v != nil && v.Ballots {
 			return nil
 		}
-		if b, own := m.joinBeginning(); own {
+		b, own := m.joinBeginning()
+		if own {
 			err = m.begin(ctx, b)
-		} else if _, err = run.Wait(ctx, run.Forever, b.done); err == nil {
+			continue
+		}
+		_, err = run.Wait(ctx, run.Forever, b.done)
+		if err == nil {
 			err = b.err
 		}
 	}
@@ -98,7 +102,8 @@ func (m *Mover) awaitBallots(ctx context.Context) (err error) {
 func (m *Mover) joinBeginning() (b *beginning, own bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if own = m.mu.beginning == nil; own {
+	own = m.mu.beginning == nil
+	if own {
 		m.mu.beginning = &beginning{done: make(chan struct{})}
 	}
 	return m.mu.beginning, own
