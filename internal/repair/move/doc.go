@@ -2,17 +2,17 @@
 // which epoch comes next; this one asks for changes, gathers the facts, and copies the data.
 // DESIGN.md has the reasons.
 //
-//	ask     a caller's change, from its checks to its end  request.go, change.go, agree.go
-//	        new options; the loss of a majority            options.go, recover.go
-//	        what an autoscaler has set out to do           intent.go
-//	plan    what it leaves of the replicas; what it sends  replicas.go, sizes.go
-//	advise  what helps when members are missing            advice.go
-//	survey  what each member says of its part              survey.go, progress.go
-//	drive   propose the next step                          drive.go
-//	roles   the facts for package fleet; shutting down     roles.go, stop.go
-//	pull    copy partitions from their old owners          pull.go, feed.go, page.go, pace.go
-//	        and answer for them                            source.go
-//	fill    the same for a directory that was lost         fill.go, forget.go
+//	ask     a caller's change, from its checks to its end   change.go
+//	        having an epoch, an intent or a format agreed   agree.go
+//	        new options; the loss of a majority             options.go, recover.go
+//	plan    what it leaves of the replicas; what it sends   plan.go
+//	advise  what helps when members are missing             advice.go
+//	survey  what each member says of its part               survey.go
+//	drive   propose the next step                           drive.go
+//	roles   the facts for package fleet; shutting down      roles.go
+//	pull    copy partitions from their old owners           pull.go, feed.go, page.go
+//	        and answer for them                             source.go
+//	fill    the same for a directory that was lost          fill.go
 //
 // Rules:
 //   - All that a change needs is in the epoch. Any voter can carry it on after any restart.

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -136,4 +138,123 @@ func (m *Mover) advisePolicy(v *cluster.View) error {
 		return nil
 	}
 	return wording.Errorf("this node's {Owners, Persistent and ReplaceAfter|--owners, --persistent and --replace-after} are not in force; give all members the same")
+}
+
+// standbyWithin is how long a node without data tries to tell of its stop and to deliver its hints.
+// Nothing is lost if it fails.
+const standbyWithin = 3 * time.Second
+
+// A stop that takes longer than tellAfter logs what it waits for, and again every tellEvery.
+const tellAfter, tellEvery = 2 * time.Second, 10 * time.Second
+
+// Stopping reports whether PrepareStop was called.
+func (m *Mover) Stopping() bool { return m.stop.Load() != 0 }
+
+// PrepareStop returns no error when this node may close: see kvstore.DB.Shutdown. If ctx ends first it tells what
+// it was waiting for. The view, which may be nil, is the one that it has judged last. checkSafe is
+// kvstore.Status.CheckSafeToStop of this node.
+func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
+	m.stop.Store(m.store.Self.Actor | 1)
+	var waiting error
+	tellAt := run.Now().Add(tellAfter)
+	for began, needed := run.Now(), false; ; {
+		v := m.cluster.View()
+		if v == nil || v.Self < 0 || v.Alone() {
+			return v, nil
+		}
+		why := m.stepToStop(ctx, v, checkSafe)
+		// A step can take seconds, in which this node may have been made a successor.
+		latest := m.cluster.View()
+		if why == nil && latest.Number != v.Number {
+			why = errors.New("the members are changing")
+		}
+		needed = needed || isNeeded(v) || isNeeded(latest)
+		if ctx.Err() == nil || waiting == nil { // a step that was cut short tells nothing new
+			waiting = WithOwnersHint(latest, why)
+		}
+		late := ctx.Err() != nil || run.Since(began) > standbyWithin
+		mayClose := why == nil && (late || !m.hasHintsToDeliver(v))
+		switch {
+		case mayClose, late && !needed:
+			return latest, nil
+		case ctx.Err() != nil:
+			return latest, fmt.Errorf("%w; %w", waiting, run.Ended(ctx))
+		}
+		if waiting != nil && !run.Now().Before(tellAt) {
+			tellAt = run.Now().Add(tellEvery)
+			m.life.Logger.Info("kvstore: this node waits until the cluster can do without it", "reason", waiting)
+		}
+		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(min(pollAfter(run.Since(began)), askAgain)+m.store.Self.Jitter()))
+	}
+}
+
+// WithOwnersHint adds to trouble, which may be nil, that Options.Owners exists, if a cluster without it
+// waits for a member that has shut down. After a deploy with new names that member never comes back.
+func WithOwnersHint(v *cluster.View, trouble error) error {
+	if trouble == nil || v.Policy.Owners > 0 {
+		return trouble
+	}
+	for i := range v.Nodes {
+		n := &v.Nodes[i]
+		hasShutDown := !n.Local() && !n.Up() && v.Standing(i).Stop != 0
+		if hasShutDown && v.HoldsData(i) {
+			return wording.Errorf("%w; if instances do not come back with their names and directories, set {Options.Owners|--owners}, so that they hand their data over", trouble)
+		}
+	}
+	return trouble
+}
+
+// isNeeded reports whether this node holds data or votes.
+func isNeeded(v *cluster.View) bool {
+	return v.Self >= 0 && (v.HoldsData(int(v.Self)) || v.Standing(int(v.Self)).Votes())
+}
+
+// stepToStop does what is due. It returns nil if the node may close, and else what it waits for.
+func (m *Mover) stepToStop(ctx context.Context, v *cluster.View, checkSafe func(context.Context) error) error {
+	self := int(v.Self)
+	switch {
+	case !v.Roles:
+		return checkSafe(ctx)
+	case v.Policy.Owners == 0 && !v.HoldsData(self): // nobody will make it an owner
+		return nil
+	}
+	switch fleet.NextStep(v.Epoch, self, m.stop.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
+	case fleet.Announce:
+		if next, _, _ := m.survey(ctx, v).steer(); next != nil && m.cluster.Trusted() {
+			_ = m.cluster.Propose(ctx, v, next) // the next step sees what was agreed
+		}
+		return errors.New("most owners have yet to agree that it stops")
+	case fleet.HandOver:
+		s := m.survey(ctx, v)
+		_, waiting, _ := s.steer()
+		p := s.progress(wording.For(ctx))
+		return fmt.Errorf("it has not handed its data over: %w", cmp.Or(waiting, errors.New(cmp.Or(p.Waiting, fmt.Sprintf("%d of %d replicas are copied", p.Partitions, p.Total)))))
+	case fleet.AwaitTurn:
+		return errors.New("another owner has stopped, and is not back yet")
+	case fleet.TakeTurn:
+		if err := checkSafe(ctx); err != nil {
+			return err
+		}
+		next, err := fleet.WithTurn(v.Epoch, self)
+		if err != nil {
+			return err
+		}
+		_ = m.cluster.Propose(ctx, v, next)
+		return errors.New("most owners have yet to agree that it is its turn")
+	case fleet.Retire:
+		if !m.survey(ctx, v).hasMajority(v.Number) {
+			return errors.New("most of the new owners have yet to learn that they have taken over")
+		}
+	}
+	return nil
+}
+
+// hasHintsToDeliver reports whether this node keeps writes for a member that is up.
+func (m *Mover) hasHintsToDeliver(v *cluster.View) bool {
+	for uid, kept := range m.hints.Pending() {
+		if kept.Hints > 0 && v.Reach(uid) != nil {
+			return true
+		}
+	}
+	return false
 }

@@ -1,12 +1,14 @@
 package move_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -18,6 +20,7 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -325,4 +328,62 @@ func TestSimReplacedActors(t *testing.T) {
 		sim.Converge(s.Cluster, time.Minute)
 		require.Zero(s.T, sim.Repair(s.Cluster, s.informed()[0]).Differed)
 	})
+}
+
+// TestSimLowerNWithDeadJoiner: fewer replicas that were asked for do not wait for a dead joiner.
+func TestSimLowerNWithDeadJoiner(t *testing.T) {
+	withData(t, &kvtest.Options{Spares: 1, Configure: slowMoves}, func(c *kvtest.Cluster) {
+		c.Restart(3)
+		awaitCopying(c, 0)
+		c.Retire(3)
+		mustChange(c, 0, kvstore.Change{N: 2})
+		require.NoError(c.T, c.Node(0).DB().Remove(ctx, "n3"))
+	})
+}
+
+// TestSimDuplicateHasNoVote: the copy of a running member gets no epoch agreed. With two votes
+// under one name, majorities would not intersect.
+func TestSimDuplicateHasNoVote(t *testing.T) {
+	const duplicate, joiner = 3, 4
+	var addr string
+	withData(t, &kvtest.Options{Spares: 2, Configure: func(i int, o *kvstore.Options) {
+		switch i {
+		case duplicate:
+			o.NodeID, addr = "n2", o.Listen
+		case joiner:
+			o.Seeds = []string{addr}
+		}
+	}}, func(c *kvtest.Cluster) {
+		mustChange(c, 0, kvstore.Change{Weights: map[string]float64{"n0": 2}})
+		c.PutDisk(duplicate, c.Node(2).Disk().CrashSynced())
+		c.Restart(duplicate)
+		c.Restart(joiner)
+		time.Sleep(20 * time.Second)
+		require.Len(c.T, shares(c, 0), 3)
+		c.Retire(duplicate)
+		c.Retire(joiner)
+	})
+}
+
+// TestSimRemoveReadOnly: a member whose disk has failed runs on, but can store no epoch and so
+// hands nothing over. Remove does without it.
+func TestSimRemoveReadOnly(t *testing.T) {
+	for _, maxRequest := range []time.Duration{0, time.Second} { // its refusals come too late, or in time
+		var failed atomic.Bool
+		withData(t, &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
+			o.MaxRequest, o.FS = maxRequest, vfs.Faulty(o.FS, func(op vfs.Op) error {
+				if i == 3 && failed.Load() && op.Kind.Changes() {
+					return syscall.EIO
+				}
+				return nil
+			})
+		}}, func(c *kvtest.Cluster) {
+			mustChange(c, 0, kvstore.Change{Weights: map[string]float64{"n0": 2}})
+			failed.Store(true)
+			defer c.Retire(3)
+			soon, cancel := context.WithTimeout(ctx, 3*time.Minute)
+			defer cancel()
+			require.NoError(c.T, c.Node(0).DB().Remove(soon, "n3"))
+		})
+	}
 }
