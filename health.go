@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/base/settings"
@@ -49,7 +50,8 @@ const (
 //
 // A standby is healthy also while it gets an owner's data. But a new one waits while an owner is
 // handing over, so that a deploy goes no faster than the data. Without Options.Persistent it also waits
-// while an owner is missing, and that has the owner replaced within seconds.
+// while an owner is missing, and that has the owner replaced within seconds. It is new until Health
+// has once succeeded, so leave the first call to the platform's probe. A scrape of the metrics does not count.
 //
 // Calls within 100 ms share one sync, and one question to the other members.
 func (db *DB) Health(ctx context.Context) error {
@@ -58,6 +60,9 @@ func (db *DB) Health(ctx context.Context) error {
 	}
 	defer db.life.Calls.Leave()
 	err := db.checkHealth(ctx)
+	if access.IsObserver(ctx) {
+		return err
+	}
 	if err == nil {
 		db.wasHealthy.Store(true)
 	}

@@ -2,6 +2,7 @@ package access
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"math/bits"
 	"regexp"
@@ -269,3 +270,13 @@ func (c *Caller) Blur(from, to uint64) uint64 {
 	}
 	return to &^ (1<<bits.Len64((to-from)/32) - 1)
 }
+
+type observerKey struct{}
+
+// AsObserver marks a call as one of monitoring, which must not change what it looks at.
+func AsObserver(ctx context.Context) context.Context {
+	return context.WithValue(ctx, observerKey{}, true)
+}
+
+// IsObserver reports whether ctx comes from AsObserver.
+func IsObserver(ctx context.Context) bool { return ctx.Value(observerKey{}) != nil }

@@ -132,7 +132,7 @@ var graph = map[string]edges{
 	"typed":        {imports: []string{".", "internal/base/run"}, tests: []string{"internal/test/sim", "kvtest"}},
 	"internal/web": {imports: []string{"internal/base/access", "internal/base/outlet", "internal/base/run", "internal/secret"}},
 
-	"internal/web/metrics":  {imports: []string{"."}},
+	"internal/web/metrics":  {imports: []string{".", "internal/base/access"}},
 	"internal/web/itemjson": {imports: []string{".", "crdt"}},
 	"internal/pause":        {imports: []string{"internal/base/errs", "internal/base/run"}},
 	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/test/check"}, modules: []string{porcupine}},

@@ -15,6 +15,7 @@ import (
 	"sync"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/access"
 )
 
 // prefix begins the names of a node's own metrics.
@@ -43,7 +44,7 @@ func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) erro
 		trouble error
 		asking  sync.WaitGroup // both may wait for a member that is frozen
 	)
-	asking.Go(func() { trouble = health(ctx) })
+	asking.Go(func() { trouble = health(access.AsObserver(ctx)) })
 	s, err := db.Status(ctx)
 	asking.Wait()
 
