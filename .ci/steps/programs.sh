@@ -62,14 +62,16 @@ step_deploy() {
 	fi
 	command -v promtool >/dev/null || step_install
 	if ! command -v micromamba >/dev/null; then
-		echo 'micromamba is missing, so Compose and Kubernetes check their files only if they are installed'
+		echo 'micromamba is missing, so the tests with Compose and Kubernetes run only if those are installed'
 	elif [[ ! -e $tools/complete ]]; then
 		rm -rf "$tools"
 		show micromamba create -q -y -p "$tools" -c conda-forge docker-compose kubernetes-server kubernetes-client etcd
 		touch "$tools/complete"
 	fi
-	# The tests mostly wait, so all of them run at once.
-	show $sudo env PATH="$tools/bin:$PATH:/usr/sbin:/sbin" KVSTORE_DEPLOY=1 go test -C deploy/test -vet=off -count=1 -parallel 16 -timeout 15m .
+	# The tests mostly wait, so many run at once. KVSTORE_TORTURE adds the other actions on the shop.
+	# Pods have deadlines in real time and ask for CPU, so they come before the steps that run beside them.
+	show $sudo nice -n -10 env PATH="$tools/bin:$PATH:/usr/sbin:/sbin" KVSTORE_DEPLOY=1 KVSTORE_TORTURE="${KVSTORE_TORTURE-}" \
+		go test ${KVSTORE_TORTURE:+-v} -vet=off -count=1 -parallel 10 -timeout 30m ./deploy/test
 }
 
 # The demo kills a process under load and exits non-zero when a write was lost.

@@ -140,6 +140,7 @@ var graph = map[string]edges{
 	"examples/...":          {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "lock", "ring", "transport", "typed"}},
 
 	// Tests of the project itself.
+	"deploy/test":                  {tests: []string{"go.yaml.in/yaml/v3"}},
 	"internal/test/check":          {imports: []string{"vclock", "crdt", "internal/base/group"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
 	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
