@@ -89,7 +89,6 @@ func (k *cluster) log(format string, a ...any) {
 // follow runs a block of commands, and gives the output of the last. Only 'kubectl exec' is not the real one, since
 // the API server would pass it on to a kubelet.
 func (k *cluster) follow(block string) (text string) {
-	k.t.Helper()
 	for line := range strings.Lines(block) {
 		k.log("$ %s", strings.TrimSpace(line))
 		if words := strings.Fields(line); strings.HasPrefix(line, "kubectl exec ") && words[3] == "--" {

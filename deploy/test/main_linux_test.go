@@ -99,7 +99,7 @@ func newClone(t *testing.T) string {
 // output runs a command for a limited time, and gives all that it has printed.
 func output(cmd *exec.Cmd, limit time.Duration) (string, error) {
 	var text bytes.Buffer
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &text, &text, time.Second
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &text, &text, 20*time.Second
 	if err := cmd.Start(); err != nil {
 		return "", err
 	}
@@ -210,7 +210,7 @@ type process struct {
 }
 
 func start(t *testing.T, name string, cmd *exec.Cmd) *process {
-	log, err := os.CreateTemp("/run", "log")
+	log, err := os.CreateTemp("/run", "log-"+name+"-")
 	require.NoError(t, err)
 	defer log.Close()
 	cmd.Stdout, cmd.Stderr = log, log
