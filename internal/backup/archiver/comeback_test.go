@@ -160,6 +160,28 @@ func TestAServiceComesBackWheneverItStarts(t *testing.T) {
 	}))
 }
 
+// TestDesertedSuccessorsStopAtOnce: the service is down until they have been restarted, and Kubernetes sends SIGTERM for that.
+func TestDesertedSuccessorsStopAtOnce(t *testing.T) {
+	asService(func(w *world) {
+		exited := w.scaleToZero()
+		w.start(3, 4, 5)
+		time.Sleep(5 * time.Second)
+		w.deletePods(0, 1, 2)
+		exited()
+		for i := 3; i < 6; i++ {
+			for began := w.Now(); !w.failsLiveness(i); time.Sleep(time.Second) {
+				w.Less(w.Now()-began, time.Minute)
+			}
+			began := w.Now()
+			w.NoError(w.Node(i).DB().Shutdown(w.ctx))
+			w.Less(w.Now()-began, 2*time.Second)
+			w.Stop(i)
+			w.Restart(i)
+		}
+		w.comesBack()
+	})(t)
+}
+
 func TestStandbysDoNotDesertOwnersThatAreCutOff(t *testing.T) {
 	asService(func(w *world) {
 		exited := w.scaleToZero()

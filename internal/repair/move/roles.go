@@ -162,6 +162,12 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if v == nil || v.Self < 0 || v.Alone() {
 			return v, nil
 		}
+		// A node that has to be opened again has no data that counts, and no member will answer it. Its platform
+		// restarts it only when it has ended.
+		_, err := m.cluster.Serving()
+		if errors.Is(err, cluster.ErrReopen) {
+			return nil, nil
+		}
 		why := m.stepToStop(ctx, v, checkSafe)
 		// A step can take seconds, in which this node may have been made a successor.
 		latest := m.cluster.View()
