@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -28,4 +29,11 @@ func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
 		require.Equal(t, 1, strings.Count(s.String(), fault), fault)
 	}
 	require.Equal(t, "c is silent. Also, a setting is ignored", s.adviceBeyondFields())
+}
+
+func TestHandoverLimitLeavesTimeForTheLastUpload(t *testing.T) {
+	o := Options{Owners: 3, StopWithin: 30 * time.Second, MoveBytesPerSecond: 1000}
+	require.EqualValues(t, 20_000, o.handoverBytes())
+	o.Archive = &Archive{}
+	require.EqualValues(t, 15_000, o.handoverBytes())
 }

@@ -366,7 +366,7 @@ func (db *DB) checkSafeToStop(ctx context.Context) error {
 const handoverRate = 64 << 20
 
 // handoverBytes is the most that an owner can hand over within the grace period, or 0 if it need not. A third
-// of the period is left for draining, agreeing and closing.
+// of the period is left for draining, agreeing and closing. The time that Shutdown reserves for an archive comes on top.
 func (o *Options) handoverBytes() int64 {
 	if o.Owners == 0 || o.Persistent {
 		return 0
@@ -375,5 +375,9 @@ func (o *Options) handoverBytes() int64 {
 	if o.MoveBytesPerSecond > 0 {
 		rate = min(rate, o.MoveBytesPerSecond)
 	}
-	return max(rate*int64(o.StopWithin/time.Second)*2/3, 1)
+	within := o.StopWithin * 2 / 3
+	if o.Archive != nil {
+		within -= min(lastUploadTime, within/2)
+	}
+	return max(int64(float64(rate)*within.Seconds()), 1)
 }

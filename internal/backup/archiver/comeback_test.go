@@ -160,6 +160,36 @@ func TestAServiceComesBackWheneverItStarts(t *testing.T) {
 	}))
 }
 
+// TestOwnersHandOverBeforeTheirLastUpload: a Deployment that has started all new pods stops one old one, and the other
+// two just before or after the first move would begin again. A move takes about as long as the limit allows without a
+// warning, and 3 s of the grace period go to a drain. One owner may then run out of time, but never two.
+func TestOwnersHandOverBeforeTheirLastUpload(t *testing.T) {
+	for _, apart := range []time.Duration{7400 * time.Millisecond, 7700 * time.Millisecond} {
+		t.Run(apart.String(), asService(func(w *world) {
+			asOwner := w.configure
+			w.configure = func(i int, o *kvstore.Options) {
+				asOwner(i, o)
+				o.MoveBytesPerSecond = 11_000
+			}
+			w.start(3, 4, 5)
+			time.Sleep(10 * time.Second)
+			ends := make(chan error, 3)
+			for i, delay := range []time.Duration{0, apart, apart} {
+				db := w.Node(i).DB()
+				time.AfterFunc(delay, func() {
+					grace, cancel := context.WithTimeout(w.ctx, 24*time.Second)
+					defer cancel()
+					ends <- db.Shutdown(grace)
+				})
+			}
+			late := slices.DeleteFunc([]error{<-ends, <-ends, <-ends}, func(err error) bool { return err == nil })
+			w.LessOrEqual(len(late), 1, "%v", late)
+			w.deletePods(0, 1, 2)
+			w.holds(w.db(), w.model)
+		}))
+	}
+}
+
 // TestDesertedSuccessorsStopAtOnce: the service is down until they have been restarted, and Kubernetes sends SIGTERM for that.
 func TestDesertedSuccessorsStopAtOnce(t *testing.T) {
 	asService(func(w *world) {
