@@ -61,7 +61,7 @@ func (h *Hold) Resume() (left HoldTail) {
 		return left
 	}
 	p := &HoldPoint{head.HoldTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
-	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons) // it has made them fit
+	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons) // The slice was made to fit the bytes.
 	p.Closed = false
 	h.Keep(p)
 	return head.HoldTail
@@ -104,10 +104,10 @@ func (h *Hold) Keep(p *HoldPoint) {
 		h.point.Store(nil)
 		return
 	}
-	b, _ := binary.Append(nil, binary.LittleEndian, holdHead{s.Self.UID, s.Self.Starts, p.HoldTail}) // all sizes are fixed
+	b, _ := binary.Append(nil, binary.LittleEndian, holdHead{s.Self.UID, s.Self.Starts, p.HoldTail}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.path(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
-		_ = h.releaseLocked() // else the old hold stays
+		_ = h.releaseLocked() // If this fails too, the old hold stays.
 		return
 	}
 	h.point.Store(p)

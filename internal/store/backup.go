@@ -64,7 +64,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 		return errs.Invalidf("%s holds incremental backups; {call BackupIncremental|run 'kvctl backup' with --keep} to add one, or name a new directory", dir)
 	}
 	err := vfs.MakeDir(s.cfg.FS, dir)
-	if err == nil && !hasEngine(s.cfg.FS, dir) { // else the note stays, and the engine refuses
+	if err == nil && !hasEngine(s.cfg.FS, dir) { // An earlier copy keeps its note, and the engine refuses to overwrite it.
 		err = writeNote(s.cfg.FS, dir, s.describe(note))
 	}
 	if err == nil {
@@ -78,7 +78,8 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 func checkOutside(fsys vfs.FS, target string) error {
 	target = path.Clean(filepath.ToSlash(target))
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
-		if (dir == target || dir == DataDir(path.Dir(dir))) && series.IsEngine(fsys, dir) {
+		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
+		if mayBeEngine && series.IsEngine(fsys, dir) {
 			return errs.Invalidf("%s has the files of a node or of a backup; copies need a directory of their own, outside of it", dir)
 		}
 	}
@@ -118,10 +119,14 @@ func isCheckpoint(fsys vfs.FS, dir string) bool {
 
 // describe fills in what the store knows of a note.
 func (s *Store) describe(n Note) Note {
-	n.Node, n.UID, n.Cluster, n.Taken = s.Self.ID, s.Self.UID, s.cfg.Cluster, s.life.Clock().UTC()
+	n.Node, n.UID = s.Self.ID, s.Self.UID
+	n.Cluster = s.cfg.Cluster
+	n.Taken = s.life.Clock().UTC()
 	n.Starts, _ = s.Keys.Number(keyStarts) // Open has read it
 	if place := s.Place(); place != nil {
-		n.ClusterID, n.Epoch, n.Partitions = fmt.Sprintf("%x", place.Cluster), place.Number, place.Held.Len()
+		n.ClusterID = fmt.Sprintf("%x", place.Cluster)
+		n.Epoch = place.Number
+		n.Partitions = place.Held.Len()
 		for _, m := range place.Members {
 			n.Members = append(n.Members, m.ID)
 		}
@@ -138,10 +143,11 @@ func writeNote(fsys vfs.FS, dir string, n Note) error {
 	if err != nil {
 		return err
 	}
-	if _, err = f.WriteAt(append(text, '\n'), 0); err == nil {
+	_, err = f.WriteAt(append(text, '\n'), 0)
+	if err == nil {
 		err = f.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
 	return fsys.SyncDir(dir)
@@ -192,7 +198,7 @@ func (s *Store) checkNoSet() error {
 	if hasEngine(fsys, dir) {
 		return nil
 	}
-	if _, err := s.readIdentity(); err == nil { // a node that has lost its data
+	if _, err := s.readIdentity(); err == nil { // This is a node that has lost its data.
 		return nil
 	}
 	if series.Holds(fsys, dir) {
@@ -240,7 +246,8 @@ func (s *Store) unstartedCopy() bool {
 	n, err := loadNote(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.Number(keyStarts) // identify tells why it cannot be read
 	uid, _ := s.Keys.Number(keyUID)
-	return err == nil && starts > 0 && n.Starts == starts && n.UID == uid
+	hasOwnNote := err == nil && n.UID == uid
+	return hasOwnNote && starts > 0 && n.Starts == starts
 }
 
 // resumeCopy makes a node of a checkpoint: a key takes the place of its note.
@@ -253,7 +260,7 @@ func (s *Store) resumeCopy() error {
 	s.Self.FromCopy = s.Self.FromCopy || s.Keys.Get(keyCopied) != nil
 	name := path.Join(s.cfg.Dir, noteName)
 	if _, err := s.cfg.FS.Stat(name); err == nil {
-		_ = s.cfg.FS.Remove(name) // one that stays is ignored
+		_ = s.cfg.FS.Remove(name) // A note that stays is ignored.
 	}
 	return nil
 }
@@ -304,16 +311,20 @@ func (c *Contents) Owned(newest *Contents) ring.Set {
 // the damaged ranges, and its note is on fsys.
 func (s *Store) contents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err error) {
 	c = &Contents{Dir: s.cfg.Dir, Node: string(s.Keys.Get(keyNode)), Estimated: true}
-	if c.Chain, _, err = s.LoadEpochs(); err != nil || len(c.Chain) == 0 {
+	c.Chain, _, err = s.LoadEpochs()
+	if err != nil || len(c.Chain) == 0 {
 		return nil, cmp.Or(err, ErrNoMember)
 	}
-	if c.UID, err = s.Keys.Number(keyUID); err != nil {
+	c.UID, err = s.Keys.Number(keyUID)
+	if err != nil {
 		return nil, err
 	}
 	c.Place = newPlace(c.Chain, c.UID)
 	s.place.Store(c.Place)
 	s.Moves.load(c.Place)
-	c.Horizons, c.Incomplete, c.Lost = s.provenHorizons(damaged), touched(c.Place, damaged), s.lostSynced(damaged)
+	c.Horizons = s.provenHorizons(damaged)
+	c.Incomplete = touched(c.Place, damaged)
+	c.Lost = s.lostSynced(damaged)
 	if unloaded := ring.Set(s.Keys.Get(keyLoading)); unloaded.Len() > 0 {
 		c.Incomplete, c.Lost = c.Incomplete.Union(unloaded), c.Lost.Union(unloaded)
 	}
@@ -334,7 +345,7 @@ func (s *Store) contents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err err
 	}
 	c.Lacking = max(note.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
-	case note.Ready: // else the node may have run on an older copy without knowing
+	case note.Ready: // A node that was not ready may have run on an older copy without knowing.
 		c.Taken, c.Estimated = note.Taken, false
 	case s.Clock.Resumed() > 0:
 		c.Taken = vclock.StampTime(s.Clock.Resumed()).UTC()
@@ -361,16 +372,19 @@ func Inspect(life *run.Life, fsys vfs.FS, dir, cold string) (c *Contents, files 
 		return nil, nil, errs.FromOpen(dir, err)
 	case len(report.Problems) > 0:
 		return nil, &report, ExplainSource(dir, fmt.Errorf("%w: %w", lsm.ErrCorrupt, report.Problems[0]))
-	case report.Checkpoint && len(report.Orphans) > 0: // the engine refuses to open it
+	case report.Checkpoint && len(report.Orphans) > 0: // The engine would refuse to open such a checkpoint.
 		return nil, &report, fmt.Errorf("%w: %s has files that are not of its checkpoint, such as %s; was one backup copied over another? Copy it again, into an empty directory", errs.Corrupt, dir, report.Orphans[0])
 	}
 	s := &Store{life: life, cfg: Config{Dir: dir, FS: fsys}}
-	s.Horizons.store, s.Damage.store, s.Moves.store = s, s, s
+	s.Horizons.store = s
+	s.Damage.store = s
+	s.Moves.store = s
 	s.Keys.mu.records = map[string]lsm.Record{}
 	for _, rec := range system {
 		s.Keys.mu.records[string(rec.Key)] = rec
 	}
-	if err = s.openClock(); err == nil {
+	err = s.openClock()
+	if err == nil {
 		c, err = s.contents(fsys, report.Damaged)
 	}
 	if err != nil {

@@ -59,13 +59,13 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	if err := discard(fsys, work); err != nil {
 		return inc, fmt.Errorf("kvstore: %s is left of an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
 	}
-	sweep(fsys, dir) // for the room; the sweep at the end tells what stays
+	sweep(fsys, dir) // This frees space for the copy. The sweep at the end warns of what stays.
 	err = s.writeBeside(ctx, work, earlier, note, &inc)
 	if err == nil {
 		err = renameDurably(fsys, work, next)
 	}
 	if err != nil {
-		_ = RemoveAll(fsys, work) // else the next backup does
+		_ = RemoveAll(fsys, work) // If this fails, the next backup removes it.
 		return Increment{}, copyError(ctx, err)
 	}
 	inc.Dir = next
@@ -122,7 +122,7 @@ func prune(fsys vfs.FS, all []series.Backup, keep int, inc *Increment) {
 		inc.warnf("%s is kept as well, since all later backups may lack data", all[best].Dir)
 	}
 	for i := len(all) - 1; i >= keep; i-- {
-		if i == best || !series.Remains(fsys, all[i].Dir) { // the copy may have taken hours
+		if i == best || !series.Remains(fsys, all[i].Dir) { // The copy may have taken hours, so the list may be old.
 			continue
 		}
 		if err := discard(fsys, all[i].Dir); err != nil {
@@ -217,7 +217,7 @@ func discard(fsys vfs.FS, dir string) error {
 func sweep(fsys vfs.FS, dir string) (warnings []string) {
 	discarded, _, err := series.Discarded(fsys, dir)
 	if err == nil && discarded != nil {
-		err = fsys.SyncDir(dir) // else a crash could give a name back to half a backup
+		err = fsys.SyncDir(dir) // Without this a crash could give its name back to half a backup.
 	}
 	if err != nil {
 		return []string{fmt.Sprintf("old backups in %s still take room; check the volume: %v", dir, err)}

@@ -18,8 +18,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Ballots are the promises that this node has given to proposers. They are kept in memory, and a
-// start stands in for them by a floor (rule: ballot-floor). keyBallots says which: the highest that
+// Ballots are the promises that this node has given to Paxos proposers. They are kept in memory, so a start
+// stands in for them by a floor: one ballot that counts as promised for all keys (rule: ballot-floor).
+// keyBallots says which: the highest that
 // was left at Close, or inUse while the node runs. Then the clock's ceiling is above them all.
 type Ballots struct {
 	paxos.Acceptor
@@ -65,9 +66,10 @@ func (b *Ballots) Cover(ctx context.Context, ballot uint64, deadline time.Time) 
 func (b *Ballots) coverLocked(ctx context.Context, ballot uint64, deadline time.Time) error {
 	if !b.marked.Load() {
 		err := errs.FromEngine(b.store.Keys.Set(Number(keyBallots, inUse)))
-		if errors.Is(err, errs.Uncertain) { // the key is; nothing of the caller's was written
+		if errors.Is(err, errs.Uncertain) { // Only keyBallots is uncertain; nothing of the caller's was written.
 			return errs.ReadOnly
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		b.marked.Store(true)
@@ -95,7 +97,7 @@ func (b *Ballots) assumeLocked(partitions ring.Set, stamp uint64) error {
 // Admit says whether this node may promise a ballot for a token now, in the proposer's epoch.
 func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
 	s := b.store
-	if s.entering.Load() { // first, so that the place is not the one before
+	if s.entering.Load() { // This is asked first, so that the place below is not one that is being replaced.
 		return replica.Stale, 0
 	}
 	place := s.Place()
@@ -109,7 +111,7 @@ func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, hig
 		return replica.NotReady, 0
 	case ballot <= s.Horizons.At(p).Promised:
 		return replica.Superseded, s.Horizons.At(p).Promised
-	case ballot <= s.Clock.OldCeiling() && place.Alone(): // it has no horizon while it is empty
+	case ballot <= s.Clock.OldCeiling() && place.Alone(): // A lone node has no horizon while it is empty.
 		return replica.Superseded, s.Clock.OldCeiling()
 	}
 	return replica.OK, 0
@@ -134,7 +136,8 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 // make it again because of this node. Otherwise it gives zero (rule: read-once).
 func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
 	standing := StandingOf(d)
-	if newer.IsZero() || d.Strong() || standing == Low || !defences.ReadOnce {
+	mayBeStampedAgain := !d.Strong() && standing != Low
+	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
 	if b.store.callIsOver(d) || !b.MayObject(token, d, standing == Final) {
@@ -147,7 +150,8 @@ func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
 // those that have stayed open for longer than a call can take. It waits for the disk.
 func (b *Ballots) Sweep() {
 	s, promises := b.store, b.Promises()
-	crowded, abandoned := len(promises) > paxos.MaxPromises/2 || worst.Floors, s.Clock.In(-s.life.MaxRequest)
+	crowded := len(promises) > paxos.MaxPromises/2 || worst.Floors
+	abandoned := s.Clock.In(-s.life.MaxRequest)
 	over := promises[:0]
 	for _, p := range promises {
 		switch {
@@ -162,9 +166,9 @@ func (b *Ballots) Sweep() {
 		return
 	}
 	s.changing.Lock()
-	s.passage.Drain()
+	s.barrier.Drain()
 	s.changing.Unlock()
-	_ = s.tree.ApplySync(nil) // after it, all writes that were accepted have had their vote or have failed
+	_ = s.tree.ApplySync(nil) // After this, all writes that were accepted have had their vote or have failed.
 	b.Forget(run.Now(), over)
 }
 
@@ -174,7 +178,8 @@ func (b *Ballots) closed(p paxos.Promise) (closed bool) {
 	if place := s.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
-	if s.Peek(key, func(c Copy) { closed = p.Closed(&c.Record, c.Horizon.Stamp) }) {
+	inMemory := s.Peek(key, func(c Copy) { closed = p.Closed(&c.Record, c.Horizon.Stamp) })
+	if inMemory {
 		return closed
 	}
 	c, err := s.Read(key)

@@ -108,7 +108,8 @@ func clip(place *Place, ranges []lsm.Range, partitions ring.Set) (parts []lsm.Ra
 		for p := range partitions.All() {
 			part := r
 			lo, hi := place.Tokens(p)
-			if part.Lo, part.Hi = max(r.Lo, lo), min(r.Hi, hi); part.Lo <= part.Hi {
+			part.Lo, part.Hi = max(r.Lo, lo), min(r.Hi, hi)
+			if part.Lo <= part.Hi {
 				parts = append(parts, part)
 			}
 		}
@@ -142,11 +143,14 @@ func (d *Damage) Assess() (Loss, error) {
 	s := d.store
 	l := Loss{losses: d.losses.Load(), ranges: s.tree.Damaged()}
 	partitions := s.Place().Held.Intersect(d.Incomplete())
-	if l.Partitions = partitions.Len(); !d.KeysLost() {
-		partitions = partitions.Without(s.Place().Owned.Without(d.LostSynced()))
+	l.Partitions = partitions.Len()
+	if !d.KeysLost() {
+		keepHorizon := s.Place().Owned.Without(d.LostSynced())
+		partitions = partitions.Without(keepHorizon)
 	}
 	err := s.Horizons.Forget(partitions)
-	if err == nil && partitions.Len() > 0 { // a heal does not bring back the deletes that others have purged
+	if err == nil && partitions.Len() > 0 {
+		// The archive's hold is void, since a heal does not bring back the deletes that others have purged.
 		err = s.Hold.Release()
 	}
 	s.changing.Lock()
@@ -172,7 +176,7 @@ func (d *Damage) HealsIn(l Loss) time.Duration {
 
 // DismissUnowned declares healed what was lost of partitions that this node does not own.
 func (d *Damage) DismissUnowned() error {
-	d.store.changing.Lock() // or it might gain one of them meanwhile
+	d.store.changing.Lock() // Without the lock the node might gain one of the partitions meanwhile.
 	defer d.store.changing.Unlock()
 	ranges, place := d.store.tree.Damaged(), d.store.Place()
 	if defences.Incomplete {
@@ -204,12 +208,12 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, floors []vclock.Dot, began 
 		t.promise(p, max(l.UpTo, floors[p].Stamp))
 		t.recorded[p].Store(floors[p].Stamp)
 	}
-	err := s.Horizons.saveLocked(partitions) // also syncs what was fetched
+	err := s.Horizons.saveLocked(partitions) // This also syncs the records that the heal has fetched.
 	if err == nil {
 		err = errs.FromEngine(s.tree.Healed(clip(s.Place(), l.ranges, partitions)...))
 	}
 	if err != nil {
-		t.forget(partitions) // or Take would ignore the deletes of the next attempt
+		t.forget(partitions) // With these horizons Take would ignore the deletes of the next attempt.
 		return err
 	}
 	for p := range partitions.All() {
@@ -268,7 +272,8 @@ func (d *Damage) loadKeys() error {
 // damagedKeys are the parts of the damaged ranges that hold the node's own state.
 func (d *Damage) damagedKeys() (parts []lsm.Range) {
 	for _, r := range d.store.tree.Damaged() {
-		if r.Lo = max(r.Lo, lsm.FirstSystemToken); r.Lo <= r.Hi {
+		r.Lo = max(r.Lo, lsm.FirstSystemToken)
+		if r.Lo <= r.Hi {
 			parts = append(parts, r)
 		}
 	}
@@ -312,9 +317,13 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(promised uint64) error) err
 func (d *Damage) doubtUnsynced() (err error) {
 	s := d.store
 	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.Get(keyLazy) != nil
-	if (wasLazy && !s.Self.FromCopy || lazy && d.KeysLost()) && d.replicated && defences.DoubtUnsynced {
+	crashedLazy := wasLazy && !s.Self.FromCopy
+	mayHaveLostFlag := lazy && d.KeysLost()
+	mayLackWrites := crashedLazy || mayHaveLostFlag
+	if mayLackWrites && d.replicated && defences.DoubtUnsynced {
 		chain, err := s.storedChain()
-		if n := len(chain); err == nil && n > 0 && len(chain[n-1].Members) > 1 { // else nobody has more
+		hasOthers := err == nil && len(chain) > 0 && len(chain[len(chain)-1].Members) > 1
+		if hasOthers { // The only member has nobody to get the writes back from.
 			err = s.tree.Doubt(0, LastToken, true)
 			d.announce()
 		}
@@ -326,8 +335,9 @@ func (d *Damage) doubtUnsynced() (err error) {
 	case lazy && !wasLazy:
 		err = s.Keys.setOrDefer(flag(keyLazy))
 	case !lazy && wasLazy:
-		if err = s.Keys.Remove(keyLazy); errors.Is(err, lsm.ErrNoSpace) {
-			err = nil // the next start does it
+		err = s.Keys.Remove(keyLazy)
+		if errors.Is(err, lsm.ErrNoSpace) {
+			err = nil // The next start removes the key.
 		}
 	}
 	d.lazy = lazy && err == nil
@@ -376,7 +386,7 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 		}
 	}
 	s.Fence.HasData()
-	d.keysLost.Store(true) // the promises of the old directory
+	d.keysLost.Store(true) // The promises of the old directory are lost with it.
 	d.refuseWrites(place)
 	d.announce()
 	return []Setting{flag(keyReplacing), flag(keySalvaged)}, nil
@@ -387,10 +397,12 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 func (d *Damage) CheckReplacing() error {
 	s := d.store
 	begun := s.Keys.Get(keyReplacing) != nil
-	if !begun && !(d.KeysLost() && s.Place().Predecessors(s.Self.UID) != nil) {
+	presumed := !begun && d.KeysLost() && s.Place().Predecessors(s.Self.UID) != nil
+	if !begun && !presumed {
 		return nil
 	}
-	switch d.refuseWrites(s.Place()); {
+	d.refuseWrites(s.Place())
+	switch {
 	case !d.Replacing():
 		return s.Keys.Remove(keyReplacing)
 	case !begun:

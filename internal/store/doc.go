@@ -19,11 +19,16 @@
 //	Clock             stamps that never run backwards               package clock
 //	Throttle          how fast background work may go               package throttle
 //
+// Three stamps of a partition recur everywhere. Its promise is the stamp at or below which this node
+// takes no new write. Its horizon is the GC watermark: all owners are proven to hold the same up to it,
+// so tombstones below it may go. A ballot's floor is a lower bound that stands in for Paxos promises
+// which a restart has forgotten.
+//
 // Rules:
 //   - Nothing else writes to the engine, and every user record enters it through Take.
 //     Only Idle, Loading and Moves.Ingest, which fill what has no horizon, write tables directly.
-//   - Take checks a record and hands it to the log within one run.Passage. Whoever
-//     changes an epoch, a promise or a horizon drains the passage and then syncs. So all
+//   - Take checks a record and hands it to the log inside a barrier (run.Passage). Whoever
+//     changes an epoch, a promise or a horizon drains the barrier and then syncs. So all
 //     that was accepted under the old state is durable before the new one is told.
 //   - Memory may be ahead of the disk only where that refuses more.
 //   - Under a lazy SyncPolicy, "synced" means for user records "in the log's buffer".

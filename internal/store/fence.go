@@ -44,7 +44,7 @@ func (f *Fence) Raised() bool { return f.raised.Load() }
 
 // Raise raises the fence, unless this node ever accepted data, which it reports.
 func (f *Fence) Raise() (hasData bool) {
-	if f.data.Load() { // for good: no need to disturb the writers
+	if f.data.Load() { // That never changes back, so the writers need not be disturbed.
 		return true
 	}
 	if !f.raised.Load() {
@@ -55,7 +55,7 @@ func (f *Fence) Raise() (hasData bool) {
 	return f.data.Load()
 }
 
-// Lower lowers it.
+// Lower lowers the fence, and wakes those who wait for that.
 func (f *Fence) Lower() {
 	if f.raised.CompareAndSwap(true, false) {
 		close(*f.lowered.Load())
@@ -72,5 +72,5 @@ func (f *Fence) Await(ctx context.Context, deadline time.Time) (err error) {
 	return err
 }
 
-// Awaited reports whether somebody waits for that.
+// Awaited reports whether somebody waits for the fence to be lowered.
 func (f *Fence) Awaited() bool { return f.waiting.Load() > 0 }

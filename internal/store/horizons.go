@@ -20,8 +20,8 @@ import (
 )
 
 // Horizons holds two stamps for each partition (rule: horizon). Nothing new is taken at
-// or below the promise. Up to the recorded horizon all owners are proven to hold the
-// same, so that tombstones may be purged. Package repair runs the rounds that raise them.
+// or below the promise. The recorded horizon is the GC watermark: up to it all owners are proven to
+// hold the same, so that tombstones may be purged. Package repair raises both, in what it calls a round.
 type Horizons struct {
 	// Raised counts the times that horizons were recorded, also unchanged ones.
 	Raised atomic.Uint64
@@ -61,11 +61,11 @@ func HorizonDot(stamp uint64) vclock.Dot {
 // At gives the promise and the horizon of partition p.
 func (h *Horizons) At(p int) replica.Horizon {
 	t := h.current()
-	recorded := t.recorded[p].Load() // first, so that it is not above the promise
+	recorded := t.recorded[p].Load() // The horizon is read first, so that it is never above the promise.
 	return replica.Horizon{Promised: t.promised[p].Load(), Recorded: recorded}
 }
 
-// Floor is the horizon of partition p as a dot.
+// Floor is the horizon of partition p as a dot: the lower bound of what owners still have to compare.
 func (h *Horizons) Floor(p int) vclock.Dot { return HorizonDot(h.current().recorded[p].Load()) }
 
 // Floors is the Floor of every partition.
@@ -82,11 +82,13 @@ func (h *Horizons) Floors() []vclock.Dot {
 // promise covers all writes of this node's earlier actors, else 0.
 func (h *Horizons) Promise(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
-	s.Clock.Adopt(stamp) // or a clock that is put back would get local writes refused
+	// Stamps go on above the promise, or a clock that is put back would get local writes refused.
+	s.Clock.Adopt(stamp)
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	h.current().promiseAll(partitions, stamp)
-	if actor = s.Self.CausalActor(); stamp < s.Self.formerActorsUpTo.Load() {
+	actor = s.Self.CausalActor()
+	if stamp < s.Self.formerActorsUpTo.Load() {
 		actor = 0
 	}
 	return actor, h.saveLocked(partitions)
@@ -139,7 +141,8 @@ func (h *Horizons) Forget(partitions ring.Set) error {
 // this horizon in this epoch. It is nil if none did, or if the next round has begun.
 func (h *Horizons) Ended(p int, epoch, recorded uint64) *replica.Ended {
 	e := h.current().ended[p].Load()
-	if e == nil || e.epoch != epoch || e.Horizon != recorded || !e.Open(h.At(p)) {
+	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == recorded
+	if !ofThatRound || !e.Open(h.At(p)) {
 		return nil
 	}
 	return &e.Ended
@@ -150,18 +153,20 @@ func (h *Horizons) Ended(p int, epoch, recorded uint64) *replica.Ended {
 // case. Store.changing is held.
 func (h *Horizons) saveLocked(partitions ring.Set) error {
 	keys := &h.store.Keys
-	changed := slices.DeleteFunc(h.current().settings(partitions, nil), func(x Setting) bool { return bytes.Equal(x.value, keys.Get(x.key)) })
-	h.store.passage.Drain()
+	isSaved := func(x Setting) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
+	changed := slices.DeleteFunc(h.current().settings(partitions, nil), isSaved)
+	h.store.barrier.Drain()
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// judge decides about a record of partition p. The caller is in the passage.
+// judge decides about a record of partition p by the promise and the horizon. The caller is inside the barrier.
 func (h *Horizons) judge(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.current().highest.Load() || !defences.Promise {
 		return replica.Take
 	}
 	at := h.At(p)
-	return at.Judge(from, rec.Min, rec.Max, rec.Max.Stamp <= at.Recorded && Record(*rec).Gone(at.Recorded))
+	purgeable := rec.Max.Stamp <= at.Recorded && Record(*rec).Gone(at.Recorded)
+	return at.Judge(from, rec.Min, rec.Max, purgeable)
 }
 
 // covering is the horizon of a token's partition. It makes no dot of it, so that a read need not wait
@@ -177,7 +182,7 @@ func (h *Horizons) covering(token uint64) uint64 {
 // purgeable tells compactions up to which dot tombstones may go.
 func (h *Horizons) purgeable(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
-		return HorizonDot(math.MaxUint64) // the node's own keys have no other replicas
+		return HorizonDot(math.MaxUint64) // The node's own keys have no other replicas.
 	}
 	t := h.table.Load()
 	if t == nil {
@@ -369,7 +374,7 @@ type aloneState struct {
 func (h *Horizons) AdvanceAlone() {
 	s := h.store
 	if !s.Fence.data.Load() || s.Loading.Pending() != nil || !defences.Rounds {
-		return // others may still join, and there is nothing to purge
+		return // Others may still join, and there is nothing to purge.
 	}
 	t, partitions := h.current(), s.Place().Owned.Without(s.Damage.Incomplete())
 	s.changing.Lock()
@@ -379,10 +384,10 @@ func (h *Horizons) AdvanceAlone() {
 	}
 	if run.Since(h.alone.at) >= s.life.MaxRequest {
 		t.promiseAll(partitions, h.alone.stamp)
-		s.passage.Drain()
+		s.barrier.Drain()
 		t.recorded.raise(partitions, h.alone.stamp)
-		s.passage.Drain()
-		_ = s.tree.ApplySync(nil) // after it, all that was accepted is in a memtable or has failed
+		s.barrier.Drain()
+		_ = s.tree.ApplySync(nil) // After this, all that was accepted is in a memtable or has failed.
 		h.alone.stamp, h.alone.at = s.Clock.Last(), run.Now()
 	}
 	for p := range partitions.All() {

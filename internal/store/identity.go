@@ -117,7 +117,9 @@ func (s *Store) identify() error {
 	}
 	if s.Damage.KeysLost() {
 		if second, err := s.readIdentity(); err == nil {
-			id, name, uid = []byte(second.ID), []byte(second.Cluster), second.UID
+			id = []byte(second.ID)
+			name = []byte(second.Cluster)
+			uid = second.UID
 		} else if id == nil || name == nil || uid == 0 {
 			return fmt.Errorf("%s: the identity of the node was lost with a damaged file, and its second copy cannot be read; %s: %w", dir, wording.Of(startEmpty), err)
 		}
@@ -134,7 +136,9 @@ func (s *Store) identify() error {
 	case self.ID != "" && string(id) != self.ID:
 		return wording.Errorf("%w: %s belongs to node %q, {Options.NodeID|--node-id} is %q; a node keeps its id: set that one, or leave {NodeID|--node-id} out, and for another node use another directory", errs.Incompatible, dir, id, self.ID)
 	}
-	self.ID, self.UID, self.Starts = string(id), uid, starts+1
+	self.ID = string(id)
+	self.UID = uid
+	self.Starts = starts + 1
 
 	draw := self.Rand(self.Starts) // rule: fresh-actors
 	self.Actor = max(run.Mix(draw.Uint64()^wall), 2)
@@ -161,16 +165,19 @@ func (s *Store) checkWiped() error {
 		return nil
 	}
 	id, err := s.readIdentity()
+	unreadable := err != nil && err != errNoIdentity
+	ofAnotherNode := s.cfg.NodeID != "" && s.cfg.NodeID != id.ID
 	switch {
-	case err != nil && err != errNoIdentity && !s.cfg.HasSeeds:
+	case unreadable && !s.cfg.HasSeeds:
 		return fmt.Errorf("%w: %s is empty, and %s, which says whose data was there, cannot be read; put the data back (is the volume mounted?), or remove that file to start anew: %w", errs.Corrupt, data, file, err)
-	case err != nil, len(id.Chain) == 0, s.cfg.NodeID != "" && s.cfg.NodeID != id.ID:
+	case err != nil, len(id.Chain) == 0, ofAnotherNode:
 		return nil
 	case id.Cluster != s.cfg.Cluster:
 		return wording.Errorf("%w: %s says that this directory belongs to cluster %q, {Options.Cluster|--cluster} is %q; set it to that name, or use another directory", errs.Incompatible, file, id.Cluster, s.cfg.Cluster)
 	}
-	switch r := id.Chain[len(id.Chain)-1].Ring; {
-	case dismissedIn(id.Chain[len(id.Chain)-1], id.UID): // nobody misses its data
+	last := id.Chain[len(id.Chain)-1]
+	switch r := last.Ring; {
+	case dismissedIn(last, id.UID): // Nobody misses the data of a node that is no member.
 		return nil
 	case len(r.Nodes()) <= 1 || !r.Replicated():
 		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; put it back (is the volume mounted?), or remove that file to start anew", errs.Corrupt, data, file, id.ID)
@@ -310,10 +317,11 @@ func replaceFile(fsys vfs.FS, name string, text []byte) error {
 	if err != nil {
 		return err
 	}
-	if _, err = f.WriteAt(text, 0); err == nil {
+	_, err = f.WriteAt(text, 0)
+	if err == nil {
 		err = f.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
 	if err := fsys.Rename(name+".tmp", name); err != nil {

@@ -59,7 +59,7 @@ func (m *Moves) load(place *Place) {
 	b, size := m.store.Keys.Get(keyMoves), len(place.Owned)
 	if len(b) == 8+2*size && binary.LittleEndian.Uint64(b) == place.MoveID() {
 		saved := ring.Set(b[8 : 8+size])
-		if m.store.Damage.KeysLost() { // it may be an older one
+		if m.store.Damage.KeysLost() { // The damage may have uncovered an older state.
 			saved = saved.Union(st.leftover.Without(place.Held))
 		}
 		st.leftover, st.received = st.leftover.Intersect(saved), b[8+size:]
@@ -77,13 +77,18 @@ func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err err
 	switch {
 	case old == nil:
 	case old.Move != nil && old.MoveID() == place.MoveID():
-		st.leftover, st.received, gains = before.leftover, before.received, nil
+		// The same move goes on, so nothing is gained anew.
+		st.leftover, st.received = before.leftover, before.received
+		gains = nil
 	default:
-		if st.leftover = before.leftover.Union(old.Held).Without(place.Owned); !defences.DropFirst {
+		st.leftover = before.leftover.Union(old.Held).Without(place.Owned)
+		if !defences.DropFirst {
 			st.leftover = nil
 		}
-		unreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
-		if unreceived || old.outgrown(place) && len(place.Ring.Owners(0)) > 1 {
+		// Either of these shows that the directory is an older copy of itself.
+		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
+		missedGrowth := old.outgrown(place) && len(place.Ring.Owners(0)) > 1
+		if ownsUnreceived || missedGrowth {
 			s.life.Logger.Error("kvstore: this directory does not remember a move that it took part in; the other owners bring its data back")
 			if err := s.tree.Doubt(0, LastToken, false); err != nil {
 				return nil, nil, errs.FromEngine(err)
@@ -107,8 +112,11 @@ func (m *Moves) checkRead(before *moveState, lo, hi uint64) error {
 	}
 	before = cmp.Or(before, now)
 	for r, p := now.place.Ring, now.place.Ring.Partition(lo); p <= r.Partition(hi); p++ {
-		switch stays := before.place.Owned.Has(p) && now.place.Owned.Has(p); {
-		case !now.place.Held.Has(p), r.Changed(p) > before.place.Number && !stays:
+		stays := before.place.Owned.Has(p) && now.place.Owned.Has(p)
+		switch {
+		case !now.place.Held.Has(p):
+			return errs.Stale
+		case r.Changed(p) > before.place.Number && !stays:
 			return errs.Stale
 		case before.leftover.Has(p):
 			return errs.NotReady
@@ -138,7 +146,10 @@ func (m *Moves) Pending(place *Place) ring.Set {
 // DropLeftover removes the records of partitions that have moved away, or never finished coming.
 func (m *Moves) DropLeftover() error {
 	s, st := m.store, m.state.Load()
-	if st == nil || st.leftover.Len() == 0 || st.place.Self < 0 { // it may be the last copy of something
+	if st == nil || st.leftover.Len() == 0 {
+		return nil
+	}
+	if st.place.Self < 0 { // A node that is no member any more may have the last copy of something.
 		return nil
 	}
 	m.tables.Lock()
@@ -148,7 +159,8 @@ func (m *Moves) DropLeftover() error {
 	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if st.leftover.Overlaps(s.Place().Owned) { // enter has doubted them meanwhile, and a drop clears doubts
+	if st.leftover.Overlaps(s.Place().Owned) {
+		// Meanwhile enter has marked these partitions as incomplete, and the drop has cleared that mark.
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
 			return errs.FromEngine(err)
 		}
@@ -187,14 +199,15 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 	defer s.changing.Unlock()
 	next := *m.state.Load()
 	if next.place.MoveID() == place.MoveID() {
-		began.Epoch = next.place.Number // other epochs do not concern the move
+		began.Epoch = next.place.Number // New epochs within one move do not void the pull.
 	}
 	if err := s.Unchanged(began); err != nil {
 		return err
 	}
 	done := place.Ring.NewSet()
 	for p, h := range horizons {
-		if done.Add(p); !place.Owned.Has(p) {
+		done.Add(p)
+		if !place.Owned.Has(p) {
 			t.promise(p, h.Promised)
 			t.recorded[p].Store(min(h.Recorded, place.Move.Stamp))
 		}
@@ -208,7 +221,7 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 		}
 	}
 	next.received = next.received.Union(done)
-	s.passage.Drain()
+	s.barrier.Drain()
 	err := m.saveLocked(&next, t.settings(gains, nil))
 	if healed := clip(place, loss.ranges, gains); err == nil && healed != nil {
 		err = errs.FromEngine(s.tree.Healed(healed...))

@@ -85,7 +85,7 @@ func (s *Store) lostSynced(damaged []lsm.Range) ring.Set {
 func (s *Store) doubtAsOlder() error {
 	before := s.tree.Damaged()
 	next := formerSelf{horizons: s.provenHorizons(before)}
-	if s.Place().Alone() { // its horizons would delete what others have written since
+	if s.Place().Alone() { // The horizons of a lone node would delete what others have written since.
 		clear(next.horizons)
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {
@@ -98,7 +98,7 @@ func (s *Store) doubtAsOlder() error {
 			added = append(added, r.File)
 		}
 	}
-	if len(added) != 1 { // a file was lost at the same moment
+	if len(added) != 1 { // A file was lost at the same moment, and the two cannot be told apart.
 		return nil
 	}
 	next.doubts = append(s.formerSelf().doubts, added...)

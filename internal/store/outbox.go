@@ -31,24 +31,25 @@ func outboxToken(key []byte) uint64 {
 // ReadOutbox reads one entry.
 func (s *Store) ReadOutbox(key []byte) (Entry, error) {
 	rec, found, err := s.tree.ReadToken(outboxToken(key), key)
-	return Entry{key, rec.Value, rec.Max.Stamp, err == nil && found && rec.Kind == lsm.Value}, err
+	present := err == nil && found && rec.Kind == lsm.Value
+	return Entry{Key: key, Value: rec.Value, Version: rec.Max.Stamp, Present: present}, err
 }
 
 // ScanOutbox gives the entries that are present. Each is valid until the next. After an outage
 // it may have to pass a tombstone for each hint that was delivered; beside clients it pauses among those.
 func (s *Store) ScanOutbox(yield func(Entry, error) bool) {
-	const breatheEvery = 256
-	const maxPaused = 100 * time.Millisecond // new hints wait for the scan
-	var breather *run.Breather
-	breather = run.NewBreather(func(worked time.Duration) time.Duration {
-		return min(s.Throttle.Rest(pace.CatchUp, worked), maxPaused-breather.Paused)
+	const pauseEvery = 256
+	const maxPaused = 100 * time.Millisecond // New hints wait for the scan, so its pauses are bounded.
+	var pacer *run.Breather
+	pacer = run.NewBreather(func(worked time.Duration) time.Duration {
+		return min(s.Throttle.Rest(pace.CatchUp, worked), maxPaused-pacer.Paused)
 	})
 	passed := 0
 	for rec, err := range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken-1) {
 		if err == nil && rec.Kind != lsm.Value {
 			passed++
-			if passed%breatheEvery == 0 {
-				breather.Breathe()
+			if passed%pauseEvery == 0 {
+				pacer.Breathe()
 			}
 			continue
 		}

@@ -47,7 +47,10 @@ func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 	among := func(role func(p int) []int32) ring.Set {
 		return pl.Ring.Select(func(p int) bool { return slices.Contains(role(p), pl.Self) })
 	}
-	pl.Owned, pl.Held, pl.Pulls, pl.InMove = among(pl.Ring.Owners), among(pl.Holders), among(pl.Pullers), pl.Ring.Select(pl.Moving)
+	pl.Owned = among(pl.Ring.Owners)
+	pl.Held = among(pl.Holders)
+	pl.Pulls = among(pl.Pullers)
+	pl.InMove = pl.Ring.Select(pl.Moving)
 	if !defences.PullStayers {
 		pl.Pulls = pl.Gains()
 	}
@@ -85,8 +88,9 @@ func (pl *Place) outgrown(next *Place) bool { return pl.Alone() && next.Number >
 // Admit says whether this node answers for partition p to a request sent in the given
 // epoch (rules: fence, own-only).
 func (pl *Place) Admit(epoch uint64, p int) replica.Status {
+	ownersChangedSince := epoch < pl.Ring.Epoch() && epoch < pl.Ring.Changed(p)
 	switch {
-	case epoch < pl.Ring.Epoch() && epoch < pl.Ring.Changed(p) && defences.MoveFence:
+	case ownersChangedSince && defences.MoveFence:
 		return replica.Stale
 	case !pl.Held.Has(p):
 		return replica.NotOwner
@@ -158,7 +162,8 @@ func (s *Store) HeadAt(now time.Time, status replica.Status) replica.Reply {
 
 // LoadEpochs reads the known epochs, oldest first, and the state of their agreement.
 func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) {
-	if chain, err = s.storedChain(); err != nil {
+	chain, err = s.storedChain()
+	if err != nil {
 		return nil, nil, errs.FromOpen(s.cfg.Dir, err)
 	}
 	if s.Damage.KeysLost() {
@@ -169,7 +174,7 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 		if len(chain) == 0 {
 			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w", s.cfg.Dir, wording.Of(startEmpty), errors.Join(errs.Corrupt, err))
 		}
-		s.Fence.HasData() // it may have had some
+		s.Fence.HasData() // The node may have had data, so it must not promise that it has none.
 	}
 	if n := len(chain); n > 0 {
 		if err := s.Horizons.load(chain[n-1].Ring.Partitions()); err != nil {
@@ -224,7 +229,7 @@ func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) 
 		settings = append(settings, Setting{keyTopology, state})
 	}
 	for _, e := range epochs {
-		b, _ := e.AppendBinary(nil) // it never fails
+		b, _ := e.AppendBinary(nil) // An epoch always encodes.
 		key := keyNewest
 		if !e.Movable() {
 			key = epochKey(e.Number)
@@ -263,10 +268,13 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 // Invariant: what the log took in an earlier epoch is in every snapshot before this node
 // answers anything in the new one.
 func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (err error) {
-	old, place, learned := s.Place(), newPlace(chain, s.Self.UID), chain
+	old := s.Place()
+	place := newPlace(chain, s.Self.UID)
+	learned := chain
 	var more []Setting
 	if old == nil {
-		if more, err = s.Damage.beginReplacing(place); err != nil {
+		more, err = s.Damage.beginReplacing(place)
+		if err != nil {
 			return err
 		}
 		more = append(more, s.Loading.begin(place)...)
@@ -278,16 +286,18 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))
 	t := s.Horizons.table.Load()
 	var moves *moveState
-	var save, reset ring.Set // horizons
+	var save, reset ring.Set // the partitions whose horizons are written, and those whose horizons start at zero
 	if place.Movable() {
-		if moves, reset, err = s.Moves.enter(old, place); err != nil {
+		moves, reset, err = s.Moves.enter(old, place)
+		if err != nil {
 			return err
 		}
-		if save = reset; old.Alone() { // it had them in memory only
+		save = reset
+		if old.Alone() { // A node that is alone keeps its horizons in memory only.
 			save = old.Owned
 			s.Horizons.alone.idle.Store(0)
 		}
-		if old.outgrown(place) { // they would delete what the others have written since
+		if old.outgrown(place) { // Its horizons would delete what the others have written since.
 			reset = old.Owned
 		}
 	} else if old != nil {
@@ -297,13 +307,13 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	more = slices.Concat(more, t.settings(save, reset), moves.settings())
 	s.entering.Store(true)
 	defer s.entering.Store(false)
-	s.passage.Drain()
+	s.barrier.Drain()
 	if err := s.Keys.Set(append(epochSettings(state, learned), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}
 	t.forget(reset)
 	s.Moves.state.Store(moves)
-	if s.cfg.Listen != "" && place.Ring.Replicated() { // N may have been 1 at the start
+	if s.cfg.Listen != "" && place.Ring.Replicated() { // N may have been 1 when the engine was opened.
 		s.tree.Isolate()
 	}
 	s.place.Store(place)

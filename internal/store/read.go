@@ -23,7 +23,7 @@ type Copy struct {
 	// Horizon is that of the key's partition before the read. If there is no record,
 	// everything written up to it was deleted.
 	Horizon vclock.Dot
-	// Doubts are why the answer is not firm.
+	// Doubts are why the answer is not firm, which means that a Paxos ballot may still contest it.
 	paxos.Doubts
 }
 
@@ -36,8 +36,13 @@ func (c *Copy) OpenTo(q *replica.Request) bool {
 	if q.Firm {
 		return c.Any()
 	}
-	heedsFloor := !q.Repair
-	return c.Contested && defences.ContestedReads || (c.Contested || c.Swept || c.Floor && heedsFloor) && paxos.Proposed(&c.Record)
+	if c.Contested && defences.ContestedReads {
+		return true
+	}
+	// The remaining doubts matter only for a value that a ballot has proposed, since that may have lost.
+	belowFloor := c.Floor && !q.Repair
+	ballotMayBeOpen := c.Contested || c.Swept || belowFloor
+	return ballotMayBeOpen && paxos.Proposed(&c.Record)
 }
 
 // scratch is memory for the value of one read; larger values are allocated.
@@ -48,18 +53,22 @@ var scratch = sync.Pool{New: func() any { return new([8 << 10]byte) }}
 func (s *Store) Peek(key []byte, use func(Copy)) bool {
 	buf := scratch.Get().(*[8 << 10]byte)
 	defer scratch.Put(buf)
-	token, moves, mark := lsm.Token(key), s.Moves.state.Load(), s.Ballots.Mark()
+	token := lsm.Token(key)
+	// These three are taken before the record, so that a drop, a sweep or a purge during the read shows.
+	moves := s.Moves.state.Load()
+	mark := s.Ballots.Mark()
 	horizon := s.Horizons.covering(token)
 	rec, found, certain := s.tree.ReadMemory(token, key, buf[:0])
 	c := Copy{Horizon: HorizonDot(horizon)}
 	if found {
 		c.Record = Record(rec)
 	}
-	if certain = certain && s.Moves.checkRead(moves, token, token) == nil; certain {
-		c.Doubts = s.Ballots.Doubts(mark, token, key, &c.Record, c.Horizon.Stamp, run.Now)
-		use(c)
+	if !certain || s.Moves.checkRead(moves, token, token) != nil {
+		return false
 	}
-	return certain
+	c.Doubts = s.Ballots.Doubts(mark, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+	use(c)
+	return true
 }
 
 // Prefetch makes reads and writes of the tokens cheaper that follow within microseconds.
@@ -70,7 +79,9 @@ func (s *Store) Lazy() bool { return s.Damage.lazy }
 
 // Read reads the copy of a key, from the disk if need be. The value is the caller's.
 func (s *Store) Read(key []byte) (Copy, error) {
-	token, moves, mark := lsm.Token(key), s.Moves.state.Load(), s.Ballots.Mark()
+	token := lsm.Token(key)
+	moves := s.Moves.state.Load() // The order is that of Peek.
+	mark := s.Ballots.Mark()
 	c := Copy{Horizon: HorizonDot(s.Horizons.covering(token))}
 	rec, found, err := s.tree.ReadToken(token, key)
 	if err := s.Moves.checkRead(moves, token, token); err != nil {
@@ -109,10 +120,13 @@ func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
 func (s *Store) holds(rec *lsm.Record) (held bool, newer vclock.Dot) {
 	r := Record(*rec)
 	s.Peek(rec.Key, func(c Copy) {
-		if !c.Causal && !r.Causal && r.Dot.Less(c.Dot) && !c.Dot.Strong() {
+		neitherCausal := !c.Causal && !r.Causal
+		overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()
+		if overwritten {
 			newer = c.Dot
 		}
-		held = c.Found() && !c.Contested && (!newer.IsZero() || c.Same(r))
+		uncontested := c.Found() && !c.Contested
+		held = uncontested && (overwritten || c.Same(r))
 	})
 	return held, newer
 }
@@ -120,7 +134,8 @@ func (s *Store) holds(rec *lsm.Record) (held bool, newer vclock.Dot) {
 // vital reports whether a full volume takes a record of a ballot, so that reads and deletes go on.
 func vital(r *lsm.Record) bool {
 	set, err := Record(*r).Set()
-	return err == nil && r.Max.Strong() && paxos.AddsNothing(set) && defences.VitalBallots
+	ofBallot := err == nil && r.Max.Strong()
+	return ofBallot && paxos.AddsNothing(set) && defences.VitalBallots
 }
 
 // A Reader is the part of the engine that changes nothing. See lsm.Tree for its methods.

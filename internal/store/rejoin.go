@@ -73,10 +73,14 @@ func (s *Store) toRejoin() *topology.Epoch {
 		return nil
 	}
 	last := chain[len(chain)-1]
-	if s.cfg.Deserted || s.cfg.Rejoin && dismissedIn(last, s.Self.UID) {
+	rejoinsAfterDismissal := s.cfg.Rejoin && dismissedIn(last, s.Self.UID)
+	if s.cfg.Deserted || rejoinsAfterDismissal {
 		return last
 	}
-	if c, ok := s.Claim(); ok && last.Number == 1 && c.ID == s.Self.ID && s.Unwritten() {
+	// A cluster that was formed by mistake is given up only while nothing would be lost with it.
+	c, ok := s.Claim()
+	claimed := ok && c.ID == s.Self.ID
+	if claimed && last.Number == 1 && s.Unwritten() {
 		return c.Epoch
 	}
 	return nil
@@ -87,13 +91,14 @@ func (s *Store) toRejoin() *topology.Epoch {
 func (s *Store) setAside(join *topology.Epoch) error {
 	former := path.Join(s.cfg.Dir, formerDir)
 	err := s.prepareFormer(former, join)
-	if err = cmp.Or(err, s.Close()); err == nil {
+	err = cmp.Or(err, s.Close())
+	if err == nil {
 		err = s.moveEngine(former)
 	}
 	if err != nil {
 		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w", errs.FromOpen(s.cfg.Dir, err))
 	}
-	_ = s.cfg.FS.Remove(s.ClaimPath()) // it is void for any other directory
+	_ = s.cfg.FS.Remove(s.ClaimPath()) // A claim that stays is void for any other directory.
 	s.life.Logger.Warn("kvstore: this node joins its cluster as an empty one; its old data is set aside, and may be deleted", "directory", former)
 	return nil
 }
@@ -128,10 +133,12 @@ func (s *Store) prepareFormer(former string, join *topology.Epoch) error {
 func (s *Store) removeFormer(former, keep string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(former)); errors.Is(err, fs.ErrNotExist) {
-		return nil // if somebody has taken it away, it needs its cold tables
+		return nil // If somebody has taken the engine away, it still needs its cold tables.
 	}
 	cold, _ := readFile(fsys, path.Join(former, coldName))
-	if id, err := hex.DecodeString(string(cold)); err == nil && len(id) == 16 && string(cold) != keep && s.cfg.ColdDir != "" {
+	id, err := hex.DecodeString(string(cold))
+	namesEngine := err == nil && len(id) == 16 // Anything else must not become part of a path that is removed.
+	if namesEngine && string(cold) != keep && s.cfg.ColdDir != "" {
 		if err := RemoveAll(fsys, path.Join(s.cfg.ColdDir, string(cold))); err != nil {
 			return err
 		}
@@ -165,7 +172,9 @@ func (s *Store) recallFormer() {
 	}
 	id, err := s.readIdentity()
 	name := cmp.Or(string(s.Keys.Get(keyNode)), s.cfg.NodeID, id.ID)
-	if err == nil && len(id.Chain) > 0 && id.ID == name && id.Cluster == s.cfg.Cluster {
+	wasMember := err == nil && len(id.Chain) > 0
+	sameNode := id.ID == name && id.Cluster == s.cfg.Cluster
+	if wasMember && sameNode {
 		s.Self.ID, s.Self.Former = cmp.Or(s.cfg.NodeID, id.ID), id.Chain[len(id.Chain)-1]
 	}
 }

@@ -34,10 +34,14 @@ func OpenIdle(life *run.Life, cfg Config, dir string) (_ *Idle, err error) {
 	s := &Store{life: life, cfg: cfg, Self: Self{ID: cfg.NodeID}}
 	o := &lsm.Options{FS: cfg.FS, MemoryBytes: idleMemoryBytes, Slices: IdleSlices, ColdDir: cfg.ColdDir, ColdAfter: cfg.ColdAfter,
 		Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }}
-	if s.tree, err = lsm.Open(dir, o); err != nil {
+	s.tree, err = lsm.Open(dir, o)
+	if err != nil {
 		return nil, err
 	}
-	s.Keys.tree, s.Horizons.store, s.Damage.store, s.Moves.store = s.tree, s, s, s
+	s.Keys.tree = s.tree
+	s.Horizons.store = s
+	s.Damage.store = s
+	s.Moves.store = s
 	s.Throttle.Init(nil)
 	s.Keys.flushing = run.NewSemaphore(1)
 	if err := cmp.Or(s.Keys.load(), s.openClock()); err != nil {
@@ -82,7 +86,7 @@ func (s *Idle) FoundLike(old *topology.Epoch, format int, ceiling uint64) error 
 	if err := s.identify(); err != nil {
 		return err
 	}
-	id := s.tree.Identity() // drawn at random
+	id := s.tree.Identity() // The engine's identity is random, so it can serve as the cluster's.
 	self := topology.Member{UID: s.Self.UID, Node: ring.Node{ID: s.Self.ID, Weight: 1}}
 	first, err := topology.Bootstrap(id, s.cfg.Cluster, self, old.Ring.Partitions(), old.Ring.N(), old.Sloppy)
 	if err != nil {
@@ -103,7 +107,7 @@ func RemoveAll(fsys vfs.FS, name string) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if errors.Is(err, fs.ErrPermission) { // it may be a symbolic link, which List would follow
+	if errors.Is(err, fs.ErrPermission) { // The name may be a symbolic link, which List would follow.
 		return err
 	}
 	names, _ := fsys.List(name) // if it fails, so does the last Remove
@@ -171,7 +175,8 @@ func (l *Loading) resume(place *Place) error {
 	}
 	s.Fence.HasData()
 	pending := ring.Set(s.Keys.Get(keyLoading))
-	if done := pending != nil && pending.Len() == 0; done || !s.Damage.KeysLost() {
+	notedAsLoaded := pending != nil && pending.Len() == 0
+	if notedAsLoaded || !s.Damage.KeysLost() {
 		l.set(pending)
 		return nil
 	}
@@ -194,7 +199,8 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	if err != nil {
 		return errs.FromEngine(err)
 	}
-	if _, err := s.Clock.Next(s.life.Context(), 0, run.Forever); err != nil { // it saves a ceiling above the loaded stamps
+	// Issuing a stamp saves a ceiling above the loaded ones.
+	if _, err := s.Clock.Next(s.life.Context(), 0, run.Forever); err != nil {
 		return err
 	}
 	l.noting.Lock()
@@ -204,6 +210,6 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 		return errs.FromEngine(err)
 	}
 	l.set(rest)
-	s.tree.HorizonMoved() // compactions have waited for the last partition
+	s.tree.HorizonMoved() // Compactions have waited for the last partition.
 	return nil
 }

@@ -77,8 +77,9 @@ type Store struct {
 	logAnswered   atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
 	expiredBefore atomic.Int64          // see SetExpiredBefore
 	entering      atomic.Bool           // a new epoch is coming into force
-	// passage holds the writes that were checked and are not in the log yet.
-	passage run.Passage
+	// barrier counts the writes that were checked and are not in the log yet. Whoever changes what they
+	// were checked against drains it.
+	barrier run.Passage
 	// changing is held, across the sync, by whoever changes the place or the horizons.
 	changing run.Semaphore
 }
@@ -104,13 +105,16 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
 	s.Self = Self{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
-	s.Horizons.store, s.Sums.store, s.Moves.store, s.Ballots.store = s, s, s, s
+	s.Horizons.store = s
+	s.Sums.store = s
+	s.Moves.store = s
+	s.Ballots.store = s
 	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
 	s.Hold.store, s.Hold.saving = s, run.NewSemaphore(1)
 	s.Loading.store, s.Loading.noting = s, run.NewSemaphore(1)
 	s.Horizons.opened = run.Now()
 	var cores *run.IdleMeter
-	if cfg.Seed == 0 { // else the run has to be repeatable, whatever the machine does
+	if cfg.Seed == 0 { // With a seed the run has to be repeatable, whatever the machine does.
 		cores = run.NewIdleMeter()
 	}
 	s.Throttle.Init(cores)
@@ -167,7 +171,7 @@ func (s *Store) openEngine() (err error) {
 		ScrubBytesPerSecond: scrubRate,
 		Rest:                func(worked time.Duration) time.Duration { return s.Throttle.Rest(pace.Routine, worked) },
 	}
-	if s.cfg.Seed != 0 { // else the engine draws its own
+	if s.cfg.Seed != 0 { // Without a seed the engine draws its own random numbers.
 		wall := uint64(s.life.Clock().UnixNano())
 		draw := s.Self.Rand(wall)
 		binary.LittleEndian.PutUint64(o.Identity[:8], draw.Uint64())
@@ -188,10 +192,11 @@ func (s *Store) load() error {
 	if err := s.Damage.doubtUnsynced(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	if err := s.resumeCopy(); err != nil { // before identify, which may refuse the options
+	if err := s.resumeCopy(); err != nil { // This must precede identify, which may refuse the options.
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	s.Self.Newcomer = s.Keys.Get(epochKey(1)) == nil && s.Keys.Get(keyNewest) == nil && !s.Damage.KeysLost()
+	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewest) != nil
+	s.Self.Newcomer = !knowsEpoch && !s.Damage.KeysLost()
 	s.recallFormer()
 	if err := s.identify(); err != nil {
 		return err
@@ -203,8 +208,10 @@ func (s *Store) load() error {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	s.Self.formerActorsUpTo.Store(s.Clock.OldCeiling())
+	// The first record, or the first damage that other owners can heal, shows that the node has data.
 	for _, err := range s.tree.Scan(0, LastToken) {
-		if err != nil && !(s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)) {
+		healable := s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)
+		if err != nil && !healable {
 			return errs.FromOpen(s.cfg.Dir, err)
 		}
 		s.Fence.HasData()
@@ -223,16 +230,16 @@ func (s *Store) openClock() error {
 
 // Start begins the store's background work, once the node is open.
 func (s *Store) Start() {
-	if !s.Place().Alone() { // else no proposer of an earlier start is left
+	if !s.Place().Alone() { // A lone node was the only proposer, so none of an earlier start is left.
 		s.Ballots.resume()
 	}
 	if s.Place().Alone() {
-		s.Horizons.alone.stamp = s.Clock.OldCeiling() // no earlier start stamped above it
+		s.Horizons.alone.stamp = s.Clock.OldCeiling() // No earlier start has stamped above the ceiling.
 		s.Horizons.AdvanceAlone()
 	}
 	s.life.Go(func() {
 		for s.Keys.deferred.Load() != nil && s.life.Pause(time.Second) {
-			_ = s.Keys.Set() // tried until there is room
+			_ = s.Keys.Set() // The deferred keys are tried until the volume has space for them.
 		}
 	})
 }
@@ -246,7 +253,7 @@ func (s *Store) Close() error {
 	var failed []error
 	if s.Clock.Opened() {
 		for _, err := range []error{s.Ballots.close(), s.Clock.Close(), s.Damage.close()} {
-			if !errors.Is(err, errs.NoSpace) { // then the next start acts as after a crash
+			if !errors.Is(err, errs.NoSpace) { // After a full volume the next start acts as after a crash.
 				failed = append(failed, err)
 			}
 		}

@@ -112,7 +112,7 @@ func TestChangesDrain(t *testing.T) {
 		s := open(t)
 		enter(t, s, "abc")
 		w, visible := writeOf(10, "k"), make(chan bool, 1)
-		w.Valid = func(p int) bool { // the write is in the passage
+		w.Valid = func(p int) bool { // the write is inside the barrier
 			go func() {
 				change(s)
 				got, _ := s.Read([]byte("k"))

@@ -53,7 +53,7 @@ func (t *tally) note(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
 	if rec.Min == rec.Max {
 		return
 	}
-	set, _ := vclock.DecodeSet(r.Value) // the engine refuses one that does not decode
+	set, _ := vclock.DecodeSet(r.Value) // The engine refuses a value that does not decode.
 	for _, s := range set.Siblings {
 		if s.Dot != rec.Max {
 			x.Stamp = s.Dot.Stamp
@@ -96,14 +96,18 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	s.mu.Lock()
 	s.refreshLocked()
 	for p := range partitions.All() {
-		horizon, known := s.store.Horizons.At(p).Recorded, s.mu.known.Has(p) && !incomplete.Has(p) || !defences.UnknownSums
-		all, horizons = append(all, PartitionSum{p, known && !worst.Sums, s.mu.table.Slots(p).Between(horizon, stamp, width)}), append(horizons, horizon)
+		horizon := s.store.Horizons.At(p).Recorded
+		countsAll := s.mu.known.Has(p) && !incomplete.Has(p)
+		known := (countsAll || !defences.UnknownSums) && !worst.Sums
+		all = append(all, PartitionSum{Partition: p, Known: known, Sum: s.mu.table.Slots(p).Between(horizon, stamp, width)})
+		horizons = append(horizons, horizon)
 	}
 	// An unknown sum changes with the stamp for as long as that takes in more uncounted records.
 	unknown := run.Mix(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
 	s.mu.Unlock()
 
-	for i := range all { // the log would wait for these hashes if the lock were held
+	// These hashes are made without the lock, since the log would wait for them.
+	for i := range all {
 		var nonce uint64
 		if !all[i].Known {
 			nonce = unknown
@@ -142,7 +146,9 @@ func (s *Sums) entered() {
 func (s *Sums) refreshLocked() {
 	place := s.store.Place()
 	if now := s.store.Moment(place.Number); now != s.mu.moment {
-		s.mu.moment, s.mu.table, s.mu.known = now, sums.NewTable(place.Ring.Partitions(), s.Width(), s.store.Horizons.At), place.Ring.NewSet()
+		s.mu.moment = now
+		s.mu.table = sums.NewTable(place.Ring.Partitions(), s.Width(), s.store.Horizons.At)
+		s.mu.known = place.Ring.NewSet()
 		s.mu.uncountedUpTo = s.store.Clock.In(s.store.life.MaxClockOffset)
 	}
 }

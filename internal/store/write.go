@@ -59,11 +59,11 @@ type Write struct {
 	Free <-chan struct{}
 
 	store *Store
-	batch []lsm.Record // those that were accepted
-	notes []note       // one for each of them
-	tally tally        // of batch
+	batch []lsm.Record // the records that were accepted
+	notes []note       // one for each record in batch
+	tally tally        // what batch adds to the sums
 
-	logged func(error) // w.finish, made once
+	logged func(error) // w.finish, bound once so that a write allocates nothing
 }
 
 // A note is what finish must know of a record. The caller's memory may be gone when the log answers.
@@ -79,7 +79,8 @@ func (w *Write) accept(i int, rec lsm.Record, traced bool) {
 	if traced && rec.Max.Strong() {
 		n.base = paxos.BaseOf(&w.Records[i].Record)
 	}
-	// An objection says that the record has never been the newest here, so a table's bound will not do.
+	// An owner that objects to a write vouches that the record has never been the newest here. So the
+	// engine must find the newer record itself; the upper bound of a table's dots would not prove that.
 	rec.Exact = traced && defences.ExactNewer
 	w.batch = append(w.batch, rec)
 	w.notes = append(w.notes, n)
@@ -89,15 +90,15 @@ func (w *Write) accept(i int, rec lsm.Record, traced bool) {
 type Verdict uint8
 
 const (
-	// Handled: Done was or will be called.
+	// Handled means that Done was or will be called.
 	Handled Verdict = iota
-	// Shut: an epoch is being agreed or entered. Nothing was done; see AwaitOpen.
+	// Shut means that an epoch is being agreed or entered. Nothing was done; see AwaitOpen.
 	Shut
-	// Reread: the record is so old that it may have been deleted and purged here. Nothing
+	// Reread means that the record is so old that it may have been deleted and purged here. Nothing
 	// was done; the other owners must vouch for it (rule: refuse-promised).
 	Reread
-	// Held: a ballot holds the key of a write, which would overtake it. Nothing was done;
-	// see Write.Free.
+	// Held means that a Paxos ballot holds the key, and that the write would overtake it. Nothing was
+	// done; see Write.Free.
 	Held
 )
 
@@ -112,8 +113,8 @@ func (s *Store) Take(w *Write) Verdict {
 		return Handled
 	}
 	w.reset()
-	turn := s.passage.Enter()
-	defer s.passage.Leave(turn)
+	turn := s.barrier.Enter()
+	defer s.barrier.Leave(turn)
 	if s.entering.Load() {
 		return Shut
 	}
@@ -121,17 +122,22 @@ func (s *Store) Take(w *Write) Verdict {
 	w.tally.moment = s.Moment(place.Number)
 	for i := range w.Records {
 		rec, status := s.check(place, w, &w.Records[i])
-		if w.Answers[i].Status = status; status != replica.OK {
+		w.Answers[i].Status = status
+		if status != replica.OK {
 			continue
 		}
-		if w.CanWait && w.Source == replica.Fresh && !rec.Max.Strong() {
+		freshPlainWrite := w.Source == replica.Fresh && !rec.Max.Strong()
+		if w.CanWait && freshPlainWrite {
 			w.Free = s.Ballots.Held(rec.Token, rec.Key, run.Now)
 			if w.Free != nil {
 				return Held
 			}
 		}
-		if w.Source == replica.WrittenBack && len(w.Records) == 1 && s.needless(w, &rec) {
-			return Handled
+		if w.Source == replica.WrittenBack && len(w.Records) == 1 {
+			answered := s.answerIfStored(w, &rec)
+			if answered {
+				return Handled
+			}
 		}
 		switch j := s.Horizons.judge(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
@@ -180,11 +186,14 @@ func (s *Store) TakeAndWait(w *Write) error {
 // NoSpace. After OK the node counts as having data.
 func (s *Store) Accepts() replica.Status {
 	s.Clock.Use()
-	switch {
-	case s.Damage.lazy && s.Keys.deferred.Load() != nil && !s.Place().Alone():
-		// Unsynced writes must not be acknowledged before the key that says so is on disk.
+	lazyNotRecorded := s.Damage.lazy && s.Keys.deferred.Load() != nil
+	if lazyNotRecorded && !s.Place().Alone() {
+		// Unsynced writes must not be acknowledged before keyLazy is on disk, or the start after a
+		// crash would not know that it may have lost them.
 		return replica.NoSpace
-	case !s.Fence.admit():
+	}
+	admitted := s.Fence.admit()
+	if !admitted {
 		return replica.NotReady
 	}
 	return replica.OK
@@ -206,18 +215,31 @@ func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
 func (s *Store) check(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record, replica.Status) {
 	rec, err := engineRecord(r)
 	p := place.Ring.Partition(rec.Token)
-	switch status := place.Admit(w.Epoch, p); {
-	case err != nil || len(r.Value) > MaxRecordBytes:
+	status := place.Admit(w.Epoch, p)
+	if err != nil || len(r.Value) > MaxRecordBytes {
 		return rec, replica.Invalid
-	case status != replica.OK:
+	}
+	if status != replica.OK {
 		return rec, status
-	case w.Origin != Local && s.Clock.ObserveRecord(&r.Record) != nil:
-		return rec, replica.ClockSkew
-	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p), s.Moves.Leftover().Has(p), s.Loading.Pending() != nil:
+	}
+	if w.Origin != Local {
+		// This node's later stamps must lie above all that it stores.
+		if err := s.Clock.ObserveRecord(&r.Record); err != nil {
+			return rec, replica.ClockSkew
+		}
+	}
+	fresh := w.Source == replica.Fresh
+	switch {
+	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p):
+		// The replacement of a lost directory takes only what its heal brings.
 		return rec, replica.NotReady
-	case w.Source == replica.Fresh && s.Ballots.Waits(rec.Token, rec.Max.Stamp):
+	case s.Moves.Leftover().Has(p), s.Loading.Pending() != nil:
+		// The partition has yet to be dropped (rule: drop-first) or loaded (rule: load-first).
 		return rec, replica.NotReady
-	case w.Source == replica.Fresh && rec.Max.Strong() && s.Damage.Incomplete().Has(p): // it may have lost promises
+	case fresh && s.Ballots.Waits(rec.Token, rec.Max.Stamp):
+		return rec, replica.NotReady
+	case fresh && rec.Max.Strong() && s.Damage.Incomplete().Has(p):
+		// An owner that has lost data may have lost Paxos promises too, so it must not vote.
 		return rec, replica.Damaged
 	case w.Valid != nil && !w.Valid(p):
 		return rec, replica.Behind
@@ -225,9 +247,9 @@ func (s *Store) check(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record,
 	return rec, replica.OK
 }
 
-// needless reports whether a write-back is already stored, or on its way to the disk, and
-// then sees to its answer. A read asks too few owners to know, so this is common.
-func (s *Store) needless(w *Write, rec *lsm.Record) bool {
+// answerIfStored answers a write-back whose record is already stored, or on its way to the disk, and
+// reports whether it has. A read asks too few owners to know that, so such write-backs are common.
+func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 	if s.Damage.Incomplete() != nil {
 		return false
 	}
@@ -240,7 +262,8 @@ func (s *Store) needless(w *Write, rec *lsm.Record) bool {
 		}
 	}
 	return s.Throttle.Follow(rec, func(err error) {
-		if w.Answers[0].Status = errs.Status(err); err == nil {
+		w.Answers[0].Status = errs.Status(err)
+		if err == nil {
 			w.Answers[0] = s.answerWriteBack(token, dot, s.latestAbove(token, dot))
 		}
 		w.Done(errs.FromEngine(err))
@@ -268,7 +291,11 @@ func (s *Store) answerWriteBack(token uint64, d, newer vclock.Dot) replica.ManyA
 // overtakes reports whether a ballot that has not seen a write-back may take its place with an older
 // value. The reader must then not count this copy (rule: firm). newer is as in lsm.Record.
 func (s *Store) overtakes(token uint64, d, newer vclock.Dot) bool {
-	return !d.Strong() && (newer.Strong() || s.Ballots.Contests(token, d)) && defences.ContestedReads
+	if d.Strong() {
+		return false
+	}
+	ballotInTheWay := newer.Strong() || s.Ballots.Contests(token, d)
+	return ballotInTheWay && defences.ContestedReads
 }
 
 // submit hands the accepted records to the log. w may be in use again when it returns.
@@ -277,7 +304,8 @@ func (s *Store) submit(w *Write) {
 		w.Done(nil)
 		return
 	}
-	if w.store = s; w.logged == nil {
+	w.store = s
+	if w.logged == nil {
 		w.logged = w.finish
 	}
 	if w.Origin != Background {
@@ -286,7 +314,7 @@ func (s *Store) submit(w *Write) {
 		}
 		s.Throttle.Began(w.Began, w.batch)
 	}
-	if s.Damage.lazy && (w.Origin == Local || w.Origin == Remote && s.logAnsweredBefore(w.Began)) {
+	if s.mayConfirmAtOnce(w) {
 		if tried, err := s.tree.TryApply(w.batch); tried {
 			w.finish(err)
 			return
@@ -294,6 +322,18 @@ func (s *Store) submit(w *Write) {
 	}
 	w.InGroup = true
 	s.tree.Submit(w.batch, w.logged)
+}
+
+// mayConfirmAtOnce reports whether a write may be confirmed without waiting for the log's goroutine.
+// Only a lazy SyncPolicy allows that, and only for the writes of clients.
+func (s *Store) mayConfirmAtOnce(w *Write) bool {
+	if !s.Damage.lazy {
+		return false
+	}
+	if w.Origin == Remote {
+		return s.logAnsweredBefore(w.Began)
+	}
+	return w.Origin == Local
 }
 
 // trustLogFor is how long after a write has passed a lazy log others are confirmed without
@@ -305,14 +345,17 @@ func (s *Store) logAnsweredBefore(t time.Time) bool {
 	return time.Duration(t.UnixNano()-s.logAnswered.Load()).Abs() < trustLogFor
 }
 
-// finish takes the log's answer.
+// finish takes the log's answer, and gives each record its own. The records are visible by now, so this
+// is where the owner votes on them (rule: vote-when-visible).
 func (w *Write) finish(err error) {
 	client := w.Origin != Background
 	if client {
 		w.store.Ballots.PrefetchVote(w.batch[0].Token, w.batch[0].Max)
 		w.store.Throttle.Ended(w.Began, w.batch, err)
 	}
-	w.InGroup = w.InGroup && err == nil // the log refuses on any goroutine
+	if err != nil {
+		w.InGroup = false // The log may refuse a write on any goroutine.
+	}
 	if w.InGroup && client && w.store.Damage.lazy {
 		w.store.logAnswered.Store(w.Began.UnixNano())
 	}
@@ -321,11 +364,13 @@ func (w *Write) finish(err error) {
 	}
 	for i, n := range w.notes {
 		rec, a := &w.batch[i], &w.Answers[n.index]
-		if a.Status = errs.Status(err); err != nil {
+		a.Status = errs.Status(err)
+		if err != nil {
 			continue
 		}
 		w.Stored++
-		if rec.Newer.IsZero() {
+		isNewest := rec.Newer.IsZero()
+		if isNewest {
 			w.store.Ballots.NoteBase(rec.Token, n.base)
 		}
 		if client && w.Source == replica.Fresh {
@@ -337,7 +382,7 @@ func (w *Write) finish(err error) {
 		if client && w.Source == replica.WrittenBack {
 			*a = w.store.answerWriteBack(rec.Token, rec.Max, rec.Newer)
 		}
-		if w.Source != replica.Fresh && n.traced && rec.Newer.IsZero() {
+		if w.Source != replica.Fresh && n.traced && isNewest {
 			w.store.Ballots.NoteCopy(rec.Token, rec.Max)
 		}
 	}

@@ -58,8 +58,12 @@ func (c *Clock) Open(life *run.Life, old uint64, save func(ceiling uint64) error
 	if !defences.Ceiling {
 		old = 0
 	}
-	c.life, c.save, c.saving = life, save, run.NewSemaphore(1)
-	c.oldCeiling, c.resumed, c.ceiling = old, old, old
+	c.life = life
+	c.save = save
+	c.saving = run.NewSemaphore(1)
+	c.oldCeiling = old
+	c.resumed = old
+	c.ceiling = old
 	c.stamps = vclock.NewClock(c.Time, life.MaxClockOffset, old)
 	c.stamps.SetCeiling(old)
 	c.reached.Store(old)

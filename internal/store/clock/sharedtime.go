@@ -31,7 +31,8 @@ const (
 	restartSlack = 10 * time.Second
 )
 
-// Now is the shared time by now, at a node whose wall clock shows wall.
+// Now advances s by the monotonic time that has passed. While s is ahead of
+// the wall clock it runs an eighth slower, so that the clock catches up.
 func (s SharedTime) Now(wall time.Time) time.Time { return s.after(run.Since(s.At), wall) }
 
 func (s SharedTime) after(passed time.Duration, wall time.Time) time.Time {

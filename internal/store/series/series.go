@@ -212,8 +212,13 @@ func newest(backups []Backup) (dirs []string, err error) {
 			first.Dir, backups[later].Dir, path.Dir(first.Dir))
 	}
 	complete := slices.IndexFunc(backups, Backup.Complete)
-	if complete > 0 && len(first.Members) > 1 && len(backups[complete].Members) > 1 && backups[complete].ClusterID == first.ClusterID {
-		return []string{first.Dir, backups[complete].Dir}, nil
+	if complete <= 0 {
+		return []string{first.Dir}, nil
+	}
+	older := backups[complete]
+	bothHaveHorizons := len(first.Members) > 1 && len(older.Members) > 1
+	if bothHaveHorizons && older.ClusterID == first.ClusterID {
+		return []string{first.Dir, older.Dir}, nil
 	}
 	return []string{first.Dir}, nil
 }
