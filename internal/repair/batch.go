@@ -17,17 +17,35 @@ import (
 // they are synced, with the credit for the next batch.
 func (r *Repair) serveBatch(q cluster.Request) {
 	b, err := replica.DecodeBatch(q.Body)
-	if q.Admit(err, b.To, b.Epoch, b.Stamp) != nil {
-		r.takeBatch(q, &b, func(p replica.BatchReply) { q.Reply(p.Append(nil), nil) })
+	v := q.Admit(err, b.To, b.Epoch, b.Stamp)
+	if v == nil {
+		return
 	}
+	r.takeBatch(q, &b, func(p replica.BatchReply) { q.Reply(p.Append(nil), nil) })
 }
 
 // takeBatch stores the batch of a request, and then calls done. If it reports false it has dealt with the request instead.
 func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) bool {
 	began := run.Now()
 	w, job := &store.Write{Records: b.Records, Epoch: b.Epoch}, pace.CatchUp
-	if !b.Exchanged {
-		if r.lastHint.Store(began.UnixNano()); b.Counted {
+	if b.Exchanged {
+		s := r.sessions.find(b.Session, 0)
+		if s == nil {
+			q.Answer(replica.Stale)
+			return false
+		}
+		// reportMissing reads the disk for proven records, and a connection's reader must not block.
+		if !q.Waited() && slices.ContainsFunc(b.Records, s.proven) {
+			q.Later(r.serveBatch)
+			return false
+		}
+		s.reportMissing(b.Records)
+		w.Source = replica.Exchanged
+		w.Valid = s.horizonUnmoved
+		job = s.job()
+	} else {
+		r.lastHint.Store(began.UnixNano())
+		if b.Counted {
 			w.Source = replica.Counted
 		}
 		// Hints whose answer comes too late are sent again, and would keep a log behind that could catch up.
@@ -35,23 +53,14 @@ func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replic
 			q.Answer(replica.Overloaded)
 			return false
 		}
-	} else if s := r.sessions.find(b.Session, 0); s != nil {
-		if !q.Waited() && slices.ContainsFunc(b.Records, s.proven) { // reportMissing will read the disk
-			q.Later(r.serveBatch)
-			return false
-		}
-		s.reportMissing(b.Records)
-		w.Source, w.Valid, job = replica.Exchanged, s.horizonUnmoved, s.job()
-	} else {
-		q.Answer(replica.Stale)
-		return false
 	}
 
 	// The reply needs the log's answer and the credit. Whichever comes second sends it.
 	var p replica.BatchReply
 	var oneIsIn atomic.Bool
 	reply := func() {
-		if oneIsIn.Swap(true) {
+		isSecond := oneIsIn.Swap(true)
+		if isSecond {
 			done(p)
 		}
 	}
@@ -63,13 +72,14 @@ func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replic
 		}
 		reply()
 	}
-	if r.store.Take(w) != store.Handled {
+	verdict := r.store.Take(w)
+	if verdict != store.Handled {
 		q.Answer(replica.NotReady)
 		return false
 	}
 	if b.Exchanged {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), 0)
-		r.sessions.find(b.Session, p.Credit.After) // it must outlast the pause
+		r.sessions.find(b.Session, p.Credit.After) // This prolongs the session, which must outlast the sender's pause.
 	} else {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), run.Since(began))
 	}

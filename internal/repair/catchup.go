@@ -52,6 +52,7 @@ func (r *Repair) catchUpLoop() {
 		if v == nil || r.store.Loading.Pending() != nil || r.life.Stopped() {
 			continue
 		}
+		// What was known of the partners before a heal is void.
 		maps.DeleteFunc(all, func(uid uint64, _ *partner) bool { return v.Shared(uid) == nil || purpose == afterHeal })
 		r.settleNeeds()
 		var next *partner
@@ -118,7 +119,7 @@ func (r *Repair) exchangeUnequal(v *cluster.View, with *partner) {
 	unequal, found := r.unequal(v, with.uid, ahead, r.cutNow()-r.store.Sums.Width(), with.harmless)
 	x.left.Partitions, x.differed = unequal, v.Ring.NewSet()
 	if x.left.From > 0 {
-		delete(found, first) // its beginning was compared before these sums
+		delete(found, first) // The beginning of this partition was compared before these sums were taken.
 	}
 	if x.over() {
 		r.Counts.Exchanges.Add(1)
@@ -174,7 +175,7 @@ func (r *Repair) advance(x *pass, uid uint64) (finished ring.Set) {
 	}
 	piece := x.left
 	if piece.Purpose == Routine && !skipsAny(v, piece, shared) {
-		piece.Partitions = nil // then the other side leaves out what it has lost, and does not refuse
+		piece.Partitions = nil // If none is named, the other side leaves out what it has lost, and does not refuse.
 	}
 	result, err := r.Exchange(r.life.Context(), uid, piece)
 	if err != nil {
@@ -183,8 +184,11 @@ func (r *Repair) advance(x *pass, uid uint64) (finished ring.Set) {
 		return nil
 	}
 	finished = result.Covered(v, x.left.Partitions)
-	x.left.Partitions, x.left.From, x.differed = x.left.Partitions.Without(finished), result.End+1, result.differed.Union(x.differed)
-	if piece.Purpose == Routine || !piece.AboveHorizon {
+	x.left.Partitions = x.left.Partitions.Without(finished)
+	x.left.From = result.End + 1
+	x.differed = result.differed.Union(x.differed)
+	nobodyWaits := piece.Purpose == Routine || !piece.AboveHorizon
+	if nobodyWaits {
 		r.life.Pause(time.Duration(result.read) * time.Second / recordsPerSecond)
 	}
 	return finished
@@ -202,7 +206,9 @@ func (r *Repair) partners(v *cluster.View) (uids []uint64) {
 		return nil
 	}
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; !n.Local() && n.Up() && !n.OffLimits && v.Shared(n.UID) != nil {
+		n := &v.Nodes[i]
+		reachable := !n.Local() && n.Up() && !n.OffLimits
+		if reachable && v.Shared(n.UID) != nil {
 			uids = append(uids, n.UID)
 		}
 	}
@@ -236,11 +242,14 @@ const undated = math.MaxUint64
 
 // dueWith reports whether an exchange with an owner, as of a cut, is of use to the need.
 func (n need) dueWith(uid, cut uint64) bool {
-	return n.upTo < cut && !slices.Contains(n.compared, uid) // strictly: a millisecond has many stamps
+	covered := n.upTo < cut // An equal cut is not enough, since a millisecond has many stamps.
+	return covered && !slices.Contains(n.compared, uid)
 }
 
 func (n *needs) init() {
-	n.saving, n.healed, n.mu.byPartition = run.NewSemaphore(1), run.NewSignal(), map[int]need{}
+	n.saving = run.NewSemaphore(1)
+	n.healed = run.NewSignal()
+	n.mu.byPartition = map[int]need{}
 }
 
 // note adds a need for writes that are stamped at or below upTo.
@@ -347,7 +356,7 @@ func (r *Repair) latestStamp() uint64 {
 	if !r.clockCompared() {
 		return undated
 	}
-	return r.store.Clock.In(r.life.MaxClockOffset) // the fastest clock
+	return r.store.Clock.In(r.life.MaxClockOffset) // This is what the fastest clock may show.
 }
 
 // addNeeds notes needs, durably.
@@ -378,8 +387,11 @@ func (r *Repair) settleNeeds() {
 	v := r.cluster.View()
 	r.needs.settleNear(v)
 	partitions := r.needsWhere(func(p int, n need) bool {
-		missing := func(uid uint64) bool { return !slices.Contains(n.compared, uid) }
-		return !v.Held.Has(p) || v.Owned.Has(p) && !slices.ContainsFunc(r.others(v.Owners(p)), missing)
+		if !v.Held.Has(p) {
+			return true
+		}
+		uncompared := func(uid uint64) bool { return !slices.Contains(n.compared, uid) }
+		return v.Owned.Has(p) && !slices.ContainsFunc(r.others(v.Owners(p)), uncompared)
 	})
 	var keys []string
 	for p := range partitions.All() {
@@ -401,11 +413,14 @@ func (r *Repair) settleNeeds() {
 // serveNeeds takes the marks that another node has kept for this one.
 func (r *Repair) serveNeeds(q cluster.Request) {
 	n, err := replica.DecodeNeeds(q.Body)
-	switch v := q.Admit(err, n.To, n.Epoch, n.Stamp); {
-	case v == nil:
-	case len(n.Partitions) > ring.MaxPartitions, slices.ContainsFunc(n.Partitions, func(p uint32) bool { return p >= uint32(v.Ring.Partitions()) }):
-		q.Answer(replica.Invalid)
-	default:
-		q.Answer(errs.Status(r.addNeeds(v.Ring.NewSet(n.Partitions...), q.Near())))
+	v := q.Admit(err, n.To, n.Epoch, n.Stamp)
+	if v == nil {
+		return
 	}
+	unknown := func(p uint32) bool { return p >= uint32(v.Ring.Partitions()) }
+	if len(n.Partitions) > ring.MaxPartitions || slices.ContainsFunc(n.Partitions, unknown) {
+		q.Answer(replica.Invalid)
+		return
+	}
+	q.Answer(errs.Status(r.addNeeds(v.Ring.NewSet(n.Partitions...), q.Near())))
 }

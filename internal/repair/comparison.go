@@ -65,16 +65,20 @@ type comparison struct {
 // begin decides which partitions are compared with the member uid: those named, or all that
 // both own if named is empty. A named one that cannot be compared is an error.
 func (c *comparison) begin(uid uint64, named ring.Set) error {
-	c.floors, c.incomplete, c.partitions = c.store.Horizons.Floors(), c.store.Damage.Incomplete(), c.view.Shared(uid)
+	c.floors = c.store.Horizons.Floors()
 	c.ownFloors = slices.Clone(c.floors)
+	c.incomplete = c.store.Damage.Incomplete()
+	c.partitions = c.view.Shared(uid)
 	if len(named) > 0 {
-		if c.partitions = c.partitions.Intersect(named); c.partitions.Len() < named.Len() {
+		c.partitions = c.partitions.Intersect(named)
+		if c.partitions.Len() < named.Len() {
 			return errs.NotOwner
 		}
 	}
 	c.asked = c.partitions
 	if !c.salvage {
-		if c.partitions = c.partitions.Without(c.incomplete); named.Overlaps(c.incomplete) {
+		c.partitions = c.partitions.Without(c.incomplete)
+		if named.Overlaps(c.incomplete) {
 			return errs.Damaged
 		}
 	}
@@ -195,7 +199,9 @@ func (c *comparison) lowestFloor() vclock.Dot {
 // snapshot scans the local records. If there are more than maxCompared, or more than can be
 // read in time, it lowers c.Hi. read is how many it looked at.
 func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err error) {
-	floor, last, since, until := c.lowestFloor(), uint64(0), run.Now(), c.workUntil()
+	floor := c.lowestFloor()
+	since, until := run.Now(), c.workUntil()
+	var last uint64 // the token of the record before
 	if c.routine && c.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
 		c.Hi = c.Lo + routineTokens
 	}
@@ -205,34 +211,56 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 		if err != nil {
 			return nil, read, errs.FromEngine(err)
 		}
-		if unclocked += len(rec.Value); unclocked >= scanBytes {
+		unclocked += len(rec.Value)
+		if unclocked >= scanBytes {
 			now, unclocked = run.Now(), 0
 		}
-		if (now.After(until) || len(s) >= maxCompared) && read > 0 && last < rec.Token {
+		// A range ends between two tokens, since the records of one token are compared together.
+		full := now.After(until) || len(s) >= maxCompared
+		atNewToken := read > 0 && last < rec.Token
+		if full && atNewToken {
 			c.Hi = last
 			break
 		}
-		if read++; read%scanRun == 0 {
+		read++
+		if read%scanRun == 0 {
 			if err := c.yield(ctx, &since); err != nil {
 				return nil, read, err
 			}
 			now = since
 		}
 		last = rec.Token
-		p, r := c.view.Ring.Partition(rec.Token), replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
-		if !c.partitions.Has(p) || rec.Min.Stamp > c.cut || c.above && !c.floors[p].Less(rec.Max) || r.Gone(c.floors[p].Stamp) {
+		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
+		if !c.takesPart(&rec, &r.Record) {
 			continue
 		}
-		if r.Causal && !floor.IsZero() { // it may have siblings in the tables that were skipped
-			if whole, err := c.whole(rec); err != nil {
+		if r.Causal && !floor.IsZero() { // The record may have siblings in the tables that the scan has skipped.
+			whole, err := c.whole(rec)
+			if err != nil {
 				return nil, read, err
-			} else if whole.Found() {
+			}
+			if whole.Found() {
 				r.Record = whole
 			}
 		}
 		s = append(s, leaf{rec.Token, r.Digest()})
 	}
 	return s, read, nil
+}
+
+// takesPart reports whether a scanned record belongs in the snapshot. r is the replicas' form of rec.
+func (c *comparison) takesPart(rec *lsm.Record, r *replica.Record) bool {
+	p := c.view.Ring.Partition(rec.Token)
+	if !c.partitions.Has(p) {
+		return false
+	}
+	afterCut := rec.Min.Stamp > c.cut
+	provenEqual := c.above && !c.floors[p].Less(rec.Max)
+	if afterCut || provenEqual {
+		return false
+	}
+	// What either side may have purged must not count as a difference.
+	return !r.Gone(c.floors[p].Stamp)
 }
 
 // whole reads the key of rec from all tables.

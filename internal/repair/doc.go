@@ -9,6 +9,11 @@
 //	heal      an owner that lost data gets it back                 heal.go
 //	batch     an owner takes the records that any of these sends   batch.go
 //
+// An exchange is an anti-entropy session, and its cut is the stamp above which it ignores records. A
+// horizon is a partition's GC watermark, and a round advances it; it has nothing to do with a round of Paxos.
+// A floor is a horizon as the lower bound of a comparison. A need is a durable note that this node has
+// missed writes of a partition.
+//
 // Rules:
 //   - An exchange compares records up to a cut in the past, reads each one again before it
 //     sends it, and joins what arrives (rule: exchange-at-a-cut).

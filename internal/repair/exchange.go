@@ -40,7 +40,7 @@ const (
 	Routine
 	// afterHeal is Needed for the writes that a node has missed while it healed. It has a heal's share.
 	afterHeal
-	// Those below have no cut, and are about what this node lacks.
+	// The purposes below have no cut, and are about what this node lacks.
 	merge            // the second step of a round
 	healFromComplete // also drops what the other side has purged
 	healFromDamaged  // the other side lost data too
@@ -90,8 +90,8 @@ type exchange struct {
 	result     Result
 }
 
-// Exchange compares a piece with the member uid and moves the records that differ. ctx must
-// end when the node stops.
+// Exchange is one anti-entropy session: it compares a piece with the member uid and moves the records that
+// differ. ctx must end when the node stops.
 func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result, error) {
 	if err := r.asking.LockBefore(ctx, run.Forever); err != nil {
 		return Result{}, err
@@ -151,12 +151,18 @@ func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, piece Pie
 func (r *Repair) exchangeAll(uid uint64, piece Piece, tries int, after func(Result, error) error) error {
 	for failed := 0; ; {
 		result, err := r.Exchange(r.life.Context(), uid, piece)
-		if stop := after(result, err); stop != nil || err == nil && result.Last {
+		if stop := after(result, err); stop != nil {
 			return stop
 		}
 		if err == nil {
+			if result.Last {
+				return nil
+			}
 			piece.From, failed = result.End+1, 0
-		} else if failed++; failed == tries || !r.life.Pause(retryPause) {
+			continue
+		}
+		failed++
+		if failed == tries || !r.life.Pause(retryPause) {
 			return err
 		}
 	}
@@ -177,7 +183,7 @@ func (x *exchange) run(named ring.Set) error {
 	if err != nil {
 		return err
 	}
-	if x.routine { // what was overwritten since is left for the next time
+	if x.routine { // What was overwritten since the cut is left for the next exchange.
 		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.store.Engine().Overwritten(t, store.HorizonDot(x.cut)) })
 	}
 	x.result.Tokens, x.result.differed = len(tokens), x.view.Ring.NewSet().Union(opened.Lost)
@@ -185,7 +191,9 @@ func (x *exchange) run(named ring.Set) error {
 		x.result.differed.Add(x.view.Ring.Partition(token))
 	}
 	done, err := x.transfer(tokens)
-	if done == len(tokens) || done == 0 || err != nil && x.ctx.Err() != nil {
+	partlyDone := done != 0 && done != len(tokens)
+	canceled := err != nil && x.ctx.Err() != nil
+	if !partlyDone || canceled {
 		return err
 	}
 	x.result.Tokens, x.Hi = done, tokens[done-1]
@@ -207,23 +215,28 @@ func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOp
 	for range maxOpens {
 		x.Range = asked
 		own, read, err = x.snapshot(x.ctx)
-		if x.result.read += read; err != nil {
+		x.result.read += read
+		if err != nil {
 			return nil, opened, err
 		}
 		q := replica.OpenExchange{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), From: x.store.Self.UID,
 			Above: x.above, Rest: x.purpose == healFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cut,
 			Count: uint64(len(own)), Floors: x.floorRuns(x.floors), Partitions: named}
-		if opened, err = cluster.Decode(x.ask(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened); err != nil {
+		opened, err = cluster.Decode(x.ask(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
+		if err != nil {
 			return nil, opened, err
 		}
 		x.session, x.result.floors = opened.Session, replica.Floors(opened.Floors, len(x.floors))
 		if err := x.checkKept(); err != nil {
 			return nil, opened, err
 		}
+		if !x.salvage {
+			if err := x.checkOlderCopy(x.result.floors); err != nil {
+				return nil, opened, err
+			}
+		}
 		switch {
-		case !x.salvage && x.checkOlderCopy(x.result.floors) != nil:
-			return nil, opened, errs.Damaged
-		case x.session == 0:
+		case x.session == 0: // The other side has lower floors, so both begin again from those.
 			replica.LowerFloors(x.floors, opened.Floors)
 			continue
 		case opened.Shape.Lo != x.Lo || opened.Shape.Hi > x.Hi:
@@ -251,7 +264,7 @@ func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []
 	if err != nil {
 		return nil, err
 	}
-	var salt merkle.Salt // drawn after both trees were built
+	var salt merkle.Salt // The salt is drawn after both trees were built, so no record can be made to collide under it.
 	for i, draw := 0, x.store.Self.Rand(x.draw()); i < len(salt); i++ {
 		salt[i] = byte(draw.Uint32())
 	}
@@ -270,9 +283,11 @@ func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []
 		}
 	}
 	for _, d := range found {
-		if x.purpose != merge || !d.Here && !x.arrivedSince(d, salt) {
-			tokens = append(tokens, d.Token)
+		// A merge only fetches, so it skips what this node has, or has got by now.
+		if x.purpose == merge && (d.Here || x.arrivedSince(d, salt)) {
+			continue
 		}
+		tokens = append(tokens, d.Token)
 	}
 	slices.Sort(tokens)
 	return slices.Compact(tokens), nil
@@ -283,7 +298,7 @@ func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []
 func (x *exchange) arrivedSince(d merkle.Difference, salt merkle.Salt) (held bool) {
 	x.store.Engine().Latest(d.Token, func(r lsm.Record) {
 		if r.Kind == lsm.Causal && len(r.Value) > versionBytes {
-			return // to hash it would hold up writers; it is looked at like the rest
+			return // Hashing so large a record would hold up writers, so it counts as a difference.
 		}
 		kr := replica.KeyRecord{Key: r.Key, Record: store.Record(r)}
 		held = held || salt.Short(kr.Digest()) == d.Short

@@ -50,7 +50,9 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 		return nil, errs.Stale
 	case o.Patient && r.willExchange(v, o.From):
 		return nil, errs.Overloaded
-	case !r.sessions.reserve(deadline.Add(-r.life.MaxRequest / 2)):
+	}
+	reserved := r.sessions.reserve(deadline.Add(-r.life.MaxRequest / 2))
+	if !reserved {
 		return nil, errs.Overloaded
 	}
 	p := replica.ExchangeOpened{Reply: r.store.Head(replica.OK), Shape: merkle.NewShape(o.Lo, o.Hi, 0)}
@@ -64,32 +66,39 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 		return nil, err
 	}
 	theirs := replica.Floors(o.Floors, len(s.floors))
-	if !o.Rest && s.checkOlderCopy(theirs) != nil {
-		return nil, errs.Damaged
+	if !o.Rest {
+		if err := s.checkOlderCopy(theirs); err != nil {
+			return nil, err
+		}
 	}
 	p.Floors = s.floorRuns(s.ownFloors)
 	replica.LowerFloors(s.floors, o.Floors)
 	for i := range s.partitions.All() {
 		if theirs[i] != s.floors[i] {
-			return p.Append(nil), nil // no session: the asker opens again with the lower floors
+			return p.Append(nil), nil // A reply without a session has the asker open again with the lower floors.
 		}
 	}
-	if s.leaves, _, err = s.snapshot(r.life.Context()); err != nil {
+	s.leaves, _, err = s.snapshot(r.life.Context())
+	if err != nil {
 		return nil, err
-	} else if s.outdated() {
+	}
+	if s.outdated() {
 		return nil, errs.Stale
 	}
 	records := max(min(o.Count, maxCompared), uint64(len(s.leaves)))
-	if s.tree, err = s.leaves.tree(merkle.NewShape(s.Lo, s.Hi, records)); err != nil {
+	s.tree, err = s.leaves.tree(merkle.NewShape(s.Lo, s.Hi, records))
+	if err != nil {
 		return nil, errs.Damaged
 	}
 	if !s.salvage {
 		p.Lost = s.incomplete
 	}
-	p.Root, p.Shape, p.Session = s.tree.Root(), s.tree.Shape(), r.sessions.add(s)
+	p.Root, p.Shape = s.tree.Root(), s.tree.Shape()
+	p.Session = r.sessions.add(s)
 	return p.Append(nil), nil
 }
 
+// continueSession answers a message of a session that is open. One that does not decode is Invalid.
 func (r *Repair) continueSession(msg []byte) ([]byte, error) {
 	kind, id, body, err := replica.DecodeAsk(msg)
 	head := r.store.Head(replica.OK)
@@ -118,10 +127,14 @@ func (c *comparison) outdated() bool { return c.partitions.Without(c.store.Place
 // answerVersions compares what the asker holds at some tokens with what is here now.
 func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.store.Head(replica.OK)}
-	size, since, until := 0, run.Now(), s.workUntil()
+	since, until := run.Now(), s.workUntil()
+	size := 0
+	// The first token is always answered, whatever it takes, so that the exchange advances.
 	for i, t := range theirs {
-		if (i+1)%lookupRun == 0 && s.yield(s.life.Context(), &since) != nil {
-			return nil, errs.NotReady
+		if (i+1)%lookupRun == 0 {
+			if err := s.yield(s.life.Context(), &since); err != nil {
+				return nil, errs.NotReady
+			}
 		}
 		if i > 0 && run.Now().After(until) {
 			break
@@ -181,13 +194,19 @@ type sessions struct {
 }
 
 func (ss *sessions) init(life *run.Life) {
-	ss.life, ss.places, ss.mu.open = life, run.NewSemaphore(maxSessions), map[uint64]*session{}
+	ss.life = life
+	ss.places = run.NewSemaphore(maxSessions)
+	ss.mu.open = map[uint64]*session{}
 }
 
 // reserve waits for a place and reports whether it got one.
 func (ss *sessions) reserve(deadline time.Time) bool {
+	waiting := ss.waiting.Add(1)
 	defer ss.waiting.Add(-1)
-	return ss.waiting.Add(1) <= maxSessionQueue && ss.places.LockBefore(ss.life.Context(), deadline) == nil
+	if waiting > maxSessionQueue {
+		return false
+	}
+	return ss.places.LockBefore(ss.life.Context(), deadline) == nil
 }
 
 // add puts a session into a reserved place and gives its id.

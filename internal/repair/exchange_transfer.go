@@ -48,7 +48,8 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 		return 0, err
 	}
 	m, err := cluster.Decode(x.ask(replica.OpExchange, msg), replica.DecodeExchangeMissing)
-	if done = int(m.Answered); err != nil || done <= 0 || done > told {
+	done = int(m.Answered)
+	if err != nil || done <= 0 || done > told {
 		return 0, cmp.Or(err, replica.ErrMalformed)
 	}
 	pause, err := x.receive(m.Records, done)
@@ -57,8 +58,10 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 	case x.purpose == healFromComplete:
 		err = x.dropPurged(m.Wanted)
 	default:
-		if m.Wanted, err = x.send(m.Wanted, tokens[0], over); len(m.Wanted) > 0 { // left for the next piece
-			unsent, _ := slices.BinarySearch(tokens, lsm.Token(m.Wanted[0]))
+		var left [][]byte
+		left, err = x.send(m.Wanted, tokens[0], over)
+		if len(left) > 0 { // The next piece begins with the keys for which there was no time.
+			unsent, _ := slices.BinarySearch(tokens, lsm.Token(left[0]))
 			done = min(done, unsent)
 		}
 	}
@@ -72,7 +75,7 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 // writes queue behind that.
 func (x *exchange) tokensAtOnce() int {
 	step := x.store.Throttle.LogStep(x.job(), replica.BatchBytes)
-	if step == replica.BatchBytes || x.job() == pace.Heal { // the other side ends its answer there
+	if step == replica.BatchBytes || x.job() == pace.Heal { // The other side ends its answer at BatchBytes anyway.
 		return math.MaxInt
 	}
 	return max(step/cmp.Or(x.tokenBytes, firstTokenBytes), 1)
@@ -82,7 +85,10 @@ func (x *exchange) tokensAtOnce() int {
 func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
 	since, until := run.Now(), x.workUntil()
-	for ; n < len(tokens) && len(msg) < versionBytes && (n == 0 || run.Now().Before(until)); n++ {
+	for ; n < len(tokens) && len(msg) < versionBytes; n++ {
+		if n > 0 && !run.Now().Before(until) {
+			break
+		}
 		own, err := x.atToken(tokens[n])
 		if err == nil && (n+1)%lookupRun == 0 {
 			err = x.yield(x.ctx, &since)
@@ -109,10 +115,11 @@ func (x *exchange) receive(records []replica.KeyRecord, tokens int) (pause time.
 	x.reportMissing(records)
 	began := run.Now()
 	n, err := x.take(records)
-	switch x.result.Received += n; {
+	x.result.Received += n
+	switch {
 	case err != nil || size == 0:
 		return 0, err
-	case x.job() == pace.Heal: // it has its share of the log's time, however slow that makes clients' writes
+	case x.job() == pace.Heal: // A heal has its share of the log's time, however slow that makes clients' writes.
 		return x.store.Throttle.Rest(pace.Heal, run.Since(began)), nil
 	}
 	return x.store.Throttle.Charge(x.job(), size), nil
@@ -133,25 +140,16 @@ func (x *exchange) take(records []replica.KeyRecord) (int, error) {
 func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]byte, err error) {
 	for len(keys) > 0 && (lsm.Token(keys[0]) == first || !run.Now().After(over)) {
 		b := replica.Batch{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), Exchanged: true, Session: x.session}
-		size, until := 0, x.workUntil()
-		for ; len(keys) > 0 && len(b.Records) < replica.BatchRecords && (size == 0 || run.Now().Before(until)); keys = keys[1:] {
-			own, err := x.store.Read(keys[0])
-			if err != nil {
-				return nil, err
-			}
-			if r := (replica.KeyRecord{Key: keys[0], Record: own.Record}); r.Found() {
-				if size += r.Size(); size > x.credit && len(b.Records) > 0 {
-					break
-				}
-				b.Records = append(b.Records, r)
-			}
+		b.Records, keys, err = x.readBatch(keys)
+		if err != nil {
+			return nil, err
 		}
 		if len(b.Records) == 0 {
 			break
 		}
 		a := x.ask(replica.OpBatch, b.Append(nil))
 		p, err := replica.DecodeBatchReply(a.Body, len(b.Records))
-		if err = cmp.Or(a.Err, err); err != nil {
+		if err := cmp.Or(a.Err, err); err != nil {
 			return nil, err
 		}
 		x.result.Sent += len(b.Records)
@@ -161,6 +159,31 @@ func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]b
 		}
 	}
 	return keys, nil
+}
+
+// readBatch reads the records of the first keys, as many as one batch and the other side's credit allow, and gives
+// the keys that are left. A single record may exceed the credit, or it could never be sent.
+func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [][]byte, err error) {
+	size, until := 0, x.workUntil()
+	for ; len(keys) > 0 && len(records) < replica.BatchRecords; keys = keys[1:] {
+		if size > 0 && !run.Now().Before(until) {
+			break
+		}
+		own, err := x.store.Read(keys[0])
+		if err != nil {
+			return nil, nil, err
+		}
+		r := replica.KeyRecord{Key: keys[0], Record: own.Record}
+		if !r.Found() {
+			continue
+		}
+		size += r.Size()
+		if size > x.credit && len(records) > 0 {
+			break
+		}
+		records = append(records, r)
+	}
+	return records, keys, nil
 }
 
 // dropPurged deals with keys of which a complete owner lacks something that is here. What
@@ -182,16 +205,19 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 		if err != nil {
 			return err
 		}
-		if rec, ok, err := replica.Forgotten(own[i].Record, there.Record, floor); err != nil {
+		rec, purged, err := replica.Forgotten(own[i].Record, there.Record, floor)
+		if err != nil {
 			return err
-		} else if ok {
+		}
+		if purged {
 			deletes = append(deletes, replica.KeyRecord{Key: key, Record: rec})
 		}
 	}
-	switch n, err := x.take(deletes); {
-	case n == len(deletes):
+	stored, err := x.take(deletes)
+	switch {
+	case stored == len(deletes):
 		return nil
-	case err == nil && x.above: // a delete behind a kept horizon is ignored
+	case err == nil && x.above: // Take ignores a delete behind a kept horizon, so that horizon has to go.
 		touched := x.view.Ring.NewSet()
 		for _, d := range deletes {
 			touched.Add(x.view.Partition(d.Key))

@@ -29,7 +29,8 @@ const (
 // healLoop makes this node a complete owner again whenever it has lost data.
 func (r *Repair) healLoop() {
 	for next := run.Forever; ; {
-		if _, _ = run.Wait(r.life.Context(), next, r.store.Damage.News()); r.life.Stopped() {
+		_, _ = run.Wait(r.life.Context(), next, r.store.Damage.News()) // News and the time for a retry mean the same.
+		if r.life.Stopped() {
 			return
 		}
 		next = run.Forever
@@ -43,18 +44,19 @@ func (r *Repair) healLoop() {
 
 // heal does what can be done now, and says when to try again; 0 if all is well.
 func (r *Repair) heal() time.Duration {
-	v, damage, log := r.cluster.View(), &r.store.Damage, r.life.Logger
+	v := r.cluster.View()
+	damage, log := &r.store.Damage, r.life.Logger
 	switch {
 	case !damage.Any():
 		if v != nil {
-			_ = damage.CheckReplacing() // a move may have brought the last of it
+			_ = damage.CheckReplacing() // A move may have brought the last of what a replacement lacked.
 		}
 		return 0
-	case v == nil: // a replacement announces its loss just before it has its epoch
+	case v == nil: // A replacement announces its loss just before it has its epoch.
 		return viewRetry
 	case !r.clockCompared():
 		return viewRetry
-	case v.Self < 0, r.cluster.ClockWrong(): // others would promise up to a wrong time
+	case v.Self < 0, r.cluster.ClockWrong(): // With a wrong clock here, the others would promise up to a wrong time.
 		return healRetry
 	}
 	if err := r.prepareHeal(v); err != nil {
@@ -68,13 +70,15 @@ func (r *Repair) heal() time.Duration {
 	incomplete := damage.Incomplete()
 	if damage.Replacing() {
 		var err error
-		if incomplete, err = r.fill(v, incomplete, loss); err != nil {
+		incomplete, err = r.fill(v, incomplete, loss)
+		if err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", damage.Incomplete().Len(), "err", err)
 		}
 		incomplete = incomplete.Intersect(damage.Incomplete())
 	}
 	for _, g := range v.Groups() {
-		if g.Partitions = g.Partitions.Intersect(incomplete); g.Partitions.Len() == 0 {
+		g.Partitions = g.Partitions.Intersect(incomplete)
+		if g.Partitions.Len() == 0 {
 			continue
 		}
 		if err := r.healGroup(v, g, loss); err != nil {
@@ -103,18 +107,21 @@ func (r *Repair) prepareHeal(v *cluster.View) (err error) {
 	damage := &r.store.Damage
 	loss := damage.Assessed()
 	if damage.Since(loss) {
-		if loss, err = damage.Assess(); err != nil {
+		loss, err = damage.Assess()
+		if err != nil {
 			return err
 		}
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(Event{Partitions: loss.Partitions})
 	}
-	if err := damage.RestoreKeys(loss, func(promised uint64) error {
+	// The node's own state includes the floor of its hints and its needs. If these may be lost, it assumes the worst.
+	compensate := func(promised uint64) error {
 		if _, err := r.hints.RaiseFloor(promised, r.deadline()); err != nil {
 			return err
 		}
-		return r.addNeeds(v.Owned, true) // makes up for lost hints and needs
-	}); err != nil {
+		return r.addNeeds(v.Owned, true)
+	}
+	if err := damage.RestoreKeys(loss, compensate); err != nil {
 		return err
 	}
 	return damage.DismissUnowned()
@@ -126,7 +133,11 @@ func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) er
 	heal := func(kept bool) error {
 		part, incomplete := g, r.store.Damage.Incomplete()
 		part.Partitions = v.Ring.Select(func(p int) bool {
-			return g.Partitions.Has(p) && incomplete.Has(p) && r.store.Horizons.Floor(p).IsZero() != kept
+			if !g.Partitions.Has(p) || !incomplete.Has(p) {
+				return false
+			}
+			hasHorizon := !r.store.Horizons.Floor(p).IsZero()
+			return hasHorizon == kept
 		})
 		if part.Partitions.Len() == 0 {
 			return nil
@@ -156,7 +167,8 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 	case h.absent != nil:
 		return h.absent
 	case complete == nil && !h.expelled:
-		if g.Partitions = h.onlyUnsynced; g.Partitions.Len() == 0 {
+		g.Partitions = h.onlyUnsynced
+		if g.Partitions.Len() == 0 {
 			return wording.Errorf("no owner has all of them; stop all members, and make one node of their directories with {Restore|'kvctl restore'}")
 		}
 	}
@@ -165,7 +177,7 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 		return err
 	}
 	floors, err := r.fetch(complete, Piece{Purpose: healFromComplete, Partitions: g.Partitions, AboveHorizon: kept})
-	if kept { // all have the same
+	if kept { // checkKept has seen that all sources have this node's horizons.
 		floors = r.store.Horizons.Floors()
 	}
 	if err == nil {
@@ -186,9 +198,9 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 // helpers are the other owners of a group, as they have answered the request to promise for a heal.
 type helpers struct {
 	complete, damaged []uint64
-	enough            bool     // are complete
+	enough            bool     // the complete ones suffice: see enoughToHeal
 	absent            error    // why one has not answered
-	expelled          bool     // one was
+	expelled          bool     // one of the owners was expelled
 	onlyUnsynced      ring.Set // where nobody lost more than unsynced writes
 }
 
@@ -210,7 +222,10 @@ func (r *Repair) askHelpers(v *cluster.View, g cluster.Group, loss store.Loss) (
 			h.absent = fmt.Errorf("%016x: %w", uid, err)
 		}
 	}
-	h.enough = enoughToHeal(v, g.Owners, h.complete) || h.complete != nil && !defences.HealQuorum
+	h.enough = enoughToHeal(v, g.Owners, h.complete)
+	if h.complete != nil && !defences.HealQuorum {
+		h.enough = true
+	}
 	return h
 }
 
@@ -220,26 +235,34 @@ func enoughToHeal(v *cluster.View, owners, complete []uint64) bool {
 	near := func(uids []uint64) int {
 		return len(slices.DeleteFunc(slices.Clone(uids), func(uid uint64) bool { return !v.Node(uid).Near }))
 	}
-	return replica.Heals(len(owners), len(complete)) && (near(owners) == 1 || replica.Heals(near(owners), near(complete)))
+	if !replica.Heals(len(owners), len(complete)) {
+		return false
+	}
+	aloneInCentre := near(owners) == 1
+	return aloneInCentre || replica.Heals(near(owners), near(complete))
 }
 
 // fetch exchanges with each of the owners and gives the lowest of their horizons, by
 // partition: zero if there are no owners.
 func (r *Repair) fetch(owners []uint64, piece Piece) ([]vclock.Dot, error) {
 	floors, first := make([]vclock.Dot, r.store.Place().Ring.Partitions()), true
+	lowerFloors := func(result Result, err error) error {
+		if errs.Is(err, errs.Damaged, errForgot) {
+			return err // Another try of the piece would end the same way.
+		}
+		if err != nil {
+			return nil // exchangeAll tries the piece again.
+		}
+		for p := range floors {
+			if first || result.floors[p].Less(floors[p]) {
+				floors[p] = result.floors[p]
+			}
+		}
+		first = false
+		return nil
+	}
 	for _, uid := range owners {
-		if err := r.exchangeAll(uid, piece, healTries, func(result Result, err error) error {
-			if errs.Is(err, errs.Damaged, errForgot) {
-				return err
-			}
-			for p := 0; err == nil && p < len(floors); p++ {
-				if first || result.floors[p].Less(floors[p]) {
-					floors[p] = result.floors[p]
-				}
-			}
-			first = first && err != nil
-			return nil
-		}); err != nil {
+		if err := r.exchangeAll(uid, piece, healTries, lowerFloors); err != nil {
 			return nil, err
 		}
 	}
@@ -279,7 +302,8 @@ func (r *Repair) fill(v *cluster.View, partitions ring.Set, loss store.Loss) (re
 		},
 	}
 	for _, g := range v.Groups() {
-		if g.Partitions = g.Partitions.Intersect(partitions); g.Partitions.Len() == 0 {
+		g.Partitions = g.Partitions.Intersect(partitions)
+		if g.Partitions.Len() == 0 {
 			continue
 		}
 		switch h := r.askHelpers(v, g, loss); {

@@ -38,6 +38,7 @@ const (
 	retryPause = time.Second
 )
 
+// roundLoop raises the horizons from time to time: by rounds, or without any if this node is the only member.
 func (r *Repair) roundLoop() {
 	pause, turn := firstRound, 0
 	if r.store.Place().Alone() {
@@ -65,7 +66,7 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 		case err != nil && !r.life.Stopped():
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
-		case r.restsAt(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // more rounds would not raise it
+		case r.restsAt(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // More rounds would not raise this horizon.
 		case r.sizes.limited(g):
 			leftOut.Store(true)
 		default:
@@ -86,7 +87,11 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 func (r *Repair) awaitHints() {
 	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hintsUnderWay(n.UID) }
 	for range roundEvery / retryPause {
-		if !slices.ContainsFunc(r.cluster.View().Nodes, getsHints) || !r.store.Throttle.Busy() || !r.life.Pause(retryPause) {
+		hintsBesideClients := slices.ContainsFunc(r.cluster.View().Nodes, getsHints) && r.store.Throttle.Busy()
+		if !hintsBesideClients {
+			return
+		}
+		if !r.life.Pause(retryPause) {
 			return
 		}
 	}
@@ -97,8 +102,10 @@ func (r *Repair) Driven(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
-// Round raises the horizon of a group at all its owners. Partitions of which an owner lost
-// data are left out, so that they do not hold up the others.
+// Round raises the horizon, the GC watermark, of a group at all its owners. It has three steps: all owners promise
+// to refuse older writes, each merges what the others have, and all record the horizon.
+//
+// Partitions of which an owner lost data are left out, so that they do not hold up the others.
 // So are those that move: what their new owners have pulled must not be purged elsewhere.
 // If the rest would take too long, some are left for the next rounds.
 func (r *Repair) Round(v *cluster.View, g cluster.Group) error { return r.round(v, g, 0) }
@@ -106,7 +113,8 @@ func (r *Repair) Round(v *cluster.View, g cluster.Group) error { return r.round(
 // round is Round. If again is not 0, it repeats that horizon instead of choosing a new one.
 func (r *Repair) round(v *cluster.View, g cluster.Group, again uint64) error {
 	if defences.MovePause {
-		if g.Partitions = g.Partitions.Without(v.InMove); g.Partitions.Len() == 0 {
+		g.Partitions = g.Partitions.Without(v.InMove)
+		if g.Partitions.Len() == 0 {
 			return nil
 		}
 	}
@@ -115,11 +123,13 @@ func (r *Repair) round(v *cluster.View, g cluster.Group, again uint64) error {
 		part.Partitions = r.next(v, g)
 		lost, err := r.tryRound(v, part, again)
 		if errors.Is(err, errTooLong) {
-			continue
-		} else if !part.Partitions.Overlaps(lost) {
+			continue // r.next now gives fewer partitions.
+		}
+		if !part.Partitions.Overlaps(lost) {
 			return err
 		}
-		if g.Partitions = g.Partitions.Without(lost); g.Partitions.Len() == 0 {
+		g.Partitions = g.Partitions.Without(lost)
+		if g.Partitions.Len() == 0 {
 			return err
 		}
 	}
@@ -135,15 +145,19 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 	}
 	m := replica.RoundStep{Epoch: v.Number, Round: r.draw(), Owners: g.Owners, Partitions: g.Partitions, Horizon: again}
 	others := r.others(g.Owners)
-	if slices.ContainsFunc(others, func(uid uint64) bool { return r.cluster.View().Reach(uid) == nil }) && defences.AllOwners {
+	isDown := func(uid uint64) bool { return r.cluster.View().Reach(uid) == nil }
+	if slices.ContainsFunc(others, isDown) && defences.AllOwners {
 		return nil, errs.Down
 	}
 	if again == 0 {
-		if m.Horizon, err = r.chooseHorizon(v, m); err != nil {
+		m.Horizon, err = r.chooseHorizon(v, m)
+		if err != nil {
 			return nil, err
 		}
 	}
-	actors, promised, slowest := make([]uint64, len(g.Owners)), run.Now(), time.Duration(0)
+	actors := make([]uint64, len(g.Owners))
+	promised := run.Now()
+	var slowest time.Duration // of the merges
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord} {
 		// An owner that was killed since its merge would be left with a lower horizon than the others.
 		if m.Step == replica.RoundRecord && slowest > recheckAfter && defences.AllOwners {
@@ -151,7 +165,7 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 				return nil, err
 			}
 		}
-		if m.Step == replica.RoundRecord && again == 0 { // one horizon has one list of actors
+		if m.Step == replica.RoundRecord && again == 0 { // A horizon has one list of actors, so a repeated one gets none.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -175,17 +189,22 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 // awaitStep asks an owner for a step of the round of g until it is done. A merge of one partition
 // may take any time while it advances. A round that has taken long also outlasts a short outage.
 func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, promised time.Time) (replica.RoundReply, error) {
-	began, reminded, done := run.Now(), run.Now(), uint64(0)
-	divisible := m.Step == replica.RoundMerge && g.Partitions.Len() > 1 && defences.ShortRounds
+	began, reminded := run.Now(), run.Now()
+	var done uint64 // the progress of a merge, of mergeWhole
+	merging := m.Step == replica.RoundMerge
+	divisible := merging && g.Partitions.Len() > 1 && defences.ShortRounds
 	for tries := 1; ; tries++ {
 		reply, err := r.AskStep(uid, m)
-		if !errs.Is(err, errs.Timeout, errs.Overloaded) && (run.Since(promised) < mergeLimit || !errors.Is(err, errs.Down)) {
+		stillWorking := errs.Is(err, errs.Timeout, errs.Overloaded)
+		outlastsOutage := errors.Is(err, errs.Down) && run.Since(promised) >= mergeLimit
+		if !stillWorking && !outlastsOutage {
 			return reply, err
 		}
-		if m.Step == replica.RoundMerge && reply.Dot.Stamp > done && defences.ShortRounds {
+		advanced := merging && reply.Dot.Stamp > done
+		if advanced && defences.ShortRounds {
 			done, tries = reply.Dot.Stamp, 0
 		}
-		if m.Step == replica.RoundMerge && run.Since(reminded) > remindEvery {
+		if merging && run.Since(reminded) > remindEvery {
 			if err := r.remind(m, uid); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
 				return reply, err
 			}
@@ -193,11 +212,12 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, pro
 		}
 		took := run.Since(began)
 		whole := time.Duration(min(float64(took)*mergeWhole/float64(max(done, 1)), 1<<62))
+		estimateHolds := done > 0 && took > mergeAim/4
 		switch {
-		case divisible && done > 0 && took > mergeAim/4 && whole-took > mergeLimit:
+		case divisible && estimateHolds && whole-took > mergeLimit:
 			r.sizes.fit(g, whole, false)
 			return reply, errTooLong
-		case divisible && done == 0 && tries == stepTries: // older versions tell no progress
+		case divisible && done == 0 && tries == stepTries: // Older versions tell no progress.
 			r.sizes.fit(g, sizeStep*mergeAim, false)
 			return reply, err
 		case tries == stepTries || !r.life.Pause(retryPause):
@@ -227,12 +247,12 @@ func (r *Repair) remind(m replica.RoundStep, but uint64) error {
 // chooseHorizon gives a stamp below all writes and counted hints that may be on their way.
 func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
 	m.Step, m.Horizon = replica.RoundFloor, r.store.Clock.In(-r.life.MaxClockOffset-r.life.MaxRequest)
-	if len(m.Owners) == 1 { // no other clock checks this one, so stay below all future stamps
+	if len(m.Owners) == 1 { // No other clock checks this one, so the horizon stays below all future stamps.
 		m.Horizon = min(m.Horizon, r.store.Clock.Last())
 	}
 	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.HintFloor; i++ {
 		if v.Standing(i).Joining {
-			continue // it takes no counted hints
+			continue // A joining member takes no counted hints.
 		}
 		reply, err := r.AskStep(v.Nodes[i].UID, m)
 		if err != nil {
@@ -251,7 +271,7 @@ func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, e
 		return reply, errs.FromStatus(reply.Status)
 	}
 	a := r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.deadline())
-	reply, err := replica.DecodeRoundReply(a.Body) // a refusal may tell what is lost
+	reply, err := replica.DecodeRoundReply(a.Body) // Even a refusal is decoded, since it may tell what is lost.
 	return reply, cmp.Or(a.Err, err)
 }
 
@@ -274,8 +294,10 @@ type raised struct {
 func (h *raised) note(v *cluster.View, partitions ring.Set, horizon uint64) {
 	h.Lock()
 	defer h.Unlock()
-	if n := v.Ring.Partitions(); h.last == nil || h.epoch != v.Number {
-		h.epoch, h.last, h.before = v.Number, make([]uint64, n), make([]uint64, n)
+	if h.last == nil || h.epoch != v.Number {
+		h.epoch = v.Number
+		h.last = make([]uint64, v.Ring.Partitions())
+		h.before = make([]uint64, v.Ring.Partitions())
 	}
 	for p := range partitions.All() {
 		if horizon > h.last[p] {
@@ -306,14 +328,17 @@ const idleRounds, idleTurns = 6, 20
 // dueGroups are the groups for the next rounds: all whose horizon is to rise, and the idle ones
 // whose turn it is.
 func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
-	groups, first, idle := r.Driven(v), *turn, 0
+	groups := r.Driven(v)
+	first, idle := *turn, 0
 	for i := range groups {
 		at := (first + i) % len(groups)
 		switch g := groups[at]; {
 		case r.restsAt(v, g) == 0:
 			due = append(due, g)
 		case idle < max(idleRounds, len(groups)/idleTurns+1):
-			due, idle, *turn = append(due, g), idle+1, at+1
+			due = append(due, g)
+			idle++
+			*turn = at + 1
 		}
 	}
 	return due
@@ -322,7 +347,8 @@ func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
 // restsAt is the horizon of a group if raising it is of no use, else 0.
 func (r *Repair) restsAt(v *cluster.View, g cluster.Group) uint64 {
 	last, before := r.raised.lowest(v, g.Partitions)
-	if before > r.store.Clock.UsedUntil() && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
+	raisedTwiceSinceLastWrite := before > r.store.Clock.UsedUntil()
+	if raisedTwiceSinceLastWrite && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
 		return last
 	}
 	return 0
@@ -338,10 +364,15 @@ func (r *Repair) routineRound(v *cluster.View, g cluster.Group) error {
 		return err
 	}
 	last, before := r.raised.lowest(v, g.Partitions)
-	if used := r.store.Clock.UsedUntil(); before <= used && used < last && r.life.Pause(secondRaise) {
-		return r.Round(v, g)
+	used := r.store.Clock.UsedUntil()
+	raisedOnceSinceLastWrite := before <= used && used < last
+	if !raisedOnceSinceLastWrite {
+		return nil
 	}
-	return nil
+	if !r.life.Pause(secondRaise) {
+		return nil
+	}
+	return r.Round(v, g)
 }
 
 // After an outage a merge may have to read all that is stored, and whatever ends a round loses
@@ -406,7 +437,7 @@ func (s *sizes) fit(g cluster.Group, merge time.Duration, ended bool) {
 	switch old, limited := s.byOwners[key]; {
 	case !ended:
 		s.byOwners[key] = size
-	case limited && old > g.Partitions.Len(): // it could have taken more than there were
+	case limited && old > g.Partitions.Len(): // The round could have taken more partitions than there were.
 		delete(s.byOwners, key)
 	case limited:
 		s.byOwners[key] = max(old, size)

@@ -34,6 +34,7 @@ type rounds struct {
 	byID map[uint64]*round
 }
 
+// A round is what an owner keeps of one, from its promise until it records the horizon.
 type round struct {
 	horizon    uint64
 	partitions ring.Set
@@ -52,16 +53,18 @@ func (x *round) prolong()      { x.expires.Store(run.Now().Add(roundExpires).Uni
 
 func (r *Repair) serveRound(q cluster.Request) {
 	m, err := replica.DecodeRoundStep(q.Body)
-	if q.Admit(err, m.To, m.Epoch, m.Stamp) != nil {
-		p := r.doStep(&m, q.Deadline)
-		q.Reply(p.Append(nil), nil)
+	v := q.Admit(err, m.To, m.Epoch, m.Stamp)
+	if v == nil {
+		return
 	}
+	p := r.doStep(&m, q.Deadline)
+	q.Reply(p.Append(nil), nil)
 }
 
 // doStep does this node's part in one step. It waits for a merge until the deadline.
 func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
-	partitions := v.Ring.Select(ring.Set(m.Partitions).Has) // the message may append actors to the bitmap
+	partitions := v.Ring.Select(ring.Set(m.Partitions).Has) // The message may have actors behind the bitmap.
 	isGroup := func(g cluster.Group) bool {
 		return slices.Equal(g.Owners, m.Owners) && partitions.Without(g.Partitions).Len() == 0
 	}
@@ -70,7 +73,7 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	switch {
 	case m.Epoch != v.Number:
 		err = errs.Stale
-	case !r.cluster.Trusted(): // a promise would hide that this is an older copy (rule: older-copy)
+	case !r.cluster.Trusted(): // A promise would hide that this directory is an older copy (rule: older-copy).
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
@@ -79,11 +82,13 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	case !slices.ContainsFunc(v.Groups(), isGroup):
 		err = errs.NotOwner
 	case m.Step == replica.RoundPromise:
-		if dot.Actor, err = r.promise(m, partitions); errors.Is(err, errs.Damaged) {
-			p.Lost = r.store.Damage.Incomplete() // all, or the driver would learn them a few at a time
+		dot.Actor, err = r.promise(m, partitions)
+		if errors.Is(err, errs.Damaged) {
+			p.Lost = r.store.Damage.Incomplete() // All are named, or the driver would learn them a few at a time.
 		}
 	case m.Step == replica.RoundHeal:
-		if err = r.promiseForHeal(partitions, m.Horizon); errors.Is(err, errs.Damaged) {
+		err = r.promiseForHeal(partitions, m.Horizon)
+		if errors.Is(err, errs.Damaged) {
 			p.Lost = r.store.Damage.LostSynced().Intersect(partitions)
 		}
 	default:
@@ -100,19 +105,21 @@ func (r *Repair) promise(m *replica.RoundStep, partitions ring.Set) (actor uint6
 	x := &round{horizon: m.Horizon, partitions: partitions, promised: r.store.Moment(m.Epoch), began: run.Now(), merged: make(chan struct{})}
 	x.prolong()
 	switch {
-	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest): // such writes may still be on their way
+	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest): // Writes below that horizon may still be on their way.
 		return 0, errs.ClockSkew
 	case partitions.Overlaps(r.store.Damage.Incomplete()):
 		return 0, errs.Damaged
 	}
-	if actor, err = r.store.Horizons.Promise(partitions, m.Horizon); err != nil {
+	actor, err = r.store.Horizons.Promise(partitions, m.Horizon)
+	if err != nil {
 		return 0, err
 	}
 	r.rounds.Lock()
 	defer r.rounds.Unlock()
-	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *round) bool { // their drivers have given up
+	// A new round of a partition shows that the driver has given up the earlier one.
+	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *round) bool {
 		if old.partitions.Overlaps(partitions) {
-			old.expires.Store(0) // which ends its merge
+			old.expires.Store(0) // This also ends the merge of the old round.
 		}
 		return old.expired()
 	})
@@ -128,16 +135,18 @@ func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadli
 	r.rounds.Lock()
 	x := r.rounds.byID[m.Round]
 	r.rounds.Unlock()
+	asPromised := x != nil && x.promised.Epoch == m.Epoch && x.horizon == m.Horizon
 	switch {
 	case x == nil && m.Step == replica.RoundRecord && r.recorded(partitions, m.Horizon):
-		return 0, nil // the first answer was lost
-	case x == nil || x.promised.Epoch != m.Epoch || x.horizon != m.Horizon || x.expired():
+		return 0, nil // The step is repeated because its first answer was lost.
+	case !asPromised || x.expired():
 		return 0, errs.Stale
 	case x.promised != r.store.Moment(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
 		return 0, errs.Damaged
 	case m.Step == replica.RoundMerge:
 		x.prolong()
-		err = r.awaitMerge(x, m.Owners, deadline.Add(-r.life.MaxRequest/4)) // so that the answer arrives in time
+		// The wait ends early, so that the answer arrives in time.
+		err = r.awaitMerge(x, m.Owners, deadline.Add(-r.life.MaxRequest/4))
 		return x.progress.Load(), err
 	}
 	return 0, r.record(x, m)
@@ -169,14 +178,19 @@ func (r *Repair) recorded(partitions ring.Set, horizon uint64) bool {
 
 // awaitMerge starts the merge of a round, once, and waits for it. Overloaded means: ask again.
 func (r *Repair) awaitMerge(x *round, owners []uint64, deadline time.Time) error {
-	if !x.merging.Swap(true) && !r.life.Workers.Run(func() {
-		x.mergeErr = r.merge(x, owners)
-		close(x.merged)
-	}) {
-		x.merging.Store(false)
-		return errs.Overloaded
+	begun := x.merging.Swap(true)
+	if !begun {
+		started := r.life.Workers.Run(func() {
+			x.mergeErr = r.merge(x, owners)
+			close(x.merged)
+		})
+		if !started {
+			x.merging.Store(false)
+			return errs.Overloaded
+		}
 	}
-	switch _, err := run.Wait(r.life.Context(), deadline, x.merged); err {
+	_, err := run.Wait(r.life.Context(), deadline, x.merged)
+	switch err {
 	case nil:
 		return x.mergeErr
 	case errs.Timeout:
@@ -189,8 +203,9 @@ func (r *Repair) awaitMerge(x *round, owners []uint64, deadline time.Time) error
 // That includes records above the new horizon, which may have overwritten a delete below it. If
 // the round expires, what was fetched stays, and the next round has less to do.
 func (r *Repair) merge(x *round, owners []uint64) error {
-	v, others, upTo := r.cluster.View(), r.others(owners), x.horizon
-	if r.recorded(x.partitions, x.horizon) { // a repeated round looks for what is new
+	v, others := r.cluster.View(), r.others(owners)
+	upTo := x.horizon
+	if r.recorded(x.partitions, x.horizon) { // A round that repeats a horizon looks for what is new above it.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
@@ -201,19 +216,30 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 		}
 		failed := 0
 		after := func(result Result, err error) error {
-			if failed++; err == nil {
+			if err != nil {
+				failed++
+			} else {
 				failed = 0
 				x.progress.Store(progress(v, piece.Partitions, i, len(others), result.End))
 			}
-			if r.store.Place().Number != x.promised.Epoch { // the round can no longer be recorded
+			if r.store.Place().Number != x.promised.Epoch { // The round can no longer be recorded.
 				return errs.Stale
 			}
-			if x.expired() || failed >= mergeTries && run.Since(x.began) < mergeLimit || err != nil && !defences.AllOwners {
+			// A merge that has run for long has much to lose, so it gets more tries.
+			outOfTries := failed >= mergeTries && run.Since(x.began) < mergeLimit
+			if x.expired() || outOfTries {
+				return errs.NotReady
+			}
+			if err != nil && !defences.AllOwners {
 				return errs.NotReady
 			}
 			return nil
 		}
-		if defences.Merge && r.exchangeAll(uid, piece, stepTries, after) != nil && defences.AllOwners {
+		if !defences.Merge {
+			continue
+		}
+		err := r.exchangeAll(uid, piece, stepTries, after)
+		if err != nil && defences.AllOwners {
 			return errs.NotReady
 		}
 	}

@@ -56,7 +56,8 @@ func (h *Hints) raiseFloor(to uint64) (uint64, error) {
 	}
 	limit := lowest - 1
 	saved, _ := h.store.Keys.Number(store.KeyHintFloor)
-	if to = max(min(to, limit), h.floor); to > saved {
+	to = max(min(to, limit), h.floor)
+	if to > saved {
 		if err := h.store.Keys.Set(store.Number(store.KeyHintFloor, to)); err != nil {
 			return 0, err
 		}
@@ -71,7 +72,7 @@ func countedStamp(hint *replica.Hint) uint64 {
 	if !hint.Counted {
 		return math.MaxUint64
 	}
-	stamp, _ := store.LowestStamp(&hint.KeyRecord) // it was checked when it came in
+	stamp, _ := store.LowestStamp(&hint.KeyRecord) // The record was checked when it came in.
 	return stamp
 }
 
@@ -88,21 +89,30 @@ const (
 
 // outdated reports whether a hint is counted and its key's owners have changed since.
 func outdated(place *store.Place, hint *replica.Hint) bool {
-	return hint.Counted && place.Movable() && hint.Epoch < place.Ring.Changed(place.Partition(hint.Key)) && defences.Readdress
+	if !hint.Counted || !place.Movable() {
+		return false
+	}
+	ownersChanged := hint.Epoch < place.Ring.Changed(place.Partition(hint.Key))
+	return ownersChanged && defences.Readdress
 }
 
 // readdress deals with outdated hints, and deletes what is kept for nodes that are no members.
 func (h *Hints) readdress() {
 	v := h.cluster.View()
-	if v == nil || !v.Movable() || v.Self < 0 || run.Now().Before(h.readdressAfter) {
+	isMember := v != nil && v.Self >= 0
+	if !isMember || !v.Movable() || run.Now().Before(h.readdressAfter) {
 		return
 	}
 	gone := func(uid uint64) bool { return v.Node(v.Successor(uid)) == nil }
-	if (h.addressedFor == v.Number || h.lowest == math.MaxUint64) && !slices.ContainsFunc(h.handoff.Targets(), gone) {
+	hasCounted := h.lowest != math.MaxUint64
+	mayBeOutdated := hasCounted && h.addressedFor != v.Number
+	if !mayBeOutdated && !slices.ContainsFunc(h.handoff.Targets(), gone) {
 		return
 	}
 	h.addressedFor = v.Number
-	if err := cmp.Or(h.readdressAll(v, gone), h.dropMarks(gone)); err != nil {
+	hintsErr := h.readdressAll(v, gone)
+	marksErr := h.dropMarks(gone)
+	if hintsErr != nil || marksErr != nil {
 		h.addressedFor, h.readdressAfter = 0, run.Now().Add(readdressRetry)
 	}
 	for _, owner := range slices.Sorted(maps.Keys(h.cursors)) {
@@ -110,6 +120,7 @@ func (h *Hints) readdress() {
 	}
 }
 
+// readdressAll replaces the hints that are outdated, or for a node that is gone. It goes on after a group has failed.
 func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed error) {
 	var keys [][]byte
 	var size int64
@@ -121,7 +132,8 @@ func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed er
 			keys, size = append(keys, bytes.Clone(e.Key)), size+e.Size()
 		}
 		if size >= readdressBytes {
-			failed, keys, size = cmp.Or(h.replace(v, keys), failed), nil, 0
+			failed = cmp.Or(h.replace(v, keys), failed)
+			keys, size = nil, 0
 		}
 	}
 	return cmp.Or(h.replace(v, keys), failed)
@@ -136,16 +148,18 @@ func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
 	for _, key := range keys {
 		e, failed := h.store.ReadOutbox(key)
 		hint, bad := replica.DecodeHint(e.Key, e.Value)
-		if err = cmp.Or(err, failed); !e.Present || bad != nil {
+		err = cmp.Or(err, failed)
+		if !e.Present || bad != nil {
 			continue
 		}
-		g.index[string(key)], g.entries = len(g.entries), append(g.entries, store.Entry{Key: key, Version: e.Version})
+		g.put(store.Entry{Key: key, Version: e.Version})
 		h.handoff.Kept(hint.Target, -1, -e.Size())
 		g.counts = append(g.counts, count{hint.Target, -1, -e.Size()})
+		if !outdated(v.Place, &hint) {
+			continue // The hint is for a node that is gone, and the owners have its write.
+		}
 		for _, i := range v.Holders(v.Partition(hint.Key)) {
-			if !outdated(v.Place, &hint) {
-				break
-			} else if i == v.Self {
+			if i == v.Self {
 				own.Records = append(own.Records, hint.KeyRecord)
 			} else {
 				copies = append(copies, replica.Hint{Target: v.Members[i].UID, Epoch: v.Number, Counted: true, KeyRecord: hint.KeyRecord})
@@ -161,7 +175,8 @@ func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
 	if err == nil {
 		err = h.store.WriteOutbox(g.entries)
 	}
-	if h.recount = true; err != nil {
+	h.recount = true
+	if err != nil {
 		h.uncount(g.counts)
 	}
 	return err

@@ -45,7 +45,8 @@ func (h *Hints) deliver() {
 		if !ok {
 			break
 		}
-		if !h.send(owner, credit) {
+		sent := h.send(owner, credit)
+		if !sent {
 			h.failed(owner)
 		}
 	}
@@ -69,10 +70,13 @@ func (h *Hints) reach(owner uint64) *cluster.Node {
 // a message that is on its way has been answered; the owner stays busy so long. It reports false after a failure.
 func (h *Hints) send(owner uint64, credit int) bool {
 	to, f := h.reach(owner), h.flightTo(owner)
+	walkAwaitsAnswers := f.messages > 0 && h.cursors[owner] == nil
 	switch {
 	case to == nil:
 		return false
-	case credit == 0 && f.marks, credit > 0 && !f.hasRoom(), credit > 0 && f.messages > 0 && h.cursors[owner] == nil:
+	case credit == 0 && f.marks: // The marks are on their way already.
+		return true
+	case credit > 0 && (!f.windowOpen() || walkAwaitsAnswers):
 		return true
 	}
 	began, head := run.Now(), h.store.Head(replica.OK)
@@ -88,7 +92,8 @@ func (h *Hints) send(owner uint64, credit int) bool {
 		op, msg = replica.OpNeeds, q.Append(nil)
 	} else {
 		q := replica.Batch{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
-		if !h.fill(d, &q, credit) {
+		filled := h.fill(d, &q, credit)
+		if !filled {
 			return false
 		}
 		if len(q.Records) == 0 {
@@ -112,7 +117,7 @@ func (h *Hints) send(owner uint64, credit int) bool {
 		return false
 	}
 	f.add(d)
-	if f.hasRoom() {
+	if f.windowOpen() {
 		h.handoff.Sent(owner)
 	}
 	return true
@@ -136,7 +141,9 @@ func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
 			h.closeCursor(d.owner)
 			break
 		}
-		if size += hint.Size(); len(q.Records) > 0 && (size > credit || hint.Counted != q.Counted) {
+		size += hint.Size()
+		fitsBatch := size <= credit && hint.Counted == q.Counted
+		if len(q.Records) > 0 && !fitsBatch {
 			break
 		}
 		q.Counted, d.counted = hint.Counted, hint.Counted
@@ -147,9 +154,9 @@ func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
 	case len(q.Records) > 0 || h.flightTo(d.owner).messages > 0:
 		return true
 	case resumed:
-		return h.fill(d, q, credit) // from the beginning
+		return h.fill(d, q, credit) // The cursor is closed by now, so this walks from the beginning.
 	}
-	n, _, size := h.handoff.Pending(d.owner) // a whole walk found none, so the counts were wrong
+	n, _, size := h.handoff.Pending(d.owner) // A whole walk has found no hint, so these counts are wrong.
 	h.handoff.Kept(d.owner, -n, -size)
 	return false
 }
@@ -200,8 +207,9 @@ func (h *Hints) delivered(d *delivery) {
 	if err != nil && defences.HintAck {
 		h.failed(d.owner)
 		return
-	} else if err != nil {
-		reply.Statuses = make([]replica.Status, d.records()) // all OK
+	}
+	if err != nil {
+		reply.Statuses = make([]replica.Status, d.records()) // Without the defence a failure counts as OK for all.
 	}
 	began := run.Now()
 	deletes, size, retry := h.confirmed(d, reply.Statuses)
@@ -212,8 +220,8 @@ func (h *Hints) delivered(d *delivery) {
 		deletes = append(deletes, h.markEntry(m, false))
 	}
 	d.worked += run.Since(began)
-	if h.store.WriteOutbox(deletes) != nil {
-		h.failed(d.owner) // they are delivered again
+	if err := h.store.WriteOutbox(deletes); err != nil {
+		h.failed(d.owner) // The hints stay, and are delivered again.
 		return
 	}
 	for m := range d.marks {
@@ -226,7 +234,7 @@ func (h *Hints) delivered(d *delivery) {
 		return
 	}
 	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.Rest(pace.CatchUp, d.worked))
-	if len(d.hints) > 0 { // marks that are known already pass no log, so their answer says nothing of room for hints
+	if len(d.hints) > 0 { // Marks that are known already pass no log, so their answer must not widen the window.
 		f.window.Answered(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.Crowded())
 	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
@@ -237,24 +245,33 @@ func (h *Hints) delivered(d *delivery) {
 func (h *Hints) confirmed(d *delivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
-			h.courtesy.Yield()
+			h.yielder.Yield()
 		}
-		switch s := statuses[i]; {
-		case s == replica.OK:
+		status := statuses[i]
+		misdirected := status == replica.Invalid || status == replica.NotOwner
+		switch {
+		case status == replica.OK:
 			h.Counts.Delivered.Add(1)
-		case s == replica.Behind, !d.counted && (s == replica.Invalid || s == replica.NotOwner): // for good
+		case status == replica.Behind, misdirected && !d.counted:
+			// The refusal is final. A misdirected hint that is counted stays, since it may be the only copy.
 			h.Counts.Refused.Add(1)
 		default:
 			retry = true
 			continue
 		}
-		if e, _ := h.store.ReadOutbox(sent.Key); e.Present && (e.Version == sent.Version || !defences.HintStamps) {
-			if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && outdated(h.store.Place(), &hint) {
-				retry = true // the other owners need it too
-				continue
-			}
-			deletes, size = append(deletes, store.Entry{Key: e.Key, Version: e.Version}), size+e.Size()
-			h.recount = h.recount || d.counted
+		e, _ := h.store.ReadOutbox(sent.Key)
+		writtenAgain := e.Version != sent.Version && defences.HintStamps
+		if !e.Present || writtenAgain {
+			continue
+		}
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && outdated(h.store.Place(), &hint) {
+			retry = true // The new owners need the hint too, so it stays for readdress.
+			continue
+		}
+		deletes = append(deletes, store.Entry{Key: e.Key, Version: e.Version})
+		size += e.Size()
+		if d.counted {
+			h.recount = true
 		}
 	}
 	return deletes, size, retry
@@ -282,17 +299,28 @@ func (h *Hints) flightTo(owner uint64) *flight {
 	return h.flights[owner]
 }
 
-// hasRoom reports whether another message may be sent before the next answer.
-func (f *flight) hasRoom() bool {
-	return f.messages == 0 || !f.failed && f.messages < f.window.Size() && f.bytes < windowBytes
+// windowOpen reports whether another message may be sent before the next answer.
+func (f *flight) windowOpen() bool {
+	if f.messages == 0 {
+		return true
+	}
+	return !f.failed && f.messages < f.window.Size() && f.bytes < windowBytes
 }
 
 func (f *flight) add(d *delivery) {
-	f.messages, f.bytes, f.marks = f.messages+1, f.bytes+d.bytes, f.marks || len(d.hints) == 0
+	f.messages++
+	f.bytes += d.bytes
+	if len(d.hints) == 0 {
+		f.marks = true
+	}
 }
 
 func (f *flight) remove(d *delivery) {
-	f.messages, f.bytes, f.marks = f.messages-1, f.bytes-d.bytes, f.marks && len(d.hints) > 0
+	f.messages--
+	f.bytes -= d.bytes
+	if len(d.hints) == 0 {
+		f.marks = false
+	}
 }
 
 // After a link was down, each owner behind it is owed the same writes. So hints go to one owner of a far data centre
@@ -306,7 +334,9 @@ func (h *Hints) linkIsTaken(owner uint64, n *cluster.Node) bool {
 		return false
 	}
 	for uid := range h.flights {
-		if other := h.reach(uid); other != nil && !other.Degraded && other.SharesLink(n) && h.walking(uid) {
+		other := h.reach(uid)
+		canPassOn := other != nil && !other.Degraded && other.SharesLink(n)
+		if canPassOn && h.walking(uid) {
 			return true
 		}
 	}
@@ -315,20 +345,24 @@ func (h *Hints) linkIsTaken(owner uint64, n *cluster.Node) bool {
 
 // walking reports whether a walk over an owner's hints has begun, and is not answered to its end.
 func (h *Hints) walking(owner uint64) bool {
-	return h.cursors[owner] != nil || h.flights[owner] != nil && h.flights[owner].messages > 0
+	f := h.flights[owner]
+	awaitsAnswers := f != nil && f.messages > 0
+	return h.cursors[owner] != nil || awaitsAnswers
 }
 
 // share finds the hints of other owners that can travel with the batch of d. It adds a delivery to d for each of
 // those owners, and gives their shares in the same order.
 func (h *Hints) share(d *delivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
-	if to.Near || to.Degraded || !to.SparesLinks() || q.Counted {
+	canPassOn := !to.Near && !to.Degraded && to.SparesLinks()
+	if !canPassOn || q.Counted {
 		return nil
 	}
 	v, unreached := h.cluster.View(), h.flightTo(d.owner).unreached
 	for i, r := range q.Records {
 		for _, member := range v.Holders(v.Partition(r.Key)) {
 			n := &v.Nodes[member]
-			if n.Centre != to.Centre || n.UID == to.UID || n.Degraded || slices.Contains(unreached, n.UID) {
+			isNeighbour := n.Centre == to.Centre && n.UID != to.UID
+			if !isNeighbour || n.Degraded || slices.Contains(unreached, n.UID) {
 				continue
 			}
 			twin, kept := h.twinOf(r, n.UID)
@@ -337,7 +371,9 @@ func (h *Hints) share(d *delivery, to *cluster.Node, q *replica.Batch) (shares [
 			}
 			at := slices.IndexFunc(shares, func(s replica.BatchShare) bool { return s.To == n.UID })
 			if at < 0 {
-				at, shares, d.shared = len(shares), append(shares, replica.BatchShare{To: n.UID}), append(d.shared, &delivery{owner: n.UID})
+				at = len(shares)
+				shares = append(shares, replica.BatchShare{To: n.UID})
+				d.shared = append(d.shared, &delivery{owner: n.UID})
 			}
 			shares[at].Add(i)
 			d.shared[at].hints = append(d.shared[at].hints, twin)
@@ -348,9 +384,11 @@ func (h *Hints) share(d *delivery, to *cluster.Node, q *replica.Batch) (shares [
 
 // twinOf gives the key and version of an owner's hint, if that has just the record r.
 func (h *Hints) twinOf(r replica.KeyRecord, owner uint64) (twin store.Entry, kept bool) {
-	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey()) // not present after an error
+	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey()) // After an error e is not present.
 	hint, err := replica.DecodeHint(e.Key, e.Value)
-	return store.Entry{Key: e.Key, Version: e.Version}, e.Present && err == nil && !hint.Counted && hint.Same(r.Record)
+	found := e.Present && err == nil
+	kept = found && !hint.Counted && hint.Same(r.Record)
+	return store.Entry{Key: e.Key, Version: e.Version}, kept
 }
 
 // records is how many hints d has, with those that it shares.
@@ -367,8 +405,11 @@ func (d *delivery) records() int {
 func (h *Hints) confirmShared(d *delivery, statuses []replica.Status) (deletes []store.Entry, counts []count) {
 	for _, s := range d.shared {
 		done, size, retry := h.confirmed(s, statuses)
-		deletes, counts, statuses = append(deletes, done...), append(counts, count{s.owner, len(done), size}), statuses[len(s.hints):]
-		if f := h.flightTo(d.owner); retry {
+		statuses = statuses[len(s.hints):]
+		deletes = append(deletes, done...)
+		counts = append(counts, count{s.owner, len(done), size})
+		if retry {
+			f := h.flightTo(d.owner)
 			f.unreached = append(f.unreached, s.owner)
 		}
 	}

@@ -3,7 +3,8 @@
 //
 // There is one hint for each owner and key, in the store's outbox. Where there is no room
 // or no time for a hint, a mark says instead that the owner has to exchange the partition.
-// A counted hint stands in for an owner in a Sloppy write.
+// A counted hint stands in for an owner in a Sloppy write, as in Dynamo's sloppy quorum. The floor is
+// the lower bound of the stamps for which this node takes one.
 //
 //	taking a hint; the loop           hints.go
 //	writing hints and marks to disk   save.go

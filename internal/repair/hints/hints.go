@@ -48,7 +48,7 @@ type Hints struct {
 	pending atomic.Pointer[map[uint64]Backlog]
 	debt    pace.Debt // of pending
 
-	courtesy run.Courtesy // see yieldEvery
+	yielder run.Courtesy // lets other goroutines run: see yieldEvery
 
 	// Owned by loop.
 	handoff        *replica.Handoff
@@ -95,18 +95,21 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*cursor{},
 		flights: map[uint64]*flight{}, lowest: math.MaxUint64}
 	h.mu.marks = map[replica.Mark]bool{}
-	if h.floor, err = st.Keys.Number(store.KeyHintFloor); err != nil {
+	h.floor, err = st.Keys.Number(store.KeyHintFloor)
+	if err != nil {
 		return nil, err
 	}
 	for e, err := range st.ScanOutbox {
 		if err != nil {
 			return nil, err
-		} else if !defences.HintLoad {
+		}
+		if !defences.HintLoad {
 			continue
 		}
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil {
 			h.handoff.Kept(hint.Target, 1, e.Size())
-			if h.lowest = min(h.lowest, countedStamp(&hint)); hint.Counted {
+			h.lowest = min(h.lowest, countedStamp(&hint))
+			if hint.Counted { // It may be the only copy of an acknowledged write.
 				st.Fence.HasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
@@ -138,10 +141,15 @@ func (h *Hints) KeepHere(rec replica.KeyRecord, owners []uint64) {
 // Count keeps a counted hint here, for a write that is made in an epoch. done, which must
 // not block, gets OK when the hint is durable.
 func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
-	switch s := h.store.Accepts(); {
-	case s != replica.OK:
-		done(s)
-	case h.store.Place().Number != epoch && !h.store.Place().Movable(), h.store.Damage.Replacing(): // the old directory had the floor
+	status := h.store.Accepts()
+	switch {
+	case status != replica.OK:
+		done(status)
+	case h.store.Place().Number != epoch && !h.store.Place().Movable():
+		// The owners may have changed, and hints follow them only in epochs that are Movable.
+		done(replica.NotReady)
+	case h.store.Damage.Replacing():
+		// The floor was lost with the old directory.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, counted: true, done: done})
@@ -173,14 +181,20 @@ func (h *Hints) serve(r cluster.Request) {
 	}
 	rec := replica.KeyRecord{Key: q.Key, Record: q.Record}
 	stranger := slices.ContainsFunc(q.Targets, func(uid uint64) bool { return v.Node(uid) == nil })
-	switch _, err := store.LowestStamp(&rec); {
-	case err != nil || stranger || len(rec.Value) > store.MaxRecordBytes || q.Counted && !v.Sloppy:
+	_, err = store.LowestStamp(&rec)
+	badRecord := err != nil || len(rec.Value) > store.MaxRecordBytes
+	countedButStrict := q.Counted && !v.Sloppy
+	if badRecord || stranger || countedButStrict {
 		r.Answer(replica.Invalid)
-	case h.store.Clock.ObserveRecord(&q.Record) != nil:
+		return
+	}
+	if err := h.store.Clock.ObserveRecord(&q.Record); err != nil {
 		r.Answer(replica.ClockSkew)
-	case q.Counted:
+		return
+	}
+	if q.Counted {
 		h.Count(q.Epoch, rec, q.Targets, r.Answer)
-	default:
+	} else {
 		h.enqueue(missedWrite{KeyRecord: rec, owners: q.Targets, done: r.Answer})
 	}
 }
@@ -188,12 +202,15 @@ func (h *Hints) serve(r cluster.Request) {
 // enqueue hands a write to the loop, or marks its partition if the inbox is full.
 func (h *Hints) enqueue(w missedWrite) {
 	both, n := slices.Concat(w.Key, w.Value), len(w.Key)
-	w.epoch, w.Key, w.Value = cmp.Or(w.epoch, h.store.Place().Number), both[:n:n], both[n:]
+	w.Key, w.Value = both[:n:n], both[n:]
+	w.epoch = cmp.Or(w.epoch, h.store.Place().Number)
 	size, full := w.Size()+int(unsafe.Sizeof(w)), false
 	h.post(w.done != nil, func(in *inbox) {
-		if full = in.bytes+size > inboxBytes; !full {
-			in.writes, in.bytes = append(in.writes, &w), in.bytes+size
-		} else if !w.counted {
+		full = in.bytes+size > inboxBytes
+		if !full {
+			in.writes = append(in.writes, &w)
+			in.bytes += size
+		} else if !w.counted { // A counted hint is refused instead, since a mark does not keep the write.
 			for _, uid := range w.owners {
 				in.marks[h.markOf(uid, w.Key)] = true
 			}
@@ -253,9 +270,11 @@ func (h *Hints) loop() {
 
 // awaitWork waits until a delivery is due, or until work has come in and more had time to.
 func (h *Hints) awaitWork() {
-	ctx, jitter, wait := h.life.Context(), h.store.Self.Jitter(), time.Hour
+	ctx, jitter := h.life.Context(), h.store.Self.Jitter()
+	wait := time.Hour
 	if at, ok := h.handoff.Next(); ok {
-		if wait = at.Sub(run.Now()); wait <= 0 { // it is due, but its owner is down
+		wait = at.Sub(run.Now())
+		if wait <= 0 { // A delivery is due, but its owner is down.
 			wait = pollEvery
 		}
 	}
@@ -283,11 +302,12 @@ func (h *Hints) step() {
 	for _, d := range in.answers {
 		h.delivered(d)
 	}
-	// Sorted, so that a simulation does not depend on the order within one instant.
+	// The writes are sorted, so that a simulation does not depend on their order within one instant.
 	slices.SortFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
-	h.save(slices.DeleteFunc(in.writes, h.forward), in.marks)
+	keptHere := slices.DeleteFunc(in.writes, h.forward) // forward sends the others away.
+	h.save(keptHere, in.marks)
 	h.readdress()
-	for _, call := range in.calls { // after the hints that came in before them
+	for _, call := range in.calls { // A call must see the hints that came in before it.
 		call()
 	}
 	h.deliver()
@@ -310,15 +330,21 @@ func (h *Hints) forward(w *missedWrite) bool {
 		if n.Local() {
 			break
 		}
-		if owner := v.Node(w.owners[0]); !n.Near && (owner == nil || owner.Centre != n.Centre) {
-			continue // the hint would cross a link twice
+		owner := v.Node(w.owners[0])
+		nearOwner := owner != nil && owner.Centre == n.Centre
+		if !n.Near && !nearOwner {
+			continue // In a third data centre the hint would cross a link twice.
 		}
 		q := replica.HintRequest{Targets: w.owners, Request: replica.Request{To: n.UID, Epoch: w.epoch, Stamp: h.store.Clock.Now(), Key: w.Key, Record: w.Record}}
-		if n.Up() && h.cluster.Send(n, replica.OpHint, q.AppendHead(nil), w.Value, run.Now().Add(h.life.MaxRequest), func(a cluster.Answer) {
+		if !n.Up() {
+			continue
+		}
+		err := h.cluster.Send(n, replica.OpHint, q.AppendHead(nil), w.Value, run.Now().Add(h.life.MaxRequest), func(a cluster.Answer) {
 			if a.Err != nil {
 				h.KeepHere(w.KeyRecord, w.owners)
 			}
-		}) == nil {
+		})
+		if err == nil {
 			return true
 		}
 	}

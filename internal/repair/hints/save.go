@@ -25,6 +25,12 @@ type group struct {
 	copies bool
 }
 
+// put adds an entry whose key is not in the group yet.
+func (g *group) put(e store.Entry) {
+	g.index[string(e.Key)] = len(g.entries)
+	g.entries = append(g.entries, e)
+}
+
 // A count is what a hint has added to the backlog of its owner.
 type count struct {
 	owner uint64
@@ -38,26 +44,32 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	busy, place := h.logIsBusy(), h.store.Place()
 	for i, w := range writes {
 		if i%yieldEvery == 0 {
-			h.courtesy.Yield()
+			h.yielder.Yield()
 		}
 		for _, uid := range w.owners {
 			if uid == h.store.Self.UID {
-				continue // a disk that did not take the write does not take a hint of it
+				continue // A disk that did not take the write would not take a hint of it either.
 			}
-			status := replica.Overloaded
 			if w.counted && w.epoch < h.addressedFor {
-				h.addressedFor = 0
+				h.addressedFor = 0 // The hint is for the owners of an earlier epoch, so readdress has to look again.
 			}
-			if busy && !w.counted {
+			var status replica.Status
+			switch {
+			case busy && !w.counted:
 				h.Counts.Yielded.Add(1)
-			} else if w.counted && !place.Staying(place.Self) {
+				status = replica.Overloaded
+			case w.counted && !place.Staying(place.Self):
 				status = replica.NotReady
-			} else {
+			default:
 				status = h.add(&g, &replica.Hint{Target: uid, Epoch: w.epoch, Counted: w.counted, KeyRecord: w.KeyRecord})
 			}
-			if status != replica.OK && w.counted && defences.CountedRoom {
+			if status == replica.OK {
+				continue
+			}
+			// A mark does not keep the write, so it cannot take the place of a counted hint.
+			if w.counted && defences.CountedRoom {
 				w.refused = status
-			} else if status != replica.OK {
+			} else {
 				marks[h.markOf(uid, w.Key)] = true
 			}
 		}
@@ -78,7 +90,10 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 // With N = 3 and one owner away, hints add half as many bytes again; a mark is one small
 // record for a whole partition.
 func (h *Hints) logIsBusy() bool {
-	return defences.HintYield && (!h.store.Engine().Spare() || h.store.Throttle.Delay() > h.life.MaxRequest/delayShare)
+	if !defences.HintYield {
+		return false
+	}
+	return !h.store.Engine().Spare() || h.store.Throttle.Delay() > h.life.MaxRequest/delayShare
 }
 
 // add puts a hint into the group, or says why it cannot.
@@ -92,35 +107,45 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 	i, inGroup := g.index[string(key)]
 	if inGroup {
 		old = g.entries[i]
-	} else if old, err = h.store.ReadOutbox(key); err != nil {
-		return errs.Status(err)
+	} else {
+		old, err = h.store.ReadOutbox(key)
+		if err != nil {
+			return errs.Status(err)
+		}
 	}
 	added, grown := 1, int64(0)
 	if old.Present {
 		added, grown = 0, -old.Size()
 		if kept, err := replica.DecodeHint(old.Key, old.Value); err == nil && defences.HintJoin {
-			if hint.Record, err = replica.Join(kept.Record, hint.Record); err != nil {
+			hint.Record, err = replica.Join(kept.Record, hint.Record)
+			if err != nil {
 				return replica.Invalid
 			}
-			if kept.Counted { // the older epoch decides whether it has to be readdressed
+			if kept.Counted { // The older epoch decides whether the joined hint has to be readdressed.
 				hint.Counted, hint.Epoch = true, min(hint.Epoch, kept.Epoch)
 			}
-			if hint.Same(kept.Record) && hint.Counted == kept.Counted && hint.Epoch >= kept.Epoch {
+			addsNothing := hint.Same(kept.Record) && hint.Counted == kept.Counted && hint.Epoch >= kept.Epoch
+			if addsNothing {
 				return replica.OK
 			}
 		}
 	}
 	e := store.Entry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
 	stamp := countedStamp(hint)
-	switch grown += e.Size(); {
-	case !g.copies && hint.Counted && h.belowFloor(stamp) && defences.HintFloor:
-		return replica.Behind
-	case !g.copies && !h.handoff.Admit(hint.Target, grown):
-		return replica.Overloaded
-	case inGroup:
+	grown += e.Size()
+	if !g.copies {
+		tooLate := hint.Counted && h.belowFloor(stamp)
+		if tooLate && defences.HintFloor {
+			return replica.Behind
+		}
+		if !h.handoff.Admit(hint.Target, grown) {
+			return replica.Overloaded
+		}
+	}
+	if inGroup {
 		g.entries[i] = e
-	default:
-		g.index[string(key)], g.entries = len(g.entries), append(g.entries, e)
+	} else {
+		g.put(e)
 	}
 	h.lowest = min(h.lowest, stamp)
 	h.handoff.Kept(hint.Target, added, grown)
@@ -162,7 +187,7 @@ func (h *Hints) uncount(counts []count) {
 
 // markEntry is the entry that sets or deletes a mark.
 func (h *Hints) markEntry(m replica.Mark, present bool) store.Entry {
-	e, _ := h.store.ReadOutbox(m.StoreKey()) // one that cannot be read counts as never written
+	e, _ := h.store.ReadOutbox(m.StoreKey()) // A mark that cannot be read counts as never written.
 	e.Present = present
 	return e
 }
