@@ -132,7 +132,8 @@ func (s *situation) reseat() (*Epoch, error) {
 			st.Joining, st.Standby, changed = false, s.Roles, true
 		}
 		if seats, keeps = append(seats, seat{m, st}), keeps || r.Keeps; st.Votes() {
-			if voters++; r.Answered {
+			voters++
+			if r.Answered {
 				answering++
 			}
 		}

@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"cmp"
 	"crypto/hmac"
 	"crypto/sha256"
 	"crypto/tls"
@@ -128,84 +127,134 @@ func notKvstore(b []byte) error {
 // PROTOCOL.md says, and gives the identity of the other one. The caller bounds
 // its time and closes the stream when it fails.
 func handshake(nc net.Conn, cfg *Config, dialer bool) (Identity, error) {
+	if dialer {
+		return handshakeAsDialer(nc, cfg)
+	}
+	return handshakeAsAcceptor(nc, cfg)
+}
+
+// handshakeAsDialer speaks first, both in the hellos and in the proofs.
+func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	binding, err := channelBinding(nc)
 	if err != nil {
 		return Identity{}, err
 	}
-	mine := hello{flags: flagBare, nonce: newNonce(), identity: cfg.Identity().complete()}
-	if len(cfg.ClusterKey) > 0 {
-		mine.flags |= flagKeyed
-	}
-	if cfg.AsClient || !dialer {
+	mine := ownHello(cfg)
+	if cfg.AsClient {
 		mine.flags |= flagClient
 	}
 	sent, err := appendHello(nil, mine)
 	if err != nil {
 		return Identity{}, err
 	}
-
-	// The acceptor listens first, so that a stranger gets no answer.
-	if dialer {
-		if _, err := nc.Write(sent); err != nil {
-			return Identity{}, err
-		}
+	if _, err := nc.Write(sent); err != nil {
+		return Identity{}, err
 	}
 	theirs, received, err := readHello(nc)
-	if dialer && hungUp(err) {
+	if hungUp(err) {
 		err = errHungUp
 	}
 	if err != nil {
 		return Identity{}, err
 	}
-	if !dialer {
-		if theirs.flags&flagClient == 0 {
-			mine.identity = cfg.identityFor(theirs.identity)
-			if sent, err = appendHello(nil, mine); err != nil {
-				return Identity{}, err
-			}
-		}
-		if _, err := nc.Write(sent); err != nil {
+
+	transcript := proofs{key: []byte(keyFor(cfg, theirs)), dialer: sent, acceptor: received, binding: binding}
+	if cfg.AsClient {
+		return theirs.identity, blameForm(proveClient(nc, mine, theirs, transcript), theirs)
+	}
+	if err := checkNodeConnection(nc); err != nil {
+		return Identity{}, err
+	}
+	if err := sendProof(nc, agree(mine, theirs), transcript.proof(dialerRole)); err != nil {
+		return theirs.identity, err
+	}
+	return theirs.identity, blameForm(readProof(nc, transcript.proof(acceptorRole)), theirs)
+}
+
+// handshakeAsAcceptor listens first, so that a stranger gets no answer.
+func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
+	binding, err := channelBinding(nc)
+	if err != nil {
+		return Identity{}, err
+	}
+	mine := ownHello(cfg)
+	mine.flags |= flagClient
+	sent, err := appendHello(nil, mine)
+	if err != nil {
+		return Identity{}, err
+	}
+	theirs, received, err := readHello(nc)
+	if err != nil {
+		return Identity{}, err
+	}
+	fromClient := theirs.flags&flagClient != 0
+	if !fromClient { // What a node is told may depend on who it says that it is.
+		mine.identity = cfg.identityFor(theirs.identity)
+		sent, err = appendHello(nil, mine)
+		if err != nil {
 			return Identity{}, err
 		}
 	}
-	key := cfg.credential()
-	if theirs.flags&flagBare != 0 {
-		key = secret.Bare(key)
-	}
-	transcript := proofs{key: []byte(key), dialer: sent, acceptor: received, binding: binding}
-	if !dialer {
-		transcript.dialer, transcript.acceptor = received, sent
+	if _, err := nc.Write(sent); err != nil {
+		return Identity{}, err
 	}
 
-	switch {
-	case dialer && cfg.AsClient:
-		return theirs.identity, blameForm(proveClient(nc, mine, theirs, transcript), theirs)
-	case !dialer && theirs.flags&flagClient != 0:
+	transcript := proofs{key: []byte(keyFor(cfg, theirs)), dialer: received, acceptor: sent, binding: binding}
+	if fromClient {
 		return cfg.Clients.check(nc, mine, theirs, transcript)
-	case tlsState(nc).NegotiatedProtocol == clientALPN: // its certificate was not judged as a node's
-		return Identity{}, fmt.Errorf("%w: a node's hello on a client's connection", ErrCorrupt)
 	}
-	refusal := agree(mine, theirs)
-	if dialer {
-		err := sendProof(nc, refusal, transcript.proof(dialerRole))
-		if err == nil {
-			err = blameForm(readProof(nc, transcript.proof(acceptorRole)), theirs)
-		}
-		return theirs.identity, err
+	if err := checkNodeConnection(nc); err != nil {
+		return Identity{}, err
 	}
+	return theirs.identity, answerProof(nc, cfg, agree(mine, theirs), transcript)
+}
+
+// ownHello is this side's hello, but for flagClient, whose meaning depends on the side.
+func ownHello(cfg *Config) hello {
+	h := hello{flags: flagBare, nonce: newNonce(), identity: cfg.Identity().complete()}
+	if len(cfg.ClusterKey) > 0 {
+		h.flags |= flagKeyed
+	}
+	return h
+}
+
+// keyFor gives this side's secret in the form that the other side uses.
+func keyFor(cfg *Config, theirs hello) string {
+	if theirs.flags&flagBare != 0 {
+		return secret.Bare(cfg.credential())
+	}
+	return cfg.credential()
+}
+
+// checkNodeConnection refuses a node's hello in a client's TLS session, whose certificate was not judged as a node's.
+func checkNodeConnection(nc net.Conn) error {
+	if tlsState(nc).NegotiatedProtocol == clientALPN {
+		return fmt.Errorf("%w: a node's hello on a client's connection", ErrCorrupt)
+	}
+	return nil
+}
+
+// answerProof judges the proof of a node that has dialed, and answers with the acceptor's proof or with a refusal.
+// refusal is what the hellos alone speak against the connection, or nil.
+func answerProof(nc net.Conn, cfg *Config, refusal error, transcript proofs) error {
 	var got [proofBytes]byte
-	if _, err = io.ReadFull(nc, got[:]); err == nil {
+	_, err := io.ReadFull(nc, got[:])
+	if err == nil {
+		// The dialer may have the key with other white space around it. The answer is then proved in that form.
 		form, _ := findForm(string(cfg.ClusterKey), transcript.proves(got[1:], dialerRole))
-		transcript = transcript.with(cmp.Or(form, key))
+		if form != "" {
+			transcript = transcript.with(form)
+		}
 		err = judgeProof(got, transcript.proof(dialerRole))
 	}
 	if refusal == nil {
 		refusal = err
 	}
-	if err == nil || errors.Is(err, errUnproved) { // else the dialer has refused, and listens no more
-		refusal = sendProof(nc, refusal, transcript.proof(acceptorRole))
+	dialerListens := err == nil || errors.Is(err, errUnproved) // After any other error it has refused, or is gone.
+	if !dialerListens {
+		return refusal
 	}
-	return theirs.identity, refusal
+	return sendProof(nc, refusal, transcript.proof(acceptorRole))
 }
 
 var errHungUp = wording.Errorf("the peer hung up instead of answering: perhaps it has TLS and this {node has not|side has not (see --tls-ca)}, or it is not a kvstore node: %w", io.EOF)
@@ -214,7 +263,11 @@ var errHungUp = wording.Errorf("the peer hung up instead of answering: perhaps i
 // or without having read all.
 func hungUp(err error) bool {
 	var op *net.OpError
-	return err == io.EOF || errors.As(err, &op) && op.Op == "read" && !op.Timeout() && !errors.Is(err, net.ErrClosed)
+	if err == io.EOF {
+		return true
+	}
+	readFailed := errors.As(err, &op) && op.Op == "read"
+	return readFailed && !op.Timeout() && !errors.Is(err, net.ErrClosed)
 }
 
 // agree applies the rules for two hellos, by which both sides come to the same
