@@ -205,62 +205,151 @@ func (u *upkeep) mend(ctx context.Context, s *survey) error {
 	return nil
 }
 
-// chores decides what to upload, and reports whether this node's tails count for all that it owns.
-func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
-	bridge, patch := chore{archive.Patch, pace.Archive, s.gap, s.Ring.NewSet()}, chore{archive.Patch, pace.Archive, nil, s.Ring.NewSet()}
-	base, renewal := chore{archive.Base, pace.Archive, nil, s.Ring.NewSet()}, chore{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
-	needOf, incomplete := u.catalog.Needs(s.history, u.collector.now(), u.Keep), u.store.Damage.Incomplete()
-	waited, closing := run.Since(cmp.Or(u.unsoundAt, run.Now())), u.life.Stopped()
-	engine, began := u.store.Engine().Metrics(), u.lastTail().Began
+// A remedy is what this node does about one partition after a survey.
+type remedy uint8
+
+const (
+	leaveAlone   remedy = iota
+	raiseHorizon        // no upload is of use before a round has raised the horizon
+	bridgeGap
+	makePatch
+	makeBase
+	renewBase
+)
+
+// circumstances are the facts of one survey that hold for all partitions.
+type circumstances struct {
+	closing bool
+	// lastChance says that the node closes and has dropped writes that the others may lack too.
+	lastChance bool
+	// leavesToOthers says that another owner may yet make the upload, so this node makes none.
+	leavesToOthers bool
+	// awaitsRound says that the node has so much data that it had better wait for a round than upload all of it.
+	awaitsRound bool
+	tailsBegan  int64 // when this node's present tails began, in Unix milliseconds
+	putBack     int64 // see remembered.PutBack
+}
+
+func (u *upkeep) circumstances(s *survey) circumstances {
+	waited := run.Since(cmp.Or(u.unsoundAt, run.Now()))
+	c := circumstances{closing: u.life.Stopped()}
+	engine := u.store.Engine().Metrics()
+	c.tailsBegan = u.lastTail().Began
 	// A node that closes leaves its bases to the others, unless it has dropped writes that they may lack too.
 	// It then begins with a patch, which also counts for a base that another owner stores after this node has closed.
-	isLastChance := closing && u.tails.overflowed.Load() != 0 && !s.Alone()
-	mayWait := !s.Alone() && !isLastChance
-	waits := mayWait && (closing || waited < patience+u.Every)
-	awaitsRound := mayWait && waited < roundWithin && int64(engine.TableBytes)+engine.MemtableBytes > smallBytes &&
-		!slices.ContainsFunc(s.Nodes, func(n cluster.Node) bool { return !n.Up() })
-	sound, hasMadeUp, wakes, putBack := true, true, false, u.Ties.get().PutBack
+	c.lastChance = c.closing && u.tails.overflowed.Load() != 0 && !s.Alone()
+	if !s.Alone() && !c.lastChance {
+		c.leavesToOthers = c.closing || waited < patience+u.Every
+		large := int64(engine.TableBytes)+engine.MemtableBytes > smallBytes
+		isDown := func(n cluster.Node) bool { return !n.Up() }
+		c.awaitsRound = waited < roundWithin && large && !slices.ContainsFunc(s.Nodes, isDown)
+	}
+	c.putBack = u.Ties.get().PutBack
+	return c
+}
+
+// coverage is what the archive has of one partition that this node owns.
+type coverage struct {
+	archive.Need
+	partition  int
+	ownHorizon uint64   // this node's; Need.Horizon is that of the base
+	vouching   []uint64 // the owners whose tails count
+	// leftBehind says that this node has missed a change of owners. No upload of it counts meanwhile.
+	leftBehind bool
+}
+
+// refresh chooses the remedy for a partition for which this node's tails count. At most it needs a newer base.
+func (c *circumstances) refresh(s *survey, have *coverage) remedy {
+	makesBase := func() bool { return !c.closing && s.isChosen(have.partition, nil) }
+	switch {
+	case have.Suspect && !s.mixed && makesBase():
+		return makeBase
+	case have.Outdated && makesBase():
+		return renewBase
+	case have.Stale:
+		return raiseHorizon
+	}
+	return leaveAlone
+}
+
+// catchUp chooses the remedy for a partition for which this node's tails do not count. patched says that the
+// node has uploaded a patch of it already.
+func (c *circumstances) catchUp(s *survey, have *coverage, patched bool) remedy {
+	p := have.partition
+	// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
+	mayRevive := c.putBack != 0 && archive.Millis(min(have.ownHorizon, have.Horizon)) <= c.putBack
+	gapIsBridgeable := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
+	roundIsDue := c.awaitsRound && archive.Millis(have.ownHorizon) <= c.tailsBegan
+	patchSuffices := have.Based && have.Uploaded && have.ownHorizon <= have.Horizon
+	switch {
+	case mayRevive && archive.Millis(have.ownHorizon) <= c.putBack:
+		return raiseHorizon
+	case mayRevive: // Nothing but a base will do.
+	case gapIsBridgeable && !patched:
+		return bridgeGap
+	case c.lastChance && !patched:
+		return makePatch
+	case have.leftBehind || c.leavesToOthers:
+		return leaveAlone
+	case roundIsDue && !have.Uploaded:
+		return raiseHorizon
+	case patchSuffices:
+		return makePatch
+	}
+	if s.isChosen(p, have.vouching) {
+		return makeBase
+	}
+	return leaveAlone
+}
+
+// chores decides what to upload, most urgent first, and reports whether this node's tails count for all that it owns.
+func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
+	bridge := chore{archive.Patch, pace.Archive, s.gap, s.Ring.NewSet()}
+	patch := chore{archive.Patch, pace.Archive, nil, s.Ring.NewSet()}
+	base := chore{archive.Base, pace.Archive, nil, s.Ring.NewSet()}
+	renewal := chore{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
+	needOf := u.catalog.Needs(s.history, u.collector.now(), u.Keep)
+	incomplete := u.store.Damage.Incomplete()
+	c := u.circumstances(s)
+	sound = true
+	hasMadeUp := true // for the writes that this node has dropped
+	wakes := false
 	for p := range s.Owned.All() {
 		horizon := u.store.Horizons.At(p).Recorded
-		need, vouching := needOf(p, horizon), s.history.Vouching(p)
-		counts := need.Based && slices.Contains(vouching, s.self)
-		// No upload counts while this node has missed a change of owners. One patch is enough to have the writes that it has dropped.
-		isLeftBehind := need.Term > s.Number
-		sound, hasMadeUp = sound && counts, hasMadeUp && (counts || isLeftBehind && u.patched.Has(p))
-		// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
-		mayRevive := putBack != 0 && archive.Millis(min(horizon, need.Horizon)) <= putBack
-		if need.Suspect {
-			u.wroteAt = run.Now() // so that the next survey comes soon
+		need := needOf(p, horizon)
+		have := coverage{Need: need, partition: p, ownHorizon: horizon, vouching: s.history.Vouching(p), leftBehind: need.Term > s.Number}
+		counts := need.Based && slices.Contains(have.vouching, s.self)
+		if !counts {
+			sound = false
+			// A node that is left behind can do no more than one patch, which has the writes that it has dropped.
+			hasMadeUp = hasMadeUp && have.leftBehind && u.patched.Has(p)
 		}
-		switch {
-		case incomplete.Has(p) || need.Recovering:
-		case counts && need.Suspect && !s.mixed && !closing && s.isChosen(p, nil):
-			base.partitions.Add(p)
-		case counts && need.Outdated && !closing && s.isChosen(p, nil):
-			renewal.partitions.Add(p)
-		case counts && need.Stale:
+		if need.Suspect {
+			u.wroteAt = run.Now() // This makes the next survey come soon.
+		}
+		if incomplete.Has(p) || need.Recovering {
+			continue
+		}
+		var todo remedy
+		if counts {
+			todo = c.refresh(s, &have)
+		} else {
+			todo = c.catchUp(s, &have, u.patched.Has(p))
+		}
+		switch todo {
+		case raiseHorizon:
 			wakes = true
-		case counts:
-		case mayRevive && archive.Millis(horizon) <= putBack:
-			wakes = true
-		case mayRevive:
-			if s.isChosen(p, vouching) {
-				base.partitions.Add(p)
-			}
-		case s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch && !u.patched.Has(p):
+		case bridgeGap:
 			bridge.partitions.Add(p)
-		case isLastChance && !u.patched.Has(p):
+		case makePatch:
 			patch.partitions.Add(p)
-		case isLeftBehind || waits:
-		case awaitsRound && !need.Uploaded && archive.Millis(horizon) <= began:
-			wakes = true
-		case need.Based && need.Uploaded && horizon <= need.Horizon:
-			patch.partitions.Add(p)
-		case s.isChosen(p, vouching):
+		case makeBase:
 			base.partitions.Add(p)
+		case renewBase:
+			renewal.partitions.Add(p)
 		}
 	}
-	if wakes && !closing {
+	if wakes && !c.closing {
 		u.wakeRounds()
 	}
 	if hasMadeUp {
