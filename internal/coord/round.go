@@ -81,6 +81,23 @@ type retries struct {
 	lows      int
 	lowAbove  uint64 // the next low ballot must be above this stamp
 	released  uint64 // the ballot that was given up for a low one
+	// lookedAgain says that the line has once gone back from low ballots to one of the present time.
+	lookedAgain bool
+}
+
+// noteRefusal takes the promise or the record that has stood against a prepare, or 0.
+func (l *retries) noteRefusal(by uint64) {
+	l.above = max(l.above, by)
+	// A low ballot need not go above the line's own, whose release has yet to arrive.
+	if by != l.released {
+		l.lowAbove = max(l.lowAbove, by)
+	}
+	// The key has changed since the calls chose to write nothing, and others may have joined them. A distant
+	// proposer would spend all its low ballots behind the near ones, so it first lets the calls decide again.
+	if l.onlySeals && by > l.released && !l.lookedAgain {
+		l.onlySeals = false
+		l.lookedAgain = true
+	}
 }
 
 // advance does the next step of the line's work. The call has the turn.
@@ -193,11 +210,8 @@ func (p *phase) getPromises(r *round) (err error) {
 		l.way = max(l.way, min(took, furthest)/2)
 	}
 	l.busy = true
-	l.above = max(l.above, r.Ballot, r.refusedBy)
-	// A low ballot need not go above the line's own, whose release has yet to arrive.
-	if r.refusedBy != l.released {
-		l.lowAbove = max(l.lowAbove, r.refusedBy)
-	}
+	l.above = max(l.above, r.Ballot)
+	l.noteRefusal(r.refusedBy)
 	return err
 }
 

@@ -1,0 +1,31 @@
+package coord_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// TestWrongClockHandsNothingToAMemberThatHangs: the call ends soon and is not applied, so that its
+// caller can make it at another node.
+func TestWrongClockHandsNothingToAMemberThatHangs(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		c.Skew(0, time.Hour)
+		sim.Until(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).ClockWrong)
+		put(t, db(c, 0), "key", "handed over", kvstore.One)
+
+		c.Partition([]int{0})
+		time.Sleep(50 * time.Millisecond)
+		began := c.Now()
+		_, err := db(c, 0).Put(ctx, "key", []byte("refused"), kvstore.One)
+		require.ErrorIs(t, err, kvstore.ErrClockSkew)
+		require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
+		require.Less(t, c.Now()-began, time.Second)
+	})
+}
