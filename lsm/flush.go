@@ -24,6 +24,11 @@ func (t *Tree) Flush() error { return t.flushAll(&rotation{}) }
 
 // flushAll is Flush, in the way that r asks for.
 func (t *Tree) flushAll(r *rotation) error {
+	if r.patient {
+		if err := t.awaitRunningFlush(); err != nil {
+			return err
+		}
+	}
 	r.ready = make(chan struct{})
 	t.mu.Lock()
 	err, refused := t.mu.err, t.mu.refused
@@ -43,9 +48,28 @@ func (t *Tree) flushAll(r *rotation) error {
 	if r.err != nil || r.m == nil {
 		return r.err
 	}
-	kick(t.flushKick) // it may be waiting for room
+	return t.awaitFlush(r.m, refused)
+}
+
+// awaitRunningFlush lets the flushes that are under way end at their pace. One more sealed memtable
+// would have them run at full speed, at the cost of the writers.
+func (t *Tree) awaitRunningFlush() error {
+	t.mu.Lock()
+	refused := t.mu.refused
+	t.mu.Unlock()
+	m := t.newestSealed()
+	if m == nil || t.full.Load() {
+		return nil // On a full volume the rotation tells at once whether it can be done.
+	}
+	m.wanted.Store(true)
+	return t.awaitFlush(m, refused)
+}
+
+// awaitFlush waits until m is in tables. It gives up when refused is closed.
+func (t *Tree) awaitFlush(m *mem, refused <-chan struct{}) error {
+	kick(t.flushKick) // flushLoop may be waiting for space.
 	select {
-	case <-r.m.flushed:
+	case <-m.flushed:
 		return nil
 	case <-refused:
 		return t.notFlushed()

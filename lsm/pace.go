@@ -54,6 +54,9 @@ const (
 	// The sort of a flush that has time gets one part in sortShare of it.
 	sortShare = 3
 
+	// Busy writers that have been silent for less than writerGap are expected to go on.
+	writerGap = 500 * time.Millisecond
+
 	// A flush is to be done when the next memtable is filled so far.
 	flushBy = 0.5
 )
@@ -259,7 +262,17 @@ func (t *Tree) urgent(m *mem) bool {
 	if m.awaited.Load() {
 		return true
 	}
-	return m.wanted.Load() && (t.space.tight.Load() || t.active.Load().Count() == 0 && t.leisure() == 0)
+	if !m.wanted.Load() {
+		return false
+	}
+	return t.space.tight.Load() || (!t.hasWriters() && t.leisure() == 0)
+}
+
+// hasWriters reports whether somebody has written since the last rotation, or was busy just before it.
+// The empty memtable alone proves little: a move ends with a new epoch, which holds writes up for a
+// moment, and with a drop. A flush at full speed would then keep them from getting a processor.
+func (t *Tree) hasWriters() bool {
+	return t.active.Load().Count() > 0 || t.elapsed() < time.Duration(t.rest.busyUntil.Load())
 }
 
 // routineRest is how long a survey or a scrub pauses after it has worked for so long.
@@ -439,6 +452,8 @@ const (
 type rest struct {
 	timer *time.Timer
 	now   atomic.Bool
+	// busyUntil is the time since Open up to which writers that were busy count as such.
+	busyUntil atomic.Int64
 	// These are owned by logLoop.
 	noted     time.Duration // the last call of noteLogged
 	busySince time.Duration // when writers of the active memtable were first busy; 0: never
@@ -452,6 +467,7 @@ func (t *Tree) noteLogged(bytes uint64) {
 	if !busy {
 		return
 	}
+	t.rest.busyUntil.Store(int64(now + writerGap))
 	if t.rest.busySince == 0 {
 		t.rest.busySince = now
 	}

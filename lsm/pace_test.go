@@ -192,10 +192,38 @@ func TestDropIsSpread(t *testing.T) {
 		m := &mem{}
 		m.wanted.Store(true)
 		require.True(t, tree.urgent(m))
+		for i := range 4 {
+			require.NoError(t, tree.Put(key(i), make([]byte, regulateBytes)))
+		}
+		require.NoError(t, tree.Flush())
+		require.Zero(t, tree.active.Load().Count())
+		require.False(t, tree.urgent(m), "beside busy writers that are held up")
+		time.Sleep(writerGap)
+		require.True(t, tree.urgent(m), "when they have ended")
 		require.NoError(t, tree.Put(key(0), nil))
 		require.False(t, tree.urgent(m), "beside a writer")
 		m.awaited.Store(true)
 		require.True(t, tree.urgent(m), "a Flush waits too")
+	})
+}
+
+// TestDropLeavesFlushItsPace: a drop does not hurry the flush that is under way.
+func TestDropLeavesFlushItsPace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		took := make(chan time.Duration, 10)
+		o := small(vfs.NewMem(1))
+		o.MemtableBytes = 1 << 20
+		o.Events = &EventListener{Flushed: func(i FlushInfo) { took <- i.Took }}
+		tree := open(t, o)
+		defer func() { require.NoError(t, tree.Close()) }()
+		time.Sleep(3 * time.Second)
+		first := tree.active.Load()
+		for i := 0; tree.active.Load() == first; i++ {
+			require.NoError(t, tree.Put(key(i), nil))
+		}
+		require.NoError(t, tree.Put(key(0), nil))
+		require.NoError(t, tree.DropRange(0, 1<<60))
+		require.InDelta(t, 1, (<-took).Seconds(), 0.1)
 	})
 }
 
