@@ -135,7 +135,7 @@ var graph = map[string]edges{
 	"internal/web/metrics":  {imports: []string{".", "internal/base/access"}},
 	"internal/web/itemjson": {imports: []string{".", "crdt"}},
 	"internal/pause":        {imports: []string{"internal/base/errs", "internal/base/run"}},
-	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/test/check"}, modules: []string{porcupine}},
+	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/base/run", "internal/test/check"}, modules: []string{porcupine}},
 	"cmd/...":               {imports: []string{".", "admin", "backup", "client", "gateway", "lsm", "ring"}},
 	"examples/...":          {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "lock", "ring", "transport", "typed"}},
 
