@@ -154,6 +154,22 @@ func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 	return h.mu.hangs
 }
 
+// IgnoresProbe reports whether another member leaves a probe unanswered now. Unlike Hangs it goes by no earlier
+// probe, and does not mind a slow log.
+func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
+	p, _ := n.Health.startProbe(n.Peer)
+	if p == nil {
+		return false
+	}
+	_, err := run.Wait(ctx, p.sent.Add(probeWait(n.Peer)), p.done)
+	return err != nil && ctx.Err() == nil
+}
+
+// probeWait is how long a healthy member may take over a probe.
+func probeWait(peer *transport.Peer) time.Duration {
+	return min(HangsAfter+2*peer.RoundTrip(), maxProbeWait)
+}
+
 // Probe sends the probe of a later call of Hangs now, and does not wait.
 func (n *Node) Probe() {
 	if !n.Local() && defences.Probe {
@@ -171,7 +187,7 @@ func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration)
 		return nil, 0
 	}
 	if !h.mu.hangs {
-		wait = min(HangsAfter+2*peer.RoundTrip(), maxProbeWait)
+		wait = probeWait(peer)
 	}
 	first := h.mu.probe == nil
 	if first {
@@ -200,7 +216,8 @@ func (h *Health) endProbe(body []byte, err error) {
 		return
 	}
 	// An older version does not tell the delay of its log.
-	if h.mu.hangs = len(body) == 24 && time.Duration(word(body, 2)) > HangsAfter; !h.mu.hangs {
+	h.mu.hangs = len(body) == 24 && time.Duration(word(body, 2)) > HangsAfter
+	if !h.mu.hangs {
 		h.mu.well = run.Now()
 	}
 }

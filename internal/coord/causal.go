@@ -405,7 +405,7 @@ func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalSt
 	call.alone = true
 	own, err := step.record.Set()
 	if w.Mutation != nil { // The cluster has begun to take ballots just now, and the change must not count twice.
-		err = errOvertaken
+		err = errFateUnknown
 	}
 	if err != nil {
 		return made, false, call.failure.Because(err)
@@ -414,7 +414,7 @@ func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalSt
 	call.decide = func(f *paxos.Found, _ time.Time) (decision, error) {
 		standing = f.Floor.Less(step.dot)
 		if standing && f.MayHaveReplaced(step.dot) {
-			return decision{}, call.failure.Because(errOvertaken)
+			return decision{}, call.failure.Because(errFateUnknown)
 		}
 		if standing {
 			joined := f.Including(own, w.Seen)
@@ -423,7 +423,7 @@ func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalSt
 		}
 		touched := len(paxos.WithoutSeen(f.Set, w.Seen).Siblings) < len(f.Siblings) // a Touch has kept what it replaced
 		if !touched && f.MayHaveSeen(step.dot) {
-			return decision{}, call.failure.Because(errOvertaken)
+			return decision{}, call.failure.Because(errFateUnknown)
 		}
 		again = !f.BuiltOn(step.dot) || touched
 		return decision{}, nil

@@ -6,17 +6,18 @@
 //	plain writes    plain.go, writecall.go, tally.go; ../paxos/write.go has their states
 //	causal writes   causal.go, update_causal.go
 //	strong calls    conditions.go, update.go; mutate.go for counters, sets and maps
-//	ballots         propose.go is one call in its key's line, round.go the calls that share a ballot, and
-//	                ballot.go its messages; ../paxos/round.go has the states
+//	ballots         propose.go is one call in its key's line, round.go the calls that share a ballot and
+//	                how long it holds the key, and ballot.go its messages; ../paxos/round.go has the states
 //	many keys       getmany.go, putmany.go, shares.go, scan.go, scan_pages.go
 //	by another node forward.go
 //	who is enough   level.go, targets.go
 //	errors          failure.go
 //
-// A plain Put that meets an Update waits at the owners while the Update's ballot holds the key. Stamped above
-// that ballot, it then replaces the Update's value. Stamped below it, it meets objections, and finds out by
-// a read whether the Update has seen it. If so the Put has taken effect, and if not it is stamped again.
-// An Update that a Put has overtaken runs again on the Put's value.
+// A plain Put that meets an Update waits at the owners, for at most 100 ms, while the Update's ballot holds the
+// key. Stamped above that ballot, it then replaces the Update's value. Stamped below it, it meets objections, and
+// finds out by a read whether the Update has seen it. If so the Put has taken effect, and if not it is stamped again.
+// An Update whose record a Put has preceded at a majority runs again on the Put's value. If its record may have
+// been seen before the Put replaced it, the Update ends with an unknown outcome.
 //
 // Rules:
 //   - Answers count only within one epoch; a call that meets a newer one goes on in it.

@@ -68,7 +68,7 @@ func (c *Coordinator) handOver(ctx context.Context, w Write) (result, error) {
 // errAllRefused, with their reasons in f, and the newest epoch that they named.
 //
 // A write stays with one coordinator while its outcome is open, or it could be applied twice.
-// So candidates that hang come last, and get only a causal write (rule: one-coordinator).
+// So candidates that hang come last (rule: one-coordinator).
 func (c *Coordinator) delegate(ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time) (out result, epoch uint64, err error) {
 	f.Replicas = nil
 	for i, n := 0, len(candidates); i < len(candidates); i++ {
@@ -78,11 +78,12 @@ func (c *Coordinator) delegate(ctx context.Context, v *cluster.View, candidates 
 			continue
 		}
 		began := run.Now()
-		hangs := i >= n
+		// The caller of a node with a wrong clock does better to turn to another node than to wait for a silent one.
+		skip := i >= n && !w.Causal && c.cluster.IgnoresProbe(ctx, t.Node)
 		switch {
 		case t.Down:
 			err = refusal{errs.Down}
-		case hangs && !w.Causal: // The caller of a node with a wrong clock does better to turn to another node.
+		case skip:
 			err = refusal{errs.NoAnswer}
 		case t.Local():
 			out, err = c.coordinateCausal(ctx, v, w, deadline)

@@ -27,5 +27,16 @@ func TestWrongClockHandsNothingToAMemberThatHangs(t *testing.T) {
 		require.ErrorIs(t, err, kvstore.ErrClockSkew)
 		require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		require.Less(t, c.Now()-began, time.Second)
+
+		c.Heal()
+		time.Sleep(time.Minute)
+		put(t, db(c, 0), "key", "the old probes count no more")
+
+		c.SlowDisk(1, 300*time.Millisecond)
+		c.SlowDisk(2, 300*time.Millisecond)
+		for range 10 {
+			put(t, db(c, 0), "key", "a slow log is no silence")
+			get(t, db(c, 0), "key", "a slow log is no silence")
+		}
 	})
 }

@@ -89,7 +89,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 			return decision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 		case leavesItem(w.Mutation) && f.HasMergedSince(old[0]): // a removal may have taken it, or the merge
 			call.failure.Unknown = true
-			return decision{}, call.failure.Because(errOvertaken)
+			return decision{}, call.failure.Because(errFateUnknown)
 		}
 		return decision{}, nil
 	}

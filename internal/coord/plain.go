@@ -188,7 +188,7 @@ func (c *Coordinator) endPlain(ctx context.Context, w *Write, step paxos.WriteSt
 	case paxos.WritePropose:
 		return c.proposePlain(ctx, w, f, deadline)
 	}
-	return vclock.Version{}, f.Because(errOvertaken)
+	return vclock.Version{}, f.Because(errFateUnknown)
 }
 
 // proposePlain makes a plain write under a ballot above what has superseded it.

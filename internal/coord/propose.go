@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-var errOvertaken = errors.New("another kind of write has replaced it on its way")
+var errFateUnknown = errors.New("another kind of write has replaced it on its way")
 
 // A decision is what a call does with what it has found. The zero decision only makes sure that
 // this is chosen.
@@ -159,7 +159,7 @@ func (c *strongCall) resolve(r *round) (decision, error) {
 		return decision{}, nil
 	}
 	c.failure.Replicas, c.failure.Unknown = nil, true
-	return decision{}, c.failure.Because(errOvertaken)
+	return decision{}, c.failure.Because(errFateUnknown)
 }
 
 // noteSent puts the call's write in doubt under a ballot.

@@ -158,7 +158,7 @@ func (f *Found) FateOfPlain(d vclock.Dot) Fate {
 	switch {
 	case stillHeld, builtOn:
 		return Applied
-	case f.Floor == d, f.since().Since.Less(d): // The strong writes in f began with something older.
+	case f.Floor == d, f.since().Since.Less(d): // The strong writes in f began with another record, and so have not seen d.
 		return Lost
 	}
 	return Overwritten

@@ -8,6 +8,13 @@
 //	  v                                    it has handed over       v
 //	dismissed <--------------------------------------------------- lost
 //
+//	steer.go     the next epoch, and when an owner is given up
+//	owners.go    which instance becomes an owner, or takes the place of one
+//	ordinals.go  owners go back to the lowest ordinals of a StatefulSet
+//	stop.go      when an instance that is shutting down may close
+//	queue.go     how long stopping owners and the present move have waited
+//	instance.go  what each member tells of itself
+//
 // The functions are pure: they get an epoch and what its members have said in it. Package move gathers
 // that and proposes the result. internal/repair/move/DESIGN.md has the reasons.
 package fleet

@@ -8,7 +8,7 @@
 //
 //	taking a hint; the loop           hints.go
 //	writing hints and marks to disk   save.go
-//	sending them to their owners      deliver.go
+//	sending them to their owners      deliver.go; replica.Handoff says when and how fast
 //	counted hints and their floor     counted.go
 //
 // Rules:
