@@ -39,6 +39,7 @@ func newCluster(t *testing.T, c *controlPlane, machines int, images map[string]*
 		pods: map[string]*pod{}, secrets: map[string]secret{}, claims: map[string]string{}}
 	k.namespace = fmt.Sprint("test", k.network.number)
 	t.Cleanup(k.running.Wait)
+	t.Cleanup(k.explainFailure)
 	write(t, k.clone+"/kubeconfig", c.kubeconfig(k.namespace), 0o600)
 	k.ask("POST", "/api/v1/namespaces", document{"metadata": document{
 		"name":        k.namespace,
@@ -97,12 +98,24 @@ func (k *cluster) follow(block string) (text string) {
 		}
 		line = strings.ReplaceAll(line, "kubectl apply", "kubectl apply --validate=strict --warnings-as-errors")
 		line = strings.ReplaceAll(line, ".default.svc", "."+k.namespace+".svc")
-		cmd := exec.Command("sh", "-c", line)
-		cmd.Dir = k.clone
-		cmd.Env = append(os.Environ(), "KUBECONFIG="+k.clone+"/kubeconfig", "HOME="+k.dir)
-		text = succeed(k.t, cmd, 2*patience)
+		text = succeed(k.t, k.command(line), 2*patience)
 	}
 	return text
+}
+
+func (k *cluster) command(line string) *exec.Cmd {
+	cmd := exec.Command("sh", "-c", line)
+	cmd.Dir = k.clone
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+k.clone+"/kubeconfig", "HOME="+k.dir)
+	return cmd
+}
+
+// explainFailure logs what Kubernetes knows, if the test has failed.
+func (k *cluster) explainFailure() {
+	if k.t.Failed() {
+		text, err := output(k.command("kubectl get pods,events -o wide; kubectl get nodes --selector "+k.ownMachines()), patience)
+		k.t.Logf("the state of Kubernetes (%v):\n%s", err, text)
+	}
 }
 
 // pod gives the one of this name that the kubelets run.

@@ -59,7 +59,8 @@ func newControlPlane(t *testing.T) *controlPlane {
 		--service-account-key-file accounts.key --service-account-signing-key-file accounts.key --service-account-issuer https://localhost
 		--enable-admission-plugins PodNodeSelector --enable-priority-and-fairness=false`)
 	await(t, func() error { return c.call(t.Context(), "GET", "/readyz", nil) })
-	run("kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --controllers " + controllers)
+	// No test loses a machine, so a stall of this one must not count as the loss of all.
+	run("kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --node-monitor-grace-period 10m --controllers " + controllers)
 	run("kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0")
 	require.NoError(t, c.call(t.Context(), "POST", "/apis/storage.k8s.io/v1/storageclasses", document{
 		"metadata":    document{"name": storageClass, "annotations": document{"storageclass.kubernetes.io/is-default-class": "true"}},
