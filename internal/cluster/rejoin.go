@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/gossip"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster/fleet"
 	"example.com/kvstore/topology"
@@ -69,10 +70,17 @@ func (m *members) isDeserted() bool {
 	case !m.mayBeDeserted(v) || !m.undisputed():
 		return false
 	}
-	// A member that this node does not know is of a later epoch.
+	heardOf := m.Gossip()
 	mayOwn := func(id transport.Identity) bool {
 		i := v.Ring.Index(id.Node)
-		return id.Cluster == v.Cluster && (i < 0 || v.Members[i].Weight > 0)
+		if i < 0 { // A member that this node does not know is of a later epoch.
+			return id.Cluster == v.Cluster
+		}
+		// A handshake from before a node joined names no cluster. Only gossip tells such a member from an
+		// empty node that has its name.
+		g, known := heardOf[id.Node]
+		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
+		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
 	}
 	return m.noSeed(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }

@@ -246,6 +246,31 @@ func TestAStandbyThatMissedTheHandoverIsNotDeserted(t *testing.T) {
 	})(t)
 }
 
+// TestAStandbyKnowsOwnersThatJoinedAfterIt: it has dialled them before they knew their cluster, so their handshakes name none.
+func TestAStandbyKnowsOwnersThatJoinedAfterIt(t *testing.T) {
+	asService(func(w *world) {
+		w.Restart(6)
+		w.NoError(w.whyNotReady(6))
+		for i := 3; i < 6; i++ {
+			w.Restart(i)
+			w.SlowDisk(i, 300*time.Millisecond)
+			w.NoError(w.whyNotReady(i))
+			w.SlowDisk(i, 0)
+		}
+		w.scaleToZero()()
+		time.Sleep(time.Minute) // The seeds are looked up again.
+
+		var stops sync.WaitGroup
+		defer stops.Wait()
+		for i := 3; i < 6; i++ {
+			db := w.Node(i).DB()
+			stops.Go(func() { _ = db.Shutdown(w.ctx) }) // One standby is too few for a handover.
+		}
+		time.Sleep(10 * time.Second)
+		w.False(w.failsLiveness(6))
+	})(t)
+}
+
 func TestTheStatusNamesWhatKeepsAServiceFromComingBack(t *testing.T) {
 	t.Run("a pod of a lost machine", asService(func(w *world) {
 		w.deletePods(1, 2)
