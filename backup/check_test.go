@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// The tests of whole clusters are in internal/test/nodetest.
+// The tests of whole clusters are in internal/backup/restore.
 func TestCheckOfOneNode(t *testing.T) {
 	ctx, home := t.Context(), t.TempDir()
 	in := func(name string) string { return filepath.Join(home, name) }

@@ -24,6 +24,6 @@ step_race() {
 	show go test "${race[@]}" -timeout 20m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
 	# Of the long tests, these share the most memory between goroutines.
 	[[ $CI_ONLY != ./... ]] || show go test "${race[@]}" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect)$' \
-		./transport ./internal/{watch,cluster,test/nodetest}
+		./transport ./internal/{watch,cluster,backup/restore}
 	[[ $CI_ONLY != ./... ]] || show go test -C contrib/resp "${race[@]}" -skip "^Test($unraced)\$" .
 }

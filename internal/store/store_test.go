@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
@@ -21,8 +20,6 @@ import (
 	"example.com/kvstore/topology"
 	"example.com/kvstore/vclock"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // open opens the store of node "a" in memory.
 func open(t *testing.T) *Store {

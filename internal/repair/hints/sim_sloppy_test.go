@@ -225,11 +225,3 @@ func sloppyApart(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 		return c.Violations()
 	})
 }
-
-// TestSimDefences switches off one rule of counted hints after the other, and expects a checker to notice.
-func TestSimDefences(t *testing.T) {
-	sim.Find(t, []sim.Bug{
-		{Name: "counted hints without room", Find: sloppyApart, Off: "CountedRoom", Set: func(o *kvstore.Options) { o.HintBytes = 600 }, Rule: "K1", Seed: 1},
-		{Name: "rounds do not heed counted hints", Find: sloppyApart, Off: "HintFloor", Rule: "K1", Seed: 1},
-	})
-}

@@ -20,7 +20,7 @@ import (
 func TestLargeValues(t *testing.T) {
 	effort.Long(t)
 	size := 8 << 20
-	if raceEnabled { // which watches every byte that is copied
+	if effort.Race { // which watches every byte that is copied
 		size = 1 << 20
 	}
 	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.MaxValueBytes = size })

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 )
 
@@ -97,7 +98,7 @@ func TestPathCost(t *testing.T) {
 		{"get at One", synced, get(kvstore.One), 0.02, 0.04, 1.5},
 	} {
 		each(t, c.dbs, 3000, c.op) // the pools fill
-		if raceEnabled {           // goroutines run in another rhythm, and pools drop what they hold
+		if effort.Race {           // goroutines run in another rhythm, and pools drop what they hold
 			continue
 		}
 		writes, calls, allocs := pathCost(t, c.dbs, c.op)
@@ -110,7 +111,7 @@ func TestPathCost(t *testing.T) {
 
 // TestHintCost bounds the allocations of a put that leaves a hint.
 func TestHintCost(t *testing.T) {
-	if raceEnabled {
+	if effort.Race {
 		t.Skip("pools drop what they hold")
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))

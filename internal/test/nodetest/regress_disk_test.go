@@ -20,7 +20,6 @@ import (
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lsm/vfs"
-	"example.com/kvstore/vclock"
 )
 
 // TestFailedLog: the write under way when the log fails may be there or not;
@@ -154,14 +153,14 @@ func TestFullVolumes(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		next := keysLike(c, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"))
+		next := sim.KeysLike(c, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"))
 		s.Full.Store(true)
 		defer s.Full.Store(false)
 		refused := func(key string, err error) {
 			c.T.Helper()
 			require.ErrorIs(c.T, err, kvstore.ErrNoSpace)
 			require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
-			require.Zero(c.T, holders(c, key, check.Value(key, 1, 80)))
+			require.Zero(c.T, sim.Holders(c, key, check.Value(key, 1, 80)))
 		}
 		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.All} {
 			for range 20 {
@@ -176,7 +175,7 @@ func TestFullVolumes(t *testing.T) {
 			}
 			err := c.Node(3).Apply(ctx, &b, level)
 			for i, key := range keys {
-				refused(key, batchError(err, i))
+				refused(key, sim.BatchError(err, i))
 			}
 		}
 		key := next()
@@ -337,20 +336,9 @@ func TestCopiedDirectory(t *testing.T) {
 		launch.Ready(t, db)
 		v, err := db.Put(ctx, "k", []byte("v"))
 		require.NoError(t, err)
-		seen[actorOf(t, v)] = true
+		seen[sim.ActorOf(t, v)] = true
 	}
 	require.Len(t, seen, 3)
-}
-
-// actorOf is the actor in a version that one plain write made.
-func actorOf(t *testing.T, v kvstore.Version) uint64 {
-	t.Helper()
-	text, err := v.MarshalText()
-	require.NoError(t, err)
-	var seen vclock.Version
-	require.NoError(t, seen.UnmarshalText(text))
-	require.NotZero(t, seen.Past.Floor.Actor)
-	return seen.Past.Floor.Actor
 }
 
 // TestOnlyReplica: where a cluster keeps one replica, nobody can give back what is lost:

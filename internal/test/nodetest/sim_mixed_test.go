@@ -66,7 +66,7 @@ func TestSimMixed(t *testing.T) {
 			sim.Report(c, check.Liveness(c.History(), check.Expected{Phases: phases}))
 			sim.AwaitComplete(c, 2*time.Minute)
 			sim.Converge(c, 2*time.Minute) // before Check reads, which repairs
-			treesAgree(c)
+			sim.TreesAgree(c)
 			c.Check()
 			tally.add(c, phases)
 		})

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"example.com/kvstore/internal/test/check"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
 )
 
 var ctx = context.Background()
@@ -192,5 +194,44 @@ func OwnerIDs(c *kvtest.Cluster) func(key string) []string {
 			ids = append(ids, r.Nodes()[x].ID)
 		}
 		return ids
+	}
+}
+
+// actorOf is the actor in a version that one plain write made.
+func ActorOf(t *testing.T, v kvstore.Version) uint64 {
+	t.Helper()
+	text, err := v.MarshalText()
+	require.NoError(t, err)
+	var seen vclock.Version
+	require.NoError(t, seen.UnmarshalText(text))
+	require.NotZero(t, seen.Past.Floor.Actor)
+	return seen.Past.Floor.Actor
+}
+
+// batchError is the error of the i-th operation.
+func BatchError(err error, i int) error {
+	var e *kvstore.BatchError
+	if !errors.As(err, &e) {
+		return err
+	}
+	for _, f := range e.Failed {
+		if f.Index == i {
+			return f.Err
+		}
+	}
+	return nil
+}
+
+// keysLike gives one key after the other that has the same owners as a given one, in
+// the same order.
+func KeysLike(c *kvtest.Cluster, key string) (next func() string) {
+	owners, i := OwnersOf(c, key), 0
+	return func() string {
+		for {
+			i++
+			if k := fmt.Sprint("like", i); slices.Equal(owners, OwnersOf(c, k)) {
+				return k
+			}
+		}
 	}
 }

@@ -105,3 +105,13 @@ func ReadFile(c *kvtest.Cluster, disk *vfs.Mem, name string) []byte {
 	require.NoError(c.T, f.Close())
 	return text
 }
+
+// sameTables gives all nodes the same keys, in tables.
+func SameTables(c *kvtest.Cluster, keys int) {
+	c.T.Helper()
+	now := time.Now()
+	for _, n := range c.Nodes() {
+		require.NoError(c.T, probe.Fill(n.DB(), now, keys, 100, func(_ int, stamp uint64) uint64 { return stamp }))
+		require.NoError(c.T, probe.Compact(n.DB()))
+	}
+}

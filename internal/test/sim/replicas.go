@@ -1,7 +1,9 @@
 package sim
 
 import (
+	"bytes"
 	"fmt"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -125,5 +127,53 @@ func Report(c *kvtest.Cluster, violations []check.Violation) {
 	c.T.Helper()
 	for _, v := range violations {
 		c.T.Error(v)
+	}
+}
+
+// holders counts the running nodes whose own copy of key has a value.
+func Holders(c *kvtest.Cluster, key string, value []byte) (n int) {
+	c.T.Helper()
+	for _, node := range c.Nodes() {
+		if db := node.DB(); db != nil {
+			held, err := probe.HoldsOf(db, key)
+			require.NoError(c.T, err)
+			if bytes.Contains(held, value) {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// diverged counts keys that the owners do not hold alike, whatever hints there are.
+func Diverged(c *kvtest.Cluster) int {
+	c.T.Helper()
+	keys := map[string]bool{}
+	for _, v := range Differences(c, check.Exchanged) {
+		if v.Op.Key != "" {
+			keys[v.Op.Key] = true
+		}
+	}
+	return len(keys)
+}
+
+// treesAgree has every node compare its hash trees with those of each other owner,
+// and again until there is no difference: at once, but for deletes that have not
+// reached all owners.
+func TreesAgree(c *kvtest.Cluster) {
+	c.T.Helper()
+	for _, n := range c.Nodes() {
+		for _, mate := range c.Nodes() {
+			for try, agreed := 0, mate == n; !agreed; try++ { // messages may be lost
+				require.Less(c.T, try, 30, "%s and %s", n.ID(), mate.ID())
+				agreed = true
+				for p, err := range n.DB().Repair(ctx, kvstore.RepairWith(mate.ID())) {
+					agreed = agreed && err == nil && p.Differed == 0
+				}
+				if !agreed {
+					time.Sleep(SettleEvery)
+				}
+			}
+		}
 	}
 }
