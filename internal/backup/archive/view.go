@@ -124,7 +124,7 @@ func (c *Catalog) lineage(cluster string) ([]*History, error) {
 	case c.IsEmpty():
 		return nil, refusef(errs.Invalid, "the archive is empty, or not there; check its address")
 	case len(c.Flaws) == 0 && c.Newest(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
-		return nil, refusef(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; if its cluster has ended in its first second, empty the archive")
+		return nil, refusef(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
 		return nil, c.uncovered(nil, 0)
 	case cluster == "":
