@@ -218,20 +218,6 @@ func (c *cluster) kill() {
 	_ = together(len(c.nodes), func(i int) error { c.nodes[i].kill(); return nil })
 }
 
-// close ends the nodes' input and waits until they have closed.
-func (c *cluster) close() error {
-	var errs []error
-	for _, p := range c.nodes {
-		errs = append(errs, p.in.Close())
-	}
-	for i, p := range c.nodes {
-		if err := p.cmd.Wait(); err != nil {
-			errs = append(errs, fmt.Errorf("node %d: %w", i+1, err))
-		}
-	}
-	return errors.Join(errs...)
-}
-
 func sleepUntil(ctx context.Context, t time.Time) error {
 	select {
 	case <-time.After(time.Until(t)):

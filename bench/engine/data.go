@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"math/rand/v2"
-	"slices"
 )
 
 const (
@@ -30,28 +29,6 @@ func mix(x uint64) uint64 {
 	x ^= x >> 33
 	x *= 0xc4ceb9fe1a85ec53
 	return x ^ x>>33
-}
-
-// unmix is the inverse of mix.
-func unmix(x uint64) uint64 {
-	x ^= x >> 33
-	x *= 0x9cb4b2f8129337db
-	x ^= x >> 33
-	x *= 0x4f74430c22a54005
-	return x ^ x>>33
-}
-
-// inKeyOrder gives the numbers below n in the order of their keys.
-func inKeyOrder(n uint64) []uint64 {
-	all := make([]uint64, n)
-	for i := range all {
-		all[i] = mix(uint64(i) + keyOffset)
-	}
-	slices.Sort(all)
-	for i := range all {
-		all[i] = unmix(all[i]) - keyOffset
-	}
-	return all
 }
 
 // putKey writes the key of a number: 16 hexadecimal digits. Consecutive numbers

@@ -155,3 +155,25 @@ type silentPebble struct{}
 func (silentPebble) Infof(string, ...any)              {}
 func (silentPebble) Errorf(string, ...any)             {}
 func (silentPebble) Fatalf(format string, args ...any) { pebble.DefaultLogger.Fatalf(format, args...) }
+
+// unmix is the inverse of mix.
+func unmix(x uint64) uint64 {
+	x ^= x >> 33
+	x *= 0x9cb4b2f8129337db
+	x ^= x >> 33
+	x *= 0x4f74430c22a54005
+	return x ^ x>>33
+}
+
+// inKeyOrder gives the numbers below n in the order of their keys.
+func inKeyOrder(n uint64) []uint64 {
+	all := make([]uint64, n)
+	for i := range all {
+		all[i] = mix(uint64(i) + keyOffset)
+	}
+	slices.Sort(all)
+	for i := range all {
+		all[i] = unmix(all[i]) - keyOffset
+	}
+	return all
+}
