@@ -19,7 +19,6 @@ import (
 
 func init() {
 	bridge.Wrap = inside
-	access.Of = bridge.JudgeOf
 	cluster.ViewOf = func(db any) *cluster.View { return bridged{db.(*DB)}.View() }
 }
 

@@ -68,6 +68,8 @@ func (i DamageInfo) String() string {
 
 // RecentLog gives the node's latest 50 warnings and errors and its latest 50 lines of the level Info,
 // the oldest first, whatever Options.Logger does with them. The values of attributes are strings.
+//
+// Deprecated: This serves the console, and keeps working. Use Options.Logger instead.
 func (db *DB) RecentLog() []slog.Record { return db.journal.Recent() }
 
 // through gives a listener that calls l through an outlet, and logs its panics.

@@ -13,7 +13,6 @@ import (
 	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/cluster/fleet"
 	"example.com/kvstore/internal/inspect/limits"
@@ -288,11 +287,6 @@ func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
 
 // Status.Advice is the one list of what a node knows to be wrong. The console's verdict and the metric behind the
 // alert KvstoreNeedsHelp are made from it. The log is for events, and nobody may be reading it.
-
-func init() {
-	settings.GiveDoubts = func(options any, d *settings.Doubts) { options.(*Options).doubts = d }
-	wording.AdviceBeyondFields = func(status any) string { return status.(*Status).adviceBeyondFields() }
-}
 
 // also stands between two findings.
 const also = ". Also, "

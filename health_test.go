@@ -9,12 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/settings"
+	"example.com/kvstore/internal/bridge"
 )
 
 func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
 	var o Options
 	var doubts settings.Doubts
-	settings.GiveDoubts(&o, &doubts)
+	bridge.OptionsOf(&o).GiveDoubts(&doubts)
 	db, err := Open("", &o)
 	require.NoError(t, err)
 	defer db.Close()

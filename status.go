@@ -397,11 +397,15 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 
 // Announce says at which address this node's process offers a service, such as "redis" or "http",
 // for Services at any member to find. The empty address takes that back. It lasts until Close.
+//
+// Deprecated: This serves contrib/resp, and keeps working. Keep the address of a service in a key with a TTL.
 func (db *DB) Announce(service, addr string) { db.inspect.Announce(service, addr) }
 
 // Services asks all members what they have announced for a service, and gives the addresses by
 // node id. A member that is down, runs an older version or takes more than half a second has no
 // entry. The name has 1 to 128 bytes.
+//
+// Deprecated: This serves contrib/resp, and keeps working. Keep the address of a service in a key with a TTL.
 func (db *DB) Services(ctx context.Context, service string) (map[string]string, error) {
 	if service == "" || len(service) > maxNameBytes {
 		return nil, errs.Invalidf("the name of a service has %d bytes; use 1 to %d", len(service), maxNameBytes)
@@ -521,6 +525,8 @@ func (db *DB) gauges() inspect.Gauges {
 
 // Intent gives the note that the members last agreed on by SwapIntent, as of the newest epoch
 // that this node knows. A cluster has one; package autoscale needs it for itself.
+//
+// Deprecated: This serves package autoscale, and keeps working. Get a key at the level Strong instead.
 func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err error) {
 	err = db.background(ctx, func(context.Context) (err error) {
 		intent, epoch, err = db.move.Intent()
@@ -536,6 +542,8 @@ func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err erro
 //
 // It costs an epoch, which every member stores: it is for rare decisions. Without a majority of
 // the members it fails with ErrTimeout, and while some run version 0.1.0 with ErrNotReady.
+//
+// Deprecated: This serves package autoscale, and keeps working. Put a key with IfUnchanged instead.
 func (db *DB) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
 	err = db.background(ctx, func(ctx context.Context) (err error) {
 		swapped, err = db.move.SwapIntent(ctx, epoch, intent)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 )
 
 // These are the tests of what the root offers to this package.
@@ -71,9 +72,9 @@ func TestLoadOfARealProcess(t *testing.T) {
 	require.ErrorIs(t, err, kvstore.ErrInvalid)
 	_, err = db.Loads(reading, time.Hour)
 	require.ErrorIs(t, err, context.Canceled)
-	_, epoch, err := db.Intent(ctx)
+	_, epoch, err := bridge.MemberOf(db).Intent(ctx)
 	require.NoError(t, err)
-	swapped, err := db.SwapIntent(ctx, epoch, []byte("alone"))
+	swapped, err := bridge.MemberOf(db).SwapIntent(ctx, epoch, []byte("alone"))
 	require.True(t, swapped, err)
 	require.NoError(t, db.Close())
 	_, err = db.Loads(ctx, time.Hour)
@@ -83,13 +84,13 @@ func TestLoadOfARealProcess(t *testing.T) {
 func TestSwapIntent(t *testing.T) {
 	scenario(t, 3, func(w *world) {
 		epoch := w.status().Epoch
-		_, err := w.db().SwapIntent(ctx, epoch, make([]byte, 4<<10+1))
+		_, err := bridge.MemberOf(w.db()).SwapIntent(ctx, epoch, make([]byte, 4<<10+1))
 		require.ErrorIs(w.T, err, kvstore.ErrInvalid)
 
 		var winners []string
 		for _, n := range w.Running() {
 			w.running.Go(func() {
-				swapped, err := n.DB().SwapIntent(ctx, epoch, []byte(n.ID()))
+				swapped, err := bridge.MemberOf(n.DB()).SwapIntent(ctx, epoch, []byte(n.ID()))
 				if assert.NoError(w.T, err) && swapped {
 					winners = append(winners, n.ID())
 				}
@@ -97,7 +98,7 @@ func TestSwapIntent(t *testing.T) {
 		}
 		w.running.Wait()
 		require.Len(w.T, winners, 1)
-		swapped, err := w.db().SwapIntent(ctx, epoch, []byte(winners[0]))
+		swapped, err := bridge.MemberOf(w.db()).SwapIntent(ctx, epoch, []byte(winners[0]))
 		require.NoError(w.T, err)
 		require.False(w.T, swapped, "the epoch is over")
 
@@ -108,12 +109,12 @@ func TestSwapIntent(t *testing.T) {
 			w.Restart(i)
 		}
 		w.Settle()
-		intent, _, err := w.Node(3).DB().Intent(ctx)
+		intent, _, err := bridge.MemberOf(w.Node(3).DB()).Intent(ctx)
 		require.NoError(w.T, err)
 		require.Equal(w.T, winners[0], string(intent))
 
 		w.Partition([]int{0})
-		swapped, err = w.db().SwapIntent(ctx, w.status().Epoch, nil)
+		swapped, err = bridge.MemberOf(w.db()).SwapIntent(ctx, w.status().Epoch, nil)
 		require.ErrorIs(w.T, err, kvstore.ErrTimeout)
 		require.False(w.T, swapped)
 	})

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/ring"
 )
 
@@ -108,7 +109,7 @@ func (s *scaler) watches() bool {
 
 // read takes in the newest epoch. It asks nobody.
 func (s *scaler) read(ctx context.Context) error {
-	b, epoch, err := s.db.Intent(ctx)
+	b, epoch, err := bridge.MemberOf(s.db).Intent(ctx)
 	if err != nil {
 		return err
 	}
@@ -127,7 +128,7 @@ func (s *scaler) read(ctx context.Context) error {
 // swap agrees on the next intent, unless there was any epoch since the last read. So nothing comes
 // of a conclusion that was drawn from other members than the present ones.
 func (s *scaler) swap(ctx context.Context, next intent) (swapped bool, err error) {
-	swapped, err = s.db.SwapIntent(ctx, s.epoch, next.encode())
+	swapped, err = bridge.MemberOf(s.db).SwapIntent(ctx, s.epoch, next.encode())
 	if swapped && next.Step != s.intent.Step {
 		s.Logger.Info("autoscale: next step", "step", next.Step, "order", next.ID, "node", next.NodeID, "reason", next.Reason)
 	}

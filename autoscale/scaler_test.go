@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )
@@ -228,7 +229,7 @@ func TestDecidesNothingInTrouble(t *testing.T) {
 		},
 		"of another program": func(w *world) func() {
 			set := func(intent []byte) {
-				swapped, err := w.db().SwapIntent(ctx, w.status().Epoch, intent)
+				swapped, err := bridge.MemberOf(w.db()).SwapIntent(ctx, w.status().Epoch, intent)
 				require.True(w.T, swapped, err)
 			}
 			set([]byte("mine"))

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/test/check"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -184,7 +185,7 @@ func (w *world) status() kvstore.Status {
 
 // step is that of the intent, or "" if that is not known.
 func (w *world) step() step {
-	b, _, err := w.db().Intent(ctx)
+	b, _, err := bridge.MemberOf(w.db()).Intent(ctx)
 	if err != nil {
 		return ""
 	}

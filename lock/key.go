@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/client"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/bridge"
 )
 
 const (
@@ -92,7 +93,7 @@ func (k *key) backoff(round int) time.Duration {
 // checkConditions fails if the KV lets a write pass whose condition cannot hold, as a fake or a wrapper
 // may. It tries a key beside the lock's, so that such a write harms no holder.
 func (k *key) checkConditions(ctx context.Context) error {
-	switch k.kv.(type) {
+	switch bridge.Observed(k.kv).(type) {
 	case *kvstore.DB, *client.Client:
 		return nil
 	}

@@ -49,10 +49,6 @@ func For(ctx context.Context) Reader {
 	return Own()
 }
 
-// AdviceBeyondFields gives the Advice of a *kvstore.Status without what its other fields tell, for a reader who is shown
-// those in other words. The root package sets it.
-var AdviceBeyondFields func(status any) string
-
 var choice = regexp.MustCompile(`\{([^{}|]*)\|([^{}|]*)\}`)
 
 // Of words a constant text for this reader.

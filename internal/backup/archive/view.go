@@ -28,9 +28,6 @@ type View struct {
 	onwards bool     // see Onwards
 }
 
-// ItemOf gives package backup the kvstore.Item of a record at a time. The root package sets it.
-var ItemOf func(r *replica.KeyRecord, at time.Time) (any, error)
-
 // A refusal is an error of a kind, in words of its own.
 type refusal struct{ error, kind error }
 

@@ -37,10 +37,6 @@ func New(log *slog.Logger, reserved ...string) *Judge {
 // None gives a judge that never has grants, and logs nothing.
 func None() *Judge { return New(slog.New(slog.DiscardHandler)) }
 
-// Of gives the judge of a *kvstore.DB, or of a type that embeds one, and None for any other store. The
-// root package sets it.
-var Of func(store any) *Judge
-
 // Set replaces the grants. If it returns a *Fault, the earlier ones stay.
 func (j *Judge) Set(grants []Grant) error {
 	p, err := newPolicy(grants, j.reserved)

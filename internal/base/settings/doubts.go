@@ -14,9 +14,6 @@ type Doubts struct {
 	}
 }
 
-// GiveDoubts has the nodes that are opened with a *kvstore.Options tell these doubts. The root package sets it.
-var GiveDoubts func(options any, d *Doubts)
-
 // Add notes a doubt that lasts as long as the process.
 func (d *Doubts) Add(text string) {
 	d.watch(func() string { return text })

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -72,7 +73,7 @@ func TestBlockedStopSaysWhy(t *testing.T) {
 		grace, cancel := context.WithTimeout(c.T.Context(), 5*time.Second)
 		defer cancel()
 		require.ErrorContains(t, second.Shutdown(grace), "set Options.Owners")
-		require.True(t, slices.ContainsFunc(second.RecentLog(), func(r slog.Record) bool {
+		require.True(t, slices.ContainsFunc(bridge.MemberOf(second).RecentLog(), func(r slog.Record) bool {
 			return r.Message == "kvstore: this node waits until the cluster can do without it"
 		}))
 		c.Stop(1)

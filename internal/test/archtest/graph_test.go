@@ -126,9 +126,9 @@ var graph = map[string]edges{
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
 	"admin":        {imports: []string{".", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/test/sim", "kvtest"}},
 	"backup":       {imports: part(".", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
-	"autoscale":    {imports: []string{".", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/test/check", "internal/test/sim", "kvtest"}},
+	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/test/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
-	"lock":         {imports: []string{".", "client", "internal/coord", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
+	"lock":         {imports: []string{".", "internal/bridge", "client", "internal/coord", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
 	"typed":        {imports: []string{".", "internal/base/run"}, tests: []string{"internal/test/sim", "kvtest"}},
 	"internal/web": {imports: []string{"internal/base/access", "internal/base/outlet", "internal/base/run", "internal/secret"}},
 
@@ -163,7 +163,7 @@ func part(imports ...string) []string {
 }
 
 // wholeNodes is what tests may import that try a part in whole nodes.
-var wholeNodes = part(".", "backup", "client", "crdt", "internal/test/check", "internal/base/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
+var wholeNodes = part(".", "internal/bridge", "backup", "client", "crdt", "internal/test/check", "internal/base/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
 
 // aboveRoot are the only packages that may import the root package.
 var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/web/itemjson", "internal/web/metrics", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/simulation", "internal/test/upgrade"}

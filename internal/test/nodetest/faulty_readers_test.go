@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -51,7 +52,7 @@ func TestNodeOutlastsFaultyReaders(t *testing.T) {
 			sim.Put(c, 0, "k", 1)
 			sim.Get(c, 1, "k", 1)
 			require.Greater(t, told.Load(), int32(len(c.Nodes())), "events follow a panic")
-			require.True(t, slices.ContainsFunc(c.Node(1).DB().RecentLog(), func(r slog.Record) bool {
+			require.True(t, slices.ContainsFunc(bridge.MemberOf(c.Node(1).DB()).RecentLog(), func(r slog.Record) bool {
 				return r.Message == "an event listener has panicked"
 			}))
 		})
