@@ -15,7 +15,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/bridge"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 )
 
 // An Op is one call as its caller saw it; a Violation is one that

@@ -13,7 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/transport"
 )
 

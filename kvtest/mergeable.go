@@ -9,7 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 )
 
 // Counter, Set and Map are those of the node's DB. Their changes enter the history, and Check

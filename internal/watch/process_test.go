@@ -16,7 +16,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"

@@ -14,7 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/older"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/kvtest"
 )

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )

@@ -9,7 +9,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/older"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"

@@ -126,7 +126,7 @@ var graph = map[string]edges{
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
 	"admin":        {imports: []string{".", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/test/sim", "kvtest"}},
 	"backup":       {imports: part(".", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
-	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/test/check", "internal/test/sim", "kvtest"}},
+	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
 	"lock":         {imports: []string{".", "internal/bridge", "client", "internal/coord", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
 	"typed":        {imports: []string{".", "internal/base/run"}, tests: []string{"internal/test/sim", "kvtest"}},
@@ -135,13 +135,13 @@ var graph = map[string]edges{
 	"internal/web/metrics":  {imports: []string{".", "internal/base/access"}},
 	"internal/web/itemjson": {imports: []string{".", "crdt"}},
 	"internal/pause":        {imports: []string{"internal/base/errs", "internal/base/run"}},
-	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/base/run", "internal/test/check"}, modules: []string{porcupine}},
+	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/base/run", "internal/check"}, modules: []string{porcupine}},
 	"cmd/...":               {imports: []string{".", "admin", "backup", "client", "gateway", "lsm", "ring"}},
 	"examples/...":          {imports: []string{".", "admin", "autoscale", "client", "crdt", "gateway", "kvtest", "lock", "ring", "transport", "typed"}},
 
 	// Tests of the project itself.
 	"deploy/test":                  {tests: []string{"go.yaml.in/yaml/v3"}},
-	"internal/test/check":          {imports: []string{"vclock", "crdt", "internal/base/group"}, modules: []string{porcupine}},
+	"internal/check":               {imports: []string{"vclock", "crdt", "internal/base/group"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
 	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
@@ -149,9 +149,9 @@ var graph = map[string]edges{
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
-	"internal/test/sim":            {imports: part(".", "internal/test/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
+	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
 	"internal/test/nodetest":       {tests: wholeNodes},
-	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/test/check", "internal/cluster", "internal/coord", "internal/repair/hints", "internal/base/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
+	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/check", "internal/cluster", "internal/coord", "internal/repair/hints", "internal/base/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
 }
 
 // everywhere is the one package that all may import, since each has messages.
@@ -163,7 +163,7 @@ func part(imports ...string) []string {
 }
 
 // wholeNodes is what tests may import that try a part in whole nodes.
-var wholeNodes = part(".", "internal/bridge", "backup", "client", "crdt", "internal/test/check", "internal/base/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
+var wholeNodes = part(".", "internal/bridge", "backup", "client", "crdt", "internal/check", "internal/base/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
 
 // aboveRoot are the only packages that may import the root package.
 var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/web/itemjson", "internal/web/metrics", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/simulation", "internal/test/upgrade"}

@@ -11,7 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"

@@ -10,7 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/defences"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 )
 

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/kvtest"
 )
 

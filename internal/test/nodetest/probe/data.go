@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/store"
-	"example.com/kvstore/internal/test/check"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"

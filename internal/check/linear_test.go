@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/test/check"
+	"example.com/kvstore/internal/check"
 )
 
 // A soloist makes clean histories of keys with one writer each: client 0 writes, and reads
