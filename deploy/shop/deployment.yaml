@@ -1,4 +1,4 @@
-# examples/shop without volumes: its data lasts as long as instances run. Scale it to three or more.
+# The service shop without volumes: its data lasts as long as instances run. Scale it to three or more.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,4 +1,4 @@
-# examples/shop with volumes: a deploy moves no data. Scale it to three or more.
+# The service shop with volumes: a deploy moves no data. Scale it to three or more.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -13,7 +13,7 @@ spec:
     metadata:
       labels: {app: shop}
     spec:
-      # For another period than 30 s, set KVSTORE_STOP_WITHIN too.
+      # For another period than 30 s, also set KVSTORE_STOP_WITHIN, and the timeout of Shutdown in the program.
       terminationGracePeriodSeconds: 30
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -44,7 +44,8 @@ spec:
             # Remove this after the first deploy, so that no second cluster can be formed.
             - {name: KVSTORE_EXPECT, value: "3"}
             - {name: KVSTORE_CLUSTER_KEY_FILE, value: /etc/shop/cluster-key}
-            # kvctl, /status, /metrics and the console need this, and it cannot be added once the majority is lost.
+            # kvctl, /status, /metrics and the console need this token. Set it now: a cluster that has lost its
+            # majority cannot roll it out, and needs it for the recovery.
             - {name: KVSTORE_ADMIN_TOKEN_FILE, value: /etc/shop/admin-token}
           ports:
             - {name: http, containerPort: 8080}

@@ -96,7 +96,7 @@ var nodeRows = []row[*kvstore.Metrics]{
 	{"tables", "Tables on disk.", func(r *kvstore.Metrics) any { return r.Engine.Tables }},
 	{"table_bytes", "Size of all tables.", func(r *kvstore.Metrics) any { return r.Engine.TableBytes }},
 	{"cold_table_bytes", "Size of the tables in the cold directory.", func(r *kvstore.Metrics) any { return r.Engine.ColdBytes }},
-	{"table_records", "Records in tables; a key may be in several.", func(r *kvstore.Metrics) any { return r.Engine.Records }},
+	{"table_records", "Records in the engine's files on disk. A key counts once for each file that has it.", func(r *kvstore.Metrics) any { return r.Engine.Records }},
 	{"table_tombstones", "Tombstones in tables.", func(r *kvstore.Metrics) any { return r.Engine.Tombstones }},
 	{"memory_budget_bytes", "Memory that the engine may use.", func(r *kvstore.Metrics) any { return r.Engine.MemoryBudget }},
 	{"memtable_bytes", "Memory of the memtables.", func(r *kvstore.Metrics) any { return r.Engine.MemtableBytes }},
