@@ -217,9 +217,12 @@ func (a *Agent) checkJoiner(m Member) error {
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	if err == nil && !e.OnHold(m.ID) {
-		_, _, err = e.Plan()
+	// A standby changes no placement. There may be none without it either, as when all owners are stopping
+	// and wait for it.
+	if err != nil || e.OnHold(m.ID) || e.standsBy(m) {
+		return err
 	}
+	_, _, err = e.Plan()
 	return err
 }
 

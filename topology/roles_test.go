@@ -89,3 +89,15 @@ func foundWith(t *testing.T, lists [4]int) map[int][16]byte {
 	}
 	return clusters
 }
+
+// Owners that are all stopping wait for successors, so the cluster must take these although its goals have no placement.
+func TestStandbyJoinsWhileAllOwnersStop(t *testing.T) {
+	ok, policy := made(t), Policy{Owners: 1, ReplaceAfter: time.Minute}
+	e := ok(ok(Bootstrap([16]byte{1}, "", instance(0), 16, 3, false)).WithRoles())
+	leaving := instance(0).Node
+	leaving.Weight = 0
+	e = ok(e.WithStandings(policy, []Standing{{Goal: leaving, Stop: 7}}))
+
+	member := &Agent{chain: []*Epoch{e}, hasData: true}
+	require.NoError(t, member.checkJoiner(instance(1)))
+}
