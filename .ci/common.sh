@@ -4,6 +4,10 @@
 # and test go without, as a user's program does.
 tags=-tags=invariants
 
+# The peers of the benchmarks are analysed here, and run by `make torture`. Without the last tag
+# Pebble has Zstandard compiled from C.
+peer_tags=-tags=peers,dragonboat,pebblegozstd
+
 # GOGC for the compiler, the linker and the analysers: a sixth less time for more memory.
 tool_gc=400
 

@@ -27,7 +27,7 @@ step_staticcheck() {
 	for module in $(modules); do
 		if has_packages "$module"; then
 			echo "in $module:"
-			(cd "$module" && show "$bin/staticcheck" ./...)
+			(cd "$module" && show "$bin/staticcheck" "$peer_tags" ./...)
 		fi
 	done
 }

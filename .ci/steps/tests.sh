@@ -4,12 +4,10 @@ step_nested() {
 	for module in $(modules); do
 		echo "in $module:"
 		if has_packages "$module"; then
-			show go vet -C "$module" ./...
+			show go vet -C "$module" "$peer_tags" ./...
 			show go test -C "$module" -vet=off -count=1 -timeout 15m ./...
 		fi
 	done
-	# The peers of the benchmarks take minutes to compile, so only types are checked here. `make torture` runs them.
-	GOFLAGS="$GOFLAGS -tags=peers,dragonboat" show go run -C bench ../tools/crosscheck/main.go linux/amd64
 	show go mod verify -C tools
 }
 
