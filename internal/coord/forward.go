@@ -137,7 +137,13 @@ func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.
 		return result{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
 	}
 	c.Counts.Forwards.Add(1)
-	a, err := c.awaitForward(ctx, to, c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline), w.stuck)
+	answer := c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline)
+	var a cluster.Answer
+	if f.reads() {
+		a, err = c.awaitForwardedRead(ctx, to, answer)
+	} else {
+		a, err = c.awaitForward(ctx, to, answer, w.stuck)
+	}
 	*epoch = max(*epoch, a.Epoch)
 	// A read whose answer was lost may go to another member, if there is time.
 	mustEnd := a.Unsure && (!f.reads() || a.Err == errs.Timeout)
@@ -179,6 +185,21 @@ func (c *Coordinator) awaitForward(ctx context.Context, to *cluster.Node, answer
 		}
 	}
 	return run.Wait(ctx, run.Forever, answer)
+}
+
+// awaitForwardedRead waits for an answer, but only while the member answers probes. Unlike a write, a read can
+// be given to the next member.
+func (c *Coordinator) awaitForwardedRead(ctx context.Context, to *cluster.Node, answer <-chan cluster.Answer) (cluster.Answer, error) {
+	for {
+		a, err := run.Wait(ctx, run.Now().Add(cluster.HangsAfter), answer)
+		if err == nil || ctx.Err() != nil {
+			return a, err
+		}
+		silent := c.cluster.IgnoresProbe(ctx, to)
+		if silent && len(answer) == 0 {
+			return cluster.Answer{Err: errs.NoAnswer}, nil
+		}
+	}
 }
 
 // faultError is what the failure of another coordinator means to the caller.

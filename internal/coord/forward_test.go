@@ -40,3 +40,20 @@ func TestWrongClockHandsNothingToAMemberThatHangs(t *testing.T) {
 		}
 	})
 }
+
+// TestHandedOverReadLeavesAMemberThatFreezes: whichever member has the read, the other one answers it.
+func TestHandedOverReadLeavesAMemberThatFreezes(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "key", "value", kvstore.All)
+		c.Skew(0, time.Hour)
+		sim.Until(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).ClockWrong)
+		for _, frozen := range []int{1, 2} {
+			get(t, db(c, 0), "key", "value", kvstore.One) // Its probe spares the next read one.
+			c.Freeze(frozen, 3*time.Second)
+			began := c.Now()
+			get(t, db(c, 0), "key", "value", kvstore.One)
+			require.Less(t, c.Now()-began, time.Second)
+			time.Sleep(10 * time.Second)
+		}
+	})
+}
