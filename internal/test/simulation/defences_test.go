@@ -23,18 +23,18 @@ func TestSimRaceDefences(t *testing.T) {
 		seed  uint64
 	}{
 		{"StrictBallots", races, 8},
-		{"Votes", races, 10},
+		{"Votes", races, 11},
 		{"Seal", races, 138},
-		{"SealVersion", races, 44},
-		{"ContestedReads", races, 25},
+		{"SealVersion", races, 57},
+		{"ContestedReads", races, 28},
 		{"Receipts", races, 6},
 		{"PlainOnce", races, 7},
-		{"Bases", races, 495},
-		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 2},
+		{"Bases", races, 542},
+		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 3},
 		{"LowSeals", among(kvstore.One, "crash", "split"), 1044},
 		{"Beside", outbidding(kvstore.One, "add element"), 22},
 		{"Renewal", outbidding(kvstore.One, "add element"), 4},
-		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 3},
+		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 11},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
 			requireMissed(t, bug.rule, bug.seed, func(uint64) func(dice) world { return bug.world })
