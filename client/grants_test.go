@@ -16,10 +16,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	judging "example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
@@ -304,7 +304,7 @@ func getWithGrant(b *testing.B, grant kvstore.Grant, key string) {
 		}
 	})
 	b.StopTimer()
-	caller, began := judging.Of(db).WithToken(judging.Origin{}, "shop-token"), time.Now()
+	caller, began := bridge.JudgeOf(db).WithToken(judging.Origin{}, "shop-token"), time.Now()
 	for range b.N {
 		if err := caller.Check("get", judging.Read, key); err != nil {
 			b.Fatal(err)
