@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -89,6 +90,10 @@ type Cluster struct {
 	ready    atomic.Bool
 	retired  atomic.Bool // it is a duplicate, and answers nobody any more
 
+	// present ends with Goodbye, by withdraw.
+	present  context.Context
+	withdraw context.CancelFunc
+
 	// Set by Start.
 	opened   time.Time
 	mayFound bool
@@ -99,6 +104,7 @@ func New(life *run.Life, st *store.Store, cfg Config) *Cluster {
 	c := &Cluster{life: life, store: st, cfg: cfg}
 	c.members = &members{Cluster: c, inbox: make(chan inbound, inboxLen), lastUse: map[string]time.Time{},
 		settled: make(chan struct{}), learned: run.Now(), rejected: rejected{log: life.Logger}}
+	c.present, c.withdraw = context.WithCancel(context.Background())
 	c.clocks.Cluster = c
 	c.clocks.mu.readings, c.clocks.mu.starts = map[string]reading{}, map[uint64][]start{}
 	c.clocks.mu.compared = map[string]bool{}
@@ -181,6 +187,7 @@ func (c *Cluster) Goodbye() {
 	if c.mux != nil {
 		c.mux.Leave(leaveTime)
 	}
+	c.withdraw()
 }
 
 // Close closes the listener and all connections.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/ring"
@@ -58,6 +59,20 @@ func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) 
 		}
 	}
 	return nil
+}
+
+// FollowEpoch is AwaitEpoch for a call that Close waits for. It fails once this node has said goodbye, since
+// nobody tells it of epochs from then on.
+func (c *Cluster) FollowEpoch(ctx context.Context, n uint64, deadline time.Time) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(c.present, cancel)
+	defer stop()
+	err := c.AwaitEpoch(ctx, n, deadline)
+	if err != nil && c.present.Err() != nil {
+		return errs.Closed
+	}
+	return err
 }
 
 // Local reports whether n is this node.

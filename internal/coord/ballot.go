@@ -129,7 +129,7 @@ func (c *Coordinator) chooseVoters(ctx context.Context, b *ballot, f *Failure, d
 // unlessNewerEpoch gives why a phase has failed, or nil if it may succeed in the next epoch.
 func (c *Coordinator) unlessNewerEpoch(ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
-		return c.cluster.AwaitEpoch(ctx, newest, deadline)
+		return c.cluster.FollowEpoch(ctx, newest, deadline)
 	}
 	for _, r := range f.Replicas {
 		if r.Err == errs.Stale || r.Err == errs.Behind { // The owner is entering an epoch, or has promised a horizon.

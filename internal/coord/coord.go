@@ -106,7 +106,7 @@ func (c *Coordinator) begin(ctx context.Context) (*cluster.View, time.Time, erro
 
 // catchUp gives the view for another attempt, once this node knows an epoch.
 func (c *Coordinator) catchUp(ctx context.Context, epoch uint64, deadline time.Time) (*cluster.View, error) {
-	if err := c.cluster.AwaitEpoch(ctx, epoch, deadline); err != nil {
+	if err := c.cluster.FollowEpoch(ctx, epoch, deadline); err != nil {
 		return nil, err
 	}
 	return c.cluster.Finishing()

@@ -159,7 +159,7 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 		}
 		epoch := max(out.epoch, c.store.Place().Number)
 		if err != nil && epoch > v.Number && hasTime(ctx, r.deadline) {
-			err = c.cluster.AwaitEpoch(ctx, epoch, r.deadline)
+			err = c.cluster.FollowEpoch(ctx, epoch, r.deadline)
 		}
 	}
 	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: it met a newer epoch, or took long to repair, %d times in a row", errs.Timeout, MaxAttempts)))

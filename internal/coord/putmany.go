@@ -143,7 +143,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 			fail(k.index, k.failure.Because(WaitError(ctx, out.Verdict)))
 			continue
 		case paxos.WriteFollowEpoch:
-			_ = c.cluster.AwaitEpoch(ctx, k.epoch, deadline) // If that fails, the next attempt says why.
+			_ = c.cluster.FollowEpoch(ctx, k.epoch, deadline) // If that fails, the next attempt says why.
 		}
 		left = append(left, k.index)
 	}

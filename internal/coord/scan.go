@@ -119,7 +119,7 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 				return nil, false, f.Because(WaitError(ctx, replica.Pending))
 			}
 			if slices.ContainsFunc(answers, func(a Answer) bool { return a.Err == errs.Stale }) {
-				err := s.cluster.AwaitEpoch(ctx, v.Number+1, deadline)
+				err := s.cluster.FollowEpoch(ctx, v.Number+1, deadline)
 				if err == nil {
 					clear(failed)
 					continue
