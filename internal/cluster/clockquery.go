@@ -53,6 +53,9 @@ func (c *clocks) ask(n *Node, long bool) {
 				c.members.hear(n.Addr, epoch)
 			}
 			n.Peer.NoteAnswer(sent)
+			if n.Peer.UsualRoundTrip() == 0 { // A pause may have held up the only answer so far.
+				n.Peer.Ping()
+			}
 			c.answered(n.ID, body, run.Since(sent))
 		}
 	}), 0)

@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -92,4 +93,22 @@ func TestSimBurstOverLongLinks(t *testing.T) {
 		require.Less(c.T, stored, len(failures))
 		require.Len(c.T, sim.Holds(c, 0), stored)
 	})
+}
+
+// TestSimFirstRoundTripIsHeldUp: the first answer of a member comes after a pause. It must not pass for the
+// distance, since ballots would then be stamped far ahead.
+func TestSimFirstRoundTripIsHeldUp(t *testing.T) {
+	for after := time.Duration(0); after < 10*time.Millisecond; after += 500 * time.Microsecond {
+		sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+			c.Settle()
+			c.Stop(0)
+			c.Restart(0)
+			time.Sleep(after)
+			c.Freeze(1, 400*time.Millisecond)
+			time.Sleep(420 * time.Millisecond)
+			for _, n := range probe.Cluster(c.Node(0).DB()).View().Nodes {
+				require.Less(c.T, n.RoundTrip(), 20*time.Millisecond, "with a pause after %v", after)
+			}
+		})
+	}
 }
