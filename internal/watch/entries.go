@@ -153,7 +153,7 @@ type deadlines []*deadline
 // (rule: watch-renewal). It tells how long the next one has, up to a tick.
 func (h *Hub) expireLocked(now instant) time.Duration {
 	for len(h.mu.expiring) > 0 {
-		first, at := h.mu.expiring[0], h.cluster.Time()
+		first, at := h.mu.expiring[0], h.cluster.AgreedTime()
 		left := time.UnixMilli(first.expires).Sub(at)
 		if left > 0 {
 			return min(left, tick)

@@ -127,7 +127,7 @@ func (s *source) listRange(lo, hi uint64, listed []*entry) ([]*entry, error) {
 		if page.More {
 			reached = ring.Token(string(page.Last))
 		}
-		size.add(page.Records, reached, h.cluster.Time())
+		size.add(page.Records, reached, h.cluster.AgreedTime())
 		h.mu.Lock()
 		s.expectLocked(size.bytes())
 		now := f.awaitReadsLocked(s)

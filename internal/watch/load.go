@@ -53,7 +53,7 @@ type moment struct {
 	time    time.Time
 }
 
-func (h *Hub) moment() moment { return moment{h.now(), h.cluster.Time()} }
+func (h *Hub) moment() moment { return moment{h.now(), h.cluster.AgreedTime()} }
 
 // gatherLocked begins the load once the owners of a read have confirmed the filter. Those are the nearest.
 // There is no load if the link that has answered last is one to an owner which cannot confirm.

@@ -105,7 +105,7 @@ func (f *feed) read() {
 		h.mu.Unlock()
 		// Deadlines are judged by the time before the read. One that passes during it may have been
 		// put off by then.
-		began, at := h.now(), h.cluster.Time()
+		began, at := h.now(), h.cluster.AgreedTime()
 		got := h.coord.GetMany(h.life.Context(), b.keys, f.level, b.failed)
 		h.reading.Unlock()
 
@@ -163,7 +163,8 @@ func batchOf(entries []*entry) batch {
 // storeLocked makes a read the state of an entry, and reports whether watchers see a difference.
 func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
 	old, size := e.state.Load(), e.size()
-	if old != nil && r.At.Before(old.Value.At) { // what has expired stays so if the clock is set back
+	unchanged := old != nil && old.Value.Record.Same(r.Record)
+	if unchanged && r.At.Before(old.Value.At) { // What has expired stays so if the clocks are set back.
 		r.At = old.Value.At
 	}
 	s, expires := stateOf(e.key, r)
