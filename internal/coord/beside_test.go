@@ -264,6 +264,22 @@ func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
 	})
 }
 
+// TestSimCausalWritesShareABallot: many causal writes of a key meet a promise at once. With a ballot for each, the last
+// one would wait for two round trips of every other.
+func TestSimCausalWritesShareABallot(t *testing.T) {
+	const distance, writes = 40 * time.Millisecond, 30
+	sim.Settled(t, regions(distance), func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
+		promise(t, c, "key", 0, 1, 2)
+		began := c.Now()
+		together(writes, func(i int) { put(t, db(c, 0), "key", fmt.Sprint(i), kvstore.Replaces(kvstore.Version{})) })
+		require.Less(t, c.Now()-began, 20*distance)
+		it, err := db(c, 1).Get(ctx, "key", kvstore.All)
+		require.NoError(t, err)
+		require.Len(t, it.Siblings(), writes)
+	})
+}
+
 // TestSimConditionNeedsItsSession: the session's write is only at a node that the others cannot reach.
 func TestSimConditionNeedsItsSession(t *testing.T) {
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {

@@ -402,8 +402,8 @@ func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalSt
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = true
 	call.above = step.dot.Stamp
-	call.alone = true
 	own, err := step.record.Set()
+	call.settles = &own
 	if w.Mutation != nil { // The cluster has begun to take ballots just now, and the change must not count twice.
 		err = errFateUnknown
 	}

@@ -31,8 +31,7 @@ type decision struct {
 	expire bool
 	// answer is the error of the call once the decision is chosen.
 	answer error
-	// postpone has the call decide in a later round. It is for a call that is in doubt, and no longer is
-	// once this round is chosen.
+	// postpone has the call decide in a later round. If it is in doubt, it no longer is once this round is chosen.
 	postpone bool
 }
 
@@ -51,8 +50,11 @@ type strongCall struct {
 	// blind says that the caller learns nothing of the value that the call replaces. So if a plain write
 	// has wiped out what became of the call, it can count as made just before that write.
 	blind bool
-	// reads says that decide never writes, and alone that it may replace, which no other call can follow.
-	reads, alone bool
+	// reads says that decide never writes.
+	reads bool
+	// settles, if not nil, is the record of a causal write that decide may replace what was found with. Only other
+	// such calls can follow that, so they share their rounds with no others.
+	settles *vclock.Set
 	// final says that a write which the call does not find must never appear, as a Strong get promises.
 	final bool
 	// above is a stamp that its ballots must be above.
@@ -145,6 +147,10 @@ func (c *strongCall) takePart() error {
 // the call. That is then noted in the outcome (rule: receipts).
 func (c *strongCall) resolve(r *round) (decision, error) {
 	c.out = outcome{}
+	// What the record would add to the round could undo the decision of an earlier call.
+	if c.settles != nil && c != r.calls[0] && !vclock.Join(r.batch.Set, *c.settles).Equal(r.batch.Set) {
+		return decision{postpone: true}, nil
+	}
 	switch fate, ballot := c.proposal.Fate(&r.found); {
 	case fate == paxos.Lost:
 		c.revivable = c.proposal.InDoubt() && !c.proposal.Settled(&r.found)

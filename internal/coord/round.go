@@ -138,24 +138,27 @@ func (r *round) nextLocked() *strongCall {
 	return nil
 }
 
-// boarding gives the calls at the head of the line that can share a ballot.
-func (p *phase) boarding() []*strongCall {
+// boarding gives the oldest call of the line, and those that can share a ballot with it.
+func (p *phase) boarding() (calls []*strongCall) {
 	p.lines.Lock()
 	defer p.lines.Unlock()
-	calls := p.line.calls
-	n := min(len(calls), 1)
-	// A call with a longer hold has a slow function, which would keep the others waiting.
-	mayBoard := func(c *strongCall) bool { return !calls[0].alone && !c.alone && c.hold == firstHold }
-	for n < min(len(calls), paxos.MaxBatch) && mayBoard(calls[n]) {
-		n++
+	for _, c := range p.line.calls {
+		first := p.line.calls[0]
+		if (c.settles == nil) != (first.settles == nil) {
+			continue
+		}
+		// A call with a longer hold has a slow function, which would keep the others waiting.
+		slow := c != first && c.hold != firstHold
+		if slow || len(calls) == paxos.MaxBatch {
+			break
+		}
+		c.boarded = len(p.line.calls) > 1
+		calls = append(calls, c)
 	}
-	for _, c := range calls[:n] {
-		c.boarded = len(calls) > 1
-	}
-	return slices.Clone(calls[:n])
+	return calls
 }
 
-// beginRound has a ballot promised for the calls at the head of the line.
+// beginRound has a ballot promised for the calls that board.
 func (p *phase) beginRound(r *round) error {
 	l := p.line
 	if err := p.backOff(); err != nil {
@@ -326,6 +329,7 @@ func (c *strongCall) decideIn(r *round) error {
 		r.expire, c.out.held = true, r.found.Expire()
 	case d.replace != nil:
 		r.replace = d.replace
+		r.batch.Set = *d.replace
 	}
 	return nil
 }
