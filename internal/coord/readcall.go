@@ -46,7 +46,7 @@ type readCall struct {
 	open           uint64 // a bit for each target whose answer is not firm
 	promised       uint64 // the highest promise that stands against the prepare
 	answers        []Answer
-	values         [][]byte // memory for the answers' values, by target
+	records        []replica.Record // by target; the memory of their values is used again
 }
 
 // A readResult is how a readCall stood when the coordinator stopped waiting.
@@ -157,9 +157,25 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		f.Replicas = ReplicaErrors(targets[:c.asked], c.answers, start)
 	}
 	joined, horizon := s.Joined(), s.Horizon()
+	if !out.agreed && isClear && paxos.HasSeal(&joined) {
+		joined = c.withoutReplacedLocked(joined, &out)
+	}
 	c.mu.Unlock()
 	out.Found = found(joined, horizon)
 	return out
+}
+
+// withoutReplacedLocked takes the seals from the join of the answers whose values one of the owners has replaced
+// (rule: missed-seal). If there are any, no owner holds the result.
+func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult) replica.Record {
+	for _, own := range c.records {
+		left, dropped := paxos.WithoutReplaced(joined, own)
+		if dropped {
+			joined = left
+			out.holders = 0
+		}
+	}
+	return joined
 }
 
 // encodeRequests puts one request for each target into head, all of the same size. With digests only the
@@ -187,7 +203,10 @@ func (c *readCall) resetLocked(need replica.Need) {
 	c.horizon = 0
 	c.open = 0
 	c.promised = 0
-	c.values = slices.Grow(c.values[:0], n)[:n]
+	c.records = slices.Grow(c.records[:0], n)[:n]
+	for i := range c.records {
+		c.records[i] = replica.Record{Value: c.records[i].Value[:0]}
+	}
 	c.answers = slices.Grow(c.answers[:0], n)[:n]
 	clear(c.answers)
 }
@@ -303,8 +322,8 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 		c.lacksRoom = RoomFor(&held.Record)
 		c.wakeLocked()
 	case err == nil && held.Found():
-		c.values[i] = append(c.values[i][:0], held.Value...)
-		held.Value = c.values[i]
+		held.Value = append(c.records[i].Value, held.Value...)
+		c.records[i] = held.Record
 		c.state.Answer(i, held.Record)
 		if !c.targets[i].Incoming {
 			c.horizon = max(c.horizon, held.Horizon.Stamp)
@@ -363,10 +382,10 @@ func (c *readCall) noteSilentLocked(now time.Time) {
 // dropLarge lets large values go when the coordinator leaves: a slow owner may keep the call for long.
 // Answers no longer touch the values then.
 func (c *readCall) dropLarge() {
-	for i, b := range c.values {
-		if cap(b) > keepValueBytes {
+	for i := range c.records {
+		if cap(c.records[i].Value) > keepValueBytes {
 			c.mu.Lock()
-			c.values[i], c.state = nil, replica.Read{}
+			c.records[i], c.state = replica.Record{}, replica.Read{}
 			c.mu.Unlock()
 		}
 	}

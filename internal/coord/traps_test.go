@@ -31,6 +31,8 @@ type trap struct {
 var traps = map[string]trap{
 	"a lost ballot meets a seal of siblings": {spring: lostBallotMeetsSiblings},
 	"a causal delete under a seal":           {spring: causalDeleteUnderSeal},
+	"a low delete misses a seal":             {spring: missedSeal(nil)},
+	"a low put misses a seal":                {spring: missedSeal([]byte("new"))},
 	"a promise before a crash":               {spring: forgottenPromise(func(c *kvtest.Cluster) { c.Crash(1); c.Restart(1) })},
 	"a promise before a restart":             {spring: forgottenPromise(func(c *kvtest.Cluster) { c.Stop(1); c.Restart(1) })},
 	"a promise on a lost disk":               {spring: forgottenPromise(func(c *kvtest.Cluster) { c.Crash(1); c.LoseDisk(1); c.Restart(1) })},
@@ -126,18 +128,55 @@ func lostBallotMeetsSiblings(t *testing.T, c *kvtest.Cluster) error {
 	return values("fourth", "second")
 }
 
-// causalDeleteUnderSeal: a reader has prepared a seal of a value, which is then deleted by its version.
-// The seal arrives afterwards.
+// causalDeleteUnderSeal: a reader has prepared a seal of a value, which is then deleted by its version. The seal arrives
+// afterwards. A second value, which it has missed, keeps the owners from telling that the first was replaced.
 func causalDeleteUnderSeal(t *testing.T, c *kvtest.Cluster) error {
-	v := put(t, db(c, 0), "key", "value", kvstore.All)
-	found := paxos.Found{Ballot: promise(t, c, "key", 0, 1, 2), Set: vclock.Plain(vclock.Sibling{Dot: v.Clock().Max(), Value: []byte("value")})}
+	first := put(t, db(c, 0), "key", "first", kvstore.All)
+	put(t, db(c, 0), "key", "second", kvstore.Replaces(kvstore.Version{}), kvstore.All)
+	found := paxos.Found{Ballot: promise(t, c, "key", 0, 1, 2), Set: vclock.Plain(vclock.Sibling{Dot: first.Clock().Max(), Value: []byte("first")})}
 	time.Sleep(time.Millisecond)
-	require.NoError(t, db(c, 0).Delete(ctx, "key", kvstore.Replaces(v)))
+	require.NoError(t, db(c, 0).Delete(ctx, "key", kvstore.Replaces(first)))
 	copyTo(t, c, 2, "key", replica.FromSet(found.Seal()))
-	if _, err := db(c, 2).Get(ctx, "key", kvstore.All); !errors.Is(err, kvstore.ErrNotFound) {
-		return fmt.Errorf("the value is back: %v", err)
+	it, err := db(c, 2).Get(ctx, "key", kvstore.All)
+	require.NoError(t, err)
+	if string(it.Value) != "second" || len(it.Siblings()) > 0 {
+		return fmt.Errorf("the value is back: %q %v", it.Value, it.Siblings())
 	}
 	return nil
+}
+
+// missedSeal: two owners seal a value while the third is cut off, and replaces it by a write at One. A nil value is a
+// delete. The owners meet first in a read of one key, and by repair for the other.
+func missedSeal(value []byte) func(*testing.T, *kvtest.Cluster) error {
+	return func(t *testing.T, c *kvtest.Cluster) error {
+		keys, old := []string{"read", "repaired"}, map[string]kvstore.Version{}
+		for _, key := range keys {
+			old[key] = put(t, db(c, 2), key, "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
+		}
+		c.Partition([]int{2})
+		for _, key := range keys {
+			promise(t, c, key, 0, 1)
+			get(t, db(c, 0), key, "old", kvstore.Strong)
+			time.Sleep(time.Millisecond)
+			if value == nil {
+				require.NoError(t, db(c, 2).Delete(ctx, key, kvstore.Replaces(old[key]), kvstore.One))
+			} else {
+				put(t, db(c, 2), key, string(value), kvstore.Replaces(old[key]), kvstore.One)
+			}
+		}
+		c.Heal()
+		for _, key := range keys {
+			it, err := db(c, 0).Get(ctx, key, kvstore.All)
+			if !errors.Is(err, kvstore.ErrNotFound) {
+				require.NoError(t, err)
+			}
+			if string(it.Value) != string(value) || len(it.Siblings()) > 0 {
+				return fmt.Errorf("the key %q has %q, and the siblings %v", key, it.Value, it.Siblings())
+			}
+			time.Sleep(time.Minute)
+		}
+		return nil
+	}
 }
 
 // forgottenPromise: nodes 1 and 2 promise a ballot, node 1 loses its memory, and repair brings a record

@@ -141,6 +141,7 @@ func (s *Store) Take(w *Write) Verdict {
 		}
 		switch j := s.Horizons.judge(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
+			s.checkSeals(w.Epoch, &w.Records[i])
 			w.accept(i, rec, s.answersFor(w, &rec))
 			w.tally.note(place, &w.Records[i], &rec)
 		case j == replica.Reread && w.CanReread && len(w.Records) == 1:

@@ -102,6 +102,8 @@ const (
 	// A call answers only from what is chosen (Seal). A seal keeps the version, goes with it under a
 	// causal write (SeenSeals), and deletes what has expired (SealExpiry).
 	Seal, SealVersion, SeenSeals, SealExpiry = true, true, true, true
+	// A seal also goes under a causal write that has not met it.
+	MissedSeals = true
 	// A seal takes the lowest ballot that it can (LowSeals). A promise is no longer firm for a strong call
 	// once its hold is over (Lapsed). Owners remember the plain writes that strong ones began with (Bases).
 	// A write judges expiry by the time that most clocks show (AgreedTime).

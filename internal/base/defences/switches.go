@@ -32,7 +32,7 @@ var (
 	SealSiblings, ShownHorizon, ContestedReads             = true, true, true
 	VitalBallots, ReadOnce, Beside                         = true, true, true
 	ExactNewer, SharedPhases, ComparedClock, LastRun       = true, true, true, true
-	Renewal                                                = true
+	Renewal, MissedSeals                                   = true, true
 	CausalVotes, SeenSeals, SlowRead                       = true, true, true
 	WatchQuorum, WatchOpen, WatchCover, WatchListed        = true, true, true, true
 	WatchMissing, WatchRelist, WatchEpoch, WatchResend     = true, true, true, true
@@ -67,7 +67,7 @@ var switches = map[string]*bool{
 	"SpannedRound": &SpannedRound, "DeleteFloor": &DeleteFloor,
 	"SealSiblings": &SealSiblings, "ShownHorizon": &ShownHorizon, "ContestedReads": &ContestedReads, "VitalBallots": &VitalBallots,
 	"ExactNewer": &ExactNewer, "SharedPhases": &SharedPhases, "ComparedClock": &ComparedClock, "LastRun": &LastRun, "Renewal": &Renewal,
-	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce, "Beside": &Beside,
+	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce, "Beside": &Beside, "MissedSeals": &MissedSeals,
 	"WatchQuorum": &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
 	"WatchMissing": &WatchMissing, "WatchRelist": &WatchRelist, "WatchEpoch": &WatchEpoch, "WatchResend": &WatchResend,
 	"WatchStart": &WatchStart, "WatchRenewal": &WatchRenewal, "WatchLog": &WatchLog,

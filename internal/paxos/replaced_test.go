@@ -1,0 +1,53 @@
+package paxos
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// TestWithoutReplaced: the seal of a value goes only if an owner's record proves that the value was replaced for good.
+func TestWithoutReplaced(t *testing.T) {
+	const early, lost, seal, late = 2 * ballotStamps, 3 * ballotStamps, 5 * ballotStamps, 7 * ballotStamps
+	write := func(onto vclock.Set, seen vclock.History, stamp uint64, value string) vclock.Set {
+		return onto.Write(seen, vclock.Sibling{Dot: vclock.Dot{Stamp: stamp, Actor: stamp}, Value: []byte(value)})
+	}
+	sealOf := func(set vclock.Set) vclock.Set { return (&Found{Ballot: seal, Set: set}).Seal() }
+	nothing := vclock.History{}
+	old := write(vclock.Set{}, nothing, 1, "old")
+	strongWrite := func(v Value) vclock.Set { return new(Proposal).Write(&Found{Ballot: lost, Set: old}, v) }
+	both := write(old, nothing, early, "other")
+	plainOld := vclock.Plain(old.Siblings[0])
+	touched := strongWrite(Value{Sibling: old.Siblings[0], Causal: true})
+
+	for name, c := range map[string]struct {
+		sealed, own vclock.Set
+		left        []string // nil if the seal stays
+	}{
+		"replaced":                   {sealOf(old), write(old, old.History, late, "new"), []string{"new"}},
+		"a plain value is replaced":  {sealOf(plainOld), write(plainOld, plainOld.History, late, "new"), []string{"new"}},
+		"one of two is replaced":     {sealOf(both), write(both, old.History, late, "new"), []string{"new", "other"}},
+		"not replaced":               {sealOf(old), write(old, nothing, late, "new"), nil},
+		"never seen":                 {sealOf(old), write(vclock.Set{}, nothing, late, "new"), nil},
+		"replaced below the seal":    {sealOf(old), write(old, old.History, early, "new"), nil},
+		"lost to a plain ballot":     {sealOf(old), write(strongWrite(Value{}), nothing, late, "new"), nil},
+		"lost to a causal ballot":    {sealOf(old), write(strongWrite(Value{Causal: true}), nothing, late, "new"), nil},
+		"renewed by a Touch":         {touched, write(old, old.History, late, "new"), nil},
+		"renewed by a Touch, sealed": {sealOf(touched), write(old, old.History, late, "new"), nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			joined, dropped := WithoutReplaced(replica.FromSet(c.sealed), replica.FromSet(c.own))
+			require.Equal(t, c.left != nil, dropped)
+			set, err := joined.Set()
+			require.NoError(t, err)
+			var left []string
+			for _, s := range set.Siblings {
+				left = append(left, string(Shown(s).Value))
+			}
+			require.Equal(t, c.left, left)
+		})
+	}
+}
