@@ -171,13 +171,21 @@ func (s *search) begin(o *op) {
 // finish extends the prefixes by open calls until they have o.
 func (s *search) finish(o *op, prefixes []prefix) (done []prefix) {
 	s.now = o.end
-	place, seen := slices.Index(s.open, o), map[cell][]prefix{}
-	for queue := slices.Clone(prefixes); len(queue) > 0; queue = queue[1:] {
-		p := s.withReads(queue[0])
-		if slices.ContainsFunc(seen[p.cell], func(q prefix) bool { return s.covers(&q, &p) }) {
-			continue
+	place, seen := slices.Index(s.open, o), map[prefix][]bits{}
+	var queue []prefix
+	visit := func(p prefix) {
+		p = s.withReads(p)
+		class := s.classOf(p)
+		if !slices.ContainsFunc(seen[class], func(has bits) bool { return s.covers(&has, &p.has) }) {
+			seen[class] = append(seen[class], p.has)
+			queue = append(queue, p)
 		}
-		seen[p.cell] = append(seen[p.cell], p)
+	}
+	for _, p := range prefixes {
+		visit(p)
+	}
+	for ; len(queue) > 0; queue = queue[1:] {
+		p := queue[0]
 		if p.has.get(place) {
 			p.has.clear(place)
 			done = append(done, p)
@@ -193,7 +201,7 @@ func (s *search) finish(o *op, prefixes []prefix) (done []prefix) {
 			for _, c := range s.after(next, p.cell, s.now) {
 				longer := prefix{c, p.has}
 				longer.has.set(i)
-				queue = append(queue, longer)
+				visit(longer)
 			}
 		}
 	}
@@ -212,11 +220,19 @@ func (s *search) withReads(p prefix) prefix {
 	return p
 }
 
+// classOf leaves of a prefix what all have in common that can cover it: its cell, and its acknowledged writes.
+func (s *search) classOf(p prefix) prefix {
+	for i := range p.has {
+		p.has[i] &^= s.reads[i] | s.unknown[i]
+	}
+	return p
+}
+
 // covers reports whether all that can follow q can follow p, which has the same cell: p has the same
 // acknowledged writes, no fewer reads, and has used up no more writes of unknown outcome.
-func (s *search) covers(p, q *prefix) bool {
+func (s *search) covers(p, q *bits) bool {
 	for i := range (len(s.open) + 63) / 64 {
-		onlyP, onlyQ := p.has[i]&^q.has[i], q.has[i]&^p.has[i]
+		onlyP, onlyQ := p[i]&^q[i], q[i]&^p[i]
 		if onlyP&^s.reads[i] != 0 || onlyQ&^s.unknown[i] != 0 {
 			return false
 		}
