@@ -24,16 +24,16 @@ func TestSimRaceDefences(t *testing.T) {
 	}{
 		{"StrictBallots", races, 8},
 		{"Votes", races, 11},
-		{"Seal", races, 138},
-		{"SealVersion", races, 57},
-		{"ContestedReads", races, 28},
+		{"Seal", races, 470},
+		{"SealVersion", races, 66},
+		{"ContestedReads", races, 35},
 		{"Receipts", races, 6},
-		{"PlainOnce", races, 7},
-		{"Bases", races, 542},
-		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 3},
-		{"LowSeals", among(kvstore.One, "crash", "split"), 1044},
-		{"Beside", outbidding(kvstore.One, "add element"), 22},
-		{"Renewal", outbidding(kvstore.One, "add element"), 4},
+		{"PlainOnce", races, 16},
+		{"Bases", races, 552},
+		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 4},
+		{"LowSeals", among(kvstore.One, "crash", "split"), 1085},
+		{"Beside", outbidding(kvstore.One, "add element"), 46},
+		{"Renewal", outbidding(kvstore.One, "add element"), 26},
 		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 11},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
@@ -50,7 +50,7 @@ func TestSimWideDefences(t *testing.T) {
 	for _, bug := range []struct {
 		rule string
 		seed uint64
-	}{{"ExactNewer", 350}, {"SharedPhases", 89}, {"ComparedClock", 33}} {
+	}{{"ExactNewer", 400}, {"SharedPhases", 89}, {"ComparedClock", 33}} {
 		t.Run(bug.rule, func(t *testing.T) { requireMissed(t, bug.rule, bug.seed, everything) })
 	}
 }
