@@ -416,8 +416,7 @@ func (p *phase) trim(r *round, record vclock.Set) {
 // are in doubt from now on, if they are to be sent.
 func (p *phase) conclude(r *round) (record vclock.Set, step paxos.RoundStep) {
 	if r.replace != nil {
-		r.found.Set = *r.replace
-		r.found.Chosen = false
+		r.found.Replace(*r.replace)
 	}
 	if r.batch.Wrote() {
 		*r.last = r.batch.Record()

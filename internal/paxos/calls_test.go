@@ -62,7 +62,7 @@ func (s *search) decide(w *world, c int, f *Found) choice {
 	case kind >= causalPut && f.Floor.Less(own) && f.MayHaveReplaced(own):
 		return choice{unknown: true}
 	case kind >= causalPut && f.Floor.Less(own):
-		f.Set = f.Including(s.sets[k.own], VersionOf(s.first))
+		f.Replace(f.Including(s.sets[k.own], VersionOf(s.first)))
 		return choice{seal: true}
 	case kind >= causalPut && f.BuiltOn(own):
 		return choice{}

@@ -16,6 +16,17 @@ type Found struct {
 	Horizon uint64
 	// Chosen says that a majority holds just this, and was firm: no other ballot can undo it.
 	Chosen bool
+
+	// receipts are those of the strong values that Replace has taken away.
+	receipts []Receipt
+}
+
+// Replace has a set sealed in the place of what was found. It keeps the receipts, since the author of a strong value
+// that the set has replaced may still be waiting for one.
+func (f *Found) Replace(set vclock.Set) {
+	f.receipts = f.since().Receipts
+	f.Set = set
+	f.Chosen = false
 }
 
 // since is the header that a write on top of f inherits.
@@ -55,7 +66,11 @@ func (f *Found) Seal() vclock.Set {
 // sealCausal gives each sibling one of the ballot's stamps. Under its own dot it would be superseded by
 // the record of a lower ballot that has lost, which the seal supersedes in turn: nothing would be left.
 func (f *Found) sealCausal(h Header) vclock.Set {
-	if i := slices.IndexFunc(f.V, vclock.Dot.Strong); i >= 0 && !hasHeader(f.Set) {
+	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
+	case hasHeader(f.Set):
+	case len(f.receipts) > 0:
+		h.Receipts = f.receipts
+	case i >= 0:
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinct(f.Siblings)}
