@@ -76,7 +76,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.Waits(b.Token, b.Ballot):
 		// After a crash of all nodes their floors lie a moment ahead of the time, and they promise nothing below.
-	case err == nil && out.promised == 0:
+	case err == nil && out.promised == 0 && !out.returned:
 		err = c.unlessNewerEpoch(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
 	return paxos.Found{}, c.outbidUnless(ctx, f, deadline, err)
@@ -178,7 +178,7 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 		return nil
 	}
 	b.overtaken = out.overtaken
-	if out.outbid {
+	if out.outbid || out.returned {
 		return errOutbid
 	}
 	return cmp.Or(c.unlessNewerEpoch(ctx, b, f, deadline, out.epoch, out.Verdict), errOutbid)

@@ -5,8 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/replica"
 )
 
 // A call is what readCall and writeCall have in common: a pooled request to several owners.
@@ -22,6 +24,22 @@ type call struct {
 	mu       sync.Mutex // guards what follows, and what the embedding type says
 	waiting  bool       // the coordinator waits for answers
 	deadline time.Time
+	// returned says that the wait was ended for another attempt: see endIfReturnedLocked.
+	returned bool
+}
+
+// endIfReturnedLocked ends the wait of an undecided call that began at start, if an owner that it could not reach is
+// connected again. The owners that it still waits for may hang, and the next attempt can do without them.
+func (c *call) endIfReturnedLocked(answers []Answer, start, now time.Time) {
+	for i, a := range answers {
+		t := &c.targets[i]
+		wasAway := (t.Down && a.Err == errs.Down) || a.Err == errs.Disconnected
+		isBack := wasAway && t.StandIn == nil && !t.Local() && !t.OffLimits && t.Peer.Up()
+		if isBack && now.Sub(start) > patienceFor(c.targets) {
+			c.returned = true
+			c.wakeLocked()
+		}
+	}
 }
 
 // wakeLocked ends the coordinator's wait. It never blocks.
@@ -76,6 +94,9 @@ func (c *Coordinator) sweep() {
 			w.mu.Lock()
 			if now.After(w.deadline) {
 				w.wakeLocked()
+			}
+			if w.waiting && w.tally.Verdict() == replica.Pending {
+				w.endIfReturnedLocked(w.tally.answers, w.tally.start, now)
 			}
 			w.mu.Unlock()
 		}

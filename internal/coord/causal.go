@@ -212,7 +212,7 @@ func (c *Coordinator) replicate(ctx context.Context, v *cluster.View, call *writ
 			return out.beside, nil
 		case out.outbid:
 			return beside, errOutbid
-		case out.epoch > v.Number:
+		case out.epoch > v.Number, out.returned:
 			v, err = c.catchUp(ctx, out.epoch, deadline)
 		default:
 			err = WaitError(ctx, out.Verdict)

@@ -227,7 +227,11 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 		// The read may have found a part at owners outside the ballot's majority, so it brings that to them first.
 		if out.Verdict == replica.Done && f.Level != Quorum && f.Level != Strong {
 			out.unsettled = true
-			_, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
+			var again bool
+			again, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
+			if again {
+				step = stepAgain
+			}
 		}
 	}
 	if err == errOutbid {
@@ -270,6 +274,7 @@ func (c *Coordinator) factsOf(r *reading, targets []cluster.Target, need, holder
 		strong:    r.failure.Level == Strong,
 		lacksRoom: out.lacksRoom > 0,
 		enough:    out.Verdict == replica.Done,
+		returned:  out.returned,
 		unclear:   out.unclear && defences.Digests,
 		agreed:    out.agreed && out.open != 0,
 		looks:     r.looks,

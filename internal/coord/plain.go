@@ -61,7 +61,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		if failed != nil {
 			return none, failed
 		}
-		step := c.afterSend(w, &out, v.Number, out.epoch > v.Number)
+		step := c.afterSend(w, &out, v.Number, out.epoch > v.Number || out.returned)
 		switch {
 		case step == paxos.WriteFail:
 			return none, f.Because(WaitError(ctx, out.Verdict))
@@ -113,10 +113,10 @@ func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Tar
 }
 
 // afterSend decides what follows an attempt in an epoch, alone or in a batch, and prepares the next attempt.
-func (c *Coordinator) afterSend(w *Write, out *writeResult, epoch uint64, newerEpoch bool) paxos.WriteStep {
+func (c *Coordinator) afterSend(w *Write, out *writeResult, epoch uint64, otherOwners bool) paxos.WriteStep {
 	w.usage = out.usage
 	facts := w.facts()
-	facts.Verdict, facts.NewerEpoch = out.Verdict, newerEpoch
+	facts.Verdict, facts.OtherOwners = out.Verdict, otherOwners
 	facts.Outbid, facts.BallotAbove = out.outbid, out.ballotAbove
 	facts.InOrder, facts.InDoubt = out.inOrder, out.inDoubt
 

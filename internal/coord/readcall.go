@@ -63,6 +63,7 @@ type readResult struct {
 	unclear  bool   // digests differed, so the record is not known
 	damaged  bool   // every copy is
 	settled  bool   // the record lies behind an old owner's horizon
+	returned bool   // see call.returned
 	epoch    uint64
 	// unsettled says that the record is not chosen, so that the read will end with a ballot.
 	unsettled bool
@@ -150,6 +151,7 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		unclear:  !isClear,
 		damaged:  s.AllDamaged(),
 		settled:  s.Joined().Dot.Stamp <= c.horizon,
+		returned: c.returned,
 		epoch:    c.epoch,
 	}
 	if out.Verdict != replica.Done {
@@ -197,6 +199,7 @@ func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time
 func (c *readCall) resetLocked(need replica.Need) {
 	n := len(c.targets)
 	c.state.Reset(need, n)
+	c.returned = false
 	c.lacksRoom = 0
 	c.asked = 0
 	c.epoch = 0
@@ -353,6 +356,9 @@ func (c *readCall) sweep(now time.Time) {
 	c.mu.Lock()
 	if now.After(c.deadline) {
 		c.wakeLocked()
+	}
+	if c.waiting {
+		c.endIfReturnedLocked(c.answers, c.start, now)
 	}
 	spare := c.waiting && now.After(c.spareAt) && c.asked < len(c.targets) && defences.SpareReads
 	if spare {

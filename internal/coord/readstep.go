@@ -10,6 +10,7 @@ type readFacts struct {
 
 	lacksRoom bool // the caller has no memory for a value
 	enough    bool // as many owners have answered as the level needs
+	returned  bool // an owner that could not be asked is back
 	unclear   bool // digests differed, so the record is not known
 	spans     bool // it found nothing, under horizons of which one is new to it
 	disputed  bool // a value that another owner has purged needs more witnesses
@@ -57,6 +58,8 @@ func (f readFacts) next() readStep {
 		return stepAwaitRoom
 	case !f.enough && f.doubt == askedOthers:
 		return f.withoutOthers()
+	case !f.enough && f.returned:
+		return stepAgain
 	case !f.enough:
 		return stepFail
 	case f.unclear:

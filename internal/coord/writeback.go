@@ -20,8 +20,9 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // writeBack waits until enough of the targets hold what a read has joined, and repairs the
 // others without waiting. Otherwise a write that reached few owners could be seen by one read
 // and not by the next (I4). If that took long the caller must read again: an owner that held
-// the record may have lost it since, and healed without it. The error is errOutbid if a ballot
-// may take the record's place, and errOverwritten if a newer write has come first.
+// the record may have lost it since, and healed without it. So it must if an owner is back that
+// could not be asked. The error is errOutbid if a ballot may take the record's place, and
+// errOverwritten if a newer write has come first.
 func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
 	nobodyLacksIt := read.agreed && holders.Met(read.holders)
 	if !read.Record.Found() || nobodyLacksIt || !defences.WriteBack {
@@ -72,6 +73,9 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 	if out.Verdict == replica.Done {
 		tookLong := !need.None() && run.Since(read.start) >= c.store.Damage.HealsAfter()
 		return tookLong && defences.LookAgain, nil
+	}
+	if out.returned {
+		return true, nil
 	}
 	f.Received += bits.OnesCount64(read.holders)
 	f.Unknown = false // A read stores nothing new.

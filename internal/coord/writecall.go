@@ -48,6 +48,7 @@ type writeResult struct {
 	inOrder     bool           // see tally.inOrder
 	inDoubt     bool           // see tally.mayHaveBeenRead
 	overwritten bool           // see tally.overwritten
+	returned    bool           // see call.returned
 	epoch       uint64         // the newest that a refusal named
 	beside      replica.Record // what owners hold that a causal write did not send, joined
 }
@@ -80,6 +81,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	}
 	c.local.Began = c.tally.start
 	c.waiting, c.deadline = true, deadline
+	c.returned = false
 	if need.None() {
 		c.wakeLocked()
 	}
@@ -94,6 +96,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.awaitAndLock(ctx.Done())
 	out := c.tally.result(targets)
 	out.beside = c.beside
+	out.returned = c.returned
 	if out.Verdict != replica.Done {
 		c.tally.report(f, targets)
 		c.tally.noteSilent(targets)

@@ -45,7 +45,7 @@ type WriteFacts struct {
 	BallotAbove bool // this node has promised one since it answered
 	InOrder     bool // a majority has voted for it, and what supersedes it elsewhere is concurrent
 	InDoubt     bool // too few have objected to be sure that no read has shown it
-	NewerEpoch  bool // an owner has refused it for its epoch
+	OtherOwners bool // an owner has refused it for its epoch, or one that it has missed is back
 
 	// These are known after an inquiry. The fate matters only if what the key holds covers the write's dot.
 	Covered bool
@@ -62,7 +62,7 @@ type WriteStep uint8
 const (
 	// These lead to another attempt.
 	WriteResend      WriteStep = iota // under the same dot
-	WriteFollowEpoch                  // under the same dot, to the owners of the newer epoch
+	WriteFollowEpoch                  // under the same dot, to the owners that there are by now
 	WriteRestamp                      // above the newer write that owners hold
 	WriteRemake                       // above the strong write that has superseded it unseen
 	WriteInquire
@@ -98,7 +98,7 @@ func (f WriteFacts) Next() WriteStep {
 		return WriteInquire
 	case superseded:
 		return WriteRestamp
-	case f.NewerEpoch:
+	case f.OtherOwners:
 		return WriteFollowEpoch
 	}
 	return WriteFail

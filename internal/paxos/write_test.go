@@ -17,11 +17,11 @@ func TestWriteDecision(t *testing.T) {
 		"enough votes":                     {WriteFacts{Verdict: replica.Done}, WriteAcknowledge},
 		"too few owners":                   {WriteFacts{Verdict: replica.Impossible}, WriteFail},
 		"the time is over":                 {WriteFacts{Verdict: replica.Pending}, WriteFail},
-		"the owners have changed":          {WriteFacts{Verdict: replica.Impossible, NewerEpoch: true}, WriteFollowEpoch},
+		"the owners have changed":          {WriteFacts{Verdict: replica.Impossible, OtherOwners: true}, WriteFollowEpoch},
 		"a majority holds a newer write":   {WriteFacts{Verdict: superseded}, WriteRestamp},
 		"a majority has voted even so":     {WriteFacts{Verdict: superseded, InOrder: true, InDoubt: true}, WriteResend},
 		"a read may have shown it":         {WriteFacts{Verdict: superseded, InDoubt: true}, WriteInquire},
-		"an owner has a ballot above it":   {WriteFacts{Verdict: replica.Impossible, Outbid: true, NewerEpoch: true}, WriteInquire},
+		"an owner has a ballot above it":   {WriteFacts{Verdict: replica.Impossible, Outbid: true, OtherOwners: true}, WriteInquire},
 		"this node has promised one since": {WriteFacts{Verdict: superseded, InOrder: true, BallotAbove: true}, WriteInquire},
 
 		"only a promise was against it":     {WriteFacts{State: Inquiring}, WriteResend},
@@ -36,7 +36,7 @@ func TestWriteDecision(t *testing.T) {
 		"a majority has not":            {WriteFacts{State: Tracing, Outbid: true, Use: Unused}, WriteRemake},
 		"the owners have forgotten":     {WriteFacts{State: Tracing, Verdict: superseded, MetBallot: true, Use: Untraced}, WriteGiveUp},
 		"but it has never met a ballot": {WriteFacts{State: Tracing, Verdict: superseded, Use: Untraced}, WriteRestamp},
-		"the owners change meanwhile":   {WriteFacts{State: Tracing, Verdict: replica.Impossible, NewerEpoch: true}, WriteFollowEpoch},
+		"the owners change meanwhile":   {WriteFacts{State: Tracing, Verdict: replica.Impossible, OtherOwners: true}, WriteFollowEpoch},
 	} {
 		require.Equal(t, c.want, c.facts.Next(), name)
 	}
