@@ -12,7 +12,18 @@ peer_tags=-tags=peers,dragonboat,pebblegozstd
 tool_gc=400
 
 # Nobody attaches a debugger here, and stack traces need no DWARF. The tests keep their own GOGC.
-[[ ${GOFLAGS-} == *-dwarf=* ]] || export GOFLAGS="$(go env GOFLAGS) -gcflags=all=-dwarf=false '-toolexec=env GOGC=$tool_gc'"
+# The large libraries that only tests and benchmarks use take longer to optimise than they ever run here.
+if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
+	GOFLAGS="$(go env GOFLAGS) -gcflags=all=-dwarf=false '-toolexec=env GOGC=$tool_gc'"
+	for library in github.com/{redis,cockroachdb,nats-io,lni} go.etcd.io; do
+		GOFLAGS+=" '-gcflags=$library/...=-N -l -dwarf=false'"
+	done
+	export GOFLAGS
+fi
+
+# These packages have tests inside, and tests outside that open whole nodes. For both in one binary, Go compiles
+# all packages between them and the root once more. So the steps with flags of their own take the two apart.
+two_sided=(./internal/{store,cluster,coord,inspect,repair,repair/move,watch})
 
 cores=$(getconf _NPROCESSORS_ONLN)
 if command -v nproc >/dev/null; then
@@ -54,6 +65,15 @@ longest_first() {
 # tagged lists the packages that have other files with that tag, or that of tools/replayable.sh, than without.
 tagged() {
 	packages_with '^//go:build .*(invariants|replayable)' "$tags" ./...
+}
+
+# hiding prints the flag for a build without some tests of the two_sided packages. $1 is TestGoFiles for those
+# inside, or XTestGoFiles for those outside. It needs make_work.
+hiding() {
+	local files
+	files=$(go list "$tags" -f "{{range .$1}}\"{{\$.Dir}}/{{.}}\": \"\",{{end}}" "${two_sided[@]}")
+	echo "{\"Replace\": {${files%,}}}" >"$work/$1.json"
+	echo "-overlay=$work/$1.json"
 }
 
 # on_all_cores calls the function $1 for each line of its input, with the words of the line,

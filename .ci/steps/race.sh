@@ -11,7 +11,7 @@ unraced+='|ScriptsAnswerAsInRedis|GeneratedScriptsAnswerAsInRedis|EditsOfASetInO
 # of lsm. The tests of lsm/internal/table and contrib/resp/internal/script start no goroutine; those of
 # lsm and contrib/resp share their readers and their cache.
 step_race() {
-	local packages race=(-race -short -vet=off "$tags" -count=1)
+	local packages outside race=(-race -short -vet=off "$tags" -count=1)
 	packages=$(packages_with '^[[:space:]]+go [[:alpha:]]|\.Go\(|^(import|[[:space:]]).*"(sync|sync/atomic|testing/synctest)"$' $CI_ONLY |
 		sed '\|/lsm/internal/table$|d' | longest_first)
 	if [[ -z "$packages" ]]; then
@@ -21,9 +21,12 @@ step_race() {
 	# By default the detector sleeps for a second when a process ends, and maps new shadow
 	# memory for every large buffer: those page faults are half the time of lsm's crash tests.
 	export GORACE='atexit_sleep_ms=0 clear_shadow_mmap_threshold=4194304'
-	show go test "${race[@]}" -timeout 20m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
+	make_work
+	outside=$(hiding TestGoFiles)
+	show go test "${race[@]}" "$outside" -timeout 20m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
+	show go test "${race[@]}" "$(hiding XTestGoFiles)" "${two_sided[@]}"
 	# Of the long tests, these share the most memory between goroutines.
-	[[ $CI_ONLY != ./... ]] || show go test "${race[@]}" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect)$' \
+	[[ $CI_ONLY != ./... ]] || show go test "${race[@]}" "$outside" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect)$' \
 		./transport ./internal/{watch,cluster,backup/restore}
 	[[ $CI_ONLY != ./... ]] || show go test -C contrib/resp "${race[@]}" -skip "^Test($unraced)\$" .
 }

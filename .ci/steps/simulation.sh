@@ -4,13 +4,14 @@
 # has one thread, so each gets a process. Beside them what else needs the tag: seeded
 # bugs, and the tests of freed memory.
 step_simulation() {
-	local package test status=0
+	local package test outside status=0
 	make_work
+	outside=$(hiding TestGoFiles) # A simulation opens whole nodes, so none is inside.
 	for package in ./lsm ./lsm/internal/offheap ./internal/{paxos,watch} $(packages_with '^func TestSim[A-Z]' ./...); do
 		if [[ $package == ./internal/test/simulation ]]; then # so that a seed which fails here fails again
 			show tools/replayable.sh -c -ldflags=-w -o "$(binary "$package")" "$package"
 		else
-			show go test -c -vet=off -ldflags=-w "$tags" -o "$(binary "$package")" "$package"
+			show go test -c -vet=off -ldflags=-w "$tags" "$outside" -o "$(binary "$package")" "$package"
 		fi
 		"$(binary "$package")" -test.list '^TestSim[A-Z]|Defences$|^TestSeededBugs$|^TestMemtableLifetime$|^TestStaleAccess$' |
 			sed "s|^|$package |" >>"$work/tests"
