@@ -85,8 +85,8 @@ func (c *Cluster) Time() time.Time {
 	return c.life.Clock()
 }
 
-// AgreedTime is the time by which a call that writes judges and sets expiries. It is Time, unless the
-// wall clock has stepped and most other clocks have not confirmed that yet. So no single clock ends a
+// AgreedTime is the time by which watches, and calls that write, judge and set expiries. It is Time, unless
+// the wall clock has stepped and most other clocks have not confirmed that yet. So no single clock ends a
 // value early, or keeps it late, by more than MaxClockOffset (rule: agreed-expiry).
 func (c *Cluster) AgreedTime() time.Time {
 	wall, agreed := c.Time(), c.clocks.agreed.Load()

@@ -162,7 +162,7 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 			err = c.cluster.FollowEpoch(ctx, epoch, r.deadline)
 		}
 	}
-	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: it met a newer epoch, or took long to repair, %d times in a row", errs.Timeout, MaxAttempts)))
+	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row", errs.Timeout, MaxAttempts)))
 }
 
 // ask is one attempt.

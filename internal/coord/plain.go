@@ -73,7 +73,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			v, err = c.cluster.Finishing()
 		}
 	}
-	return none, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.Timeout, MaxAttempts))
+	return none, f.Because(fmt.Errorf("%w: its owners changed %d times in a row", errs.Timeout, MaxAttempts))
 }
 
 // sendPlain is one attempt at the owners. It fails only if nothing could be sent.

@@ -52,8 +52,8 @@ type strongCall struct {
 	blind bool
 	// reads says that decide never writes.
 	reads bool
-	// settles, if not nil, is the record of a causal write that decide may replace what was found with. Only other
-	// such calls can follow that, so they share their rounds with no others.
+	// settles, if not nil, is the record of a causal write, which decide may have sealed along with what was found.
+	// Only other such calls can follow that, so they share their rounds with no others.
 	settles *vclock.Set
 	// final says that a write which the call does not find must never appear, as a Strong get promises.
 	final bool
@@ -147,7 +147,8 @@ func (c *strongCall) takePart() error {
 // the call. That is then noted in the outcome (rule: receipts).
 func (c *strongCall) resolve(r *round) (decision, error) {
 	c.out = outcome{}
-	// What the record would add to the round could undo the decision of an earlier call.
+	// A record that adds anything could undo what an earlier call of the round has decided. So it waits for the
+	// next round, unless its call is the first.
 	if c.settles != nil && c != r.calls[0] && !vclock.Join(r.batch.Set, *c.settles).Equal(r.batch.Set) {
 		return decision{postpone: true}, nil
 	}

@@ -20,8 +20,8 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // writeBack waits until enough of the targets hold what a read has joined, and repairs the
 // others without waiting. Otherwise a write that reached few owners could be seen by one read
 // and not by the next (I4). If that took long the caller must read again: an owner that held
-// the record may have lost it since, and healed without it. So it must if an owner is back that
-// could not be asked. The error is errOutbid if a ballot may take the record's place, and
+// the record may have lost it since, and healed without it. So it must if an owner has lost its
+// connection meanwhile, and is back. The error is errOutbid if a ballot may take the record's place, and
 // errOverwritten if a newer write has come first.
 func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
 	nobodyLacksIt := read.agreed && holders.Met(read.holders)
@@ -63,6 +63,7 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 		call.heard = math.MaxUint64 // copies are enough
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
+	f.Unknown = false // A read stores nothing new.
 	if out.Verdict == replica.Restamp && out.overwritten {
 		read.objectors = out.heard
 		return false, errOverwritten
@@ -78,7 +79,6 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 		return true, nil
 	}
 	f.Received += bits.OnesCount64(read.holders)
-	f.Unknown = false // A read stores nothing new.
 	read.epoch = max(read.epoch, out.epoch)
 	return false, WaitError(ctx, out.Verdict)
 }

@@ -21,10 +21,13 @@ type Found struct {
 	receipts []Receipt
 }
 
-// Replace has a set sealed in the place of what was found. It keeps the receipts, since the author of a strong value
-// that the set has replaced may still be waiting for one.
+// Replace makes set the one to be sealed, instead of what was found. It keeps the receipts, since the author of a
+// strong value that a causal write has replaced may still be waiting for one. It does not if set has a higher ballot or
+// floor, which may have superseded that value unseen.
 func (f *Found) Replace(set vclock.Set) {
-	f.receipts = f.since().Receipts
+	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
+		f.receipts = f.since().Receipts
+	}
 	f.Set = set
 	f.Chosen = false
 }

@@ -58,15 +58,21 @@ func hasReplaced(set vclock.Set, seal vclock.Sibling, sealed vclock.Set) bool {
 		return false
 	}
 	h := headerOf(&seal)
-	// A Touch keeps the version of a value, and may have merged more into it.
-	missedWrite := slices.ContainsFunc(h.Receipts, func(r Receipt) bool { return !set.Contains(Dot(r.Ballot)) })
+	// All ballots share one actor, so a history also contains those below a ballot that has lost, without having
+	// seen them. Only its highest ballot proves anything, and that must be the last one that has written the value.
+	var written uint64
+	if n := len(h.Receipts); n > 0 {
+		written = h.Receipts[n-1].Ballot
+	}
+	highest := highestBallot(set.History)
+	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
 	// What a floor has superseded may be the work of a ballot that has lost.
 	belowFloor := h.Version.Less(set.Floor)
-	if missedWrite || belowFloor || !set.Contains(h.Version) {
+	if !sameBallots || belowFloor || !set.Contains(h.Version) {
 		return false
 	}
-	// Any later sibling that the seal lacks may be the one that has replaced the value. None may be of a ballot, which
-	// may have lost. None may lie below the seal either, where a lost ballot could still wipe it out and leave nothing.
+	// Any sibling that is newer than the value, and was not sealed with it, may have replaced it. None may be of a ballot,
+	// which may have lost. None may lie below the seal either, where a lost ballot could still wipe it out.
 	replaced := false
 	for _, s := range set.Siblings {
 		switch d := Shown(s).Dot; {
@@ -86,4 +92,15 @@ func hasReplaced(set vclock.Set, seal vclock.Sibling, sealed vclock.Set) bool {
 // showsUnderBallot reports whether a set has the value with the dot d under the dot of a ballot.
 func showsUnderBallot(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && Shown(s).Dot == d })
+}
+
+// highestBallot gives the stamp of the highest ballot that a history names, or 0.
+func highestBallot(h vclock.History) uint64 {
+	if i := slices.IndexFunc(h.V, vclock.Dot.Strong); i >= 0 {
+		return h.V[i].Stamp
+	}
+	if h.Floor.Strong() {
+		return h.Floor.Stamp
+	}
+	return 0
 }

@@ -21,22 +21,27 @@ func TestWithoutReplaced(t *testing.T) {
 	strongWrite := func(v Value) vclock.Set { return new(Proposal).Write(&Found{Ballot: lost, Set: old}, v) }
 	both := write(old, nothing, early, "other")
 	plainOld := vclock.Plain(old.Siblings[0])
+	updated := strongWrite(Value{Sibling: vclock.Sibling{Value: []byte("updated")}})
+	lostSeal := (&Found{Ballot: lost + ballotStamps, Set: old}).Seal()
 	touched := strongWrite(Value{Sibling: old.Siblings[0], Causal: true})
 
 	for name, c := range map[string]struct {
 		sealed, own vclock.Set
 		left        []string // nil if the seal stays
 	}{
-		"replaced":                   {sealOf(old), write(old, old.History, late, "new"), []string{"new"}},
-		"a plain value is replaced":  {sealOf(plainOld), write(plainOld, plainOld.History, late, "new"), []string{"new"}},
-		"one of two is replaced":     {sealOf(both), write(both, old.History, late, "new"), []string{"new", "other"}},
-		"not replaced":               {sealOf(old), write(old, nothing, late, "new"), nil},
-		"never seen":                 {sealOf(old), write(vclock.Set{}, nothing, late, "new"), nil},
-		"replaced below the seal":    {sealOf(old), write(old, old.History, early, "new"), nil},
-		"lost to a plain ballot":     {sealOf(old), write(strongWrite(Value{}), nothing, late, "new"), nil},
-		"lost to a causal ballot":    {sealOf(old), write(strongWrite(Value{Causal: true}), nothing, late, "new"), nil},
-		"renewed by a Touch":         {touched, write(old, old.History, late, "new"), nil},
-		"renewed by a Touch, sealed": {sealOf(touched), write(old, old.History, late, "new"), nil},
+		"replaced":                     {sealOf(old), write(old, old.History, late, "new"), []string{"new"}},
+		"a plain value is replaced":    {sealOf(plainOld), write(plainOld, plainOld.History, late, "new"), []string{"new"}},
+		"one of two is replaced":       {sealOf(both), write(both, old.History, late, "new"), []string{"new", "other"}},
+		"not replaced":                 {sealOf(old), write(old, nothing, late, "new"), nil},
+		"never seen":                   {sealOf(old), write(vclock.Set{}, nothing, late, "new"), nil},
+		"replaced below the seal":      {sealOf(old), write(old, old.History, early, "new"), nil},
+		"lost to a plain ballot":       {sealOf(old), write(strongWrite(Value{}), nothing, late, "new"), nil},
+		"lost to a causal ballot":      {sealOf(old), write(strongWrite(Value{Causal: true}), nothing, late, "new"), nil},
+		"a strong value is replaced":   {sealOf(updated), write(updated, updated.History, late, "new"), []string{"new"}},
+		"missed below a lost seal":     {sealOf(updated), write(lostSeal, nothing, late, "new"), nil},
+		"missed below a replaced seal": {sealOf(updated), write(lostSeal, lostSeal.History, late, "new"), nil},
+		"renewed by a Touch":           {touched, write(old, old.History, late, "new"), nil},
+		"renewed by a Touch, sealed":   {sealOf(touched), write(old, old.History, late, "new"), nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			joined, dropped := WithoutReplaced(replica.FromSet(c.sealed), replica.FromSet(c.own))
@@ -49,5 +54,21 @@ func TestWithoutReplaced(t *testing.T) {
 			}
 			require.Equal(t, c.left, left)
 		})
+	}
+}
+
+// TestReplaceKeepsReceipts: a strong write has taken effect if a causal write has replaced it, but not if it has given
+// way to a seal that has not seen it.
+func TestReplaceKeepsReceipts(t *testing.T) {
+	const written, lost, sealed = 2 * ballotStamps, 3 * ballotStamps, 7 * ballotStamps
+	old := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}})
+	p := Proposal{Node: 1}
+	strong := p.Write(&Found{Ballot: written, Set: old}, Value{})
+	for want, seen := range map[Fate]vclock.Set{Applied: strong, Unknown: (&Found{Ballot: lost, Set: old}).Seal()} {
+		causal := seen.Write(seen.History, vclock.Sibling{Dot: vclock.Dot{Stamp: lost + ballotStamps, Actor: 2}})
+		f := Found{Ballot: sealed, Set: strong}
+		f.Replace(f.Including(causal, VersionOf(seen)))
+		fate, _ := p.Fate(&Found{Set: f.Seal()})
+		require.Equal(t, want, fate)
 	}
 }

@@ -7,35 +7,44 @@ import (
 	"example.com/kvstore/replica"
 )
 
+// maxSealChecks bounds the goroutines of checkSeals. Beyond it a seal goes unchecked.
+const maxSealChecks = 256
+
 // checkSeals compares an arriving record with this node's copy, before the two are joined. If that copy has replaced
 // a value which the record has sealed, a second write takes the seal away (rule: missed-seal). It is a write of its
-// own because the same records must give the same bytes in any order (I2). checkSeals never blocks.
+// own because the same records must give the same bytes in any order (I2).
+//
+// checkSeals never blocks, so a read from the disk may come too late. The value then stays as a sibling.
 func (s *Store) checkSeals(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasSeal(&r.Record) {
 		return
 	}
-	key, sealed := bytes.Clone(r.Key), r.Record
-	sealed.Value = bytes.Clone(r.Value)
-	compare := func(own Copy) {
-		joined, dropped := paxos.WithoutReplaced(sealed, own.Record)
-		if dropped {
-			s.Go(func() { s.putBack(epoch, replica.KeyRecord{Key: key, Record: joined}, own.Horizon.Stamp) })
-		}
-	}
-	inMemory := s.Peek(key, compare)
-	if inMemory {
+	sealed := *r
+	sealed.Key, sealed.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+	var own Copy
+	inMemory := s.Peek(r.Key, func(c Copy) {
+		own = c
+		own.Value = bytes.Clone(c.Value)
+	})
+	if inMemory && !own.Causal {
 		return
 	}
-	s.Go(func() {
-		own, _ := s.Read(key) // After an error the copy has no record, and so has replaced nothing.
-		compare(own)
+	s.sealChecks.Run(func() {
+		if !inMemory {
+			own, _ = s.Read(sealed.Key) // After an error the copy has no record, and so has replaced nothing.
+		}
+		s.dropReplaced(epoch, sealed, own)
 	})
 }
 
-// putBack stores a record that was made from this node's copy, unless the horizon has moved since that was read.
-// If it fails, the sealed value stays as a sibling until a later write replaces it.
-func (s *Store) putBack(epoch uint64, r replica.KeyRecord, horizon uint64) {
-	w := &Write{Records: []replica.KeyRecord{r}, Epoch: epoch, Origin: Background, Source: replica.Exchanged}
-	w.Valid = func(p int) bool { return s.Horizons.At(p).Recorded == horizon }
+// dropReplaced stores the join of a record and this node's copy without the seals that the copy has replaced, if
+// there are any. It stores nothing if the horizon has moved since the copy was read.
+func (s *Store) dropReplaced(epoch uint64, sealed replica.KeyRecord, own Copy) {
+	joined, dropped := paxos.WithoutReplaced(sealed.Record, own.Record)
+	if !dropped {
+		return
+	}
+	w := &Write{Records: []replica.KeyRecord{{Key: sealed.Key, Record: joined}}, Epoch: epoch, Origin: Background, Source: replica.Exchanged}
+	w.Valid = func(p int) bool { return s.Horizons.At(p).Recorded == own.Horizon.Stamp }
 	_ = s.TakeAndWait(w)
 }

@@ -67,11 +67,12 @@ type Store struct {
 	Loading  Loading
 	Throttle throttle.Throttle
 
-	life    *run.Life
-	cfg     Config
-	tree    *lsm.Tree
-	readers *run.Workers
-	tap     func(lsm.Record) // see Tap
+	life       *run.Life
+	cfg        Config
+	tree       *lsm.Tree
+	readers    *run.Workers
+	sealChecks *run.Workers
+	tap        func(lsm.Record) // see Tap
 
 	place         atomic.Pointer[Place] // nil before the first epoch is known
 	logAnswered   atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
@@ -103,6 +104,7 @@ func Open(life *run.Life, cfg Config) (*Store, error) {
 
 func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
+	s.sealChecks = run.NewWorkers(maxSealChecks)
 	s.Self = Self{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
 	s.Horizons.store = s
@@ -250,6 +252,7 @@ func (s *Store) Dir() string { return s.cfg.Dir }
 // Close records a clean end and closes the engine. Nobody may use the store any more.
 func (s *Store) Close() error {
 	s.readers.Wait()
+	s.sealChecks.Wait()
 	var failed []error
 	if s.Clock.Opened() {
 		for _, err := range []error{s.Ballots.close(), s.Clock.Close(), s.Damage.close()} {

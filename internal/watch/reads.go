@@ -163,8 +163,9 @@ func batchOf(entries []*entry) batch {
 // storeLocked makes a read the state of an entry, and reports whether watchers see a difference.
 func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
 	old, size := e.state.Load(), e.size()
+	// What has expired stays so if the clocks are set back. A record that has changed is judged anew, as a read would.
 	unchanged := old != nil && old.Value.Record.Same(r.Record)
-	if unchanged && r.At.Before(old.Value.At) { // What has expired stays so if the clocks are set back.
+	if unchanged && r.At.Before(old.Value.At) {
 		r.At = old.Value.At
 	}
 	s, expires := stateOf(e.key, r)
