@@ -68,6 +68,19 @@ func (e estimate) compare(other estimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.within, other.within))
 }
 
+// refinedBy gives the most precise of the estimates that may be of the same time as e. A distant member tells
+// that time only to within half a round trip.
+func (e estimate) refinedBy(others []estimate) estimate {
+	best := e
+	for _, other := range others {
+		overlaps := (other.offset - e.offset).Abs() <= other.within+e.within
+		if overlaps && other.within < best.within {
+			best = other
+		}
+	}
+	return best
+}
+
 // nearestTo moves an offset that was agreed before only as far as the estimate demands. A reading that
 // spans a pause is off by up to half of it, and would otherwise take the place of a precise one.
 func (e estimate) nearestTo(agreed time.Duration) time.Duration {
@@ -229,11 +242,12 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 	slices.SortFunc(offsets, estimate.compare)
 	median, majority := offsets[len(offsets)/2], replica.Majority(len(offsets))
 	agree := slices.DeleteFunc(offsets, func(e estimate) bool { return (e.offset - median.offset).Abs() > bound })
-	offset := median.offset
+	best := median.refinedBy(agree)
+	offset := best.offset
 	if agreed := c.agreed.Load(); agreed != nil {
 		offset = agreed.Time.Add(now.Sub(agreed.At)).Sub(wall)
 		if len(agree) >= majority {
-			offset = median.nearestTo(offset)
+			offset = best.nearestTo(offset)
 		}
 	}
 	c.offset.Store(int64(offset))

@@ -28,3 +28,20 @@ func TestPauseDoesNotMoveTheAgreedTime(t *testing.T) {
 		}
 	})
 }
+
+// TestSimWrongClockGoesByTheNearest: the first answer of a distant member has waited for its connection, and tells
+// the time only roughly. That of a near member is precise.
+func TestSimWrongClockGoesByTheNearest(t *testing.T) {
+	o := &kvtest.Options{Distance: func(from, to int) time.Duration { return time.Duration((from+to)%2) * 60 * time.Millisecond }}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		c.Stop(0)
+		c.Skew(0, time.Hour)
+		c.Restart(0)
+		wrong, right := probe.Cluster(c.Node(0).DB()), probe.Cluster(c.Node(2).DB())
+		sim.Until(c, time.Minute, "the node is ready", wrong.Ready)
+		for range 100 {
+			require.WithinDuration(t, right.AgreedTime(), wrong.AgreedTime(), 5*time.Millisecond)
+			time.Sleep(21 * time.Millisecond)
+		}
+	})
+}
