@@ -132,7 +132,9 @@ func TestHotKey(t *testing.T) {
 			}()
 		}
 		within(c, time.Second, "all have caught up", func() bool { return told.Load() == watchers })
-		require.LessOrEqual(c.T, putOther(), unwatched+1)
+		if !effort.Race { // The detector has pools drop items at random, so the counts vary.
+			require.LessOrEqual(c.T, putOther(), unwatched+1)
+		}
 		began := time.Now()
 		for i := range puts {
 			put(c, db, "hot", fmt.Sprint(i))
