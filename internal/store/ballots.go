@@ -117,6 +117,18 @@ func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, hig
 	return replica.OK, 0
 }
 
+// endStaleHolds frees the keys whose owners have changed since an earlier place, which may be nil. The records of
+// the ballots that hold them would be refused, and the next ballots would wait for those until the holds are over.
+func (b *Ballots) endStaleHolds(old *Place) {
+	if old == nil {
+		return
+	}
+	place := b.store.Place()
+	b.EndHoldsOf(run.Now(), func(token uint64) bool {
+		return place.Admit(old.Number, place.Ring.Partition(token)) == replica.Stale
+	})
+}
+
 // Waits reports whether a stamp is below a floor that the time has yet to reach, as after a crash.
 // To tell that floor would push the others' stamps ahead.
 func (b *Ballots) Waits(token, stamp uint64) bool {

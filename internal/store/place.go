@@ -281,6 +281,7 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	} else if !place.Movable() {
 		learned = chain[old.Number:]
 	}
+	defer s.Ballots.endStaleHolds(old) // This comes last, since the prepares that wait are refused while it enters.
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))

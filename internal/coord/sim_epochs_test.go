@@ -8,8 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
 // TestSimClosingAwaitsNoEpoch: an owner hands over between the two phases of a ballot, whose distant proposer has said
@@ -38,5 +42,25 @@ func TestSimClosingAwaitsNoEpoch(t *testing.T) {
 		require.Less(t, c.Now()-began, 10*way)
 		c.Stop(distant)
 		c.Stop(0)
+	})
+}
+
+// TestSimEpochEndsHolds: a ballot holds a key when its owners change. They will refuse its record, so the next ballot
+// must not wait for that.
+func TestSimEpochEndsHolds(t *testing.T) {
+	o := &kvtest.Options{Nodes: 3, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.Owners = 3 }}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 1), "data", "for a move", kvstore.All)
+		c.Restart(3)
+		c.Settle()
+		s, token := probe.Store(db(c, 1)), ring.Token("key")
+		held := func() bool { return s.Ballots.Held(token, []byte("key"), time.Now) != nil }
+		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: token, Ballot: s.Clock.Sent(), Hold: time.Hour,
+			Decided: func(replica.Status, uint64) {}})
+		require.True(t, held())
+		require.NoError(t, db(c, 0).Shutdown(ctx))
+		c.Stop(0)
+		require.False(t, held())
+		require.Equal(t, 1, s.Ballots.Size(), "the promise stays")
 	})
 }
