@@ -417,10 +417,10 @@ func (a *Acceptor) each(visit func(token uint64, e *entry)) {
 }
 
 // EndHolds ends the holds whose time is over, as those of dead proposers.
-func (a *Acceptor) EndHolds(now time.Time) { a.EndHoldsOf(now, func(uint64) bool { return false }) }
+func (a *Acceptor) EndHolds(now time.Time) { a.EndHoldsEarly(now, func(uint64) bool { return false }) }
 
-// EndHoldsOf also ends the holds of the keys whose records will not come. Their promises stay.
-func (a *Acceptor) EndHoldsOf(now time.Time, inVain func(token uint64) bool) {
+// EndHoldsEarly is EndHolds, and also ends the holds that wait in vain for a record. Their promises stay.
+func (a *Acceptor) EndHoldsEarly(now time.Time, inVain func(token uint64) bool) {
 	var decisions []decision
 	a.each(func(token uint64, e *entry) {
 		if e.heldUntil.IsZero() {

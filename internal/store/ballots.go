@@ -124,7 +124,7 @@ func (b *Ballots) endStaleHolds(old *Place) {
 		return
 	}
 	place := b.store.Place()
-	b.EndHoldsOf(run.Now(), func(token uint64) bool {
+	b.EndHoldsEarly(run.Now(), func(token uint64) bool {
 		return place.Admit(old.Number, place.Ring.Partition(token)) == replica.Stale
 	})
 }

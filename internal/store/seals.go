@@ -19,16 +19,18 @@ func (s *Store) checkSeals(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasSeal(&r.Record) {
 		return
 	}
-	sealed := *r
-	sealed.Key, sealed.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
 	var own Copy
 	inMemory := s.Peek(r.Key, func(c Copy) {
-		own = c
-		own.Value = bytes.Clone(c.Value)
+		if c.Causal { // A plain record has no history that could tell what it has replaced.
+			own = c
+			own.Value = bytes.Clone(c.Value)
+		}
 	})
 	if inMemory && !own.Causal {
 		return
 	}
+	sealed := *r
+	sealed.Key, sealed.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
 	s.sealChecks.Run(func() {
 		if !inMemory {
 			own, _ = s.Read(sealed.Key) // After an error the copy has no record, and so has replaced nothing.
