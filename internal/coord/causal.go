@@ -378,19 +378,19 @@ func (c *Coordinator) readOwn(ctx context.Context, key string, deadline time.Tim
 }
 
 // metBallot reports whether a causal write that has its votes must be settled all the same. beside is what the
-// owners hold. That is so if they have a strong value which its coordinator had not, or if a write hides
-// it that may be, or may have followed, a strong one which has seen it.
+// owners hold. That is so if they have met a ballot which its coordinator had not, or if a write hides
+// it that may have followed a strong one which has seen it.
 func (c *Coordinator) metBallot(key string, step *causalStep, beside replica.Record) bool {
 	if !beside.Found() {
 		return false
 	}
 	theirs, _ := beside.Set() // both have been decoded before
 	own, _ := step.record.Set()
-	if slices.ContainsFunc(theirs.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && !own.Contains(s.Dot) }) {
+	if paxos.HasMissedBallot(own, theirs) {
 		return true
 	}
 	hidden := step.dot.Less(theirs.Floor)
-	return hidden && (theirs.Floor.Strong() || c.store.Ballots.MayObject(ring.Token(key), step.dot, true))
+	return hidden && c.store.Ballots.MayObject(ring.Token(key), step.dot, true)
 }
 
 // settleCausal goes on with a causal write that has met a ballot. A ballot of its own gets the write

@@ -31,6 +31,7 @@ type trap struct {
 var traps = map[string]trap{
 	"a lost ballot meets a seal of siblings": {spring: lostBallotMeetsSiblings},
 	"a causal delete under a seal":           {spring: causalDeleteUnderSeal},
+	"a causal delete where a seal is gone":   {spring: causalDeleteWhereSealIsGone},
 	"a low delete misses a seal":             {spring: missedSeal(nil)},
 	"a low put misses a seal":                {spring: missedSeal([]byte("new"))},
 	"a promise before a crash":               {spring: forgottenPromise(func(c *kvtest.Cluster) { c.Crash(1); c.Restart(1) })},
@@ -141,6 +142,29 @@ func causalDeleteUnderSeal(t *testing.T, c *kvtest.Cluster) error {
 	require.NoError(t, err)
 	if string(it.Value) != "second" || len(it.Siblings()) > 0 {
 		return fmt.Errorf("the value is back: %q %v", it.Value, it.Siblings())
+	}
+	return nil
+}
+
+// causalDeleteWhereSealIsGone: node 2 has the seal of a value. At node 1 an unfinished delete has taken that away, so
+// no sibling there tells a second delete that it has missed a ballot.
+func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
+	old := put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
+	c.Partition([]int{2})
+	found := paxos.Found{
+		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.Ahead(100*time.Millisecond), 0),
+		Set:    vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: old.Clock().Max(), Value: []byte("old")}),
+	}
+	seal := found.Seal()
+	unfinished := seal.Write(seal.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true})
+	copyTo(t, c, 2, "key", replica.FromSet(seal))
+	copyTo(t, c, 1, "key", replica.FromSet(unfinished))
+	require.NoError(t, db(c, 0).Delete(ctx, "key", kvstore.Replaces(old)))
+	c.Crash(1)
+	c.Heal()
+	it, err := db(c, 0).Get(ctx, "key")
+	if !errors.Is(err, kvstore.ErrNotFound) {
+		return fmt.Errorf("the value is back: %q, %v", it.Value, err)
 	}
 	return nil
 }

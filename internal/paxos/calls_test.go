@@ -148,7 +148,7 @@ func (s *search) linearizable(p *past, done uint8, text string) bool {
 }
 
 // alike compares what a key should hold with what was found. Until a causal put has ended, a seal of the
-// value that it replaces may stand beside it.
+// value that it replaces may stand beside it, where an update finds both.
 func (s *search) alike(want, found string) bool {
-	return want == found || s.calls[0].kind == causalPut && "0,"+want == found
+	return want == found || s.calls[0].kind == causalPut && ("0,"+want == found || "0+"+want == found)
 }

@@ -94,6 +94,14 @@ func showsUnderBallot(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && Shown(s).Dot == d })
 }
 
+// HasMissedBallot reports whether an owner that holds theirs has met a ballot of which the causal write own knows
+// nothing. Its history tells that, and not its siblings: the seal may be gone there, and still stand at other owners
+// (rule: missed-ballot).
+func HasMissedBallot(own, theirs vclock.Set) bool {
+	ballot := highestBallot(theirs.History)
+	return ballot != 0 && !own.Contains(Dot(ballot))
+}
+
 // highestBallot gives the stamp of the highest ballot that a history names, or 0.
 func highestBallot(h vclock.History) uint64 {
 	if i := slices.IndexFunc(h.V, vclock.Dot.Strong); i >= 0 {

@@ -73,6 +73,8 @@ var scenes = []scene{
 	{name: "a causal delete and a forgotten seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{causalDelete, 1}, {get, 1}}, crashes: 1},
 	{name: "a causal put and a seal", first: causal, missedFirst: true, stamps: 3, calls: []caller{{causalPut, 2}, {get, 1}}, large: true},
 	{name: "a causal put", first: causal, stamps: 2, calls: []caller{{causalPut, 1}, {update, 1}, {get, 0}}},
+	{name: "two causal deletes and a seal", first: causal, missedFirst: true, stamps: 2, calls: []caller{{causalDelete, 1}, {causalDelete, 0}, {get, 1}}, large: true},
+	{name: "a missed seal", first: causal, missedFirst: true, stamps: 3, calls: []caller{{causalPut, 0}, {update, 1}, {get, 1}}, large: true},
 }
 
 // TestSearch: in every state of every scene, the answers so far and what any later ballot may find are
@@ -153,7 +155,7 @@ type search struct {
 	texts, encoded table[string]
 	records        []replica.Record // by their number in encoded
 	sets           []vclock.Set
-	joins          map[[2]uint16]uint16
+	joins, trimmed map[[2]uint16]uint16
 	judged         map[past]bool
 
 	seed      maphash.Seed
@@ -173,8 +175,8 @@ type move struct {
 
 func newSearch(sc scene) *search {
 	return &search{scene: sc, promises: newTable[promises](), texts: newTable[string](), encoded: newTable[string](),
-		records: []replica.Record{{}}, sets: []vclock.Set{{}}, joins: map[[2]uint16]uint16{}, judged: map[past]bool{},
-		seed: maphash.MakeSeed(), visited: map[uint64]struct{}{}}
+		records: []replica.Record{{}}, sets: []vclock.Set{{}}, joins: map[[2]uint16]uint16{}, trimmed: map[[2]uint16]uint16{},
+		judged: map[past]bool{}, seed: maphash.MakeSeed(), visited: map[uint64]struct{}{}}
 }
 
 func (s *search) start() *world {

@@ -22,7 +22,7 @@ import (
 // No message is kept. A request that has not been carried out may be at any time, or never, and a
 // record that was ever sent may reach any owner later, as it does by a hint or an exchange.
 
-const mostOwners, mostCalls, mostSent = 5, 3, 6
+const mostOwners, mostCalls, mostSent = 5, 3, 8
 
 // A world is a small value: records and promises are numbers in the tables of a search.
 type world struct {
@@ -176,6 +176,9 @@ func (s *search) store(w *world, o *owner, r uint16) bool {
 	if s.records[r].Dot.Stamp <= w.horizon() {
 		return false
 	}
+	if trimmed := s.withoutReplaced(r, o.record); trimmed != 0 {
+		s.send(w, s.sets[trimmed])
+	}
 	o.record = s.join(o.record, r)
 	for c := range s.calls {
 		if s.tracesUse && o.record == w.calls[c].own && s.calls[c].tries > 0 {
@@ -183,6 +186,20 @@ func (s *search) store(w *world, o *owner, r uint16) bool {
 		}
 	}
 	return true
+}
+
+// withoutReplaced gives the record that the rule missed-seal makes of one with seals and an owner's own, or 0.
+func (s *search) withoutReplaced(sealed, own uint16) uint16 {
+	trimmed, known := s.trimmed[[2]uint16{sealed, own}]
+	if known {
+		return trimmed
+	}
+	if r, dropped := WithoutReplaced(s.records[sealed], s.records[own]); dropped {
+		set, _ := r.Set()
+		trimmed = s.recordOf(set)
+	}
+	s.trimmed[[2]uint16{sealed, own}] = trimmed
+	return trimmed
 }
 
 // A step gives a world that may come next, and a format with two numbers to tell how.
@@ -368,7 +385,19 @@ func (s *search) found(w *world, c int) (f Found, ok bool) {
 	}
 	f.Set, _ = read.Joined().Set()
 	f.Ballot, f.Horizon, f.Chosen = ballotOf(w.calls[c].ballot), read.Horizon(), w.isMajority(read.HolderSet()&firm)
+	if len(f.Siblings) > 1 {
+		s.dropReplaced(w, c, &f)
+	}
 	return f, !read.Disputed()
+}
+
+// dropReplaced takes the seals from what a call has found whose values one of its answers has replaced.
+func (s *search) dropReplaced(w *world, c int, f *Found) {
+	for i := range w.owners {
+		if trimmed := s.withoutReplaced(s.recordOf(f.Set), w.owners[i].answers[c].record); trimmed != 0 {
+			f.Set, f.Chosen = s.sets[trimmed], false
+		}
+	}
 }
 
 // read is not ok if the call cannot end by it. That is as if it had begun with a ballot.
@@ -505,8 +534,7 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 			return
 		}
 		open := a.Doubts(a.Mark(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
-		unseen := func(b vclock.Sibling) bool { return b.Dot.Strong() && !s.sets[k.sending].Contains(b.Dot) }
-		voted = (!open || !defences.CausalVotes) && !slices.ContainsFunc(s.sets[o.record].Siblings, unseen)
+		voted = (!open || !defences.CausalVotes) && !HasMissedBallot(s.sets[k.sending], s.sets[o.record])
 	})
 	if o.answers[c].given = true; w.isMajority(w.gave(c)) {
 		s.chosen(w, c)
