@@ -12,14 +12,18 @@ peer_tags=-tags=peers,dragonboat,pebblegozstd
 tool_gc=400
 
 # Nobody attaches a debugger here, and stack traces need no DWARF. The tests keep their own GOGC.
+# With -trimpath the build cache serves a clone in another directory, and the builds of released versions.
 # The large libraries that only tests and benchmarks use take longer to optimise than they ever run here.
 if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
-	GOFLAGS="$(go env GOFLAGS) -gcflags=all=-dwarf=false '-toolexec=env GOGC=$tool_gc'"
+	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=$tool_gc'"
 	for library in github.com/{redis,cockroachdb,nats-io,lni} go.etcd.io; do
 		GOFLAGS+=" '-gcflags=$library/...=-N -l -dwarf=false'"
 	done
 	export GOFLAGS
 fi
+
+# The programs of deploy are built without cgo. If all are, they share what is compiled. The step race needs it.
+export CGO_ENABLED=0
 
 # These packages have tests inside, and tests outside that open whole nodes. For both in one binary, Go compiles
 # all packages between them and the root once more. So the steps with flags of their own take the two apart.

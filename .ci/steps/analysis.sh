@@ -46,6 +46,6 @@ step_cross() {
 step_crossbuild() {
 	local target
 	for target in "${platforms[@]}"; do
-		show env CGO_ENABLED=0 GOOS="${target%/*}" GOARCH="${target#*/}" go build ./...
+		show env GOOS="${target%/*}" GOARCH="${target#*/}" go build ./...
 	done
 }

@@ -21,6 +21,7 @@ step_race() {
 	# By default the detector sleeps for a second when a process ends, and maps new shadow
 	# memory for every large buffer: those page faults are half the time of lsm's crash tests.
 	export GORACE='atexit_sleep_ms=0 clear_shadow_mmap_threshold=4194304'
+	export CGO_ENABLED=1
 	make_work
 	outside=$(hiding TestGoFiles)
 	show go test "${race[@]}" "$outside" -timeout 20m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages

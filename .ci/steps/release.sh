@@ -12,10 +12,8 @@ step_released() {
 	show go build -C tools -o "$work/apidiff" golang.org/x/exp/cmd/apidiff
 	for dir in . contrib/resp contrib/s3; do
 		module=$(go list -C "$dir" -m)
-		if [[ $dir == . ]]; then
-			# With -trimpath the build cache has the release from the last run, whatever its directory.
-			flags=-trimpath
-		else
+		flags=
+		if [[ $dir != . ]]; then
 			# On the present store, all that the module imports is compiled for other steps anyway.
 			flags=-mod=mod
 			go mod edit -C "$work/released/$dir" -replace "$(go list -m)=$PWD"
