@@ -23,6 +23,7 @@ func TestSimBallotDefences(t *testing.T) {
 		{"SealSiblings", traps["a lost ballot meets a seal of siblings"].run},
 		{"SeenSeals", traps["a lost ballot meets a seal of siblings"].run},
 		{"MissedSeals", traps["a low delete misses a seal"].run},
+		{"MissedBallots", traps["a delete is read beside a promise"].run},
 		{"CausalVotes", traps["a causal delete under a seal"].run},
 		{"StartFloor", traps["a promise before a crash"].run},
 		{"HealFloor", traps["a promise on a lost disk"].run},

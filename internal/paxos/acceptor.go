@@ -240,7 +240,7 @@ func floorClosed(floor uint64, r *replica.Record, horizon uint64) bool {
 		return closed(floor, r, horizon)
 	}
 	set, err := r.Set()
-	metBallot := set.Floor.Strong() || slices.ContainsFunc(set.V, vclock.Dot.Strong)
+	metBallot := highestBallot(set.History) != 0
 	deletes := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone }) && defences.DeleteFloor
 	exempt := !metBallot && !deletes
 	return err == nil && (exempt || set.Contains(Dot(floor)))

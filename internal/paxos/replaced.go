@@ -99,7 +99,19 @@ func showsUnderBallot(set vclock.Set, d vclock.Dot) bool {
 // (rule: missed-ballot).
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
+	if i := strongSibling(theirs); i >= 0 { // A history no longer names a ballot that is behind its floor.
+		ballot = max(ballot, theirs.Siblings[i].Dot.Stamp)
+	}
 	return ballot != 0 && !own.Contains(Dot(ballot))
+}
+
+// MetBallot reports whether a record holds the value of a ballot, or a causal write on top of one.
+func MetBallot(r *replica.Record) bool {
+	if !r.Causal {
+		return r.Dot.Strong()
+	}
+	set, err := r.Set()
+	return err == nil && HasMissedBallot(vclock.Set{}, set)
 }
 
 // highestBallot gives the stamp of the highest ballot that a history names, or 0.

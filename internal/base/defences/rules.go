@@ -104,6 +104,8 @@ const (
 	Seal, SealVersion, SeenSeals, SealExpiry = true, true, true, true
 	// A seal also goes under a causal write that has not met it.
 	MissedSeals = true
+	// An owner objects to the write-back of a causal record that has missed a ballot.
+	MissedBallots = true
 	// A seal takes the lowest ballot that it can (LowSeals). A promise is no longer firm for a strong call
 	// once its hold is over (Lapsed). Owners remember the plain writes that strong ones began with (Bases).
 	// A write judges expiry by the time that most clocks show (AgreedTime).

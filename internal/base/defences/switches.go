@@ -32,7 +32,7 @@ var (
 	SealSiblings, ShownHorizon, ContestedReads             = true, true, true
 	VitalBallots, ReadOnce, Beside                         = true, true, true
 	ExactNewer, SharedPhases, ComparedClock, LastRun       = true, true, true, true
-	Renewal, MissedSeals                                   = true, true
+	Renewal, MissedSeals, MissedBallots                    = true, true, true
 	CausalVotes, SeenSeals, SlowRead                       = true, true, true
 	WatchQuorum, WatchOpen, WatchCover, WatchListed        = true, true, true, true
 	WatchMissing, WatchRelist, WatchEpoch, WatchResend     = true, true, true, true
@@ -68,7 +68,8 @@ var switches = map[string]*bool{
 	"SealSiblings": &SealSiblings, "ShownHorizon": &ShownHorizon, "ContestedReads": &ContestedReads, "VitalBallots": &VitalBallots,
 	"ExactNewer": &ExactNewer, "SharedPhases": &SharedPhases, "ComparedClock": &ComparedClock, "LastRun": &LastRun, "Renewal": &Renewal,
 	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce, "Beside": &Beside, "MissedSeals": &MissedSeals,
-	"WatchQuorum": &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
+	"MissedBallots": &MissedBallots,
+	"WatchQuorum":   &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
 	"WatchMissing": &WatchMissing, "WatchRelist": &WatchRelist, "WatchEpoch": &WatchEpoch, "WatchResend": &WatchResend,
 	"WatchStart": &WatchStart, "WatchRenewal": &WatchRenewal, "WatchLog": &WatchLog,
 }

@@ -15,6 +15,9 @@ import (
 // a write that must wait for an epoch, or for other owners, does so on a worker.
 func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	w.CanReread, w.CanWait = true, true
+	if isCausalWriteBack(w) {
+		o.objectIfBallotMissed(w)
+	}
 	if verdict := o.store.Take(w); verdict != store.Handled {
 		size := w.Detach()
 		w.Began = time.Time{} // the wait is not the log's
@@ -118,34 +121,6 @@ func (w *remoteWrite) answer(error) {
 	w.owner, w.request = nil, cluster.Request{}
 	w.Records[0] = replica.KeyRecord{}
 	remoteWrites.Put(w)
-}
-
-// answerCausal tells what this node holds after a causal write, unless that is just what
-// was sent. If it cannot tell, the answer is Uncertain: the write is stored.
-func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
-	answer := func(c store.Copy) {
-		if !c.Found() {
-			r.Answer(replica.Uncertain)
-			return
-		}
-		if c.Same(sent.Record) {
-			c = store.Copy{Doubts: c.Doubts}
-		}
-		var head [128]byte
-		p := o.readReply(r, c, &replica.Request{Firm: true})
-		r.Reply(p.AppendReadHead(head[:0]), p.Record.Value)
-	}
-	inMemory := o.store.Peek(sent.Key, answer)
-	if inMemory {
-		return
-	}
-	started := o.life.Workers.Run(func() {
-		c, _ := o.store.Read(sent.Key) // After an error the copy has no record, and answer deals with that.
-		answer(c)
-	})
-	if !started {
-		r.Answer(replica.Uncertain)
-	}
 }
 
 func (o *Owner) serveWriteMany(r cluster.Request) {
