@@ -32,8 +32,7 @@ var traps = map[string]trap{
 	"a lost ballot meets a seal of siblings": {spring: lostBallotMeetsSiblings},
 	"a causal delete under a seal":           {spring: causalDeleteUnderSeal},
 	"a causal delete where a seal is gone":   {spring: causalDeleteWhereSealIsGone},
-	"a delete is read beside a promise":      {spring: deleteReadBesideASeal(false)},
-	"a delete is read beside a floor":        {spring: deleteReadBesideASeal(true)},
+	"a delete is read beside a promise":      {spring: deleteReadBesideASeal},
 	"a low delete misses a seal":             {spring: missedSeal(nil)},
 	"a low put misses a seal":                {spring: missedSeal([]byte("new"))},
 	"a promise before a crash":               {spring: forgottenPromise(func(c *kvtest.Cluster) { c.Crash(1); c.Restart(1) })},
@@ -173,39 +172,33 @@ func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
 
 // deleteReadBesideASeal: only node 0 has a causal delete, and only node 2 a seal of the value, which node 1 has promised
 // too. Once a read of nodes 0 and 1 has shown the delete, one of nodes 1 and 2 must not show the value.
-func deleteReadBesideASeal(forgotten bool) func(*testing.T, *kvtest.Cluster) error {
-	return func(t *testing.T, c *kvtest.Cluster) error {
-		put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
-		promise(t, c, "key", 0, 1, 2)
-		get(t, db(c, 0), "key", "old", kvstore.Strong) // the first seal
-		c.Settle()
-		c.Partition([]int{2})
+func deleteReadBesideASeal(t *testing.T, c *kvtest.Cluster) error {
+	put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
+	promise(t, c, "key", 0, 1, 2)
+	get(t, db(c, 0), "key", "old", kvstore.Strong) // the first seal
+	c.Settle()
+	c.Partition([]int{2})
 
-		s := probe.Store(db(c, 1))
-		held, err := s.Read([]byte("key"))
-		require.NoError(t, err)
-		sealed, err := held.Set()
-		require.NoError(t, err)
-		found := paxos.Found{Ballot: promise(t, c, "key", 1, 2), Set: sealed}
-		s.Ballots.Shown(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
-		copyTo(t, c, 2, "key", replica.FromSet(found.Seal()))
-		deleted := replica.FromSet(sealed.Write(sealed.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true}))
-		copyTo(t, c, 0, "key", deleted)
-		if forgotten {
-			s.Ballots.RaiseFloor(ring.Token("key"), ring.Token("key"), found.Ballot)
-			s.Ballots.Forget(time.Now(), s.Ballots.Promises())
-		}
-		_, err = db(c, 0).Get(ctx, "key")
-		require.ErrorIs(t, err, kvstore.ErrNotFound)
+	s := probe.Store(db(c, 1))
+	held, err := s.Read([]byte("key"))
+	require.NoError(t, err)
+	sealed, err := held.Set()
+	require.NoError(t, err)
+	found := paxos.Found{Ballot: promise(t, c, "key", 1, 2), Set: sealed}
+	s.Ballots.Shown(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
+	copyTo(t, c, 2, "key", replica.FromSet(found.Seal()))
+	deleted := replica.FromSet(sealed.Write(sealed.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true}))
+	copyTo(t, c, 0, "key", deleted)
+	_, err = db(c, 0).Get(ctx, "key")
+	require.ErrorIs(t, err, kvstore.ErrNotFound)
 
-		c.Crash(0)
-		c.Heal()
-		it, err := db(c, 1).Get(ctx, "key")
-		if !errors.Is(err, kvstore.ErrNotFound) {
-			return fmt.Errorf("the value is back: %q, %v", it.Value, err)
-		}
-		return nil
+	c.Crash(0)
+	c.Heal()
+	it, err := db(c, 1).Get(ctx, "key")
+	if !errors.Is(err, kvstore.ErrNotFound) {
+		return fmt.Errorf("the value is back: %q, %v", it.Value, err)
 	}
+	return nil
 }
 
 // missedSeal: two owners seal a value while the third is cut off, and replaces it by a write at One. A nil value is a

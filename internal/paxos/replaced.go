@@ -105,15 +105,6 @@ func HasMissedBallot(own, theirs vclock.Set) bool {
 	return ballot != 0 && !own.Contains(Dot(ballot))
 }
 
-// MetBallot reports whether a record holds the value of a ballot, or a causal write on top of one.
-func MetBallot(r *replica.Record) bool {
-	if !r.Causal {
-		return r.Dot.Strong()
-	}
-	set, err := r.Set()
-	return err == nil && HasMissedBallot(vclock.Set{}, set)
-}
-
 // highestBallot gives the stamp of the highest ballot that a history names, or 0.
 func highestBallot(h vclock.History) uint64 {
 	if i := slices.IndexFunc(h.V, vclock.Dot.Strong); i >= 0 {

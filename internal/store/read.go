@@ -39,11 +39,10 @@ func (c *Copy) OpenTo(q *replica.Request) bool {
 	if c.Contested && defences.ContestedReads {
 		return true
 	}
-	// The remaining doubts matter only for a key that has had ballots. Its value may have lost, or a seal may bring
-	// back what it has replaced.
+	// The remaining doubts matter only for a value that a ballot has proposed, since that may have lost.
 	belowFloor := c.Floor && !q.Repair
 	ballotMayBeOpen := c.Contested || c.Swept || belowFloor
-	return ballotMayBeOpen && paxos.MetBallot(&c.Record)
+	return ballotMayBeOpen && paxos.Proposed(&c.Record)
 }
 
 // scratch is memory for the value of one read; larger values are allocated.

@@ -3,6 +3,7 @@ package run
 import (
 	"runtime"
 	"sync"
+	"runtime"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -39,10 +40,12 @@ func TestWorkers(t *testing.T) {
 	require.True(t, w.Run(work))
 	require.False(t, w.Run(work))
 	close(end)
+	for !w.Run(work) { // until a slot has come back
+		runtime.Gosched()
+	}
 	w.Wait()
-	require.Equal(t, int64(2), ended.Load())
-	require.True(t, w.Run(work))
-	w.Wait()
+	require.Equal(t, int64(3), ended.Load())
+	require.False(t, w.Run(work), "nothing would wait for it")
 }
 
 // TestPool: states come back, and there are never more than the limit.

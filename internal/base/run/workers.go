@@ -6,7 +6,10 @@ import "sync"
 type Workers struct {
 	slots   chan struct{} // its capacity is the bound: one per running goroutine
 	waiting chan struct{} // likewise, for RunWaiting
-	wg      sync.WaitGroup
+
+	mu    sync.Mutex // orders the start of a function with Wait
+	ended bool
+	wg    sync.WaitGroup
 }
 
 // All requests in flight may have to wait for an epoch at the same moment. There is room for
@@ -18,7 +21,7 @@ func NewWorkers(bound int) *Workers {
 	return &Workers{slots: make(chan struct{}, bound), waiting: make(chan struct{}, maxWaiting)}
 }
 
-// Run starts fn on its own goroutine, or reports that all are busy. It never
+// Run starts fn on its own goroutine, or reports that all are busy or that Wait was called. It never
 // blocks.
 func (w *Workers) Run(fn func()) bool { return w.runIn(w.slots, fn) }
 
@@ -28,6 +31,11 @@ func (w *Workers) RunWaiting(bytes int, fn func()) bool {
 }
 
 func (w *Workers) runIn(slots chan struct{}, fn func()) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.ended {
+		return false
+	}
 	select {
 	case slots <- struct{}{}:
 	default:
@@ -40,8 +48,13 @@ func (w *Workers) runIn(slots chan struct{}, fn func()) bool {
 	return true
 }
 
-// Wait returns when the last function has. Nobody may call Run any more.
-func (w *Workers) Wait() { w.wg.Wait() }
+// Wait returns when the last function has. Run refuses from now on, since the log may still answer writes.
+func (w *Workers) Wait() {
+	w.mu.Lock()
+	w.ended = true
+	w.mu.Unlock()
+	w.wg.Wait()
+}
 
 // Each calls f for each of all, so many at a time, and waits.
 func Each[T any](atOnce int, all []T, f func(T)) {

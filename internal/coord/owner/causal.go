@@ -15,8 +15,8 @@ import (
 // answerCausal tells what this node holds after a causal write, unless that is just what
 // was sent. If it cannot tell, the answer is Uncertain: the write is stored.
 func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
-	started := o.withCopy(sent.Key, func(c store.Copy) {
-		if !c.Found() {
+	started := o.withCopy(sent.Key, func(c store.Copy, err error) {
+		if err != nil || !c.Found() {
 			r.Answer(replica.Uncertain)
 			return
 		}
@@ -34,8 +34,8 @@ func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
 
 // isCausalWriteBack reports whether the answer of a read may rest on w, and that has a causal record. A read that
 // finds the value of a ballot rests on firm answers instead.
-func isCausalWriteBack(w *store.Write) bool {
-	if w.Source != replica.WrittenBack || len(w.Records) != 1 {
+func (o *Owner) isCausalWriteBack(w *store.Write) bool {
+	if w.Source != replica.WrittenBack || len(w.Records) != 1 || !o.store.Place().Strong() {
 		return false
 	}
 	r := &w.Records[0].Record
@@ -43,7 +43,8 @@ func isCausalWriteBack(w *store.Write) bool {
 }
 
 // objectIfBallotMissed changes w.Done for one use, so that a causal write-back is answered with an objection if it has
-// missed a ballot. The reader then takes a ballot of its own.
+// missed a ballot. The reader then takes a ballot of its own. Floors do not count: a seal above one could undo a write at a
+// low level (rule: low-seal).
 func (o *Owner) objectIfBallotMissed(w *store.Write) {
 	w.Detach() // the record is needed after the log has answered
 	done := w.Done
@@ -55,10 +56,13 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 			return
 		}
 		w.InGroup = false // The copy may be read on another goroutine.
-		started := o.withCopy(sent.Key, func(c store.Copy) {
+		started := o.withCopy(sent.Key, func(c store.Copy, unread error) {
 			written, _ := sent.Set() // the store has checked both
 			held, _ := c.Set()
-			if c.InDoubt() || paxos.HasMissedBallot(written, held) {
+			switch {
+			case unread != nil:
+				answer.Status = replica.Uncertain
+			case c.Contested, paxos.HasMissedBallot(written, held):
 				*answer = replica.ManyAnswer{Status: replica.Superseded}
 			}
 			done(err)
@@ -70,15 +74,12 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 	}
 }
 
-// withCopy calls use with the copy of a key, at once if memory has it and else from a worker. After an error of the
-// disk the copy has no record. withCopy never blocks, and reports false if no worker is free.
-func (o *Owner) withCopy(key []byte, use func(store.Copy)) bool {
-	inMemory := o.store.Peek(key, use)
+// withCopy calls use with the copy of a key, at once if memory has it and else from a worker. It never blocks,
+// and reports false if no worker is free.
+func (o *Owner) withCopy(key []byte, use func(store.Copy, error)) bool {
+	inMemory := o.store.Peek(key, func(c store.Copy) { use(c, nil) })
 	if inMemory {
 		return true
 	}
-	return o.life.Workers.Run(func() {
-		c, _ := o.store.Read(key)
-		use(c)
-	})
+	return o.life.Workers.Run(func() { use(o.store.Read(key)) })
 }

@@ -15,7 +15,7 @@ import (
 // a write that must wait for an epoch, or for other owners, does so on a worker.
 func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	w.CanReread, w.CanWait = true, true
-	if isCausalWriteBack(w) {
+	if o.isCausalWriteBack(w) {
 		o.objectIfBallotMissed(w)
 	}
 	if verdict := o.store.Take(w); verdict != store.Handled {
