@@ -50,7 +50,7 @@ func TestRenewedMutationOutlastsALostBallot(t *testing.T) {
 	} {
 		revived, err := State{}.Apply(m, ballot(10))
 		require.NoError(t, err)
-		renewed, found := revived.Renew([]vclock.Dot{ballot(10)}, ballot(30))
+		renewed, found := revived.Renew(m, []vclock.Dot{ballot(10)}, ballot(30))
 		require.True(t, found)
 		merged, err := renewed.MergeSibling(onLost)
 		require.NoError(t, err)
@@ -58,7 +58,7 @@ func TestRenewedMutationOutlastsALostBallot(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want.Append(nil), merged.Append(nil), m.Field.Kind)
 
-		_, found = renewed.Renew([]vclock.Dot{ballot(10)}, ballot(40))
+		_, found = renewed.Renew(m, []vclock.Dot{ballot(10)}, ballot(40))
 		require.False(t, found)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/coord/siblings"
@@ -150,7 +151,7 @@ func decidePut(w *Write, set vclock.Set, now time.Time) decision {
 	case w.Touch:
 		// A Touch keeps the version, so that a causal delete of what was read before goes for it too.
 		value.Dot, value.Value = alive[0].Dot, alive[0].Value
-		value.Causal = staysCausal(set, alive)
+		value.Causal = staysCausal(set, alive, value.Value)
 		if len(alive) > 1 {
 			state, _ := siblings.MergeStates(alive) // checkCondition has seen to that
 			value.Value = state.Append(nil)
@@ -173,10 +174,10 @@ func isMergeable(alive []vclock.Sibling) bool {
 	return err == nil && state.Kind() != 0
 }
 
-// staysCausal reports whether a key holds a counter, set or map that may have been changed elsewhere at
-// a low level. What is made of it must not supersede such changes, but merge with them.
-func staysCausal(set vclock.Set, alive []vclock.Sibling) bool {
-	return !set.IsPlain() && isMergeable(alive)
+// staysCausal reports whether a key holds a counter, set or map, or is about to by the value next. That may have been
+// changed elsewhere at a low level, so the write must not supersede such changes, but merge with them.
+func staysCausal(set vclock.Set, alive []vclock.Sibling, next []byte) bool {
+	return crdt.Encoded(next) || (!set.IsPlain() && isMergeable(alive))
 }
 
 // settle ends a read that has not found a firm majority by taking a ballot. That ballot goes above the stamp of

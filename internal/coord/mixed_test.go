@@ -114,6 +114,37 @@ func TestSimCountsAmongRenewals(t *testing.T) {
 	})
 }
 
+// TestSimRewritesKeepLowChanges: a call writes back what it has found, while the counter is changed beyond a split.
+func TestSimRewritesKeepLowChanges(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		require.NoError(t, db(c, 0).Counter("put back").Add(ctx, 1, kvstore.All))
+		it, err := db(c, 0).Get(ctx, "put back")
+		require.NoError(t, err)
+		put(t, db(c, 0), "put back", string(it.Value), kvstore.All)
+		require.NoError(t, db(c, 0).Delete(ctx, "deleted", kvstore.All))
+		want := map[string]int64{"put back": 11, "deleted": 10, "never written": 10}
+
+		c.Partition([]int{2})
+		time.Sleep(20 * time.Second)
+		for key := range want {
+			require.NoError(t, db(c, 2).Counter(key).Add(ctx, 10, kvstore.One))
+		}
+		time.Sleep(time.Second)
+		require.NoError(t, db(c, 0).Touch(ctx, "put back", time.Hour))
+		for _, key := range []string{"deleted", "deleted", "never written"} {
+			_, err = db(c, 0).Update(ctx, key, func(it kvstore.Item) ([]byte, error) { return it.Value, nil })
+			require.NoError(t, err)
+		}
+		c.Heal()
+		c.Settle()
+		for key, count := range want {
+			n, err := db(c, 0).Counter(key).Value(ctx, kvstore.All)
+			assert.NoError(t, err, key)
+			assert.Equal(t, count, n, key)
+		}
+	})
+}
+
 // TestSimCausalDeleteAmongRenewals: a Touch keeps the version, so a delete of that version goes for it.
 func TestSimCausalDeleteAmongRenewals(t *testing.T) {
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {

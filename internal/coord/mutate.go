@@ -66,36 +66,21 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 
 // mutateStrong makes a change as one step in the key's order. The value stays causal, so that changes at
 // a low level merge with it.
-//
-// A change whose own ballot was not chosen may have taken effect through a later one. A ballot in between may
-// have lacked it, and a change at a low level have taken that one in, whose context then claims its dot. So
-// it is given a new dot before it is acknowledged (rule: renewed-dot).
 func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.Time) (replica.Record, error) {
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.Reports
-	var dots []vclock.Dot // that the change has had in its rounds
-	issue := func(f *paxos.Found, above uint64) vclock.Dot {
-		dots = append(dots, paxos.Dot(max(f.Ballot, above+1)))
-		return dots[len(dots)-1]
-	}
+	change := strongChange{Mutation: w.Mutation}
 	call.confirm = func(f *paxos.Found, now time.Time) (decision, error) {
-		alive := siblings.Alive(f.Set, now)
-		state, err := siblings.MergeStates(alive)
-		old := dots
-		state, left := state.See(f.History).Renew(old, issue(f, state.Context().Max().Stamp))
-		switch {
-		case err == nil && left:
-			renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
-			return decision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
-		case leavesItem(w.Mutation) && f.HasMergedSince(old[0]): // a removal may have taken it, or the merge
+		d, err := change.renew(f, now, call.out.wrote.Max())
+		if err != nil {
 			call.failure.Unknown = true
-			return decision{}, call.failure.Because(errFateUnknown)
+			return d, call.failure.Because(err)
 		}
-		return decision{}, nil
+		return d, nil
 	}
 	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
 		next, err := c.mutated(w, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
-			return issue(f, above), nil, nil
+			return change.issue(f, above), nil, nil
 		})
 		// An expired value has to be superseded, or a node with a slower clock could still build on it.
 		removesNothing := next.Tombstone && !siblings.AllExpired(f.Set, now)
@@ -116,11 +101,6 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	return replica.FromSet(*out.wrote), nil
 }
 
-// leavesItem reports whether a mutation adds elements to a set or gives a register its value.
-func leavesItem(m *crdt.Mutation) bool {
-	return !m.Remove && (len(m.Add) > 0 || m.Field.Kind == crdt.RegisterKind)
-}
-
 // MutateCausal makes a change as a causal write. Its coordinator makes the value, with the write's own
 // dot, from all that it holds and from base, which a read has found. So one owner's changes are in
 // sequence, as package crdt requires, and states that were changed apart are siblings until the next
@@ -139,10 +119,11 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, base replica.Re
 	return out.Record, err
 }
 
-// isEmptyPut reports whether a key holds an empty value that is not causal.
+// isEmptyPut reports whether a key holds an empty value that no causal write has made.
 func isEmptyPut(set vclock.Set, now time.Time) bool {
 	alive := siblings.Alive(set, now)
-	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
+	byBallot := len(set.Siblings) == 1 && set.Siblings[0].Dot.Strong()
+	return (set.IsPlain() || byBallot) && len(alive) == 1 && len(alive[0].Value) == 0
 }
 
 // nextMutation is the end of nextCausal for a mutation; own is the local copy.

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord/session"
@@ -109,7 +108,9 @@ var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 	alive := siblings.Alive(f.Set, now)
-	same := func(a, b vclock.Sibling) bool { return a.Dot == b.Dot && a.Deadline == b.Deadline }
+	same := func(a, b vclock.Sibling) bool { // A Touch keeps the dot, also if it merges siblings.
+		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
+	}
 	if u.runs == 0 || !slices.EqualFunc(alive, u.shown, same) {
 		// Callers keep what the last run has seen. So none may follow a run whose write can still take effect
 		// (rule: last-run).
@@ -140,7 +141,9 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 		return decision{write: &deletion}, nil
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.expiry(&u.write.Options)}
-	causal := staysCausal(f.Set, alive) || crdt.Encoded(value.Value) // it may have just made the counter, set or map
+	// A function that returns what it was given of an absent key must not supersede the first changes of a counter either.
+	staysEmpty := len(value.Value) == 0 && !slices.ContainsFunc(alive, func(s vclock.Sibling) bool { return len(s.Value) > 0 })
+	causal := staysEmpty || staysCausal(f.Set, alive, value.Value)
 	return decision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
 }
 

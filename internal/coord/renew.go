@@ -1,0 +1,53 @@
+package coord
+
+import (
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/coord/siblings"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/vclock"
+)
+
+// A strongChange is a change of a counter, set or map on its way through the ballots of its key.
+//
+// A change whose own ballot was not chosen may have taken effect through a later one. A ballot in between may
+// have lacked it, and a change at a low level have taken that one in, whose context then claims its dot. So
+// it is given a new dot before it is acknowledged (rule: renewed-dot).
+type strongChange struct {
+	*crdt.Mutation
+	dots []vclock.Dot // that it has had in its rounds
+}
+
+// issue gives the change its dot in the round that has found f, above a stamp.
+func (c *strongChange) issue(f *paxos.Found, above uint64) vclock.Dot {
+	d := paxos.Dot(max(f.Ballot, above+1))
+	c.dots = append(c.dots, d)
+	return d
+}
+
+// renew decides for a change whose receipt is in f. applied is the dot of the record with which it has taken effect.
+// The error is errFateUnknown if a merge may have taken the change away since.
+func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) (decision, error) {
+	if !c.leavesItem() {
+		return decision{}, nil
+	}
+	alive := siblings.Alive(f.Set, now)
+	state, _ := siblings.MergeStates(alive) // Values of another type give the zero State, as if there were none.
+	old := c.dots
+	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issue(f, state.Context().Max().Stamp))
+	switch {
+	case !found && f.HasMergedSince(applied):
+		return decision{}, errFateUnknown
+	case state.Kind() == 0:
+		return decision{}, nil
+	}
+	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
+	return decision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
+}
+
+// leavesItem reports whether the change leaves anything under its dot. A removal does not.
+func (c *strongChange) leavesItem() bool {
+	ofSet := c.Kind == crdt.SetKind || c.Field.Kind == crdt.SetKind
+	return !c.Remove && (!ofSet || len(c.Add) > 0)
+}

@@ -1,0 +1,63 @@
+package coord
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/coord/siblings"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/vclock"
+)
+
+// TestRenewedChange: a change reaches one owner under the first ballot. The second one lacks it and loses, but a change at a
+// low level is made on top of it. The third one seals the first. If the change is then acknowledged, it must outlast the merge.
+func TestRenewedChange(t *testing.T) {
+	const first, lost, low, seal, retry = 1000, 2000, 2500, 3000, 4000
+	now := time.Unix(1, 0)
+	field := func(kind crdt.Kind) crdt.Field { return crdt.Field{Name: "f", Kind: kind} }
+	other := crdt.Mutation{Kind: crdt.MapKind, Field: crdt.Field{Name: "other", Kind: crdt.CounterKind}, Delta: 1}
+	stateOf := func(set vclock.Set) crdt.State {
+		state, err := siblings.MergeStates(siblings.Alive(set, now))
+		require.NoError(t, err)
+		return state
+	}
+	changed := func(set vclock.Set, m crdt.Mutation, d vclock.Dot) vclock.Sibling {
+		state, err := stateOf(set).See(set.History).Apply(m, d)
+		require.NoError(t, err)
+		return vclock.Sibling{Dot: d, Value: state.Append(nil)}
+	}
+	proposed := func(set vclock.Set, m crdt.Mutation, ballot uint64) vclock.Set {
+		value := paxos.Value{Sibling: changed(set, m, paxos.Dot(ballot)), Causal: true}
+		return new(paxos.Proposal).Write(&paxos.Found{Ballot: ballot, Set: set}, value)
+	}
+	onLost := proposed(vclock.Set{}, other, lost)
+	onLost = onLost.Write(onLost.History, changed(onLost, other, vclock.Dot{Stamp: low, Actor: 1}))
+
+	for name, m := range map[string]crdt.Mutation{
+		"counter": {Kind: crdt.MapKind, Field: field(crdt.CounterKind), Delta: 1},
+		"set":     {Kind: crdt.MapKind, Field: field(crdt.SetKind), Add: []string{"x"}},
+	} {
+		alone := proposed(vclock.Set{}, m, first)
+		for how, record := range map[string]vclock.Set{"alone": alone, "followed by its like": proposed(alone, m, first+1)} {
+			t.Run(name+" "+how, func(t *testing.T) {
+				sealed := (&paxos.Found{Ballot: seal, Set: record}).Seal()
+				renew := func(found vclock.Set) (decision, error) {
+					change := strongChange{&m, []vclock.Dot{paxos.Dot(first)}}
+					return change.renew(&paxos.Found{Ballot: retry, Set: found}, now, paxos.Dot(first))
+				}
+
+				_, err := renew(vclock.Join(sealed, onLost))
+				require.Equal(t, errFateUnknown, err, "the merge has taken it away already")
+
+				d, err := renew(sealed)
+				require.NoError(t, err)
+				require.NotNil(t, d.renew)
+				chosen := new(paxos.Proposal).Write(&paxos.Found{Ballot: retry, Set: sealed}, *d.renew)
+				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
+			})
+		}
+	}
+}
