@@ -3,7 +3,6 @@ package run
 import (
 	"runtime"
 	"sync"
-	"runtime"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
