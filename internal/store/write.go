@@ -262,23 +262,13 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 			return true
 		}
 	}
-	return s.Throttle.Follow(rec, func(err error) {
+	return s.Throttle.Follow(rec, func(newer vclock.Dot, err error) {
 		w.Answers[0].Status = errs.Status(err)
 		if err == nil {
-			w.Answers[0] = s.answerWriteBack(token, dot, s.latestAbove(token, dot))
+			w.Answers[0] = s.answerWriteBack(token, dot, newer)
 		}
 		w.Done(errs.FromEngine(err))
 	})
-}
-
-// latestAbove gives, from memory, the dot of what was written last of a token if that is above d.
-func (s *Store) latestAbove(token uint64, d vclock.Dot) (newer vclock.Dot) {
-	s.tree.Latest(token, func(r lsm.Record) {
-		if d.Less(r.Max) {
-			newer = r.Max
-		}
-	})
-	return newer
 }
 
 // answerWriteBack is the answer to a write-back with the dot d that is stored. newer is as in lsm.Record.

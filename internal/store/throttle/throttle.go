@@ -45,7 +45,7 @@ type Throttle struct {
 		// inLog holds the dots of plain records that await their sync, and who waits for each.
 		// Without it every read that meets one would write it back to a log that is already
 		// behind.
-		inLog map[vclock.Dot][]func(error)
+		inLog map[vclock.Dot][]Follower
 	}
 }
 
@@ -53,7 +53,7 @@ type Throttle struct {
 func (t *Throttle) Init(cores *run.IdleMeter) {
 	t.cores, t.mu.countReads, t.mu.sampled = cores, func() uint64 { return 0 }, run.Now()
 	t.mu.state = replica.NewThrottle(backgroundRate, backgroundBurst)
-	t.mu.inLog = map[vclock.Dot][]func(error){}
+	t.mu.inLog = map[vclock.Dot][]Follower{}
 }
 
 // WatchReads names the function that counts the reads of clients so far. It must not block.
@@ -119,19 +119,24 @@ func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
 			t.mu.written += size
 		}
 	}
-	var waiting []func(error)
+	var answers []func()
 	for i := 0; i < len(batch) && len(t.mu.inLog) > 0; i++ {
-		waiting = append(waiting, t.mu.inLog[batch[i].Max]...)
+		for _, done := range t.mu.inLog[batch[i].Max] {
+			answers = append(answers, func() { done(batch[i].Newer, err) })
+		}
 		delete(t.mu.inLog, batch[i].Max)
 	}
 	t.mu.Unlock()
-	for _, done := range waiting {
-		done(err)
+	for _, answer := range answers {
+		answer()
 	}
 }
 
+// A Follower is told how the write of a record has ended. newer is as in lsm.Record.
+type Follower func(newer vclock.Dot, err error)
+
 // Follow reports whether rec already awaits its sync. If so done gets the outcome.
-func (t *Throttle) Follow(rec *lsm.Record, done func(error)) bool {
+func (t *Throttle) Follow(rec *lsm.Record, done Follower) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	waiting, ok := t.mu.inLog[rec.Max]

@@ -34,9 +34,12 @@ func TestThrottleFollow(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
 		th.Began(time.Now(), nil)
-		batch := []lsm.Record{{Kind: lsm.Value, Max: vclock.Dot{Stamp: 1, Actor: 1}}}
+		batch := []lsm.Record{{Kind: lsm.Value, Max: vclock.Dot{Stamp: 1, Actor: 1}, Newer: vclock.Dot{Stamp: 2, Actor: 1}}}
 		var told []error
-		done := func(err error) { told = append(told, err) }
+		done := func(newer vclock.Dot, err error) {
+			require.Equal(t, batch[0].Newer, newer)
+			told = append(told, err)
+		}
 		for _, err := range []error{nil, lsm.ErrNoSpace} {
 			require.NoError(t, run.Pause(t.Context(), time.Second))
 			began := time.Now()
