@@ -87,6 +87,16 @@ func (e estimate) nearestTo(agreed time.Duration) time.Duration {
 	return min(max(agreed, e.offset-e.within), e.offset+e.within)
 }
 
+// ClockCompared reports whether the time may be read for a loss, a need or a ceiling. A clock that is fast at boot would
+// else have the node wait for that long, and a slow one would have it overlook writes (rule: compared-first).
+func (c *Cluster) ClockCompared() bool {
+	if c.Trusted() || !defences.ComparedClock {
+		return true
+	}
+	_, shared := c.store.Clock.Position(false)
+	return c.Confined() && shared
+}
+
 // ClockWrong reports whether this node's wall clock is far from most others.
 func (c *Cluster) ClockWrong() bool { return c.clocks.wrong.Load() }
 
@@ -305,9 +315,25 @@ func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
 func (c *clocks) beginSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, shared := c.store.Clock.Position(false); !shared && len(c.mu.readings) > 0 && defences.ComparedClock {
-		c.store.Clock.Share(c.life.Clock().Add(time.Duration(c.offset.Load())))
+	_, shared := c.store.Clock.Position(false)
+	if shared || len(c.mu.readings) == 0 || !defences.ComparedClock {
+		return
 	}
+	begin := c.life.Clock().Add(time.Duration(c.offset.Load()))
+	if c.split.Load() {
+		begin = c.earliestLocked()
+	}
+	c.store.Clock.Share(begin)
+}
+
+// earliestLocked gives what the slowest clock shows now. It stands in for the median of clocks that have no majority,
+// since the shared time follows at once when they are put forward, but needs hours to fall back.
+func (c *clocks) earliestLocked() time.Time {
+	earliest := c.life.Clock()
+	for _, r := range c.mu.readings {
+		earliest = run.Earlier(earliest, r.wall.Add(run.Since(r.at)))
+	}
+	return earliest
 }
 
 // sharedTime is where stamps stand now that stood at stamp so long ago. It is zero for 0.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
-	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -237,7 +236,7 @@ func (m *members) tick() error {
 	}
 	// An owner takes writes before it has compared its wall clock. If that is fast, a ceiling by it would keep
 	// the next start from taking writes for as long (rule: compared-first).
-	if !m.TrustedHere() && defences.ComparedClock {
+	if !m.ClockCompared() {
 		return nil
 	}
 	// A disk that hangs keeps the loop here, so that the others take the node for dead.

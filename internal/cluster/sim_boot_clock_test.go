@@ -76,3 +76,40 @@ func TestSimIdleClusterBeginsAtTheMedianClock(t *testing.T) {
 		})
 	}
 }
+
+// TestSimTwoFoundersBeginAtTheSlowerClock: two clocks have no median. Stamps are right as soon as the wrong one is.
+func TestSimTwoFoundersBeginAtTheSlowerClock(t *testing.T) {
+	for _, wrong := range []time.Duration{time.Hour, -time.Hour} {
+		o := &kvtest.Options{Nodes: 2, Stopped: true, Configure: func(_ int, o *kvstore.Options) {
+			o.Expect, o.Seeds = 2, []string{"n0:1", "n1:1"}
+		}}
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+			c.Skew(1, wrong)
+			c.Restart(0)
+			c.Restart(1)
+			time.Sleep(30 * time.Second)
+			c.Skew(1, 0)
+			time.Sleep(30 * time.Second)
+			for _, n := range c.Nodes() {
+				require.WithinDuration(c.T, time.Now(), probe.Store(n.DB()).Clock.Time(), time.Second, "node %d, one wrong by %v", n.Index, wrong)
+			}
+		})
+	}
+}
+
+// TestSimConfinedSavesNoFastCeiling: a node boots with a fast clock while its data centre is cut off, and takes writes.
+func TestSimConfinedSavesNoFastCeiling(t *testing.T) {
+	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
+		sim.PutNoise(c, 5, 10, kvstore.All)
+		c.Partition(westCentre)
+		c.Stop(1)
+		c.Skew(1, time.Hour)
+		c.Restart(1)
+		for i := range 300 {
+			_, _ = c.Node(0).DB().Put(ctx, fmt.Sprint("key", i), nil) // only the arrival at node 1 matters
+			time.Sleep(50 * time.Millisecond)
+			require.Less(c.T, probe.Ceiling(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.In(time.Minute))
+		}
+		require.True(c.T, probe.Cluster(c.Node(1).DB()).Confined())
+	})
+}

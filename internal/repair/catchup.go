@@ -74,7 +74,7 @@ func (r *Repair) catchUpLoop() {
 // awaitTurn waits for the next turn, and gives the purpose of its exchanges for needs. After a heal the
 // turn comes as soon as a cut covers these, since the node is not healthy until they are settled.
 func (r *Repair) awaitTurn(turn time.Time) Purpose {
-	for !r.clockCompared() && r.life.Pause(viewRetry) {
+	for !r.cluster.ClockCompared() && r.life.Pause(viewRetry) {
 		// No exchange can begin before that.
 	}
 	r.needs.date(r.latestStamp())
@@ -353,7 +353,7 @@ func (r *Repair) loadNeeds() {
 
 // latestStamp is at or above the stamps of all writes so far, or undated.
 func (r *Repair) latestStamp() uint64 {
-	if !r.clockCompared() {
+	if !r.cluster.ClockCompared() {
 		return undated
 	}
 	return r.store.Clock.In(r.life.MaxClockOffset) // This is what the fastest clock may show.

@@ -54,7 +54,7 @@ func (r *Repair) heal() time.Duration {
 		return 0
 	case v == nil: // A replacement announces its loss just before it has its epoch.
 		return viewRetry
-	case !r.clockCompared():
+	case !r.cluster.ClockCompared():
 		return viewRetry
 	case v.Self < 0, r.cluster.ClockWrong(): // With a wrong clock here, the others would promise up to a wrong time.
 		return healRetry
@@ -97,10 +97,6 @@ func (r *Repair) heal() time.Duration {
 	}
 	return 0
 }
-
-// clockCompared reports whether the time may be read for a loss or a need. A clock that is fast at boot would
-// else have the node wait for that long, and a slow one would have it overlook writes (rule: compared-first).
-func (r *Repair) clockCompared() bool { return r.cluster.TrustedHere() || !defences.ComparedClock }
 
 // prepareHeal does the part of a heal that needs no other node.
 func (r *Repair) prepareHeal(v *cluster.View) (err error) {

@@ -199,8 +199,7 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	if err != nil {
 		return errs.FromEngine(err)
 	}
-	// Issuing a stamp saves a ceiling above the loaded ones.
-	if _, err := s.Clock.Next(s.life.Context(), 0, run.Forever); err != nil {
+	if err := s.Clock.CoverLast(); err != nil { // The loaded stamps are inherited ones.
 		return err
 	}
 	l.noting.Lock()

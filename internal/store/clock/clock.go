@@ -273,6 +273,18 @@ func (c *Clock) Refresh() error {
 	return c.saveLocked(next)
 }
 
+// CoverLast saves a ceiling above all stamps so far. It does not read the time, so it may be called before the
+// clocks are compared (rule: compared-first).
+func (c *Clock) CoverLast() error {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	last := c.Last()
+	if last < c.ceiling {
+		return nil
+	}
+	return c.saveLocked(stampAfter(last, leastRaise))
+}
+
 // nextCeiling is the one to save for a stamp. It leaves out the lead that the stamps have from the last ceiling.
 // Otherwise quick crashes would add up their leads, which after a restart of all members become the shared time.
 func (c *Clock) nextCeiling(stamp uint64) uint64 {

@@ -36,6 +36,15 @@ func TestStampsRiseOverACrash(t *testing.T) {
 	}
 }
 
+func TestCoverLastReadsNoTime(t *testing.T) {
+	var ceiling uint64
+	c := open(t, noon.Add(time.Hour), &ceiling)
+	c.Inherit(vclock.NewStamp(noon))
+	require.NoError(t, c.CoverLast())
+	require.Greater(t, ceiling, vclock.NewStamp(noon))
+	require.WithinDuration(t, noon, vclock.StampTime(ceiling), time.Second)
+}
+
 func TestAStampFarAheadIsRefused(t *testing.T) {
 	c := open(t, noon, new(uint64))
 	require.ErrorIs(t, c.Observe(vclock.NewStamp(noon.Add(time.Minute))), errs.ClockSkew)
