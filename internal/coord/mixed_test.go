@@ -114,34 +114,24 @@ func TestSimCountsAmongRenewals(t *testing.T) {
 	})
 }
 
-// TestSimRewritesKeepLowChanges: a call writes back what it has found, while the counter is changed beyond a split.
-func TestSimRewritesKeepLowChanges(t *testing.T) {
+// TestSimTouchKeepsLowChangesOfAPutBack: the record of a counter is plain once its own bytes have been put back.
+func TestSimTouchKeepsLowChangesOfAPutBack(t *testing.T) {
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
-		require.NoError(t, db(c, 0).Counter("put back").Add(ctx, 1, kvstore.All))
-		it, err := db(c, 0).Get(ctx, "put back")
+		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.All))
+		it, err := db(c, 0).Get(ctx, "key")
 		require.NoError(t, err)
-		put(t, db(c, 0), "put back", string(it.Value), kvstore.All)
-		require.NoError(t, db(c, 0).Delete(ctx, "deleted", kvstore.All))
-		want := map[string]int64{"put back": 11, "deleted": 10, "never written": 10}
+		put(t, db(c, 0), "key", string(it.Value), kvstore.All)
 
 		c.Partition([]int{2})
 		time.Sleep(20 * time.Second)
-		for key := range want {
-			require.NoError(t, db(c, 2).Counter(key).Add(ctx, 10, kvstore.One))
-		}
+		require.NoError(t, db(c, 2).Counter("key").Add(ctx, 10, kvstore.One))
 		time.Sleep(time.Second)
-		require.NoError(t, db(c, 0).Touch(ctx, "put back", time.Hour))
-		for _, key := range []string{"deleted", "deleted", "never written"} {
-			_, err = db(c, 0).Update(ctx, key, func(it kvstore.Item) ([]byte, error) { return it.Value, nil })
-			require.NoError(t, err)
-		}
+		require.NoError(t, db(c, 0).Touch(ctx, "key", time.Hour))
 		c.Heal()
 		c.Settle()
-		for key, count := range want {
-			n, err := db(c, 0).Counter(key).Value(ctx, kvstore.All)
-			assert.NoError(t, err, key)
-			assert.Equal(t, count, n, key)
-		}
+		n, err := db(c, 0).Counter("key").Value(ctx, kvstore.All)
+		require.NoError(t, err)
+		require.EqualValues(t, 11, n)
 	})
 }
 

@@ -119,11 +119,10 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, base replica.Re
 	return out.Record, err
 }
 
-// isEmptyPut reports whether a key holds an empty value that no causal write has made.
+// isEmptyPut reports whether a key holds an empty value that is not causal.
 func isEmptyPut(set vclock.Set, now time.Time) bool {
 	alive := siblings.Alive(set, now)
-	byBallot := len(set.Siblings) == 1 && set.Siblings[0].Dot.Strong()
-	return (set.IsPlain() || byBallot) && len(alive) == 1 && len(alive[0].Value) == 0
+	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
 }
 
 // nextMutation is the end of nextCausal for a mutation; own is the local copy.

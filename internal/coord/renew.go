@@ -37,12 +37,15 @@ func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) 
 	old := c.dots
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issue(f, state.Context().Max().Stamp))
 	switch {
-	case !found && f.HasMergedSince(applied):
-		return decision{}, errFateUnknown
 	case state.Kind() == 0:
 		return decision{}, nil
+	case !found && f.HasMergedSince(applied):
+		return decision{}, errFateUnknown
 	}
 	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
+	if len(alive) == 1 { // Callers see the same value, so it keeps its version.
+		renewed.Dot = alive[0].Dot
+	}
 	return decision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 

@@ -52,9 +52,14 @@ func TestRenewedChange(t *testing.T) {
 				_, err := renew(vclock.Join(sealed, onLost))
 				require.Equal(t, errFateUnknown, err, "the merge has taken it away already")
 
+				lateDelete := vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: first - 1, Actor: 2}, Tombstone: true})
+				_, err = renew(vclock.Join(sealed, lateDelete))
+				require.NoError(t, err, "a plain write merges nothing")
+
 				d, err := renew(sealed)
 				require.NoError(t, err)
 				require.NotNil(t, d.renew)
+				require.Equal(t, record.Max(), d.renew.Dot, "the version stays")
 				chosen := new(paxos.Proposal).Write(&paxos.Found{Ballot: retry, Set: sealed}, *d.renew)
 				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
 			})

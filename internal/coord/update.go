@@ -141,9 +141,7 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 		return decision{write: &deletion}, nil
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.expiry(&u.write.Options)}
-	// A function that returns what it was given of an absent key must not supersede the first changes of a counter either.
-	staysEmpty := len(value.Value) == 0 && !slices.ContainsFunc(alive, func(s vclock.Sibling) bool { return len(s.Value) > 0 })
-	causal := staysEmpty || staysCausal(f.Set, alive, value.Value)
+	causal := staysCausal(f.Set, alive, value.Value)
 	return decision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
 }
 

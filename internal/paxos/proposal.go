@@ -42,7 +42,9 @@ func (f *Found) since() Header {
 		return Header{Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := headerOf(&f.Siblings[i])
-	if slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return !s.Dot.Strong() }) {
+	// A plain delete that has come too late stands beside a causal record, but nobody sees it or builds on it.
+	isLateDelete := func(s vclock.Sibling) bool { return s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version) }
+	if slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return !s.Dot.Strong() && !isLateDelete(s) }) {
 		// Those causal writes may descend from strong writes of which no receipt tells.
 		h.Since = f.Max()
 		h.SincePlain, h.Expiry = false, false
