@@ -1,7 +1,6 @@
 package resp
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"sync"
@@ -45,32 +44,32 @@ func (t *turns) take(rs []*request) {
 	}
 }
 
-// combineInTime carries out turns in one write, in the time of the one that has most. If it were that of the
-// oldest, all would fail with a turn that has waited too long. Such a turn fails by itself.
+// combineInTime carries out turns in one write, in the time of the one that has least. So none takes effect after its
+// client may have repeated it. Those with less than half the time of the newest follow in a write of their own, or
+// all would fail with a turn that has waited too long.
 func combineInTime(group []*turn) {
-	var all []*request
-	var longest context.Context
-	for _, g := range group {
-		ctx := g.requests[0].ctx
-		if ctx.Err() != nil {
-			combine(g.requests)
-			continue
+	group = slices.SortedStableFunc(slices.Values(group), func(a, b *turn) int { return a.deadline().Compare(b.deadline()) })
+	for len(group) > 0 {
+		most := time.Until(group[len(group)-1].deadline())
+		first := len(group) - 1
+		for first > 0 && time.Until(group[first-1].deadline()) >= min(most, most/2) {
+			first--
 		}
-		if longest == nil || deadlineOf(ctx).After(deadlineOf(longest)) {
-			longest = ctx
+		var all []*request
+		for _, g := range group[first:] {
+			all = append(all, g.requests...)
 		}
-		all = append(all, g.requests...)
-	}
-	for _, r := range all {
-		r.ctx = longest
-	}
-	if len(all) > 0 {
+		least := all[0].ctx
+		for _, r := range all {
+			r.ctx = least
+		}
 		combine(all)
+		group = group[:first]
 	}
 }
 
-func deadlineOf(ctx context.Context) time.Time {
-	deadline, _ := ctx.Deadline()
+func (t *turn) deadline() time.Time {
+	deadline, _ := t.requests[0].ctx.Deadline()
 	return deadline
 }
 
