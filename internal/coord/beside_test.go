@@ -9,9 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
 // This file has the calls that meet other keys' writes, and writes of their own key at a low level.
@@ -261,6 +264,20 @@ func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
 			require.NoError(t, err)
 			require.Empty(t, it.Siblings(), key)
 		}
+	})
+}
+
+// TestSimLowWritesYieldSideBySide: a stream of ballots keeps a key held. Each causal write yields to that for a moment, and
+// they would fall behind if they did so in turn.
+func TestSimLowWritesYieldSideBySide(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
+		s := probe.Store(db(c, 0))
+		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: s.Clock.Sent(), Hold: time.Hour,
+			Decided: func(replica.Status, uint64) {}})
+		began := c.Now()
+		together(30, func(i int) { put(t, db(c, 0), "key", fmt.Sprint(i), kvstore.Replaces(kvstore.Version{}), kvstore.One) })
+		require.Less(t, c.Now()-began, 500*time.Millisecond)
 	})
 }
 

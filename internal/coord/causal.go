@@ -239,7 +239,7 @@ type causalStep struct {
 // applyCausal gives w a dot, joins it with the local copy, and returns when that is synced. An
 // error leaves nothing behind, unless it sets f.Unknown.
 func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (step causalStep, err error) {
-	c.awaitSeal(ctx, v, w, deadline) // before the lock, so that writes wait side by side
+	c.awaitBallot(ctx, v, w, deadline) // before the lock, so that writes wait side by side
 	unlock := func() {}
 	if defences.KeyLocks {
 		unlock, err = c.applying.Lock(ctx, w.Key, deadline)
@@ -298,7 +298,6 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 	if c.cluster.Expired(deadline) {
 		return step, errs.Timeout
 	}
-	c.owner.AwaitFree(ctx, bytesOf(w.Key), deadline)
 	step.mark = c.store.Ballots.Mark()
 	step.horizon = c.store.Horizons.At(v.Partition(bytesOf(w.Key))).Recorded
 	if err := c.store.Fence.Await(ctx, deadline); err != nil {
@@ -336,13 +335,16 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 	return step, err
 }
 
-// awaitSeal has a write below a majority wait while a ballot holds its key here. That ballot may seal a value
-// which the write replaces, and the seal would then stand beside it. A write at a majority takes it away afterwards.
-func (c *Coordinator) awaitSeal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
+// awaitBallot has a write wait briefly while a ballot holds its key here, so that it does not overtake that.
+//
+// A write below a majority waits for the whole hold. The ballot may seal a value which the write replaces, and the
+// seal would then stand beside it. A write at a majority takes it away afterwards.
+func (c *Coordinator) awaitBallot(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.ordered(v) {
 		c.owner.AwaitHold(ctx, bytesOf(w.Key), deadline)
 	}
+	c.owner.AwaitFree(ctx, bytesOf(w.Key), deadline)
 }
 
 // causalDot issues the dot of a causal write. It must be called after the local copy was read:

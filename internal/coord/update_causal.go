@@ -94,7 +94,8 @@ func (u *causalUpdate) takeTurn(ctx context.Context) (err error) {
 	if u.unlock != nil {
 		return nil
 	}
-	u.unlock, err = u.updating.Lock(ctx, u.key, run.Forever)
+	deadline, _ := ctx.Deadline()
+	u.unlock, err = u.updating.Lock(ctx, u.key, deadline)
 	if err != nil {
 		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errTurn}.Because(err)
 	}

@@ -3,6 +3,7 @@ package keylock
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,7 +18,10 @@ const MaxWaiters = 4096
 // maxSpare bounds the locks that are kept for use with other keys.
 const maxSpare = 256
 
-// Locks are locks by key, granted in the order of arrival. They are held across a sync.
+// Locks are locks by key. They are held across a sync.
+//
+// A lock is granted in the order of arrival, unless the oldest waiter has used up half of its time. Then the newest
+// comes first. With more calls than the key can serve, each would otherwise get its turn too late to finish.
 type Locks struct {
 	mu struct {
 		sync.Mutex
@@ -26,17 +30,42 @@ type Locks struct {
 	}
 }
 
-// A keyLock exists as long as somebody holds or awaits it.
+// A keyLock exists as long as somebody holds it. Locks.mu guards it.
 type keyLock struct {
-	key    string // guarded by Locks.mu, like users
-	users  int
-	held   run.Semaphore
-	unlock func()
+	key     string
+	waiting []*ticket // in the order of arrival
+	unlock  func()
+}
+
+// A ticket is the place of a call that waits for a lock.
+type ticket struct {
+	granted  run.Signal
+	halfTime time.Time // zero without a deadline
 }
 
 // Lock waits for the key. unlock never blocks and must be called once.
 func (l *Locks) Lock(ctx context.Context, key string, deadline time.Time) (unlock func(), err error) {
+	if !defences.Expiry {
+		deadline = run.Forever
+	}
+	k, t, err := l.join(key, deadline)
+	if err != nil {
+		return nil, err
+	}
+	if t == nil {
+		return k.unlock, nil
+	}
+	if _, err := run.Wait(ctx, deadline, t.granted); err != nil {
+		l.leave(k, t)
+		return nil, err
+	}
+	return k.unlock, nil
+}
+
+// join takes the lock of a key if that is free, and otherwise gives the caller's place among those that wait.
+func (l *Locks) join(key string, deadline time.Time) (*keyLock, *ticket, error) {
 	l.mu.Lock()
+	defer l.mu.Unlock()
 	if l.mu.locks == nil {
 		l.mu.locks = map[string]*keyLock{}
 	}
@@ -44,21 +73,18 @@ func (l *Locks) Lock(ctx context.Context, key string, deadline time.Time) (unloc
 	if k == nil {
 		k = l.unusedLocked()
 		k.key, l.mu.locks[key] = key, k
+		return k, nil, nil
 	}
-	if k.users > MaxWaiters {
-		l.mu.Unlock()
-		return nil, fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, MaxWaiters)
+	if len(k.waiting) >= MaxWaiters {
+		return nil, nil, fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, MaxWaiters)
 	}
-	k.users++
-	l.mu.Unlock()
-	if !defences.Expiry {
-		deadline = run.Forever
+	t := &ticket{granted: run.NewSignal()}
+	if !deadline.IsZero() {
+		now := run.Now()
+		t.halfTime = now.Add(deadline.Sub(now) / 2)
 	}
-	if err := k.held.LockBefore(ctx, deadline); err != nil {
-		l.leave(k)
-		return nil, err
-	}
-	return k.unlock, nil
+	k.waiting = append(k.waiting, t)
+	return k, t, nil
 }
 
 // unusedLocked gives a lock that belongs to no key.
@@ -68,20 +94,40 @@ func (l *Locks) unusedLocked() *keyLock {
 		l.mu.spare = l.mu.spare[:last]
 		return k
 	}
-	k := &keyLock{held: run.NewSemaphore(1)}
-	k.unlock = func() { k.held.Unlock(); l.leave(k) }
+	k := &keyLock{}
+	k.unlock = func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.handOnLocked(k)
+	}
 	return k
 }
 
-func (l *Locks) leave(k *keyLock) {
+// leave takes a waiter out that has given up. It may have been granted the lock just then.
+func (l *Locks) leave(k *keyLock, t *ticket) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	k.users--
-	if k.users > 0 {
+	if i := slices.Index(k.waiting, t); i >= 0 {
+		k.waiting = slices.Delete(k.waiting, i, i+1)
+	} else {
+		l.handOnLocked(k)
+	}
+}
+
+// handOnLocked grants a lock that its holder has given up, or frees it.
+func (l *Locks) handOnLocked(k *keyLock) {
+	if len(k.waiting) == 0 {
+		delete(l.mu.locks, k.key)
+		k.key, k.waiting = "", nil
+		if len(l.mu.spare) < maxSpare {
+			l.mu.spare = append(l.mu.spare, k)
+		}
 		return
 	}
-	delete(l.mu.locks, k.key)
-	if len(l.mu.spare) < maxSpare {
-		k.key, l.mu.spare = "", append(l.mu.spare, k)
+	next := 0
+	if oldest := k.waiting[0]; !oldest.halfTime.IsZero() && run.Now().After(oldest.halfTime) {
+		next = len(k.waiting) - 1
 	}
+	k.waiting[next].granted.Set()
+	k.waiting = slices.Delete(k.waiting, next, next+1)
 }

@@ -1,0 +1,50 @@
+package keylock
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/run"
+)
+
+// serve has calls arrive at a steady rate, each with a second to hold the lock for 120 ms. It gives those that did.
+func serve(t *testing.T, calls int, every time.Duration) (served []int) {
+	var l Locks
+	var wg sync.WaitGroup
+	for i := range calls {
+		wg.Go(func() {
+			deadline := run.Now().Add(time.Second)
+			unlock, err := l.Lock(t.Context(), "key", deadline)
+			if err != nil {
+				return
+			}
+			defer unlock()
+			work := min(120*time.Millisecond, time.Until(deadline))
+			time.Sleep(work)
+			if work == 120*time.Millisecond {
+				served = append(served, i)
+			}
+		})
+		time.Sleep(every)
+	}
+	wg.Wait()
+	require.Empty(t, l.mu.locks)
+	return served
+}
+
+func TestLocksKeepTheOrderOfArrival(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		require.Equal(t, []int{0, 1, 2, 3}, serve(t, 4, time.Millisecond))
+	})
+}
+
+// TestLocksServeWhatTheyCanOfTooMany: the key can serve 500 calls in a minute, and gets 750.
+func TestLocksServeWhatTheyCanOfTooMany(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		require.Greater(t, len(serve(t, 750, 80*time.Millisecond)), 490)
+	})
+}
