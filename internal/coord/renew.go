@@ -33,19 +33,19 @@ func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) 
 		return decision{}, nil
 	}
 	alive := siblings.Alive(f.Set, now)
-	state, _ := siblings.MergeStates(alive) // Values of another type give the zero State, as if there were none.
+	state, wrongType := siblings.MergeStates(alive)
 	old := c.dots
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issue(f, state.Context().Max().Stamp))
 	switch {
-	case state.Kind() == 0:
+	case len(alive) == 0:
 		return decision{}, nil
 	case !found && f.HasMergedSince(applied):
 		return decision{}, errFateUnknown
+	case wrongType != nil, state.Kind() == 0: // Another value has replaced it.
+		return decision{}, nil
 	}
+	// It gets a new version, since its merge with a change at a low level may now show more.
 	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
-	if len(alive) == 1 { // Callers see the same value, so it keeps its version.
-		renewed.Dot = alive[0].Dot
-	}
 	return decision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 

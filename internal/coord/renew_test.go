@@ -59,7 +59,6 @@ func TestRenewedChange(t *testing.T) {
 				d, err := renew(sealed)
 				require.NoError(t, err)
 				require.NotNil(t, d.renew)
-				require.Equal(t, record.Max(), d.renew.Dot, "the version stays")
 				chosen := new(paxos.Proposal).Write(&paxos.Found{Ballot: retry, Set: sealed}, *d.renew)
 				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
 			})

@@ -140,7 +140,8 @@ func (t *Throttle) Follow(rec *lsm.Record, done Follower) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	waiting, ok := t.mu.inLog[rec.Max]
-	if ok = ok && rec.Kind != lsm.Causal; ok {
+	ok = ok && rec.Kind != lsm.Causal && !rec.Max.Strong() // The ballots of two keys may have the same dot.
+	if ok {
 		t.mu.inLog[rec.Max] = append(waiting, done)
 	}
 	return ok
