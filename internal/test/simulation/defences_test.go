@@ -92,12 +92,12 @@ func among(level kvstore.Consistency, faultNames ...string) func(dice) world {
 }
 
 // outbidding draws from the worlds in which ballots lose most often: three distant nodes, holds that end at once,
-// and some calls of sets, at Quorum and one more level.
+// and some calls of counters or sets, at Quorum and one more level.
 func outbidding(level kvstore.Consistency, callNames ...string) func(dice) world {
 	return func(dice) world {
 		w := world{nodes: 3, replicas: 3, zones: 3, centres: 1, delay: 5 * time.Millisecond, distance: 40 * time.Millisecond}
-		w.kinds, w.levels = []kind{set}, []kvstore.Consistency{kvstore.Quorum, level}
 		w.calls = slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return !slices.Contains(callNames, c.name) })
+		w.kinds, w.levels = []kind{w.calls[0].on}, []kvstore.Consistency{kvstore.Quorum, level}
 		w.width = width{hotKeys: true, readsOne: true, pushed: []string{"Holds"}}
 		return w
 	}

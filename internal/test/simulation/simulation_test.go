@@ -47,6 +47,24 @@ func TestSimEverything(t *testing.T) {
 	require.Less(t, done["failed"], done["calls"]/3, "too many calls have failed for the rest to prove much")
 }
 
+// TestSimBallotsThatLose keeps to a corner that TestSimEverything seldom draws: counters and sets that are changed at One
+// beside ballots which keep outbidding each other.
+func TestSimBallotsThatLose(t *testing.T) {
+	mixes := [][]string{
+		{"count"},
+		{"count", "read counter", "touch counter"},
+		{"count", "drain counter"},
+		{"add element", "remove element", "read set", "touch set"},
+	}
+	kvtest.Seeds(t, len(mixes), func(t *testing.T, seed uint64) {
+		simulate(t, seed, outbidding(kvstore.One, mixes[seed%uint64(len(mixes))]...), func(s *sim) {
+			if found := s.judge(); len(found) > 0 {
+				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
+			}
+		})
+	})
+}
+
 // everything draws the world of a seed from all there are.
 func everything(seed uint64) func(dice) world { return archived(widened(drawWorld, seed), seed, 3) }
 
