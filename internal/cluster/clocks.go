@@ -29,7 +29,9 @@ type clocks struct {
 	// clocks, its own included. Of two that disagree both are wrong.
 	wrong atomic.Bool
 	// offset is how far the median clock is ahead of this one, in nanoseconds. While the clocks are split
-	// the time that was last agreed stands in for the median, which may be one wrong clock of two.
+	// the time that was last agreed stands in for the median, which may be one wrong clock of two. If none
+	// was, the slowest clock does. By that no value expires early, and the shared time follows at once when it is put
+	// forward, while it needs hours to fall back.
 	offset atomic.Int64
 	// split says that no majority of the clocks agrees on any time.
 	split atomic.Bool
@@ -250,7 +252,7 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 		}
 	}
 	slices.SortFunc(offsets, estimate.compare)
-	median, majority := offsets[len(offsets)/2], replica.Majority(len(offsets))
+	slowest, median, majority := offsets[0], offsets[len(offsets)/2], replica.Majority(len(offsets))
 	agree := slices.DeleteFunc(offsets, func(e estimate) bool { return (e.offset - median.offset).Abs() > bound })
 	best := median.refinedBy(agree)
 	offset := best.offset
@@ -259,6 +261,8 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 		if len(agree) >= majority {
 			offset = best.nearestTo(offset)
 		}
+	} else if len(agree) < majority {
+		offset = slowest.offset
 	}
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
@@ -319,21 +323,7 @@ func (c *clocks) beginSharedTime() {
 	if shared || len(c.mu.readings) == 0 || !defences.ComparedClock {
 		return
 	}
-	begin := c.life.Clock().Add(time.Duration(c.offset.Load()))
-	if c.split.Load() {
-		begin = c.earliestLocked()
-	}
-	c.store.Clock.Share(begin)
-}
-
-// earliestLocked gives what the slowest clock shows now. It stands in for the median of clocks that have no majority,
-// since the shared time follows at once when they are put forward, but needs hours to fall back.
-func (c *clocks) earliestLocked() time.Time {
-	earliest := c.life.Clock()
-	for _, r := range c.mu.readings {
-		earliest = run.Earlier(earliest, r.wall.Add(run.Since(r.at)))
-	}
-	return earliest
+	c.store.Clock.Share(c.life.Clock().Add(time.Duration(c.offset.Load())))
 }
 
 // sharedTime is where stamps stand now that stood at stamp so long ago. It is zero for 0.

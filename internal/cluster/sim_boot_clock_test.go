@@ -113,3 +113,17 @@ func TestSimConfinedSavesNoFastCeiling(t *testing.T) {
 		require.True(c.T, probe.Cluster(c.Node(1).DB()).Confined())
 	})
 }
+
+// TestSimStartBesideOneFastClock: a node starts, and finds only a member whose clock is fast. It cannot tell which of
+// the two is wrong, and must not take values for expired.
+func TestSimStartBesideOneFastClock(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		c.Stop(0)
+		c.Stop(1)
+		c.Skew(2, time.Hour)
+		c.Restart(0)
+		started := probe.Cluster(c.Node(0).DB())
+		sim.Until(c, time.Minute, "the clocks are compared", started.ClockWrong)
+		require.WithinDuration(t, time.Now(), started.Time(), time.Second)
+	})
+}
