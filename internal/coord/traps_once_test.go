@@ -94,6 +94,31 @@ func builtOnBehindAFrozenOwner(t *testing.T, c *kvtest.Cluster) error {
 	return nil
 }
 
+// readAtAnOwnerThatRestarts: a put has one vote and one late objection. A read has shown it at the third owner, which
+// restarts before the coordinator asks it.
+func readAtAnOwnerThatRestarts(t *testing.T, c *kvtest.Cluster) error {
+	copyTo(t, c, 2, "key", plainRecord(c, 2, 10*time.Millisecond, "rival"))
+	c.Freeze(2, 3*time.Second)
+	c.Cut(0, 1)
+	together(2, func(i int) {
+		if i == 0 {
+			_, _ = db(c, 0).Put(ctx, "key", []byte("1")) // it may end as unknown
+			return
+		}
+		time.Sleep(50 * time.Millisecond)
+		c.Heal()
+		get(t, db(c, 1), "key", "1")
+		put(t, db(c, 1), "key", "2")
+		c.Stop(1)
+		c.Restart(1)
+	})
+	c.Settle()
+	if it, err := db(c, 0).Get(ctx, "key"); string(it.Value) != "2" {
+		return fmt.Errorf("the key holds %q: %v", it.Value, err)
+	}
+	return nil
+}
+
 // TestSimPutAtAllActsOnce: one owner objects to a put at All, and the answer of another is late. If that one
 // has voted, reads may have shown the put, so it must not be made again, alone or in a batch.
 func TestSimPutAtAllActsOnce(t *testing.T) {

@@ -53,6 +53,7 @@ type Acceptor struct {
 	waiters  atomic.Int64  // prepares and writes that wait for the end of a hold
 	drops    atomic.Uint64 // see Mark
 	topFloor atomic.Uint64 // the highest floor
+	started  atomic.Uint64 // see NoteStart
 }
 
 // An entry is the promise of one key. The lock of its shard guards it.

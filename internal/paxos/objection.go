@@ -131,6 +131,9 @@ func BaseOf(r *replica.Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
+// NoteStart tells of an earlier process of this owner, which may have had writes up to a stamp. Its traces are gone.
+func (a *Acceptor) NoteStart(stamp uint64) { a.started.Store(stamp) }
+
 // NoteBase must be called with the BaseOf each record under a ballot that has become the newest at this
 // owner, before the owner answers.
 func (a *Acceptor) NoteBase(token uint64, base vclock.Dot) {
@@ -172,7 +175,7 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 		underBallot: d.Strong(),
 		superseded:  !newer.IsZero(),
 		metBallot:   promise != 0 || newer.Strong(),
-		belowFloor:  d.Stamp <= a.Floor(token),
+		forgetful:   d.Stamp <= max(a.Floor(token), a.started.Load()),
 		voted:       a.votes.has(token, d),
 		base:        a.bases.find(token, d),
 		copied:      a.copies.find(token, d),
@@ -196,6 +199,8 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 //	  | no
 //	ever the newest here? --yes--> name a ballot: Used
 //	  | no
+//	restarted since? ------yes--> name a ballot: Untraced
+//	  | no
 //	any ballot above it? ---no--> name the newer write
 //	  | yes
 //	name a ballot: Unused, or Untraced if the owner may have forgotten
@@ -203,7 +208,7 @@ type objectionFacts struct {
 	underBallot bool // the write is a ballot's record, and no plain or causal one
 	superseded  bool // the owner holds a newer write
 	metBallot   bool // it has promised or stored a ballot above the write
-	belowFloor  bool // it may have lost its promises and traces since the write was stamped
+	forgetful   bool // it may have lost its votes and traces since the write was stamped
 	voted       bool // it remembers a vote for the write
 	// base tells whether a strong write began with the write, and copied whether repair has brought it.
 	base, copied Use
@@ -221,7 +226,7 @@ const (
 // next is the owner's decision.
 func (f objectionFacts) next() (response, Use) {
 	if f.underBallot {
-		neverSeen := !f.metBallot && f.copied == Unused
+		neverSeen := !f.metBallot && !f.forgetful && f.copied == Unused
 		if neverSeen {
 			return nameBallot, Overtaken
 		}
@@ -237,10 +242,10 @@ func (f objectionFacts) next() (response, Use) {
 		return nameBallot, Used
 	case f.base == Used:
 		return nameBallot, Used
+	case f.forgetful:
+		return nameBallot, Untraced
 	case !f.metBallot:
 		return nameWrite, Unused
-	case f.belowFloor: // The traces were lost with the promises.
-		return nameBallot, Untraced
 	case f.copied == Untraced: // A read may have seen the write here.
 		return nameBallot, Untraced
 	}

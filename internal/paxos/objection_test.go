@@ -25,6 +25,7 @@ func TestObjection(t *testing.T) {
 		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.Forget(now, a.Promises()) }, later, Dot(above)},
 		"a strong write began with it":     {func(a *Acceptor) { a.NoteBase(token, BaseOf(&builtOn)) }, later, Dot(above + uint64(Used))},
 		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseFloor(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(Untraced))},
+		"the owner has restarted since":    {func(a *Acceptor) { a.NoteStart(write.Stamp) }, later, Dot(above + uint64(Untraced))},
 		"a read has had it stored earlier": {func(a *Acceptor) { a.NoteCopy(token, write); promise(a) }, later, vclock.Dot{}},
 		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteCopy(token, write) }, later, Dot(above + uint64(Used))},
 	} {
@@ -37,6 +38,9 @@ func TestObjection(t *testing.T) {
 	require.Equal(t, Overtaken, UseOf(a.Objection(token, accept, later, clock)))
 	a.NoteCopy(token, accept)
 	require.Equal(t, Dot(above), a.Objection(token, accept, later, clock), "it may have been read here")
+	a = new(Acceptor)
+	a.NoteStart(accept.Stamp)
+	require.Equal(t, Dot(above), a.Objection(token, accept, later, clock), "or before the start")
 	require.Equal(t, Unused, UseOf(later), "version 0.3.0 does not tell of the ballots in between")
 }
 
@@ -91,7 +95,7 @@ func TestObjectionDecision(t *testing.T) {
 		"after a read has brought it":     {objectionFacts{superseded: true, copied: Used}, repeatVote, Unused},
 		"after an Update was built on it": {objectionFacts{superseded: true, voted: true, base: Used}, nameBallot, Used},
 		"that Update came before it":      {objectionFacts{superseded: true, base: Used}, nameBallot, Used},
-		"the owner has crashed since":     {objectionFacts{superseded: true, metBallot: true, belowFloor: true}, nameBallot, Untraced},
+		"the owner has crashed since":     {objectionFacts{superseded: true, metBallot: true, forgetful: true}, nameBallot, Untraced},
 		"other bases have its slots":      {objectionFacts{superseded: true, metBallot: true, base: Untraced}, nameBallot, Untraced},
 		"other copies have its slots":     {objectionFacts{superseded: true, metBallot: true, copied: Untraced}, nameBallot, Untraced},
 		"a put has overtaken a ballot":    {objectionFacts{underBallot: true, superseded: true}, nameBallot, Overtaken},

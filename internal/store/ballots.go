@@ -46,6 +46,7 @@ func (b *Ballots) load() (err error) {
 func (b *Ballots) resume() {
 	if defences.StartFloor && b.store.Place().Strong() {
 		b.RaiseFloor(0, LastToken, b.former)
+		b.NoteStart(b.store.Clock.EndedBy())
 	}
 }
 

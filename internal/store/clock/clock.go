@@ -127,6 +127,14 @@ func (c *Clock) CrashLead() time.Duration {
 	return 0
 }
 
+// EndedBy is a stamp of a moment at which the last process had ended: the old ceiling, or the present if that is earlier.
+func (c *Clock) EndedBy() uint64 {
+	if lead := c.CrashLead(); lead > 0 {
+		return stampAfter(c.oldCeiling, -lead)
+	}
+	return c.oldCeiling
+}
+
 // Reached is a stamp that no later start will find its ceiling below. Other members
 // remember it, to expose an older copy of the directory: see RolledBack.
 func (c *Clock) Reached() uint64 { return c.reached.Load() }
