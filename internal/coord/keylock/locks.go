@@ -20,8 +20,8 @@ const maxSpare = 256
 
 // Locks are locks by key. They are held across a sync.
 //
-// A lock is granted in the order of arrival, unless the oldest waiter has used up half of its time. Then the newest
-// comes first. With more calls than the key can serve, each would otherwise get its turn too late to finish.
+// A lock is granted in the order of arrival, but waiters are passed over who have less than twice the time left that
+// the last holder took. With more calls than the key can serve, each would otherwise get its turn too late to finish.
 type Locks struct {
 	mu struct {
 		sync.Mutex
@@ -33,6 +33,7 @@ type Locks struct {
 // A keyLock exists as long as somebody holds it. Locks.mu guards it.
 type keyLock struct {
 	key     string
+	since   time.Time // when its holder got it
 	waiting []*ticket // in the order of arrival
 	unlock  func()
 }
@@ -40,7 +41,7 @@ type keyLock struct {
 // A ticket is the place of a call that waits for a lock.
 type ticket struct {
 	granted  run.Signal
-	halfTime time.Time // zero without a deadline
+	deadline time.Time
 }
 
 // Lock waits for the key. unlock never blocks and must be called once.
@@ -72,17 +73,14 @@ func (l *Locks) join(key string, deadline time.Time) (*keyLock, *ticket, error) 
 	k := l.mu.locks[key]
 	if k == nil {
 		k = l.unusedLocked()
-		k.key, l.mu.locks[key] = key, k
+		k.key, k.since = key, run.Now()
+		l.mu.locks[key] = k
 		return k, nil, nil
 	}
 	if len(k.waiting) >= MaxWaiters {
 		return nil, nil, fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, MaxWaiters)
 	}
-	t := &ticket{granted: run.NewSignal()}
-	if !deadline.IsZero() {
-		now := run.Now()
-		t.halfTime = now.Add(deadline.Sub(now) / 2)
-	}
+	t := &ticket{granted: run.NewSignal(), deadline: deadline}
 	k.waiting = append(k.waiting, t)
 	return k, t, nil
 }
@@ -124,10 +122,13 @@ func (l *Locks) handOnLocked(k *keyLock) {
 		}
 		return
 	}
-	next := 0
-	if oldest := k.waiting[0]; !oldest.halfTime.IsZero() && run.Now().After(oldest.halfTime) {
+	now := run.Now()
+	needed := now.Add(2 * now.Sub(k.since))
+	next := slices.IndexFunc(k.waiting, func(t *ticket) bool { return t.deadline.IsZero() || t.deadline.After(needed) })
+	if next < 0 { // The newest is likely to have most.
 		next = len(k.waiting) - 1
 	}
+	k.since = now
 	k.waiting[next].granted.Set()
 	k.waiting = slices.Delete(k.waiting, next, next+1)
 }

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/run"
@@ -39,6 +40,30 @@ func serve(t *testing.T, calls int, every time.Duration) (served []int) {
 func TestLocksKeepTheOrderOfArrival(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		require.Equal(t, []int{0, 1, 2, 3}, serve(t, 4, time.Millisecond))
+	})
+}
+
+// TestLocksStarveNobodyAfterAStall: callers that come back at once must not keep the lock from those that have waited.
+func TestLocksStarveNobodyAfterAStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var l Locks
+		var wg sync.WaitGroup
+		stalled, err := l.Lock(t.Context(), "key", run.Forever)
+		require.NoError(t, err)
+		time.AfterFunc(600*time.Millisecond, stalled)
+		for range 50 {
+			wg.Go(func() {
+				for range 20 {
+					unlock, err := l.Lock(t.Context(), "key", run.Now().Add(time.Second))
+					if !assert.NoError(t, err) {
+						return
+					}
+					time.Sleep(2 * time.Millisecond)
+					unlock()
+				}
+			})
+		}
+		wg.Wait()
 	})
 }
 
