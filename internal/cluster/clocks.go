@@ -264,9 +264,9 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 	} else if len(agree) < majority {
 		offset = slowest.offset
 	}
+	c.split.Store(len(agree) < majority) // first, since writes check it after they have read the time
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
-	c.split.Store(len(agree) < majority)
 	if c.Confined() {
 		majority = len(offsets) // most clocks of a centre may still be a minority of all
 	}

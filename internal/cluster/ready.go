@@ -127,6 +127,7 @@ func (m *members) checkReady() {
 	}
 	if !m.Trusted() {
 		m.clocks.beginSharedTime()
+		m.store.Ballots.DateStart(run.Since(m.opened))
 		m.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.store.Self.FromCopy {

@@ -182,6 +182,10 @@ func (p *phase) beginRound(r *round) error {
 	}
 	r.insists = l.voided
 	r.began, r.now = run.Now(), p.cluster.AgreedTime()
+	if err := p.cluster.CheckTime(); err != nil { // The clocks may have lost their majority during the prepare.
+		p.release(&r.ballot)
+		return p.failure.Because(err)
+	}
 	r.calls = r.calls[:min(len(r.calls), max(r.found.Room(), 1))]
 	// Another proposer's call may have begun by a slower clock, and its stamps be as far behind.
 	r.batch = paxos.NewBatch(r.found, p.store.Self.Actor, p.store.Clock.In(-p.life.MaxRequest-2*p.life.MaxClockOffset))

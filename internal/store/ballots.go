@@ -28,6 +28,8 @@ type Ballots struct {
 	store  *Store
 	former uint64      // no earlier start has an open promise above it
 	marked atomic.Bool // keyBallots is inUse
+	// restarted says that an earlier process may have answered the writes of other nodes.
+	restarted atomic.Bool
 }
 
 const inUse = math.MaxUint64
@@ -47,6 +49,15 @@ func (b *Ballots) resume() {
 	if defences.StartFloor && b.store.Place().Strong() {
 		b.RaiseFloor(0, LastToken, b.former)
 		b.NoteStart(b.store.Clock.EndedBy())
+		b.restarted.Store(true)
+	}
+}
+
+// DateStart must be called when the clocks have been compared. The old ceiling has stood in for the end of the last
+// process so far, although it may be far ahead, or behind a write that an idle node took just before a crash.
+func (b *Ballots) DateStart(ago time.Duration) {
+	if b.restarted.Load() {
+		b.NoteStart(b.store.Clock.In(-ago))
 	}
 }
 
