@@ -122,6 +122,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 	}
 	w.above = vclock.Dot{}
 	shadowed := false // A plain write has hidden the last attempt.
+	var first result  // what that attempt has made
 	for attempt := 0; ; attempt++ {
 		call := c.writes.Get() // first, so that an overloaded node stores nothing
 		if call == nil {
@@ -132,6 +133,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			c.writes.Put(call)
 			_, isRefusal := err.(refusal)
 			switch conflict, isConflict := err.(*Conflict); {
+			case err == errBuiltOn:
+				return first, nil
 			case isConflict:
 				conflict.Unknown = f.Unknown
 			case errors.Is(err, errs.Behind) && attempt == 0:
@@ -185,8 +188,9 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		// above it and supersedes the first (rule: not-shadowed).
 		c.Counts.Restamps.Add(1)
 		w.Seen, w.base = step.version, held
-		w.above = set.Max()
+		w.above, w.hidden = set.Max(), step.dot
 		shadowed = true
+		first = result{step.version, Found{Record: step.record}}
 	}
 }
 

@@ -135,6 +135,28 @@ func TestSimTouchKeepsLowChangesOfAPutBack(t *testing.T) {
 	})
 }
 
+// TestSimHiddenChangeCountsOnce: a delete lies between two additions, of which their coordinator has yet to hear. The second
+// carries the first past the delete.
+func TestSimHiddenChangeCountsOnce(t *testing.T) {
+	o := regions(20 * time.Millisecond)
+	o.Configure = func(_ int, o *kvstore.Options) { o.Read, o.DataCenter = kvstore.One, "here" }
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
+		first := sim.OwnersOf(c, "key")[0]
+		deleted := plainRecord(c, first, 5*time.Millisecond, "")
+		deleted.Tombstone, deleted.Value = true, nil
+		copyTo(t, c, (first+1)%3, "key", deleted)
+		copyTo(t, c, (first+2)%3, "key", deleted)
+		together(2, func(i int) {
+			time.Sleep(time.Duration(i) * 10 * time.Millisecond)
+			assert.NoError(t, db(c, first).Counter("key").Add(ctx, int64(1+9*i), kvstore.LocalQuorum))
+		})
+		n, err := db(c, first).Counter("key").Value(ctx, kvstore.All)
+		require.NoError(t, err)
+		require.EqualValues(t, 11, n)
+	})
+}
+
 // TestSimCausalDeleteAmongRenewals: a Touch keeps the version, so a delete of that version goes for it.
 func TestSimCausalDeleteAmongRenewals(t *testing.T) {
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {

@@ -3,6 +3,7 @@ package coord
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -140,6 +141,9 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 		return step, errs.Invalidf("what was read of key %s: %v", group.Quote(w.Key), err)
 	}
 	set := vclock.Join(own, base)
+	if c.hasBuiltOn(set, w.hidden) {
+		return step, errBuiltOn
+	}
 	next, err := c.mutated(w, set, c.cluster.AgreedTime(), func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 		dot, err := c.causalDot(ctx, max(w.above.Stamp, above), deadline)
 		if err != nil {
@@ -154,6 +158,19 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 	set, step.version = set.Replace(vclock.Version{Past: set.History}, next)
 	step.record = replica.FromSet(set)
 	return step, nil
+}
+
+// errBuiltOn says that a change must not be made again.
+var errBuiltOn = errors.New("a later change has seen its first attempt")
+
+// hasBuiltOn reports whether a value in set has seen the change with the dot d, which may be zero. A change carries the
+// whole value, so it may have brought that one past the plain write which has superseded it.
+func (c *Coordinator) hasBuiltOn(set vclock.Set, d vclock.Dot) bool {
+	if d.IsZero() {
+		return false
+	}
+	state, _ := siblings.MergeStates(siblings.Alive(set, c.cluster.AgreedTime())) // any other value has seen nothing
+	return state.Context().Contains(d)
 }
 
 // mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key

@@ -34,10 +34,11 @@ type Write struct {
 	plainWrite
 
 	// These belong to a causal write.
-	sole  bool           // a value that Seen does not cover is a Conflict
-	base  replica.Record // what was read for a Mutation
-	from  string         // the address of the node that forwarded it, or ""
-	stuck func()         // if not nil it is called when the owner that has the write hangs
+	sole   bool           // a value that Seen does not cover is a Conflict
+	base   replica.Record // what was read for a Mutation
+	hidden vclock.Dot     // of the Mutation's earlier attempt, which a plain write has superseded
+	from   string         // the address of the node that forwarded it, or ""
+	stuck  func()         // if not nil it is called when the owner that has the write hangs
 }
 
 func (w *Write) failure() Failure {
