@@ -63,7 +63,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	promised := out.Verdict == replica.Done && err == nil && !out.dispute
 	if promised {
 		holders := holdersNeeded(b.targets, Quorum, b.need, out.settled)
-		return paxos.Found{Ballot: b.Ballot, Set: set, Horizon: out.purgedUpTo, Chosen: c.isChosen(b.targets, holders, &out)}, nil
+		return paxos.Found{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}, nil
 	}
 	c.release(b)
 	b.refusedBy = out.promised

@@ -36,12 +36,19 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 	case err != nil:
 		return vclock.Version{}, err
 	case out.answer == errs.Conflict:
-		return vclock.Version{}, &Conflict{Key: w.Key, Level: Strong, Held: foundAt(out.held, 0).Record}
+		return vclock.Version{}, &Conflict{Key: w.Key, Level: Strong, Held: noteShown(ctx, w.Key, out.held)}
 	case out.answer != nil:
 		return vclock.Version{}, out.answer
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	return paxos.VersionOf(*out.wrote), nil
+}
+
+// noteShown has the session of ctx remember what a call has found that writes nothing, since its caller is told of that.
+func noteShown(ctx context.Context, key string, held vclock.Set) replica.Record {
+	record := foundAt(held, 0).Record
+	session.NoteRecord(ctx, key, record)
+	return record
 }
 
 // seemsRefused reports whether the condition of a put or a delete does not hold for this node's copy.

@@ -23,24 +23,24 @@ import (
 // Found is what a read gives: the joined record, whose value is the caller's own, or none.
 type Found struct {
 	replica.Record
-	// purgedUpTo is, if there is no record, a stamp up to which all that was written of the
-	// key has been deleted and purged.
-	purgedUpTo uint64
+	// horizon is a stamp up to which all that was written of the key is in the record, or has been deleted and
+	// purged. Beside a record it may be too low.
+	horizon uint64
 }
 
 // found copies a record out of memory that will be used again.
 func found(rec replica.Record, horizon uint64) Found {
 	if !rec.Found() {
-		return Found{purgedUpTo: horizon}
+		return Found{horizon: horizon}
 	}
 	rec.Value = append(make([]byte, 0, len(rec.Value)), rec.Value...)
-	return Found{Record: rec}
+	return Found{Record: rec, horizon: horizon}
 }
 
 // foundAt is the result of a read that has found set, or nothing behind a horizon. It has its own memory.
 func foundAt(set vclock.Set, horizon uint64) Found {
 	if len(set.Siblings) == 0 {
-		return Found{purgedUpTo: horizon}
+		return Found{horizon: horizon}
 	}
 	return found(replica.FromSet(set), 0)
 }
@@ -211,7 +211,7 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 	case stepAwaitRoom:
 		err = room.Of(ctx).Wait(ctx, r.deadline, out.lacksRoom)
 	case stepAgain:
-		r.recorded = max(r.recorded, out.purgedUpTo)
+		r.recorded = max(r.recorded, out.horizon)
 	case stepWhole:
 		r.whole = true
 	case stepOthers:
@@ -288,7 +288,7 @@ func (c *Coordinator) factsOf(r *reading, targets []cluster.Target, need, holder
 		return facts, nil
 	}
 	atMajority := !holders.None()
-	newHorizon := out.purgedUpTo > r.recorded
+	newHorizon := out.horizon > r.recorded
 	facts.spans = out.spans && newHorizon && atMajority && c.store.Place().Strong()
 	if out.dispute && !facts.spans {
 		facts.disputed, err = r.witnesses.add(targets, out.holders, holders, &r.failure)
@@ -394,17 +394,17 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 	}
 	for _, l := range [...]Level{c.levelIn(s, key, level), Quorum, All} {
 		got, err := c.get(ctx, key, l)
-		seenIsPurged := got.purgedUpTo > 0 && s.Max(key).Stamp <= got.purgedUpTo
-		if err != nil || seenIsPurged {
+		if err != nil {
 			return got, err
 		}
 		set, err := got.Set()
 		if err != nil {
 			return Found{}, err
 		}
-		version := vclock.Version{Past: set.History}
-		if s.Covered(key, version) {
-			s.Note(key, version)
+		// What the session has seen may have been purged, and a causal record that was made since knows nothing of it.
+		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
+		if s.Covered(key, vclock.Version{Past: set.History.Join(purged)}) {
+			session.NoteRecord(ctx, key, got.Record)
 			return got, nil
 		}
 	}

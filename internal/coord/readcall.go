@@ -162,6 +162,9 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	if !out.agreed && isClear && paxos.HasSeal(&joined) {
 		joined = c.withoutReplacedLocked(joined, &out)
 	}
+	if joined.Found() {
+		horizon = max(horizon, c.horizon)
+	}
 	c.mu.Unlock()
 	out.Found = found(joined, horizon)
 	return out

@@ -91,8 +91,9 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	case err != nil:
 		return Updated{}, err
 	case out.answer == errs.Conflict:
-		return Updated{}, &Conflict{Key: w.Key, Held: foundAt(out.held, 0).Record}
+		return Updated{}, &Conflict{Key: w.Key, Held: noteShown(ctx, w.Key, out.held)}
 	case out.answer != nil:
+		noteShown(ctx, w.Key, out.held)
 		return Updated{}, Abort{Err: u.abort}
 	case out.wrote == nil: // it has deleted what was not there
 		return Updated{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil

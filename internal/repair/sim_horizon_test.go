@@ -416,6 +416,26 @@ func TestSimSessionAfterPurge(t *testing.T) {
 	})
 }
 
+// TestSimSessionAfterPurgeAndNewCounter: the record of the counter has no floor, and so lacks the delete that the session
+// has seen. One of the nodes is no owner.
+func TestSimSessionAfterPurgeAndNewCounter(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
+		session := kvstore.WithSession(ctx)
+		require.NoError(t, c.Node(0).DB().Delete(session, "key"))
+		time.Sleep(sim.TwoRounds)
+		require.Zero(t, sim.Tombstones(c))
+		require.NoError(t, c.Node(0).DB().Counter("key").Add(ctx, 1))
+		for i, n := range c.Nodes() {
+			require.NoError(t, n.DB().Counter("key").Add(session, 1))
+			for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.Strong} {
+				count, err := n.DB().Counter("key").Value(session, level)
+				require.NoError(t, err)
+				require.EqualValues(t, i+2, count)
+			}
+		}
+	})
+}
+
 // TestSimLateSibling: a causal write that was made of what its coordinator had read before a
 // round, and comes after it, brings back no sibling that was deleted and forgotten.
 func TestSimLateSibling(t *testing.T) {

@@ -97,12 +97,12 @@ func (o *Owner) insist(r cluster.Request, head, body []byte) {
 }
 
 // readReply has the record or, if there is none, the horizon behind which
-// that is as good as a delete (rule: covered). During a move the horizon is always told: new
-// owners need no write-back of what lies behind it.
+// that is as good as a delete (rule: covered). A causal record comes with the horizon too, for sessions.
+// During a move every record does: new owners need no write-back of what lies behind it.
 func (o *Owner) readReply(r cluster.Request, c store.Copy, q *replica.Request) replica.Reply {
 	p := o.store.HeadAt(r.Arrived, replica.OK)
 	p.Record = c.Record
-	if !c.Found() || o.store.Place().Move != nil {
+	if !c.Found() || c.Causal || o.store.Place().Move != nil {
 		p.Dot = c.Horizon
 	}
 	p.Open = c.OpenTo(q)
