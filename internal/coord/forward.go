@@ -306,7 +306,9 @@ func (c *Coordinator) coordinateFor(r cluster.Request, v *cluster.View, w *Write
 
 func (c *Coordinator) answerForward(r cluster.Request, out result, err error) {
 	p := replica.ForwardReply{Reply: c.store.Head(replica.OK), Version: out.version, Held: out.Record}
-	p.Dot.Stamp = out.horizon
+	if !out.Found.Found() { // Released versions take any horizon for that of an absent key.
+		p.Dot.Stamp = out.horizon
+	}
 	if err != nil {
 		p.Fault, p.Text = errs.Fault(err), err.Error()
 	}

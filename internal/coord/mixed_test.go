@@ -11,8 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
 )
 
 // TestSimPlainDeleteReleasesOnce: waiters spin on IfAbsent, and holders release by a plain delete.
@@ -151,6 +154,28 @@ func TestSimHiddenChangeCountsOnce(t *testing.T) {
 			time.Sleep(time.Duration(i) * 10 * time.Millisecond)
 			assert.NoError(t, db(c, first).Counter("key").Add(ctx, int64(1+9*i), kvstore.LocalQuorum))
 		})
+		n, err := db(c, first).Counter("key").Value(ctx, kvstore.All)
+		require.NoError(t, err)
+		require.EqualValues(t, 11, n)
+	})
+}
+
+// TestSimHiddenChangeIsMadeAgain: the coordinator has missed a delete and an addition, and its clock is behind them.
+func TestSimHiddenChangeIsMadeAgain(t *testing.T) {
+	o := regions(20 * time.Millisecond)
+	o.Configure = func(_ int, o *kvstore.Options) { o.Read, o.DataCenter = kvstore.One, "here" }
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
+		first := sim.OwnersOf(c, "key")[0]
+		deleted := vclock.History{Floor: plainRecord(c, first, 10*time.Millisecond, "").Dot}
+		added := vclock.Dot{Stamp: deleted.Floor.Stamp + 1, Actor: 1}
+		state, err := crdt.State{}.See(deleted).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 10}, added)
+		require.NoError(t, err)
+		record := replica.FromSet(vclock.Set{History: deleted.Add(added), Siblings: []vclock.Sibling{{Dot: added, Value: state.Append(nil)}}})
+		copyTo(t, c, (first+1)%3, "key", record)
+		copyTo(t, c, (first+2)%3, "key", record)
+
+		require.NoError(t, db(c, first).Counter("key").Add(ctx, 1, kvstore.LocalQuorum))
 		n, err := db(c, first).Counter("key").Value(ctx, kvstore.All)
 		require.NoError(t, err)
 		require.EqualValues(t, 11, n)

@@ -163,14 +163,17 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 // errBuiltOn says that a change must not be made again.
 var errBuiltOn = errors.New("a later change has seen its first attempt")
 
-// hasBuiltOn reports whether a value in set has seen the change with the dot d, which may be zero. A change carries the
-// whole value, so it may have brought that one past the plain write which has superseded it.
+// hasBuiltOn reports whether a value in set has seen the change with the dot d, or a later one of its coordinator. A change
+// carries the whole value, so it may have brought that one past the plain write which has superseded it. The floor of
+// that write contains d too, and proves nothing.
 func (c *Coordinator) hasBuiltOn(set vclock.Set, d vclock.Dot) bool {
 	if d.IsZero() {
 		return false
 	}
-	state, _ := siblings.MergeStates(siblings.Alive(set, c.cluster.AgreedTime())) // any other value has seen nothing
-	return state.Context().Contains(d)
+	return slices.ContainsFunc(siblings.Alive(set, c.cluster.AgreedTime()), func(s vclock.Sibling) bool {
+		state, _ := crdt.Decode(s.Value) // any other value has seen nothing
+		return vclock.History{V: state.Context().V}.Contains(d)
+	})
 }
 
 // mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key

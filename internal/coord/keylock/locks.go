@@ -15,13 +15,16 @@ import (
 // MaxWaiters bounds the calls that wait for one key.
 const MaxWaiters = 4096
 
+// reserveShare is the part of a waiter's time that it is taken to need after the lock, as for sending its write.
+const reserveShare = 8
+
 // maxSpare bounds the locks that are kept for use with other keys.
 const maxSpare = 256
 
 // Locks are locks by key. They are held across a sync.
 //
-// A lock is granted in the order of arrival, but waiters are passed over who have less than twice the time left that
-// the last holder took. With more calls than the key can serve, each would otherwise get its turn too late to finish.
+// A lock is granted in the order of arrival, but waiters are passed over who have too little time left: twice what the
+// last holder took, and a reserve for their work after the lock. With more calls than the key can serve, each would otherwise get its turn too late to finish.
 type Locks struct {
 	mu struct {
 		sync.Mutex
@@ -40,8 +43,8 @@ type keyLock struct {
 
 // A ticket is the place of a call that waits for a lock.
 type ticket struct {
-	granted  run.Signal
-	deadline time.Time
+	granted run.Signal
+	due     time.Time // its deadline less its reserve, or zero
 }
 
 // Lock waits for the key. unlock never blocks and must be called once.
@@ -80,7 +83,10 @@ func (l *Locks) join(key string, deadline time.Time) (*keyLock, *ticket, error) 
 	if len(k.waiting) >= MaxWaiters {
 		return nil, nil, fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, MaxWaiters)
 	}
-	t := &ticket{granted: run.NewSignal(), deadline: deadline}
+	t := &ticket{granted: run.NewSignal()}
+	if !deadline.IsZero() {
+		t.due = deadline.Add(-deadline.Sub(run.Now()) / reserveShare)
+	}
 	k.waiting = append(k.waiting, t)
 	return k, t, nil
 }
@@ -124,7 +130,7 @@ func (l *Locks) handOnLocked(k *keyLock) {
 	}
 	now := run.Now()
 	needed := now.Add(2 * now.Sub(k.since))
-	next := slices.IndexFunc(k.waiting, func(t *ticket) bool { return t.deadline.IsZero() || t.deadline.After(needed) })
+	next := slices.IndexFunc(k.waiting, func(t *ticket) bool { return t.due.IsZero() || t.due.After(needed) })
 	if next < 0 { // The newest is likely to have most.
 		next = len(k.waiting) - 1
 	}

@@ -12,8 +12,9 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// serve has calls arrive at a steady rate, each with a second to hold the lock for 120 ms. It gives those that did.
-func serve(t *testing.T, calls int, every time.Duration) (served []int) {
+// serve has calls arrive at a steady rate, each with a second to hold the lock and to work for 80 ms after that. It gives
+// those that had the time.
+func serve(t *testing.T, calls int, every, hold time.Duration) (served []int) {
 	var l Locks
 	var wg sync.WaitGroup
 	for i := range calls {
@@ -24,9 +25,8 @@ func serve(t *testing.T, calls int, every time.Duration) (served []int) {
 				return
 			}
 			defer unlock()
-			work := min(120*time.Millisecond, time.Until(deadline))
-			time.Sleep(work)
-			if work == 120*time.Millisecond {
+			time.Sleep(min(hold, time.Until(deadline)))
+			if time.Until(deadline) >= 80*time.Millisecond {
 				served = append(served, i)
 			}
 		})
@@ -39,7 +39,7 @@ func serve(t *testing.T, calls int, every time.Duration) (served []int) {
 
 func TestLocksKeepTheOrderOfArrival(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		require.Equal(t, []int{0, 1, 2, 3}, serve(t, 4, time.Millisecond))
+		require.Equal(t, []int{0, 1, 2, 3}, serve(t, 4, time.Millisecond, 120*time.Millisecond))
 	})
 }
 
@@ -67,9 +67,10 @@ func TestLocksStarveNobodyAfterAStall(t *testing.T) {
 	})
 }
 
-// TestLocksServeWhatTheyCanOfTooMany: the key can serve 500 calls in a minute, and gets 750.
+// TestLocksServeWhatTheyCanOfTooMany: the key gets three calls in the time in which it can serve two.
 func TestLocksServeWhatTheyCanOfTooMany(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		require.Greater(t, len(serve(t, 750, 80*time.Millisecond)), 490)
+		require.Greater(t, len(serve(t, 750, 80*time.Millisecond, 120*time.Millisecond)), 490)
+		require.Greater(t, len(serve(t, 7500, 4*time.Millisecond, 6*time.Millisecond)), 4900)
 	})
 }
