@@ -137,9 +137,13 @@ func (c *class) cover(b *base, assumed assumption) (whole Spans, vouching []uint
 			settled = nil
 		}
 		lasted := between(t.began, never)
-		if i+1 < len(c.terms) && c.terms[i+1].follows {
+		hasNext := i+1 < len(c.terms)
+		followed := hasNext && c.terms[i+1].follows
+		if followed {
 			lasted = between(t.began, c.terms[i+1].began-1)
-		} else if t.epoch.Moving(c.partition) || i+1 < len(c.terms) {
+		}
+		// The new owners of a move may have begun the next term before any owner whose tails are here.
+		if t.epoch.Moving(c.partition) || (hasNext && !followed) {
 			lasted = intersection(lasted, c.stillIn(t, assumed))
 		}
 		whole = union(whole, intersection(settled, lasted))

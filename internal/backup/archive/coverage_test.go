@@ -71,3 +71,37 @@ func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 		require.Equal(t, []string{"acknowledged"}, keys, name)
 	}
 }
+
+// Owners 4 and 5 take the places of 2 and 3. They may have acknowledged writes for long before the old owners learned
+// that the move had ended.
+func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
+	member := func(uid uint64, id string) topology.Member {
+		return topology.Member{UID: uid, Node: ring.Node{ID: id, Weight: 1}}
+	}
+	e, err := newTrio(t).epoch.Admit(member(4, "q"), member(5, "r"))
+	require.NoError(t, err)
+	e, err = e.WithChange(topology.Change{Leave: []string{"o", "p"}})
+	require.NoError(t, err)
+	moving, _, err := e.PlanMove()
+	require.NoError(t, err)
+
+	const next, oldOwnersLearn, newOwnersLearn = 100, 50, 30
+	c := class{History: &History{chains: map[uint64][]*chain{}}, terms: []term{
+		{first: 1, next: next, epoch: moving, began: 10, follows: true},
+		{first: next, next: never, epoch: moving, began: oldOwnersLearn, follows: true},
+	}}
+	archives := func(uid uint64, learns int64) {
+		tail := &Upload{Name: Name{From: 5, Through: 60, UID: uid}}
+		c.chains[uid] = []*chain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
+	}
+	for uid := uint64(1); uid <= 3; uid++ {
+		archives(uid, oldOwnersLearn)
+	}
+	whole, _ := c.cover(&base{}, asUploaded)
+	require.False(t, whole.has(40))
+
+	archives(4, newOwnersLearn)
+	whole, _ = c.cover(&base{}, asUploaded)
+	require.True(t, whole.has(newOwnersLearn-1))
+	require.False(t, whole.has(40))
+}
