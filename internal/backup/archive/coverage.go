@@ -143,12 +143,25 @@ func (c *class) cover(b *base, assumed assumption) (whole Spans, vouching []uint
 			lasted = between(t.began, c.terms[i+1].began-1)
 		}
 		// The new owners of a move may have begun the next term before any owner whose tails are here.
-		if t.epoch.Moving(c.partition) || (hasNext && !followed) {
+		mayHaveMoved := t.epoch.Moving(c.partition) && !(followed && c.haveSameOwners(t, &c.terms[i+1]))
+		if mayHaveMoved || (hasNext && !followed) {
 			lasted = intersection(lasted, c.stillIn(t, assumed))
 		}
 		whole = union(whole, intersection(settled, lasted))
 	}
 	return whole, vouching
+}
+
+// haveSameOwners reports whether two terms have the same owners, as those of a move that was given up and the next have.
+func (c *class) haveSameOwners(a, b *term) bool {
+	uids := func(t *term) (all []uint64) {
+		for _, owner := range t.epoch.Ring.Owners(c.partition) {
+			all = append(all, t.epoch.Members[owner].UID)
+		}
+		slices.Sort(all)
+		return all
+	}
+	return slices.Equal(uids(a), uids(b))
 }
 
 // byQuorum gives the times for which so many owners testify that every quorum includes one of them.

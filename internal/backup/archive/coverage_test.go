@@ -85,10 +85,12 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	moving, _, err := e.PlanMove()
 	require.NoError(t, err)
 
+	moved := &topology.Epoch{Ring: moving.Target(), Members: moving.Members}
+
 	const next, oldOwnersLearn, newOwnersLearn = 100, 50, 30
 	c := class{History: &History{chains: map[uint64][]*chain{}}, terms: []term{
 		{first: 1, next: next, epoch: moving, began: 10, follows: true},
-		{first: next, next: never, epoch: moving, began: oldOwnersLearn, follows: true},
+		{first: next, next: never, epoch: moved, began: oldOwnersLearn, follows: true},
 	}}
 	archives := func(uid uint64, learns int64) {
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: uid}}
@@ -99,6 +101,11 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	}
 	whole, _ := c.cover(&base{}, asUploaded)
 	require.False(t, whole.has(40))
+
+	c.terms[1].epoch = e
+	whole, _ = c.cover(&base{}, asUploaded)
+	require.True(t, whole.has(40), "the move was given up")
+	c.terms[1].epoch = moved
 
 	archives(4, newOwnersLearn)
 	whole, _ = c.cover(&base{}, asUploaded)
