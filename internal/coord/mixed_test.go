@@ -160,8 +160,9 @@ func TestSimHiddenChangeCountsOnce(t *testing.T) {
 	})
 }
 
-// TestSimHiddenChangeIsMadeAgain: the coordinator has missed a delete and an addition, and its clock is behind them.
-func TestSimHiddenChangeIsMadeAgain(t *testing.T) {
+// TestSimHiddenChangeMayBeUnknown: the coordinator has missed a delete and an addition, and its clock is behind them. It
+// cannot tell whether that addition has carried its own, so it must neither succeed nor count again.
+func TestSimHiddenChangeMayBeUnknown(t *testing.T) {
 	o := regions(20 * time.Millisecond)
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read, o.DataCenter = kvstore.One, "here" }
 	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
@@ -175,7 +176,9 @@ func TestSimHiddenChangeIsMadeAgain(t *testing.T) {
 		copyTo(t, c, (first+1)%3, "key", record)
 		copyTo(t, c, (first+2)%3, "key", record)
 
-		require.NoError(t, db(c, first).Counter("key").Add(ctx, 1, kvstore.LocalQuorum))
+		err = db(c, first).Counter("key").Add(ctx, 1, kvstore.LocalQuorum, kvstore.RequestID("id"))
+		require.Equal(t, kvstore.Unknown, kvstore.OutcomeOf(err))
+		require.NoError(t, db(c, first).Counter("key").Add(ctx, 1, kvstore.All, kvstore.RequestID("id")))
 		n, err := db(c, first).Counter("key").Value(ctx, kvstore.All)
 		require.NoError(t, err)
 		require.EqualValues(t, 11, n)

@@ -141,8 +141,10 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 		return step, errs.Invalidf("what was read of key %s: %v", group.Quote(w.Key), err)
 	}
 	set := vclock.Join(own, base)
-	if c.hasBuiltOn(set, w.hidden) {
-		return step, errBuiltOn
+	if !w.hidden.IsZero() {
+		if err := checkHidden(siblings.Alive(set, c.cluster.AgreedTime()), w.hidden); err != nil {
+			return step, err
+		}
 	}
 	next, err := c.mutated(w, set, c.cluster.AgreedTime(), func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 		dot, err := c.causalDot(ctx, max(w.above.Stamp, above), deadline)
@@ -160,20 +162,24 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 	return step, nil
 }
 
-// errBuiltOn says that a change must not be made again.
-var errBuiltOn = errors.New("a later change has seen its first attempt")
+// errBuiltOn says that a change has taken effect, and must not be made again.
+var errBuiltOn = errors.New("a later change has built on its first attempt")
 
-// hasBuiltOn reports whether a value in set has seen the change with the dot d, or a later one of its coordinator. A change
-// carries the whole value, so it may have brought that one past the plain write which has superseded it. The floor of
-// that write contains d too, and proves nothing.
-func (c *Coordinator) hasBuiltOn(set vclock.Set, d vclock.Dot) bool {
-	if d.IsZero() {
-		return false
-	}
-	return slices.ContainsFunc(siblings.Alive(set, c.cluster.AgreedTime()), func(s vclock.Sibling) bool {
+// checkHidden fails unless a change may be made again whose attempt with the dot d a plain write has superseded. A
+// change carries the whole value, so a later one may have brought that attempt past the plain write. A value that has seen
+// the plain write's floor no longer tells.
+func checkHidden(alive []vclock.Sibling, d vclock.Dot) (err error) {
+	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // any other value has seen nothing
-		return vclock.History{V: state.Context().V}.Contains(d)
-	})
+		switch seen := state.Context(); {
+		case !seen.Contains(d):
+		case seen.Floor.Less(d):
+			return errBuiltOn
+		default:
+			err = errFateUnknown
+		}
+	}
+	return err
 }
 
 // mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
