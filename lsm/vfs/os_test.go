@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -99,6 +100,9 @@ func TestOSAllocateReservesSpace(t *testing.T) {
 }
 
 func TestOSSyncsWithoutAllocating(t *testing.T) {
+	if effort.Race {
+		t.Skip("the race detector has pools drop items at random; runs without -race")
+	}
 	f, err := vfs.OS.Create(filepath.Join(t.TempDir(), "a"))
 	require.NoError(t, err)
 	defer f.Close()
