@@ -3,7 +3,7 @@
 # Every fuzz target for a second or more, on one core. Their committed inputs are part of
 # every `go test`; this looks a little further.
 step_fuzz() {
-	local packages package counters seconds
+	local packages package counters flags seconds
 	packages=$(packages_with '^func Fuzz' $CI_ONLY)
 	[[ $CI_ONLY != ./... ]] || packages+=" $(grep -rl --include='*_test.go' '^func Fuzz' ./cmd ./contrib | xargs dirname | sort -u)"
 	if [[ -z "$packages" ]]; then
@@ -15,7 +15,9 @@ step_fuzz() {
 	# that it imports would be compiled once more. -l saves more in compiling than it costs these short runs.
 	counters='-gcflags=./...=-d=libfuzzer -l -dwarf=false'
 	for package in $packages; do
-		show go test -C "$package" -c "$counters" -vet=off -ldflags=-w "$tags" -o "$(binary "$package")" .
+		flags=$tags
+		[[ $package != ./cmd/* && $package != ./contrib/* ]] || flags=-tags= # These modules have the store compiled without it.
+		show go test -C "$package" -c "$counters" -vet=off -ldflags=-w "$flags" -o "$(binary "$package")" .
 		"$(binary "$package")" -test.list '^Fuzz' | sed "s|^|$package |" >>"$work/targets"
 	done
 	seconds=$((FUZZ_SECONDS * cores / $(wc -l <"$work/targets")))
