@@ -121,8 +121,9 @@ func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
 	}
 	var answers []func()
 	for i := 0; i < len(batch) && len(t.mu.inLog) > 0; i++ {
+		newer := batch[i].Newer
 		for _, done := range t.mu.inLog[batch[i].Max] {
-			answers = append(answers, func() { done(batch[i].Newer, err) })
+			answers = append(answers, func() { done(newer, err) })
 		}
 		delete(t.mu.inLog, batch[i].Max)
 	}
