@@ -24,7 +24,8 @@ const maxSpare = 256
 // Locks are locks by key. They are held across a sync.
 //
 // A lock is granted in the order of arrival, but waiters are passed over who have too little time left: twice what the
-// last holder took, and a reserve for their work after the lock. With more calls than the key can serve, each would otherwise get its turn too late to finish.
+// last holder took, and a reserve for their work after the lock. With more calls than the key can serve, each would
+// otherwise get its turn too late to finish.
 type Locks struct {
 	mu struct {
 		sync.Mutex
