@@ -12,7 +12,7 @@ type Found struct {
 	Ballot uint64
 	// Set is the join of their records. Everything in it is below the ballot.
 	vclock.Set
-	// Horizon is, if there is no record, a stamp up to which all has been deleted and purged.
+	// Horizon is a stamp up to which all that Set lacks has been deleted and purged.
 	Horizon uint64
 	// Chosen says that a majority holds just this, and was firm: no other ballot can undo it.
 	Chosen bool
