@@ -114,6 +114,7 @@ type job struct {
 	whole bool       // nothing else is in the slice's tables
 	cold  bool       // it writes to the cold directory
 	frees bool       // it makes room, and may use what is held for that
+	claim int64      // what it has added to space.claimed
 	merge *merge     // that asked for it; nil for the picker's own
 	table *tableFile // the only table of its one run to rewrite: see pickTrim; nil: all
 }
@@ -158,7 +159,7 @@ func (t *Tree) compactNext() (again bool, err error) {
 		return false, err
 	}
 	kick(t.compactKick) // another goroutine may find more
-	if j.frees && !j.cold && t.free() < int64(j.bytes()) {
+	if j.frees && !j.cold && t.mergeHeadroom() < j.claim {
 		t.useHeadroom()
 	}
 	do := t.compact
@@ -220,7 +221,13 @@ func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.Conditions) {
 
 // mergeHeadroom is how many bytes a compaction that begins now may write: what is free,
 // but for what those that run may still need.
-func (t *Tree) mergeHeadroom() int64 { return t.free() - t.load.reading.Load() }
+func (t *Tree) mergeHeadroom() int64 {
+	free := t.free()
+	if t.reserveDue() {
+		return 0 // What is free was given up for a flush.
+	}
+	return free - t.load.reading.Load()
+}
 
 // slack is compaction.Conditions.Slack: two memtables, where the volume has room to spare.
 func (t *Tree) slack(room int64) uint64 { return uint64(min(2*t.o.MemtableBytes, max(room/8, 0))) }
@@ -245,7 +252,7 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 		case err != nil || len(chosen.Runs) == 0:
 			return nil, err
 		default:
-			j = &job{slice: chosen.Slice, level: chosen.Level, frees: shapes[chosen.Slice][0].Wasteful && chosen.Level == compaction.Bottom}
+			j = &job{slice: chosen.Slice, level: chosen.Level, frees: makesRoom(shapes, chosen)}
 			for _, i := range chosen.Runs {
 				j.runs = append(j.runs, v.slices[j.slice][i])
 			}
@@ -265,6 +272,10 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 	if j.level == compaction.Bottom {
 		t.mu.bottoms++
 	}
+	if !j.cold {
+		j.claim = int64(j.bytes())
+		t.space.claimed.Add(j.claim)
+	}
 	return j, nil
 }
 
@@ -273,7 +284,6 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 // tried all the same, since it often writes much less than it reads. With nothing to
 // do it gives no runs.
 func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.Conditions, room int64) (compaction.Job, error) {
-	held := t.space.held.Load()
 	c.Resting, c.Held = t.rest.now.Load(), t.heldLocked
 	j, ok := t.o.pick(shapes, c)
 	if ok && j.Level == compaction.Bottom && t.inPieces(chosenBytes(shapes[j.Slice], j.Runs)) {
@@ -287,13 +297,13 @@ func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.Conditions, ro
 		c.NoBottoms = true
 		j, ok = t.o.pick(shapes, c)
 	}
-	if !ok || c.Cold && j.Level == compaction.Bottom || t.fitsVolume(shapes[j.Slice], j.Runs, room, held) {
+	if !ok || c.Cold && j.Level == compaction.Bottom || t.fitsVolume(shapes, j, room) {
 		return j, nil
 	}
 	c.NoBottoms = true
 	small, ok := t.o.pick(shapes, c)
 	switch {
-	case ok && (t.fitsVolume(shapes[small.Slice], small.Runs, room, held) || len(shapes[small.Slice]) >= maxRuns):
+	case ok && (t.fitsVolume(shapes, small, room) || len(shapes[small.Slice]) >= maxRuns):
 		return small, nil
 	case len(shapes[j.Slice]) >= maxRuns:
 		return j, nil
@@ -314,15 +324,19 @@ func chosenBytes(slice []compaction.Run, chosen []int) (n uint64) {
 	return n
 }
 
-// fitsVolume reports whether a compaction of the chosen runs of a slice, or its next piece,
-// cannot fill the volume. What is held is for those that make room.
-func (t *Tree) fitsVolume(slice []compaction.Run, chosen []int, room, held int64) bool {
-	if slice[0].Wasteful {
-		room += held
+// makesRoom reports whether a compaction is one of those for which the room file is kept.
+func makesRoom(shapes [][]compaction.Run, j compaction.Job) bool {
+	return j.Level == compaction.Bottom && shapes[j.Slice][0].Wasteful
+}
+
+// fitsVolume reports whether a compaction, or its next piece, cannot fill the volume.
+func (t *Tree) fitsVolume(shapes [][]compaction.Run, j compaction.Job, room int64) bool {
+	if makesRoom(shapes, j) {
+		room += t.space.held.Load()
 	}
 	need := 0.0
-	for _, i := range chosen {
-		r := &slice[i]
+	for _, i := range j.Runs {
+		r := &shapes[j.Slice][i]
 		need += float64(r.Bytes) * (1 - float64(r.Purgeable)/float64(max(r.Records, 1)))
 	}
 	return min(need, float64(2*t.o.pieceBytes)) <= float64(room)
@@ -337,6 +351,7 @@ func (t *Tree) finish(j *job, err error) {
 	if j.level == compaction.Bottom {
 		t.mu.bottoms--
 	}
+	t.space.claimed.Add(-j.claim)
 	if m := j.merge; m != nil {
 		m.running--
 		if errors.Is(err, errStale) {

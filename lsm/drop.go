@@ -177,13 +177,24 @@ func (v *version) hidesAny(f *tableFile, lo, hi uint64) bool {
 // it. It is low since a node of a large cluster has records in few of the tokens.
 const trimShare = 0.01
 
-// pickTrim gives the trim that frees most and fits, or nil if none is due.
-func (t *Tree) pickTrim(v *version, room int64) (j *job) {
+// pickTrim gives the trim that frees most and fits, or nil if none is due. What a trim leaves of a table is
+// only estimated. So those that surely fit come first, or one that fails again and again would keep them from
+// making room.
+func (t *Tree) pickTrim(v *version, room int64) *job {
+	room += t.space.held.Load()
+	sure := t.bestTrim(v, func(bytes, _ int64) bool { return bytes <= room })
+	if sure != nil {
+		return sure
+	}
+	return t.bestTrim(v, func(bytes, gain int64) bool { return bytes-gain <= room })
+}
+
+// bestTrim gives the trim that frees most among those that are due and fit, or nil.
+func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *job) {
 	tight := t.space.tight.Load()
 	if len(v.dropped) == 0 || !tight && !t.rest.now.Load() {
 		return nil
 	}
-	room += t.space.held.Load()
 	most := 0.0
 	for s, runs := range v.slices {
 		for _, r := range runs {
@@ -193,7 +204,7 @@ func (t *Tree) pickTrim(v *version, room int64) (j *job) {
 				if tight {
 					due = !f.Cold // the result would come to this volume
 				}
-				if gain := share * float64(f.Bytes); due && gain > most && int64(f.Bytes)-int64(gain) <= room {
+				if gain := share * float64(f.Bytes); due && gain > most && fits(int64(f.Bytes), int64(gain)) {
 					most, j = gain, &job{slice: s, runs: []*run{r}, level: r.level, frees: true, table: f}
 				}
 			}

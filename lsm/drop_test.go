@@ -465,17 +465,7 @@ func TestDropWhenFull(t *testing.T) {
 					disk.SetCapacity(64 << 20)
 					tree := open(t, &Options{FS: disk, Sync: policy, MemtableBytes: 4 << 20})
 					defer tree.Close()
-					n := 0
-					for refused := 0; refused < 3; n++ {
-						err := tree.Put(key(n), incompressible(n, 8000))
-						synctest.Wait()
-						if refused++; err == nil {
-							refused = 0
-							continue
-						}
-						require.ErrorIs(t, err, ErrNoSpace)
-						time.Sleep(surveyEvery)
-					}
+					n := fillUntilRefused(t, tree, noise)
 					if brim {
 						disk.SetCapacity(disk.Used())
 					}

@@ -3,6 +3,7 @@ package lsm
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"math"
 	"path"
 	"sync/atomic"
@@ -30,8 +31,12 @@ type space struct {
 	look   chan struct{} // capacity 1: wakes headroomLoop
 	looked chan struct{} // capacity 1: wakes awaitGauge
 	shrunk chan struct{} // capacity 1: wakes surveyLoop while tight is set
-	held   atomic.Int64  // bytes of the room file
-	lent   atomic.Bool   // a part of it was, since it was made
+
+	claimed atomic.Int64 // bytes that the running compactions may write to this volume
+
+	turn chan struct{} // capacity 1: the turn to change the room file and what follows
+	held atomic.Int64  // bytes of the room file
+	lent atomic.Bool   // a part of it was, since it was last resized
 }
 
 const (
@@ -90,9 +95,7 @@ func (t *Tree) awaitGauge() {
 // headroomLoop watches the room of the volume.
 func (t *Tree) headroomLoop() {
 	defer t.workers.Done()
-	if i, err := t.o.FS.Stat(path.Join(t.dir, base.RoomName)); err == nil { // of the last process
-		t.space.held.Store(i.Size)
-	}
+	t.measureHeadroom() // The last process may have left the file.
 	timer := time.NewTimer(headroomEvery)
 	defer timer.Stop()
 	for {
@@ -106,6 +109,9 @@ func (t *Tree) headroomLoop() {
 		}
 		merge, slack := t.gaugeNow()
 		kick(t.space.looked)
+		if t.space.held.Load() > 0 {
+			t.measureHeadroom() // Somebody may have deleted or emptied the file to make room.
+		}
 		t.keepHeadroom(merge, slack)
 		if t.space.tight.Load() {
 			kick(t.compactKick) // a trim may fit by now
@@ -155,34 +161,80 @@ func (t *Tree) gaugeNow() (merge, slack int64) {
 	return merge, slack
 }
 
+// measureHeadroom takes the size of the room file from the file system.
+func (t *Tree) measureHeadroom() {
+	t.space.turn <- struct{}{}
+	defer func() { <-t.space.turn }()
+	info, err := t.o.FS.Stat(path.Join(t.dir, base.RoomName))
+	switch {
+	case err == nil:
+		t.space.held.Store(info.Size)
+	case errors.Is(err, fs.ErrNotExist):
+		t.space.held.Store(0)
+	}
+}
+
 // keepHeadroom has the room for merges in a file as long as the volume is short of it. It is
 // called by headroomLoop alone.
 func (t *Tree) keepHeadroom(merge, slack int64) {
-	name, held := path.Join(t.dir, base.RoomName), t.space.held.Load()
-	want := min(merge, merge+slack)
-	nearlyRight := held > 0 && held >= want-want/slackShare && held <= want+want/slackShare
-	switch {
-	case slack > 2*merge+leastSlack:
+	if slack > 2*merge+leastSlack {
 		t.useHeadroom()
 		return
-	case want < leastSlack, nearlyRight:
+	}
+	t.space.turn <- struct{}{}
+	defer func() { <-t.space.turn }()
+	held, available := t.space.held.Load(), merge+slack
+	// The file must not grow by what running merges may write, or one that takes longer than
+	// the time between two looks would fail each time. Nor may it take the place of the reserve.
+	unclaimed := available - t.space.claimed.Load()
+	if t.reserveDue() {
+		unclaimed = 0
+	}
+	want := min(merge, available, max(held, unclaimed))
+	nearlyRight := held >= want-want/slackShare && held <= want+want/slackShare
+	if t.reserve.spent.Load() && held > available {
+		nearlyRight = false // The file has space that flushes need, and they have no other.
+	}
+	if want < leastSlack || nearlyRight {
 		return
 	}
-	t.space.held.Store(0)
-	f, err := t.o.FS.Create(name)
-	if err == nil {
-		err = errors.Join(f.Allocate(0, want), f.Close())
+	resized := t.resizeHeadroom(want)
+	if resized {
+		t.space.lent.Store(false)
+	}
+}
+
+// resizeHeadroom gives the room file a size, and reports whether it could. The file is changed in
+// place: made anew, its space would be free for a moment, and a compaction would count on it. The
+// caller holds the turn.
+func (t *Tree) resizeHeadroom(size int64) bool {
+	name, held := path.Join(t.dir, base.RoomName), t.space.held.Load()
+	open := t.o.FS.OpenReadWrite
+	if held == 0 {
+		open = t.o.FS.Create
+	}
+	f, err := open(name)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	if size < held {
+		err = f.Truncate(size)
+	} else {
+		err = f.Allocate(held, size-held)
 	}
 	if err != nil {
-		t.o.FS.Remove(name)
-		return
+		_ = f.Truncate(held) // A file system may take all there is before it refuses.
+		return false
 	}
-	t.space.lent.Store(false)
-	t.space.held.Store(want)
+	t.space.held.Store(size)
+	return true
 }
 
 // useHeadroom gives the room that is kept in a file to a merge.
 func (t *Tree) useHeadroom() {
+	t.space.turn <- struct{}{}
+	defer func() { <-t.space.turn }()
 	held := t.space.held.Swap(0)
 	if held > 0 {
 		t.o.FS.Remove(path.Join(t.dir, base.RoomName))
@@ -192,21 +244,14 @@ func (t *Tree) useHeadroom() {
 // lendHeadroom releases part of the room file for the log or a flush, once, and reports
 // whether it did.
 func (t *Tree) lendHeadroom() bool {
+	t.space.turn <- struct{}{}
+	defer func() { <-t.space.turn }()
 	held := t.space.held.Load()
-	left := held - held/lentShare
 	if t.space.lent.Load() || held == 0 {
 		return false
 	}
-	claimed := t.space.held.CompareAndSwap(held, left)
-	if !claimed {
-		return false
-	}
 	t.space.lent.Store(true)
-	f, err := t.o.FS.OpenReadWrite(path.Join(t.dir, base.RoomName))
-	if err != nil {
-		return false
-	}
-	return errors.Join(f.Truncate(left), f.Close()) == nil
+	return t.resizeHeadroom(held - held/lentShare)
 }
 
 // setAside returns the free space required to accept puts: for flushing the memtables,

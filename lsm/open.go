@@ -85,7 +85,10 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	}
 	t.mu.busy = map[*run]bool{}
 	t.mu.refused = make(chan struct{})
-	t.space.look, t.space.looked, t.space.shrunk = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
+	t.space.look = make(chan struct{}, 1)
+	t.space.looked = make(chan struct{}, 1)
+	t.space.shrunk = make(chan struct{}, 1)
+	t.space.turn = make(chan struct{}, 1)
 	t.opened = systemNow()
 	t.waiters.New = newWaiter
 	t.rest.timer = stoppedTimer(t.beginRest)

@@ -21,7 +21,7 @@ import (
 type reserve struct {
 	turn   chan struct{} // capacity 1: the turn to change what follows
 	file   vfs.File      // nil: there is none
-	spent  atomic.Bool   // its space was given up for a full volume, and is not back yet
+	spent  atomic.Bool   // there is none because the volume is full
 	covers atomic.Int64  // bytes of a memtable whose tables have room in it
 }
 
@@ -64,11 +64,15 @@ func (t *Tree) keepReserve() error {
 	r.turn <- struct{}{}
 	defer func() { <-r.turn }()
 	n := t.grown(t.largest())
+	if claimed := t.space.claimed.Load(); claimed > 0 && r.spent.Load() && t.free()-claimed < reserveBytes(n) {
+		return ErrNoSpace // A running merge would fail, and that may be what makes room.
+	}
 	f, err := t.o.FS.Create(t.reserveName())
 	if err != nil {
 		return err
 	}
 	if err := f.Allocate(0, reserveBytes(n)); err != nil {
+		r.spent.Store(errors.Is(err, ErrNoSpace))
 		return errors.Join(err, f.Close(), t.o.FS.Remove(t.reserveName()))
 	}
 	r.file = f
@@ -134,12 +138,13 @@ func (t *Tree) coversLittle(n int64) bool {
 	return c > 0 && t.needs(min(2*n, t.o.MemtableBytes)) > c
 }
 
-// prepareSegment preallocates the next log segment, unless a flush has released the
-// reserve and needs that space. flushLoop signals when the reserve is back.
+// prepareSegment preallocates the next log segment, unless there is no reserve. What is free then
+// is all that flushes and manifest edits have, also those still to come. flushLoop signals when
+// the reserve is back.
 func (t *Tree) prepareSegment() error {
 	t.reserve.turn <- struct{}{}
 	defer func() { <-t.reserve.turn }()
-	if m, _ := t.oldestSealed(); m != nil && t.reserve.file == nil {
+	if t.reserve.file == nil {
 		return nil
 	}
 	return t.log.Prepare()
@@ -155,16 +160,21 @@ func (t *Tree) beginSegment(group []byte) error {
 	return t.log.Rotate(group)
 }
 
+// reserveDue reports whether the reserve was given up for a flush, and flushLoop has yet to try to make
+// it again. Whatever took its space meanwhile would keep it from coming back.
+func (t *Tree) reserveDue() bool { return t.reserve.spent.Load() && !t.full.Load() }
+
 // useReserve gives the space of the reserve to whoever comes first. It reports
 // whether there was any.
 func (t *Tree) useReserve() bool {
 	t.reserve.turn <- struct{}{}
 	defer func() { <-t.reserve.turn }()
+	t.reserve.spent.Store(true)
 	if t.reserve.file == nil {
-		return false
+		// The reserve of the last process stays until the first flushes are done.
+		return t.o.FS.Remove(t.reserveName()) == nil
 	}
 	t.o.Logger.Warn("lsm: the volume is full; the reserve is used")
-	t.reserve.spent.Store(true)
 	return t.dropReserve()
 }
 

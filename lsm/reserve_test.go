@@ -141,6 +141,71 @@ func TestRotationLeavesReserve(t *testing.T) {
 	}
 }
 
+// TestNoSegmentWithoutReserve checks that no log segment is made ahead from what a flush has left of
+// the reserve. A drop takes several flushes in a row.
+func TestNoSegmentWithoutReserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		var allocations atomic.Int32
+		o := small(vfs.Faulty(disk, func(op vfs.Op) error {
+			if op.Kind == vfs.OpAllocate && strings.HasSuffix(op.Name, ".log") {
+				allocations.Add(1)
+			}
+			return nil
+		}))
+		o.Sync, o.pick, o.MemtableBytes = SyncNever, neverPick, 4<<20
+		tree := open(t, o)
+		defer tree.Close()
+		for i := range 200 { // The next segment is to be larger than this one.
+			require.NoError(t, tree.Put(key(i), incompressible(i, 4000)))
+		}
+		synctest.Wait()
+		disk.SetCapacity(disk.Used())
+		require.NoError(t, tree.Flush())
+		synctest.Wait()
+		allocations.Store(0)
+
+		for i := range 4 {
+			require.NoError(t, tree.Delete(key(i)))
+			require.NoError(t, tree.Flush())
+			kick(tree.prepareKick)
+			synctest.Wait()
+		}
+		require.NotContains(t, filesOf(t, disk, "db", ""), tree.reserveName())
+		require.Zero(t, allocations.Load())
+	})
+}
+
+// TestReserveOfLastProcess checks that a flush which a crash has interrupted may use the reserve
+// that is still on the volume.
+func TestReserveOfLastProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		resume := make(chan struct{})
+		o := small(vfs.Faulty(disk, func(op vfs.Op) error {
+			if op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".table") {
+				<-resume
+			}
+			return nil
+		}))
+		o.pick, o.MemtableBytes, o.maxTableBytes = neverPick, 1<<20, 0
+		tree := open(t, o)
+		for i := range 280 { // These are a little more than a memtable.
+			require.NoError(t, tree.Put(key(i), incompressible(i, 4000)))
+		}
+		synctest.Wait()
+		killed := disk.CrashSynced()
+		close(resume)
+		require.NoError(t, tree.Close())
+
+		killed.SetCapacity(killed.Used() + 200<<10)
+		o.FS = killed
+		tree = open(t, o)
+		defer tree.Close()
+		require.NoError(t, tree.Flush())
+	})
+}
+
 // TestFullLazily: under a lazy policy, too, a full volume refuses writes and flushes, keeps
 // what was accepted, and is over when there is room. Who closes before that is told.
 func TestFullLazily(t *testing.T) {

@@ -1,0 +1,178 @@
+package lsm
+
+import (
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/vclock"
+)
+
+// A filledVolume is one of 16 MiB on which a tree refuses values for good.
+type filledVolume struct {
+	*vfs.Mem
+	tree *Tree
+	hook atomic.Pointer[func(vfs.Op)]
+}
+
+func fillVolume(t *testing.T, value func(n int) []byte) *filledVolume {
+	t.Helper()
+	v := &filledVolume{Mem: vfs.NewMem(1)}
+	v.SetCapacity(16 << 20)
+	v.tree = open(t, &Options{MemtableBytes: 1 << 20, Slices: 4, FS: vfs.Faulty(v.Mem, func(op vfs.Op) error {
+		hook := v.hook.Load()
+		if hook != nil && op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, ".table") {
+			(*hook)(op)
+		}
+		return nil
+	})})
+	t.Cleanup(func() { v.tree.Close() })
+	fillUntilRefused(t, v.tree, value)
+	return v
+}
+
+// onTableWrite has hook called before each write to a table from now on.
+func (v *filledVolume) onTableWrite(hook func(vfs.Op)) { v.hook.Store(&hook) }
+
+// fillUp does what another program would that takes all free space.
+func (v *filledVolume) fillUp() { v.SetCapacity(v.Used()) }
+
+func (v *filledVolume) tableBytes() uint64 { return v.tree.version.Load().bytes }
+
+func noise(n int) []byte { return incompressible(n, 8000) }
+
+func mostlyZeros(n int) []byte { return append(incompressible(n, 2000), make([]byte, 6000)...) }
+
+// writeSlowly takes a second for 64 KiB.
+func writeSlowly(op vfs.Op) { time.Sleep(time.Duration(op.Len) * time.Second / (64 << 10)) }
+
+// fillUntilRefused puts values until three in a row are refused, and returns how many it has tried.
+func fillUntilRefused(t *testing.T, tree *Tree, value func(n int) []byte) (n int) {
+	t.Helper()
+	for refused := 0; refused < 3; n++ {
+		err := tree.Put(key(n), value(n))
+		synctest.Wait()
+		if err == nil {
+			refused = 0
+			continue
+		}
+		require.ErrorIs(t, err, ErrNoSpace)
+		refused++
+		time.Sleep(surveyEvery)
+	}
+	return n
+}
+
+// TestSlowMergeKeepsItsRoom checks that the room for merges is not taken back from a merge that is
+// using it. A nearly full volume is looked at every second, and a real merge takes longer than that.
+func TestSlowMergeKeepsItsRoom(t *testing.T) {
+	for name, c := range map[string]struct {
+		value        func(int) []byte
+		reserveSpent bool
+	}{
+		"incompressible":    {value: noise},
+		"compressible":      {value: mostlyZeros},
+		"without a reserve": {value: noise, reserveSpent: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				v := fillVolume(t, c.value)
+				require.NoError(t, v.tree.Flush())
+				time.Sleep(time.Minute)
+				before := v.tableBytes()
+				v.onTableWrite(writeSlowly)
+				v.fillUp()
+				if c.reserveSpent {
+					v.SetCapacity(v.Used() - 256<<10) // The reserve does not fit again.
+					require.True(t, v.tree.useReserve())
+				}
+				require.NoError(t, v.tree.DropRanges(scattered(12, 4)))
+				time.Sleep(10 * time.Minute)
+				require.Less(t, v.tableBytes(), before*82/100)
+			})
+		})
+	}
+}
+
+// TestTrimsThatSurelyFitComeFirst drops half of the tokens of a large table, in which it has no record.
+// That trim seems to fit and to free most. It must not keep the others from making room.
+func TestTrimsThatSurelyFitComeFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		o := small(disk)
+		o.pick, o.MemtableBytes, o.maxTableBytes, o.Slices = neverPick, 4<<20, 0, 1
+		tree := open(t, o)
+		defer tree.Close()
+		flush := func(bytes int, tokens ...uint64) {
+			for i, token := range tokens {
+				dot := vclock.Dot{Stamp: 1}
+				r := Record{Token: token, Key: key(bytes), Kind: Value, Min: dot, Max: dot, Value: incompressible(i, bytes)}
+				require.NoError(t, tree.ApplySync([]Record{r}))
+			}
+			require.NoError(t, tree.Flush())
+		}
+		flush(500_000, 0, 1, 3*quarter-1, 3*quarter)
+		flush(300_000, 0, quarter, 2*quarter, 3*quarter)
+		time.Sleep(time.Minute)
+		before := tree.version.Load().bytes
+		disk.SetCapacity(disk.Used() + 1300<<10)
+		time.Sleep(time.Minute)
+		require.NoError(t, tree.DropRange(quarter/2, 2*quarter+quarter/2))
+		time.Sleep(5 * retryAfter)
+		require.Less(t, tree.version.Load().bytes, before-500_000)
+	})
+}
+
+// TestReserveComesBack checks that the room for merges does not grow by what the reserve has given
+// to a slow flush.
+func TestReserveComesBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := fillVolume(t, noise)
+		require.NoError(t, v.tree.Flush())
+		time.Sleep(time.Minute)
+		require.NoError(t, v.tree.Delete(key(0)))
+		v.onTableWrite(func(vfs.Op) { time.Sleep(2 * headroomEvery) })
+		v.tree.useHeadroom()
+		v.fillUp()
+		// The reserve needs a little more than it gives, since the flush leaves a table.
+		capacity := v.Used() + 256<<10
+		time.AfterFunc(retryAfter/2, func() { v.SetCapacity(capacity) })
+		require.NoError(t, v.tree.Flush())
+		time.Sleep(time.Minute)
+		require.Contains(t, filesOf(t, v.Mem, "db", ""), v.tree.reserveName())
+	})
+}
+
+// TestRoomFileIsMadeAgain has an operator empty or delete the file, which looks useless.
+func TestRoomFileIsMadeAgain(t *testing.T) {
+	const name = "db/" + base.RoomName
+	for harm, do := range map[string]func(vfs.FS) error{
+		"deleted": func(disk vfs.FS) error { return disk.Remove(name) },
+		"emptied": func(disk vfs.FS) error {
+			f, err := disk.Create(name)
+			if err != nil {
+				return err
+			}
+			return f.Close()
+		},
+	} {
+		t.Run(harm, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				v := fillVolume(t, noise)
+				time.Sleep(time.Minute)
+				require.NoError(t, do(v.Mem))
+				time.Sleep(time.Minute)
+				info, err := v.Stat(name)
+				require.NoError(t, err)
+				require.Greater(t, info.Size, int64(1<<20))
+				require.Equal(t, info.Size, v.tree.space.held.Load())
+			})
+		})
+	}
+}
