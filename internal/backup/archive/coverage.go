@@ -6,6 +6,7 @@ import (
 
 	"example.com/kvstore/internal/backup/restore"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/topology"
 )
 
@@ -132,7 +133,7 @@ func (c *class) cover(b *base, assumed assumption) (whole Spans, vouching []uint
 				vouching = append(vouching, uid)
 			}
 		}
-		settled = union(c.byQuorum(t, held), intersection(c.byQuorum(t, logged), settled))
+		settled = union(c.byQuorum(t.epoch.Ring, held), intersection(c.byQuorum(t.epoch.Ring, logged), settled))
 		if t.forced {
 			settled = nil
 		}
@@ -143,7 +144,7 @@ func (c *class) cover(b *base, assumed assumption) (whole Spans, vouching []uint
 			lasted = between(t.began, c.terms[i+1].began-1)
 		}
 		// The new owners of a move may have begun the next term before any owner whose tails are here.
-		mayHaveMoved := t.epoch.Moving(c.partition) && !(followed && c.haveSameOwners(t, &c.terms[i+1]))
+		mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasGivenUp(t, c.terms[i+1:])
 		if mayHaveMoved || (hasNext && !followed) {
 			lasted = intersection(lasted, c.stillIn(t, assumed))
 		}
@@ -152,22 +153,34 @@ func (c *class) cover(b *base, assumed assumption) (whole Spans, vouching []uint
 	return whole, vouching
 }
 
-// haveSameOwners reports whether two terms have the same owners, as those of a move that was given up and the next have.
-func (c *class) haveSameOwners(a, b *term) bool {
-	uids := func(t *term) (all []uint64) {
-		for _, owner := range t.epoch.Ring.Owners(c.partition) {
-			all = append(all, t.epoch.Members[owner].UID)
+// wasGivenUp reports whether the later terms show that the move of t has ended without effect. They may first go on
+// with the same move, and its new owners may finish it there before any old owner has heard of such a term.
+func (c *class) wasGivenUp(t *term, later []term) bool {
+	from, to := c.ownerUIDs(t.epoch, t.epoch.Ring), c.ownerUIDs(t.epoch, t.epoch.Target())
+	for _, next := range later {
+		if !next.follows || !slices.Equal(from, c.ownerUIDs(next.epoch, next.epoch.Ring)) {
+			return false
 		}
-		slices.Sort(all)
-		return all
+		if !slices.Equal(to, c.ownerUIDs(next.epoch, next.epoch.Target())) {
+			return true
+		}
 	}
-	return slices.Equal(uids(a), uids(b))
+	return false
+}
+
+// ownerUIDs gives the owners in one of an epoch's rings, sorted.
+func (c *class) ownerUIDs(e *topology.Epoch, r *ring.Ring) (uids []uint64) {
+	for _, owner := range r.Owners(c.partition) {
+		uids = append(uids, e.Members[owner].UID)
+	}
+	slices.Sort(uids)
+	return uids
 }
 
 // byQuorum gives the times for which so many owners testify that every quorum includes one of them.
-func (c *class) byQuorum(t *term, testimony map[int32]Spans) Spans {
+func (c *class) byQuorum(r *ring.Ring, testimony map[int32]Spans) Spans {
 	var all []Spans
-	for _, owners := range restore.Quorums(t.epoch.Ring, c.partition) {
+	for _, owners := range restore.Quorums(r, c.partition) {
 		var each []Spans
 		for _, owner := range owners {
 			each = append(each, testimony[owner])
@@ -183,7 +196,7 @@ func Witnesses(n int) int { return n - replica.Majority(n) + 1 }
 // stillIn gives the times at which enough of a term's new owners have not left it. The old owners of a move may not
 // know that it has ended.
 func (c *class) stillIn(t *term, assumed assumption) Spans {
-	var each []Spans
+	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64
 		for _, ch := range c.chains[t.epoch.Members[owner].UID] {
@@ -191,9 +204,9 @@ func (c *class) stillIn(t *term, assumed assumption) Spans {
 				last = max(last, min(c.reach(ch, assumed), ch.entered(t.next)))
 			}
 		}
-		each = append(each, between(0, last))
+		in[owner] = between(0, last)
 	}
-	return atLeast(Witnesses(len(each)), each...)
+	return c.byQuorum(t.epoch.Target(), in)
 }
 
 // reach is the last time of a chain.

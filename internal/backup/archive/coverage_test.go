@@ -105,10 +105,41 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	c.terms[1].epoch = e
 	whole, _ = c.cover(&base{}, asUploaded)
 	require.True(t, whole.has(40), "the move was given up")
+	c.terms[1].epoch = moving
+	whole, _ = c.cover(&base{}, asUploaded)
+	require.False(t, whole.has(40), "the move has gone on behind a fence")
+	c.terms = append(c.terms, term{first: next + 1, next: never, epoch: e, began: 55, follows: true})
+	whole, _ = c.cover(&base{}, asUploaded)
+	require.True(t, whole.has(40), "and was given up then")
+	c.terms = c.terms[:2]
 	c.terms[1].epoch = moved
 
 	archives(4, newOwnersLearn)
 	whole, _ = c.cover(&base{}, asUploaded)
 	require.True(t, whole.has(newOwnersLearn-1))
 	require.False(t, whole.has(40))
+}
+
+// The owners of one data centre may acknowledge writes at LocalQuorum while those of another have yet to learn that the
+// move has ended.
+func TestAMoveIsCoveredOnlyWhileEachCentreWasInIt(t *testing.T) {
+	var nodes []ring.Node
+	var members []topology.Member
+	for i, id := range []string{"a1", "a2", "a3", "b1", "b2", "b3"} {
+		nodes = append(nodes, ring.Node{ID: id, DataCenter: id[:1], Weight: 1})
+		members = append(members, topology.Member{UID: uint64(i + 1), Node: nodes[i]})
+	}
+	target, err := ring.New(1, 3, nodes)
+	require.NoError(t, err)
+
+	const next = 100
+	c := class{History: &History{chains: map[uint64][]*chain{}}}
+	for _, m := range members {
+		learns := map[string]int64{"a": 50, "b": 30}[m.DataCenter]
+		tail := &Upload{Name: Name{From: 5, Through: 60, UID: m.UID}}
+		c.chains[m.UID] = []*chain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
+	}
+	in := c.stillIn(&term{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, asUploaded)
+	require.True(t, in.has(29))
+	require.False(t, in.has(40))
 }

@@ -209,7 +209,7 @@ func testified(v *cluster.View, reached []int64) int64 {
 			continue
 		}
 		seen[owners] = true
-		for _, owners := range append(v.Quorums(v.Ring.Owners(p)), v.Target().Owners(p)) {
+		for _, owners := range append(v.Quorums(v.Ring.Owners(p)), v.Quorums(v.Target().Owners(p))...) {
 			times = times[:0]
 			for _, i := range owners {
 				times = append(times, reached[i])
