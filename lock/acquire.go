@@ -88,6 +88,7 @@ type claim struct {
 	pauses  int  // how often it has paused, which makes the next pause longer
 	checked bool // the KV keeps conditions
 	inDoubt bool // a write has taken the lock, or may have
+	stray   bool // a write was cancelled on its way to a node, which may begin it until its deadline
 }
 
 func newClaim(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*claim, error) {
@@ -177,7 +178,11 @@ func (c *claim) write(ctx context.Context, condition kvstore.PutOption) (kvstore
 		return kvstore.Version{}, err
 	}
 	version, err := c.put(ctx, 0, condition)
-	c.inDoubt = c.inDoubt || kvstore.OutcomeOf(err) == kvstore.Unknown
+	if kvstore.OutcomeOf(err) == kvstore.Unknown {
+		_, embedded := c.kv.(*kvstore.DB) // A node carries out its own conditional writes.
+		c.inDoubt = true
+		c.stray = !embedded && ctx.Err() == context.Canceled
+	}
 	return version, err
 }
 
@@ -187,9 +192,10 @@ func (c *claim) giveUp(ctx context.Context, err error) error {
 	defer cancel()
 	left := false
 	if c.inDoubt {
-		// A delete of nothing is a write too, and leaves no chance to one that only a minority has.
+		// A delete of nothing is a write too, and leaves no chance to one that only a minority has. It does not
+		// stop one that has yet to begin.
 		_, failed := c.remove(ctx, kvstore.IfAbsent)
-		left = failed != nil
+		left = failed != nil || c.stray
 	}
 	c.queue.leave(ctx)
 	subject := "lock " + kvstore.QuoteKey(c.name)

@@ -206,6 +206,22 @@ func TestGivingUpLeavesNoLockBehind(t *testing.T) {
 	})
 }
 
+// A write that was cancelled on its way begins after the claim has given up.
+func TestCancelledClaimTellsOfItsWrite(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		cancelled, cancel := context.WithCancel(ctx)
+		defer cancel()
+		var delayed func() error
+		_, err := lock.Acquire(cancelled, &line{KV: c.Node(0), put: func(send func() error) error {
+			delayed = send
+			cancel()
+			return kvtest.ErrCrashed
+		}}, name, ttl)
+		require.Equal(t, kvstore.Unknown, kvstore.OutcomeOf(err))
+		require.NoError(t, delayed(), "the lock was not taken after all")
+	})
+}
+
 func TestLateAnswerIsNotTakenForTheLock(t *testing.T) {
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var other *lock.Lock
