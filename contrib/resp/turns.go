@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"sync"
@@ -22,20 +23,31 @@ type turns struct {
 // A turn is a connection's next requests for one key, all with the same command.
 type turn struct {
 	requests []*request
+	ctx      context.Context // that the requests came with
 	// lead has capacity 1. It gets the turns to carry out, or is closed by whoever has done that.
 	lead chan []*turn
 }
 
-// take returns when the requests have their replies.
+// take returns when the requests have their replies, and not after their deadline.
 func (t *turns) take(rs []*request) {
-	key, mine := rs[0].key, &turn{rs, make(chan []*turn, 1)}
+	key, mine := rs[0].key, &turn{rs, rs[0].ctx, make(chan []*turn, 1)}
 	group := []*turn{mine}
-	if t.join(key, mine) {
-		if group = <-mine.lead; group == nil {
-			return
-		}
+	busy := t.join(key, mine)
+	if busy {
+		group = t.await(key, mine)
 	}
-	combineInTime(group)
+	if group == nil {
+		return
+	}
+	// The write has the time of the turn that has least, so none takes effect after its client may have repeated it.
+	var all []*request
+	for _, g := range group {
+		all = append(all, g.requests...)
+	}
+	for _, r := range all {
+		r.ctx = mine.ctx
+	}
+	combine(all)
 	for _, g := range group {
 		close(g.lead)
 	}
@@ -44,32 +56,34 @@ func (t *turns) take(rs []*request) {
 	}
 }
 
-// combineInTime carries out turns in one write, in the time of the one that has least. So none takes effect after its
-// client may have repeated it. Those with less than half the time of the newest follow in a write of their own, or
-// all would fail with a turn that has waited too long.
-func combineInTime(group []*turn) {
-	group = slices.SortedStableFunc(slices.Values(group), func(a, b *turn) int { return a.deadline().Compare(b.deadline()) })
-	for len(group) > 0 {
-		most := time.Until(group[len(group)-1].deadline())
-		first := len(group) - 1
-		for first > 0 && time.Until(group[first-1].deadline()) >= min(most, most/2) {
-			first--
-		}
-		var all []*request
-		for _, g := range group[first:] {
-			all = append(all, g.requests...)
-		}
-		least := all[0].ctx
-		for _, r := range all {
-			r.ctx = least
-		}
-		combine(all)
-		group = group[:first]
+// await gives the turns that mine is to carry out, or nil once its requests have their replies.
+func (t *turns) await(key string, mine *turn) []*turn {
+	select {
+	case group := <-mine.lead:
+		return group
+	case <-mine.ctx.Done():
 	}
+	withdrawn := t.withdraw(key, mine)
+	if !withdrawn {
+		return <-mine.lead
+	}
+	combine(mine.requests) // The node refuses them at once, since their time is over.
+	return nil
+}
+
+// withdraw takes a turn out of the queue, and reports whether it was still there.
+func (t *turns) withdraw(key string, mine *turn) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	i := slices.Index(t.mu.waiting[key], mine)
+	if i >= 0 {
+		t.mu.waiting[key] = slices.Delete(t.mu.waiting[key], i, i+1)
+	}
+	return i >= 0
 }
 
 func (t *turn) deadline() time.Time {
-	deadline, _ := t.requests[0].ctx.Deadline()
+	deadline, _ := t.ctx.Deadline()
 	return deadline
 }
 
@@ -85,7 +99,8 @@ func (t *turns) join(key string, mine *turn) bool {
 	return busy
 }
 
-// next takes the turn that has waited longest, and all with its command.
+// next takes the turn that has least time left, and those with its command. One with more than twice that time waits
+// for a later write, or it would fail with a turn that has waited too long.
 func (t *turns) next(key string) (group []*turn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -94,9 +109,12 @@ func (t *turns) next(key string) (group []*turn) {
 		delete(t.mu.waiting, key)
 		return nil
 	}
+	slices.SortStableFunc(waiting, func(a, b *turn) int { return a.deadline().Compare(b.deadline()) })
+	first := waiting[0]
+	latest := first.deadline().Add(max(time.Until(first.deadline()), 0))
 	var rest []*turn
 	for _, w := range waiting {
-		if w.requests[0].cmd == waiting[0].requests[0].cmd {
+		if w.requests[0].cmd == first.requests[0].cmd && !w.deadline().After(latest) {
 			group = append(group, w)
 		} else {
 			rest = append(rest, w)

@@ -2,31 +2,48 @@ package resp
 
 import (
 	"context"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
-// TestTurnsKeepToTheirOwnTime: no turn is written under a later deadline than its own, or with less than half its time.
+// TestTurnsKeepToTheirOwnTime has turns queue behind a slow write. None is written under a later deadline than its
+// own, or with less than half its time, and none is answered after its deadline.
 func TestTurnsKeepToTheirOwnTime(t *testing.T) {
-	type write struct{ requests, hours int }
-	var writes []write
-	cmd := &command{combine: func(rs []*request) error {
-		deadline, _ := rs[0].ctx.Deadline()
-		writes = append(writes, write{len(rs), int(time.Until(deadline).Round(time.Hour).Hours())})
-		return rs[0].ctx.Err()
-	}}
-	var group []*turn
-	for _, hours := range []time.Duration{-1, 2, 3, 9, 10} {
-		ctx, cancel := context.WithTimeout(t.Context(), hours*time.Hour)
-		defer cancel()
-		group = append(group, &turn{requests: []*request{{conn: &conn{}, cmd: cmd, ctx: ctx}}})
-	}
-	combineInTime(group)
-	require.Equal(t, []write{{2, 9}, {2, 2}, {1, -1}}, writes)
-	require.ErrorIs(t, group[0].requests[0].err, context.DeadlineExceeded)
-	for _, g := range group[1:] {
-		require.NoError(t, g.requests[0].err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		type write struct{ requests, seconds int }
+		var writes []write
+		cmd := &command{combine: func(rs []*request) error {
+			if err := rs[0].ctx.Err(); err != nil {
+				return err
+			}
+			deadline, _ := rs[0].ctx.Deadline()
+			writes = append(writes, write{len(rs), int(time.Until(deadline).Seconds())})
+			time.Sleep(10 * time.Second)
+			return nil
+		}}
+		var queue turns
+		queue.mu.waiting = map[string][]*turn{}
+		seconds := []time.Duration{20, 110, 5, 30, 40, 100}
+		failures, took := make([]error, len(seconds)), make([]time.Duration, len(seconds))
+		var all sync.WaitGroup
+		for i, limit := range seconds {
+			all.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), limit*time.Second)
+				defer cancel()
+				r, began := &request{conn: &conn{}, cmd: cmd, ctx: ctx}, time.Now()
+				queue.take([]*request{r})
+				failures[i], took[i] = r.err, time.Since(began)/time.Second
+			})
+			synctest.Wait()
+		}
+		all.Wait()
+		require.Equal(t, []write{{1, 20}, {2, 20}, {2, 80}}, writes)
+		require.Equal(t, []time.Duration{10, 30, 5, 20, 20, 30}, took)
+		require.Equal(t, []error{nil, nil, context.DeadlineExceeded, nil, nil, nil}, failures)
+		require.Empty(t, queue.mu.waiting)
+	})
 }
