@@ -7,19 +7,39 @@ import (
 )
 
 // Renew returns the state in which what is left of m has the dot d, as if m had been made just now. The value stays
-// the same, but no state that has yet to see d can remove it. m has had one of the old dots, which ascend.
+// the same, but no state that has yet to see d can remove it. m has had one of the old dots.
 //
 // A later mutation of the same actor may stand in for m: it has added to the same counter, or added the same element.
 // Its total or element gets the dot d too. found reports whether anything has had one of the old dots.
 func (s State) Renew(m Mutation, old []vclock.Dot, d vclock.Dot) (next State, found bool) {
-	r := renewal{m: m, old: old}
+	r := renewal{m: m, old: slices.SortedFunc(slices.Values(old), vclock.Dot.Compare)}
 	next = State{s.kind, s.context.Add(d), r.store(s.store, Field{}, d)}
 	return next, r.found
 }
 
+// AddedByBallots returns the dots of vclock.StrongActor under which a counter or set has gained what h has not seen.
+// The mutation stands for all these additions in Renew.
+func (s State) AddedByBallots(h vclock.History) (m Mutation, dots []vclock.Dot) {
+	isNew := func(d vclock.Dot) bool { return d.Strong() && !h.Contains(d) }
+	m.Kind = s.kind
+	for _, t := range s.store.counter.totals {
+		if isNew(t.dot) {
+			dots = append(dots, t.dot)
+		}
+	}
+	for _, e := range s.store.set {
+		if newest := e.dots[len(e.dots)-1].at(); isNew(newest) {
+			m.Add = append(m.Add, e.name)
+			dots = append(dots, newest)
+		}
+	}
+	slices.SortFunc(dots, vclock.Dot.Compare)
+	return m, slices.Compact(dots)
+}
+
 type renewal struct {
 	m     Mutation
-	old   []vclock.Dot
+	old   []vclock.Dot // ascending
 	found bool
 }
 
@@ -47,7 +67,10 @@ func (r *renewal) store(s store, of Field, d vclock.Dot) store {
 // renew replaces the item that has one of the old dots. If there is none and orLater is set, it replaces a later
 // one of the same actor.
 func renew[T item[T]](r *renewal, items []T, orLater bool, renewed func(T) T) []T {
-	i := slices.IndexFunc(items, func(it T) bool { return slices.Contains(r.old, it.at()) })
+	i := slices.IndexFunc(items, func(it T) bool {
+		_, isOld := slices.BinarySearchFunc(r.old, it.at(), vclock.Dot.Compare)
+		return isOld
+	})
 	r.found = r.found || i >= 0
 	if i < 0 && orLater {
 		first := r.old[0]

@@ -184,6 +184,37 @@ func TestCountsMadeApartSurviveAStep(t *testing.T) {
 	})
 }
 
+// TestStepSurvivesChangesThatHaveSeenASeal: a seal keeps the version of a key, so the step does not know its ballot.
+// The changes that are made apart have seen it, and claim all dots below it.
+func TestStepSurvivesChangesThatHaveSeenASeal(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read = kvstore.One }}
+	withWires(t, o, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		require.Equal(t, []string{":1", ":1"}, at[0].pipe("INCR n", "SADD s a"))
+		time.Sleep(time.Second)
+		for i := range at { // The floors make the next strong read seal.
+			c.Crash(i)
+			c.Restart(i)
+			c.Settle()
+		}
+		for _, key := range []string{"n", "s"} {
+			_, err := c.Node(0).DB().Get(t.Context(), key, kvstore.Strong)
+			require.NoError(t, err)
+		}
+		time.Sleep(time.Second)
+		w, stop := connect(t, c.Node(0).DB())
+		defer stop()
+
+		c.Partition([]int{0, 1}, []int{2})
+		require.NoError(t, c.Node(2).DB().Counter("n").Add(t.Context(), 100, kvstore.One))
+		require.NoError(t, c.Node(2).DB().Set("s").Add(t.Context(), "y", kvstore.One))
+		require.Equal(t, "*1 :11", w.pipe("MULTI", "INCRBY n 10", "EXEC")[2])
+		require.Equal(t, "*1 :1", w.pipe("MULTI", "SADD s x", "EXEC")[2])
+		c.Heal()
+		time.Sleep(2 * time.Minute) // for the owners to compare
+		require.Equal(t, []string{"$111", ":3"}, w.pipe("GET n", "SCARD s"))
+	})
+}
+
 func TestWatchLosesNoUpdate(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read = kvstore.One }}
 	withWires(t, o, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {

@@ -50,8 +50,8 @@ func (r *request) delta(sign int64) (int64, error) {
 	return sign * n, err
 }
 
-// asCounter makes a counter of a string of digits. The number is counted under the dot of the
-// string's own write, so it counts once however many nodes convert it at a time.
+// asCounter makes a counter of a string of digits. The number counts once however many nodes convert it at a
+// time: it has the dot of the string's own write, and a request id, since an EXPIRE may have given the string another dot.
 func asCounter(v value) (crdt.State, error) {
 	if v.state.Kind() == crdt.CounterKind {
 		return v.state, nil
@@ -60,6 +60,7 @@ func asCounter(v value) (crdt.State, error) {
 	text, err := v.text()
 	if err == nil && text != nil {
 		m.Delta, err = parseInt(text)
+		m.Request = "\x00" + string(text)
 	}
 	if err != nil {
 		return crdt.State{}, err

@@ -17,7 +17,7 @@ type draft struct {
 	key       string
 	hasKey    bool           // a step without one is not sent to the node
 	now       time.Time      // which stands still, so that nothing expires halfway
-	seen      vclock.Version // of what the step has found
+	seen      vclock.History // by the version and the state that the step has found
 	changed   bool
 	ownsValue bool // APPEND has made the bytes, and may use the room behind them
 }
@@ -72,15 +72,15 @@ func (d *draft) mutate(m crdt.Mutation) error {
 	return d.apply(state, changes...)
 }
 
-// apply puts what some mutations make of a state.
+// apply puts what some mutations make of a state. The node replaces their dots by that of its ballot.
 func (d *draft) apply(state crdt.State, changes ...crdt.Mutation) error {
-	state = state.See(d.seen.Past)
+	state = state.See(d.seen)
 	for _, m := range changes {
 		if err := m.Check(); err != nil {
 			return errorf("%v", err)
 		}
 		var err error
-		dot := vclock.Dot{Actor: vclock.StrongActor, Stamp: max(state.Context().Max().Stamp, d.seen.Max().Stamp) + 1}
+		dot := vclock.Dot{Actor: vclock.StrongActor, Stamp: state.Context().Max().Stamp + 1}
 		if state, err = state.Apply(m, dot); err != nil { // its kind and its names are right
 			return errOverflow
 		}
@@ -118,7 +118,8 @@ func (r *request) step(key string, level kvstore.Consistency, edit func(*draft) 
 	var step bridge.Step
 	var stopped error
 	change := func(it kvstore.Item) ([]byte, error) {
-		found := draft{value: valueOf(it), key: key, hasKey: true, now: r.db.Time(), seen: it.Version.Clock()}
+		found := draft{value: valueOf(it), key: key, hasKey: true, now: r.db.Time()}
+		found.seen = it.Version.Clock().Past.Join(found.state.Context())
 		d := found
 		switch stopped = edit(&d); {
 		case stopped != nil || !d.changed:

@@ -30,8 +30,13 @@ func withWires(t *testing.T, o *kvtest.Options, scenario func(t testing.TB, c *k
 
 // connect serves a node to one client, in memory.
 func connect(t testing.TB, db *kvstore.DB) (w *wire, stop func() error) {
+	return connectAt(t, db, Options{})
+}
+
+// connectAt is connect for a server with options.
+func connectAt(t testing.TB, db *kvstore.DB, o Options) (w *wire, stop func() error) {
 	p := make(pipes)
-	s := serve(p, db, Options{})
+	s := serve(p, db, o)
 	near, far := net.Pipe()
 	p <- far
 	w = newWire(t, near)

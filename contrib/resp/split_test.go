@@ -1,7 +1,6 @@
 package resp
 
 import (
-	"net"
 	"testing"
 	"time"
 
@@ -16,13 +15,8 @@ import (
 func TestWritesAtOneOutlastASplit(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Settle()
-		p := make(pipes)
-		s := serve(p, c.Node(2).DB(), Options{Read: kvstore.One, Write: kvstore.One})
-		defer s.Close()
-		near, far := net.Pipe()
-		p <- far
-		w := newWire(c.T, near)
-		near.SetDeadline(time.Time{})
+		w, stop := connectAt(c.T, c.Node(2).DB(), Options{Read: kvstore.One, Write: kvstore.One})
+		defer stop()
 		c.Partition([]int{2})
 		time.Sleep(30 * time.Second)
 		for _, step := range [][2]string{
@@ -32,5 +26,28 @@ func TestWritesAtOneOutlastASplit(t *testing.T) {
 		} {
 			require.Equal(c.T, step[1], w.do(step[0]), step[0])
 		}
+	})
+}
+
+// Each side of a split writes the string anew, and then makes a counter of it.
+func TestANumberCountsOnceAfterASplit(t *testing.T) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		var sides []*wire
+		for _, i := range []int{0, 2} {
+			w, stop := connectAt(c.T, c.Node(i).DB(), Options{Read: kvstore.One, Write: kvstore.One})
+			defer stop()
+			sides = append(sides, w)
+		}
+		require.Equal(c.T, "+OK", sides[0].do("SET n 100"))
+		time.Sleep(time.Second)
+		c.Partition([]int{2})
+		time.Sleep(30 * time.Second)
+		for _, w := range sides {
+			require.Equal(c.T, []string{":1", ":101"}, w.pipe("EXPIRE n 9000", "INCR n"))
+		}
+		c.Heal()
+		time.Sleep(2 * time.Minute) // for the owners to compare
+		require.Equal(c.T, []string{"$102", ":103"}, sides[0].pipe("GET n", "INCR n"))
 	})
 }

@@ -121,8 +121,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		return result{}, err
 	}
 	w.above = vclock.Dot{}
-	shadowed := false // A plain write has hidden the last attempt.
-	var first result  // what that attempt has made
+	shadowed := false        // A plain write has hidden the last attempt.
+	var first replica.Record // what that attempt has made
 	for attempt := 0; ; attempt++ {
 		call := c.writes.Get() // first, so that an overloaded node stores nothing
 		if call == nil {
@@ -133,8 +133,6 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			c.writes.Put(call)
 			_, isRefusal := err.(refusal)
 			switch conflict, isConflict := err.(*Conflict); {
-			case err == errBuiltOn:
-				return first, nil
 			case isConflict:
 				conflict.Unknown = f.Unknown
 			case errors.Is(err, errs.Behind) && attempt == 0:
@@ -171,6 +169,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		switch {
 		case err != nil:
 			return result{}, f.Because(err)
+		case visible && step.renews: // The caller is told the value as its own change has left it.
+			return result{step.version, Found{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
 				held = step.record // the others may hold the next change already
@@ -190,7 +190,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		w.Seen, w.base = step.version, held
 		w.above, w.hidden = set.Max(), step.dot
 		shadowed = true
-		first = result{step.version, Found{Record: step.record}}
+		first = step.record
 	}
 }
 
@@ -238,6 +238,8 @@ type causalStep struct {
 	// tookOver says that it may have taken over the counts of ended actors, which is right
 	// only until the next promise.
 	tookOver bool
+	// renews says that it gives a new dot to a change which has taken effect already.
+	renews bool
 }
 
 // applyCausal gives w a dot, joins it with the local copy, and returns when that is synced. An

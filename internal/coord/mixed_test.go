@@ -131,6 +131,7 @@ func TestSimTouchKeepsLowChangesOfAPutBack(t *testing.T) {
 		time.Sleep(time.Second)
 		require.NoError(t, db(c, 0).Touch(ctx, "key", time.Hour))
 		c.Heal()
+		time.Sleep(sim.Redialed)
 		c.Settle()
 		n, err := db(c, 0).Counter("key").Value(ctx, kvstore.All)
 		require.NoError(t, err)
@@ -138,45 +139,71 @@ func TestSimTouchKeepsLowChangesOfAPutBack(t *testing.T) {
 	})
 }
 
-// TestSimHiddenChangeCountsOnce: a delete lies between two additions, of which their coordinator has yet to hear. The second
-// carries the first past the delete.
-func TestSimHiddenChangeCountsOnce(t *testing.T) {
+// withHiddenDelete runs a scenario in which the first owner of "key" has missed its delete, which is stamped so far ahead.
+func withHiddenDelete(t *testing.T, ahead time.Duration, scenario func(t *testing.T, c *kvtest.Cluster, first int, deleted vclock.Dot)) {
 	o := regions(20 * time.Millisecond)
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read, o.DataCenter = kvstore.One, "here" }
 	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
 		first := sim.OwnersOf(c, "key")[0]
-		deleted := plainRecord(c, first, 5*time.Millisecond, "")
+		deleted := plainRecord(c, first, ahead, "")
 		deleted.Tombstone, deleted.Value = true, nil
 		copyTo(t, c, (first+1)%3, "key", deleted)
 		copyTo(t, c, (first+2)%3, "key", deleted)
-		together(2, func(i int) {
-			time.Sleep(time.Duration(i) * 10 * time.Millisecond)
-			assert.NoError(t, db(c, first).Counter("key").Add(ctx, int64(1+9*i), kvstore.LocalQuorum))
+		scenario(t, c, first, deleted.Dot)
+	})
+}
+
+// changeAfter gives the record of a change that another owner has made just after a delete.
+func changeAfter(t *testing.T, deleted vclock.Dot, m crdt.Mutation) replica.Record {
+	seen, dot := vclock.History{Floor: deleted}, vclock.Dot{Stamp: deleted.Stamp + 1, Actor: 1}
+	state, err := crdt.State{}.See(seen).Apply(m, dot)
+	require.NoError(t, err)
+	return replica.FromSet(vclock.Set{History: seen.Add(dot), Siblings: []vclock.Sibling{{Dot: dot, Value: state.Append(nil)}}})
+}
+
+// TestSimHiddenChangeCountsOnce: a delete of which their coordinator has yet to hear hides two additions. A third
+// carries them past the delete.
+func TestSimHiddenChangeCountsOnce(t *testing.T) {
+	withHiddenDelete(t, 12*time.Millisecond, func(t *testing.T, c *kvtest.Cluster, first int, _ vclock.Dot) {
+		var counts [3]int64
+		together(3, func(i int) {
+			time.Sleep([]time.Duration{0, 4, 16}[i] * time.Millisecond)
+			var err error
+			counts[i], err = db(c, first).Counter("key").AddAndGet(ctx, []int64{1, 10, 100}[i], kvstore.LocalQuorum)
+			assert.NoError(t, err)
 		})
+		require.Equal(t, [3]int64{1, 11, 111}, counts)
 		n, err := db(c, first).Counter("key").Value(ctx, kvstore.All)
 		require.NoError(t, err)
-		require.EqualValues(t, 11, n)
+		require.EqualValues(t, 111, n)
+	})
+}
+
+// TestSimHiddenChangeOutlastsTheDelete: an element that was carried past a delete must also outlast a change of another
+// owner, which has seen the delete and neither addition.
+func TestSimHiddenChangeOutlastsTheDelete(t *testing.T) {
+	withHiddenDelete(t, 5*time.Millisecond, func(t *testing.T, c *kvtest.Cluster, first int, deleted vclock.Dot) {
+		together(2, func(i int) {
+			time.Sleep(time.Duration(i) * 10 * time.Millisecond)
+			assert.NoError(t, db(c, first).Set("key").Add(ctx, []string{"x", "y"}[i], kvstore.LocalQuorum))
+		})
+		copyTo(t, c, (first+1)%3, "key", changeAfter(t, deleted, crdt.Mutation{Kind: crdt.SetKind, Add: []string{"z"}}))
+		elements, err := db(c, first).Set("key").Elements(ctx, kvstore.All)
+		require.NoError(t, err)
+		require.Equal(t, []string{"x", "y", "z"}, elements)
 	})
 }
 
 // TestSimHiddenChangeMayBeUnknown: the coordinator has missed a delete and an addition, and its clock is behind them. It
 // cannot tell whether that addition has carried its own, so it must neither succeed nor count again.
 func TestSimHiddenChangeMayBeUnknown(t *testing.T) {
-	o := regions(20 * time.Millisecond)
-	o.Configure = func(_ int, o *kvstore.Options) { o.Read, o.DataCenter = kvstore.One, "here" }
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
-		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
-		first := sim.OwnersOf(c, "key")[0]
-		deleted := vclock.History{Floor: plainRecord(c, first, 10*time.Millisecond, "").Dot}
-		added := vclock.Dot{Stamp: deleted.Floor.Stamp + 1, Actor: 1}
-		state, err := crdt.State{}.See(deleted).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 10}, added)
-		require.NoError(t, err)
-		record := replica.FromSet(vclock.Set{History: deleted.Add(added), Siblings: []vclock.Sibling{{Dot: added, Value: state.Append(nil)}}})
+	withHiddenDelete(t, 20*time.Millisecond, func(t *testing.T, c *kvtest.Cluster, first int, deleted vclock.Dot) {
+		record := changeAfter(t, deleted, crdt.Mutation{Kind: crdt.CounterKind, Delta: 10})
 		copyTo(t, c, (first+1)%3, "key", record)
 		copyTo(t, c, (first+2)%3, "key", record)
 
-		err = db(c, first).Counter("key").Add(ctx, 1, kvstore.LocalQuorum, kvstore.RequestID("id"))
+		err := db(c, first).Counter("key").Add(ctx, 1, kvstore.LocalQuorum, kvstore.RequestID("id"))
 		require.Equal(t, kvstore.Unknown, kvstore.OutcomeOf(err))
 		require.NoError(t, db(c, first).Counter("key").Add(ctx, 1, kvstore.All, kvstore.RequestID("id")))
 		n, err := db(c, first).Counter("key").Value(ctx, kvstore.All)

@@ -3,7 +3,6 @@ package coord
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -71,14 +70,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.Reports
 	change := strongChange{Mutation: w.Mutation}
-	call.confirm = func(f *paxos.Found, now time.Time) (decision, error) {
-		d, err := change.renew(f, now, call.out.wrote.Max())
-		if err != nil {
-			call.failure.Unknown = true
-			return d, call.failure.Because(err)
-		}
-		return d, nil
-	}
+	call.confirm = func(f *paxos.Found, now time.Time) (decision, error) { return change.confirm(call, f, now) }
 	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
 		next, err := c.mutated(w, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 			return change.issue(f, above), nil, nil
@@ -141,19 +133,26 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 		return step, errs.Invalidf("what was read of key %s: %v", group.Quote(w.Key), err)
 	}
 	set := vclock.Join(own, base)
-	if !w.hidden.IsZero() {
-		if err := checkHidden(siblings.Alive(set, c.cluster.AgreedTime()), w.hidden); err != nil {
-			return step, err
-		}
-	}
-	next, err := c.mutated(w, set, c.cluster.AgreedTime(), func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
+	issue := func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 		dot, err := c.causalDot(ctx, max(w.above.Stamp, above), deadline)
 		if err != nil {
 			return dot, nil, err
 		}
 		step.dot = dot
 		return dot, c.endedActors(v, v.Partition(bytesOf(w.Key)), &step), nil
-	})
+	}
+	now := c.cluster.AgreedTime()
+	if !w.hidden.IsZero() {
+		step.renews, err = wasCarried(siblings.Alive(set, now), w.hidden)
+	}
+	var next vclock.Sibling
+	switch {
+	case err != nil:
+	case step.renews:
+		next, err = renewed(w, set, now, issue)
+	default:
+		next, err = c.mutated(w, set, now, issue)
+	}
 	if err != nil {
 		return step, err
 	}
@@ -162,30 +161,49 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 	return step, nil
 }
 
-// errBuiltOn says that a change has taken effect, and must not be made again.
-var errBuiltOn = errors.New("a later change has built on its first attempt")
-
-// checkHidden fails unless a change may be made again whose attempt with the dot d a plain write has superseded. A
-// change carries the whole value, so a later one may have brought that attempt past the plain write. A value that has seen
-// the plain write's floor no longer tells.
-func checkHidden(alive []vclock.Sibling, d vclock.Dot) (err error) {
+// wasCarried reports whether a later change has built on the attempt with the dot d, which a plain write has superseded.
+// A change carries the whole value, so it has then brought that attempt past the plain write. The error is errFateUnknown
+// if a value has seen the plain write's floor, and so no longer tells.
+func wasCarried(alive []vclock.Sibling, d vclock.Dot) (carried bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // any other value has seen nothing
 		switch seen := state.Context(); {
 		case !seen.Contains(d):
 		case seen.Floor.Less(d):
-			return errBuiltOn
+			carried = true
 		default:
-			err = errFateUnknown
+			return false, errFateUnknown
 		}
 	}
-	return err
+	return carried, nil
+}
+
+// An issuer gives a change a dot above a stamp, and may tell which actors have ended: see endedActors.
+type issuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
+
+// renewed is mutated for a change whose hidden attempt was carried. It must not be made again, but it cannot be
+// acknowledged as it is: its carrier may be at this node alone, and any state that has seen the floor would remove it.
+func renewed(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibling, error) {
+	alive := siblings.Alive(set, now)
+	state, err := siblings.MergeStates(alive)
+	if err != nil {
+		return vclock.Sibling{}, errFateUnknown
+	}
+	dot, _, err := issue(max(set.Max().Stamp, state.Context().Max().Stamp))
+	if err != nil {
+		return vclock.Sibling{}, err
+	}
+	if dot.Actor != w.hidden.Actor { // The node has lost data, so its former actor's total may be another by now.
+		return vclock.Sibling{}, errFateUnknown
+	}
+	// The state is not shown the floor, so that it still tells of the other attempts that it has carried.
+	state, _ = state.Renew(*w.Mutation, []vclock.Dot{w.hidden}, dot)
+	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}, nil
 }
 
 // mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
-// without a value gives a tombstone, since an empty value would never expire. issue gives the change
-// a dot above a stamp, and may tell which actors have ended: see endedActors.
-func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)) (vclock.Sibling, error) {
+// without a value gives a tombstone, since an empty value would never expire.
+func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibling, error) {
 	key, m := w.Key, w.Mutation
 	alive := siblings.Alive(set, now)
 	before, err := siblings.MergeStates(alive)

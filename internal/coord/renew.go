@@ -15,8 +15,8 @@ import (
 // have lacked it, and a change at a low level have taken that one in, whose context then claims its dot. So
 // it is given a new dot before it is acknowledged (rule: renewed-dot).
 type strongChange struct {
-	*crdt.Mutation
-	dots []vclock.Dot // that it has had in its rounds
+	*crdt.Mutation              // nil while a Step has added nothing
+	dots           []vclock.Dot // that it has had in its rounds
 }
 
 // issue gives the change its dot in the round that has found f, above a stamp.
@@ -24,6 +24,45 @@ func (c *strongChange) issue(f *paxos.Found, above uint64) vclock.Dot {
 	d := paxos.Dot(max(f.Ballot, above+1))
 	c.dots = append(c.dots, d)
 	return d
+}
+
+// adopt makes the change out of the value that the function of a Step has made of the siblings alive, and returns
+// the value to write. That function knows no ballot, so it makes its dots up. They follow the key's version, and a change
+// at a low level may claim them by a seal or a lost ballot. So they give way to the dot of this round.
+func (c *strongChange) adopt(f *paxos.Found, alive []vclock.Sibling, value []byte) []byte {
+	state, err := crdt.Decode(value)
+	newest, known := state.Context().Max(), seenBy(alive)
+	if err != nil || !newest.Strong() || known.Contains(newest) {
+		return value
+	}
+	m, madeUp := state.AddedByBallots(known)
+	state = state.See(f.History)
+	dot := c.issue(f, newest.Stamp-1)
+	if len(madeUp) == 0 {
+		return state.See(vclock.History{}.Add(dot)).Append(nil)
+	}
+	c.Mutation = &m
+	state, _ = state.Renew(m, madeUp, dot)
+	return state.Append(nil)
+}
+
+// seenBy joins the contexts of the values that are counters, sets or maps, also if these are of different kinds.
+func seenBy(alive []vclock.Sibling) (seen vclock.History) {
+	for _, s := range alive {
+		state, _ := crdt.Decode(s.Value) // Any other value has seen nothing.
+		seen = seen.Join(state.Context())
+	}
+	return seen
+}
+
+// confirm is strongCall.confirm for a call that makes the change.
+func (c *strongChange) confirm(call *strongCall, f *paxos.Found, now time.Time) (decision, error) {
+	d, err := c.renew(f, now, call.out.wrote.Max())
+	if err != nil {
+		call.failure.Unknown = true
+		return d, call.failure.Because(err)
+	}
+	return d, nil
 }
 
 // renew decides for a change whose receipt is in f. applied is the dot of the record with which it has taken effect.
@@ -51,6 +90,9 @@ func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) 
 
 // leavesItem reports whether the change leaves anything under its dot. A removal does not.
 func (c *strongChange) leavesItem() bool {
+	if c.Mutation == nil {
+		return false
+	}
 	ofSet := c.Kind == crdt.SetKind || c.Field.Kind == crdt.SetKind
 	return !c.Remove && (!ofSet || len(c.Add) > 0)
 }

@@ -177,7 +177,7 @@ func deleteReadBesideASeal(t *testing.T, c *kvtest.Cluster) error {
 	put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
 	promise(t, c, "key", 0, 1, 2)
 	get(t, db(c, 0), "key", "old", kvstore.Strong) // the first seal
-	c.Settle()
+	time.Sleep(10 * time.Millisecond)              // so that the third owner has it too
 	c.Partition([]int{2})
 
 	s := probe.Store(db(c, 1))

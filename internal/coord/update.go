@@ -62,6 +62,8 @@ type strongUpdate struct {
 	shown []vclock.Sibling // to the last run of change
 	write Write            // which that has made
 	abort error            // or the error that it has given
+
+	added strongChange // what a Step has added to a counter or set
 }
 
 // updateStrong is an Update as one step in the key's order. change runs between the two phases of a
@@ -73,6 +75,9 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	deadline, _ := ctx.Deadline()
 	u := strongUpdate{strongCall: c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline), change: change}
 	u.strongCall.decide = u.decide
+	if w.Step != nil {
+		u.confirm = func(f *paxos.Found, now time.Time) (decision, error) { return u.added.confirm(u.strongCall, f, now) }
+	}
 	defer func() {
 		if !u.closed {
 			c.life.Calls.Leave()
@@ -131,6 +136,7 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 		own := withOwnValues(f.Set) // the function may write into them
 		u.runOutside(func() { u.write, u.abort = u.change(own, now) })
 	}
+	u.added.Mutation = nil
 	switch deletes := u.write.Op == OpDelete; {
 	case u.closed:
 		return decision{}, u.failure.Because(errs.Closed)
@@ -142,6 +148,9 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 		return decision{write: &deletion}, nil
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.expiry(&u.write.Options)}
+	if u.write.Step != nil {
+		value.Value = u.added.adopt(f, alive, value.Value)
+	}
 	causal := staysCausal(f.Set, alive, value.Value)
 	return decision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
 }
