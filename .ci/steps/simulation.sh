@@ -30,7 +30,7 @@ simulate() {
 	case $2 in
 	TestSimCountsTakenOver) seeds=-seeds=$(((SEEDS + 3) / 4)) ;; # six storms for each seed
 	TestSimEverything | TestSimService) seeds=-seeds=$((SEEDS * 20)) ;; # the latter has a scenario for each seed
-	TestSimMoves) seeds=-seeds=$((SEEDS * 2)) ;;
+	TestSimMoves | TestSimBallotsThatLose) seeds=-seeds=$((SEEDS * 2)) ;;
 	TestSim*) seeds=-seeds=$SEEDS ;;
 	esac
 	cd "$1"

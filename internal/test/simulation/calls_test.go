@@ -286,6 +286,9 @@ const toldByWatch, caughtUp = "watched value", "caught up"
 func count(ctx context.Context, c *caller, o *op) error {
 	o.added = amounts{"": 1 + c.Int64N(100)}
 	tally, level := c.counter(o.key), o.notStrong().writeLevel()
+	if c.drawStep(o) {
+		return c.changeInStep(ctx, o, crdt.Mutation{Kind: crdt.CounterKind, Delta: o.added[""]})
+	}
 	if c.oneIn(2) {
 		return tally.Add(ctx, o.added[""], level)
 	}
@@ -318,7 +321,11 @@ func addElement(ctx context.Context, c *caller, o *op) error {
 	c.s.mu.Lock()
 	o.key.elements = append(o.key.elements, o.value())
 	c.s.mu.Unlock()
-	return c.set(o.key).Add(ctx, o.value(), o.notStrong().writeLevel())
+	level := o.notStrong().writeLevel()
+	if c.drawStep(o) {
+		return c.changeInStep(ctx, o, crdt.Mutation{Kind: crdt.SetKind, Add: []string{o.value()}})
+	}
+	return c.set(o.key).Add(ctx, o.value(), level)
 }
 
 func removeElement(ctx context.Context, c *caller, o *op) error {
@@ -327,7 +334,11 @@ func removeElement(ctx context.Context, c *caller, o *op) error {
 		return addElement(ctx, c, o)
 	}
 	o.removed = element
-	return c.set(o.key).Remove(ctx, element, o.notStrong().writeLevel())
+	level := o.notStrong().writeLevel()
+	if c.drawStep(o) {
+		return c.changeInStep(ctx, o, crdt.Mutation{Kind: crdt.SetKind, Drop: []string{element}})
+	}
+	return c.set(o.key).Remove(ctx, element, level)
 }
 
 // drain takes all that a counter or set has, by an Update that deletes it. Below a majority a change

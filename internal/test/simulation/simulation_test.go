@@ -50,6 +50,7 @@ func TestSimEverything(t *testing.T) {
 // TestSimBallotsThatLose keeps to a corner that TestSimEverything seldom draws: counters and sets that are changed at One
 // beside ballots which keep outbidding each other.
 func TestSimBallotsThatLose(t *testing.T) {
+	effort.Long(t)
 	mixes := [][]string{
 		{"count"},
 		{"count", "read counter", "touch counter"},
@@ -57,7 +58,8 @@ func TestSimBallotsThatLose(t *testing.T) {
 		{"add element", "remove element", "read set", "touch set"},
 	}
 	kvtest.Seeds(t, len(mixes), func(t *testing.T, seed uint64) {
-		simulate(t, seed, outbidding(kvstore.One, mixes[seed%uint64(len(mixes))]...), func(s *sim) {
+		round, mix := seed/uint64(len(mixes)), mixes[seed%uint64(len(mixes))]
+		simulate(t, seed, withSteps(outbidding(kvstore.One, mix...), round), func(s *sim) {
 			if found := s.judge(); len(found) > 0 {
 				s.T.Errorf("%v\n\n%s", s.world, s.report(found))
 			}
@@ -66,7 +68,9 @@ func TestSimBallotsThatLose(t *testing.T) {
 }
 
 // everything draws the world of a seed from all there are.
-func everything(seed uint64) func(dice) world { return archived(widened(drawWorld, seed), seed, 3) }
+func everything(seed uint64) func(dice) world {
+	return withSteps(archived(widened(drawWorld, seed), seed, 3), seed)
+}
 
 // A sim is the run of one seed.
 type sim struct {

@@ -29,6 +29,8 @@ type width struct {
 	hotKeys bool
 	// readsOne says that Options.Read is One, which is the level at which a low change reads first.
 	readsOne bool
+	// steps says that some changes of counters and sets are made like those of Redis scripts.
+	steps bool
 	// pushed are the switches of package worst that are on.
 	pushed []string
 	// stream is the load whose recovery is judged after the acts, or nil.
@@ -36,8 +38,8 @@ type width struct {
 }
 
 func (w width) String() string {
-	return fmt.Sprintf("load %d B/s, padding %d B, lazy %v, forfeits %v, sloppy %v, sessions %v, repeats %v, bursts %v, reads at One %v\npushed %v, stream %v",
-		w.load, w.padding, w.lazy, w.forfeits, w.sloppy, w.sessions, w.repeats, w.bursts, w.readsOne, w.pushed, w.stream)
+	return fmt.Sprintf("load %d B/s, padding %d B, lazy %v, forfeits %v, sloppy %v, sessions %v, repeats %v, bursts %v, reads at One %v, steps %v\npushed %v, stream %v",
+		w.load, w.padding, w.lazy, w.forfeits, w.sloppy, w.sessions, w.repeats, w.bursts, w.readsOne, w.steps, w.pushed, w.stream)
 }
 
 // widened gives two worlds in three other work, long distances and rarer settings. It has dice of its
