@@ -99,8 +99,8 @@ func (t *turns) join(key string, mine *turn) bool {
 	return busy
 }
 
-// next takes the turn that has least time left, and those with its command. One with more than twice that time waits
-// for a later write, or it would fail with a turn that has waited too long.
+// next takes the turn that has least time left, and those with its command. It passes over turns with less than half the
+// time of the newest. Otherwise, after a stall, each write would have too little time, and hold up the next until that had too.
 func (t *turns) next(key string) (group []*turn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -110,11 +110,13 @@ func (t *turns) next(key string) (group []*turn) {
 		return nil
 	}
 	slices.SortStableFunc(waiting, func(a, b *turn) int { return a.deadline().Compare(b.deadline()) })
-	first := waiting[0]
-	latest := first.deadline().Add(max(time.Until(first.deadline()), 0))
+	newest := waiting[len(waiting)-1].deadline()
+	earliest := newest.Add(-max(time.Until(newest), 0) / 2)
+	inTime := func(w *turn) bool { return !w.deadline().Before(earliest) }
+	first := waiting[slices.IndexFunc(waiting, inTime)]
 	var rest []*turn
 	for _, w := range waiting {
-		if w.requests[0].cmd == first.requests[0].cmd && !w.deadline().After(latest) {
+		if w.requests[0].cmd == first.requests[0].cmd && inTime(w) {
 			group = append(group, w)
 		} else {
 			rest = append(rest, w)

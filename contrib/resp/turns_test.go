@@ -27,7 +27,7 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 		}}
 		var queue turns
 		queue.mu.waiting = map[string][]*turn{}
-		seconds := []time.Duration{20, 110, 5, 30, 40, 100}
+		seconds := []time.Duration{20, 110, 5, 35, 45, 100}
 		failures, took := make([]error, len(seconds)), make([]time.Duration, len(seconds))
 		var all sync.WaitGroup
 		for i, limit := range seconds {
@@ -41,8 +41,8 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 			synctest.Wait()
 		}
 		all.Wait()
-		require.Equal(t, []write{{1, 20}, {2, 20}, {2, 80}}, writes)
-		require.Equal(t, []time.Duration{10, 30, 5, 20, 20, 30}, took)
+		require.Equal(t, []write{{1, 20}, {2, 90}, {2, 15}}, writes)
+		require.Equal(t, []time.Duration{10, 20, 5, 30, 30, 20}, took)
 		require.Equal(t, []error{nil, nil, context.DeadlineExceeded, nil, nil, nil}, failures)
 		require.Empty(t, queue.mu.waiting)
 	})
