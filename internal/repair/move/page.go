@@ -207,13 +207,14 @@ type answer struct {
 // ask fills in the answer of a's source for partition p.
 func (x *pass) ask(a *answer, q replica.Pull, p int, into *memory) {
 	var got cluster.Answer
+	deadline := run.Now().Add(x.life.MaxRequest)
 	q.To, q.Stamp = a.source.UID, x.store.Clock.Now()
 	if a.source.Local() {
 		q.Above = x.store.Horizons.At(p).Recorded
-		head, body, err := x.readPage(x.view, &q, new(pageBuffers))
+		head, body, err := x.readPage(x.view, &q, new(pageBuffers), deadline)
 		got = cluster.Answer{Body: append(head, body...), Err: err}
 	} else {
-		got = x.cluster.AskBulk(into.body[:0], q.To, q.Epoch, replica.OpPull, q.Append(nil), run.Now().Add(x.life.MaxRequest))
+		got = x.cluster.AskBulk(into.body[:0], q.To, q.Epoch, replica.OpPull, q.Append(nil), deadline)
 		a.bytes = len(got.Body)
 	}
 	a.Pulled, a.err = cluster.Decode(got, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })

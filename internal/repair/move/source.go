@@ -3,6 +3,7 @@ package move
 import (
 	"iter"
 	"sync"
+	"time"
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
@@ -28,7 +29,7 @@ func (m *Mover) servePull(r cluster.Request) {
 		return
 	}
 	buf := pageMemory.Get().(*pageBuffers)
-	head, body, err := m.readPage(v, &q, buf)
+	head, body, err := m.readPage(v, &q, buf, r.Deadline)
 	if cap(buf.records) <= 2*pageBytes {
 		defer pageMemory.Put(buf)
 	}
@@ -44,8 +45,8 @@ func (m *Mover) servePull(r cluster.Request) {
 
 // readPage answers a Pull with the two parts of a Pulled. This node has entered the asker's epoch,
 // so the page has all that it ever acknowledged without the new owners, or with a lost directory.
-func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (head, body []byte, err error) {
-	if err := m.reading.LockBefore(m.life.Context(), run.Forever); err != nil {
+func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, deadline time.Time) (head, body []byte, err error) {
+	if err := m.reading.LockBefore(m.life.Context(), deadline); err != nil {
 		return nil, nil, err
 	}
 	defer m.reading.Unlock()
@@ -58,6 +59,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers) (he
 	job := jobOf(!v.Moving(p))
 	size := m.pageSize(job)
 	page.limit, page.looks = int(min(q.Bytes, size)), int(size/lookBytes)
+	page.until = began.Add(deadline.Sub(began) / 4)
 	page.records, page.Blocks = buf.records[:0], buf.blocks[:0]
 	withBlocks := q.Blocks && q.Above == 0
 	if withBlocks {
@@ -99,9 +101,11 @@ type outgoing struct {
 	count   int
 	limit   int // for the bytes of records and blocks
 	looks   int // how many records its scan may pass
+	// until is when it ends in any case. On a slow disk a full one would come too late, and so would each repetition.
+	until time.Time
 }
 
-// readRecords adds those records of a scan that the asker needs. If the page is full first, it ends earlier.
+// readRecords adds those records of a scan that the asker needs. If the page is full or late first, it ends earlier.
 func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoing) error {
 	looks, last := page.looks, uint64(0)
 	for rec, err := range scan {
@@ -116,7 +120,8 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 			return err
 		}
 		full := page.count > 0 && len(page.Blocks)+len(page.records)+r.Size() > page.limit
-		if rec.Token != last && (looks <= 0 || full) {
+		late := looks < page.looks && run.Since(page.until) > 0
+		if rec.Token != last && (looks <= 0 || full || late) {
 			page.End = rec.Token - 1
 			return nil
 		}
