@@ -62,6 +62,7 @@ type Hub struct {
 		expiring deadlines
 		serial   uint64 // of the last feed, link or listing
 		bytes    int64
+		busyAt   instant // the latest of all sources
 	}
 }
 

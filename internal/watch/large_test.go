@@ -4,13 +4,18 @@ import (
 	"fmt"
 	"runtime"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -64,6 +69,48 @@ func TestLargeFirstState(t *testing.T) {
 			require.Greater(c.T, time.Since(began), 3500*time.Millisecond, "the state is too small for this test")
 			require.Less(c.T, time.Since(began), 2*scan)
 		}
+	})
+}
+
+// requireCatchesUp fails if a watch tells of anything but values before it has caught up.
+func requireCatchesUp(t assert.TestingT, kv kvstore.Watcher, what kvstore.WatchOption) {
+	for e, err := range kv.Watch(ctx, what) {
+		if err != nil || e.Kind != kvstore.Stored {
+			assert.NoError(t, err)
+			assert.Equal(t, kvstore.CaughtUp, e.Kind, e.Cause)
+			return
+		}
+	}
+}
+
+// TestFirstStatesInTurn: a watch that waits for the loads of others is not stale.
+func TestFirstStatesInTurn(t *testing.T) {
+	effort.Long(t)
+	distant(t, 400*time.Millisecond, 0, func(c *kvtest.Cluster) {
+		fill(c, func(name string) string { return "abcdefghij" + name }, 6000, nil)
+		var all sync.WaitGroup
+		for n := range 10 {
+			all.Go(func() { requireCatchesUp(c.T, c.Node(0), kvstore.Prefix("abcdefghij"[:n+1])) })
+		}
+		all.Wait()
+	})
+}
+
+// TestFirstStateFromSlowDisks: the owners take seconds to look at as many records as a page may pass.
+func TestFirstStateFromSlowDisks(t *testing.T) {
+	effort.Long(t)
+	var slow atomic.Bool
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.FS = sim.ThrottleReads(o.FS, 4<<20, slow.Load) }}
+	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
+		awaitMembers(c, 3)
+		c.Settle()
+		now := time.Now()
+		for _, n := range c.Nodes() {
+			require.NoError(c.T, probe.FillNoise(n.DB(), now, 17_000, 1000))
+		}
+		sim.Flush(c, 0, 1, 2)
+		slow.Store(true)
+		requireCatchesUp(c.T, c.Client(nil), kvstore.Prefix("absent"))
 	})
 }
 

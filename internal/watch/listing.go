@@ -35,6 +35,7 @@ type source struct {
 	due               instant // of the next listing
 	failure           error   // of the last one
 	busyAt            instant // when a listing last got a page, or waited for the reads
+	queued            bool    // its listing or load waits for its turn behind those of other feeds
 	expected          int64   // the forecast of the listing that runs, or 0
 }
 
@@ -46,6 +47,21 @@ func (s *source) proven() instant {
 	return s.listedAt
 }
 
+// busy reports whether the source is being listed, or waits for listings that advance.
+func (s *source) busy(now instant) bool {
+	recent := func(at instant) bool { return now-at <= StaleAfter }
+	waits := s.queued && recent(s.feed.hub.mu.busyAt) && recent(s.link.proven)
+	return s.failure == nil && (recent(s.busyAt) || waits)
+}
+
+// takeTurnLocked ends the wait behind other feeds. The first page has the usual time from then on.
+func (s *source) takeTurnLocked(now instant) {
+	if s.busy(now) {
+		s.busyAt = now
+	}
+	s.queued = false
+}
+
 func (s *source) listIfDueLocked(now instant) {
 	l := s.link
 	if s.feed.gathering {
@@ -54,7 +70,8 @@ func (s *source) listIfDueLocked(now instant) {
 	if s.feed.gathering || s.listed || s.listing || now < s.due || !s.confirmed && !l.older {
 		return
 	}
-	s.listing, l.unlisted = true, append(l.unlisted, s)
+	s.listing, s.queued = true, true
+	l.unlisted = append(l.unlisted, s)
 	if l.listers < maxListers && l.hub.start(l.list) {
 		l.listers++
 	}
@@ -69,6 +86,7 @@ func (l *link) list() {
 		s := l.unlisted[0]
 		l.unlisted[0], l.unlisted = nil, l.unlisted[1:]
 		began, v, pl, confirmed, id := h.now(), h.mu.view, s.feed.plan, s.confirmed, l.id
+		s.takeTurnLocked(began)
 		if s.feed.ended != nil {
 			continue
 		}
@@ -159,6 +177,7 @@ func (f *feed) awaitReadsLocked(waiting ...*source) (now instant) {
 		for _, s := range waiting {
 			s.busyAt = now
 		}
+		h.mu.busyAt = now
 		if int64(len(f.unread)) <= min(readKeys, h.maxBytes/unreadShare/entryBytes) || f.ended != nil || h.life.Stopped() {
 			return now
 		}

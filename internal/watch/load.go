@@ -72,6 +72,7 @@ func (f *feed) gatherLocked(latest *link) {
 		s := &f.sources[i]
 		s.listing = true
 		if s.confirmed {
+			s.queued = true
 			l.members, l.links = append(l.members, s), append(l.links, s.link.id)
 		}
 	}
@@ -116,6 +117,7 @@ func (l *load) list() error {
 		return err
 	}
 	defer h.loading.Unlock()
+	l.takeTurn()
 	if l.isVain() {
 		return errs.Stale
 	}
@@ -132,6 +134,15 @@ func (l *load) list() error {
 		}
 	}
 	return nil
+}
+
+func (l *load) takeTurn() {
+	h := l.feed.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, s := range l.members {
+		s.takeTurnLocked(h.now())
+	}
 }
 
 // isVain reports whether the feed has ended while the load waited for its turn, or a member has lately been late.

@@ -171,7 +171,7 @@ func (h *Hub) hurryLocked() {
 // loadingLocked reports whether the feed is on its way to a proof, and only the number of its keys
 // holds it up: enough owners are being listed or have been, and no read fails.
 func (f *feed) loadingLocked(now instant) bool {
-	busy := func(s *source) bool { return s.failure == nil && now-s.busyAt <= StaleAfter }
+	busy := func(s *source) bool { return s.busy(now) }
 	sound := func(s *source) bool { return busy(s) || now-s.proven() <= StaleAfter }
 	working := f.asOf == 0 && f.reading && len(f.open) > fewKeys // the keys of the last pages are being read
 	for i := range f.sources {

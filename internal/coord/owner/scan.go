@@ -19,6 +19,10 @@ const (
 	pageLooks   = 1 << 14
 )
 
+// pageWork is how long a page may take once its scan has begun. Those who wait for it take an owner for silent after
+// twice that.
+const pageWork = 250 * time.Millisecond
+
 // A page begins with room for firstRecords, and gets room for their bytes by chunkBytes.
 const firstRecords, chunkBytes = 64, 4 << 10
 
@@ -77,6 +81,9 @@ func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanRe
 		if err != nil || full || late {
 			p.More = true
 			break
+		}
+		if looks == 0 { // Where a scan is slow to begin, most of the time is still to go into records.
+			until = run.Earlier(until, run.Now().Add(max(pageWork, 2*run.Since(began))))
 		}
 		looks++
 		p.Last = append(p.Last[:0], rec.Key...)

@@ -82,6 +82,16 @@ func Flush(c *kvtest.Cluster, nodes ...int) {
 	}
 }
 
+// ThrottleReads has a file system read tables at so many bytes a second, whenever slow says so.
+func ThrottleReads(fs vfs.FS, bytesPerSecond int64, slow func() bool) vfs.FS {
+	return vfs.Faulty(fs, func(op vfs.Op) error {
+		if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") && slow() {
+			time.Sleep(time.Duration(op.Len) * time.Second / time.Duration(bytesPerSecond))
+		}
+		return nil
+	})
+}
+
 // Rot flips a bit in every 32 bytes of a file.
 func Rot(c *kvtest.Cluster, node int, name string) {
 	c.T.Helper()
