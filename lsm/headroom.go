@@ -185,7 +185,7 @@ func (t *Tree) keepHeadroom(merge, slack int64) {
 	defer func() { <-t.space.turn }()
 	held, available := t.space.held.Load(), merge+slack
 	// The file must not grow by what running merges may write, or one that takes longer than
-	// the time between two looks would fail each time. Nor may it take the place of the reserve.
+	// the time between two looks would fail each time. A reserve that is due comes first, too.
 	unclaimed := available - t.space.claimed.Load()
 	if t.reserveDue() {
 		unclaimed = 0

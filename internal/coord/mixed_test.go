@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
@@ -192,6 +193,39 @@ func TestSimHiddenChangeOutlastsTheDelete(t *testing.T) {
 		elements, err := db(c, first).Set("key").Elements(ctx, kvstore.All)
 		require.NoError(t, err)
 		require.Equal(t, []string{"x", "y", "z"}, elements)
+	})
+}
+
+// TestSimHiddenChangeIsNotClaimed: a delete hides two additions, and another owner has carried only the first past it. The
+// new dot of the first must not make the second look carried.
+func TestSimHiddenChangeIsNotClaimed(t *testing.T) {
+	withHiddenDelete(t, 15*time.Millisecond, func(t *testing.T, c *kvtest.Cluster, first int, deleted vclock.Dot) {
+		var failures [2]error
+		together(3, func(i int) {
+			time.Sleep([]time.Duration{0, 8, 6}[i] * time.Millisecond)
+			if i < 2 {
+				failures[i] = db(c, first).Set("key").Add(ctx, []string{"a", "b"}[i], kvstore.LocalQuorum)
+				return
+			}
+			held, err := probe.Store(db(c, first)).Read([]byte("key"))
+			require.NoError(t, err)
+			set, err := held.Set()
+			require.NoError(t, err)
+			state, err := crdt.Decode(set.Siblings[0].Value)
+			require.NoError(t, err)
+			dot := vclock.Dot{Stamp: deleted.Stamp + 1, Actor: 1}
+			state, err = state.Apply(crdt.Mutation{Kind: crdt.SetKind, Add: []string{"c"}}, dot)
+			require.NoError(t, err)
+			carrier := replica.FromSet(set.Write(set.History, vclock.Sibling{Dot: dot, Value: state.Append(nil)}))
+			together(2, func(j int) { copyTo(t, c, (first+1+j)%3, "key", carrier) })
+		})
+		require.NoError(t, failures[0])
+		elements, err := db(c, first).Set("key").Elements(ctx, kvstore.All)
+		require.NoError(t, err)
+		require.Subset(t, elements, []string{"a", "c"})
+		if kvstore.OutcomeOf(failures[1]) != kvstore.Unknown {
+			require.Contains(t, elements, "b")
+		}
 	})
 }
 

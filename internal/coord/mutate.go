@@ -196,7 +196,12 @@ func renewed(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibl
 	if dot.Actor != w.hidden.Actor { // The node has lost data, so its former actor's total may be another by now.
 		return vclock.Sibling{}, errFateUnknown
 	}
-	// The state is not shown the floor, so that it still tells of the other attempts that it has carried.
+	// The new dot claims all hidden attempts of this actor. If the state descends from one above the floor it has them
+	// all, and is to tell them so. Otherwise it is shown the floor, after which it tells nothing.
+	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
+	if !hasAll {
+		state = state.See(set.History)
+	}
 	state, _ = state.Renew(*w.Mutation, []vclock.Dot{w.hidden}, dot)
 	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}, nil
 }

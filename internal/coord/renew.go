@@ -31,8 +31,12 @@ func (c *strongChange) issue(f *paxos.Found, above uint64) vclock.Dot {
 // at a low level may claim them by a seal or a lost ballot. So they give way to the dot of this round.
 func (c *strongChange) adopt(f *paxos.Found, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
-	newest, known := state.Context().Max(), seenBy(alive)
-	if err != nil || !newest.Strong() || known.Contains(newest) {
+	newest := state.Context().Max()
+	if err != nil || !newest.Strong() {
+		return value
+	}
+	known := seenBy(alive)
+	if known.Contains(newest) {
 		return value
 	}
 	m, madeUp := state.AddedByBallots(known)
