@@ -47,11 +47,12 @@ func (t *turns) take(rs []*request) {
 	for _, r := range all {
 		r.ctx = mine.ctx
 	}
+	began := time.Now()
 	combine(all)
 	for _, g := range group {
 		close(g.lead)
 	}
-	if next := t.next(key); next != nil {
+	if next := t.next(key, time.Since(began)); next != nil {
 		next[0].lead <- next
 	}
 }
@@ -99,9 +100,10 @@ func (t *turns) join(key string, mine *turn) bool {
 	return busy
 }
 
-// next takes the turn that has least time left, and those with its command. It passes over turns with less than half the
-// time of the newest. Otherwise, after a stall, each write would have too little time, and hold up the next until that had too.
-func (t *turns) next(key string) (group []*turn) {
+// next takes the turn that has least time left, and those with its command and up to twice that time. The last write
+// took so long. Turns with hardly more time than that are passed over while others have far more. Otherwise, after a
+// stall, each write would fail for lack of time, and hold up the next until that had too little as well.
+func (t *turns) next(key string, took time.Duration) (group []*turn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	waiting := t.mu.waiting[key]
@@ -110,13 +112,16 @@ func (t *turns) next(key string) (group []*turn) {
 		return nil
 	}
 	slices.SortStableFunc(waiting, func(a, b *turn) int { return a.deadline().Compare(b.deadline()) })
-	newest := waiting[len(waiting)-1].deadline()
-	earliest := newest.Add(-max(time.Until(newest), 0) / 2)
-	inTime := func(w *turn) bool { return !w.deadline().Before(earliest) }
-	first := waiting[slices.IndexFunc(waiting, inTime)]
+	now := time.Now()
+	left := func(w *turn) time.Duration { return max(w.deadline().Sub(now), 0) }
+	least := min(2*took, left(waiting[len(waiting)-1])/2)
+	first := waiting[slices.IndexFunc(waiting, func(w *turn) bool { return left(w) >= least })]
+	suits := func(w *turn) bool {
+		return w.requests[0].cmd == first.requests[0].cmd && left(first) <= left(w) && left(w)/2 <= left(first)
+	}
 	var rest []*turn
 	for _, w := range waiting {
-		if w.requests[0].cmd == first.requests[0].cmd && inTime(w) {
+		if suits(w) {
 			group = append(group, w)
 		} else {
 			rest = append(rest, w)

@@ -11,7 +11,7 @@ import (
 )
 
 // TestTurnsKeepToTheirOwnTime has turns queue behind a slow write. None is written under a later deadline than its
-// own, or with less than half its time, and none is answered after its deadline.
+// own, or with less than half its time, and none is answered after its deadline. The last has too little time for a write.
 func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		type write struct{ requests, seconds int }
@@ -27,7 +27,7 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 		}}
 		var queue turns
 		queue.mu.waiting = map[string][]*turn{}
-		seconds := []time.Duration{20, 110, 5, 35, 45, 100}
+		seconds := []time.Duration{20, 110, 5, 35, 45, 100, 25}
 		failures, took := make([]error, len(seconds)), make([]time.Duration, len(seconds))
 		var all sync.WaitGroup
 		for i, limit := range seconds {
@@ -41,9 +41,9 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 			synctest.Wait()
 		}
 		all.Wait()
-		require.Equal(t, []write{{1, 20}, {2, 90}, {2, 15}}, writes)
-		require.Equal(t, []time.Duration{10, 20, 5, 30, 30, 20}, took)
-		require.Equal(t, []error{nil, nil, context.DeadlineExceeded, nil, nil, nil}, failures)
+		require.Equal(t, []write{{1, 20}, {2, 25}, {2, 80}}, writes)
+		require.Equal(t, []time.Duration{10, 30, 5, 20, 20, 30, 25}, took)
+		require.Equal(t, []error{nil, nil, context.DeadlineExceeded, nil, nil, nil, context.DeadlineExceeded}, failures)
 		require.Empty(t, queue.mu.waiting)
 	})
 }
