@@ -59,7 +59,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	job := jobOf(!v.Moving(p))
 	size := m.pageSize(job)
 	page.limit, page.looks = int(min(q.Bytes, size)), int(size/lookBytes)
-	page.until = began.Add(deadline.Sub(began) / 4)
+	page.deadline = deadline
 	page.records, page.Blocks = buf.records[:0], buf.blocks[:0]
 	withBlocks := q.Blocks && q.Above == 0
 	if withBlocks {
@@ -101,14 +101,19 @@ type outgoing struct {
 	count   int
 	limit   int // for the bytes of records and blocks
 	looks   int // how many records its scan may pass
-	// until is when it ends in any case. On a slow disk a full one would come too late, and so would each repetition.
-	until time.Time
+
+	deadline time.Time // of the request
 }
 
-// readRecords adds those records of a scan that the asker needs. If the page is full or late first, it ends earlier.
+// readRecords adds those records of a scan that the asker needs. If the page is full first, it ends earlier. So it does
+// after a quarter of the time that is left at its first record, since on a slow disk a full one would never arrive.
 func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoing) error {
 	looks, last := page.looks, uint64(0)
+	var until time.Time
 	for rec, err := range scan {
+		if until.IsZero() {
+			until = run.Now().Add(-run.Since(page.deadline) / 4)
+		}
 		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
 		mayHaveSkippedSiblings := r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above
 		if err == nil && mayHaveSkippedSiblings {
@@ -120,7 +125,7 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 			return err
 		}
 		full := page.count > 0 && len(page.Blocks)+len(page.records)+r.Size() > page.limit
-		late := looks < page.looks && run.Since(page.until) > 0
+		late := looks < page.looks && run.Since(until) > 0
 		if rec.Token != last && (looks <= 0 || full || late) {
 			page.End = rec.Token - 1
 			return nil
