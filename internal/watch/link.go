@@ -35,6 +35,7 @@ type link struct {
 	proven        instant             // the owner has reported all that it stored before
 	older         bool                // it knows no links
 	lateAt        instant             // when a load last gave up waiting for its page
+	busyAt        instant             // the latest of its sources
 	failure       error
 
 	unlisted []*source // they wait for their listing

@@ -35,8 +35,9 @@ type source struct {
 	due               instant // of the next listing
 	failure           error   // of the last one
 	busyAt            instant // when a listing last got a page, or waited for the reads
-	queued            bool    // its listing or load waits for its turn behind those of other feeds
 	expected          int64   // the forecast of the listing that runs, or 0
+	// behind is the busyAt of the link or the hub while the listing or the load waits for its turn there, or nil.
+	behind *instant
 }
 
 // proven is the instant up to which the feed has been told all that the owner stored.
@@ -50,7 +51,7 @@ func (s *source) proven() instant {
 // busy reports whether the source is being listed, or waits for listings that advance.
 func (s *source) busy(now instant) bool {
 	recent := func(at instant) bool { return now-at <= StaleAfter }
-	waits := s.queued && recent(s.feed.hub.mu.busyAt) && recent(s.link.proven)
+	waits := s.behind != nil && recent(*s.behind) && recent(s.link.proven)
 	return s.failure == nil && (recent(s.busyAt) || waits)
 }
 
@@ -59,7 +60,7 @@ func (s *source) takeTurnLocked(now instant) {
 	if s.busy(now) {
 		s.busyAt = now
 	}
-	s.queued = false
+	s.behind = nil
 }
 
 func (s *source) listIfDueLocked(now instant) {
@@ -70,7 +71,7 @@ func (s *source) listIfDueLocked(now instant) {
 	if s.feed.gathering || s.listed || s.listing || now < s.due || !s.confirmed && !l.older {
 		return
 	}
-	s.listing, s.queued = true, true
+	s.listing, s.behind = true, &l.busyAt
 	l.unlisted = append(l.unlisted, s)
 	if l.listers < maxListers && l.hub.start(l.list) {
 		l.listers++
@@ -175,7 +176,7 @@ func (f *feed) awaitReadsLocked(waiting ...*source) (now instant) {
 	for h := f.hub; ; {
 		now = h.now()
 		for _, s := range waiting {
-			s.busyAt = now
+			s.busyAt, s.link.busyAt = now, now
 		}
 		h.mu.busyAt = now
 		if int64(len(f.unread)) <= min(readKeys, h.maxBytes/unreadShare/entryBytes) || f.ended != nil || h.life.Stopped() {

@@ -72,7 +72,7 @@ func (f *feed) gatherLocked(latest *link) {
 		s := &f.sources[i]
 		s.listing = true
 		if s.confirmed {
-			s.queued = true
+			s.behind = &f.hub.mu.busyAt
 			l.members, l.links = append(l.members, s), append(l.links, s.link.id)
 		}
 	}

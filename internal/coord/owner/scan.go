@@ -19,8 +19,8 @@ const (
 	pageLooks   = 1 << 14
 )
 
-// pageWork is how long a page may take once its scan has begun. Those who wait for it take an owner for silent after
-// twice that.
+// pageWork is how long a page goes on after its first record, unless that was slow to come. Scans and watches take an
+// owner for silent if a page needs much longer.
 const pageWork = 250 * time.Millisecond
 
 // A page begins with room for firstRecords, and gets room for their bytes by chunkBytes.
