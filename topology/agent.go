@@ -292,8 +292,8 @@ func (a *Agent) prepare(m *message) {
 	if a.fenced && a.acceptor.promised.less(m.ballot) { // not for a reminder: its sender may hear nobody
 		a.patience = later(a.patience, a.now.Add(a.fenceWait()))
 	}
+	a.dirty = a.dirty || a.acceptor.promised != m.ballot // A reminder costs no sync, or they would pile up on a slow disk.
 	a.acceptor.prepare(m.ballot)
-	a.dirty = true
 	a.reply(m, &message{kind: kindPromise, other: a.acceptor.accepted, value: a.acceptor.value})
 }
 
@@ -303,11 +303,12 @@ func (a *Agent) accept(m *message) {
 		return
 	}
 	a.yield(m.ballot)
+	reminder := a.acceptor.accepted == m.ballot
 	if !a.acceptor.accept(m.ballot, slices.Clone(m.value)) {
 		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised})
 		return
 	}
-	a.dirty = true
+	a.dirty = a.dirty || !reminder
 	a.reply(m, &message{kind: kindAccepted})
 }
 

@@ -387,3 +387,16 @@ func TestSimRemoveReadOnly(t *testing.T) {
 		})
 	}
 }
+
+// TestSimChangeOnSlowDisks: each sync takes longer than a proposer waits before it reminds the voters.
+func TestSimChangeOnSlowDisks(t *testing.T) {
+	effort.Long(t)
+	withData(t, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
+		for i := range 4 {
+			c.SlowDisk(i, 700*time.Millisecond)
+			defer c.SlowDisk(i, 0)
+		}
+		defer c.Retire(3)
+		mustChange(c, 0, kvstore.Change{Remove: []string{"n3"}})
+	})
+}
