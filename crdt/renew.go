@@ -27,6 +27,11 @@ func (s State) AddedByBallots(h vclock.History) (m Mutation, dots []vclock.Dot) 
 			dots = append(dots, t.dot)
 		}
 	}
+	for _, q := range s.store.counter.requests {
+		if isNew(q.dot) {
+			dots = append(dots, q.dot)
+		}
+	}
 	for _, e := range s.store.set {
 		if newest := e.dots[len(e.dots)-1].at(); isNew(newest) {
 			m.Add = append(m.Add, e.name)

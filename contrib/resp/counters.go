@@ -51,7 +51,7 @@ func (r *request) delta(sign int64) (int64, error) {
 }
 
 // asCounter makes a counter of a string of digits. The number counts once however many nodes convert it at a
-// time: it has the dot of the string's own write, and a request id, since an EXPIRE may have given the string another dot.
+// time: it has the dot of the string's own write.
 func asCounter(v value) (crdt.State, error) {
 	if v.state.Kind() == crdt.CounterKind {
 		return v.state, nil
@@ -59,11 +59,17 @@ func asCounter(v value) (crdt.State, error) {
 	m := crdt.Mutation{Kind: crdt.CounterKind}
 	text, err := v.text()
 	if err == nil && text != nil {
-		m.Delta, err = parseInt(text)
-		m.Request = "\x00" + string(text)
+		m, err = startAt(text)
 	}
 	if err != nil {
 		return crdt.State{}, err
 	}
 	return crdt.State{}.Apply(m, v.Version.Clock().Max())
+}
+
+// startAt gives the mutation that counts the number of a string. It has a request id, since two nodes may
+// convert the string under different dots, as after an EXPIRE.
+func startAt(text []byte) (crdt.Mutation, error) {
+	n, err := parseInt(text)
+	return crdt.Mutation{Kind: crdt.CounterKind, Delta: n, Request: "\x00" + string(text)}, err
 }

@@ -63,11 +63,11 @@ func (d *draft) mutate(m crdt.Mutation) error {
 	case state.Kind() != 0 || m.Kind != crdt.CounterKind:
 		return errWrongType
 	default:
-		n, err := parseInt(d.Value)
+		start, err := startAt(d.Value)
 		if err != nil {
 			return err
 		}
-		changes = []crdt.Mutation{{Kind: m.Kind, Delta: n}, m}
+		changes = []crdt.Mutation{start, m}
 	}
 	return d.apply(state, changes...)
 }

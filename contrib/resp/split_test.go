@@ -31,11 +31,16 @@ func TestWritesAtOneOutlastASplit(t *testing.T) {
 
 // Each side of a split writes the string anew, and then makes a counter of it.
 func TestANumberCountsOnceAfterASplit(t *testing.T) {
+	countOnBothSides(t, kvstore.One)
+	countOnBothSides(t, kvstore.Quorum)
+}
+
+func countOnBothSides(t *testing.T, ofMajority kvstore.Consistency) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Settle()
 		var sides []*wire
-		for _, i := range []int{0, 2} {
-			w, stop := connectAt(c.T, c.Node(i).DB(), Options{Read: kvstore.One, Write: kvstore.One})
+		for i, level := range []kvstore.Consistency{ofMajority, kvstore.One} {
+			w, stop := connectAt(c.T, c.Node(2*i).DB(), Options{Read: level, Write: level})
 			defer stop()
 			sides = append(sides, w)
 		}
@@ -45,6 +50,7 @@ func TestANumberCountsOnceAfterASplit(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		for _, w := range sides {
 			require.Equal(c.T, []string{":1", ":101"}, w.pipe("EXPIRE n 9000", "INCR n"))
+			time.Sleep(time.Second)
 		}
 		c.Heal()
 		time.Sleep(2 * time.Minute) // for the owners to compare
