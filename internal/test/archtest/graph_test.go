@@ -146,7 +146,7 @@ var graph = map[string]edges{
 	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
-	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
+	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
 	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
