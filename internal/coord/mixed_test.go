@@ -140,26 +140,6 @@ func TestSimTouchKeepsLowChangesOfAPutBack(t *testing.T) {
 	})
 }
 
-// TestSimExpiryKeepsLowChanges: a call that finds a counter expired deletes it, but not what it has not seen.
-func TestSimExpiryKeepsLowChanges(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
-		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.All, kvstore.TTL(time.Minute)))
-		c.Partition([]int{2})
-		time.Sleep(20 * time.Second)
-		require.NoError(t, db(c, 2).Counter("key").Add(ctx, 10, kvstore.One, kvstore.TTL(time.Hour)))
-		time.Sleep(time.Second)
-		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 100))
-		time.Sleep(time.Minute)
-		require.ErrorIs(t, db(c, 0).Touch(ctx, "key", time.Hour), kvstore.ErrNotFound)
-		c.Heal()
-		time.Sleep(sim.Redialed)
-		c.Settle()
-		n, err := db(c, 0).Counter("key").Value(ctx, kvstore.All)
-		require.NoError(t, err)
-		require.EqualValues(t, 11, n)
-	})
-}
-
 // withHiddenDelete runs a scenario in which the first owner of "key" has missed its delete, which is stamped so far ahead.
 func withHiddenDelete(t *testing.T, ahead time.Duration, scenario func(t *testing.T, c *kvtest.Cluster, first int, deleted vclock.Dot)) {
 	o := regions(20 * time.Millisecond)

@@ -328,7 +328,7 @@ func (c *strongCall) decideIn(r *round) error {
 	case d.renew != nil:
 		r.write(*d.renew)
 	case d.expire && r.batch.Wrote():
-		c.out.held = *r.write(paxos.Value{Sibling: deletion.Sibling, Causal: !r.batch.IsPlain()})
+		c.out.held = *r.write(deletion)
 	case d.expire:
 		r.expire, c.out.held = true, r.found.Expire()
 	case d.replace != nil:

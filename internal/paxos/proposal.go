@@ -114,16 +114,11 @@ func (f *Found) Sealable() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), ballotStamps)) <= f.Ballot
 }
 
-// Expire is the record that deletes what f holds, on nobody's behalf. A causal record stays causal, so that a write at
-// a low level which f lacks lasts until its own expiry.
+// Expire is the record that deletes what f holds, on nobody's behalf.
 func (f *Found) Expire() vclock.Set {
 	h := f.since()
 	h.Version, h.Expiry = Dot(f.Ballot), true
-	deletion := f.sibling(&h, vclock.Sibling{Tombstone: true})
-	if f.IsPlain() {
-		return vclock.Plain(deletion)
-	}
-	return vclock.Set{History: f.Add(deletion.Dot), Siblings: []vclock.Sibling{deletion}}
+	return vclock.Plain(f.sibling(&h, vclock.Sibling{Tombstone: true}))
 }
 
 // sibling is the value v under the ballot.
