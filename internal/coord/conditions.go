@@ -96,7 +96,7 @@ func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
 // bringSession brings what a session has seen of a key to a majority, where a ballot finds it. If it cannot, a
 // condition must not be judged. It reads at Quorum, since a Strong read would seal a key without a record.
 func (c *Coordinator) bringSession(ctx context.Context, w *Write) error {
-	if !session.In(ctx) {
+	if !session.HasSeen(ctx, w.Key) {
 		return nil
 	}
 	_, err := c.Read(ctx, w.Key, Quorum)

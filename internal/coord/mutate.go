@@ -38,12 +38,11 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record,
 }
 
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (made replica.Record, err error) {
-	s := session.Of(ctx)
-	w.Level = c.levelIn(s, w.Key, w.Level)
+	w.Level = c.levelIn(session.Of(ctx), w.Key, w.Level)
 	proposes := c.pathOf(w) == ballotPath
 	// A ballot reads a majority. A read before it brings there what the session or a higher level has seen.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
-	if !proposes || s != nil || readsMore {
+	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline)
 		defer cancel()

@@ -117,6 +117,21 @@ func TestSimSharedRoundFailsEachCallAsItsOwn(t *testing.T) {
 	})
 }
 
+// TestSimNewSessionCostsNothing: a session that has seen nothing of a key has nothing to bring to a majority first.
+func TestSimNewSessionCostsNothing(t *testing.T) {
+	const distance = 50 * time.Millisecond
+	sim.Settled(t, regions(distance), func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "other", "so that ballots have begun", kvstore.IfAbsent)
+		session, began := kvstore.WithSession(ctx), c.Now()
+		require.NoError(t, db(c, 0).Counter("counter").Add(session, 1))
+		_, err := db(c, 0).Put(session, "absent", nil, kvstore.IfAbsent)
+		require.NoError(t, err)
+		_, err = db(c, 0).Update(session, "updated", func(kvstore.Item) ([]byte, error) { return []byte("value"), nil })
+		require.NoError(t, err)
+		require.Less(t, c.Now()-began, 7*2*distance, "each call takes two round trips")
+	})
+}
+
 // TestSimDistantProposerGetsItsTurn: two near nodes keep taking ballots while the third one's are on their way.
 func TestSimDistantProposerGetsItsTurn(t *testing.T) {
 	const distance = 110 * time.Millisecond

@@ -83,7 +83,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 			c.life.Calls.Leave()
 		}
 	}()
-	if session.In(ctx) { // the read brings the session's earlier writes to a majority
+	if session.HasSeen(ctx, w.Key) { // the read brings the session's earlier writes to a majority
 		if _, err := c.Read(ctx, w.Key, Quorum); err != nil {
 			return Updated{}, u.failure.Because(kindOf(err))
 		}

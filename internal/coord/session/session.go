@@ -72,6 +72,12 @@ func (s *Session) Max(key string) vclock.Dot {
 	return top
 }
 
+// HasSeen reports whether ctx carries a session that has seen any write of the key.
+func HasSeen(ctx context.Context, key string) bool {
+	s := Of(ctx)
+	return s != nil && !s.Max(key).IsZero()
+}
+
 // Note remembers that the session has seen v of the key, if there is room. s may be nil.
 func (s *Session) Note(key string, v vclock.Version) {
 	if s == nil {
