@@ -148,6 +148,9 @@ func (r *Read) Damaged(i int) {
 	r.damaged |= 1 << i & r.failed
 }
 
+// Possible reports whether the owners that have not failed are enough.
+func (r *Read) Possible() bool { return r.need.Possible(r.failed, r.owners) }
+
 // Verdict says what the answers so far amount to: Pending, Done or Impossible. As long
 // as every owner that spoke found its copy damaged the others are waited for: whether
 // any has a good one is part of the answer.

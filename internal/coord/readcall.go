@@ -154,6 +154,9 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		returned: c.returned,
 		epoch:    c.epoch,
 	}
+	if out.Verdict == replica.Pending && !s.Possible() {
+		out.Verdict = replica.Impossible
+	}
 	if out.Verdict != replica.Done {
 		f.Received = s.Answered()
 		f.Replicas = ReplicaErrors(targets[:c.asked], c.answers, start)
@@ -346,6 +349,8 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	// against the higher ballot.
 	if c.state.Verdict() != replica.Pending || err == errs.Stale || err == errs.Superseded {
 		c.wakeLocked()
+	} else if err != nil && !c.state.Possible() { // The rest only tell whether any copy is whole, and may hang.
+		c.deadline = run.Earlier(c.deadline, run.Now().Add(patienceFor(c.targets)))
 	}
 	c.mu.Unlock()
 	if err != nil {

@@ -265,6 +265,24 @@ func TestSimAllDamaged(t *testing.T) {
 	})
 }
 
+// TestSimDamagedBesideSilent: a read that cannot succeed does not wait for a silent owner just to learn whether its copy
+// is damaged too.
+func TestSimDamagedBesideSilent(t *testing.T) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		fillTables(c, 10)
+		c.Freeze(2, time.Minute)
+		for i := range 2 {
+			for _, name := range sim.Tables(c, i) {
+				sim.Rot(c, i, name)
+			}
+		}
+		began := c.Now()
+		_, err := c.Node(0).Get(ctx, "key0")
+		require.ErrorIs(c.T, err, kvstore.ErrPartial)
+		require.Less(c.T, c.Now()-began, time.Second)
+	})
+}
+
 // allDamaged requires an error that names three replicas, all damaged.
 func allDamaged(c *kvtest.Cluster, err error) {
 	c.T.Helper()
