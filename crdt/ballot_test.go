@@ -62,3 +62,23 @@ func TestRenewedMutationOutlastsALostBallot(t *testing.T) {
 		require.False(t, found)
 	}
 }
+
+// A change at a low level has taken in a ballot that has lost, and so claims the dot of a lower one. A later ballot
+// has built on that lower one.
+func TestRequestStaysWithItsTotal(t *testing.T) {
+	add := func(s State, delta int64, request string, d vclock.Dot) State {
+		s, err := s.Apply(Mutation{Kind: CounterKind, Delta: delta, Request: request}, d)
+		require.NoError(t, err)
+		return s
+	}
+	ballot := func(stamp uint64) vclock.Dot { return vclock.Dot{Stamp: stamp, Actor: vclock.StrongActor} }
+	chosen := add(add(State{}, 1, "id", ballot(10)), 10, "", ballot(30))
+	low := add(add(State{}, 1000, "", ballot(20)), 100, "", vclock.Dot{Stamp: 25, Actor: 1})
+	for _, pair := range [][2]State{{chosen, low}, {low, chosen}} {
+		merged, err := pair[0].MergeSibling(pair[1])
+		require.NoError(t, err)
+		n, err := add(merged, 1, "id", ballot(40)).Count()
+		require.NoError(t, err)
+		require.EqualValues(t, 111, n)
+	}
+}

@@ -57,6 +57,26 @@ func (r request) compare(s request) int {
 	return cmp.Or(cmp.Compare(r.id, s.id), cmp.Compare(r.delta, s.delta))
 }
 
+// joinCounters merges two counters. The request ids of ballots stay with the total that has counted them. The other side
+// may claim their dots by a ballot that has lost, and without its id a request would count again.
+func joinCounters(a counter, seenA seen, b counter, seenB seen) counter {
+	totals := joinItems(a.totals, seenA, b.totals, seenB)
+	requests, lostA, lostB := joinByDots(a.requests, seenA, b.requests, seenB)
+	prevails := func(one, other counter) bool {
+		return slices.ContainsFunc(totals, func(t total) bool {
+			return t.dot.Strong() && slices.Contains(one.totals, t) && !slices.Contains(other.totals, t)
+		})
+	}
+	switch {
+	case !seenA.lostBallots:
+	case prevails(a, b):
+		requests = insertAll(requests, lostA)
+	case prevails(b, a):
+		requests = insertAll(requests, lostB)
+	}
+	return counter{totals, requests}
+}
+
 // value is the count.
 func (c *counter) value() int128 {
 	var sum int128

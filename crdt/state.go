@@ -113,10 +113,7 @@ type seen struct {
 // join merges two stores of one kind.
 func join(a store, seenA seen, b store, seenB seen) store {
 	return store{
-		counter: counter{
-			totals:   joinItems(a.counter.totals, seenA, b.counter.totals, seenB),
-			requests: joinItems(a.counter.requests, seenA, b.counter.requests, seenB),
-		},
+		counter:  joinCounters(a.counter, seenA, b.counter, seenB),
 		set:      joinSets(a.set, seenA, b.set, seenB),
 		register: joinItems(a.register, seenA, b.register, seenB),
 		fields:   joinFields(a.fields, seenA, b.fields, seenB),
@@ -138,8 +135,13 @@ type item[T any] interface {
 
 // joinItems merges two lists in ascending order of dots.
 func joinItems[T item[T]](a []T, seenA seen, b []T, seenB seen) []T {
-	var j []T
-	var lostA, lostB []T // the items of ballots that the other side has seen and lacks
+	j, lostA, lostB := joinByDots(a, seenA, b, seenB)
+	return insertAll(j, ofLaterBallot(lostA, seenA, lostB, seenB))
+}
+
+// joinByDots keeps the items that both sides have, or that one has not seen. It also gives the items of ballots
+// that the other side has seen and lacks.
+func joinByDots[T item[T]](a []T, seenA seen, b []T, seenB seen) (j, lostA, lostB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
 		case len(b) == 0 || len(a) > 0 && a[0].at().Less(b[0].at()):
@@ -165,10 +167,7 @@ func joinItems[T item[T]](a []T, seenA seen, b []T, seenB seen) []T {
 			a, b = a[1:], b[1:]
 		}
 	}
-	for _, kept := range ofLaterBallot(lostA, seenA, lostB, seenB) {
-		j = insert(j, kept)
-	}
-	return j
+	return j, lostA, lostB
 }
 
 // ofLaterBallot gives the items that stay although the other side has seen them.
@@ -194,6 +193,14 @@ func lastBallot(s seen) uint64 {
 		}
 	}
 	return s.Floor.Stamp
+}
+
+// insertAll returns items with more at their places.
+func insertAll[T item[T]](items, more []T) []T {
+	for _, i := range more {
+		items = insert(items, i)
+	}
+	return items
 }
 
 // insert returns items with i at its place.
