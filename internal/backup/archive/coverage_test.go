@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -70,6 +71,25 @@ func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 		}))
 		require.Equal(t, []string{"acknowledged"}, keys, name)
 	}
+}
+
+// The base of owner 2 is needless for its partition. But while another partition is behind, a check would miss it.
+func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
+	r := newTrio(t)
+	r.tail(1, 10, 100)
+	r.tail(2, 10, 100)
+	r.scan(1, Base, 15, 11)
+	r.scan(2, Base, 20, 12)
+	r.scan(1, Base, 30, 13)
+	c, err := r.Empty().Refresh(t.Context())
+	require.NoError(t, err)
+	pruned := func() bool {
+		names, _ := c.needless(16, 1000)
+		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == Base && n.UID == 2 })
+	}
+	require.True(t, pruned())
+	c.Histories[0].Covered = between(15, 18)
+	require.False(t, pruned())
 }
 
 // Owners 4 and 5 take the places of 2 and 3. They may have acknowledged writes for long before the old owners learned

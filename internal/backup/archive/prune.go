@@ -197,6 +197,7 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 				relied = append(relied, u)
 			case n.Kind == Placement && u != nil && h.refersTo(n.Stream, oldest):
 				relied = append(relied, u)
+			case n.Kind == Base && h.wouldBeMissed(n):
 			case n.Through < oldest, n.Kind == Base && slices.Contains(h.scans, u):
 				names = append(names, n)
 			}
@@ -205,6 +206,13 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 	order := map[Kind]int{Base: -1, Placement: 1} // so that a pruner which is interrupted leaves no flaw
 	slices.SortStableFunc(names, func(a, b Name) int { return cmp.Or(order[a.Kind]-order[b.Kind], cmp.Compare(a.Through, b.Through)) })
 	return names, relied
+}
+
+// wouldBeMissed reports whether a check would take a base for lost if it were deleted. Other bases may cover its
+// partitions, while the cluster as a whole is not covered that far: see absent.
+func (h *History) wouldBeMissed(base Name) bool {
+	last := h.LastTail(base.UID)
+	return last != nil && base.Through >= last.Scanned && base.Through > h.Covered.Last()
 }
 
 // refersTo reports whether a tail since that time may need a placement.
