@@ -38,6 +38,7 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 	case out.answer == errs.Conflict:
 		return vclock.Version{}, &Conflict{Key: w.Key, Level: Strong, Held: noteShown(ctx, w.Key, out.held)}
 	case out.answer != nil:
+		noteShown(ctx, w.Key, out.held)
 		return vclock.Version{}, out.answer
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))

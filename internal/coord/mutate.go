@@ -83,6 +83,9 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		return decision{write: &paxos.Value{Sibling: next, Causal: true}}, nil
 	}
 	out, err := call.run()
+	if err == nil && out.answer != nil {
+		noteShown(ctx, w.Key, out.held)
+	}
 	err = cmp.Or(err, out.answer)
 	if err != nil {
 		return replica.Record{}, err

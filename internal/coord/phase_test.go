@@ -132,6 +132,24 @@ func TestSimNewSessionCostsNothing(t *testing.T) {
 	})
 }
 
+// TestSimSessionKeepsWhatABallotHasFound: node 2 has missed a delete, of which a session learns by a call that writes nothing.
+func TestSimSessionKeepsWhatABallotHasFound(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "key", "old", kvstore.All)
+		c.Partition([]int{2})
+		require.NoError(t, db(c, 0).Delete(ctx, "key"))
+
+		touched, updated := kvstore.WithSession(ctx), kvstore.WithSession(ctx)
+		require.ErrorIs(t, db(c, 0).Touch(touched, "key", time.Hour), kvstore.ErrNotFound)
+		_, err := db(c, 0).Update(updated, "key", func(kvstore.Item) ([]byte, error) { return nil, kvstore.DeleteKey })
+		require.NoError(t, err)
+		for _, session := range []context.Context{touched, updated} {
+			_, err := db(c, 2).Get(session, "key", kvstore.One)
+			require.Error(t, err)
+		}
+	})
+}
+
 // TestSimDistantProposerGetsItsTurn: two near nodes keep taking ballots while the third one's are on their way.
 func TestSimDistantProposerGetsItsTurn(t *testing.T) {
 	const distance = 110 * time.Millisecond

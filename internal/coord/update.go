@@ -101,6 +101,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 		noteShown(ctx, w.Key, out.held)
 		return Updated{}, Abort{Err: u.abort}
 	case out.wrote == nil: // it has deleted what was not there
+		noteShown(ctx, w.Key, out.held)
 		return Updated{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
