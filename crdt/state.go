@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 
 	"example.com/kvstore/vclock"
 )
@@ -197,10 +198,12 @@ func lastBallot(s seen) uint64 {
 
 // insertAll returns items with more at their places.
 func insertAll[T item[T]](items, more []T) []T {
-	for _, i := range more {
-		items = insert(items, i)
+	if len(more) == 0 {
+		return items
 	}
-	return items
+	all := slices.Concat(items, more)
+	slices.SortFunc(all, func(a, b T) int { return a.at().Compare(b.at()) })
+	return all
 }
 
 // insert returns items with i at its place.
