@@ -197,7 +197,7 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 				relied = append(relied, u)
 			case n.Kind == Placement && u != nil && h.refersTo(n.Stream, oldest):
 				relied = append(relied, u)
-			case n.Kind == Base && h.wouldBeMissed(n):
+			case n.Kind == Base && h.wouldBeMissed(n, oldest):
 			case n.Through < oldest, n.Kind == Base && slices.Contains(h.scans, u):
 				names = append(names, n)
 			}
@@ -209,10 +209,10 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 }
 
 // wouldBeMissed reports whether a check would take a base for lost if it were deleted. Other bases may cover its
-// partitions, while the cluster as a whole is not covered that far: see absent.
-func (h *History) wouldBeMissed(base Name) bool {
+// partitions, while the cluster as a whole is not covered that far: see absent. Tails before oldest go too, and miss nothing.
+func (h *History) wouldBeMissed(base Name, oldest int64) bool {
 	last := h.LastTail(base.UID)
-	return last != nil && base.Through >= last.Scanned && base.Through > h.Covered.Last()
+	return last != nil && last.Through >= oldest && base.Through >= last.Scanned && base.Through > h.Covered.Last()
 }
 
 // refersTo reports whether a tail since that time may need a placement.
