@@ -92,10 +92,13 @@ func TestMetadataBounds(t *testing.T) {
 			o.FS = vfs.Faulty(disk.CrashSynced(), tally.hook)
 			bound(&o)
 			tree := open(t, &o)
+			// A caller closes the files whose grace it has seen end. One that loses its core before that keeps them open,
+			// and there can be as many as wait for the grace while each caller has added one.
+			const closing = readers * (maxGoing + readers)
 			within := func(pinned int64) {
 				m := tree.Metrics()
 				each := all.MetadataBytes / int64(all.OpenTables)
-				require.LessOrEqual(t, tally.most.Load()-pinned, int64(tree.metadata.files))
+				require.LessOrEqual(t, tally.most.Load()-pinned-closing, int64(tree.metadata.files))
 				require.LessOrEqual(t, m.MetadataBytes, tree.metadata.limit+maxGoing*each)
 				require.LessOrEqual(t, offheap.Live()-before, m.MemoryBudget+pinned*each)
 			}
@@ -118,6 +121,7 @@ func TestMetadataBounds(t *testing.T) {
 			}
 			wg.Wait()
 			within(readers + maxGoing + 2)
+			require.LessOrEqual(t, tally.now.Load()-maxGoing, int64(tree.metadata.files), "once all readers have ended")
 			if m := tree.Metrics(); name == "files" {
 				require.Greater(t, m.Evicted, uint64(500))
 			} else {
