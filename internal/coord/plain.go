@@ -10,7 +10,6 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
-	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
@@ -97,7 +96,7 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 	switch {
 	case w.state == paxos.Tracing: // Every objection is to be told.
 		heard = 0
-	case store.StandingOf(w.sent.Dot) == store.Final:
+	case paxos.StandingOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
 	}
 	call.heard, call.earlier = heard, w.usage
@@ -211,18 +210,18 @@ func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vcl
 
 // standingOf is that of a write which is stamped now. heardEnough says that as many owners as its level needs
 // have told what it must be above.
-func standingOf(atMajority, heardEnough bool) store.Standing {
+func standingOf(atMajority, heardEnough bool) paxos.Standing {
 	switch {
 	case !atMajority:
-		return store.Low
+		return paxos.Low
 	case heardEnough:
-		return store.Final
+		return paxos.Final
 	}
-	return store.Tentative
+	return paxos.Tentative
 }
 
 // stampPlain gives a plain write its dot, unless it has one (rule: one-dot).
-func (c *Coordinator) stampPlain(ctx context.Context, w *Write, standing store.Standing, deadline time.Time) error {
+func (c *Coordinator) stampPlain(ctx context.Context, w *Write, standing paxos.Standing, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil
 	}

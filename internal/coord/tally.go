@@ -10,7 +10,6 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
-	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -127,7 +126,7 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 		t.Ack(i)
 	case objects:
 		t.Superseded(i, a.newer)
-		t.belowLowWrite = t.belowLowWrite || store.StandingOf(a.newer) == store.Low
+		t.belowLowWrite = t.belowLowWrite || paxos.StandingOf(a.newer) == paxos.Low
 	default:
 		t.Fail(i)
 		t.unsure = t.unsure || a.unsure

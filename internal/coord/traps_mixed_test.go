@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	local "example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -125,7 +125,7 @@ func overtakenAtAll(t *testing.T, c *kvtest.Cluster) error {
 	}
 	for key, write := range writes {
 		last := probe.Store(db(c, 2))
-		dot := vclock.Dot{Stamp: last.Clock.In(100 * time.Millisecond), Actor: last.Self.PlainActor(local.Tentative)}
+		dot := vclock.Dot{Stamp: last.Clock.In(100 * time.Millisecond), Actor: last.Self.PlainActor(paxos.Tentative)}
 		copyTo(t, c, 2, key, replica.Record{Dot: dot, Value: []byte("concurrent")})
 		require.NoError(t, write(key))
 		if it, err := db(c, 0).Get(ctx, key, kvstore.All); string(it.Value) != "concurrent" {

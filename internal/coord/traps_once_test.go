@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	local "example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -26,7 +26,7 @@ var farApart = kvtest.Options{MinDelay: 10 * time.Millisecond, MaxDelay: 10 * ti
 // plainRecord is a write at Quorum that a node stamps so far ahead of its time.
 func plainRecord(c *kvtest.Cluster, node int, ahead time.Duration, value string) replica.Record {
 	s := probe.Store(db(c, node))
-	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.In(ahead), Actor: s.Self.PlainActor(local.Tentative)}, Value: []byte(value)}
+	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.In(ahead), Actor: s.Self.PlainActor(paxos.Tentative)}, Value: []byte(value)}
 }
 
 // overwrittenBeforeWriteBack: a read finds a put at one owner, and another put reaches the other two before

@@ -159,12 +159,12 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 // passedBy gives newer, which this node holds above a write-back with the dot d, if the call of that write may
 // make it again because of this node. Otherwise it gives zero (rule: read-once).
 func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
-	standing := StandingOf(d)
-	mayBeStampedAgain := !d.Strong() && standing != Low
+	standing := paxos.StandingOf(d)
+	mayBeStampedAgain := !d.Strong() && standing != paxos.Low
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	if b.store.callIsOver(d) || !b.MayObject(token, d, standing == Final) {
+	if b.store.callIsOver(d) || !b.MayObject(token, d, standing == paxos.Final) {
 		return vclock.Dot{}
 	}
 	return newer

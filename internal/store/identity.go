@@ -17,10 +17,10 @@ import (
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/topology"
-	"example.com/kvstore/vclock"
 )
 
 // Self is who this node is. Its exported fields do not change after Open.
@@ -48,30 +48,8 @@ type Self struct {
 	listen           string
 }
 
-// A Standing tells how firm the place of a plain write is among the other writes of its key. The lowest two
-// bits of its actor have it, so the dot tells what an owner does not store.
-type Standing uint64
-
-const (
-	// Tentative is a write at a majority that is stamped again if too many owners hold a newer one.
-	Tentative Standing = 0
-	// Low is a write that may be acknowledged without a majority. CausalActor is odd like it.
-	Low Standing = 1
-	// Final is a write at a majority that is known to be above all that was acknowledged before its call.
-	Final Standing = 2
-)
-
 // PlainActor is the actor of a plain write.
-func (s *Self) PlainActor(standing Standing) uint64 { return s.Actor&^3 | uint64(standing) }
-
-// StandingOf tells it of the plain write with the dot d. Of one that version 0.3.0 or an older one has
-// stamped, it may say anything.
-func StandingOf(d vclock.Dot) Standing {
-	if d.Actor&1 == 1 {
-		return Low
-	}
-	return Standing(d.Actor & 2)
-}
+func (s *Self) PlainActor(standing paxos.Standing) uint64 { return s.Actor&^3 | uint64(standing) }
 
 // CausalActor is the actor of causal writes. It differs from Actor, because a version
 // vector claims all earlier dots of an actor, and it is replaced when data is lost.
@@ -148,7 +126,7 @@ func (s *Store) identify() error {
 		causal = cmp.Or(old, causal)
 	}
 	if !defences.CausalActors {
-		causal = self.PlainActor(Tentative)
+		causal = self.PlainActor(paxos.Tentative)
 	}
 	self.causalActor.Store(causal)
 	return errs.FromEngine(set(Setting{keyNode, id}, Setting{keyCluster, []byte(s.cfg.Cluster)},
