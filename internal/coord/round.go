@@ -320,8 +320,11 @@ func (c *strongCall) decideIn(r *round) error {
 	c.out.held = r.batch.Set
 	c.out.horizon = r.found.Horizon
 	c.out.answer = d.answer
+	// An earlier call was shown the delete of an expired value, under the ballot's own stamp. A write would be
+	// sent in its place with the same version, which that caller could then name without having seen the write.
+	displacesExpiry := r.expire && d.write != nil && defences.SentExpiry
 	switch {
-	case d.postpone:
+	case d.postpone, displacesExpiry:
 		c.out.postponed = true
 	case d.write != nil:
 		c.out.wrote = r.write(*d.write)

@@ -129,6 +129,16 @@ const (
 	LastRun = true
 	// Renewal: a change that a later ballot has brought into effect gets a new dot.
 	Renewal = true
+	// SentExpiry: no call writes in a round whose calls were shown the delete of an expired value.
+	SentExpiry = true
+	// LatePlain: nobody sees a plain write that has come too late for the causal record of a ballot.
+	LatePlain = true
+	// ReadFloors: a read at a majority does not rest on a record that a forgotten ballot may have missed.
+	ReadFloors = true
+	// MissedRecords: no horizon passes a record that an open ballot has missed.
+	MissedRecords = true
+	// ReadExpiry: a read at a majority deletes a value that has expired by some clocks only.
+	ReadExpiry = true
 	// A full volume takes seals and strong deletes.
 	VitalBallots = true
 	// Floors stand for promises that a start, a heal or a move cannot know.

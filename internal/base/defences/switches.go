@@ -34,6 +34,8 @@ var (
 	ExactNewer, SharedPhases, ComparedClock, LastRun       = true, true, true, true
 	Renewal, MissedSeals, MissedBallots                    = true, true, true
 	CausalVotes, SeenSeals, SlowRead                       = true, true, true
+	SentExpiry, LatePlain, ReadExpiry                      = true, true, true
+	ReadFloors, MissedRecords                              = true, true
 	WatchQuorum, WatchOpen, WatchCover, WatchListed        = true, true, true, true
 	WatchMissing, WatchRelist, WatchEpoch, WatchResend     = true, true, true, true
 	WatchStart, WatchRenewal, WatchLog                     = true, true, true
@@ -68,8 +70,9 @@ var switches = map[string]*bool{
 	"SealSiblings": &SealSiblings, "ShownHorizon": &ShownHorizon, "ContestedReads": &ContestedReads, "VitalBallots": &VitalBallots,
 	"ExactNewer": &ExactNewer, "SharedPhases": &SharedPhases, "ComparedClock": &ComparedClock, "LastRun": &LastRun, "Renewal": &Renewal,
 	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce, "Beside": &Beside, "MissedSeals": &MissedSeals,
-	"MissedBallots": &MissedBallots,
-	"WatchQuorum":   &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
+	"MissedBallots": &MissedBallots, "MissedRecords": &MissedRecords, "ReadFloors": &ReadFloors,
+	"SentExpiry": &SentExpiry, "LatePlain": &LatePlain, "ReadExpiry": &ReadExpiry,
+	"WatchQuorum": &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
 	"WatchMissing": &WatchMissing, "WatchRelist": &WatchRelist, "WatchEpoch": &WatchEpoch, "WatchResend": &WatchResend,
 	"WatchStart": &WatchStart, "WatchRenewal": &WatchRenewal, "WatchLog": &WatchLog,
 }
