@@ -316,6 +316,9 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 	if err != nil {
 		return step, err
 	}
+	if set.Floor.Stamp <= step.horizon { // Once the floor has risen, nothing tells that a write has come too late.
+		set = paxos.WithoutLate(set)
+	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
 	if w.Mutation != nil {
 		return c.nextMutation(ctx, v, w, set, step, deadline)

@@ -17,6 +17,7 @@
 //	objection.go what an owner says against a write, and whether that write was used before
 //	acceptor.go  an owner's promises, its votes, and whether its answer is firm
 //	proposal.go  the records that a proposer sends, and what has become of those that it has sent
+//	late.go      plain writes that have come too late for the causal record of a ballot
 //	replaced.go  seals of values that a causal write has replaced without meeting them
 //	header.go    what a strong record has in front of its value, and how callers see it
 //	message.go   a prepare on the wire

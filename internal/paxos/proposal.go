@@ -42,9 +42,13 @@ func (f *Found) since() Header {
 		return Header{Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := headerOf(&f.Siblings[i])
-	// A plain delete that has come too late stands beside a causal record, but nobody sees it or builds on it.
-	isLateDelete := func(s vclock.Sibling) bool { return s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version) }
-	if slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return !s.Dot.Strong() && !isLateDelete(s) }) {
+	// A plain write that has come too late stands beside a causal record, but nobody sees it or builds on it. At a low
+	// level that goes only for a delete.
+	isSeenBeside := func(s vclock.Sibling) bool {
+		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
+		return !s.Dot.Strong() && !lateDelete && !isLate(f.History, s)
+	}
+	if slices.ContainsFunc(f.Siblings, isSeenBeside) {
 		// Those causal writes may descend from strong writes of which no receipt tells.
 		h.Since = f.Max()
 		h.SincePlain, h.Expiry = false, false
@@ -78,7 +82,7 @@ func (f *Found) sealCausal(h Header) vclock.Set {
 	case i >= 0:
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
-	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinct(f.Siblings)}
+	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinct(WithoutLate(f.Set).Siblings)}
 	for i := 0; i < min(len(sealed.Siblings), ballotStamps) && defences.SealSiblings; i++ {
 		shown := Shown(sealed.Siblings[i])
 		h.Version = shown.Dot
@@ -173,12 +177,18 @@ func lacksUnderBallot(set vclock.Set, d vclock.Dot) bool {
 // With Overwritten only the owners can tell whether it was seen before: see Use.
 func (f *Found) FateOfPlain(d vclock.Dot) Fate {
 	i := strongSibling(f.Set)
-	stillHeld := i < 0 && f.Floor == d
+	atFloor := f.Floor == d
+	stillHeld := atFloor && highestBallot(f.History) == 0
 	builtOn := i >= 0 && headerOf(&f.Siblings[i]).Since == d
+	standsLate := atFloor && lateSibling(f.Set) >= 0
 	switch {
 	case stillHeld, builtOn:
 		return Applied
-	case f.Floor == d, f.since().Since.Less(d): // The strong writes in f began with another record, and so have not seen d.
+	case standsLate, f.since().Since.Less(d): // The strong writes in f began with another record, and so have not seen d.
+		return Lost
+	case atFloor && defences.LatePlain: // A causal write has wiped out the header that told whether a ballot has seen d.
+		return Unknown
+	case atFloor:
 		return Lost
 	}
 	return Overwritten

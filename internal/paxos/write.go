@@ -19,7 +19,7 @@ import "example.com/kvstore/replica"
 //	        | +-----------------------|------------------------+   |
 //	        |     restamp, remake     |                            |
 //	        v                         v                            v
-//	 acknowledge, fail         spread, propose      acknowledge, spread, propose, give up, fail
+//	 acknowledge, fail    spread, propose, give up  acknowledge, spread, propose, give up, fail
 type WriteState uint8
 
 const (
@@ -114,6 +114,8 @@ func (f WriteFacts) afterInquiry() WriteStep {
 		return WriteSpread
 	case f.Fate == Overwritten: // Whatever was built on the write is at a majority by now, and owners can tell of it.
 		return WriteTrace
+	case f.Fate == Unknown:
+		return WriteGiveUp
 	}
 	return f.anew()
 }

@@ -28,6 +28,7 @@ func TestWriteDecision(t *testing.T) {
 		"an Update was built on it":         {WriteFacts{State: Inquiring, Covered: true, Fate: Applied}, WriteSpread},
 		"an Update has not seen it":         {WriteFacts{State: Inquiring, Covered: true, Fate: Lost}, WriteRemake},
 		"Updates keep superseding it":       {WriteFacts{State: Inquiring, Covered: true, Fate: Lost, Remakes: MaxRemakes}, WritePropose},
+		"a causal write has hidden which":   {WriteFacts{State: Inquiring, Covered: true, Fate: Unknown, Use: Used}, WriteGiveUp},
 		"a put has replaced it":             {WriteFacts{State: Inquiring, Covered: true, Fate: Overwritten}, WriteTrace},
 		"and a majority had it before that": {WriteFacts{State: Inquiring, Covered: true, Fate: Overwritten, Use: Used}, WriteSpread},
 

@@ -50,6 +50,7 @@ func checkSiblings(set vclock.Set) error {
 
 // Alive gives the siblings that are neither deleted nor expired, as callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
+	set = paxos.WithoutLate(set)
 	merged := takenIn(set)
 	for _, s := range set.Siblings {
 		if !s.Tombstone && !Expired(s, now) && (s.Dot.Strong() || !merged.Contains(s.Dot)) {
@@ -109,7 +110,7 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 
 // AllExpired reports whether a key has no value because its last one has expired.
 func AllExpired(set vclock.Set, now time.Time) (some bool) {
-	for _, s := range set.Siblings {
+	for _, s := range paxos.WithoutLate(set).Siblings {
 		s = paxos.Shown(s)
 		if !s.Tombstone && !Expired(s, now) {
 			return false
