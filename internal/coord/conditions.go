@@ -163,6 +163,7 @@ func decidePut(w *Write, set vclock.Set, now time.Time) decision {
 		if len(alive) > 1 {
 			state, _ := siblings.MergeStates(alive) // checkCondition has seen to that
 			value.Value = state.Append(nil)
+			value.Dot = vclock.Dot{} // A merge needs a new version, or a reader of one sibling would seem to have seen all.
 		}
 	case w.KeepTTL && len(alive) > 0:
 		value.Deadline = siblings.LastDeadline(alive)
