@@ -165,6 +165,15 @@ func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
 	return err != nil && ctx.Err() == nil
 }
 
+// ProbeOverdue is IgnoresProbe for a caller that must not wait, and so asks again and again. The first call sends the probe.
+func (n *Node) ProbeOverdue() bool {
+	if n.Local() {
+		return false
+	}
+	p, _ := n.Health.startProbe(n.Peer)
+	return p != nil && run.Since(p.sent) > probeWait(n.Peer)
+}
+
 // probeWait is how long a healthy member may take over a probe.
 func probeWait(peer *transport.Peer) time.Duration {
 	return min(HangsAfter+2*peer.RoundTrip(), maxProbeWait)

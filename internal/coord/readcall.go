@@ -349,8 +349,6 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	// against the higher ballot.
 	if c.state.Verdict() != replica.Pending || err == errs.Stale || err == errs.Superseded {
 		c.wakeLocked()
-	} else if err != nil && !c.state.Possible() { // The rest only tell whether any copy is whole, and may hang.
-		c.deadline = run.Earlier(c.deadline, run.Now().Add(patienceFor(c.targets)))
 	}
 	c.mu.Unlock()
 	if err != nil {
@@ -368,20 +366,50 @@ func (c *readCall) sweep(now time.Time) {
 	if c.waiting {
 		c.endIfReturnedLocked(c.answers, c.start, now)
 	}
-	spare := c.waiting && now.After(c.spareAt) && c.asked < len(c.targets) && defences.SpareReads
-	if spare {
-		c.refs.Add(1) // the coordinator waits, so it still holds one
+	if !c.waiting {
+		c.mu.Unlock()
+		return
 	}
+	c.refs.Add(1) // The coordinator waits, so it still holds one.
+	defer c.release()
+	spare := now.After(c.spareAt) && c.asked < len(c.targets) && defences.SpareReads
 	if spare && c.prepare == nil { // a prepare may only be waiting for its turn
 		c.spareAt = now.Add(patienceFor(c.targets[:c.asked+1]))
 		c.Counts.SpareReads.Add(1)
 		c.noteSilentLocked(now)
 	}
+	var awaited []*cluster.Node
+	if !c.state.Possible() {
+		awaited = c.unansweredLocked()
+	}
 	c.mu.Unlock()
 	if spare {
 		c.askMore()
-		c.release()
 	}
+	c.endIfSilent(awaited)
+}
+
+// endIfSilent probes the owners for which a read still waits although it cannot succeed. They only tell whether any copy
+// is whole. One with a slow disk is worth that wait, but one that stands still may never answer.
+func (c *readCall) endIfSilent(awaited []*cluster.Node) {
+	for _, n := range awaited {
+		overdue := n.ProbeOverdue()
+		if overdue {
+			c.mu.Lock()
+			c.wakeLocked()
+			c.mu.Unlock()
+		}
+	}
+}
+
+// unansweredLocked gives the owners that were asked, and have yet to answer.
+func (c *readCall) unansweredLocked() (owners []*cluster.Node) {
+	for i := range c.asked {
+		if !c.answers[i].Done {
+			owners = append(owners, c.targets[i].Node)
+		}
+	}
+	return owners
 }
 
 // noteSilentLocked counts the time so far against the first targets that have not answered.

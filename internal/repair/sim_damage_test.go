@@ -283,6 +283,30 @@ func TestSimDamagedBesideSilent(t *testing.T) {
 	})
 }
 
+// TestSimDamagedBesideSlow: it does wait for an owner whose disk is merely slow, so that the error says that data was lost.
+func TestSimDamagedBesideSlow(t *testing.T) {
+	for slow := range 2 { // the coordinator's own disk, and another's
+		var delay atomic.Int64
+		o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) {
+			if i == slow {
+				sim.SlowReads(o, &delay)
+			}
+		}}
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+			fillTables(c, 10)
+			for i := range c.Nodes() {
+				for _, name := range sim.Tables(c, i) {
+					sim.Rot(c, i, name)
+				}
+			}
+			delay.Store(int64(700 * time.Millisecond))
+			_, err := c.Node(0).Get(ctx, "key0")
+			require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
+			delay.Store(0)
+		})
+	}
+}
+
 // allDamaged requires an error that names three replicas, all damaged.
 func allDamaged(c *kvtest.Cluster, err error) {
 	c.T.Helper()
