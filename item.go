@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"context"
 	"fmt"
 	"time"
 
@@ -163,6 +164,15 @@ func (db *DB) itemAt(level Consistency, key string, rec replica.Record) (Item, e
 		now = time.UnixMilli(siblings.LastDeadline(siblings.Alive(set, time.UnixMilli(1))) - 1)
 	}
 	return db.opts.Conflicts.item(key, rec, func() time.Time { return now })
+}
+
+// settleExpiry gives the item of a key whose record has just expired, once no later read can find that value.
+func (db *DB) settleExpiry(ctx context.Context, key string, rec replica.Record) (Item, error) {
+	got, err := db.coord.DeleteExpired(ctx, key, rec)
+	if err != nil {
+		return Item{Key: key}, db.outward(err)
+	}
+	return db.itemAt(Strong, key, got.Record)
 }
 
 func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (Item, error) {

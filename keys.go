@@ -55,6 +55,9 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 		return Item{Key: key}, db.outward(err)
 	}
 	it, err := db.itemAt(level, key, got.Record)
+	if err == nil && !it.found && db.coord.HasJustExpired(key, coord.Level(level), got.Record) {
+		it, err = db.settleExpiry(ctx, key, got.Record)
+	}
 	if err == nil && !it.found {
 		err = ErrNotFound
 	}

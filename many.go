@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/replica"
 )
@@ -43,10 +44,18 @@ func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]
 	for i, key := range keys {
 		items[i].Key, failed[i] = key, db.checkKey(key)
 	}
-	for i, got := range db.coord.GetMany(ctx, keys, coord.Level(level), failed) {
+	got := db.coord.GetMany(ctx, keys, coord.Level(level), failed)
+	var expired []int
+	for i, key := range keys {
 		if failed[i] == nil {
-			items[i], failed[i] = db.itemAt(level, keys[i], got.Record)
+			items[i], failed[i] = db.itemAt(level, key, got[i].Record)
 		}
+		if failed[i] == nil && !items[i].found && db.coord.HasJustExpired(key, coord.Level(level), got[i].Record) {
+			expired = append(expired, i)
+		}
+	}
+	if len(expired) > 0 {
+		run.Each(coord.OneByOne, expired, func(i int) { items[i], failed[i] = db.settleExpiry(ctx, keys[i], got[i].Record) })
 	}
 	return items, db.batchError(keys, failed, true)
 }

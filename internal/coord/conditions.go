@@ -195,8 +195,7 @@ func (c *Coordinator) settle(ctx context.Context, key string, level Level, above
 	if level != Strong {
 		level = Quorum // the read has had its answers
 	}
-	call := c.newStrongCall(ctx, OpGet, key, level, deadline)
-	call.reads, call.above = true, above
+	call := c.newReadingCall(ctx, key, level, above, deadline)
 	call.final = level == Strong
 	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
 		if level != Strong {
@@ -206,4 +205,11 @@ func (c *Coordinator) settle(ctx context.Context, key string, level Level, above
 	}
 	out, err := call.run()
 	return foundAt(out.chosen, out.horizon), err
+}
+
+// newReadingCall is the strong call of a read that has seen a record with the stamp above.
+func (c *Coordinator) newReadingCall(ctx context.Context, key string, level Level, above uint64, deadline time.Time) *strongCall {
+	call := c.newStrongCall(ctx, OpGet, key, level, deadline)
+	call.reads, call.above = true, above
+	return call
 }
