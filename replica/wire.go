@@ -121,7 +121,7 @@ type Request struct {
 	Stamp uint64
 	// Repair marks a write-back: the record is older than the request, so a
 	// replica that holds a newer one has nothing to object to. In a read it asks
-	// for Reply.Open only where a promise is known, and not for a mere floor.
+	// for Reply.Open only where a promise is known, and not for a mere floor, as a local level does.
 	Repair bool
 	// Digest asks for the digest of a record with a large value.
 	Digest bool

@@ -168,7 +168,6 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 // ask is one attempt.
 func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time) readResult {
 	call.shunned = r.witnesses.shunned(targets, need)
-	call.overlooksFloors = r.doubt == overlookedFloors
 	until := r.deadline
 	if r.doubt == askedOthers { // The others may hang, and the read can do without them.
 		call.shunned = append(call.shunned, r.doubted.shunned(targets, need)...)
@@ -218,10 +217,8 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 		r.doubt = askedOthers
 		r.doubted = uidsOf(targets, out.open)
 		r.whole = true
-	case stepOverlookFloors:
-		r.doubt, err = overlookedFloors, run.Ended(ctx)
 	case stepLook:
-		err = r.pause(ctx, facts.agreed)
+		err = r.pause(ctx, facts.agreed || !facts.enough)
 	case stepBallot:
 		err = nil
 		// The read may have found a part at owners outside the ballot's majority, so it brings that to them first.
@@ -256,14 +253,16 @@ func (r *reading) noteOverwritten(ctx context.Context, targets []cluster.Target,
 	return WaitError(ctx, replica.Pending)
 }
 
-// pause waits before the next look. The first ones follow at once, since an accept is quick.
-func (r *reading) pause(ctx context.Context, agreed bool) error {
+// pause waits before the next look. The first ones follow at once, since an accept is quick. sameDoubt says that the
+// attempt has found no sign of another record, which may be firm at any owner.
+func (r *reading) pause(ctx context.Context, sameDoubt bool) error {
 	r.looks++
-	if !agreed { // the next record may be firm at any of them
-		r.doubt, r.doubted = noDoubt, nil
+	r.doubt, r.doubted = noDoubt, nil
+	if sameDoubt {
+		r.doubt = othersNoHelp
 	}
 	if r.looks <= 2 {
-		return nil
+		return run.Ended(ctx)
 	}
 	return run.Pause(ctx, time.Millisecond<<(r.looks-3))
 }

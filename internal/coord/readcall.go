@@ -31,8 +31,8 @@ type readCall struct {
 	shunned []uint64
 	// prepare makes the next read the first phase of a ballot.
 	prepare *paxos.Prepare
-	// asksAll has the next read ask all targets at once, and overlooksFloors sets replica.Request.Repair.
-	asksAll, overlooksFloors bool
+	// asksAll has the next read ask all targets at once.
+	asksAll bool
 
 	// Guarded by mu.
 	caller         context.Context // while it waits: its room.Claim counts the values
@@ -96,7 +96,7 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.joint = v.Move != nil && v.Moving(v.Partition(c.key))
 	c.sentIn = v.Number
 	c.until = deadline
-	c.asks = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: c.overlooksFloors}
+	c.asks = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.overlooksFloors()}
 
 	first := len(targets)
 	if !c.asksAll {
@@ -189,7 +189,7 @@ func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult)
 // encodeRequests puts one request for each target into head, all of the same size. With digests only the
 // first owner and the spares are asked for the whole record.
 func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time) {
-	q := replica.Request{Epoch: c.sentIn, Stamp: c.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.overlooksFloors}
+	q := replica.Request{Epoch: c.sentIn, Stamp: c.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.asks.Repair}
 	c.head = c.head[:0]
 	for i := range c.targets {
 		q.To = c.targets[i].UID
@@ -442,6 +442,5 @@ func (c *readCall) release() {
 	c.shunned = nil
 	c.prepare = nil
 	c.asksAll = false
-	c.overlooksFloors = false
 	c.reads.Put(c)
 }

@@ -32,22 +32,21 @@ const (
 	noDoubt doubt = iota
 	// askedOthers: the attempt has left out the owners that were not firm.
 	askedOthers
-	// overlookedFloors: the owners have told only of promises that they know.
-	overlookedFloors
+	// othersNoHelp: no majority can be had without those owners.
+	othersNoHelp
 )
 
 // A readStep is what a read does next.
 type readStep uint8
 
 const (
-	stepAnswer         readStep = iota // write back what the owners lack, and return
-	stepFail                           // unless a newer epoch helps
-	stepAwaitRoom                      // and read again
-	stepAgain                          // at once
-	stepWhole                          // again, without digests
-	stepOthers                         // again, without the owners that were not firm
-	stepOverlookFloors                 // again
-	stepLook                           // again, after a moment
+	stepAnswer    readStep = iota // write back what the owners lack, and return
+	stepFail                      // unless a newer epoch helps
+	stepAwaitRoom                 // and read again
+	stepAgain                     // at once
+	stepWhole                     // again, without digests
+	stepOthers                    // again, without the owners that were not firm
+	stepLook                      // again, after a moment
 	stepBallot
 )
 
@@ -57,7 +56,7 @@ func (f readFacts) next() readStep {
 	case f.lacksRoom:
 		return stepAwaitRoom
 	case !f.enough && f.doubt == askedOthers:
-		return f.withoutOthers()
+		return f.whileNotFirm()
 	case !f.enough && f.returned:
 		return stepAgain
 	case !f.enough:
@@ -76,20 +75,16 @@ func (f readFacts) next() readStep {
 		return stepAnswer
 	case f.agreed && f.doubt == noDoubt && f.others: // as after a crash; the others may be firm
 		return stepOthers
-	case f.agreed && f.doubt != overlookedFloors:
-		return f.withoutOthers()
-	case f.looks < maxLooks:
+	}
+	return f.whileNotFirm()
+}
+
+// whileNotFirm goes on with a record that no firm majority holds. A Strong read does not wait for owners that agree,
+// since the promises against which it is not firm have outlasted their holds.
+func (f readFacts) whileNotFirm() readStep {
+	differ := f.enough && !f.agreed
+	if f.looks < maxLooks && (differ || !f.strong) {
 		return stepLook
 	}
 	return stepBallot
-}
-
-// withoutOthers goes on with a majority that agrees but is not firm, when no other one can be had. A floor
-// lies above all that was written before it, so a seal above the floor would supersede an acknowledged
-// write at an owner that does not answer. A read below Strong must not do that (rule: low-seal).
-func (f readFacts) withoutOthers() readStep {
-	if f.strong {
-		return stepBallot
-	}
-	return stepOverlookFloors
 }

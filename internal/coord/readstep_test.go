@@ -23,14 +23,14 @@ func TestReadDecision(t *testing.T) {
 		"an accept is under way":               {readFacts{enough: true, needsFirm: true}, stepLook},
 		"the owners go on differing":           {readFacts{enough: true, needsFirm: true, looks: maxLooks}, stepBallot},
 		"one owner is not firm":                {readFacts{enough: true, needsFirm: true, agreed: true, others: true}, stepOthers},
-		"and there is no other":                {readFacts{enough: true, needsFirm: true, agreed: true}, stepOverlookFloors},
+		"and there is no other":                {readFacts{enough: true, needsFirm: true, agreed: true}, stepLook},
 		"and there is no other, at Strong":     {readFacts{enough: true, needsFirm: true, agreed: true, strong: true}, stepBallot},
-		"and the other is silent":              {readFacts{doubt: askedOthers}, stepOverlookFloors},
+		"and the other is silent":              {readFacts{doubt: askedOthers}, stepLook},
 		"and the other is silent, at Strong":   {readFacts{doubt: askedOthers, strong: true}, stepBallot},
-		"and the other is not firm either":     {readFacts{enough: true, needsFirm: true, agreed: true, others: true, doubt: askedOthers}, stepOverlookFloors},
-		"a promise that is no floor":           {readFacts{enough: true, needsFirm: true, agreed: true, doubt: overlookedFloors}, stepLook},
-		"a promise that stays open":            {readFacts{enough: true, needsFirm: true, agreed: true, doubt: overlookedFloors, looks: maxLooks}, stepBallot},
-		"the majority is gone in the meantime": {readFacts{doubt: overlookedFloors}, stepFail},
+		"and the other is not firm either":     {readFacts{enough: true, needsFirm: true, agreed: true, others: true, doubt: askedOthers}, stepLook},
+		"which is not asked again":             {readFacts{enough: true, needsFirm: true, agreed: true, others: true, doubt: othersNoHelp}, stepLook},
+		"a promise or a floor that stays":      {readFacts{enough: true, needsFirm: true, agreed: true, doubt: othersNoHelp, looks: maxLooks}, stepBallot},
+		"the majority is gone in the meantime": {readFacts{doubt: othersNoHelp}, stepFail},
 	} {
 		require.Equal(t, c.want, c.facts.next(), name)
 	}

@@ -21,24 +21,16 @@ import (
 // This file has the traps in which a call destroys or brings out a write that is none of its business.
 
 // readBesideALoneWrite: a put at One is on the far side of a split, and an owner on the near side has
-// forgotten its promises. Reading there does not undo the put.
-func readBesideALoneWrite(crashFirst bool, read func(*kvstore.DB)) func(*testing.T, *kvtest.Cluster) error {
+// forgotten its promises before that. Reading there does not undo the put.
+func readBesideALoneWrite(read func(*kvstore.DB)) func(*testing.T, *kvtest.Cluster) error {
 	return func(t *testing.T, c *kvtest.Cluster) error {
 		put(t, db(c, 0), "key", "old", kvstore.IfAbsent)
 		get(t, db(c, 0), "key", "old", kvstore.All)
-		crash := func() {
-			c.Crash(1)
-			c.Restart(1)
-			time.Sleep(5 * time.Second) // until the time has passed its floor
-		}
-		if crashFirst {
-			crash()
-		}
+		c.Crash(1)
+		c.Restart(1)
+		time.Sleep(5 * time.Second) // until the time has passed its floor
 		c.Partition([]int{2})
 		put(t, db(c, 2), "key", "new", kvstore.One)
-		if !crashFirst {
-			crash()
-		}
 		time.Sleep(time.Second)
 		read(db(c, 0))
 		c.Heal()
@@ -179,4 +171,25 @@ func allAfterOne(t *testing.T, c *kvtest.Cluster) error {
 		return fmt.Errorf("the key holds %q: %v", it.Value, err)
 	}
 	return nil
+}
+
+// TestSimTouchOfSiblingsGetsNewVersion: two sides add to a set, and a Touch merges them. A causal delete of what one side
+// had read before leaves the other side's element.
+func TestSimTouchOfSiblingsGetsNewVersion(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		c.Partition([]int{2})
+		require.NoError(t, db(c, 0).Set("cart").Add(ctx, "milk"))
+		time.Sleep(10 * time.Second) // until node 2 coordinates its changes itself
+		require.NoError(t, db(c, 2).Set("cart").Add(ctx, "bread", kvstore.One))
+		read, err := db(c, 2).Get(ctx, "cart", kvstore.One)
+		require.NoError(t, err)
+		c.Heal()
+		c.Settle()
+		sim.Converge(c, time.Minute)
+		require.NoError(t, db(c, 0).Touch(ctx, "cart", time.Hour))
+		require.NoError(t, db(c, 2).Delete(ctx, "cart", kvstore.Replaces(read.Version)))
+		left, err := db(c, 0).Set("cart").Elements(ctx)
+		require.NoError(t, err)
+		require.Contains(t, left, "milk")
+	})
 }

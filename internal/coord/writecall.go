@@ -72,6 +72,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.tally.heedsBallots = heedsBallots(f, targets)
 	c.tally.underBallot = q.Record.Dot.Strong()
 	c.tally.writeBack = q.Repair
+	c.tally.overlooksFloors = f.Level.overlooksFloors()
 	c.tally.heard, c.heard = c.heard, 0
 	c.tally.earlier, c.earlier = c.earlier, nil
 	// An objection to a copy matters only if the answer of a read rests on that copy.

@@ -53,6 +53,7 @@ type Acceptor struct {
 	waiters  atomic.Int64  // prepares and writes that wait for the end of a hold
 	drops    atomic.Uint64 // see Mark
 	topFloor atomic.Uint64 // the highest floor
+	ownFloor atomic.Uint64 // see NoteOwnFloor
 	started  atomic.Uint64 // see NoteStart
 }
 
@@ -68,6 +69,8 @@ type entry struct {
 	// with a newer one. See asShown.
 	shown    vclock.Dot
 	hasShown bool
+	// reading says that the record for the prepare that has the ballot is yet to be read.
+	reading bool
 
 	heldUntil time.Time     // zero if the key is not held
 	waiting   []*Prepare    // by ascending ballot; only while the key is held
@@ -172,6 +175,7 @@ func (a *Acceptor) promiseLocked(now time.Time, e *entry, p *Prepare) decision {
 	}
 	p.before, e.before = e.ballot, e.ballot
 	e.ballot, e.id = p.Ballot, p.ID
+	e.reading = true
 	e.heldUntil = now.Add(p.Hold)
 	if worst.Holds {
 		e.heldUntil = now
@@ -209,6 +213,7 @@ func (a *Acceptor) Shown(p *Prepare, r *replica.Record, horizon uint64) (firm bo
 	earlierClosed, earlierShown := closed(p.before, r, horizon), e.shows(r, horizon)
 	if e != nil && e.ballot == p.Ballot {
 		e.shown, e.hasShown = asShown(r, horizon), earlierClosed || earlierShown
+		e.reading = false
 	}
 	if !defences.Lapsed {
 		earlierClosed = earlierClosed || earlierShown
@@ -288,6 +293,36 @@ func (a *Acceptor) RaiseFloor(lo, hi, stamp uint64) {
 	}
 }
 
+// NoteOwnFloor says that floors up to a stamp may stand for promises that this owner has given itself. Other floors
+// follow a copy of all records, which has brought those of the ballots too.
+func (a *Acceptor) NoteOwnFloor(stamp uint64) { raise(&a.ownFloor, stamp) }
+
+// OwnFloor is the highest stamp that NoteOwnFloor was told.
+func (a *Acceptor) OwnFloor() uint64 { return a.ownFloor.Load() }
+
+// MayHaveMissed reports whether a ballot for which a floor stands may have been promised before the record r came, and
+// may replace it with an older value.
+//
+//  1. A write fails, and only owner A has its record.
+//  2. B and C promise a higher ballot, and show the value before that write. The ballot's record reaches only B.
+//  3. C gets A's record by repair. It crashes before or after that, and so forgets its promise.
+//  4. A and C now agree, but a read must not return their record, since that of B wins when they meet.
+//
+// TestSimForgottenBallot stages this. No ballot has missed a record behind the horizon (rule:
+// missed-record). A plain write at a low level has no order with ballots, and a seal of it would only put others at risk.
+func (a *Acceptor) MayHaveMissed(token uint64, r *replica.Record, horizon uint64) bool {
+	floor := a.Floor(token)
+	switch {
+	case floor <= horizon, r.Dot.Stamp <= horizon, !defences.ReadFloors:
+		return false
+	case Proposed(r):
+		return !floorClosed(floor, r, horizon)
+	case !r.Causal && StandingOf(r.Dot) == Low:
+		return false
+	}
+	return !floorClosed(min(floor, a.OwnFloor()), r, horizon)
+}
+
 func raise(n *atomic.Uint64, to uint64) {
 	for old := n.Load(); old < to && !n.CompareAndSwap(old, to); {
 		old = n.Load()
@@ -354,6 +389,8 @@ type Doubts struct {
 	Contested bool
 	// Floor says that such a ballot may have been promised and forgotten.
 	Floor bool
+	// Missed says that such a ballot may not have seen the record. See MayHaveMissed.
+	Missed bool
 	// Lapsed says that a ballot is open which has seen the record, but no longer holds the key. Its call
 	// may have failed, and have left a write at other owners that would appear later.
 	Lapsed bool
@@ -380,6 +417,7 @@ func (a *Acceptor) Doubts(mark, token uint64, key []byte, r *replica.Record, hor
 		mu.Unlock()
 	}
 	d.Floor = !floorClosed(a.Floor(token), r, horizon)
+	d.Missed = d.Floor && a.MayHaveMissed(token, r, horizon)
 	d.Swept = mark != a.drops.Load()
 	return d
 }
@@ -447,6 +485,16 @@ type Promise struct {
 func (a *Acceptor) Promises() (all []Promise) {
 	a.each(func(token uint64, e *entry) { all = append(all, Promise{e.key, token, e.ballot}) })
 	slices.SortFunc(all, func(p, q Promise) int { return cmp.Compare(p.Token, q.Token) })
+	return all
+}
+
+// Answered gives the entries with a promise above a stamp for which the record has been read.
+func (a *Acceptor) Answered(above uint64) (all []Promise) {
+	a.each(func(token uint64, e *entry) {
+		if e.before > above || (e.ballot > above && !e.reading) {
+			all = append(all, Promise{e.key, token, e.ballot})
+		}
+	})
 	return all
 }
 

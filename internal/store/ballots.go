@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -28,6 +29,9 @@ type Ballots struct {
 	store  *Store
 	former uint64      // no earlier start has an open promise above it
 	marked atomic.Bool // keyBallots is inUse
+	// promised says that keyPromised is set. Without it no floor stands for a promise of this directory, so a cluster
+	// that makes no strong calls needs no ballots after a crash either.
+	promised atomic.Bool
 	// restarted says that an earlier process may have answered the writes of other nodes.
 	restarted atomic.Bool
 }
@@ -42,11 +46,15 @@ func (b *Ballots) load() (err error) {
 	if b.former == inUse || b.store.Damage.KeysLost() {
 		b.former = b.store.Clock.OldCeiling()
 	}
+	b.promised.Store(b.store.Keys.Get(keyPromised) != nil)
 	return err
 }
 
 func (b *Ballots) resume() {
 	if defences.StartFloor && b.store.Place().Strong() {
+		if b.promised.Load() {
+			b.NoteOwnFloor(b.former)
+		}
 		b.RaiseFloor(0, LastToken, b.former)
 		b.NoteStart(b.store.Clock.EndedBy())
 		b.restarted.Store(true)
@@ -63,7 +71,7 @@ func (b *Ballots) DateStart(ago time.Duration) {
 
 // Covers reports whether a ballot may be promised without a write to the disk. It never blocks.
 func (b *Ballots) Covers(ballot uint64) bool {
-	return b.marked.Load() && b.store.Clock.TryNext(ballot)
+	return b.marked.Load() && b.promised.Load() && b.store.Clock.TryNext(ballot)
 }
 
 // Cover sees to it that every later start takes the ballot for promised.
@@ -72,19 +80,28 @@ func (b *Ballots) Cover(ctx context.Context, ballot uint64, deadline time.Time) 
 		return err
 	}
 	defer b.store.changing.Unlock()
-	return b.coverLocked(ctx, ballot, deadline)
+	return b.coverLocked(ctx, ballot, true, deadline)
 }
 
-func (b *Ballots) coverLocked(ctx context.Context, ballot uint64, deadline time.Time) error {
+// coverLocked is Cover. own says that this node is about to promise the ballot, and does not only assume it.
+func (b *Ballots) coverLocked(ctx context.Context, ballot uint64, own bool, deadline time.Time) error {
+	var marks []Setting
 	if !b.marked.Load() {
-		err := errs.FromEngine(b.store.Keys.Set(Number(keyBallots, inUse)))
-		if errors.Is(err, errs.Uncertain) { // Only keyBallots is uncertain; nothing of the caller's was written.
+		marks = append(marks, Number(keyBallots, inUse))
+	}
+	if own && !b.promised.Load() {
+		marks = append(marks, flag(keyPromised))
+	}
+	if len(marks) > 0 {
+		err := errs.FromEngine(b.store.Keys.Set(marks...))
+		if errors.Is(err, errs.Uncertain) { // Only the marks are uncertain; nothing of the caller's was written.
 			return errs.ReadOnly
 		}
 		if err != nil {
 			return err
 		}
 		b.marked.Store(true)
+		b.promised.Store(own || b.promised.Load())
 	}
 	_, err := b.store.Clock.Next(ctx, ballot, deadline)
 	return err
@@ -97,7 +114,7 @@ func (b *Ballots) assumeLocked(partitions ring.Set, stamp uint64) error {
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
 	}
-	if err := b.coverLocked(b.store.life.Context(), stamp, run.Forever); err != nil {
+	if err := b.coverLocked(b.store.life.Context(), stamp, false, run.Forever); err != nil {
 		return err
 	}
 	for lo, hi := range place.spans(partitions) {
@@ -182,6 +199,7 @@ func (b *Ballots) Sweep() {
 		case b.closed(p):
 			over = append(over, p)
 		case crowded && p.Ballot < abandoned:
+			b.NoteOwnFloor(p.Ballot)
 			b.RaiseFloor(p.Token, p.Token, p.Ballot)
 			over = append(over, p)
 		}
@@ -197,17 +215,38 @@ func (b *Ballots) Sweep() {
 }
 
 // closed reports whether a promise is closed, or concerns a partition that has moved away.
-func (b *Ballots) closed(p paxos.Promise) (closed bool) {
-	s, key := b.store, []byte(p.Key)
-	if place := s.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
+func (b *Ballots) closed(p paxos.Promise) bool {
+	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
-	inMemory := s.Peek(key, func(c Copy) { closed = p.Closed(&c.Record, c.Horizon.Stamp) })
+	return b.copyMeets(p.Key, func(c Copy) bool { return p.Closed(&c.Record, c.Horizon.Stamp) })
+}
+
+// copyMeets reports whether the copy of a key can be read, and meets a condition. It may wait for the disk.
+func (b *Ballots) copyMeets(key string, condition func(Copy) bool) (met bool) {
+	inMemory := b.store.Peek([]byte(key), func(c Copy) { met = condition(c) })
 	if inMemory {
-		return closed
+		return met
 	}
-	c, err := s.Read(key)
-	return err == nil && p.Closed(&c.Record, c.Horizon.Stamp)
+	c, err := b.store.Read([]byte(key))
+	return err == nil && condition(c)
+}
+
+// mayHaveMissed reports whether a new horizon for the partitions would pass a record that a ballot above it has not
+// seen. Reads trust the records behind a horizon after a crash, so such a horizon must not be recorded. The next round's
+// lies above that ballot, and closes it (rule: missed-record). It may wait for the disk.
+func (b *Ballots) mayHaveMissed(partitions ring.Set, horizon uint64) bool {
+	s := b.store
+	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.At(p).Recorded < horizon })
+	if rising.Len() == 0 || !defences.MissedRecords {
+		return false
+	}
+	isMissed := func(c Copy) bool { return c.Contested && c.Found() && c.Dot.Stamp <= horizon }
+	hasMissed := func(p paxos.Promise) bool {
+		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.copyMeets(p.Key, isMissed)
+	}
+	// The floor is read last, since a promise may turn into it.
+	return slices.ContainsFunc(b.Answered(horizon), hasMissed) || horizon < b.OwnFloor()
 }
 
 // close leaves the next start a floor that is no higher than it must be.

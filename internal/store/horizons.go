@@ -101,11 +101,14 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// Record raises the horizon to stamp, unless something has changed since the promise.
+// Record raises the horizon to stamp, unless something has changed since the promise, or a ballot is in the way.
 // actors are the causal actors that the owners named then, or nil if not all did.
 // Compactions see the horizon last, when all that was judged by the old one is in memtables.
 func (h *Horizons) Record(partitions ring.Set, stamp uint64, promised Moment, actors []uint64) error {
 	s, t := h.store, h.current()
+	if s.Ballots.mayHaveMissed(partitions, stamp) {
+		return errs.Superseded
+	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if err := s.Unchanged(promised); err != nil {

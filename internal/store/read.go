@@ -36,13 +36,11 @@ func (c *Copy) OpenTo(q *replica.Request) bool {
 	if q.Firm {
 		return c.Any()
 	}
-	if c.Contested && defences.ContestedReads {
+	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
 	// The remaining doubts matter only for a value that a ballot has proposed, since that may have lost.
-	belowFloor := c.Floor && !q.Repair
-	ballotMayBeOpen := c.Contested || c.Swept || belowFloor
-	return ballotMayBeOpen && paxos.Proposed(&c.Record)
+	return (c.Contested || c.Swept) && paxos.Proposed(&c.Record)
 }
 
 // scratch is memory for the value of one read; larger values are allocated.
@@ -125,7 +123,7 @@ func (s *Store) holds(rec *lsm.Record) (held bool, newer vclock.Dot) {
 		if overwritten {
 			newer = c.Dot
 		}
-		uncontested := c.Found() && !c.Contested
+		uncontested := c.Found() && !c.Contested && !c.Missed
 		held = uncontested && (overwritten || c.Same(r))
 	})
 	return held, newer

@@ -276,7 +276,16 @@ func (s *Store) answerWriteBack(token uint64, d, newer vclock.Dot) replica.ManyA
 	if s.overtakes(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
+	if !d.Strong() && s.Ballots.MayHaveMissed(token, &replica.Record{Dot: d}, s.Horizons.covering(token)) {
+		return ObjectionOfFloor(d)
+	}
 	return replica.ManyAnswer{Dot: s.Ballots.passedBy(token, d, newer)}
+}
+
+// ObjectionOfFloor is the answer to a write-back with the dot d against which only a floor stands. It names that very
+// dot, by which a read at a local level knows that it may go on.
+func ObjectionOfFloor(d vclock.Dot) replica.ManyAnswer {
+	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
 // overtakes reports whether a ballot that has not seen a write-back may take its place with an older

@@ -43,8 +43,7 @@ func (o *Owner) isCausalWriteBack(w *store.Write) bool {
 }
 
 // objectIfBallotMissed changes w.Done for one use, so that a causal write-back is answered with an objection if it has
-// missed a ballot. The reader then takes a ballot of its own. Floors do not count: a seal above one could undo a write at a
-// low level (rule: low-seal).
+// missed a ballot. The reader then takes a ballot of its own.
 func (o *Owner) objectIfBallotMissed(w *store.Write) {
 	w.Detach() // the record is needed after the log has answered
 	done := w.Done
@@ -64,6 +63,8 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 				answer.Status = replica.Uncertain
 			case c.Contested, paxos.HasMissedBallot(written, held):
 				*answer = replica.ManyAnswer{Status: replica.Superseded}
+			case c.Missed:
+				*answer = store.ObjectionOfFloor(sent.Dot)
 			}
 			done(err)
 		})
