@@ -169,3 +169,41 @@ func TestWhoManagesScripts(t *testing.T) {
 		require.Regexp(t, "^-NOPERM ", w.do(line), line)
 	}
 }
+
+func TestADeniedTransactionChangesNothing(t *testing.T) {
+	_, as := granting(t)
+	all, w := as("all"), as("shop-token")
+	for _, queued := range [][]string{
+		{"SET cart/1 x", "EVAL return(redis.call('decr','user/1')) 0"},
+		{"EVAL return(redis.call('decr','user/1')) 0", "SET cart/1 x"},
+		{"SET cart/1 x", "EVAL redis.pcall('get','user/1') 1 cart/1"},
+		{"EVAL redis.call('incr','cart/1') 0", "EVAL redis.call('mset','cart/1',1,'user/1',1) 0"},
+		{"SET log/1 x", "EVAL return(redis.call('get','log/1')) 0"},
+	} {
+		replies := w.pipe(slices.Concat([]string{"MULTI"}, queued, []string{"EXEC"})...)
+		require.Regexp(t, "^-NOPERM ", replies[len(replies)-1], queued)
+		require.Equal(t, ":0", all.do("EXISTS cart/1 log/1"), queued)
+	}
+	caught := "EVAL redis.pcall('get','log/1');return(1) 0"
+	require.Equal(t, "*2 +OK :1", w.pipe("MULTI", "SET log/1 x", caught, "EXEC")[3])
+}
+
+func TestGrantsThatChangeWhileExecWaitsRefuseAllOfIt(t *testing.T) {
+	s := listen(t, openNode(t, kvstore.Options{Grants: []kvstore.Grant{shop}}), &Options{})
+	w := dial(t, s.Addr())
+	w.pipe("AUTH shop-token", "MULTI", "SET cart/1 x", "GET cart/1")
+	s.turns.join("cart/1", nil) // The key is busy from now on.
+	w.Write(encode("EXEC"))
+	eventually(t, func() bool {
+		s.turns.mu.Lock()
+		defer s.turns.mu.Unlock()
+		return len(s.turns.mu.waiting["cart/1"]) == 1
+	})
+	require.NoError(t, s.db.SetGrants([]kvstore.Grant{{Name: "shop", Tokens: shop.Tokens, Write: shop.Write}}))
+	waiting := s.turns.next("cart/1", 0)
+	waiting[0].lead <- waiting
+
+	require.Regexp(t, "^-NOPERM ", w.reply())
+	_, err := s.db.Get(t.Context(), "cart/1")
+	require.ErrorIs(t, err, kvstore.ErrNotFound)
+}

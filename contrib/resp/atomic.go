@@ -10,6 +10,7 @@ import (
 	"github.com/tidwall/redcon"
 
 	"example.com/kvstore"
+	"example.com/kvstore/contrib/resp/internal/script"
 	"example.com/kvstore/internal/bridge"
 )
 
@@ -93,7 +94,7 @@ func (r *request) halveTime() (restore func()) {
 }
 
 // within carries out a command of a script or transaction on r's draft, and gives its reply, which may
-// be an error. An error of its own ends the whole of r.
+// be an error. An error of its own ends the whole of r, which then changes nothing.
 func (r *request) within(args [][]byte) (*request, error) {
 	inner := &request{conn: r.conn, args: args, ctx: r.ctx, draft: r.draft, key: r.draft.key, nested: true}
 	if inner.err = inner.findCommand(); inner.err == nil {
@@ -102,34 +103,47 @@ func (r *request) within(args [][]byte) (*request, error) {
 	if inner.err != nil {
 		return inner, nil
 	}
-	inner.err = inner.authorize()
+	denial := inner.authorize()
 	for _, key := range inner.keys() {
 		switch {
 		case r.draft.hasKey && string(key) != r.draft.key: // a second key ends r, whatever the rights to it
-			return nil, cmp.Or[error](inner.err, errCrossSlot)
-		case !r.draft.hasKey && inner.err == nil:
+			return nil, cmp.Or[error](denial, errCrossSlot)
+		case !r.draft.hasKey && denial == nil:
 			return nil, keyNeeded(key)
 		}
 	}
-	if inner.err != nil {
-		return inner, nil
-	}
-	before := *r.draft
-	switch c := inner.cmd; {
-	case c.edit != nil:
-		inner.err = c.edit(inner)
-	case c.combine != nil:
-		inner.err = c.combine([]*request{inner})
+	switch {
+	case denial != nil && r.cmd.has(scripted): // A script may catch the denial.
+		inner.err = denial
+	case denial != nil: // The grants have changed since the command was queued.
+		return nil, denial
+	case inner.cmd.has(scripted):
+		// As in Redis, a transaction goes on after a script that is unknown or malformed, or that raises an error.
+		// It ends with one that is stopped, since its other commands would be half of what the client has meant.
+		inner.err = inner.findScript()
+		if inner.err == nil {
+			return inner, runScript(inner)
+		}
 	default:
-		inner.err = c.run(inner)
-	}
-	if _, needed := errors.AsType[keyNeeded](inner.err); needed || inner.err == errCrossSlot {
-		return nil, inner.err
-	}
-	if inner.err != nil {
-		*r.draft = before
+		inner.runOrUndo()
 	}
 	return inner, nil
+}
+
+// runOrUndo carries out a command of a script or transaction. One that fails leaves the draft as it has found it.
+func (r *request) runOrUndo() {
+	before := *r.draft
+	switch c := r.cmd; {
+	case c.edit != nil:
+		r.err = c.edit(r)
+	case c.combine != nil:
+		r.err = c.combine([]*request{r})
+	default:
+		r.err = c.run(r)
+	}
+	if r.err != nil {
+		*r.draft = before
+	}
 }
 
 // checkNested says why a command cannot be part of a script or transaction.
@@ -139,6 +153,8 @@ func (r *request) checkNested() error {
 		return r.cmd.run(r)
 	case !r.cmd.keyed() && !r.cmd.has(nests), r.cmd.has(ownsKey):
 		return errorf("%s is not allowed in a script or transaction", r.word(0))
+	case r.cmd.name == "eval" || r.cmd.name == "eval_ro":
+		return fromScript(script.CheckSupported(r.args[1]))
 	}
 	return nil
 }

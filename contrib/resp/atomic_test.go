@@ -352,6 +352,32 @@ func TestStoppedScriptChangesNothing(t *testing.T) {
 	require.Equal(t, "$1", w.do("GET n"))
 }
 
+func TestStoppedScriptEndsItsTransaction(t *testing.T) {
+	w := dial(t, single(t, nil).Addr())
+	around := func(script string) (exec, value string) {
+		replies := w.pipe("DEL n", "MULTI", "INCR n", script, "INCR n", "EXEC", "GET n")
+		return replies[5], replies[6]
+	}
+	for source, want := range map[string]string{
+		"while true do end":                   "^-ERR.*steps",
+		"string.rep('a', 1e9)":                "^-ERR.*MiB",
+		"cmsgpack.pack(1)":                    "^-ERR.*cmsgpack",
+		"redis.call('hset', KEYS[1], 'a', 1)": "^-ERR.*HSET",
+		"redis.call('get', 'other')":          "^-CROSSSLOT",
+		"#!lua\nreturn 1":                     "^-EXECABORT",
+	} {
+		exec, value := around(eval(source, "1 n"))
+		require.Regexp(t, want, exec, source)
+		require.Equal(t, "nil", value, source)
+	}
+	// Redis has these errors too, and goes on with the transaction.
+	for _, script := range []string{"EVAL error('no') 1 n", "EVAL return( 1 n", "EVALSHA 0 1 n"} {
+		exec, value := around(script)
+		require.Regexp(t, `^\*3 :1 -.* :2$`, exec, script)
+		require.Equal(t, "$2", value, script)
+	}
+}
+
 func TestScriptsOfOneKeyShareBallots(t *testing.T) {
 	s := single(t, nil)
 	lines := slices.Repeat([]string{eval("return redis.call('incr', KEYS[1])", "1 n")}, 1000)

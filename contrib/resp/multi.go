@@ -2,7 +2,6 @@ package resp
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"time"
 
@@ -112,28 +111,11 @@ func execute(r *request) error {
 		return replyError("EXECABORT Transaction discarded because of previous errors.")
 	case r.tx.watched != nil:
 		r.key = r.tx.watched.key
-	}
-	if err := r.authorizeQueued(); err != nil {
-		return err
+		if err := r.check(reader, r.key); err != nil { // The grants may have changed since WATCH.
+			return err
+		}
 	}
 	return atomicallyAlone(r)
-}
-
-// authorizeQueued judges a transaction again, so that a change of the grants since MULTI refuses all of it
-// and not some of its commands.
-func (r *request) authorizeQueued() error {
-	if r.tx.watched != nil {
-		if err := r.check(reader, r.tx.watched.key); err != nil {
-			return err
-		}
-	}
-	for _, args := range r.tx.queued {
-		queued := &request{conn: r.conn, args: args}
-		if err := cmp.Or(queued.findCommand(), queued.authorize()); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // noteOutcome follows each command that has run alone, or has failed before it could.
@@ -159,6 +141,9 @@ func runQueued(r *request) error {
 	r.reply = redcon.AppendArray(r.reply, len(r.tx.queued))
 	for _, args := range r.tx.queued {
 		inner, err := r.within(args)
+		if r.ctx.Err() != nil {
+			return errorf("the transaction has run out of time, and has changed nothing")
+		}
 		if err != nil {
 			return err
 		}
@@ -169,9 +154,6 @@ func runQueued(r *request) error {
 		}
 		if err := r.keep(r.replyBytes()); err != nil {
 			return err
-		}
-		if r.ctx.Err() != nil {
-			return errorf("the transaction has run out of time, and has changed nothing")
 		}
 	}
 	return nil

@@ -63,12 +63,8 @@ func fromScript(err error) error {
 	return err
 }
 
+// runScript runs r.script on r.draft. An error means that the script was stopped, and that its changes must be dropped.
 func runScript(r *request) error {
-	if r.script == nil { // in a transaction
-		if err := r.findScript(); err != nil {
-			return err
-		}
-	}
 	defer r.halveTime()()
 	select {
 	case r.interpreters <- struct{}{}:

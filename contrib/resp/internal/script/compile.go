@@ -94,18 +94,30 @@ type compiler struct {
 
 func shaOf(source []byte) string { return fmt.Sprintf("%x", sha1.Sum(source)) }
 
+// CheckSupported refuses a source that Redis may compile, but this package does not. Its error is an Error.
+func CheckSupported(source []byte) error {
+	switch {
+	case len(source) > maxSourceBytes:
+		return compileError(fmt.Sprintf("a script has at most %d bytes; pass data as arguments", maxSourceBytes))
+	case bytes.HasPrefix(source, []byte("#!")):
+		return compileError("kvstore takes no first line with #!; leave it out, and use EVAL_RO for the flag no-writes")
+	}
+	return nil
+}
+
+func compileError(why any) error {
+	return failure(fmt.Sprint("ERR Error compiling script (new function): ", why), "")
+}
+
 func compile(source []byte) (s *Script, err error) {
+	if err := CheckSupported(source); err != nil {
+		return nil, err
+	}
 	defer func() {
 		if p := recover(); p != nil {
-			s, err = nil, failure(fmt.Sprint("ERR Error compiling script (new function): ", p), "")
+			s, err = nil, compileError(p)
 		}
 	}()
-	if len(source) > maxSourceBytes {
-		panic(syntaxError(fmt.Sprintf("a script has at most %d bytes; pass data as arguments", maxSourceBytes)))
-	}
-	if bytes.HasPrefix(source, []byte("#!")) {
-		panic(syntaxError("kvstore takes no first line with #!; leave it out, and use EVAL_RO for the flag no-writes"))
-	}
 	c := compiler{lexer: lexer{string(source), 1}, scope: &scope{prototype: &prototype{variadic: true}}}
 	c.advance()
 	c.body = c.block()
