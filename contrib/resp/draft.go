@@ -19,6 +19,7 @@ type draft struct {
 	now       time.Time      // which stands still, so that nothing expires halfway
 	seen      vclock.History // by the version and the state that the step has found
 	changed   bool
+	deleted   bool // a command has deleted the key, and not only removed the elements that it has seen
 	ownsValue bool // APPEND has made the bytes, and may use the room behind them
 }
 
@@ -36,7 +37,13 @@ func (d *draft) put(data []byte, expires time.Time) {
 	d.Expires, d.changed = expires, true
 }
 
-func (d *draft) delete() { d.value, d.changed, d.ownsValue = value{}, true, false }
+func (d *draft) delete() {
+	d.clear()
+	d.deleted = true
+}
+
+// clear leaves the draft without a value.
+func (d *draft) clear() { d.value, d.changed, d.ownsValue = value{}, true, false }
 
 // expiry is that of the value. An empty set passes none on.
 func (d *draft) expiry() time.Time {
@@ -55,7 +62,11 @@ func (d *draft) mutate(m crdt.Mutation) error {
 			return errorf("%v", err)
 		}
 		d.edit(m)
-		d.put(d.Value, d.Expires)
+		if d.exists() {
+			d.put(d.Value, d.Expires)
+		} else {
+			d.clear() // The expiry goes with the last element.
+		}
 		return nil
 	case state.Kind() == m.Kind:
 	case !d.exists() || d.blank():
@@ -112,28 +123,43 @@ func (d *draft) storedOver(found draft) []byte {
 	return found.Value
 }
 
+// emptySet gives the bytes of a set from which all is removed that the step has found.
+func (d *draft) emptySet() []byte {
+	empty := draft{seen: d.seen}
+	_ = empty.apply(crdt.State{}, crdt.Mutation{Kind: crdt.SetKind}) // A mutation without elements is valid.
+	return empty.Value
+}
+
 // step lets edit change the key as one step in its order, at a level. edit may run more than once, and
 // its error leaves the key as it is. Where that level takes no ballots the error is bridge.ErrNoBallot.
 func (r *request) step(key string, level kvstore.Consistency, edit func(*draft) error) error {
 	var step bridge.Step
 	var stopped error
+	var emptied bool
 	change := func(it kvstore.Item) ([]byte, error) {
 		found := draft{value: valueOf(it), key: key, hasKey: true, now: r.db.Time()}
 		found.seen = it.Version.Clock().Past.Join(found.state.Context())
 		d := found
-		switch stopped = edit(&d); {
+		stopped = edit(&d)
+		emptied = !d.exists() && !d.deleted
+		step.Expires = r.bounded(d.Expires)
+		switch {
 		case stopped != nil || !d.changed:
 			return nil, errUnchanged
+		case emptied: // A delete would also wipe the additions at a low level that the step has not seen.
+			return d.emptySet(), nil
 		case !d.exists():
 			return nil, kvstore.DeleteKey
 		}
-		step.Expires = r.bounded(d.Expires)
 		return d.storedOver(found), nil
 	}
 	for inDoubt := false; ; {
 		r.releaseValues()
 		err := r.node.Step(r.claimValues(), key, &step, change, level)
 		switch {
+		case err == nil && emptied:
+			r.deleteIfEmpty()
+			return nil
 		case err == nil:
 			return nil
 		case errors.Is(err, errUnchanged):

@@ -2,6 +2,7 @@ package resp
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"strings"
 
@@ -12,60 +13,115 @@ import (
 func sadd(rs []*request) error { return changeSet(rs, true) }
 func srem(rs []*request) error { return changeSet(rs, false) }
 
-// changeSet adds or removes the elements of all requests. An element that is there is added
-// again, so that it survives a concurrent removal.
+// changeSet adds or removes the elements of all requests. It looks at the set within the step that changes it,
+// so that the replies and the expiry are those of that moment.
 func changeSet(rs []*request, add bool) error {
-	first, key := rs[0], rs[0].key
-	v, err := first.loadBase(key)
-	_, wrong := asSet(v)
-	if err == nil && add && !v.Expires.IsZero() && !v.exists() {
-		// To clients the key is new, so it must not expire with the empty set.
-		err = first.deleteEmpty(v)
-	}
-	if err = cmp.Or(err, wrong); err != nil {
+	first, change := rs[0], &setChange{requests: rs, add: add}
+	if err := first.gatherLowWrites(); err != nil {
 		return err
 	}
-	var named []string
-	seen, changed := map[string]bool{}, make([]int, len(rs))
-	for i, r := range rs {
-		for _, e := range r.texts(2) {
-			if !seen[e] {
-				if seen[e], named = true, append(named, e); v.contains(e) != add {
-					changed[i]++
-				}
-			}
-		}
-	}
-	if add {
-		_, err = first.mutate(key, crdt.Mutation{Kind: crdt.SetKind, Add: named}, asSet)
-	} else if slices.Max(changed) > 0 {
-		err = first.drop(key, named)
+	done, err := first.tryStep(first.key, change.edit)
+	// A step writes nothing above the size limit, but a set that a merge has made too large must be able to shrink.
+	tooLarge := !add && errors.Is(err, kvstore.ErrValueTooLarge) && kvstore.OutcomeOf(err) == kvstore.NotApplied
+	if !done || tooLarge {
+		err = change.readAndMutate()
 	}
 	if err != nil {
 		return err
 	}
 	for i, r := range rs {
-		r.answer(changed[i])
+		r.answer(change.counts[i])
 	}
 	return nil
 }
 
-// drop removes elements, and with the last one the key and its expiry.
-func (r *request) drop(key string, named []string) error {
-	v, err := r.mutate(key, crdt.Mutation{Kind: crdt.SetKind, Drop: named}, asSet)
-	if err == nil && !v.exists() {
-		// If this fails an empty set stays, which clients do not see.
-		_ = r.deleteEmpty(v)
+// gatherLowWrites brings to a majority what the node's read level sees beyond one, since a step asks only a majority.
+func (r *request) gatherLowWrites() error {
+	switch r.db.Settings().Read {
+	case kvstore.One, kvstore.LocalOne, kvstore.LocalQuorum, kvstore.Quorum, kvstore.Strong:
+		return nil
+	}
+	_, err := r.loadBase(r.key)
+	return err
+}
+
+// A setChange is what the SADD or SREM commands of one turn do to their set.
+type setChange struct {
+	requests []*request
+	add      bool
+	counts   []int // the replies, by the last call of plan
+}
+
+// plan counts the elements that each request changes in a set. It gives the mutation for all of them, and reports
+// whether that has to be made. An element that is there is added again, so that it survives a concurrent removal.
+func (c *setChange) plan(set value) (m crdt.Mutation, needed bool) {
+	var named []string
+	seen := map[string]bool{}
+	c.counts = make([]int, len(c.requests))
+	for i, r := range c.requests {
+		for _, e := range r.texts(2) {
+			if seen[e] {
+				continue
+			}
+			seen[e] = true
+			named = append(named, e)
+			if set.contains(e) != c.add {
+				c.counts[i]++
+			}
+		}
+	}
+	if c.add {
+		return crdt.Mutation{Kind: crdt.SetKind, Add: named}, true
+	}
+	return crdt.Mutation{Kind: crdt.SetKind, Drop: named}, slices.Max(c.counts) > 0
+}
+
+// edit makes the change within a step.
+func (c *setChange) edit(d *draft) error {
+	if _, err := asSet(d.value); err != nil {
+		return errWrongType
+	}
+	m, needed := c.plan(d.value)
+	if !needed {
+		return nil
+	}
+	return d.mutate(m)
+}
+
+// readAndMutate makes the change without a step. The set may change between the read and the mutation.
+func (c *setChange) readAndMutate() error {
+	r := c.requests[0]
+	r.releaseValues()
+	before, err := r.loadBase(r.key)
+	_, wrong := asSet(before)
+	if err == nil && c.add && !before.Expires.IsZero() && !before.exists() {
+		// To clients the key is new, so it must not expire with the empty set.
+		err = r.deleteEmpty(before)
+	}
+	if err = cmp.Or(err, wrong); err != nil {
+		return err
+	}
+	m, needed := c.plan(before)
+	if !needed {
+		return nil
+	}
+	after, err := r.mutate(r.key, m, asSet)
+	if err == nil && !after.exists() {
+		_ = r.deleteEmpty(after) // If this fails an empty set stays, which clients do not see.
 	}
 	return err
 }
 
+// deleteIfEmpty deletes the set that a step has emptied. If that fails an empty set stays, which clients do not see.
+func (r *request) deleteIfEmpty() {
+	v, err := r.loadBase(r.key)
+	if err == nil && v.Found() && !v.exists() {
+		_ = r.deleteEmpty(v)
+	}
+}
+
 // deleteEmpty deletes an empty set, and nothing that was added since.
 func (r *request) deleteEmpty(v value) error {
-	if r.draft != nil {
-		r.draft.delete()
-		return nil
-	}
 	return r.db.Delete(r.ctx, r.key, r.opts.Write, kvstore.Replaces(v.Version))
 }
 
@@ -142,7 +198,12 @@ func sift(inOthers bool) func(*request) error {
 		if err := r.keep(bytes); err != nil {
 			return err
 		}
-		err := r.loadEach(r.texts(2), r.setMark(), func(v value) error {
+		// The first key is not read again, since it might have changed.
+		others := slices.DeleteFunc(r.texts(2), func(key string) bool { return key == r.key })
+		if namedAgain := len(others) < len(r.args)-2; namedAgain && !inOthers {
+			kept = nil
+		}
+		err := r.loadEach(others, r.setMark(), func(v value) error {
 			_, err := asSet(v)
 			kept = slices.DeleteFunc(kept, func(e string) bool { return v.contains(e) != inOthers })
 			return err

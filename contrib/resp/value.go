@@ -3,6 +3,7 @@ package resp
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"time"
 
@@ -98,15 +99,18 @@ func (r *request) loadBase(key string) (value, error) {
 // loadEach reads keys a window at a time, for a command that runs alone. What each keeps of a value
 // it has to gather. mark is the first byte of the reply.
 func (r *request) loadEach(keys []string, mark byte, each func(value) error) error {
-	if r.draft != nil {
-		for range keys {
-			if err := each(r.draft.value); err != nil {
-				return err
-			}
-		}
+	if len(keys) == 0 {
 		return nil
 	}
 	r.releaseValues() // nobody waits for room while holding some
+	namesOneKeyAgain := len(keys) > 1 && !slices.ContainsFunc(keys, func(key string) bool { return key != keys[0] })
+	if r.draft != nil || namesOneKeyAgain { // A command on one key sees it at one moment.
+		v, err := r.load(keys[0], r.readLevel())
+		for i := 0; i < len(keys) && err == nil; i++ {
+			err = each(v)
+		}
+		return err
+	}
 	claim := r.reading.Claim(r.conn.ctx)
 	defer claim.Release()
 	r.looked = time.Now()
