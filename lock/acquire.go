@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/coord"
 )
 
@@ -179,11 +180,20 @@ func (c *claim) write(ctx context.Context, condition kvstore.PutOption) (kvstore
 	}
 	version, err := c.put(ctx, 0, condition)
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
-		_, embedded := c.kv.(*kvstore.DB) // A node carries out its own conditional writes.
 		c.inDoubt = true
-		c.stray = !embedded && ctx.Err() == context.Canceled
+		c.stray = ctx.Err() == context.Canceled && !c.reachedNode(err)
 	}
 	return version, err
+}
+
+// reachedNode reports whether a write that has failed with err is known to have been begun by a node.
+func (c *claim) reachedNode(err error) bool {
+	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded {
+		return true
+	}
+	// Any other wrapper may hide a node or a client. Only a node's error says how many owners were needed.
+	failed, ok := errors.AsType[*kvstore.QuorumError](err)
+	return ok && failed.Required > 0
 }
 
 // giveUp undoes what may have been written, and gives the error of the call with its outcome.

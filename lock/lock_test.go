@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/lock"
@@ -219,6 +220,53 @@ func TestCancelledClaimTellsOfItsWrite(t *testing.T) {
 		}}, name, ttl)
 		require.Equal(t, kvstore.Unknown, kvstore.OutcomeOf(err))
 		require.NoError(t, delayed(), "the lock was not taken after all")
+	})
+}
+
+// An observer stands for a wrapper that traces a node.
+type observer struct {
+	kvstore.KV
+	bridge.Observer
+}
+
+// A node begins its writes at once, so a claim that is cancelled at any moment can undo them.
+func TestCancelledClaimAtANodeIsUndone(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		db := c.Node(0).DB()
+		for _, kv := range []kvstore.KV{db, observer{db, bridge.Observer{Store: db}}, struct{ kvstore.KV }{db}} {
+			for after := time.Duration(0); ; after += 200 * time.Microsecond {
+				cancelled, cancel := context.WithCancel(ctx)
+				time.AfterFunc(after, cancel)
+				l, err := lock.Acquire(cancelled, kv, name, ttl)
+				if err == nil {
+					require.NoError(t, l.Release(ctx))
+					break
+				}
+				require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err), "%T after %v: %v", kv, after, err)
+				free(t, db)
+			}
+		}
+	})
+}
+
+func TestCancelledClaimOfAClientIsInDoubt(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		kv, inDoubt := struct{ kvstore.KV }{c.Client(nil)}, 0
+		for after := time.Duration(0); ; after += 200 * time.Microsecond {
+			cancelled, cancel := context.WithCancel(ctx)
+			time.AfterFunc(after, cancel)
+			l, err := lock.Acquire(cancelled, kv, name, ttl)
+			if err == nil {
+				require.NoError(t, l.Release(ctx))
+				break
+			}
+			if kvstore.OutcomeOf(err) == kvstore.Unknown {
+				inDoubt++
+				time.Sleep(ttl + time.Second)
+			}
+			free(t, kv)
+		}
+		require.Positive(t, inDoubt)
 	})
 }
 
