@@ -1,7 +1,7 @@
 # The steps that hold this version to the released ones, and try a release.
 
 # Programs written against the newest release, and so against all, build with this version: no
-# exported name of the store, of contrib/resp or of contrib/s3 is gone or means something else.
+# exported name of the store or of a module in contrib is gone or means something else.
 step_released() {
 	local status=0 dir module changes flags
 	make_work
@@ -10,7 +10,7 @@ step_released() {
 	((status != 3)) || return 0 # a clone without history
 	((status == 0))
 	show go build -C tools -o "$work/apidiff" golang.org/x/exp/cmd/apidiff
-	for dir in . contrib/resp contrib/s3; do
+	for dir in . contrib/resp contrib/s3 contrib/telemetry; do
 		module=$(go list -C "$dir" -m)
 		flags=
 		if [[ $dir != . ]]; then

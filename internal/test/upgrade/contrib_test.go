@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/internal/test/launch"
 )
 
-// A program may upgrade the store and keep its contrib/resp or contrib/s3, which are modules of their own. The
-// released versions of the former import internal packages, whose names no other test holds.
+// A program may upgrade the store and keep its packages of contrib, which are modules of their own. Their
+// released versions import internal packages, whose names no other test holds.
 func TestReleasedModulesBuild(t *testing.T) {
 	skipUnlessThorough(t)
 	store, err := filepath.Abs(root)
@@ -27,6 +27,7 @@ func TestReleasedModulesBuild(t *testing.T) {
 		{"0.2.0", []string{"resp"}},
 		{"0.3.0", []string{"resp"}},
 		{"0.4.0", []string{"resp", "s3"}},
+		{"0.5.0", []string{"resp", "s3", "telemetry"}},
 	} {
 		t.Run(release.version, func(t *testing.T) {
 			source := launch.Released(t, release.version)

@@ -11,58 +11,87 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
+// A scenario tries the present version together with a release.
+type scenario struct {
+	name    string
+	test    func(t *testing.T, before, after build)
+	torture bool
+}
+
+// allFiles are those of the program in testdata/node. The oldest releases lack the calls of some.
+var allFiles = []string{"main.go", "changes.go", "strong.go"}
+
+var releases = []struct {
+	version   string
+	files     []string
+	scenarios []scenario
+}{
+	{"0.1.0", []string{"main.go"}, []scenario{
+		{"lone node", testLoneNode, false},
+		{"cluster", testCluster, false},
+		{"client", testClient, false},
+		{"waiting joiners", testWaitingJoiners, false},
+		{"refused changes", testRefusedChanges, false},
+		{"lone node grows", testLoneNodeGrows, false},
+		{"dead old member", testDeadOldMember, false},
+		{"frozen old member", testFrozenOldMember, true},
+		{"lost disks", testLostDisks, true},
+		{"late downgrade", testLateDowngrade, true},
+		{"stripped values", testStrippedDowngrade, true},
+		{"checkpoints", testCheckpoints, false},
+	}},
+	{"0.2.0", []string{"main.go", "changes.go"}, []scenario{
+		{"lone node", testLoneNode, false},
+		{"cluster", testGrownCluster, false},
+		{"checkpoints", testCheckpoints, false},
+		{"watch", testWatchDuringUpgrade, false},
+		{"new cluster", testNewCluster, false},
+		{"format 3 begins", testFormat3Begins, false},
+		{"cluster in format 1", testCluster, true},
+	}},
+	{"0.3.0", allFiles, []scenario{
+		{"lone node", testLoneNode, false},
+		{"cluster", testGrownCluster, false},
+		{"checkpoints", testCheckpoints, false},
+		{"first state of a watch", testFirstState, false},
+		{"stripped values", testStrippedDowngrade, false},
+		{"format 4 begins", testFormat4Begins, false},
+		{"new cluster", testNewCluster, true},
+		{"busy key", testBusyKey, false},
+		{"conditions and locks", testExclusion, false},
+	}},
+	{"0.4.0", allFiles, []scenario{
+		{"lone node", testLoneNode, false},
+		{"cluster", testGrownCluster, false},
+		{"checkpoints", testCheckpoints, false},
+		{"busy key", testBusyKey, false},
+		{"conditions and locks", testExclusion, false},
+	}},
+	{"0.5.0", allFiles, []scenario{
+		{"lone node", testLoneNode, false},
+		{"cluster", testGrownCluster, false},
+		{"checkpoints", testCheckpoints, false},
+		{"busy key", testBusyKey, false},
+		{"conditions and locks", testExclusion, false},
+	}},
+}
+
 func TestUpgrade(t *testing.T) {
 	skipUnlessThorough(t)
-	first, second := buildReleased(t, "0.1.0", "main.go"), buildReleased(t, "0.2.0", "main.go", "changes.go")
-	third := buildReleased(t, "0.3.0", "main.go", "changes.go", "strong.go")
-	fourth := buildReleased(t, "0.4.0", "main.go", "changes.go", "strong.go")
-	after := buildWith(t, root, "main.go", "changes.go", "strong.go")
-	for _, s := range []struct {
-		name    string
-		before  build
-		test    func(t *testing.T, before, after build)
-		torture bool
-	}{
-		{"0.1.0 lone node", first, testLoneNode, false},
-		{"0.1.0 cluster", first, testCluster, false},
-		{"0.1.0 client", first, testClient, false},
-		{"0.1.0 waiting joiners", first, testWaitingJoiners, false},
-		{"0.1.0 refused changes", first, testRefusedChanges, false},
-		{"0.1.0 lone node grows", first, testLoneNodeGrows, false},
-		{"0.1.0 dead old member", first, testDeadOldMember, false},
-		{"0.1.0 frozen old member", first, testFrozenOldMember, true},
-		{"0.1.0 lost disks", first, testLostDisks, true},
-		{"0.1.0 late downgrade", first, testLateDowngrade, true},
-		{"0.1.0 stripped values", first, testStrippedDowngrade, true},
-		{"0.1.0 checkpoints", first, testCheckpoints, false},
-		{"0.2.0 lone node", second, testLoneNode, false},
-		{"0.2.0 cluster", second, testGrownCluster, false},
-		{"0.2.0 checkpoints", second, testCheckpoints, false},
-		{"0.2.0 watch", second, testWatchDuringUpgrade, false},
-		{"0.2.0 new cluster", second, testNewCluster, false},
-		{"0.2.0 format 3 begins", second, testFormat3Begins, false},
-		{"0.2.0 cluster in format 1", second, testCluster, true},
-		{"0.3.0 lone node", third, testLoneNode, false},
-		{"0.3.0 cluster", third, testGrownCluster, false},
-		{"0.3.0 checkpoints", third, testCheckpoints, false},
-		{"0.3.0 first state of a watch", third, testFirstState, false},
-		{"0.3.0 stripped values", third, testStrippedDowngrade, false},
-		{"0.3.0 format 4 begins", third, testFormat4Begins, false},
-		{"0.3.0 new cluster", third, testNewCluster, true},
-		{"0.3.0 busy key", third, testBusyKey, false},
-		{"0.3.0 conditions and locks", third, testExclusion, false},
-		{"0.4.0 lone node", fourth, testLoneNode, false},
-		{"0.4.0 cluster", fourth, testGrownCluster, false},
-		{"0.4.0 checkpoints", fourth, testCheckpoints, false},
-		{"0.4.0 busy key", fourth, testBusyKey, false},
-		{"0.4.0 conditions and locks", fourth, testExclusion, false},
-	} {
-		t.Run(s.name, func(t *testing.T) {
-			if s.torture && !effort.Torture() {
-				t.Skip("runs with KVSTORE_TORTURE=1")
+	after := buildWith(t, root, allFiles...)
+	for _, release := range releases {
+		t.Run(release.version, func(t *testing.T) {
+			before := buildReleased(t, release.version, release.files...)
+			t.Parallel() // All builds end before the first scenario, whose nodes they would starve.
+			for _, s := range release.scenarios {
+				t.Run(s.name, func(t *testing.T) {
+					if s.torture && !effort.Torture() {
+						t.Skip("runs with KVSTORE_TORTURE=1")
+					}
+					t.Parallel()
+					s.test(t, before, after)
+				})
 			}
-			t.Parallel()
-			s.test(t, s.before, after)
 		})
 	}
 }
