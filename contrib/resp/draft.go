@@ -123,43 +123,30 @@ func (d *draft) storedOver(found draft) []byte {
 	return found.Value
 }
 
-// emptySet gives the bytes of a set from which all is removed that the step has found.
-func (d *draft) emptySet() []byte {
-	empty := draft{seen: d.seen}
-	_ = empty.apply(crdt.State{}, crdt.Mutation{Kind: crdt.SetKind}) // A mutation without elements is valid.
-	return empty.Value
-}
-
 // step lets edit change the key as one step in its order, at a level. edit may run more than once, and
 // its error leaves the key as it is. Where that level takes no ballots the error is bridge.ErrNoBallot.
 func (r *request) step(key string, level kvstore.Consistency, edit func(*draft) error) error {
 	var step bridge.Step
 	var stopped error
-	var emptied bool
 	change := func(it kvstore.Item) ([]byte, error) {
 		found := draft{value: valueOf(it), key: key, hasKey: true, now: r.db.Time()}
 		found.seen = it.Version.Clock().Past.Join(found.state.Context())
 		d := found
 		stopped = edit(&d)
-		emptied = !d.exists() && !d.deleted
-		step.Expires = r.bounded(d.Expires)
 		switch {
 		case stopped != nil || !d.changed:
 			return nil, errUnchanged
-		case emptied: // A delete would also wipe the additions at a low level that the step has not seen.
-			return d.emptySet(), nil
 		case !d.exists():
+			step.SparesUnseen = !d.deleted // A removal undoes only the additions that it has seen.
 			return nil, kvstore.DeleteKey
 		}
+		step.Expires = r.bounded(d.Expires)
 		return d.storedOver(found), nil
 	}
 	for inDoubt := false; ; {
 		r.releaseValues()
 		err := r.node.Step(r.claimValues(), key, &step, change, level)
 		switch {
-		case err == nil && emptied:
-			r.deleteIfEmpty()
-			return nil
 		case err == nil:
 			return nil
 		case errors.Is(err, errUnchanged):

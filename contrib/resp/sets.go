@@ -112,14 +112,6 @@ func (c *setChange) readAndMutate() error {
 	return err
 }
 
-// deleteIfEmpty deletes the set that a step has emptied. If that fails an empty set stays, which clients do not see.
-func (r *request) deleteIfEmpty() {
-	v, err := r.loadBase(r.key)
-	if err == nil && v.Found() && !v.exists() {
-		_ = r.deleteEmpty(v)
-	}
-}
-
 // deleteEmpty deletes an empty set, and nothing that was added since.
 func (r *request) deleteEmpty(v value) error {
 	return r.db.Delete(r.ctx, r.key, r.opts.Write, kvstore.Replaces(v.Version))

@@ -59,6 +59,31 @@ func TestLastRemovalDeletesTheKey(t *testing.T) {
 	}
 }
 
+func TestLastRemovalShowsGoNoEmptySet(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		for i, key := range numbered("s%d", len(waysToEmpty)) {
+			at[0].do("SADD " + key + " a")
+			together(at[:2], func(client int, w *wire) {
+				if client == 0 {
+					w.pipe(commandsFor(waysToEmpty[i], key)...)
+					return
+				}
+				for {
+					it, err := c.Node(1).DB().Get(t.Context(), key)
+					if err != nil {
+						assert.ErrorIs(t, err, kvstore.ErrNotFound)
+						return
+					}
+					set := valueOf(it)
+					if !assert.True(t, set.exists(), waysToEmpty[i]) {
+						return
+					}
+				}
+			})
+		}
+	})
+}
+
 // race has two members each get a command, the second one k steps later, and gives the replies.
 func race(at []*wire, k int, first, second string) (replies [2]string) {
 	together(at[:2], func(i int, w *wire) {

@@ -145,6 +145,8 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 		return withoutWrite(f.Set, now, errAborted), nil
 	case deletes && len(alive) == 0 && u.write.Step == nil:
 		return withoutWrite(f.Set, now, nil), nil
+	case deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
+		return decision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes:
 		return decision{write: &deletion}, nil
 	}
@@ -170,6 +172,9 @@ func withOwnValues(set vclock.Set) vclock.Set {
 type Step struct {
 	// Expires is set by the function, for the value that it returns. Zero is never.
 	Expires time.Time
+	// SparesUnseen is set by the function, for its delete. That then leaves the changes at a low level that the
+	// ballot has not found.
+	SparesUnseen bool
 }
 
 // ErrNoBallot says that the level of a Step is below a majority, or that format 3 has not begun.
