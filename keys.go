@@ -284,7 +284,8 @@ var _ Toucher = (*DB)(nil)
 
 // Touch makes the key's value expire ttl from now. It keeps the value and its version, and never
 // brings one back: if the key is deleted or has expired the error is ErrNotFound. It is a call at the
-// level Strong. An item with siblings is ErrConflict, unless they are counters, sets or maps.
+// level Strong. An item with siblings is ErrConflict, unless they are counters, sets or maps. These
+// are merged, and the merge has a new version.
 func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	w := coord.Write{Op: coord.OpUpdate, Key: key, Options: coord.Options{Touch: true}}
 	if err := applyOptions(&w, []PutOption{TTL(ttl)}); err != nil {
