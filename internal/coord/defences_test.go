@@ -36,6 +36,7 @@ func TestSimBallotDefences(t *testing.T) {
 		{"ReadFloors", forgottenBallot(failedPut)},
 		{"ReadFloors", forgottenBallot(failedDelete)},
 		{"ReadFloors", forgottenBallot(failedCausalDelete)},
+		{"ReadFloors", traps["a heal leaves out a ballot"].run},
 		{"MissedRecords", traps["a horizon passes a missed write"].run},
 		{"MissedRecords", traps["a horizon passes one after a crash"].run},
 		{"LatePlain", traps["a put is too late for a counter"].run},

@@ -82,7 +82,7 @@ func TestSimNearlyExpiredSibling(t *testing.T) {
 		c.Skew(1, -200*time.Millisecond)
 		_, err := c.Node(1).DB().Put(ctx, "k", []byte("short"), kvstore.TTL(300*time.Millisecond))
 		require.NoError(c.T, err)
-		_, err = c.Node(0).DB().Get(ctx, "k")
+		_, err = c.Node(0).DB().Get(ctx, "k", kvstore.One) // A read at a majority would end the value for all.
 		require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 		_, err = c.Node(0).DB().Put(ctx, "k", []byte("long"))
 		require.NoError(c.T, err)

@@ -160,6 +160,26 @@ func missedBehindHorizon(crashFirst bool) func(*testing.T, *kvtest.Cluster) erro
 	}
 }
 
+// healWithoutTheBallot is forgottenBallot among five owners. Node 2 loses its disk, and heals without node 4, which
+// alone has the ballot's record.
+func healWithoutTheBallot(t *testing.T, c *kvtest.Cluster) error {
+	put(t, db(c, 0), "key", "open", kvstore.All)
+	c.Partition([]int{0, 1}, []int{2, 3}, []int{4})
+	copyTo(t, c, 0, "key", plainRecord(c, 0, 0, "paid"))
+	time.Sleep(2 * time.Second)
+	copyTo(t, c, 4, "key", proposed(promise(t, c, "key", 2, 3, 4), "open"))
+	c.Crash(2)
+	c.LoseDisk(2)
+	c.Partition([]int{4})
+	c.Restart(2)
+	sim.Until(c, 10*time.Minute, "node 2 has healed", func() bool {
+		return probe.Cluster(db(c, 2)).Ready() && db(c, 2).Metrics().Incomplete == 0
+	})
+	c.Partition([]int{3}, []int{4})
+	time.Sleep(10 * time.Second)
+	return readStays(t, c, false)
+}
+
 // TestSimReadsAfterCrashWithoutBallots: which reads do without a ballot although a floor stands above their record, and
 // so discard no write at a low level on the far side of a split.
 func TestSimReadsAfterCrashWithoutBallots(t *testing.T) {

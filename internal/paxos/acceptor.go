@@ -294,7 +294,7 @@ func (a *Acceptor) RaiseFloor(lo, hi, stamp uint64) {
 }
 
 // NoteOwnFloor says that floors up to a stamp may stand for promises that this owner has given itself. Other floors
-// follow a copy of all records, which has brought those of the ballots too.
+// follow a copy of all owners' records, which has brought those of the ballots too.
 func (a *Acceptor) NoteOwnFloor(stamp uint64) { raise(&a.ownFloor, stamp) }
 
 // OwnFloor is the highest stamp that NoteOwnFloor was told.

@@ -83,7 +83,7 @@ func (b *Ballots) Cover(ctx context.Context, ballot uint64, deadline time.Time) 
 	return b.coverLocked(ctx, ballot, true, deadline)
 }
 
-// coverLocked is Cover. own says that this node is about to promise the ballot, and does not only assume it.
+// coverLocked is Cover. own says that the promise is this node's own, or counts as that.
 func (b *Ballots) coverLocked(ctx context.Context, ballot uint64, own bool, deadline time.Time) error {
 	var marks []Setting
 	if !b.marked.Load() {
@@ -108,14 +108,18 @@ func (b *Ballots) coverLocked(ctx context.Context, ballot uint64, own bool, dead
 }
 
 // assumeLocked promises a stamp for all keys of the partitions, in the place of promises that were
-// lost, or that their former owners gave. Store.changing is held.
-func (b *Ballots) assumeLocked(partitions ring.Set, stamp uint64) error {
+// lost, or that their former owners gave. partial says that this node may have left out an owner when it copied the
+// records, and so may lack one of those ballots. The promises then count as its own. Store.changing is held.
+func (b *Ballots) assumeLocked(partitions ring.Set, stamp uint64, partial bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
 	}
-	if err := b.coverLocked(b.store.life.Context(), stamp, false, run.Forever); err != nil {
+	if err := b.coverLocked(b.store.life.Context(), stamp, partial, run.Forever); err != nil {
 		return err
+	}
+	if partial {
+		b.NoteOwnFloor(stamp)
 	}
 	for lo, hi := range place.spans(partitions) {
 		b.RaiseFloor(lo, hi, stamp)

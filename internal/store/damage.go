@@ -199,7 +199,7 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, floors []vclock.Dot, began 
 		return err
 	}
 	if defences.HealFloor {
-		if err := s.Ballots.assumeLocked(partitions, l.UpTo); err != nil {
+		if err := s.Ballots.assumeLocked(partitions, l.UpTo, s.Place().healMayLack(partitions)); err != nil {
 			return err
 		}
 	}

@@ -216,7 +216,7 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 	// The old owners' stamps, which their replies have brought, are above their ballots. Owners that stay
 	// need the floor too: where there will be fewer, a majority may be left that was never asked.
 	if defences.MoveFloor {
-		if err := s.Ballots.assumeLocked(done, max(s.Clock.Last(), s.Clock.In(0))); err != nil {
+		if err := s.Ballots.assumeLocked(done, max(s.Clock.Last(), s.Clock.In(0)), s.Place().pullMayLack(done)); err != nil {
 			return err
 		}
 	}

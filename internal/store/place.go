@@ -65,6 +65,21 @@ func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 // Gains are the partitions of which this node is a new owner and no old one.
 func (pl *Place) Gains() ring.Set { return pl.Held.Without(pl.Owned) }
 
+// healMayLack reports whether a heal of one of the partitions can end without what another owner holds. It takes
+// N−W+1 sources, which are all the others only up to three owners.
+func (pl *Place) healMayLack(partitions ring.Set) bool {
+	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
+}
+
+// pullMayLack reports whether a pull of one of the partitions can end without what another new owner holds. That one
+// may have pulled from an old owner which has been declared lost since.
+func (pl *Place) pullMayLack(partitions ring.Set) bool {
+	isLost := func(member int32) bool { return pl.Standing(int(member)).Lost }
+	return slices.ContainsFunc(partitions.List(), func(p uint32) bool {
+		return len(pl.Pullers(int(p))) > 1 && slices.ContainsFunc(pl.Ring.Owners(int(p)), isLost)
+	})
+}
+
 // MoveID names the move that is under way, or is 0.
 func (pl *Place) MoveID() uint64 {
 	if pl.Move == nil {
