@@ -127,3 +127,7 @@ func TestSimStartBesideOneFastClock(t *testing.T) {
 		require.WithinDuration(t, time.Now(), started.Time(), time.Second)
 	})
 }
+
+func TestSimBootClockDefences(t *testing.T) {
+	sim.RequireStaged(t, "ComparedClock", "TestSimWrongClockAtBootLeavesNoTrace")
+}

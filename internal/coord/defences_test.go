@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/test/sim"
 )
 
 // TestSimBallotDefences: with one rule switched off, a trap notices. The rules that only
@@ -53,5 +54,16 @@ func TestSimBallotDefences(t *testing.T) {
 			require.Error(t, err)
 			t.Log(err)
 		})
+	}
+}
+
+// TestSimStagedDefences is the same for the rules that have a test of their own.
+func TestSimStagedDefences(t *testing.T) {
+	for _, staged := range []struct{ rule, test string }{
+		{"ExactNewer", "TestSimOtherKeysOvertakeNoWrite"},
+		{"Beside", "TestSimLosingBallotKeepsLowWrites"},
+		{"SharedPhases", "TestSimBusyKeyRecoversFromAPause"},
+	} {
+		t.Run(staged.rule, func(t *testing.T) { sim.RequireStaged(t, staged.rule, staged.test) })
 	}
 }

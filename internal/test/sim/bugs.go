@@ -1,7 +1,10 @@
 package sim
 
 import (
+	"errors"
 	"fmt"
+	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -76,6 +79,25 @@ func (b *Bug) withBug(t *testing.T, seed uint64) []check.Violation {
 		defer func() { *rule = true }()
 	}
 	return b.Find(t, seed, b.Set)
+}
+
+// RequireStaged requires that a test of this package fails without a rule. It runs that test in another process, with the
+// flag -without of Main.
+func RequireStaged(t *testing.T, rule, test string) {
+	NeedSwitches(t)
+	out, err := exec.Command(os.Args[0], "-without", rule, "-test.run", "^"+test+"$").CombinedOutput()
+	require.Error(t, err, "%s passes without the rule %s", test, rule)
+	require.Contains(t, string(out), "--- FAIL: "+test)
+}
+
+// switchOff is the flag -without.
+func switchOff(rule string) error {
+	on := defences.Switch(rule)
+	if on == nil {
+		return errors.New("rules can be switched off only with -tags=invariants")
+	}
+	*on = false
+	return nil
 }
 
 // Off switches a rule of the product off until the test ends. In a build in which rules are

@@ -24,6 +24,7 @@ func Main(m *testing.M) {
 	if err := flag.Set("test.parallel", "12"); err != nil {
 		panic(err)
 	}
+	flag.Func("without", "switch this `rule` of package defences off", switchOff)
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
 		tellSimulated()
 		os.Exit(code)

@@ -11,7 +11,8 @@ import (
 )
 
 // TestSimRaceDefences: with one rule of the ballots switched off, a promise is broken that the same
-// seed keeps with the rule. The search begins with a seed that was known to show that.
+// seed keeps with the rule. The search begins with a seed that was known to show that. Rules that few
+// seeds show have a staged test in internal/coord or internal/cluster, or a scene in the search of internal/paxos.
 func TestSimRaceDefences(t *testing.T) {
 	if defences.Switch("Seal") == nil {
 		t.Skip("go test -tags=invariants runs it: a rule is switched off")
@@ -24,42 +25,23 @@ func TestSimRaceDefences(t *testing.T) {
 	}{
 		{"StrictBallots", races, 8},
 		{"Votes", races, 11},
-		{"Seal", races, 470},
-		{"SealVersion", races, 66},
-		{"ContestedReads", races, 35},
 		{"Receipts", races, 6},
 		{"PlainOnce", races, 16},
-		{"Bases", races, 552},
 		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 4},
-		{"LowSeals", among(kvstore.One, "crash", "split"), 1085},
-		{"Beside", outbidding(kvstore.One, "add element"), 46},
 		{"Renewal", outbidding(kvstore.One, "add element"), 26},
 		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 11},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
-			requireMissed(t, bug.rule, bug.seed, func(uint64) func(dice) world { return bug.world })
+			requireMissed(t, bug.rule, bug.seed, bug.world)
 		})
 	}
 }
 
-// TestSimWideDefences is the same for the rules that only a wide world needs.
-func TestSimWideDefences(t *testing.T) {
-	if defences.Switch("Seal") == nil {
-		t.Skip("go test -tags=invariants runs it: a rule is switched off")
-	}
-	for _, bug := range []struct {
-		rule string
-		seed uint64
-	}{{"ExactNewer", 400}, {"SharedPhases", 89}, {"ComparedClock", 33}} {
-		t.Run(bug.rule, func(t *testing.T) { requireMissed(t, bug.rule, bug.seed, everything) })
-	}
-}
-
 // requireMissed looks for a seed that breaks a promise only without the rule.
-func requireMissed(t *testing.T, rule string, from uint64, worldOf func(seed uint64) func(dice) world) {
+func requireMissed(t *testing.T, rule string, from uint64, draw func(dice) world) {
 	for seed := from; seed < from+500; seed++ {
-		found := without(t, rule, seed, worldOf(seed))
-		if len(found) > 0 && len(violations(t, seed, worldOf(seed))) == 0 {
+		found := without(t, rule, seed, draw)
+		if len(found) > 0 && len(violations(t, seed, draw)) == 0 {
 			why, _, _ := strings.Cut(found[0].why, "\n")
 			t.Logf("seed %d: %s: %s", seed, found[0].promise, why)
 			return
