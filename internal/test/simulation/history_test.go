@@ -81,7 +81,7 @@ type op struct {
 	// sum is the count that AddAndGet has given at the first attempt, or zero.
 	sum int64
 
-	// echo marks a second effect that a call may have had. It only serves to explain a violation.
+	// echo marks a second effect that a call may have had. It explains a violation, or is excused: see secondEffects.
 	echo bool
 
 	// waits says that the call may take any time: it is for many keys, or waits for a lock.

@@ -26,7 +26,12 @@ func inOneOrder(s *sim, ops []*op, broken func(*op, string)) {
 			ordered = append(ordered, o)
 		}
 	}
-	if o, held := firstOutOfOrder(ordered, s.margin()); o != nil {
+	o, held := firstOutOfOrder(ordered, s.margin())
+	if o != nil {
+		ordered = append(ordered, s.secondEffects(ordered)...)
+		o, held = firstOutOfOrder(ordered, s.margin())
+	}
+	if o != nil {
 		broken(o, "no order of the calls explains this one; before it the key can have "+held+culprit(ordered, o, s.margin()))
 	}
 }

@@ -181,7 +181,8 @@ func acknowledgedWritesWin(s *sim, ops []*op, broken func(*op, string)) {
 	}
 	winnerOver := func(old, read *op) *op {
 		for _, next := range changes {
-			if !next.touch && s.mustSee(read, next) && (old == nil || s.loses(old, next) && !renewed(next)) {
+			wins := !next.touch && s.mustSee(read, next) && (old == nil || s.loses(old, next) && !renewed(next))
+			if wins && !s.mayBeDiscarded(ops, old, next, read) {
 				return next
 			}
 		}

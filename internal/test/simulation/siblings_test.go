@@ -114,7 +114,8 @@ func onlySeenValuesGo(s *sim, ops []*op, broken func(*op, string)) {
 		}
 		for _, value := range slices.Sorted(maps.Keys(read.saw.amounts)) {
 			i := slices.IndexFunc(replacers[value], func(o *op) bool {
-				return s.mustSee(read, o) && o.effective()[0].over.amounts[value] > 0
+				replaced := s.mustSee(read, o) && o.effective()[0].over.amounts[value] > 0
+				return replaced && (writers[value] == nil || !s.mayStayAsSibling(ops, writers[value], o, read))
 			})
 			switch w := writers[value]; {
 			case w == nil || w.start > read.end || !w.mayAct():
