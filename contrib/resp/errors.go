@@ -3,6 +3,7 @@ package resp
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"example.com/kvstore"
@@ -92,15 +93,15 @@ func uncertain(err error) error {
 	return errors.New(err.Error()) // the outcome of a foreign error is unknown
 }
 
-// failEach gives each request its part of the error of a GetMany or an Apply.
-func failEach(rs []*request, err error) {
-	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
-		for _, f := range batch.Failed {
-			rs[f.Index].err = f.Err
-		}
-	} else if err != nil {
-		for _, r := range rs {
-			r.err = err
-		}
+// errorsOfEach gives each of the n keys or operations of a GetMany or an Apply its part of the error.
+func errorsOfEach(n int, err error) []error {
+	batch, ok := errors.AsType[*kvstore.BatchError](err)
+	if !ok {
+		return slices.Repeat([]error{err}, n)
 	}
+	each := make([]error, n)
+	for _, f := range batch.Failed {
+		each[f.Index] = f.Err
+	}
+	return each
 }

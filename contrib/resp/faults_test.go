@@ -1,12 +1,15 @@
 package resp
 
 import (
+	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
@@ -97,6 +100,25 @@ func TestIncrThatWasStoredIsNotRepeated(t *testing.T) {
 			require.Equal(t, level == kvstore.LocalQuorum, unknown > 0, "%d are unknown", unknown)
 		})
 	}
+}
+
+func TestPipelinedReadsOfAKeyDoNotGoBack(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {
+		const first, last = 1000, 1100 // The replies have one length, and so sort as their numbers do.
+		at[0].do(fmt.Sprint("SET k ", first))
+		together(at, func(i int, w *wire) {
+			for n := first; i == 0 && n <= last; n++ {
+				assert.Equal(t, "+OK", w.do(fmt.Sprint("SET k ", n)))
+			}
+			for seen := ""; i > 0 && seen != fmt.Sprint("$", last); {
+				replies := w.pipe(slices.Repeat([]string{"GET k"}, 8)...)
+				if !assert.True(t, slices.IsSorted(replies), "%v", replies) {
+					return
+				}
+				seen = replies[0]
+			}
+		})
+	})
 }
 
 func TestDelSparesALaterSetOfTheSameValue(t *testing.T) {

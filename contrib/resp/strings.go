@@ -31,27 +31,45 @@ func (r *request) answerText(v value) error {
 
 // getBatch waits for no room. Where there is none the keys are read one by one.
 func getBatch(rs []*request) bool {
-	first, keys := rs[0], make([]string, len(rs))
-	for i, r := range rs {
-		keys[i] = r.key
-	}
+	first := rs[0]
+	keys, places := distinctKeys(rs)
 	claim := first.claimValues()
 	claim.Hurry(true)
 	items, err := first.db.GetMany(claim, keys, first.readLevel())
 	fits := !claim.Short()
-	for i := 0; i < len(items) && fits; i++ {
-		rs[i].err = rs[i].answerText(valueOf(items[i]))
-		fits = rs[i].err != errNoRoom
+	failures := errorsOfEach(len(keys), err)
+	for i := 0; i < len(rs) && fits; i++ {
+		r, place := rs[i], places[i]
+		r.err = failures[place]
+		if r.err == nil {
+			r.err = r.answerText(valueOf(items[place]))
+		}
+		fits = r.err != errNoRoom
 	}
 	if !fits {
 		for _, r := range rs {
 			r.dropReply()
 			r.err = nil
 		}
-		return false
 	}
-	failEach(rs, err)
-	return true
+	return fits
+}
+
+// distinctKeys gives each key of the requests once, and the place of each request's key among those. GetMany would
+// read a repeated key several times side by side, so a later GET could show an older value than an earlier one.
+func distinctKeys(rs []*request) (keys []string, places []int) {
+	keys, places = make([]string, 0, len(rs)), make([]int, len(rs))
+	placeOf := make(map[string]int, len(rs))
+	for i, r := range rs {
+		place, known := placeOf[r.key]
+		if !known {
+			place = len(keys)
+			placeOf[r.key] = place
+			keys = append(keys, r.key)
+		}
+		places[i] = place
+	}
+	return keys, places
 }
 
 func strlen(r *request) error {
@@ -209,10 +227,10 @@ func setBatch(rs []*request) bool {
 		}
 		b.Put(r.key, a.data, s.putOptions(a.expires)...)
 	}
-	for _, r := range rs {
-		r.answer(ok)
+	for i, err := range errorsOfEach(len(rs), s.db.Apply(rs[0].ctx, &b)) {
+		rs[i].answer(ok)
+		rs[i].err = err
 	}
-	failEach(rs, s.db.Apply(rs[0].ctx, &b))
 	return true
 }
 
