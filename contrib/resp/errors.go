@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -56,6 +57,8 @@ func (r *request) describe(err error, mayHaveWritten bool) replyError {
 	switch {
 	case mayHaveWritten && kvstore.OutcomeOf(err) == kvstore.Unknown:
 		code = "UNCERTAIN the command may have taken effect: "
+	case errors.Is(err, context.Canceled): // Only Close cancels a command.
+		return r.describe(errClosing, false)
 	case errors.Is(err, kvstore.ErrWrongType):
 		return errWrongType
 	case errors.Is(err, kvstore.ErrOverflow):

@@ -93,6 +93,21 @@ func TestOversizedCommandFailsAlone(t *testing.T) {
 	require.Equal(t, []int64{1, 2}, []int64{first.Val(), last.Val()})
 }
 
+func TestCommandThatCloseCancelsMayBeRepeated(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, _ []*wire) {
+		for _, line := range []string{"GET k", "INCR k"} {
+			w, stop := connect(t, c.Node(0).DB())
+			c.Freeze(1, 3*time.Second)
+			c.Freeze(2, 3*time.Second)
+			w.Write(encode(line))
+			go stop()
+			require.Regexp(t, "^-TRYAGAIN.*closing", w.reply(), line)
+			time.Sleep(3 * time.Second)
+			c.Settle()
+		}
+	})
+}
+
 func TestCloseAnswersAPipelineThatHasBegun(t *testing.T) {
 	inVirtualTime(t, Options{}, func(t *testing.T, s *Server, connect func() *wire) {
 		w, idle, second := connect(), connect(), encode("INCR n")
