@@ -87,8 +87,12 @@ func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) 
 	case wrongType != nil, state.Kind() == 0: // Another value has replaced it.
 		return decision{}, nil
 	}
-	// It gets a new version, since its merge with a change at a low level may now show more.
+	// A single value keeps its version, since callers see no change, and their conditions must still hold. A merge with
+	// a change at a low level may now show more, and so gets a new one.
 	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
+	if len(alive) == 1 {
+		renewed.Dot = alive[0].Dot
+	}
 	return decision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 

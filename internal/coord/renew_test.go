@@ -61,6 +61,7 @@ func TestRenewedChange(t *testing.T) {
 				require.NotNil(t, d.renew)
 				chosen := new(paxos.Proposal).Write(&paxos.Found{Ballot: retry, Set: sealed}, *d.renew)
 				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
+				require.Equal(t, paxos.Shown(record.Siblings[0]).Dot, paxos.Shown(chosen.Siblings[0]).Dot, "the version")
 			})
 		}
 	}

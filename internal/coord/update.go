@@ -115,7 +115,7 @@ var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 	alive := siblings.Alive(f.Set, now)
-	same := func(a, b vclock.Sibling) bool { // A Touch keeps the dot. Up to version 0.5.0 it does so also if it merges siblings.
+	same := func(a, b vclock.Sibling) bool { // A Touch keeps the dot, and so does a renewed change.
 		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 	}
 	if u.runs == 0 || !slices.EqualFunc(alive, u.shown, same) {
