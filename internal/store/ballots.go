@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -29,8 +30,8 @@ type Ballots struct {
 	store  *Store
 	former uint64      // no earlier start has an open promise above it
 	marked atomic.Bool // keyBallots is inUse
-	// promised says that keyPromised is set. Without it no floor stands for a promise of this directory, so a cluster
-	// that makes no strong calls needs no ballots after a crash either.
+	// promised says that a floor may stand for a promise of this directory. Otherwise no ballot can have missed a
+	// plain write here, and so a cluster that has never taken a ballot needs none after a crash either.
 	promised atomic.Bool
 	// restarted says that an earlier process may have answered the writes of other nodes.
 	restarted atomic.Bool
@@ -41,13 +42,17 @@ const inUse = math.MaxUint64
 // Strong reports whether the cluster's format has ballots. pl may be nil.
 func (pl *Place) Strong() bool { return pl != nil && pl.Ballots }
 
-func (b *Ballots) load() (err error) {
-	b.former, err = b.store.Keys.Number(keyBallots)
-	if b.former == inUse || b.store.Damage.KeysLost() {
+func (b *Ballots) load() error {
+	keys := &b.store.Keys
+	former, err := keys.Number(keyBallots)
+	promised, bad := keys.Number(keyPromised)
+	b.former = former
+	if former == inUse || b.store.Damage.KeysLost() {
 		b.former = b.store.Clock.OldCeiling()
 	}
-	b.promised.Store(b.store.Keys.Get(keyPromised) != nil)
-	return err
+	untold := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil // Versions up to 0.5.0 do not tell.
+	b.promised.Store(promised == 1 || untold)
+	return cmp.Or(err, bad)
 }
 
 func (b *Ballots) resume() {
@@ -85,15 +90,13 @@ func (b *Ballots) Cover(ctx context.Context, ballot uint64, deadline time.Time) 
 
 // coverLocked is Cover. own says that the promise is this node's own, or counts as that.
 func (b *Ballots) coverLocked(ctx context.Context, ballot uint64, own bool, deadline time.Time) error {
-	var marks []Setting
-	if !b.marked.Load() {
-		marks = append(marks, Number(keyBallots, inUse))
-	}
-	if own && !b.promised.Load() {
-		marks = append(marks, flag(keyPromised))
-	}
-	if len(marks) > 0 {
-		err := errs.FromEngine(b.store.Keys.Set(marks...))
+	promised := own || b.promised.Load()
+	if !b.marked.Load() || promised != b.promised.Load() {
+		var mark uint64
+		if promised {
+			mark = 1
+		}
+		err := errs.FromEngine(b.store.Keys.Set(Number(keyBallots, inUse), Number(keyPromised, mark)))
 		if errors.Is(err, errs.Uncertain) { // Only the marks are uncertain; nothing of the caller's was written.
 			return errs.ReadOnly
 		}
@@ -101,7 +104,7 @@ func (b *Ballots) coverLocked(ctx context.Context, ballot uint64, own bool, dead
 			return err
 		}
 		b.marked.Store(true)
-		b.promised.Store(own || b.promised.Load())
+		b.promised.Store(promised)
 	}
 	_, err := b.store.Clock.Next(ctx, ballot, deadline)
 	return err
@@ -236,10 +239,10 @@ func (b *Ballots) copyMeets(key string, condition func(Copy) bool) (met bool) {
 	return err == nil && condition(c)
 }
 
-// mayHaveMissed reports whether a new horizon for the partitions would pass a record that a ballot above it has not
+// blocksHorizon reports whether a new horizon for the partitions would pass a record that a ballot above it has not
 // seen. Reads trust the records behind a horizon after a crash, so such a horizon must not be recorded. The next round's
 // lies above that ballot, and closes it (rule: missed-record). It may wait for the disk.
-func (b *Ballots) mayHaveMissed(partitions ring.Set, horizon uint64) bool {
+func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.At(p).Recorded < horizon })
 	if rising.Len() == 0 || !defences.MissedRecords {

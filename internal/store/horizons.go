@@ -106,7 +106,7 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 // Compactions see the horizon last, when all that was judged by the old one is in memtables.
 func (h *Horizons) Record(partitions ring.Set, stamp uint64, promised Moment, actors []uint64) error {
 	s, t := h.store, h.current()
-	if s.Ballots.mayHaveMissed(partitions, stamp) {
+	if s.Ballots.blocksHorizon(partitions, stamp) {
 		return errs.Superseded
 	}
 	s.changing.Lock()

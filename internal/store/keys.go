@@ -33,7 +33,7 @@ const (
 	keyCluster   = "cluster/name"    // text
 	keyCeiling   = "clock/ceiling"   // 8 bytes: no stamp above it was issued
 	keyBallots   = "ballots/floor"   // 8 bytes: see Ballots
-	keyPromised  = "ballots/used"    // 1 byte: the directory has promised a ballot at some time
+	keyPromised  = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
 	keyTopology  = "topology/state"  // the agent's, opaque
 	keyEpoch     = "epoch/"          // + number, 20 digits: topology.Epoch
 	keyNewest    = "topology/epoch"  // the newest topology.Epoch, once that is Movable
