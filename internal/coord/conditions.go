@@ -188,28 +188,3 @@ func isMergeable(alive []vclock.Sibling) bool {
 func staysCausal(set vclock.Set, alive []vclock.Sibling, next []byte) bool {
 	return crdt.Encoded(next) || (!set.IsPlain() && isMergeable(alive))
 }
-
-// settle ends a read that has not found a firm majority by taking a ballot. That ballot goes above the stamp of
-// the record that the read has seen.
-func (c *Coordinator) settle(ctx context.Context, key string, level Level, above uint64, deadline time.Time) (Found, error) {
-	if level != Strong {
-		level = Quorum // the read has had its answers
-	}
-	call := c.newReadingCall(ctx, key, level, above, deadline)
-	call.final = level == Strong
-	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
-		if level != Strong {
-			return decision{}, nil
-		}
-		return withoutWrite(f.Set, now, nil), nil
-	}
-	out, err := call.run()
-	return foundAt(out.chosen, out.horizon), err
-}
-
-// newReadingCall is the strong call of a read that has seen a record with the stamp above.
-func (c *Coordinator) newReadingCall(ctx context.Context, key string, level Level, above uint64, deadline time.Time) *strongCall {
-	call := c.newStrongCall(ctx, OpGet, key, level, deadline)
-	call.reads, call.above = true, above
-	return call
-}

@@ -2,7 +2,7 @@
 // records and versions; the root package makes items of them. DESIGN.md and BALLOTS.md have the reasons.
 //
 //	reads           get.go, readcall.go, writeback.go; readstep.go has their decisions
-//	                expiry.go is for values that have expired by some clocks only
+//	                settle.go ends one by a ballot, as expiry.go does for a value that has just expired
 //	writes          write.go chooses the plain, causal or ballot path for each
 //	plain writes    plain.go, writecall.go, tally.go; ../paxos/write.go has their states
 //	causal writes   causal.go, update_causal.go

@@ -2,16 +2,13 @@ package coord
 
 import (
 	"context"
-	"slices"
 	"time"
 
-	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
-	"example.com/kvstore/vclock"
 )
 
 // Each node judges expiry by its own clock. So for MaxClockOffset after a deadline, a node with a slower clock could
@@ -28,18 +25,13 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	if v.Alone() || !level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(key))))) {
 		return false
 	}
+	// The delete of a plain value supersedes what it has not seen, so it could discard other writes at a low level.
+	if !rec.Causal && !rec.Dot.Strong() && paxos.StandingOf(rec.Dot) == paxos.Low {
+		return false
+	}
 	set, _ := rec.Set() // The read has decoded it.
 	aliveBySlowestClock := siblings.Alive(set, c.cluster.Time().Add(-c.life.MaxClockOffset))
-	return len(aliveBySlowestClock) > 0 && !isWrittenLow(set)
-}
-
-// isWrittenLow reports whether a set shows a write at a low level. The delete of its value could discard other such
-// writes, which have no order with ballots. A change of a counter, set or map at a majority has the dot of a ballot.
-func isWrittenLow(set vclock.Set) bool {
-	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
-		plainOrChange := set.IsPlain() || crdt.Encoded(s.Value)
-		return plainOrChange && !s.Dot.Strong() && paxos.StandingOf(s.Dot) == paxos.Low
-	})
+	return len(aliveBySlowestClock) > 0
 }
 
 // DeleteExpired has the value that a read has found in rec deleted, unless it has been replaced or renewed. It gives what
@@ -50,14 +42,23 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, rec replica
 		f := Failure{Op: OpGet, Key: key, Level: Quorum}
 		return Found{}, f.Because(err)
 	}
-	call := c.newReadingCall(ctx, key, Quorum, rec.Dot.Stamp, deadline)
-	call.decide = func(f *paxos.Found, now time.Time) (decision, error) { return withoutWrite(f.Set, now, nil), nil }
-	out, err := call.run()
+	got, err := readByBallot(func() *strongCall {
+		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
+		call.reads, call.above = !rec.Causal, rec.Dot.Stamp
+		call.blind = true
+		call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
+			d := withoutWrite(f.Set, now, nil)
+			if d.expire && !f.IsPlain() { // A causal delete leaves the siblings and changes that the ballot has not found.
+				d = decision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}
+			}
+			return d, nil
+		}
+		return call
+	})
 	if err != nil {
 		c.Counts.FailedGets.Add(1)
 		return Found{}, err
 	}
-	got := foundAt(out.chosen, out.horizon)
 	session.NoteRecord(ctx, key, got.Record)
 	return got, nil
 }

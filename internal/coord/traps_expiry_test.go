@@ -81,8 +81,8 @@ func expiredBySomeClocks(t *testing.T, c *kvtest.Cluster) (err error) {
 	return err
 }
 
-// TestSimReadsOfExpiredValuesWriteNothing: a read takes no ballot if no clock can differ about the value, or if writes
-// at a low level are involved.
+// TestSimReadsOfExpiredValuesWriteNothing: a read takes no ballot if no clock can differ about the value, or if the
+// read or the put has a low level.
 func TestSimReadsOfExpiredValuesWriteNothing(t *testing.T) {
 	ttl := kvstore.TTL(time.Second)
 	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
@@ -91,10 +91,9 @@ func TestSimReadsOfExpiredValuesWriteNothing(t *testing.T) {
 		time.Sleep(time.Second)
 		put(t, kv, "read at One", "value", ttl, kvstore.All)
 		put(t, kv, "put at One", "value", ttl, kvstore.One)
-		require.NoError(t, kv.Counter("added at One").Add(ctx, 1, ttl, kvstore.One))
 		time.Sleep(time.Second)
 		absent(t, kv, "read at One", kvstore.One)
-		for _, key := range []string{"long ago", "put at One", "added at One"} {
+		for _, key := range []string{"long ago", "put at One"} {
 			absent(t, kv, key)
 		}
 		require.Zero(t, kv.Metrics().Ballots)
@@ -104,5 +103,28 @@ func TestSimReadsOfExpiredValuesWriteNothing(t *testing.T) {
 		time.Sleep(time.Second)
 		absent(t, db(c, 0), "key")
 		require.Zero(t, db(c, 0).Metrics().Ballots)
+	})
+}
+
+// TestSimReadOfExpiredValueKeepsUnseenOnes: a read that deletes an expired causal value leaves the writes at One on the
+// far side of a split.
+func TestSimReadOfExpiredValueKeepsUnseenOnes(t *testing.T) {
+	blind, ttl := kvstore.Replaces(kvstore.Version{}), kvstore.TTL(time.Second)
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "first", "so that there is data", kvstore.All)
+		c.Partition([]int{2})
+		time.Sleep(15 * time.Second) // until node 2 coordinates its changes itself
+		put(t, db(c, 2), "key", "far", blind, kvstore.One)
+		require.NoError(t, db(c, 2).Counter("count").Add(ctx, 5, kvstore.One))
+		time.Sleep(time.Second)
+		put(t, db(c, 0), "key", "near", blind, ttl)
+		require.NoError(t, db(c, 0).Counter("count").Add(ctx, 1, ttl))
+		time.Sleep(1100 * time.Millisecond)
+		absent(t, db(c, 0), "key")
+		absent(t, db(c, 0), "count")
+		c.Heal()
+		time.Sleep(time.Minute)
+		get(t, db(c, 0), "key", "far")
+		require.EqualValues(t, 5, sim.Count(t, db(c, 0).Counter("count")))
 	})
 }

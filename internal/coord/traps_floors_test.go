@@ -92,10 +92,7 @@ func forgottenBallot(fail failedWrite) func(*testing.T) error {
 						repairFromFirst(t, c, 2)
 					}
 					c.Partition([]int{1})
-					sim.Until(c, time.Minute, "two nodes serve", func() bool {
-						_, err := db(c, 0).Get(ctx, "other")
-						return errors.Is(err, kvstore.ErrNotFound)
-					})
+					awaitReads(c)
 					return readStays(t, c, many)
 				}
 				if fell := (trap{spring: spring}).run(t); fell != nil {
@@ -105,6 +102,14 @@ func forgottenBallot(fail failedWrite) func(*testing.T) error {
 		}
 		return err
 	}
+}
+
+// awaitReads waits until node 0 has a majority for reads.
+func awaitReads(c *kvtest.Cluster) {
+	sim.Until(c, time.Minute, "a majority answers", func() bool {
+		_, err := db(c, 0).Get(ctx, "other")
+		return errors.Is(err, kvstore.ErrNotFound)
+	})
 }
 
 // readStays reads "key" at node 0, and again when all nodes have met.
@@ -224,6 +229,20 @@ func TestSimReadsAfterCrashWithoutBallots(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestSimReadAwaitsAnOwnerThatHasJustCrashed: as soon as two owners answer reads, one that needs a ballot succeeds too.
+func TestSimReadAwaitsAnOwnerThatHasJustCrashed(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "first", "so that there is data", kvstore.All)
+		c.Partition([]int{2})
+		time.Sleep(15 * time.Second)
+		put(t, db(c, 0), "key", "value", kvstore.IfAbsent)
+		c.Crash(1)
+		c.Restart(1)
+		awaitReads(c)
+		get(t, db(c, 0), "key", "value")
+	})
 }
 
 // TestSimLocalReadsOverlookFloors: a data centre that is cut off reads at LocalQuorum, although one of its owners is down

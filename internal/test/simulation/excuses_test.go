@@ -14,7 +14,7 @@ import (
 
 // secondEffects gives an echo of each write that may seem to take effect twice: "Plain writes that overlap in time are
 // not linearizable. [...] If an owner fails or stalls just then, [...] reads may even show the first value, then the
-// second, and then the first again." That excuses no write on which a strong one was built while its call ran.
+// second, and then the first again." That excuses no write on which a strong one that overlaps it was built.
 func (s *sim) secondEffects(ops []*op) (echoes []*op) {
 	for _, o := range ops {
 		if !o.plain() || !o.mayAct() || !s.disturbed(o) {
@@ -22,8 +22,7 @@ func (s *sim) secondEffects(ops []*op) (echoes []*op) {
 		}
 		races := func(other *op) bool { return other != o && other.plain() && other.mayAct() && other.overlaps(o) }
 		buildsOn := func(other *op) bool {
-			during := o.start <= other.start && other.end <= o.end
-			return during && other.acknowledged() && slices.ContainsFunc(other.effective(), func(w write) bool {
+			return other.overlaps(o) && other.acknowledged() && slices.ContainsFunc(other.effective(), func(w write) bool {
 				return w.over != nil && w.over.value == o.writes[0].value
 			})
 		}
@@ -53,7 +52,7 @@ func (s *sim) mayBeDiscarded(ops []*op, old, next, read *op) bool {
 
 // mayStayAsSibling reports whether a seal may have kept a value that the low write next has replaced: "A strong call may
 // miss such a write. It then [...] keeps a value that the write has replaced or deleted." A read or a causal delete at a
-// majority "acts like a strong call" only after a crash or a change of members.
+// majority "acts like a strong call" only "within a minute of a crash or a change of members".
 func (s *sim) mayStayAsSibling(ops []*op, old, next, read *op) bool {
 	if next.majority() {
 		return false

@@ -1,0 +1,51 @@
+package coord
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/paxos"
+)
+
+// awaitStart is how long a read waits for an owner that promises nothing yet. A crash leaves its floor about two
+// seconds ahead of the time.
+const awaitStart = 3 * time.Second
+
+// settle ends a read that has not found a firm majority by taking a ballot. That ballot goes above the stamp of
+// the record that the read has seen.
+func (c *Coordinator) settle(ctx context.Context, key string, level Level, above uint64, deadline time.Time) (Found, error) {
+	if level != Strong {
+		level = Quorum // the read has had its answers
+	}
+	return readByBallot(func() *strongCall {
+		call := c.newStrongCall(ctx, OpGet, key, level, deadline)
+		call.reads, call.above = true, above
+		call.final = level == Strong
+		call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
+			if level != Strong {
+				return decision{}, nil
+			}
+			return withoutWrite(f.Set, now, nil), nil
+		}
+		return call
+	})
+}
+
+// readByBallot gives what the strong call of a read has had chosen. An owner answers reads a moment before it promises
+// ballots again, and a read that has had its majority must not fail for that. So the call is made anew meanwhile.
+func readByBallot(newCall func() *strongCall) (Found, error) {
+	isStarting := func(r ReplicaError) bool { return r.Err == errs.NotReady }
+	for began := run.Now(); ; {
+		call := newCall()
+		out, err := call.run()
+		f, failed := err.(*Failure)
+		waits := failed && slices.ContainsFunc(f.Replicas, isStarting) && run.Since(began) < awaitStart
+		if !waits || !hasTime(call.ctx, call.deadline) {
+			return foundAt(out.chosen, out.horizon), err
+		}
+		_ = run.Pause(call.ctx, maxPause) // The next call judges the context.
+	}
+}
