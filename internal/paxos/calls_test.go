@@ -2,45 +2,99 @@ package paxos
 
 import (
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
-// This file has the calls of the search: what each decides, and what it must seem to have done.
+// This file has the calls of the search, and what each decides under a ballot.
+
+// Product has the decisions of packages that import this one. Only an external test can import those, so
+// product_test.go fills it in.
+var Product struct {
+	Alive        func(set vclock.Set, now time.Time) []vclock.Sibling
+	AllExpired   func(set vclock.Set, now time.Time) bool
+	MergeStates  func(values []vclock.Sibling) (crdt.State, error)
+	LastDeadline func(values []vclock.Sibling) int64
+	OpenTo       func(r replica.Record, d Doubts, q *replica.Request) bool
+}
 
 type kind uint8
 
 const (
-	get          kind = iota
-	update            // adds the call's letter to the value
-	sharedUpdate      // adds "+" and the letter, as two calls that share each ballot
-	swap              // puts the letter if the key has its first version
-	create            // or if it has no value
+	get kind = iota // at the level Strong
+	quorumGet
+	update    // adds the call's letter to the value
+	swap      // puts the letter if the key has its first version
+	retry     // or the version by which call 0 was refused
+	create    // or if it has no value
+	increment // adds to a counter or to a number, as INCR does, and tells the sum
 	remove
+	drain // leaves a causal tombstone under its ballot, as the last SREM does
 	plainPut
 	plainDelete
 	causalPut
 	causalDelete
 )
 
-// firstDot is that of the value "0", with which the key begins in most scenes.
-var firstDot = vclock.Dot{Stamp: ballotOf(0) - 1, Actor: 1}
+func (k kind) isRead() bool   { return k == get || k == quorumGet }
+func (k kind) isPlain() bool  { return k == plainPut || k == plainDelete }
+func (k kind) isCausal() bool { return k == causalPut || k == causalDelete }
+
+// deletesExpired reports whether a read has a value deleted that it finds expired. In a scene that is always
+// one which a slower clock would still find (rule: read-expiry).
+func (k kind) deletesExpired() bool { return k == get || defences.ReadExpiry }
 
 func letter(c int) string { return "abc"[c : c+1] }
 
+// mutationOf is the change of an increment. The sum tells which calls have counted.
+func mutationOf(c int) crdt.Mutation {
+	return crdt.Mutation{Kind: crdt.CounterKind, Delta: [...]int64{1, 10, 100}[c]}
+}
+
+// valueOf is what a call puts. Beside increments that is a number.
 func (s *search) valueOf(c int, d vclock.Dot) vclock.Sibling {
-	if k := s.calls[c].kind; k == remove || k == plainDelete || k == causalDelete {
+	if k := s.calls[c].kind; k == remove || k == drain || k == plainDelete || k == causalDelete {
 		return vclock.Sibling{Dot: d, Tombstone: true}
+	}
+	if s.has(increment) {
+		return vclock.Sibling{Dot: d, Value: []byte(strconv.Itoa(1000 * (c + 1)))}
 	}
 	return vclock.Sibling{Dot: d, Value: []byte(letter(c))}
 }
 
-// A choice is what package coord decides.
+// textOf is what callers see of a set at a time: its values, in order.
+func textOf(set vclock.Set, at time.Time) string {
+	var values []string
+	for _, s := range Product.Alive(set, at) {
+		text := string(s.Value)
+		if crdt.Encoded(s.Value) {
+			text = strconv.FormatInt(must(must(crdt.Decode(s.Value)).Count()), 10)
+		}
+		values = append(values, text)
+	}
+	slices.Sort(values)
+	return strings.Join(values, ",")
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+// A choice is the type decision of package coord.
 type choice struct {
-	write  *Value
-	seal   bool // even if what was found is chosen
+	write, renew *Value
+	replace      *vclock.Set
+	expire       bool
+	// result is refused, anew or empty.
 	result string
 	// unknown ends the call without an answer.
 	unknown bool
@@ -48,27 +102,24 @@ type choice struct {
 
 const refused, anew = "refused by ", "anew"
 
-func (s *search) decide(w *world, c int, f *Found) choice {
-	k := &w.calls[c]
-	text, own := textOf(f.Set), s.records[k.own].Dot
-	write := choice{write: &Value{Sibling: s.valueOf(c, vclock.Dot{})}}
-	switch kind := s.calls[c].kind; {
-	case kind == get:
-		return choice{result: text}
+// decide is asked in each round, unless an earlier write of the call has taken effect.
+func (s *search) decide(w *world, c int, f *Found, at time.Time) choice {
+	text, kind := textOf(f.Set, at), s.calls[c].kind
+	value := Value{Sibling: s.valueOf(c, vclock.Dot{}), Causal: kind == drain}
+	switch {
+	case kind.isRead():
+		return choice{expire: kind.deletesExpired() && Product.AllExpired(f.Set, at)}
+	case kind == swap && !unchanged(s.first, f.Set, at),
+		kind == retry && !unchanged(s.sets[w.calls[0].shown], f.Set, at),
+		kind == create && text != "":
+		return choice{result: refused, expire: Product.AllExpired(f.Set, at)}
 	case kind == update:
-		write.write.Value = []byte(strings.ReplaceAll(text, ",", "+") + letter(c))
-	case kind == swap && (text == "" || VersionOf(f.Set).Max() != firstDot), kind == create && text != "":
-		return choice{result: refused + text}
-	case kind >= causalPut && f.Floor.Less(own) && f.MayHaveReplaced(own):
-		return choice{unknown: true}
-	case kind >= causalPut && f.Floor.Less(own):
-		f.Replace(f.Including(s.sets[k.own], VersionOf(s.first)))
-		return choice{seal: true}
-	case kind >= causalPut && f.BuiltOn(own):
-		return choice{}
-	case kind >= causalPut:
-		return choice{result: anew}
-	case kind >= plainPut:
+		value.Value = []byte(strings.ReplaceAll(text, ",", "+") + letter(c))
+	case kind == increment:
+		value = incremented(f, mutationOf(c), at)
+	case kind.isCausal():
+		return s.decideCausal(w.calls[c].own, *f)
+	case kind.isPlain() && w.calls[c].own != 0: // The ballot is also the write's inquiry.
 		switch s.stepOfPlain(w, c, f) {
 		case WriteSpread:
 			return choice{}
@@ -78,77 +129,66 @@ func (s *search) decide(w *world, c int, f *Found) choice {
 			return choice{result: anew}
 		}
 	}
-	return write
+	return choice{write: &value}
 }
 
-// stepOfPlain runs the plain write's decision. The ballot that has found f stands for its inquiry, and the
-// owners that have promised it for those that answer its tracing. A write that is to be sent again has had
-// that chance in the phase before, so it goes on under the ballot.
-func (s *search) stepOfPlain(w *world, c int, f *Found) WriteStep {
-	own := s.records[w.calls[c].own].Dot
-	facts := WriteFacts{State: Inquiring, Covered: f.Contains(own), Use: w.use(c), MetBallot: true, Remakes: MaxRemakes}
-	if facts.Covered {
-		facts.Fate = f.FateOfPlain(own)
-	}
-	if s.remakes && w.calls[c].tries == 1 {
-		facts.Remakes = 0
-	}
-	step := facts.Next()
-	if step == WriteTrace {
-		facts.State, facts.Verdict = Tracing, replica.Restamp
-		step = facts.Next()
-	}
-	return step
+// unchanged reports whether set has the version of seen. An expired value matches nothing.
+func unchanged(seen, set vclock.Set, at time.Time) bool {
+	hasExpired := textOf(set, at) != textOf(set, now)
+	return VersionOf(set).Max() == VersionOf(seen).Max() && !hasExpired
 }
 
-// apply is a call on one copy of the key.
-func (s *search) apply(c int, text string) (next, result string) {
-	switch kind := s.calls[c].kind; {
-	case kind == get:
-		return text, text
-	case kind == update:
-		return strings.ReplaceAll(text, ",", "+") + letter(c), ""
-	case kind == sharedUpdate:
-		return text + "+" + letter(c), ""
-	case kind == swap && text != "0", kind == create && text != "":
-		return text, refused + text
-	case kind >= causalPut:
-		values := strings.Split(text+","+string(s.valueOf(c, vclock.Dot{}).Value), ",")
-		slices.Sort(values)
-		return strings.Join(slices.DeleteFunc(values, func(v string) bool { return v == "0" || v == "" }), ","), ""
+// decideCausal decides for a causal write that has met a ballot.
+func (s *search) decideCausal(write uint16, f Found) choice {
+	switch own := s.records[write].Dot; {
+	case f.Floor.Less(own) && f.MayHaveReplaced(own):
+		return choice{unknown: true}
+	case f.Floor.Less(own):
+		including := f.Including(s.sets[write], VersionOf(s.first))
+		return choice{replace: &including}
+	case f.BuiltOn(own):
+		return choice{}
 	}
-	return string(s.valueOf(c, vclock.Dot{}).Value), ""
+	return choice{result: anew}
 }
 
-// A past is what callers know, and what a read would find that began now.
-type past struct {
-	calls [mostCalls]struct {
-		begun, answered bool
-		after           uint8
-		result          uint16
+// incremented is the counter that a change makes of f. A number that was put turns into a counter.
+func incremented(f *Found, m crdt.Mutation, at time.Time) Value {
+	alive := Product.Alive(f.Set, at)
+	state, err := Product.MergeStates(alive)
+	if err != nil {
+		m.Delta += int64(numberOf(textOf(f.Set, at)))
 	}
-	last uint16 // a record
+	state = must(state.See(f.History).Apply(m, Dot(f.Ballot)))
+	return Value{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true}
 }
 
-// linearizable reports whether the calls that are not done can follow each other, from a key that
-// holds text to what is found last.
-func (s *search) linearizable(p *past, done uint8, text string) bool {
-	complete := true
-	for c, k := range p.calls[:len(s.calls)] {
-		if done>>c&1 == 1 || !k.begun {
-			continue
-		}
-		complete = complete && !k.answered
-		next, result := s.apply(c, text)
-		if k.after&^done == 0 && (!k.answered || s.alike(result, s.texts.values[k.result])) && s.linearizable(p, done|1<<c, next) {
-			return true
+// numberOf takes no value for 0.
+func numberOf(text string) int {
+	if text == "" {
+		return 0
+	}
+	return must(strconv.Atoi(text))
+}
+
+// renew decides for an increment that has taken effect with the dot applied (rule: renewed-dot).
+func (s *search) renew(w *world, c int, f *Found, at time.Time, applied vclock.Dot) choice {
+	var dots []vclock.Dot
+	for n, record := range w.calls[c].written {
+		if record != 0 {
+			dots = append(dots, Dot(ballotOf(uint8(n))), s.sets[record].Max())
 		}
 	}
-	return complete && s.alike(text, textOf(s.sets[p.last]))
-}
-
-// alike compares what a key should hold with what was found. Until a causal put has ended, a seal of the
-// value that it replaces may stand beside it, where an update finds both.
-func (s *search) alike(want, found string) bool {
-	return want == found || s.calls[0].kind == causalPut && ("0,"+want == found || "0+"+want == found)
+	alive := Product.Alive(f.Set, at)
+	state, wrongType := Product.MergeStates(alive)
+	state, found := state.See(f.History).Renew(mutationOf(c), dots, Dot(f.Ballot))
+	switch {
+	case len(alive) == 0:
+		return choice{}
+	case !found && f.HasMergedSince(applied):
+		return choice{unknown: true}
+	case wrongType != nil:
+		return choice{}
+	}
+	return choice{renew: &Value{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true}}
 }

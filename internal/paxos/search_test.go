@@ -18,64 +18,19 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A scene is some calls of one key, and what may befall its owners.
-type scene struct {
-	name  string
-	calls []caller
-	// stamps is the number of ballots, which the calls take in any order, and also the same.
-	stamps  uint8
-	first   vclock.Set
-	crashes uint8
-
-	// missedFirst says that one owner lacks the first record.
-	missedFirst, sweeps, purges, dropsReceipts bool
-	// tracesUse is needed with two plain writes. Elsewhere it would only multiply the states.
-	tracesUse bool
-	// remakes has a plain write stamped again once before it takes a ballot.
-	remakes bool
-	// moves has for each call the epoch in which it runs, if the owners change.
-	moves []uint8
-	// large says that its states take over 20 s.
-	large bool
-}
-
-// A caller gives up when it has had so many ballots.
-type caller struct {
-	kind  kind
-	tries uint8
-}
-
-var (
-	plain    = vclock.Plain(vclock.Sibling{Dot: firstDot, Value: []byte("0")})
-	causal   = vclock.Set{}.Write(vclock.History{}, plain.Siblings[0])
-	siblings = causal.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: ballotOf(0), Actor: 9}, Value: []byte("1")})
-)
-
-var scenes = []scene{
-	{name: "a duel", first: plain, stamps: 3, calls: []caller{{update, 2}, {update, 2}}},
-	{name: "receipts are dropped", first: plain, stamps: 3, calls: []caller{{update, 2}, {update, 1}}, dropsReceipts: true, sweeps: true},
-	{name: "a read in a duel", first: plain, stamps: 3, calls: []caller{{swap, 1}, {swap, 1}, {get, 1}}},
-	{name: "a swap and a seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{swap, 2}, {get, 1}}},
-	{name: "releases", stamps: 3, calls: []caller{{create, 1}, {create, 1}, {create, 1}}},
-	{name: "crashes", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}, {get, 0}}, crashes: 1},
-	{name: "a plain put", first: plain, stamps: 2, calls: []caller{{plainPut, 1}, {update, 1}, {get, 0}}},
-	{name: "a plain put is made again", first: plain, stamps: 3, calls: []caller{{plainPut, 2}, {update, 1}}, remakes: true},
-	{name: "a plain delete", first: plain, stamps: 3, calls: []caller{{plainDelete, 1}, {create, 1}}, crashes: 1},
-	{name: "a shared ballot", first: plain, stamps: 3, calls: []caller{{sharedUpdate, 2}, {update, 1}}},
-	{name: "a shared ballot and a plain put", first: plain, stamps: 3, calls: []caller{{sharedUpdate, 2}, {plainPut, 1}}},
-	{name: "a plain delete is used and replaced", first: plain, stamps: 2, calls: []caller{{plainDelete, 1}, {create, 1}, {plainPut, 0}}, tracesUse: true, large: true},
-	{name: "a purge", first: plain, stamps: 2, calls: []caller{{remove, 1}, {update, 1}, {get, 0}}, purges: true},
-	{name: "a purge under a promise", first: plain, missedFirst: true, stamps: 2, calls: []caller{{update, 1}, {plainDelete, 0}, {get, 0}}, purges: true},
-	{name: "a move", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}, {get, 0}}, moves: []uint8{0, 0, 2}},
-	{name: "a ballot during a move", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}}, moves: []uint8{0, 1}},
-	{name: "siblings", first: siblings, stamps: 3, calls: []caller{{update, 2}, {get, 1}}},
-	{name: "a causal delete and a seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{causalDelete, 1}, {get, 1}}},
-	{name: "a causal delete and a forgotten seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{causalDelete, 1}, {get, 1}}, crashes: 1},
-	{name: "a causal put and a seal", first: causal, missedFirst: true, stamps: 3, calls: []caller{{causalPut, 2}, {get, 1}}, large: true},
-	{name: "a causal put", first: causal, stamps: 2, calls: []caller{{causalPut, 1}, {update, 1}, {get, 0}}},
-	{name: "two causal deletes and a seal", first: causal, missedFirst: true, stamps: 2, calls: []caller{{causalDelete, 1}, {causalDelete, 0}, {get, 1}}, large: true},
-	{name: "a missed seal", first: causal, missedFirst: true, stamps: 3, calls: []caller{{causalPut, 0}, {update, 1}, {get, 1}}, large: true},
-}
+// The search goes through the orders in which a few calls of one key, their messages and some faults may happen.
+//
+// It runs the product's decisions wherever it can reach them: those of this package, of replica.Read and of package
+// crdt, and the functions in Product. Its steps stand for the code in coord and store that calls these.
+//
+//	scenes_test.go        the scenes, and the rules that each must miss
+//	world_test.go         the states, and the steps that may come next
+//	calls_test.go         what each kind of call decides
+//	search_read_test.go   reads and their write-backs
+//	search_write_test.go  plain and causal writes
+//	search_round_test.go  ballots, and the calls that share them
+//	search_order_test.go  what the calls must seem to have done
+//	search_test.go        the search itself
 
 // TestSearch: in every state of every scene, the answers so far and what any later ballot may find are
 // those of one copy of the key. It takes some walks, and all states under KVSTORE_THOROUGH or, of a large scene,
@@ -93,7 +48,7 @@ func TestSearch(t *testing.T) {
 				s.explore(s.start(), rand.New(rand.NewPCG(walk, 0)))
 			}
 			require.Empty(t, s.violation)
-			require.NotZero(t, s.ends, "no call has answered")
+			require.NotContains(t, s.ends[:len(sc.calls)], false, "a call has never answered")
 			t.Logf("%d states", len(s.visited))
 			total += len(s.visited)
 		})
@@ -101,17 +56,12 @@ func TestSearch(t *testing.T) {
 	t.Logf("%d states in all", total)
 }
 
-// TestSearchDefences: the search notices each rule of this package that is switched off.
+// TestSearchDefences: the search notices each rule that is switched off.
 func TestSearchDefences(t *testing.T) {
 	if defences.Switch("Seal") == nil {
 		t.Skip("go test -tags=invariants runs it: a rule is switched off")
 	}
-	for rule, name := range map[string]string{
-		"StrictBallots": "a duel", "Receipts": "a duel", "Since": "receipts are dropped", "Seal": "releases",
-		"SealVersion": "a swap and a seal", "SealSiblings": "siblings", "SeenSeals": "a causal delete and a seal",
-		"ShownHorizon": "a purge under a promise", "SpannedRound": "a purge under a promise",
-		"DeleteFloor": "a causal delete and a forgotten seal", "Bases": "a plain delete is used and replaced",
-	} {
+	for rule, name := range missedIn {
 		t.Run(rule, func(t *testing.T) {
 			*defences.Switch(rule) = false
 			defer func() { *defences.Switch(rule) = true }()
@@ -148,7 +98,6 @@ func newTable[T comparable]() table[T] {
 type search struct {
 	scene
 	acceptor     Acceptor
-	reading      replica.Read
 	next, sorted world
 
 	promises       table[promises]
@@ -156,13 +105,15 @@ type search struct {
 	records        []replica.Record // by their number in encoded
 	sets           []vclock.Set
 	joins, trimmed map[[2]uint16]uint16
+	summaries      map[poll]summary
+	doubted        map[ownersView]Doubts
 	judged         map[past]bool
 
 	seed      maphash.Seed
 	visited   map[uint64]struct{}
 	path      []*move
-	spare     [][]move // memory for the moves at each depth
-	ends      int      // states in which a call has answered
+	spare     [][]move        // memory for the moves at each depth
+	ends      [mostCalls]bool // the calls that have answered in some state
 	violation string
 }
 
@@ -176,6 +127,7 @@ type move struct {
 func newSearch(sc scene) *search {
 	return &search{scene: sc, promises: newTable[promises](), texts: newTable[string](), encoded: newTable[string](),
 		records: []replica.Record{{}}, sets: []vclock.Set{{}}, joins: map[[2]uint16]uint16{}, trimmed: map[[2]uint16]uint16{},
+		summaries: map[poll]summary{}, doubted: map[ownersView]Doubts{},
 		judged: map[past]bool{}, seed: maphash.MakeSeed(), visited: map[uint64]struct{}{}}
 }
 
@@ -268,40 +220,17 @@ func (s *search) explore(w *world, draw *rand.Rand) {
 	}
 }
 
-// judge looks at what a ballot would find now, at each majority.
-func (s *search) judge(w *world) {
-	var p past
-	for c, k := range w.calls {
-		p.calls[c].begun, p.calls[c].after = k.phase != idle, k.after
-		if k.phase == answered {
-			p.calls[c].answered, p.calls[c].result = true, k.result
-			s.ends++
-		}
-	}
-	for owners := w.members(); owners > 0; owners = (owners - 1) & w.members() {
-		if !w.isMajority(owners) {
-			continue
-		}
-		p.last = s.joinOf(w, owners)
-		ok, known := s.judged[p]
-		if !known {
-			ok = s.linearizable(&p, 0, textOf(s.first))
-			s.judged[p] = ok
-		}
-		if !ok {
-			s.violation = s.tell(w, fmt.Sprintf("owners %05b hold %q", owners, textOf(s.sets[p.last])))
-			return
-		}
-	}
-}
-
 func (s *search) tell(w *world, last string) string {
 	var lines []string
 	for _, m := range s.path {
-		lines = append(lines, fmt.Sprintf(m.format, m.a, m.b))
+		if strings.Contains(m.format, "%") {
+			lines = append(lines, fmt.Sprintf(m.format, m.a, m.b))
+		} else {
+			lines = append(lines, m.format)
+		}
 	}
 	for _, r := range slices.DeleteFunc(slices.Clone(w.sent[:]), func(r uint16) bool { return r == 0 }) {
-		lines = append(lines, fmt.Sprintf("record %d is %v, %q", r, s.sets[r], textOf(s.sets[r])))
+		lines = append(lines, fmt.Sprintf("record %d is %v, %q", r, s.sets[r], textOf(s.sets[r], now)))
 	}
 	for c, k := range w.calls {
 		if k.phase == answered {

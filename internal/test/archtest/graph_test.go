@@ -102,7 +102,7 @@ var graph = map[string]edges{
 	"internal/coord/session":   {imports: part()},
 	"internal/coord/siblings":  {imports: part("crdt")},
 	"internal/coord/keylock":   {imports: part()},
-	"internal/paxos":           {imports: []string{"internal/base/prefetch", "internal/base/defences", "internal/base/worst", "replica", "ring", "vclock"}, modules: []string{xxhash}},
+	"internal/paxos":           {imports: []string{"internal/base/prefetch", "internal/base/defences", "internal/base/worst", "replica", "ring", "vclock"}, modules: []string{xxhash}, tests: []string{"crdt", "internal/coord/siblings", "internal/store"}},
 	"internal/strong":          {imports: []string{"internal/coord"}},
 	"internal/bridge":          {imports: part("internal/base/settings", "internal/base/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},

@@ -1,0 +1,176 @@
+package paxos
+
+import (
+	"slices"
+	"time"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/vclock"
+)
+
+// A scene is some calls of one key, and what may befall its owners.
+type scene struct {
+	name  string
+	calls []caller
+	// line is how many of the first calls wait at one node, and so share their ballots.
+	line int
+	// stamps is the number of ballots, which the calls take in any order, and also the same.
+	stamps  uint8
+	first   vclock.Set
+	crashes uint8
+
+	// missedFirst says that one owner lacks the first record.
+	missedFirst, sweeps, purges, dropsReceipts bool
+	// inTurn says that the last call begins when the one before it has answered.
+	inTurn bool
+	// skewed says that the clock of the last call is too slow for it to see the first value expire.
+	skewed bool
+	// tracesUse is needed if a plain write may be replaced. Elsewhere it would only multiply the states.
+	tracesUse bool
+	// inquires lets a plain write learn its fate by a read at Quorum, and not only by a ballot.
+	inquires bool
+	// remakes has a plain write stamped again once before it takes a ballot.
+	remakes bool
+	// moves has for each call the epoch in which it runs, if the owners change.
+	moves []uint8
+	// fullPulls lets a new owner pull from all old ones. Otherwise one of them is always left out.
+	fullPulls bool
+	// large leaves all its states to KVSTORE_TORTURE.
+	large bool
+}
+
+// A caller gives up when it has had so many ballots.
+type caller struct {
+	kind  kind
+	tries uint8
+}
+
+func (sc *scene) has(k kind) bool {
+	return slices.ContainsFunc(sc.calls, func(c caller) bool { return c.kind == k })
+}
+
+// firstDot is that of a causal write before all ballots.
+var firstDot = vclock.Dot{Stamp: ballotOf(0) - 1, Actor: 1}
+
+// The key begins with the value "0" in most scenes. It was written at a majority.
+var (
+	plain    = vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: ballotOf(0) - 1, Actor: 4}, Value: []byte("0")})
+	causal   = vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: firstDot, Value: []byte("0")})
+	siblings = causal.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: ballotOf(0), Actor: 9}, Value: []byte("1")})
+	counter  = firstCounter()
+)
+
+// firstCounter has the count 50,000, under a ballot.
+func firstCounter() vclock.Set {
+	state := must(crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 50_000}, Dot(ballotOf(0))))
+	p := Proposal{Node: mostCalls}
+	return p.Write(&Found{Ballot: ballotOf(0)}, Value{Sibling: vclock.Sibling{Value: state.Append(nil)}, Causal: true})
+}
+
+var deadline = now.Add(time.Minute)
+
+// expiring gives a first value a deadline, which may pass at any step.
+func expiring(first vclock.Set) vclock.Set {
+	first.Siblings = slices.Clone(first.Siblings)
+	first.Siblings[0].Deadline = deadline.UnixMilli()
+	return first
+}
+
+func expires(first vclock.Set) bool {
+	return len(first.Siblings) > 0 && first.Siblings[0].Deadline != 0
+}
+
+var scenes = []scene{
+	{name: "a duel", first: plain, stamps: 3, calls: []caller{{update, 2}, {update, 2}}},
+	{name: "receipts are dropped", first: plain, stamps: 3, calls: []caller{{update, 2}, {update, 1}}, dropsReceipts: true, sweeps: true},
+	{name: "a read in a duel", first: plain, stamps: 3, calls: []caller{{swap, 1}, {swap, 1}, {get, 1}}},
+	{name: "a swap and a seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{swap, 2}, {get, 1}}},
+	{name: "releases", stamps: 3, calls: []caller{{create, 1}, {create, 1}, {create, 1}}},
+	{name: "crashes", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}, {get, 0}}, crashes: 1},
+	{name: "a plain put", first: plain, stamps: 2, calls: []caller{{plainPut, 1}, {update, 1}, {get, 0}}},
+	{name: "a plain put is made again", first: plain, stamps: 3, calls: []caller{{plainPut, 2}, {update, 1}}, remakes: true},
+	{name: "a plain delete", first: plain, stamps: 3, calls: []caller{{plainDelete, 1}, {create, 1}}, crashes: 1},
+	{name: "a shared ballot", first: plain, stamps: 3, line: 2, calls: []caller{{update, 2}, {update, 0}, {update, 1}}},
+	{name: "a shared ballot and a plain put", first: plain, stamps: 3, line: 2, calls: []caller{{update, 2}, {update, 0}, {plainPut, 1}}},
+	{name: "a plain delete is used and replaced", first: plain, stamps: 2, calls: []caller{{plainDelete, 1}, {create, 1}, {plainPut, 0}}, tracesUse: true, large: true},
+	{name: "a purge", first: plain, stamps: 2, calls: []caller{{remove, 1}, {update, 1}, {get, 0}}, purges: true},
+	{name: "a purge under a promise", first: plain, missedFirst: true, stamps: 2, calls: []caller{{update, 1}, {plainDelete, 0}, {get, 0}}, purges: true},
+	{name: "a move", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}, {get, 0}}, moves: []uint8{0, 0, 2}},
+	{name: "a ballot during a move", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}}, moves: []uint8{0, 1}},
+	{name: "siblings", first: siblings, stamps: 3, calls: []caller{{update, 2}, {get, 1}}},
+	{name: "a causal delete and a seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{causalDelete, 1}, {get, 1}}},
+	{name: "a causal delete and a forgotten seal", first: plain, missedFirst: true, stamps: 3, calls: []caller{{causalDelete, 1}, {get, 1}}, crashes: 1},
+	{name: "a causal put and a seal", first: causal, missedFirst: true, stamps: 3, calls: []caller{{causalPut, 2}, {get, 1}}, large: true},
+	{name: "a causal put", first: causal, stamps: 2, calls: []caller{{causalPut, 1}, {update, 1}, {get, 0}}},
+	{name: "two causal deletes and a seal", first: causal, missedFirst: true, stamps: 2, calls: []caller{{causalDelete, 1}, {causalDelete, 0}, {get, 1}}, large: true},
+	{name: "a missed seal", first: causal, missedFirst: true, stamps: 3, calls: []caller{{causalPut, 0}, {update, 1}, {get, 1}}, large: true},
+
+	// Expiry.
+	{name: "a value expires", first: expiring(plain), stamps: 3, calls: []caller{{get, 1}, {update, 2}}, skewed: true},
+	{name: "an expiry and a slow read", first: expiring(plain), stamps: 2, calls: []caller{{swap, 1}, {create, 1}, {get, 0}}, skewed: true},
+	{name: "an expiry and a plain put", first: expiring(plain), stamps: 2, calls: []caller{{plainPut, 1}, {get, 1}}},
+	{name: "a counter expires", first: expiring(counter), stamps: 3, calls: []caller{{increment, 1}, {increment, 2}}, skewed: true, large: true},
+	{name: "a counter expires beside a put", first: expiring(counter), stamps: 2, calls: []caller{{plainPut, 0}, {get, 1}, {increment, 1}}, inTurn: true, skewed: true, inquires: true, remakes: true, large: true},
+
+	// Calls that write nothing, within a batch.
+	{name: "a refusal by an expired value", first: expiring(plain), stamps: 3, line: 2, calls: []caller{{swap, 1}, {update, 1}, {retry, 1}}},
+	{name: "a refusal after a write", first: plain, stamps: 3, line: 2, calls: []caller{{update, 2}, {swap, 0}, {update, 1}}},
+	{name: "a refusal before a write", first: plain, stamps: 3, line: 2, calls: []caller{{create, 2}, {update, 0}, {retry, 1}}},
+	{name: "a write in doubt is postponed", first: expiring(plain), stamps: 3, line: 2, calls: []caller{{get, 2}, {update, 1}, {update, 1}}, skewed: true, large: true},
+
+	// Counters.
+	{name: "a counter", stamps: 3, calls: []caller{{increment, 2}, {increment, 1}}},
+	{name: "increments share a ballot", first: counter, stamps: 3, line: 2, calls: []caller{{increment, 2}, {increment, 0}, {increment, 1}}, large: true},
+	{name: "a put of a counter", first: counter, stamps: 2, calls: []caller{{plainPut, 0}, {increment, 1}, {quorumGet, 0}}, inquires: true, remakes: true},
+	{name: "a put between increments", first: counter, stamps: 3, calls: []caller{{plainPut, 0}, {increment, 1}, {increment, 1}}, inTurn: true, inquires: true, remakes: true, large: true},
+	{name: "a put of a busy counter", first: counter, stamps: 2, calls: []caller{{plainPut, 0}, {increment, 1}, {increment, 1}}, inquires: true, remakes: true, large: true},
+	{name: "a put and a seal of a counter", first: counter, missedFirst: true, stamps: 2, calls: []caller{{plainPut, 0}, {get, 1}}, inquires: true, remakes: true},
+	{name: "a put and a causal tombstone", first: counter, stamps: 2, calls: []caller{{plainPut, 0}, {drain, 1}, {quorumGet, 0}}, inquires: true, remakes: true, large: true},
+	{name: "a delete of a counter", first: counter, stamps: 2, calls: []caller{{plainDelete, 1}, {increment, 1}}, inquires: true, remakes: true},
+	{name: "a delete and a put of a counter", first: counter, stamps: 2, calls: []caller{{increment, 1}, {plainDelete, 0}, {plainPut, 0}}, inTurn: true, inquires: true, remakes: true, tracesUse: true, large: true},
+
+	// Reads at Quorum.
+	{name: "a read at Quorum after a crash", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}, {quorumGet, 0}}, crashes: 1},
+	{name: "a read at Quorum after a move", first: plain, stamps: 2, calls: []caller{{update, 1}, {update, 1}, {quorumGet, 0}}, moves: []uint8{0, 0, 2}, fullPulls: true},
+	{name: "a read at Quorum of an expired value", first: expiring(plain), stamps: 2, calls: []caller{{quorumGet, 1}, {update, 1}, {quorumGet, 0}}, skewed: true},
+	{name: "a put is written back", first: plain, stamps: 2, calls: []caller{{plainPut, 0}, {update, 1}, {quorumGet, 0}}},
+	{name: "a put is read after a crash", first: plain, stamps: 1, calls: []caller{{plainPut, 0}, {update, 1}, {quorumGet, 0}}, crashes: 1},
+	{name: "a put is read after a move", first: plain, stamps: 1, calls: []caller{{plainPut, 0}, {update, 1}, {quorumGet, 0}}, moves: []uint8{0, 0, 2}, fullPulls: true},
+	{name: "a put is read behind a horizon", first: plain, stamps: 2, calls: []caller{{plainPut, 0}, {update, 1}, {quorumGet, 0}}, crashes: 1, purges: true},
+	{name: "a delete is read behind a horizon", first: plain, stamps: 2, calls: []caller{{plainDelete, 0}, {update, 1}, {quorumGet, 0}}, crashes: 1, purges: true, large: true},
+	{name: "a first put is read after a crash", stamps: 1, calls: []caller{{plainPut, 0}, {get, 1}, {quorumGet, 0}}, crashes: 1},
+	{name: "a put of a counter is read after a crash", first: counter, stamps: 1, calls: []caller{{plainPut, 0}, {increment, 1}, {quorumGet, 0}}, inquires: true, crashes: 1, large: true},
+	{name: "a read at Quorum seals a put", first: plain, stamps: 2, calls: []caller{{plainPut, 0}, {update, 1}, {quorumGet, 1}}, inquires: true, remakes: true, large: true},
+	{name: "a read at Quorum spans a purge", first: plain, missedFirst: true, stamps: 2, calls: []caller{{update, 1}, {plainDelete, 0}, {quorumGet, 0}}, purges: true, sweeps: true, large: true},
+	{name: "a causal put is written back", first: causal, stamps: 2, calls: []caller{{causalPut, 0}, {update, 1}, {quorumGet, 0}}},
+	{name: "a causal delete is written back", first: causal, missedFirst: true, stamps: 2, calls: []caller{{causalDelete, 0}, {get, 1}, {quorumGet, 0}}},
+	{name: "a causal delete is read after a crash", first: causal, missedFirst: true, stamps: 2, calls: []caller{{causalDelete, 0}, {get, 1}, {quorumGet, 0}}, crashes: 1, large: true},
+}
+
+// missedIn names for each switch of package defences a scene that fails without that rule.
+var missedIn = map[string]string{
+	"StrictBallots":  "a duel",
+	"Receipts":       "a duel",
+	"Since":          "receipts are dropped",
+	"Seal":           "releases",
+	"SealVersion":    "a swap and a seal",
+	"SealSiblings":   "siblings",
+	"SeenSeals":      "a causal delete and a seal",
+	"ShownHorizon":   "a purge under a promise",
+	"SpannedRound":   "a purge under a promise",
+	"DeleteFloor":    "a causal delete and a forgotten seal",
+	"Bases":          "a plain delete is used and replaced",
+	"Firm":           "a read in a duel",
+	"Votes":          "a plain put",
+	"CausalVotes":    "a causal delete and a seal",
+	"SealExpiry":     "a value expires",
+	"SentExpiry":     "a refusal by an expired value",
+	"LatePlain":      "a put and a seal of a counter",
+	"ReadFloors":     "a read at Quorum after a crash",
+	"ReadExpiry":     "a read at Quorum of an expired value",
+	"ContestedReads": "a put is written back",
+	"MissedRecords":  "a put is read behind a horizon",
+	"MissedBallots":  "a causal delete is written back",
+	"StartFloor":     "crashes",
+	"MoveFloor":      "a move",
+}

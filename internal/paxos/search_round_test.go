@@ -1,0 +1,246 @@
+package paxos
+
+import (
+	"math"
+	"strconv"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// This file has the ballots of the search, after round.go and propose.go of package coord. The oldest call of a
+// line stands for its round: it has the ballot, and the answers of the owners.
+
+func prepareOf(c int, ballot uint8) *Prepare {
+	return &Prepare{Key: key, Token: token, Ballot: ballotOf(ballot), ID: uint64(c)}
+}
+
+var takesBallot = func() (formats [mostOwners]string) {
+	for i := range formats {
+		formats[i] = "call %d takes ballot %d, and has the promise of owner " + strconv.Itoa(i)
+	}
+	return formats
+}()
+
+// takeBallot gives up what a call was waiting for, and has its first promise.
+func (s *search) takeBallot(w *world, c int, n uint8, i int) bool {
+	k := &w.calls[c]
+	if k.phase == preparing {
+		w.release(c)
+	}
+	w.enter(c, preparing)
+	k.ballot, k.tries, k.sending, k.result = n, k.tries+1, 0, 0
+	return s.prepare(w, c, i)
+}
+
+// release lets the releases of a call's prepare go. Earlier ones that are on their way are lost.
+func (w *world) release(c int) {
+	w.calls[c].released = 0
+	for i := range w.owners {
+		a := &w.owners[i].answers[c]
+		if a.release = a.given; a.release {
+			w.calls[c].released = w.calls[c].ballot
+		}
+	}
+}
+
+func (s *search) prepare(w *world, c, i int) (promised bool) {
+	o, p := &w.owners[i], prepareOf(c, w.calls[c].ballot)
+	held := &s.records[o.record]
+	if p.Ballot <= max(w.horizon(), held.Dot.Stamp) {
+		return false
+	}
+	s.with(o, func(a *Acceptor) {
+		p.Decided = func(status replica.Status, _ uint64) { promised = status == replica.OK }
+		if a.Prepare(now, p); promised {
+			o.answers[c] = answer{o.record, true, !a.Shown(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
+		}
+	})
+	if promised && w.isMajority(w.gave(c)) {
+		s.propose(w, c)
+	}
+	return promised
+}
+
+// A round is a ballot that is promised, while its calls decide.
+type round struct {
+	found    Found
+	now      time.Time
+	batch    Batch
+	expire   bool
+	replace  *vclock.Set
+	outcomes []outcome
+}
+
+// An outcome is how a call ends if the record of its round is chosen.
+type outcome struct {
+	call      int
+	proposal  Proposal
+	held      vclock.Set // what it has seen
+	wrote     uint16     // the record of its own write, or 0
+	result    string
+	postponed bool
+}
+
+// sharing gives the calls of the round that call c stands for.
+func (s *search) sharing(w *world, c int) []int {
+	calls := []int{c}
+	for follower := c + 1; follower < s.line; follower++ {
+		if w.calls[follower].phase < answered {
+			calls = append(calls, follower)
+		}
+	}
+	return calls
+}
+
+func (s *search) proposalOf(w *world, c int) Proposal {
+	p := Proposal{Node: uint64(c)}
+	if c < s.line {
+		p.Node = 0
+	}
+	if s.dropsReceipts {
+		p.ReceiptsFrom = math.MaxUint64
+	}
+	for n, record := range w.calls[c].written {
+		if record != 0 {
+			p.Sent(ballotOf(uint8(n)))
+		}
+	}
+	return p
+}
+
+// propose acts on the promises of a majority.
+func (s *search) propose(w *world, c int) {
+	f := s.found(w, c)
+	if f.disputed {
+		w.giveUpRound(c)
+		return
+	}
+	p, calls := s.proposalOf(w, c), s.sharing(w, c)
+	r := round{found: f.Found, now: s.timeOf(w, c), batch: NewBatch(f.Found, p.Node, p.ReceiptsFrom)}
+	for i, next := range calls {
+		r.batch.Next(len(calls) - 1 - i)
+		if known := s.decideIn(w, &r, next); !known {
+			w.giveUpRound(c)
+			w.enter(next, unknown)
+			return
+		}
+	}
+	record, step := s.conclude(&r)
+	if step.Retries() {
+		w.giveUpRound(c)
+		return
+	}
+	for _, out := range r.outcomes {
+		s.noteOutcome(w, &r, out, record)
+		if step == RoundSendWrites && out.wrote != 0 {
+			w.calls[out.call].written[w.calls[c].ballot] = out.wrote
+		}
+	}
+	if step == RoundAnswer {
+		w.release(c)
+		s.chosen(w, c)
+		return
+	}
+	w.calls[c].sending = s.send(w, record)
+	w.enter(c, accepting)
+}
+
+func (w *world) giveUpRound(c int) {
+	w.release(c)
+	w.enter(c, between)
+}
+
+// decideIn makes the decision of a call a part of the round. It reports whether the call's outcome is known.
+func (s *search) decideIn(w *world, r *round, c int) (known bool) {
+	out := outcome{call: c, proposal: s.proposalOf(w, c), held: r.batch.Set}
+	seen, kind := r.batch.Found, s.calls[c].kind
+	var d choice
+	switch fate, ballot := out.proposal.Fate(&r.found); {
+	case fate == Lost:
+		d = s.decide(w, c, &seen, r.now)
+	case fate == Applied, fate == Overwritten && kind.isPlain():
+		out.wrote = w.calls[c].written[(ballot-ballotOf(0))/(ballotOf(1)-ballotOf(0))]
+		if kind == increment {
+			d = s.renew(w, c, &seen, r.now, s.sets[out.wrote].Max())
+		}
+	default:
+		return false
+	}
+	out.result = d.result
+	switch {
+	case d.write != nil && r.expire && defences.SentExpiry:
+		out.postponed = true
+	case d.write != nil:
+		out.wrote = s.recordOf(r.batch.Write(*d.write))
+	case d.renew != nil:
+		r.batch.Write(*d.renew)
+	case d.expire && r.batch.Wrote():
+		out.held = r.batch.Write(Value{Sibling: vclock.Sibling{Tombstone: true}})
+	case d.expire:
+		r.expire, out.held = true, r.found.Expire()
+	case d.replace != nil:
+		r.replace = d.replace
+	}
+	r.outcomes = append(r.outcomes, out)
+	return !d.unknown
+}
+
+// conclude decides how a round goes on, and gives what the key holds if it is chosen.
+func (s *search) conclude(r *round) (record vclock.Set, step RoundStep) {
+	if r.replace != nil {
+		r.found.Replace(*r.replace)
+	}
+	facts := RoundFacts{Writes: r.batch.Wrote(), Settled: !r.expire && r.replace == nil, Sealable: r.found.Sealable(), Expires: r.expire}
+	for _, out := range r.outcomes {
+		facts.Settled = facts.Settled && out.proposal.NeedsNoSeal(&r.found, s.calls[out.call].kind == get)
+	}
+	switch step = facts.Next(); step {
+	case RoundSendWrites:
+		return r.batch.Record(), step
+	case RoundSendExpiry:
+		return r.found.Expire(), step
+	case RoundSendSeal:
+		return r.found.Seal(), step
+	}
+	return r.found.Set, step
+}
+
+// noteOutcome keeps what a call answers once the record is chosen.
+func (s *search) noteOutcome(w *world, r *round, out outcome, record vclock.Set) {
+	k, kind := &w.calls[out.call], s.calls[out.call].kind
+	k.postponed, k.shown = out.postponed, 0
+	switch {
+	case out.postponed:
+		out.result = ""
+	case kind.isRead():
+		out.result = textOf(record, r.now)
+	case kind == increment:
+		out.result = textOf(s.sets[out.wrote], now)
+	case out.result == refused:
+		out.result += textOf(out.held, r.now)
+		if out.call == 0 && s.has(retry) {
+			k.shown = s.recordOf(out.held)
+		}
+	}
+	k.result = s.texts.number(out.result)
+}
+
+// chosen ends the calls whose decisions stand, unless they are to decide again or to make their write anew.
+func (s *search) chosen(w *world, c int) {
+	ballot := w.calls[c].ballot
+	for _, next := range s.sharing(w, c) {
+		switch k := &w.calls[next]; {
+		case k.postponed:
+			*k = call{ballot: ballot, released: k.released, tries: k.tries, after: k.after}
+			w.enter(next, between)
+		case s.texts.values[k.result] == anew:
+			k.again, k.remade, k.result, k.sending = true, s.calls[next].kind.isPlain(), 0, 0
+			w.enter(next, between)
+		default:
+			w.enter(next, answered)
+		}
+	}
+}

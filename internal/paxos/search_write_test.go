@@ -1,0 +1,148 @@
+package paxos
+
+import (
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// This file has the plain and causal writes of the search, and the votes of owners.
+
+// vote has owner i store the write or the ballot's record of a call. An objection is no step, since it is as good as a copy.
+func (s *search) vote(w *world, c, i int) (voted bool) {
+	k, o := &w.calls[c], &w.owners[i]
+	r := &s.records[k.sending]
+	var newer vclock.Dot
+	if held := s.records[o.record].Dot; r.Dot.Less(held) {
+		newer = held
+	}
+	if !s.store(w, o, k.sending) {
+		return false
+	}
+	s.with(o, func(a *Acceptor) {
+		if k.phase == accepting && newer.IsZero() {
+			o.used |= s.traced(w, a, r)
+		}
+		if k.phase == accepting || !r.Causal {
+			voted = a.Objection(token, r.Dot, newer, clock).IsZero()
+			a.votes.slot(hashOf(token, r.Dot)).Store(0) // the acceptor stands for all owners, in all worlds
+			return
+		}
+		open := a.Doubts(a.Mark(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
+		voted = (!open || !defences.CausalVotes) && !HasMissedBallot(s.sets[k.sending], s.sets[o.record])
+	})
+	if o.answers[c].given = true; w.isMajority(w.gave(c)) {
+		s.chosen(w, c)
+	}
+	return voted
+}
+
+// traced gives the calls whose plain writes an owner tells as Used once it has stored r. The world keeps
+// that in the place of the acceptor's traces.
+func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16) {
+	if !s.tracesUse {
+		return 0
+	}
+	a.NoteBase(token, BaseOf(r))
+	for c := range s.calls {
+		if own := s.records[w.calls[c].own].Dot; !own.IsZero() && a.bases.find(token, own) == Used {
+			calls |= 1 << c
+		}
+	}
+	set, _ := r.Set()
+	first, second := a.bases.slots(hashOf(token, headerOf(&set.Siblings[strongSibling(set)]).Since))
+	*first, *second = trace{}, trace{}
+	return calls
+}
+
+// use is what the majority that has answered a call says of its plain write.
+func (w *world) use(c int) Use {
+	var used uint64
+	for i, o := range w.owners {
+		used |= uint64(o.used>>c&1) << i
+	}
+	switch gave := w.gave(c); {
+	case w.isMajority(gave & used):
+		return Used
+	case w.isMajority(gave &^ used):
+		return Unused
+	}
+	return Untraced
+}
+
+func (s *search) stampPlain(w *world, c int, n uint8) bool {
+	d := vclock.Dot{Stamp: ballotOf(n-1) + 1, Actor: uint64(20 + 4*c)} // The actor is that of a write at a majority.
+	k := &w.calls[c]
+	if k.again && n <= k.ballot {
+		return false
+	}
+	for i := range w.owners {
+		w.owners[i].used &^= 1 << c
+	}
+	k.own, k.again = s.send(w, vclock.Plain(s.valueOf(c, d))), false
+	k.sending = k.own
+	w.enter(c, writing)
+	return true
+}
+
+// stampCausal has owner i make a causal write of its copy. It replaces the first value that the key had.
+func (s *search) stampCausal(w *world, c int, n uint8, i int) bool {
+	k, o := &w.calls[c], &w.owners[i]
+	d := vclock.Dot{Stamp: ballotOf(n-1) + 1, Actor: uint64(3 + 2*c)}
+	if !s.records[o.record].Dot.Less(d) || k.again && n <= k.ballot {
+		return false
+	}
+	seen := VersionOf(s.first)
+	if k.again {
+		seen.Past = seen.Past.Add(s.records[k.own].Dot)
+	}
+	set, _ := Replace(s.sets[o.record], seen, s.valueOf(c, d))
+	k.own, k.again = s.send(w, set), false
+	k.sending = k.own
+	w.enter(c, writing)
+	return s.store(w, o, k.own)
+}
+
+// stepOfPlain runs the decision of a plain write whose inquiry has found f. The owners that have answered the
+// inquiry stand for those that answer its tracing.
+func (s *search) stepOfPlain(w *world, c int, f *Found) WriteStep {
+	k := &w.calls[c]
+	own := s.records[k.own].Dot
+	facts := WriteFacts{State: Inquiring, Covered: f.Contains(own), Use: w.use(c), MetBallot: true, Remakes: MaxRemakes}
+	if facts.Covered {
+		facts.Fate = f.FateOfPlain(own)
+	}
+	if s.remakes && k.tries <= 1 && !k.remade {
+		facts.Remakes = 0
+	}
+	step := facts.Next()
+	if step == WriteTrace {
+		facts.State, facts.Verdict = Tracing, replica.Restamp
+		step = facts.Next()
+	}
+	return step
+}
+
+// endInquiry goes on with a plain write whose read has found held. It is not ok if the write is only sent again.
+func (s *search) endInquiry(w *world, c int, held vclock.Set) bool {
+	k := &w.calls[c]
+	step := s.stepOfPlain(w, c, &Found{Set: held})
+	for ballotOf(k.ballot) < held.Max().Stamp { // Its next stamp must be above what it has found.
+		k.ballot++
+	}
+	switch step {
+	case WriteSpread:
+		w.enter(c, answered)
+	case WriteGiveUp:
+		w.enter(c, unknown)
+	case WriteRemake:
+		k.again, k.remade = true, true
+		w.enter(c, between)
+	case WritePropose:
+		k.own = 0
+		w.enter(c, between)
+	default:
+		return false
+	}
+	return true
+}
