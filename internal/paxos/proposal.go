@@ -175,23 +175,28 @@ func lacksUnderBallot(set vclock.Set, d vclock.Dot) bool {
 
 // FateOfPlain tells what has become of the plain write with the dot d, if f is chosen and contains d.
 // With Overwritten only the owners can tell whether it was seen before: see Use.
+//
+// A write that nobody has seen can count as made just before a plain write that has replaced it, but not before a ballot
+// or a causal write, which rest on what they have found. So if causal writes have wiped out the header, its fate is Unknown.
 func (f *Found) FateOfPlain(d vclock.Dot) Fate {
+	var h Header
 	i := strongSibling(f.Set)
+	if i >= 0 {
+		h = headerOf(&f.Siblings[i])
+	}
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
-	builtOn := i >= 0 && headerOf(&f.Siblings[i]).Since == d
 	standsLate := atFloor && lateSibling(f.Set) >= 0
+	replacedByPlain := h.SincePlain || (!atFloor && !f.Floor.Strong())
 	switch {
-	case stillHeld, builtOn:
+	case stillHeld, h.Since == d:
 		return Applied
-	case standsLate, f.since().Since.Less(d): // The strong writes in f began with another record, and so have not seen d.
+	case standsLate, i >= 0 && h.Since.Less(d): // The strong writes in f began with another record, and so have not seen d.
 		return Lost
-	case atFloor && defences.LatePlain: // A causal write has wiped out the header that told whether a ballot has seen d.
-		return Unknown
-	case atFloor:
-		return Lost
+	case replacedByPlain:
+		return Overwritten
 	}
-	return Overwritten
+	return Unknown
 }
 
 // A Proposal is one call's attempts to have a write chosen. A header has one receipt for each node. So
