@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
@@ -129,5 +130,6 @@ func TestSimStartBesideOneFastClock(t *testing.T) {
 }
 
 func TestSimBootClockDefences(t *testing.T) {
-	sim.RequireStaged(t, "ComparedClock", "TestSimWrongClockAtBootLeavesNoTrace")
+	sim.NeedSwitches(t)
+	launch.RequireFailsWithout(t, "ComparedClock", "TestSimWrongClockAtBootLeavesNoTrace")
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/sim"
 )
 
@@ -59,11 +60,12 @@ func TestSimBallotDefences(t *testing.T) {
 
 // TestSimStagedDefences is the same for the rules that have a test of their own.
 func TestSimStagedDefences(t *testing.T) {
+	sim.NeedSwitches(t)
 	for _, staged := range []struct{ rule, test string }{
 		{"ExactNewer", "TestSimOtherKeysOvertakeNoWrite"},
 		{"Beside", "TestSimLosingBallotKeepsLowWrites"},
 		{"SharedPhases", "TestSimBusyKeyRecoversFromAPause"},
 	} {
-		t.Run(staged.rule, func(t *testing.T) { sim.RequireStaged(t, staged.rule, staged.test) })
+		t.Run(staged.rule, func(t *testing.T) { launch.RequireFailsWithout(t, staged.rule, staged.test) })
 	}
 }

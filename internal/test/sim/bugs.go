@@ -3,8 +3,6 @@ package sim
 import (
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -79,15 +77,6 @@ func (b *Bug) withBug(t *testing.T, seed uint64) []check.Violation {
 		defer func() { *rule = true }()
 	}
 	return b.Find(t, seed, b.Set)
-}
-
-// RequireStaged requires that a test of this package fails without a rule. It runs that test in another process, with the
-// flag -without of Main.
-func RequireStaged(t *testing.T, rule, test string) {
-	NeedSwitches(t)
-	out, err := exec.Command(os.Args[0], "-without", rule, "-test.run", "^"+test+"$").CombinedOutput()
-	require.Error(t, err, "%s passes without the rule %s", test, rule)
-	require.Contains(t, string(out), "--- FAIL: "+test)
 }
 
 // switchOff is the flag -without.
