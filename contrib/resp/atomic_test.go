@@ -118,6 +118,25 @@ func TestCounterThatIsReadAndResetLosesNothing(t *testing.T) {
 	})
 }
 
+// The commands of several clients may share a step, so those of one step must act as they do one by one.
+func TestCounterThatAStepDiscardsForgetsItsRequests(t *testing.T) {
+	s := single(t, nil)
+	w, counter := dial(t, s.Addr()), s.db.Counter("n")
+	for commands, want := range map[string]string{
+		"DEL n; INCR n":            "$11",
+		"GETDEL n; INCR n":         "$11",
+		"EXPIRE n 0; INCR n":       "$11",
+		"SET n x; SET n 0; INCR n": "$11",
+		"SET n 0; INCR n":          "$1", // It has stayed the same counter.
+	} {
+		w.do("DEL n")
+		require.NoError(t, counter.Add(t.Context(), 10, kvstore.RequestID("id")))
+		w.pipe(strings.Split("MULTI; "+commands+"; EXEC", "; ")...)
+		require.NoError(t, counter.Add(t.Context(), 10, kvstore.RequestID("id")))
+		assert.Equal(t, want, w.do("GET n"), commands)
+	}
+}
+
 // A change comes either before a DEL or after it, and never brings back what that has removed.
 func TestChangeThatMeetsDelRevivesNothing(t *testing.T) {
 	withEachResolver(t, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {

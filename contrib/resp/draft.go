@@ -14,12 +14,14 @@ import (
 // in the place of the node: see request.draft. A copy of it is a state to go back to.
 type draft struct {
 	value
-	key       string
-	hasKey    bool           // a step without one is not sent to the node
-	now       time.Time      // which stands still, so that nothing expires halfway
-	seen      vclock.History // by the version and the state that the step has found
-	changed   bool
-	deleted   bool // a command has deleted the key, and not only removed the elements that it has seen
+	key     string
+	hasKey  bool           // a step without one is not sent to the node
+	now     time.Time      // which stands still, so that nothing expires halfway
+	seen    vclock.History // by the version and the state that the step has found
+	changed bool
+	// discarded says that nothing builds on the counter or set that was found: a command has deleted the key, or has
+	// put a string that is no number. To remove the last element of a set is not to discard it.
+	discarded bool
 	ownsValue bool // APPEND has made the bytes, and may use the room behind them
 }
 
@@ -33,13 +35,16 @@ func (d *draft) put(data []byte, expires time.Time) {
 		d.Item = kvstore.NewItem(d.key, data)
 	default:
 		d.value, d.ownsValue = valueOf(kvstore.NewItem(d.key, data)), false
+		if _, notNumber := parseInt(data); notNumber != nil && d.state.Kind() == 0 {
+			d.discarded = true
+		}
 	}
 	d.Expires, d.changed = expires, true
 }
 
 func (d *draft) delete() {
 	d.clear()
-	d.deleted = true
+	d.discarded = true
 }
 
 // clear leaves the draft without a value.
@@ -107,7 +112,7 @@ func (d *draft) storedOver(found draft) []byte {
 	if d.edits != nil {
 		_ = d.apply(d.state, d.edits.mutation()) // each was checked, and a set cannot overflow
 	}
-	if found.state.Kind() != crdt.CounterKind {
+	if found.state.Kind() != crdt.CounterKind || d.discarded {
 		return d.Value
 	}
 	text, _ := d.text()
@@ -137,7 +142,7 @@ func (r *request) step(key string, level kvstore.Consistency, edit func(*draft) 
 		case stopped != nil || !d.changed:
 			return nil, errUnchanged
 		case !d.exists():
-			step.SparesUnseen = !d.deleted // A removal undoes only the additions that it has seen.
+			step.SparesUnseen = !d.discarded // A removal undoes only the additions that it has seen.
 			return nil, kvstore.DeleteKey
 		}
 		step.Expires = r.bounded(d.Expires)
