@@ -1,0 +1,193 @@
+package defaults
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// This file has all that the judge lets pass although no order of the calls explains it. Each excuse stands on one
+// sentence of the manual, and goes no further than that.
+
+// An excuse loosens a history before it is judged.
+type excuse struct {
+	page, sentence string
+	// loosen gives the ops that are judged in the place of o, which is a copy of one of the history.
+	loosen func(h *history, o *op) []*op
+}
+
+var excuses = []excuse{
+	{
+		"docs/guarantees.md",
+		"A write that has failed with an unknown outcome [may take effect later](#late-writes), even after a newer write or a delete.",
+		lateWrite,
+	},
+	{
+		"docs/guarantees.md",
+		"If an owner fails or stalls just then, or one of the writes has a low level, reads may even show the first value, " +
+			"then the second, and then the first again.",
+		firstValueAgain,
+	},
+	{
+		"docs/guarantees.md",
+		"It sees all acknowledged writes, but it may also show a write that is racing with a strong call and then loses.",
+		scanOfLoser,
+	},
+	{
+		"docs/using.md",
+		"It keeps its last state, and still hides values that expire.",
+		hiddenByMirror,
+	},
+	{
+		"docs/redis.md",
+		"If two clients `SADD` or `SREM` the same element at once through different members, both replies may count that " +
+			"element, because the reply is counted from a read before the change.",
+		countFromRead,
+	},
+	{
+		"contrib/resp/DESIGN.md",
+		"`EXEC` may report that a watched key has changed, although the owners have only rewritten the same value.",
+		needlessAbort,
+	},
+}
+
+// lateWrite lets a write of unknown outcome take effect once at any time after its start. After endOfHistory means never.
+func lateWrite(_ *history, o *op) []*op {
+	if o.outcome == unknown {
+		o.end = forever
+	}
+	return []*op{o}
+}
+
+// firstValueAgain lets a plain write take effect a second time in a disturbed cluster, but only right after a plain write
+// that overlaps it.
+func firstValueAgain(h *history, o *op) []*op {
+	rivals := slices.DeleteFunc(h.overlapping(o), func(other *op) bool { return other.class != plainWrite || other.outcome == notApplied })
+	if o.class != plainWrite || !h.disturbed || len(rivals) == 0 {
+		return []*op{o}
+	}
+	again := *o
+	again.outcome, again.mark = unknown, 0
+	again.excuse = func(s state) []state { return []state{s} } // It need not happen.
+	again.rule = func(again *op, v value) effect {
+		for _, rival := range rivals {
+			made := rival.rule(rival, value{}).next
+			if v.content == made.content || v.kind == absent && made.expiry.isSet() && made.expiry.from <= again.end {
+				return o.rule(again, v)
+			}
+		}
+		return effect{}
+	}
+	again.follows = h.markOf(o)
+	return []*op{o, &again}
+}
+
+// hiddenByMirror lets a mirror show nothing for a value whose expiry has come by the time that it is read, although a write
+// that it has yet to learn of may have renewed the value.
+func hiddenByMirror(_ *history, o *op) []*op {
+	if !strings.Contains(o.row.name, "Mirror") || o.saw.content.kind != absent {
+		return []*op{o}
+	}
+	o.excuse = func(s state) []state {
+		if !slices.ContainsFunc(s.shown(), func(v value) bool { return v.expiry.isSet() && v.expiry.from <= o.end }) {
+			return nil
+		}
+		return []state{s}
+	}
+	return []*op{o}
+}
+
+// scanOfLoser lets a scan that overlaps a strong call show what the writes that overlap it would make of the key.
+func scanOfLoser(h *history, o *op) []*op {
+	rivals := h.overlapping(o)
+	if o.class != scan || !slices.ContainsFunc(rivals, (*op).isStrong) {
+		return []*op{o}
+	}
+	var attempts []*op
+	for _, rival := range rivals {
+		if rival.class.writes() {
+			attempt := *rival
+			attempt.outcome = unknown // An attempt that has lost may have met another value than the one that counts.
+			attempts = append(attempts, &attempt)
+		}
+	}
+	o.excuse = func(s state) []state {
+		if !s.couldShow(o, attempts) {
+			return nil
+		}
+		return []state{s}
+	}
+	return []*op{o}
+}
+
+// couldShow reports whether a read fits the state after some of the writes, in any order.
+func (s state) couldShow(read *op, writes []*op) bool {
+	for i, write := range writes {
+		rest := slices.Delete(slices.Clone(writes), i, i+1)
+		for _, aged := range s.aged(read.end) {
+			for _, next := range aged.apply(write) {
+				changed := !slices.Equal(next.shown(), aged.shown())
+				if changed && (next.shows(read) || next.couldShow(read, rest)) {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+func (s state) shows(read *op) bool {
+	return slices.ContainsFunc(s.aged(read.end), func(aged state) bool { return len(aged.apply(read)) > 0 })
+}
+
+// countFromRead parts a single SADD or SREM into a read, which gives the reply, and a change after it.
+func countFromRead(h *history, o *op) []*op {
+	if !o.isCommand("SADD", "SREM") || o.outcome != answered || !strings.HasPrefix(o.answer, ":") {
+		return []*op{o}
+	}
+	if o.isCommand("SREM") && o.answer == ":0" { // It has changed nothing.
+		return []*op{o}
+	}
+	read, change := *o, *o
+	read.mark, read.rule = h.newMark(), func(o *op, v value) effect { return answers(oneCommand(o, v).answer) }
+	change.follows |= read.mark
+	change.rule = func(o *op, v value) effect {
+		e := oneCommand(o, v)
+		if e.answer != wrongTypeReply {
+			e.answer = o.answer
+		}
+		return e
+	}
+	return []*op{&read, &change}
+}
+
+// needlessAbort lets EXEC refuse a transaction whether or not its watched key has changed.
+func needlessAbort(_ *history, o *op) []*op {
+	if o.ifChanged != nil && o.answer == nilReply {
+		o.rule = o.ifChanged
+	}
+	return []*op{o}
+}
+
+// excused gives the states to which an op can lead by an excuse alone.
+func (s state) excused(o *op) []state {
+	if o.excuse == nil {
+		return nil
+	}
+	return o.excuse(s)
+}
+
+// An excuse must go when its sentence does.
+func TestExcusesAreInTheManual(t *testing.T) {
+	for _, e := range excuses {
+		page, err := os.ReadFile(filepath.Join(repository, e.page))
+		require.NoError(t, err)
+		if !strings.Contains(strings.Join(strings.Fields(string(page)), " "), e.sentence) {
+			t.Errorf("%s no longer says %q; take the excuse away, or fit it to what the page says now", e.page, e.sentence)
+		}
+	}
+}

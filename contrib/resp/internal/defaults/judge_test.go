@@ -1,0 +1,140 @@
+package defaults
+
+import (
+	"cmp"
+	"fmt"
+	"math/bits"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/anishathalye/porcupine"
+)
+
+// A history is the ops on one key.
+type history struct {
+	ops       []*op
+	disturbed bool  // owners have failed or stalled meanwhile
+	marks     marks // those that were given out
+}
+
+// newMark gives a mark that no op has yet.
+func (h *history) newMark() marks {
+	h.marks |= origin
+	if h.marks == ^marks(0) {
+		panic("the history has too many ops that others refer to")
+	}
+	mark := marks(1) << bits.Len64(uint64(h.marks))
+	h.marks |= mark
+	return mark
+}
+
+// markOf gives the mark of an op, and marks it first if need be.
+func (h *history) markOf(o *op) marks {
+	if o.mark == 0 {
+		o.mark = h.newMark()
+	}
+	return o.mark
+}
+
+// overlapping gives the other ops that may have been at work while o was.
+func (h *history) overlapping(o *op) []*op {
+	return slices.DeleteFunc(slices.Clone(h.ops), func(other *op) bool {
+		endedBefore := other.end < o.start && other.outcome != unknown
+		return other.id == o.id || endedBefore || other.start > o.end
+	})
+}
+
+// maxSteps bounds the search for an order. No history is meant to come near it.
+const maxSteps = 1_000_000
+
+// linearizable reports whether one order of the ops explains all their results, the excuses aside.
+func (h *history) linearizable() bool {
+	operations := []porcupine.Operation{{Input: endOfHistory, Call: int64(forever), Return: int64(forever)}}
+	for _, o := range h.judged() {
+		operations = append(operations, porcupine.Operation{Input: o, Call: int64(o.start), Return: int64(o.end)})
+	}
+	steps := 0
+	model := porcupine.NondeterministicModel{
+		Init:  func() []any { return []any{initialState()} },
+		Equal: func(a, b any) bool { return a.(state).equal(b.(state)) },
+		Hash:  func(s any) uint64 { return s.(state).hash() },
+		Step: func(before, o, _ any) (after []any) {
+			steps++
+			if steps > maxSteps {
+				panic("this history is too hard to judge:\n" + h.String())
+			}
+			for _, s := range before.(state).step(o.(*op)) {
+				after = append(after, s)
+			}
+			return after
+		},
+	}
+	return porcupine.CheckOperations(model.ToModel(), operations)
+}
+
+// judged gives copies of the ops that need a place in the order, as the excuses leave them.
+func (h *history) judged() (ops []*op) {
+	scratch := *h // which takes the marks that excuses give out
+	for _, o := range h.ops {
+		if o.outcome == answered || o.outcome == unknown && o.class.writes() {
+			ops = append(ops, new(*o))
+		}
+	}
+	for _, e := range excuses {
+		var loosened []*op
+		for _, o := range ops {
+			loosened = append(loosened, e.loosen(&scratch, o)...)
+		}
+		ops = loosened
+	}
+	return ops
+}
+
+// verdict is "" for a linearizable history. Of any other it tells the shortest beginning that is not, without the reads
+// that play no part.
+func (h *history) verdict() string {
+	if h.linearizable() {
+		return ""
+	}
+	byEnd := slices.SortedStableFunc(slices.Values(h.ops), func(a, b *op) int { return cmp.Compare(a.end, b.end) })
+	first := byEnd[slices.IndexFunc(byEnd, func(o *op) bool { return !h.until(o.end).linearizable() })]
+	short := h.until(first.end)
+	for _, o := range slices.Backward(short.ops) {
+		shorter := short.without(o)
+		if !o.class.writes() && o.mark == 0 && !shorter.linearizable() {
+			short = shorter
+		}
+	}
+	return fmt.Sprintf("no order of these calls explains what was known when #%d ended:\n%v", first.id, short)
+}
+
+// until gives the history as it was known at some time.
+func (h *history) until(moment time.Duration) *history {
+	known := &history{disturbed: h.disturbed, marks: h.marks}
+	for _, o := range h.ops {
+		if o.start > moment {
+			continue
+		}
+		if o.end > moment {
+			o = new(*o)
+			o.outcome, o.follows, o.pending = unknown, 0, true
+		}
+		known.ops = append(known.ops, o)
+	}
+	return known
+}
+
+func (h *history) without(o *op) *history {
+	rest := *h
+	rest.ops = slices.DeleteFunc(slices.Clone(h.ops), func(other *op) bool { return other == o })
+	return &rest
+}
+
+func (h *history) String() string {
+	var lines strings.Builder
+	for _, o := range h.ops {
+		fmt.Fprintln(&lines, o)
+	}
+	return lines.String()
+}

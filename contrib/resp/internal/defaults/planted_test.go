@@ -1,0 +1,151 @@
+package defaults
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A plant is a history that is written by hand. Its times are in tenths of a second.
+type plant struct{ history }
+
+const tick = 100 * time.Millisecond
+
+// add appends an answered op of a row.
+func (p *plant) add(name string, start, end time.Duration, args arguments, answer string) *op {
+	r := named(name)
+	o := &op{id: len(p.ops) + 1, row: r, class: r.class, rule: r.rule, arguments: args}
+	o.start, o.end, o.outcome, o.answer = start*tick, end*tick, answered, answer
+	p.ops = append(p.ops, o)
+	return o
+}
+
+func (p *plant) put(start, end time.Duration, text string) *op {
+	return p.add("DB.Put", start, end, arguments{text: text}, done)
+}
+
+// read appends a read that has seen a plain value, or for "" none.
+func (p *plant) read(name string, start, end time.Duration, text string) *op {
+	o := p.add(name, start, end, arguments{}, done)
+	o.saw.content = &content{}
+	if text != "" {
+		o.saw.content = &content{kind: plain, text: text}
+	}
+	return o
+}
+
+func (p *plant) get(start, end time.Duration, text string) *op {
+	return p.read("DB.Get", start, end, text)
+}
+
+func (p *plant) command(name string, start, end time.Duration, line, reply string) *op {
+	return p.add(name, start, end, arguments{commands: [][]string{strings.Fields(line)}}, reply)
+}
+
+// swap appends a put on condition of the version that an op has shown.
+func (p *plant) swap(start, end time.Duration, basis *op, answer string) *op {
+	return p.add("DB.Put IfUnchanged", start, end, arguments{text: "9", basis: p.markOf(basis), ifChanged: refuse}, answer)
+}
+
+// Each of these histories is right if its function is given true, and differs in one result if it is given false.
+var plants = map[string]func(p *plant, right bool){
+	"a read sees an acknowledged write": func(p *plant, right bool) {
+		p.put(1, 2, "1")
+		p.get(3, 4, choose(right, "1", ""))
+	},
+	"reads do not go back, even while the outcome is unknown": func(p *plant, right bool) {
+		p.put(1, 2, "1")
+		p.put(3, 4, "2").outcome = unknown
+		p.get(5, 6, "1")
+		p.get(7, 8, "2")
+		p.get(9, 10, choose(right, "2", "1"))
+	},
+	"a write that was not applied is never seen": func(p *plant, right bool) {
+		p.put(1, 2, "1").outcome = notApplied
+		p.get(3, 4, choose(right, "", "1"))
+	},
+	"a write of unknown outcome takes effect once": func(p *plant, right bool) {
+		p.command("INCR key", 1, 2, "INCR k", "").outcome = unknown
+		p.command("INCR key", 3, 4, "INCR k", choose(right, ":2", ":3"))
+	},
+	"a SET takes effect once": func(p *plant, right bool) {
+		p.command("SET key text", 1, 9, "SET k 10", okReply)
+		p.command("INCR key", 2, 3, "INCR k", ":11")
+		p.command("INCR key", 4, 5, "INCR k", choose(right, ":12", ":11"))
+	},
+	"a condition notices a write that has come and gone": func(p *plant, right bool) {
+		basis := p.get(1, 2, "")
+		p.put(3, 4, "1")
+		p.add("DB.Delete", 5, 6, arguments{}, done)
+		p.swap(7, 8, basis, choose(right, refused, done))
+	},
+	"a condition holds through a Touch": func(p *plant, right bool) {
+		basis := p.put(1, 2, "1")
+		p.add("DB.Touch", 3, 4, arguments{ttl: time.Hour}, done)
+		p.swap(5, 6, basis, choose(right, done, refused))
+	},
+	"a value lasts until its expiry": func(p *plant, right bool) {
+		p.put(1, 2, "1").ttl = 10 * tick
+		p.get(9, 10, choose(right, "1", ""))
+	},
+	"a value does not outlast its expiry": func(p *plant, right bool) {
+		p.put(1, 2, "1").ttl = 10 * tick
+		p.get(13, 14, choose(right, "", "1"))
+	},
+	"a causal delete keeps what its author has not seen": func(p *plant, right bool) {
+		basis := p.put(1, 2, "1")
+		p.put(3, 4, "2")
+		p.add("DB.Delete Replaces", 5, 6, arguments{basis: p.markOf(basis)}, done)
+		p.get(7, 8, choose(right, "2", ""))
+	},
+	"overlapping puts come back only among faults": func(p *plant, right bool) {
+		p.disturbed = right
+		p.put(1, 9, "1")
+		p.put(1, 9, "2")
+		p.get(2, 3, "1")
+		p.get(4, 5, "2")
+		p.get(6, 7, "1")
+	},
+	"a put comes back only over another put": func(p *plant, right bool) {
+		p.disturbed = true
+		p.put(1, 9, "1")
+		p.put(1, 2, "2")
+		p.add("DB.Update", 3, 4, arguments{delta: 10}, "11")
+		p.get(6, 7, choose(right, "11", "1"))
+	},
+	"only a mirror hides a value that was renewed": func(p *plant, right bool) {
+		p.put(1, 2, "1").ttl = 5 * tick
+		p.add("DB.Touch", 3, 4, arguments{ttl: time.Hour}, done)
+		p.read(choose(right, "typed.NewMirror Mirror.Get", "DB.Get"), 3, 8, "")
+		p.get(9, 10, "1")
+	},
+	"a scan shows a loser only while that is racing": func(p *plant, right bool) {
+		p.add("DB.Put Strong", 1, 4, arguments{text: "1"}, "").outcome = notApplied
+		p.read("DB.Scan Group", choose[time.Duration](right, 3, 5), 6, "1")
+	},
+	"SADD counts an element again only while the first SADD is under way": func(p *plant, right bool) {
+		p.command("SADD key element", 1, 4, "SADD k a", ":1")
+		p.command("SADD key element", choose[time.Duration](right, 3, 5), 6, "SADD k a", ":1")
+	},
+}
+
+func choose[T any](first bool, a, b T) T {
+	if first {
+		return a
+	}
+	return b
+}
+
+func TestJudgeTellsRightFromWrong(t *testing.T) {
+	for name, write := range plants {
+		t.Run(name, func(t *testing.T) {
+			var right, wrong plant
+			write(&right, true)
+			write(&wrong, false)
+			require.Empty(t, right.verdict())
+			require.NotEmpty(t, wrong.verdict())
+		})
+	}
+}

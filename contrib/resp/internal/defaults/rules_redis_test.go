@@ -1,0 +1,301 @@
+package defaults
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// The rules of this file are those of Redis. They answer in the form of redisConn.reply.
+
+const (
+	okReply        = "+OK"
+	nilReply       = "nil"
+	wrongTypeReply = "-WRONGTYPE"
+	notNumberReply = "-ERR not a number"
+)
+
+func integer[N int | int64](n N) string { return fmt.Sprint(":", n) }
+
+func truth(b bool) string {
+	if b {
+		return ":1"
+	}
+	return ":0"
+}
+
+func array(replies ...string) string { return "[" + strings.Join(replies, " ") + "]" }
+
+// plainCommand is the rule of a command that is no step, and so leaves no counter in place.
+func plainCommand(o *op, v value) effect { return runCommand(o, o.commands[0], v) }
+
+// oneCommand is the rule of any other single command.
+func oneCommand(o *op, v value) effect { return keepCounter(v, runCommand(o, o.commands[0], v)) }
+
+// allCommands is the rule of a transaction, and of a script that returns the replies of its commands.
+func allCommands(o *op, found value) effect {
+	all := effect{next: found}
+	var replies []string
+	for _, words := range o.commands {
+		e := runCommand(o, words, all.next)
+		replies = append(replies, e.answer)
+		if e.writes {
+			all.next, all.writes = e.next, true
+		}
+	}
+	all.answer = array(replies...)
+	return keepCounter(found, all)
+}
+
+// branch gives the rule of a script that runs its second command only after a certain reply to its first.
+func branch(reply string) rule {
+	return func(o *op, v value) effect {
+		first := runCommand(o, o.commands[0], v)
+		if first.answer == reply {
+			return allCommands(o, v)
+		}
+		first.answer = array(first.answer)
+		return keepCounter(v, first)
+	}
+}
+
+// keepCounter has a counter stay one if a step sets it to a number.
+func keepCounter(found value, e effect) effect {
+	if n, ok := e.next.number(); ok && e.writes && found.kind == counter && e.next.kind != absent {
+		e.next.content, e.next.requests = content{kind: counter, count: n, counts: true}, found.requests
+	}
+	return e
+}
+
+// runCommand gives the effect of one command. To Redis an empty set is no value.
+func runCommand(o *op, words []string, v value) effect {
+	if v.content == (content{kind: set}) {
+		v = value{}
+	}
+	name, args := words[0], words[min(2, len(words)):]
+	switch name {
+	case "EXISTS":
+		return answers(truth(v.kind != absent))
+	case "TYPE":
+		return answers([...]string{"+none", "+string", "+string", "+set", "+map"}[v.kind])
+	case "KEYS", "SCAN":
+		return answers(truth(v.kind != absent))
+	case "DEL", "UNLINK":
+		return writes(value{}, truth(v.kind != absent))
+	case "TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME":
+		return answers(expiryReply(v))
+	case "EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT", "PERSIST":
+		return expire(o, name, args, v)
+	case "SET", "MSET":
+		return assign(o, args[0], args[1:], v)
+	case "SETEX", "PSETEX":
+		return assign(o, args[1], []string{name, args[0]}, v)
+	case "SETNX", "MSETNX":
+		e := assign(o, args[0], []string{"NX"}, v)
+		e.answer = truth(e.writes)
+		return e
+	case "GETSET":
+		return assign(o, args[0], []string{"GET"}, v)
+	case "MGET":
+		return answers(array(strings.Replace(textReply(v), wrongTypeReply, nilReply, 1)))
+	case "SADD", "SREM", "SMEMBERS", "SCARD", "SISMEMBER", "SMISMEMBER", "SSCAN", "SUNION", "SINTER", "SDIFF":
+		return onSet(name, args, v)
+	}
+	return onString(o, name, args, v)
+}
+
+// hasExpiry stands for the reply of TTL and its relatives. The model compares the time that they tell.
+const hasExpiry = "an expiry"
+
+func expiryReply(v value) string {
+	switch {
+	case v.kind == absent:
+		return ":-2"
+	case !v.expiry.isSet():
+		return ":-1"
+	}
+	return hasExpiry
+}
+
+// textOf gives a string, or the digits of a counter.
+func textOf(v value) string {
+	if v.kind == counter {
+		return fmt.Sprint(v.count)
+	}
+	return v.text
+}
+
+// textReply is the reply of GET.
+func textReply(v value) string {
+	switch v.kind {
+	case absent:
+		return nilReply
+	case set, record:
+		return wrongTypeReply
+	}
+	return "$" + textOf(v)
+}
+
+func withText(v value, text string) value {
+	return value{content: content{kind: plain, text: text}, expiry: v.expiry}
+}
+
+// assign is SET with its options.
+func assign(o *op, text string, options []string, v value) effect {
+	has := func(option string) bool { return slices.Contains(options, option) }
+	holds := !(has("NX") && v.kind != absent || has("XX") && v.kind == absent)
+	reply := okReply
+	if has("GET") {
+		reply = textReply(v)
+	} else if !holds {
+		reply = nilReply
+	}
+	if !holds || reply == wrongTypeReply {
+		return answers(reply)
+	}
+	if !has("KEEPTTL") {
+		v.expiry = expiryIn(o, options)
+	}
+	return writes(withText(v, text), reply)
+}
+
+// A scale is the way in which a command or an option tells an expiry.
+type scale struct {
+	unit     time.Duration
+	absolute bool
+}
+
+var (
+	seconds, unixSeconds = scale{time.Second, false}, scale{time.Second, true}
+	millis, unixMillis   = scale{time.Millisecond, false}, scale{time.Millisecond, true}
+)
+
+var scales = map[string]scale{
+	"EX": seconds, "SETEX": seconds, "EXPIRE": seconds, "TTL": seconds,
+	"PX": millis, "PSETEX": millis, "PEXPIRE": millis, "PTTL": millis,
+	"EXAT": unixSeconds, "EXPIREAT": unixSeconds, "EXPIRETIME": unixSeconds,
+	"PXAT": unixMillis, "PEXPIREAT": unixMillis, "PEXPIRETIME": unixMillis,
+}
+
+// moment gives the time that a number on this scale stands for, if it is read during an op.
+func (s scale) moment(o *op, number string) window {
+	n, _ := strconv.ParseInt(number, 10, 64)
+	if s.absolute {
+		return around(time.Unix(0, n*int64(s.unit)).Sub(o.epoch), o.slack)
+	}
+	return o.windowAfter(time.Duration(n) * s.unit)
+}
+
+// expiryIn gives the expiry that some words name, if any.
+func expiryIn(o *op, words []string) window {
+	for i, word := range words {
+		if s, ok := scales[word]; ok {
+			return s.moment(o, words[i+1])
+		}
+	}
+	return window{}
+}
+
+// expire is EXPIRE with its relatives. The expiries that GT and LT compare are always far apart.
+func expire(o *op, name string, args []string, v value) effect {
+	had, old := v.expiry.isSet(), v.expiry
+	v.expiry = expiryIn(o, append([]string{name}, args...))
+	applies := v.kind != absent
+	switch {
+	case name == "PERSIST", slices.Contains(args, "XX"):
+		applies = had
+	case slices.Contains(args, "NX"):
+		applies = applies && !had
+	case slices.Contains(args, "GT"):
+		applies = had && v.expiry.from > old.from
+	case slices.Contains(args, "LT"):
+		applies = applies && (!had || v.expiry.from < old.from)
+	case strings.HasPrefix(args[0], "-"):
+		v = value{}
+	}
+	if !applies {
+		return answers(":0")
+	}
+	return writes(v, ":1")
+}
+
+func onString(o *op, name string, args []string, v value) effect {
+	text, reply := textOf(v), textReply(v)
+	n, isNumber := v.number()
+	switch {
+	case reply == wrongTypeReply, name == "GET", v.kind == absent && (name == "GETDEL" || name == "GETEX"):
+		return answers(reply)
+	case name == "STRLEN":
+		return answers(integer(len(text)))
+	case name == "GETRANGE": // which is always asked for the whole string
+		return answers("$" + text)
+	case name == "GETDEL":
+		return writes(value{}, reply)
+	case name == "GETEX" && expiryIn(o, args) == v.expiry:
+		return answers(reply)
+	case name == "GETEX":
+		v.expiry = expiryIn(o, args)
+		return writes(v, reply)
+	case name == "APPEND":
+		return writes(withText(v, text+args[0]), integer(len(text+args[0])))
+	case !isNumber:
+		return answers(notNumberReply)
+	}
+	delta := int64(1)
+	if len(args) > 0 {
+		delta, _ = strconv.ParseInt(args[0], 10, 64)
+	}
+	switch name {
+	case "INCRBYFLOAT":
+		return writes(withText(v, fmt.Sprint(n+delta)), fmt.Sprint("$", n+delta))
+	case "INCR", "INCRBY":
+		n += delta
+	case "DECR", "DECRBY":
+		n -= delta
+	default:
+		panic("the command " + name + " has no rule")
+	}
+	v.content = content{kind: counter, count: n, counts: true}
+	return writes(v, integer(n))
+}
+
+func onSet(name string, args []string, v value) effect {
+	if v.kind != absent && v.kind != set {
+		return answers(wrongTypeReply)
+	}
+	before := v.elements
+	var replies []string
+	switch name {
+	case "SADD":
+		v.kind, v.elements = set, before.with(lettersOf(args...))
+		return writes(v, integer(len(v.elements)-len(before)))
+	case "SREM":
+		v.elements = before.without(lettersOf(args...))
+		reply := integer(len(before) - len(v.elements))
+		switch v.elements {
+		case before:
+			return answers(reply)
+		case "":
+			return writes(value{}, reply)
+		}
+		return writes(v, reply)
+	case "SCARD":
+		return answers(integer(len(before)))
+	case "SISMEMBER":
+		return answers(truth(before.has(letters(args[0]))))
+	case "SMISMEMBER":
+		for _, element := range args {
+			replies = append(replies, truth(before.has(letters(element))))
+		}
+		return answers(array(replies...))
+	}
+	for _, element := range before.names() {
+		replies = append(replies, "$"+element)
+	}
+	if name == "SSCAN" {
+		return answers(array("$0", array(replies...)))
+	}
+	return answers(array(replies...))
+}

@@ -1,0 +1,129 @@
+package defaults
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// The names of these rows are their commands. op.words draws the arguments that are in lower case.
+
+var redisCalls = slices.Concat(stepCommands, otherCommands, transactions, scripts)
+
+// stepCommands are also those that transactions and scripts are drawn from.
+var stepCommands = slices.Concat(
+	commands(plainRead, plain, "GET key", "MGET key", "STRLEN key", "GETRANGE key 0 -1", "EXISTS key", "TYPE key"),
+	commands(plainWrite, plain, "SET key text", "SET key text EX seconds", "SET key text PX millis", "SET key text EXAT unix-seconds",
+		"SET key text PXAT unix-millis", "SETEX key seconds text", "PSETEX key millis text", "MSET key text"),
+	commands(strongWrite, absent, "SET key text NX PX millis", "SETNX key text", "MSETNX key text"),
+	commands(strongWrite, plain, "SET key text KEEPTTL", "SET key text XX", "SET key text GET", "GETSET key text", "GETDEL key",
+		"GETEX key PX millis", "GETEX key PERSIST", "APPEND key suffix", "INCRBYFLOAT key delta", "DEL key", "UNLINK key"),
+	commands(strongWrite, plain, "EXPIRE key seconds", "EXPIRE key -1", "EXPIRE key seconds GT", "EXPIRE key seconds LT", "PEXPIRE key millis",
+		"PEXPIRE key millis NX", "EXPIREAT key unix-seconds XX", "PEXPIREAT key unix-millis", "PERSIST key"),
+	commands(strongWrite, counter, "INCR key", "INCRBY key delta", "DECR key", "DECRBY key delta"),
+	commands(strongWrite, set, "SADD key element", "SREM key element", "SREM key a b c"),
+	commands(plainRead, set, "SMEMBERS key", "SCARD key", "SISMEMBER key element", "SMISMEMBER key a b", "SSCAN key 0",
+		"SUNION key", "SINTER key", "SDIFF key"),
+)
+
+// commands makes the rows of single commands.
+func commands(c class, suits kind, lines ...string) (rows []*row) {
+	for _, line := range lines {
+		rows = append(rows, redisRow(line, c, suits, ruleOf(c), func(o *op) { o.replied(o.send(o.words(line))) }))
+	}
+	return rows
+}
+
+func ruleOf(c class) rule {
+	if c == plainWrite {
+		return plainCommand
+	}
+	return oneCommand
+}
+
+func redisRow(name string, c class, suits kind, r rule, run func(*op)) *row {
+	return &row{name: name, class: c, suits: suits, needs: ordinaryKey, rule: r, way: overRedis, run: run}
+}
+
+// otherCommands have replies that need more than a comparison, or are sent in another way.
+var otherCommands = []*row{
+	redisRow("TTL key", plainRead, plain, oneCommand, askExpiry),
+	redisRow("PTTL key", plainRead, plain, oneCommand, askExpiry),
+	redisRow("EXPIRETIME key", plainRead, plain, oneCommand, askExpiry),
+	redisRow("PEXPIRETIME key", plainRead, plain, oneCommand, askExpiry),
+	redisRow("KEYS key", scan, plain, oneCommand, listKeys),
+	redisRow("SCAN 0 MATCH key COUNT 1000", scan, plain, oneCommand, listKeys),
+	redisRow("DBSIZE", scan, plain, look, countKeys),
+	redisRow("a pipeline of any commands", strongWrite, plain, nil, func(o *op) { o.pipeline(o.anyCommands(anyClass)) }),
+	redisRow("a pipeline of one command", strongWrite, counter, nil, func(o *op) { o.pipeline(slices.Repeat(o.anyCommands(anyClass)[:1], 2)) }),
+}
+
+func anyClass(class) bool       { return true }
+func readingClass(c class) bool { return !c.writes() }
+
+// anyCommands draws two or three commands. Most suit the value that the key has begun with.
+func (o *op) anyCommands(allowed func(class) bool) (rows []*row) {
+	for wanted := 2 + o.dice.IntN(2); len(rows) < wanted; {
+		r := oneOf(o.dice, stepCommands...)
+		if allowed(r.class) && (r.suits == o.first || o.dice.oneIn(4)) {
+			rows = append(rows, r)
+		}
+	}
+	return rows
+}
+
+// drawCommands gives the op some commands of the table, with their arguments.
+func (o *op) drawCommands(allowed func(class) bool) {
+	for _, r := range o.anyCommands(allowed) {
+		o.words(r.name)
+	}
+}
+
+func step(name string, c class, suits kind, r rule, run func(*op)) *row {
+	row := redisRow(name, c, suits, r, run)
+	row.isStep = true
+	return row
+}
+
+var transactions = []*row{
+	step("MULTI EXEC", strongWrite, plain, allCommands, func(o *op) {
+		o.drawCommands(anyClass)
+		o.execute()
+	}),
+	step("WATCH MULTI EXEC", strongWrite, plain, allCommands, func(o *op) {
+		if exec := o.watch(); exec != nil {
+			exec.drawCommands(anyClass)
+			exec.execute()
+		}
+	}),
+}
+
+var scripts = []*row{
+	step("EVAL", strongWrite, plain, allCommands, func(o *op) { o.evaluate("EVAL", o.anyScript(anyClass)) }),
+	step("EVALSHA", strongWrite, counter, allCommands, func(o *op) { o.evaluate("EVALSHA", o.anyScript(anyClass)) }),
+	step("EVAL_RO", strongRead, plain, allCommands, func(o *op) { o.evaluate("EVAL_RO", o.anyScript(readingClass)) }),
+	step("EVALSHA_RO", strongRead, set, allCommands, func(o *op) { o.evaluate("EVALSHA_RO", o.anyScript(readingClass)) }),
+	step("EVAL of a rate limit", strongWrite, absent, branch(":1"), func(o *op) {
+		o.evaluate("EVAL", branchingScript(o.words("INCR key"), o.words("PEXPIRE key millis")))
+	}),
+	step("EVAL of a move to another type", strongWrite, set, branch(":1"), func(o *op) {
+		o.evaluate("EVAL", branchingScript(o.words("SREM key a"), o.words("INCRBY key delta")))
+	}),
+}
+
+// anyScript draws a script that returns the replies of its commands.
+func (o *op) anyScript(allowed func(class) bool) string {
+	o.drawCommands(allowed)
+	var calls []string
+	for _, words := range o.commands {
+		calls = append(calls, luaCall(words))
+	}
+	return "return {" + strings.Join(calls, ", ") + "}"
+}
+
+// branchingScript runs the second command only if the first replies 1.
+func branchingScript(first, second []string) string {
+	return fmt.Sprintf("local n = %s if n == 1 then return {n, %s} end return {n}", luaCall(first), luaCall(second))
+}
+
+func luaCall(words []string) string { return "redis.pcall('" + strings.Join(words, "', '") + "')" }

@@ -1,0 +1,213 @@
+package defaults
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+
+	"example.com/kvstore"
+)
+
+// store gives the node or the client that the op goes to.
+func (o *op) store() store {
+	if o.host == nil {
+		return o.client
+	}
+	return o.host.db
+}
+
+// ended notes the result of a call that tells only an error.
+func (o *op) ended(err error) { o.told(done, err) }
+
+// told notes the result of a call. An error that neither a fault nor the key's value explains becomes an answer, which
+// no rule gives.
+func (o *op) told(answer any, err error) {
+	conflict, isConflict := errors.AsType[*kvstore.ConflictError](err)
+	switch {
+	case err == nil:
+		o.finish(answered, fmt.Sprint(answer))
+	case kvstore.OutcomeOf(err) == kvstore.Unknown:
+		o.finish(unknown, err.Error())
+	case isConflict && conflict.Refused:
+		o.finish(answered, refused)
+		o.sawItem(conflict.Item)
+	case errors.Is(err, errDeclined):
+		o.finish(answered, refused)
+	case errors.Is(err, kvstore.ErrNotFound):
+		o.finish(answered, notFound)
+	case errors.Is(err, kvstore.ErrWrongType):
+		o.finish(answered, wrongType)
+	case kvstore.Retryable(err), errors.Is(err, kvstore.ErrClosed), errors.Is(err, context.Canceled):
+		o.finish(notApplied, err.Error())
+	default:
+		o.finish(answered, err.Error())
+	}
+}
+
+func unlessNotFound(err error) error {
+	if errors.Is(err, kvstore.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// got notes the result of a read of the whole item.
+func (o *op) got(it kvstore.Item, err error) {
+	o.ended(unlessNotFound(err))
+	if o.answer == done {
+		o.sawItem(it)
+	}
+}
+
+func (o *op) gotFirst(items []kvstore.Item, err error) {
+	if err != nil {
+		o.ended(err)
+		return
+	}
+	o.got(items[0], nil)
+}
+
+// sawItem notes all that an item tells, and leaves its version to the caller's next conditions.
+func (o *op) sawItem(it kvstore.Item) {
+	o.saw = o.sightOf(it)
+	o.remember(it.Version)
+}
+
+func (o *op) sightOf(it kvstore.Item) sight {
+	var expiry window
+	if it.Found() && !it.Expires.IsZero() {
+		expiry = around(it.Expires.Sub(o.epoch), rounding)
+	}
+	values := it.Siblings()
+	if values == nil {
+		values = []kvstore.Item{it}
+	}
+	var texts []string
+	for _, sibling := range values {
+		if c := contentOfItem(sibling); c.kind == plain {
+			texts = append(texts, c.text)
+		}
+	}
+	slices.Sort(texts)
+	return sight{content: new(contentOfItem(it)), expiry: &expiry, siblings: &texts}
+}
+
+func contentOfItem(it kvstore.Item) content {
+	if !it.Found() {
+		return content{}
+	}
+	return contentOf(it.Value)
+}
+
+// wrote notes the result of a put.
+func (o *op) wrote(v kvstore.Version, err error) {
+	o.ended(err)
+	if err == nil {
+		o.remember(v)
+	}
+}
+
+// updated notes the result of an Update. The item that a declined one returns is the one that its function has seen.
+func (o *op) updated(it kvstore.Item, err error) {
+	o.told(string(it.Value), err)
+	switch {
+	case err == nil:
+		o.remember(it.Version)
+	case o.answer == refused:
+		o.sawItem(it)
+	}
+}
+
+// touched notes the result of a Touch, which does nothing to a key with siblings.
+func (o *op) touched(err error) {
+	if errors.Is(err, kvstore.ErrConflict) && kvstore.OutcomeOf(err) == kvstore.NotApplied {
+		o.finish(notApplied, err.Error())
+		return
+	}
+	o.ended(err)
+}
+
+// scanned notes the result of a scan that can find only the op's key. No condition is based on its version, since a
+// scan may show a write that loses.
+func (o *op) scanned(items iter.Seq2[kvstore.Item, error]) {
+	var found kvstore.Item
+	for it, err := range items {
+		switch {
+		case err != nil:
+			o.ended(err)
+			return
+		case it.Key == o.key && found.Found():
+			o.finish(answered, "the key twice")
+			return
+		case it.Key == o.key:
+			found = it
+		}
+	}
+	o.finish(answered, done)
+	o.saw = o.sightOf(found)
+}
+
+func itemsOf(pages iter.Seq2[kvstore.Page, error]) iter.Seq2[kvstore.Item, error] {
+	return func(yield func(kvstore.Item, error) bool) {
+		for page, err := range pages {
+			if err != nil && !yield(kvstore.Item{}, err) {
+				return
+			}
+			for _, it := range page.Items {
+				if !yield(it, nil) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// watching gives the context of a watch, which ends soon after the other callers of the key have.
+func (o *op) watching() context.Context {
+	ctx, cancel := context.WithTimeout(o.ctx, 30*o.pace)
+	context.AfterFunc(o.ctx, cancel)
+	return ctx
+}
+
+// maxEvents is how many changes a watch follows, which keeps its history short.
+const maxEvents = 2
+
+// follow notes the events of a watch. The state at its first CaughtUp is a read that has begun at AsOf, and so is each
+// later event. They come in the order of the watch.
+func (o *op) follow(events iter.Seq2[kvstore.Event, error]) {
+	var told kvstore.Item
+	var last *op
+	for e, err := range events {
+		switch {
+		case err != nil && last == nil:
+			o.finish(notApplied, err.Error())
+			return
+		case err != nil:
+			return
+		case e.Kind == kvstore.Stored && e.Key == o.key:
+			told = e.Item
+		case (e.Kind == kvstore.Deleted || e.Kind == kvstore.Expired) && e.Key == o.key:
+			told = kvstore.Item{}
+		case e.Kind == kvstore.CaughtUp && last == nil:
+			o.start, last = min(o.start, e.AsOf.Sub(o.epoch)), o
+			o.finish(answered, done)
+			o.saw = o.sightOf(told)
+			continue
+		default:
+			continue
+		}
+		if last == nil {
+			continue
+		}
+		next := o.again()
+		next.start, next.follows, last = o.start, o.markOf(last), next
+		next.finish(answered, done)
+		next.saw = o.sightOf(told)
+		o.events++
+		if o.events >= maxEvents {
+			return
+		}
+	}
+}

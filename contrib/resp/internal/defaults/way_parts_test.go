@@ -1,0 +1,94 @@
+package defaults
+
+import (
+	"context"
+	"fmt"
+	"iter"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
+)
+
+// parts are the store for a call that makes several calls of its own. Each of those on the key becomes an op.
+type parts struct {
+	store
+	bridge.Observer
+	whole *op
+}
+
+// inParts leaves the op itself out of the history, and gives the store that puts its parts there.
+func (o *op) inParts() parts {
+	o.leaveToParts()
+	return parts{o.store(), bridge.Observer{Store: o.store()}, o}
+}
+
+// begin gives the op of a write, with the condition and the TTL in its options.
+func (p parts) begin(c class, write rule, call kvstore.Call) *op {
+	o := p.whole.again()
+	o.class, o.rule, o.ttl = c, write, call.TTL
+	if call.IfAbsent {
+		o.rule = ifAbsent(write)
+	}
+	if call.IfUnchanged != nil {
+		for _, v := range o.shownVersions() {
+			if v.Equal(*call.IfUnchanged) {
+				o.basedOn(v)
+			}
+		}
+		o.ifChanged = refuse
+	}
+	return o
+}
+
+// errEnough ends the repetitions of a lock, once its key has as many unknown outcomes as can be judged.
+var errEnough = fmt.Errorf("the history is long enough: %w", kvstore.ErrClosed)
+
+func (p parts) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
+	call, err := kvstore.CallOf(opts)
+	switch {
+	case key != p.whole.key || err != nil:
+		return p.store.Put(ctx, key, value, opts...)
+	case p.whole.full():
+		return kvstore.Version{}, errEnough
+	}
+	o := p.begin(strongWrite, put, call)
+	o.text = string(value)
+	v, err := p.store.Put(ctx, key, value, opts...)
+	o.wrote(v, err)
+	return v, err
+}
+
+func (p parts) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
+	call, err := kvstore.CallOf(opts)
+	switch {
+	case key != p.whole.key || err != nil:
+		return p.store.Delete(ctx, key, opts...)
+	case p.whole.full():
+		return errEnough
+	}
+	o := p.begin(strongWrite, remove, call)
+	err = p.store.Delete(ctx, key, opts...)
+	o.ended(err)
+	return err
+}
+
+// Apply takes a batch for the delete of the key, which is all that DeleteAll can send.
+func (p parts) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
+	o := p.begin(plainWrite, remove, kvstore.Call{})
+	err := p.store.Apply(ctx, b, opts...)
+	o.ended(err)
+	return err
+}
+
+func (p parts) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+	return func(yield func(kvstore.Item, error) bool) {
+		p.begin(scan, look, kvstore.Call{}).scanned(func(note func(kvstore.Item, error) bool) {
+			for it, err := range p.store.Scan(ctx, opts...) {
+				wanted := yield(it, err)
+				if !note(it, err) || !wanted {
+					return
+				}
+			}
+		})
+	}
+}
