@@ -52,6 +52,7 @@ torture:
 	KVSTORE_TORTURE=1 go test -C cmd/kvctl -count=1 -timeout 1h -v -run TestPlatform . -handover 1000
 	KVSTORE_TORTURE=1 go test -C bench -tags peers,dragonboat -count=1 -p 1 ./...
 	go test -C contrib/resp -count=1 -timeout 2h -v -run TestGeneratedScripts . -scripts 100000
+	KVSTORE_TORTURE=1 go test -C contrib/resp -tags=invariants -count=1 -timeout 2h -v ./internal/defaults
 	KVSTORE_TORTURE=1 go test -v -tags=invariants -count=1 -timeout 24h ./...
 
 cover:

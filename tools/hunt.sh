@@ -16,6 +16,7 @@ commit=$(git describe --always --dirty --exclude '*' 2>/dev/null || echo unknown
 work=$(mktemp -d)
 seed=$HUNT_FROM
 failures=0
+others=0
 
 # simulations lists the package and the name of each test that takes its seeds from the flag -seed.
 simulations() {
@@ -33,9 +34,11 @@ binary() {
 	echo "$work/${1//[.\/]/_}.test"
 }
 
-# turn_of is for how many seconds the test $1 runs in its turn. Those that mix everything find most.
+# turn_of is for how many seconds the test $1 runs in its turn. Those that mix everything find most,
+# and the promises of default options get half of all the time.
 turn_of() {
 	case $1 in
+	TestSimDefaults) echo $((others > 0 ? others : 60)) ;; # as long as all others have taken since its last turn
 	TestSimEverything) echo 60 ;;
 	TestSimArchive | TestSimPlatform | TestSimDeployment) echo 15 ;;
 	*) echo 1 ;;
@@ -77,11 +80,17 @@ done
 
 while :; do
 	while read -r -u 3 package test; do
-		until=$((SECONDS + $(turn_of "$test")))
+		began=$SECONDS
+		until=$((began + $(turn_of "$test")))
 		while ((SECONDS < until)); do
 			try "$package" "$test"
 			((seed - HUNT_FROM != HUNT_SEEDS)) || finish
 		done
+		if [[ $test == TestSimDefaults ]]; then
+			others=0
+		else
+			others=$((others + SECONDS - began))
+		fi
 	done 3<"$work/tests"
 	report
 done

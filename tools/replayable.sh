@@ -87,4 +87,14 @@ make_copies() {
 }
 
 [[ -e $copies ]] || (make_copies)
-exec go test -overlay="$copies/overlay.json" -tags=invariants,replayable -vet=off "$@"
+
+# A package of contrib/resp, by its directory or its import path, is built in that module.
+arguments=()
+for argument; do
+	if [[ $argument == [!-/]*/contrib/resp/* ]]; then
+		cd "$(dirname "${BASH_SOURCE[0]}")/../contrib/resp"
+		argument=./${argument#*/contrib/resp/}
+	fi
+	arguments+=("$argument")
+done
+exec go test -overlay="$copies/overlay.json" -tags=invariants,replayable -vet=off "${arguments[@]}"

@@ -4,11 +4,11 @@
 # has one thread, so each gets a process. Beside them what else needs the tag: seeded
 # bugs, and the tests of freed memory.
 step_simulation() {
-	local package test outside status=0
+	local package test outside status=0 defaults=./contrib/resp/internal/defaults
 	make_work
 	outside=$(hiding TestGoFiles) # A simulation opens whole nodes, so none is inside.
-	for package in ./lsm ./lsm/internal/offheap ./internal/{paxos,watch} $(packages_with '^func TestSim[A-Z]' ./...); do
-		if [[ $package == ./internal/test/simulation ]]; then # so that a seed which fails here fails again
+	for package in ./lsm ./lsm/internal/offheap ./internal/{paxos,watch} $defaults $(packages_with '^func TestSim[A-Z]' ./...); do
+		if [[ $package == ./internal/test/simulation || $package == "$defaults" ]]; then # so that a seed which fails here fails again
 			show tools/replayable.sh -c -ldflags=-w -o "$(binary "$package")" "$package"
 		else
 			show go test -c -vet=off -ldflags=-w "$tags" "$outside" -o "$(binary "$package")" "$package"
@@ -30,6 +30,7 @@ simulate() {
 	case $2 in
 	TestSimCountsTakenOver) seeds=-seeds=$(((SEEDS + 3) / 4)) ;; # six storms for each seed
 	TestSimEverything | TestSimService) seeds=-seeds=$((SEEDS * 20)) ;; # the latter has a scenario for each seed
+	TestSimDefaults) seeds=-seeds=$((SEEDS * 30)) ;;
 	TestSimMoves | TestSimBallotsThatLose) seeds=-seeds=$((SEEDS * 2)) ;;
 	TestSim*) seeds=-seeds=$SEEDS ;;
 	esac
