@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"slices"
+	"time"
 
 	"example.com/kvstore"
 )
@@ -48,6 +49,7 @@ func (c *caller) call(r *row) {
 	if r.needs == knownVersion && c.shownVersions() == nil {
 		c.read()
 	}
+	time.Sleep(time.Nanosecond) // Porcupine takes calls for concurrent if one begins at the very moment at which the other ends.
 	ctx, cancel := context.WithTimeout(context.Background(), c.patience)
 	defer cancel()
 	r.run(c.begin(ctx, r, c.chooseHost(r.way)))

@@ -106,7 +106,12 @@ func (s *simulation) playWave(n uint64) {
 	if s.faults != nil && !s.dice.oneIn(3) {
 		s.Settle()
 	}
-	s.inEach(wave, func(r *round, d dice) { r.newCaller(d).read() }).Wait()
+	read := named("DB.Get")
+	if s.faults != nil && s.dice.oneIn(3) {
+		time.Sleep(settlingTime)
+		read = named("DB.Get Strong")
+	}
+	s.inEach(wave, func(r *round, d dice) { r.newCaller(d).call(read) }).Wait()
 }
 
 // inEach starts some work in each of the rounds.

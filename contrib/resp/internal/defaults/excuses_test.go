@@ -1,11 +1,13 @@
 package defaults
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -37,6 +39,7 @@ var excuses = []excuse{
 		"It sees all acknowledged writes, but it may also show a write that is racing with a strong call and then loses.",
 		scanOfLoser,
 	},
+	{"docs/guarantees.md", "A scan is not a snapshot.", hiddenByScan},
 	{
 		"docs/using.md",
 		"It keeps its last state, and still hides values that expire.",
@@ -55,10 +58,24 @@ var excuses = []excuse{
 	},
 }
 
-// lateWrite lets a write of unknown outcome take effect once at any time after its start. After endOfHistory means never.
-func lateWrite(_ *history, o *op) []*op {
-	if o.outcome == unknown {
-		o.end = forever
+// settlingTime is how long after a strong write of unknown outcome a Strong read decides about it.
+const settlingTime = time.Second
+
+// lateWrite lets a write of unknown outcome take effect once, at any time after its start. A strong one that was not
+// cancelled has time only until a Strong read has settled it.
+func lateWrite(h *history, o *op) []*op {
+	if o.outcome != unknown {
+		return []*op{o}
+	}
+	failed := o.end
+	o.end = forever
+	if o.class != strongWrite || strings.Contains(o.answer, context.Canceled.Error()) {
+		return []*op{o}
+	}
+	for _, read := range h.ops {
+		if read.class == strongRead && read.outcome == answered && read.start >= failed+settlingTime {
+			o.end = min(o.end, read.end)
+		}
 	}
 	return []*op{o}
 }
@@ -72,7 +89,6 @@ func firstValueAgain(h *history, o *op) []*op {
 	}
 	again := *o
 	again.outcome, again.mark = unknown, 0
-	again.excuse = func(s state) []state { return []state{s} } // It need not happen.
 	again.rule = func(again *op, v value) effect {
 		for _, rival := range rivals {
 			made := rival.rule(rival, value{}).next
@@ -86,19 +102,25 @@ func firstValueAgain(h *history, o *op) []*op {
 	return []*op{o, &again}
 }
 
-// hiddenByMirror lets a mirror show nothing for a value whose expiry has come by the time that it is read, although a write
-// that it has yet to learn of may have renewed the value.
+// hiddenByMirror is ownExpiry for a mirror, which may not have learnt yet that the value was renewed.
 func hiddenByMirror(_ *history, o *op) []*op {
-	if !strings.Contains(o.row.name, "Mirror") || o.saw.content.kind != absent {
-		return []*op{o}
-	}
-	o.excuse = func(s state) []state {
-		if !slices.ContainsFunc(s.shown(), func(v value) bool { return v.expiry.isSet() && v.expiry.from <= o.end }) {
-			return nil
-		}
-		return []state{s}
+	if strings.Contains(o.row.name, "Mirror") {
+		ownExpiry(o)
 	}
 	return []*op{o}
+}
+
+// hiddenByScan is ownExpiry for a scan, since only of Get does the manual say that it never goes back.
+func hiddenByScan(_ *history, o *op) []*op {
+	if o.class == scan {
+		ownExpiry(o)
+	}
+	return []*op{o}
+}
+
+// ownExpiry lets a read miss a value whose expiry has come by its end, without that value being gone for other calls.
+func ownExpiry(o *op) {
+	o.excuses = append(o.excuses, func(s state) bool { return s.shows(o) })
 }
 
 // scanOfLoser lets a scan that overlaps a strong call show what the writes that overlap it would make of the key.
@@ -115,12 +137,7 @@ func scanOfLoser(h *history, o *op) []*op {
 			attempts = append(attempts, &attempt)
 		}
 	}
-	o.excuse = func(s state) []state {
-		if !s.couldShow(o, attempts) {
-			return nil
-		}
-		return []state{s}
-	}
+	o.excuses = append(o.excuses, func(s state) bool { return s.couldShow(o, attempts) })
 	return []*op{o}
 }
 
@@ -141,6 +158,7 @@ func (s state) couldShow(read *op, writes []*op) bool {
 }
 
 func (s state) shows(read *op) bool {
+	s.now = max(s.now, read.start)
 	return slices.ContainsFunc(s.aged(read.end), func(aged state) bool { return len(aged.apply(read)) > 0 })
 }
 
@@ -171,14 +189,6 @@ func needlessAbort(_ *history, o *op) []*op {
 		o.rule = o.ifChanged
 	}
 	return []*op{o}
-}
-
-// excused gives the states to which an op can lead by an excuse alone.
-func (s state) excused(o *op) []state {
-	if o.excuse == nil {
-		return nil
-	}
-	return o.excuse(s)
 }
 
 // An excuse must go when its sentence does.

@@ -52,7 +52,11 @@ const maxSteps = 1_000_000
 func (h *history) linearizable() bool {
 	operations := []porcupine.Operation{{Input: endOfHistory, Call: int64(forever), Return: int64(forever)}}
 	for _, o := range h.judged() {
-		operations = append(operations, porcupine.Operation{Input: o, Call: int64(o.start), Return: int64(o.end)})
+		returned := o.end
+		if o.outcome == unknown { // It may wait for endOfHistory. Before that, the model keeps it within its end.
+			returned = forever
+		}
+		operations = append(operations, porcupine.Operation{Input: o, Call: int64(o.start), Return: int64(returned)})
 	}
 	steps := 0
 	model := porcupine.NondeterministicModel{

@@ -83,7 +83,9 @@ func (s state) step(o *op) (next []state) {
 		return nil
 	}
 	s.past |= o.mark
-	next = s.excused(o)
+	if slices.ContainsFunc(o.excuses, func(passes func(state) bool) bool { return passes(s) }) {
+		next = append(next, s)
+	}
 	s.now = max(s.now, o.start)
 	for _, aged := range s.aged(o.end) {
 		next = append(next, aged.apply(o)...)

@@ -30,8 +30,8 @@ type op struct {
 
 	mark    marks
 	follows marks // the ops that its caller has put before it, although they overlap
-	// excuse gives the states to which the op may lead against its rule. It is nil for most.
-	excuse func(state) []state
+	// excuses let a read pass in a state that its result does not fit. It then leaves no trace.
+	excuses []func(state) bool
 }
 
 // An outcome is what the caller has learnt of an op.

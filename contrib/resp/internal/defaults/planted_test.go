@@ -70,6 +70,11 @@ var plants = map[string]func(p *plant, right bool){
 		p.command("INCR key", 1, 2, "INCR k", "").outcome = unknown
 		p.command("INCR key", 3, 4, "INCR k", choose(right, ":2", ":3"))
 	},
+	"a Strong read settles a strong write after a second": func(p *plant, right bool) {
+		p.add("DB.Put Strong", 1, 2, arguments{text: "1"}, "").outcome = unknown
+		p.read("DB.Get Strong", choose[time.Duration](right, 11, 12), 13, "")
+		p.get(14, 15, "1")
+	},
 	"a SET takes effect once": func(p *plant, right bool) {
 		p.command("SET key text", 1, 9, "SET k 10", okReply)
 		p.command("INCR key", 2, 3, "INCR k", ":11")
