@@ -18,7 +18,7 @@ import (
 // An excuse loosens a history before it is judged.
 type excuse struct {
 	page, sentence string
-	// loosen gives the ops that are judged in the place of o, which is a copy of one of the history.
+	// loosen gives the ops that are judged in the place of o. It may change the history, which is a copy.
 	loosen func(h *history, o *op) []*op
 }
 
@@ -46,12 +46,6 @@ var excuses = []excuse{
 		hiddenByMirror,
 	},
 	{
-		"docs/redis.md",
-		"If two clients `SADD` or `SREM` the same element at once through different members, both replies may count that " +
-			"element, because the reply is counted from a read before the change.",
-		countFromRead,
-	},
-	{
 		"contrib/resp/DESIGN.md",
 		"`EXEC` may report that a watched key has changed, although the owners have only rewritten the same value.",
 		needlessAbort,
@@ -74,7 +68,7 @@ func lateWrite(h *history, o *op) []*op {
 	}
 	for _, read := range h.ops {
 		if read.class == strongRead && read.outcome == answered && read.start >= failed+settlingTime {
-			o.end = min(o.end, read.end)
+			o.precedes |= h.markOf(read)
 		}
 	}
 	return []*op{o}
@@ -160,27 +154,6 @@ func (s state) couldShow(read *op, writes []*op) bool {
 func (s state) shows(read *op) bool {
 	s.now = max(s.now, read.start)
 	return slices.ContainsFunc(s.aged(read.end), func(aged state) bool { return len(aged.apply(read)) > 0 })
-}
-
-// countFromRead parts a single SADD or SREM into a read, which gives the reply, and a change after it.
-func countFromRead(h *history, o *op) []*op {
-	if !o.isCommand("SADD", "SREM") || o.outcome != answered || !strings.HasPrefix(o.answer, ":") {
-		return []*op{o}
-	}
-	if o.isCommand("SREM") && o.answer == ":0" { // It has changed nothing.
-		return []*op{o}
-	}
-	read, change := *o, *o
-	read.mark, read.rule = h.newMark(), func(o *op, v value) effect { return answers(oneCommand(o, v).answer) }
-	change.follows |= read.mark
-	change.rule = func(o *op, v value) effect {
-		e := oneCommand(o, v)
-		if e.answer != wrongTypeReply {
-			e.answer = o.answer
-		}
-		return e
-	}
-	return []*op{&read, &change}
 }
 
 // needlessAbort lets EXEC refuse a transaction whether or not its watched key has changed.

@@ -79,10 +79,12 @@ func (h *history) linearizable() bool {
 
 // judged gives copies of the ops that need a place in the order, as the excuses leave them.
 func (h *history) judged() (ops []*op) {
-	scratch := *h // which takes the marks that excuses give out
-	for _, o := range h.ops {
+	scratch := history{disturbed: h.disturbed, marks: h.marks}
+	for _, original := range h.ops {
+		o := new(*original)
+		scratch.ops = append(scratch.ops, o)
 		if o.outcome == answered || o.outcome == unknown && o.class.writes() {
-			ops = append(ops, new(*o))
+			ops = append(ops, o)
 		}
 	}
 	for _, e := range excuses {

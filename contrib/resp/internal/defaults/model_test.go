@@ -79,7 +79,7 @@ func (s state) step(o *op) (next []state) {
 	switch {
 	case o == endOfHistory, s.over:
 		return []state{{facts: facts{over: true}}}
-	case s.past&o.follows != o.follows, s.now > o.end:
+	case s.past&o.follows != o.follows, s.past&o.precedes != 0, s.now > o.end:
 		return nil
 	}
 	s.past |= o.mark

@@ -28,8 +28,9 @@ type op struct {
 	saw        sight
 	pending    bool // it had not ended by the time of a shortened history
 
-	mark    marks
-	follows marks // the ops that its caller has put before it, although they overlap
+	mark     marks
+	follows  marks // the ops that its caller has put before it, although they overlap
+	precedes marks // the ops after which it can no longer take effect
 	// excuses let a read pass in a state that its result does not fit. It then leaves no trace.
 	excuses []func(state) bool
 }
@@ -169,18 +170,13 @@ func (o *op) finish(result outcome, answer string) {
 
 func (o *op) isStrong() bool { return o.class == strongRead || o.class == strongWrite }
 
-// isCommand reports whether the op is one of these Redis commands, outside any transaction or script.
-func (o *op) isCommand(names ...string) bool {
-	return o.row.way == overRedis && !o.row.isStep && len(o.commands) == 1 && slices.Contains(names, o.commands[0][0])
-}
-
 func (o *op) String() string {
 	place := "client"
 	if o.host != nil {
 		place = o.host.name
 	}
 	call := strings.TrimSpace(o.row.name + " " + o.arguments.String())
-	if o.isCommand(strings.Fields(o.row.name)[0]) {
+	if len(o.commands) == 1 && strings.HasPrefix(o.row.name, o.commands[0][0]+" ") {
 		call = strings.Join(o.commands[0], " ")
 	}
 	return fmt.Sprintf("#%-2d %s %-6s %s -> %s", o.id, span(o.start, o.end), place, call, o.result())

@@ -130,10 +130,6 @@ var plants = map[string]func(p *plant, right bool){
 		p.add("DB.Put Strong", 1, 4, arguments{text: "1"}, "").outcome = notApplied
 		p.read("DB.Scan Group", choose[time.Duration](right, 3, 5), 6, "1")
 	},
-	"SADD counts an element again only while the first SADD is under way": func(p *plant, right bool) {
-		p.command("SADD key element", 1, 4, "SADD k a", ":1")
-		p.command("SADD key element", choose[time.Duration](right, 3, 5), 6, "SADD k a", ":1")
-	},
 }
 
 func choose[T any](first bool, a, b T) T {

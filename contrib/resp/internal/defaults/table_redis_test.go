@@ -79,18 +79,12 @@ func (o *op) drawCommands(allowed func(class) bool) {
 	}
 }
 
-func step(name string, c class, suits kind, r rule, run func(*op)) *row {
-	row := redisRow(name, c, suits, r, run)
-	row.isStep = true
-	return row
-}
-
 var transactions = []*row{
-	step("MULTI EXEC", strongWrite, plain, allCommands, func(o *op) {
+	redisRow("MULTI EXEC", strongWrite, plain, allCommands, func(o *op) {
 		o.drawCommands(anyClass)
 		o.execute()
 	}),
-	step("WATCH MULTI EXEC", strongWrite, plain, allCommands, func(o *op) {
+	redisRow("WATCH MULTI EXEC", strongWrite, plain, allCommands, func(o *op) {
 		if exec := o.watch(); exec != nil {
 			exec.drawCommands(anyClass)
 			exec.execute()
@@ -99,14 +93,14 @@ var transactions = []*row{
 }
 
 var scripts = []*row{
-	step("EVAL", strongWrite, plain, allCommands, func(o *op) { o.evaluate("EVAL", o.anyScript(anyClass)) }),
-	step("EVALSHA", strongWrite, counter, allCommands, func(o *op) { o.evaluate("EVALSHA", o.anyScript(anyClass)) }),
-	step("EVAL_RO", strongRead, plain, allCommands, func(o *op) { o.evaluate("EVAL_RO", o.anyScript(readingClass)) }),
-	step("EVALSHA_RO", strongRead, set, allCommands, func(o *op) { o.evaluate("EVALSHA_RO", o.anyScript(readingClass)) }),
-	step("EVAL of a rate limit", strongWrite, absent, branch(":1"), func(o *op) {
+	redisRow("EVAL", strongWrite, plain, allCommands, func(o *op) { o.evaluate("EVAL", o.anyScript(anyClass)) }),
+	redisRow("EVALSHA", strongWrite, counter, allCommands, func(o *op) { o.evaluate("EVALSHA", o.anyScript(anyClass)) }),
+	redisRow("EVAL_RO", strongRead, plain, allCommands, func(o *op) { o.evaluate("EVAL_RO", o.anyScript(readingClass)) }),
+	redisRow("EVALSHA_RO", strongRead, set, allCommands, func(o *op) { o.evaluate("EVALSHA_RO", o.anyScript(readingClass)) }),
+	redisRow("EVAL of a rate limit", strongWrite, absent, branch(":1"), func(o *op) {
 		o.evaluate("EVAL", branchingScript(o.words("INCR key"), o.words("PEXPIRE key millis")))
 	}),
-	step("EVAL of a move to another type", strongWrite, set, branch(":1"), func(o *op) {
+	redisRow("EVAL of a move to another type", strongWrite, set, branch(":1"), func(o *op) {
 		o.evaluate("EVAL", branchingScript(o.words("SREM key a"), o.words("INCRBY key delta")))
 	}),
 }

@@ -23,8 +23,6 @@ type row struct {
 	way   way
 	run   func(*op)
 	needs need
-	// isStep says that it is a Redis transaction or script.
-	isStep bool
 }
 
 // A class is what docs/guarantees.md takes a call for.
