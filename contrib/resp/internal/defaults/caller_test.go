@@ -12,17 +12,11 @@ import (
 // A caller makes one call after the other.
 type caller struct {
 	*round
-	dice     dice
-	own      *row
-	versions []shownVersion // that it was told, the latest last
-	events   int            // that its watches have told after their beginning
-	conns    map[*host]*redisConn
-}
-
-// A shownVersion is a version, and the op that has told it.
-type shownVersion struct {
-	kvstore.Version
-	by *op
+	dice        dice
+	own         *row
+	toldVersion []*op // its ops that were told a version, the latest last
+	events      int   // that its watches have told after their beginning
+	conns       map[*host]*redisConn
 }
 
 func (r *round) newCaller(d dice) *caller {
@@ -33,20 +27,20 @@ func (r *round) newCaller(d dice) *caller {
 func (o *op) remember(v kvstore.Version) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.versions = append(o.versions, shownVersion{v, o})
+	o.version, o.toldVersion = v, append(o.toldVersion, o)
 }
 
-func (c *caller) shownVersions() []shownVersion {
+func (c *caller) withVersions() []*op {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.versions
+	return c.toldVersion
 }
 
 func (c *caller) read() { c.call(named("DB.Get")) }
 
 // call makes the call of a row, at some node.
 func (c *caller) call(r *row) {
-	if r.needs == knownVersion && c.shownVersions() == nil {
+	if r.needs == knownVersion && c.withVersions() == nil {
 		c.read()
 	}
 	time.Sleep(time.Nanosecond) // Porcupine takes calls for concurrent if one begins at the very moment at which the other ends.

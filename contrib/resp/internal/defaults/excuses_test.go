@@ -39,6 +39,12 @@ var excuses = []excuse{
 		"It sees all acknowledged writes, but it may also show a write that is racing with a strong call and then loses.",
 		scanOfLoser,
 	},
+	{"docs/guarantees.md", "loses nothing.** It replaces only the values that its author had read.", replacedLater},
+	{
+		"docs/watch.md",
+		"A node whose clock is behind may still show the value, and a renewal that was under way may bring it back.",
+		hiddenByWatch,
+	},
 	{"docs/guarantees.md", "A scan is not a snapshot.", hiddenByScan},
 	{
 		"docs/using.md",
@@ -94,6 +100,34 @@ func firstValueAgain(h *history, o *op) []*op {
 	}
 	again.follows = h.markOf(o)
 	return []*op{o, &again}
+}
+
+// A half is a part of a causal put. The zero half is a whole op.
+type half int
+
+const (
+	adding    half = iota + 1 // it adds the value, and may take some of those away that it replaces
+	replacing                 // it takes the others away
+)
+
+// replacedLater lets the values that a causal put replaces stand beside the new one until that put ends. Only strong calls
+// are promised to take effect at a single moment.
+func replacedLater(h *history, o *op) []*op {
+	if o.class != causalWrite || o.text == "" {
+		return []*op{o}
+	}
+	rest := *o
+	o.half, rest.half = adding, replacing
+	rest.rule, rest.mark, rest.follows = remove, 0, h.markOf(o)
+	return []*op{o, &rest}
+}
+
+// hiddenByWatch is ownExpiry for the event Expired.
+func hiddenByWatch(_ *history, o *op) []*op {
+	if o.isExpiryEvent {
+		ownExpiry(o)
+	}
+	return []*op{o}
 }
 
 // hiddenByMirror is ownExpiry for a mirror, which may not have learnt yet that the value was renewed.

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
+	"example.com/kvstore"
 )
 
 // A history is the ops on one key.
@@ -87,6 +89,7 @@ func (h *history) judged() (ops []*op) {
 			ops = append(ops, o)
 		}
 	}
+	scratch.markTwins()
 	for _, e := range excuses {
 		var loosened []*op
 		for _, o := range ops {
@@ -95,6 +98,20 @@ func (h *history) judged() (ops []*op) {
 		ops = loosened
 	}
 	return ops
+}
+
+// markTwins lets each op know the others that were told the same version.
+func (h *history) markTwins() {
+	for _, o := range h.ops {
+		if o.outcome != answered || o.version.Equal(kvstore.Version{}) {
+			continue
+		}
+		for _, other := range h.ops {
+			if other != o && other.outcome == answered && other.version.Equal(o.version) {
+				o.twins |= h.markOf(other)
+			}
+		}
+	}
 }
 
 // verdict is "" for a linearizable history. Of any other it tells the shortest beginning that is not, without the reads

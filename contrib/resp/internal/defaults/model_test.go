@@ -128,7 +128,9 @@ func (s state) apply(o *op) (next []state) {
 				continue
 			}
 			for _, after := range s.after(o, met, e) {
-				next = append(next, after.witnessedBy(o.mark))
+				if !after.reusesVersion(o) {
+					next = append(next, after.witnessedBy(o.mark))
+				}
 			}
 		}
 	}
@@ -171,7 +173,7 @@ func (s state) after(o *op, met value, e effect) []state {
 	written := sibling{value: e.next}
 	switch {
 	case o.class == causalWrite:
-		return s.replaced(o.basis, written)
+		return s.replaced(o, written)
 	case len(s.siblings) > 1 || e.next.content != met.content:
 		s.unchanged = witnesses{}
 	case e.keepsVersion:
@@ -186,12 +188,16 @@ func (s state) after(o *op, met value, e effect) []state {
 	return []state{s.with(written)}
 }
 
-// replaced gives the states after a causal write, which takes away the values that the op basis has seen.
-func (s state) replaced(basis marks, written sibling) (all []state) {
+// replaced gives the states after a causal write, which takes away the values that its version has seen.
+func (s state) replaced(o *op, written sibling) (all []state) {
 	kept := [][]sibling{nil}
 	for _, old := range s.siblings {
 		var longer [][]sibling
-		for _, seen := range old.seenBy.include(basis) {
+		seenBy := old.seenBy
+		if o.half == adding {
+			seenBy.doubt()
+		}
+		for _, seen := range seenBy.include(o.basis) {
 			for _, some := range kept {
 				if !seen {
 					some = append(slices.Clone(some), old)
@@ -205,7 +211,7 @@ func (s state) replaced(basis marks, written sibling) (all []state) {
 		next := s
 		next.siblings = some
 		next.unchanged.doubt()
-		if written.kind != absent || len(some) < len(s.siblings) {
+		if written.kind != absent || len(some) < len(s.siblings) && o.half != replacing {
 			next.unchanged = witnesses{}
 		}
 		all = append(all, next.with(written))
@@ -220,6 +226,12 @@ func (s state) with(written sibling) state {
 		slices.SortFunc(s.siblings, func(a, b sibling) int { return strings.Compare(a.text, b.text) })
 	}
 	return s
+}
+
+// reusesVersion reports whether an op was told a version for this value that another op was told before the value was
+// written. A condition on that version would overwrite what its caller has never seen.
+func (s state) reusesVersion(o *op) bool {
+	return len(s.siblings) > 0 && o.twins&s.past&^s.unchanged.possible != 0
 }
 
 // witnessedBy notes that an op has told its caller the version of this state.

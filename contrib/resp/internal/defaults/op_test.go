@@ -3,6 +3,7 @@ package defaults
 import (
 	"context"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"strings"
 	"time"
@@ -21,16 +22,20 @@ type op struct {
 	ctx   context.Context
 
 	arguments
-	start, end time.Duration
-	slack      time.Duration // by which the clock that has set an expiry may differ from the one that judges it
-	outcome    outcome
-	answer     string // or the error, if it was not answered
-	saw        sight
-	pending    bool // it had not ended by the time of a shortened history
+	start, end    time.Duration
+	slack         time.Duration // by which the clock that has set an expiry may differ from the one that judges it
+	outcome       outcome
+	answer        string          // or the error, if it was not answered
+	version       kvstore.Version // that it was told, if any
+	saw           sight
+	isExpiryEvent bool // it is a watch's event Expired
+	pending       bool // it had not ended by the time of a shortened history
 
 	mark     marks
 	follows  marks // the ops that its caller has put before it, although they overlap
+	twins    marks // the ops that were told the same version
 	precedes marks // the ops after which it can no longer take effect
+	half     half
 	// excuses let a read pass in a state that its result does not fit. It then leaves no trace.
 	excuses []func(state) bool
 }
@@ -125,17 +130,17 @@ func (o *op) ttlIfNone() kvstore.ChangeOption {
 
 // lastVersion bases the op on the version that its caller was shown last, and gives that.
 func (o *op) lastVersion() kvstore.Version {
-	versions := o.shownVersions()
-	if versions == nil {
+	told := o.withVersions()
+	if told == nil {
 		o.basis = origin
 		return kvstore.Version{}
 	}
-	return o.basedOn(versions[len(versions)-1])
+	return o.basedOn(told[len(told)-1])
 }
 
-func (o *op) basedOn(v shownVersion) kvstore.Version {
-	o.basis, o.basisID = o.markOf(v.by), v.by.id
-	return v.Version
+func (o *op) basedOn(earlier *op) kvstore.Version {
+	o.basis, o.basisID = o.markOf(earlier), earlier.id
+	return earlier.version
 }
 
 func (o *op) ifUnchanged() kvstore.WriteOption {
@@ -200,6 +205,9 @@ func (o *op) result() string {
 	}
 	if o.saw.siblings != nil && len(*o.saw.siblings) > 0 && !slices.Equal(*o.saw.siblings, []string{o.saw.content.text}) {
 		result += fmt.Sprint(" with the siblings ", *o.saw.siblings)
+	}
+	if !o.version.Equal(kvstore.Version{}) {
+		result += fmt.Sprintf(", version %04x", uint16(crc32.ChecksumIEEE([]byte(o.version.String()))))
 	}
 	return result
 }

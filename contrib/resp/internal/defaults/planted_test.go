@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
 )
 
 // A plant is a history that is written by hand. Its times are in tenths of a second.
@@ -85,6 +87,20 @@ var plants = map[string]func(p *plant, right bool){
 		p.put(3, 4, "1")
 		p.add("DB.Delete", 5, 6, arguments{}, done)
 		p.swap(7, 8, basis, choose(right, refused, done))
+	},
+	"a new value has a new version": func(p *plant, right bool) {
+		p.get(1, 2, "").version = kvstore.NewVersion(1)
+		p.put(3, 4, "1").version = kvstore.NewVersion(choose[uint64](right, 2, 1))
+	},
+	"a causal put has replaced its value when it ends": func(p *plant, right bool) {
+		basis := p.put(1, 2, "1")
+		p.add("DB.Put Replaces", 3, 6, arguments{text: "2", basis: p.markOf(basis)}, done)
+		p.get(choose[time.Duration](right, 5, 7), 8, "2").saw.siblings = &[]string{"1", "2"}
+	},
+	"a watch hides a renewed value only by the event Expired": func(p *plant, right bool) {
+		p.put(1, 2, "1").ttl = 5 * tick
+		p.add("DB.Touch", 3, 4, arguments{ttl: time.Hour}, done)
+		p.read("DB.Watch Key", 3, 8, "").isExpiryEvent = right
 	},
 	"a condition holds through a Touch": func(p *plant, right bool) {
 		basis := p.put(1, 2, "1")

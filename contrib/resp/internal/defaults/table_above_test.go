@@ -96,8 +96,8 @@ func (o *op) hold(ctx context.Context, take func(context.Context, kvstore.KV, st
 	if err != nil {
 		return
 	}
-	written := func(v shownVersion) bool { return v.by.answer == done && v.Clock().Max().Stamp == l.Token() }
-	if !slices.ContainsFunc(o.shownVersions(), written) {
+	written := func(part *op) bool { return part.answer == done && part.version.Clock().Max().Stamp == l.Token() }
+	if !slices.ContainsFunc(o.withVersions(), written) {
 		o.T.Errorf("%s has given a lock whose token is that of no acknowledged write", o.row.name)
 	}
 	time.Sleep(o.dice.upTo(ttl / 3))

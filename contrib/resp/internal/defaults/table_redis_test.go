@@ -17,7 +17,7 @@ var stepCommands = slices.Concat(
 		"SET key text PXAT unix-millis", "SETEX key seconds text", "PSETEX key millis text", "MSET key text"),
 	commands(strongWrite, absent, "SET key text NX PX millis", "SETNX key text", "MSETNX key text"),
 	commands(strongWrite, plain, "SET key text KEEPTTL", "SET key text XX", "SET key text GET", "GETSET key text", "GETDEL key",
-		"GETEX key PX millis", "GETEX key PERSIST", "APPEND key suffix", "INCRBYFLOAT key delta", "DEL key", "UNLINK key"),
+		"GETEX key EX seconds", "GETEX key PERSIST", "APPEND key suffix", "INCRBYFLOAT key delta", "DEL key", "UNLINK key"),
 	commands(strongWrite, plain, "EXPIRE key seconds", "EXPIRE key -1", "EXPIRE key seconds GT", "EXPIRE key seconds LT", "PEXPIRE key millis",
 		"PEXPIRE key millis NX", "EXPIREAT key unix-seconds XX", "PEXPIREAT key unix-millis", "PERSIST key"),
 	commands(strongWrite, counter, "INCR key", "INCRBY key delta", "DECR key", "DECRBY key delta"),

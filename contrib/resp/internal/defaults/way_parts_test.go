@@ -30,9 +30,9 @@ func (p parts) begin(c class, write rule, call kvstore.Call) *op {
 		o.rule = ifAbsent(write)
 	}
 	if call.IfUnchanged != nil {
-		for _, v := range o.shownVersions() {
-			if v.Equal(*call.IfUnchanged) {
-				o.basedOn(v)
+		for _, earlier := range o.withVersions() {
+			if earlier.version.Equal(*call.IfUnchanged) {
+				o.basedOn(earlier)
 			}
 		}
 		o.ifChanged = refuse
