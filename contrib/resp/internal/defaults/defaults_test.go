@@ -28,28 +28,34 @@ const (
 
 // TestSimDefaults checks that the calls on one key take effect in one order, whichever ways they come by.
 func TestSimDefaults(t *testing.T) {
-	met, seeds := meetings{}, 0
+	met, seeds, seedsUntilLastMeeting := meetings{}, 0, 0
 	sim.ManySeeds(t, 20, func(t *testing.T, seed uint64) {
 		d := newDice(seed)
 		w := newWorld(d)
 		sim.Run(t, seed, w.options(), func(c *kvtest.Cluster) {
 			s := &simulation{Cluster: c, world: w, dice: d}
 			s.run()
+			known := len(met)
 			for _, r := range s.rounds {
 				s.judge(r)
 				met.add(&r.history)
 			}
 			seeds++
+			if len(met) > known {
+				seedsUntilLastMeeting = seeds
+			}
 		})
 	})
 	const mostListed = 20
 	pairs, possible := met.missing()
 	t.Logf("%d seeds, %d calls; of their %d pairs, %d have never met", seeds, len(table), possible, len(pairs))
-	if seeds > 1 {
-		t.Log(strings.Join(pairs[:min(len(pairs), mostListed)], "\n"))
-	}
-	if seeds >= seedsForAllPairs && len(pairs) > 0 {
-		t.Errorf("every pair of calls must have met after %d seeds", seedsForAllPairs)
+	switch {
+	case len(pairs) == 0:
+		t.Logf("the last pair has met after %d seeds", seedsUntilLastMeeting)
+	case seeds >= seedsForAllPairs:
+		t.Errorf("every pair of calls must have met after %d seeds, but these have not:\n%s", seedsForAllPairs, strings.Join(pairs, "\n"))
+	case seeds > 1:
+		t.Logf("the first of those:\n%s", strings.Join(pairs[:min(len(pairs), mostListed)], "\n"))
 	}
 }
 

@@ -5,22 +5,60 @@ import (
 	"testing"
 )
 
-// The rows of the table are shuffled, and cut into couples. Two couples make the cast of a round, and a pass has a round
-// for any two couples. So every pair of rows shares a key once in each pass, and the next pass has other casts.
+// The rows of the table stand on a circle. A pattern is a few places on it, and the patterns together have every distance
+// between two places. A pass turns each pattern once around the circle, with a round for each step. So every pair of rows
+// shares a key in each pass. The next pass shuffles the rows, and has other casts.
+
+// castSize is the number of rows that share a key.
+const castSize = 5
+
+var patterns = choosePatterns()
+
+// choosePatterns takes the best of some random patterns, until all distances are there.
+func choosePatterns() (chosen [][]int) {
+	d, covered := newDice(1), map[int]bool{}
+	for len(covered) < len(table)/2 {
+		var best, gain []int
+		for range 100 {
+			pattern := d.Perm(len(table))[:castSize]
+			fresh := slices.DeleteFunc(distances(pattern), func(distance int) bool { return covered[distance] })
+			if len(fresh) > len(gain) {
+				best, gain = pattern, fresh
+			}
+		}
+		for _, distance := range gain {
+			covered[distance] = true
+		}
+		if best != nil {
+			chosen = append(chosen, best)
+		}
+	}
+	return chosen
+}
+
+// distances gives those between the places of a pattern, the shorter way around, and each once.
+func distances(pattern []int) (all []int) {
+	for i, a := range pattern {
+		for _, b := range pattern[:i] {
+			apart := max(a-b, b-a)
+			all = append(all, min(apart, len(table)-apart))
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+func roundsPerPass() uint64 { return uint64(len(patterns) * len(table)) }
 
 // castsOf gives the rows that share a key in the n-th round of all seeds. There are two casts if some rows want a key in a
 // group, and others an ordinary one.
 func castsOf(n uint64) [][]*row {
-	couples := uint64(len(table)+1) / 2
-	d := newDice(n / roundsPerPass())
-	order := d.Perm(int(2 * couples))
-	// The step from round to round is a prime, so that the rounds of one seed have unlike casts.
-	place := n % roundsPerPass() * 1_000_003 % roundsPerPass()
-	first := place % couples
-	second := (first + 1 + place/couples) % couples
+	circle := newDice(n / roundsPerPass()).Perm(len(table))
+	inPass := int(n % roundsPerPass())
+	pattern, turn := patterns[inPass%len(patterns)], inPass/len(patterns)
 	var cast []*row
-	for _, i := range slices.Concat(order[2*first:2*first+2], order[2*second:2*second+2]) {
-		cast = append(cast, table[i%len(table)])
+	for _, place := range pattern {
+		cast = append(cast, table[circle[(place+turn)%len(table)]])
 	}
 	grouped := slices.DeleteFunc(slices.Clone(cast), func(r *row) bool { return r.needs == ordinaryKey })
 	ordinary := slices.DeleteFunc(slices.Clone(cast), func(r *row) bool { return r.needs == groupKey })
@@ -28,12 +66,6 @@ func castsOf(n uint64) [][]*row {
 		return [][]*row{grouped, ordinary}
 	}
 	return [][]*row{cast}
-}
-
-// roundsPerPass lets each couple meet the half of the others that follow it on a circle.
-func roundsPerPass() uint64 {
-	couples := uint64(len(table)+1) / 2
-	return couples * (couples / 2)
 }
 
 // meetings are the pairs of rows that have met: the two overlapped on one key, and both were answered.

@@ -57,7 +57,13 @@ func (s *simulation) newRound(cast []*row) *round {
 	}
 	r.first = oneOf(d, oneOf(d, cast...).suits, oneOf(d, absent, plain, counter, counter, set, record))
 	r.fate = oneOf(d, stays, stays, stays, expiresLate, aboutToExpire, justExpired, justExpired, deleted)
-	r.favourite = oneOf(d, anyNode, d.IntN(s.nodes))
+	if r.first == absent && d.oneIn(2) { // The key has no value, but has had one.
+		r.first, r.fate = oneOf(d, plain, plain, counter, set, record), oneOf(d, justExpired, deleted)
+	}
+	r.favourite = anyNode
+	if !d.oneIn(3) { // Calls share a ballot only if they come through one node.
+		r.favourite = d.IntN(s.nodes)
+	}
 	r.patience = time.Second + 20*s.pace
 	r.history.disturbed = s.faults != nil
 	if s.faults != nil {
@@ -96,14 +102,13 @@ func (r *round) markOf(o *op) marks {
 // firstWrites name the values that a key can begin with.
 var firstWrites = map[kind]string{plain: "a plain value", counter: "a counter", set: "a set", record: "a map"}
 
-// prepare gives the key its first value, and makes its callers: one for each row of the cast, and a second one for one row.
-// Those that need a version read it.
+// prepare gives the key its first value, and makes a caller for each row of the cast. Those that need a version read it.
 func (r *round) prepare(d dice) {
 	if r.first != absent {
 		r.giveFirstValue(r.newCaller(d))
 	}
 	var reading sync.WaitGroup
-	for _, own := range append(slices.Clone(r.cast), oneOf(d, r.cast...)) {
+	for _, own := range r.cast {
 		c := r.newCaller(d.fork())
 		c.own, r.callers = own, append(r.callers, c)
 		if own.needs == knownVersion {
