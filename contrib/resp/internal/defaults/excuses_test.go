@@ -40,6 +40,7 @@ var excuses = []excuse{
 		scanOfLoser,
 	},
 	{"docs/guarantees.md", "loses nothing.** It replaces only the values that its author had read.", replacedLater},
+	{"docs/guarantees.md", "A call may find it beside that write as a sibling, and it may replace both afterwards.", besideCausal},
 	{
 		"docs/watch.md",
 		"A node whose clock is behind may still show the value, and a renewal that was under way may bring it back.",
@@ -102,13 +103,25 @@ func firstValueAgain(h *history, o *op) []*op {
 	return []*op{o, &again}
 }
 
-// A half is a part of a causal put. The zero half is a whole op.
+// A half is a part of a write that an excuse has split. The zero half is a whole op.
 type half int
 
 const (
-	adding    half = iota + 1 // it adds the value, and may take some of those away that it replaces
+	adding    half = iota + 1 // a causal put adds its value, and may take some of those away that it replaces
 	replacing                 // it takes the others away
+	arriving                  // a plain write adds its value, and may take any values away
 )
+
+// besideCausal lets a plain write that overlaps a causal one show as a sibling before it takes effect.
+func besideCausal(h *history, o *op) []*op {
+	isCausal := func(other *op) bool { return other.class == causalWrite && other.outcome != notApplied }
+	if o.class != plainWrite || !slices.ContainsFunc(h.overlapping(o), isCausal) {
+		return []*op{o}
+	}
+	early := *o
+	early.half, early.outcome, early.mark, early.precedes = arriving, unknown, 0, h.markOf(o)
+	return []*op{o, &early}
+}
 
 // replacedLater lets the values that a causal put replaces stand beside the new one until that put ends. Only strong calls
 // are promised to take effect at a single moment.

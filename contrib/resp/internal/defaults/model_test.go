@@ -172,7 +172,7 @@ func (s state) after(o *op, met value, e effect) []state {
 	s.expired = false
 	written := sibling{value: e.next}
 	switch {
-	case o.class == causalWrite:
+	case o.class == causalWrite, o.half == arriving:
 		return s.replaced(o, written)
 	case len(s.siblings) > 1 || e.next.content != met.content:
 		s.unchanged = witnesses{}
@@ -193,11 +193,7 @@ func (s state) replaced(o *op, written sibling) (all []state) {
 	kept := [][]sibling{nil}
 	for _, old := range s.siblings {
 		var longer [][]sibling
-		seenBy := old.seenBy
-		if o.half == adding {
-			seenBy.doubt()
-		}
-		for _, seen := range seenBy.include(o.basis) {
+		for _, seen := range o.takesAway(old) {
 			for _, some := range kept {
 				if !seen {
 					some = append(slices.Clone(some), old)
@@ -217,6 +213,17 @@ func (s state) replaced(o *op, written sibling) (all []state) {
 		all = append(all, next.with(written))
 	}
 	return all
+}
+
+// takesAway gives the answers that are allowed to the question whether a causal write removes a sibling.
+func (o *op) takesAway(old sibling) []bool {
+	switch o.half {
+	case arriving:
+		return []bool{true, false}
+	case adding:
+		old.seenBy.doubt()
+	}
+	return old.seenBy.include(o.basis)
 }
 
 // with adds a sibling, unless that is a delete.

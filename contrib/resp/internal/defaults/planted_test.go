@@ -97,6 +97,13 @@ var plants = map[string]func(p *plant, right bool){
 		p.add("DB.Put Replaces", 3, 6, arguments{text: "2", basis: p.markOf(basis)}, done)
 		p.get(choose[time.Duration](right, 5, 7), 8, "2").saw.siblings = &[]string{"1", "2"}
 	},
+	"a plain put beside a causal one takes effect in the end": func(p *plant, right bool) {
+		p.put(1, 2, "1")
+		p.put(3, 8, "2")
+		p.add("DB.Put Replaces", 3, 4, arguments{text: "3", basis: origin}, done)
+		p.get(5, 6, "3").saw.siblings = &[]string{"2", "3"}
+		p.get(9, 10, choose(right, "2", "1"))
+	},
 	"a watch hides a renewed value only by the event Expired": func(p *plant, right bool) {
 		p.put(1, 2, "1").ttl = 5 * tick
 		p.add("DB.Touch", 3, 4, arguments{ttl: time.Hour}, done)

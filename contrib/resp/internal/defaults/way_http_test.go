@@ -180,6 +180,7 @@ func noteValue(o *op, r *response) {
 
 // A jsonItem is an item, or the error that takes its place.
 type jsonItem struct {
+	Key      string // or the name in a group
 	Value    *jsonBytes
 	Version  kvstore.Version
 	Expires  time.Time
@@ -216,13 +217,16 @@ func (j jsonItem) item(key string) kvstore.Item {
 }
 
 // nextItem reads one line of JSON.
-func nextItem(lines *json.Decoder, key string) (kvstore.Item, error) {
+func (o *op) nextItem(lines *json.Decoder) (kvstore.Item, error) {
 	var j jsonItem
 	err := lines.Decode(&j)
 	if j.Error != "" {
 		err = fmt.Errorf("%w: %s", kvstore.ErrUnavailable, j.Error)
 	}
-	return j.item(key), err
+	if j.Key != o.nameOverHTTP() { // A scan also finds the queue of a lock.
+		return j.item(j.Key), err
+	}
+	return j.item(o.key), err
 }
 
 func noteItem(o *op, r *response) {
@@ -230,14 +234,14 @@ func noteItem(o *op, r *response) {
 		noteHeaders(o, r)
 		return
 	}
-	o.got(nextItem(json.NewDecoder(r.Body), o.key))
+	o.got(o.nextItem(json.NewDecoder(r.Body)))
 }
 
 func noteScan(o *op, r *response) {
 	lines := json.NewDecoder(r.Body)
 	o.scanned(func(yield func(kvstore.Item, error) bool) {
 		for {
-			it, err := nextItem(lines, o.key)
+			it, err := o.nextItem(lines)
 			if errors.Is(err, io.EOF) || !yield(it, err) {
 				return
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"maps"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/bridge"
@@ -72,8 +73,11 @@ func (p parts) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOpt
 	return err
 }
 
-// Apply takes a batch for the delete of the key, which is all that DeleteAll can send.
+// Apply takes a batch for deletes, which is all that DeleteAll sends. It may also have the queue of a lock.
 func (p parts) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
+	if _, hasKey := maps.Collect(b.All())[p.whole.key]; !hasKey {
+		return p.store.Apply(ctx, b, opts...)
+	}
 	o := p.begin(plainWrite, remove, kvstore.Call{})
 	err := p.store.Apply(ctx, b, opts...)
 	o.ended(err)
