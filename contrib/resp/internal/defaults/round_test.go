@@ -55,6 +55,9 @@ func (s *simulation) newRound(cast []*row) *round {
 		r.group = kvstore.Group(r.key)
 		r.key = r.group.Key(nameInGroup)
 	}
+	if d.oneIn(2) {
+		r.cast = append(r.cast, oneOf(d, swaps...))
+	}
 	r.first = oneOf(d, oneOf(d, cast...).suits, oneOf(d, absent, plain, counter, counter, set, record))
 	r.fate = oneOf(d, stays, stays, stays, expiresLate, aboutToExpire, justExpired, justExpired, deleted)
 	if r.first == absent && d.oneIn(2) { // The key has no value, but has had one.
@@ -107,6 +110,7 @@ func (r *round) prepare(d dice) {
 	if r.first != absent {
 		r.giveFirstValue(r.newCaller(d))
 	}
+	ready := time.Now().Add(r.preparation() + time.Millisecond)
 	var reading sync.WaitGroup
 	for _, own := range r.cast {
 		c := r.newCaller(d.fork())
@@ -116,15 +120,22 @@ func (r *round) prepare(d dice) {
 		}
 	}
 	reading.Wait()
+	time.Sleep(time.Until(ready))
 }
+
+// preparation is the time in which a key gets its first value and its callers read that, if nothing fails.
+func (r *round) preparation() time.Duration {
+	return (4 * r.pace).Truncate(time.Millisecond) + time.Millisecond
+}
+
+// swaps are the rows that write on condition of a version. They are few, and only they show what a version is worth. So
+// half of the rounds get one beside their cast.
+var swaps = slices.DeleteFunc(slices.Clone(table), func(r *row) bool { return r.needs != knownVersion || r.class != strongWrite })
 
 func (r *round) giveFirstValue(c *caller) {
 	c.call(&row{name: "the first write", class: strongWrite, way: onNode, run: writeFirst})
-	switch r.fate {
-	case deleted:
+	if r.fate == deleted {
 		c.call(named(oneOf(c.dice, "DB.Delete", "DB.Delete Strong")))
-	case justExpired:
-		time.Sleep(time.Millisecond + rounding)
 	}
 }
 
@@ -133,9 +144,9 @@ func writeFirst(o *op) {
 	case expiresLate:
 		o.ttl = o.longTTL()
 	case aboutToExpire:
-		o.ttl = o.shortTTL() + (4 * o.pace).Truncate(time.Millisecond)
+		o.ttl = o.preparation() + o.shortTTL()
 	case justExpired:
-		o.ttl = time.Millisecond
+		o.ttl = o.preparation()
 	}
 	var expiry kvstore.PutOption = kvstore.Default
 	if o.ttl != 0 {
