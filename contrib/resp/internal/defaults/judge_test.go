@@ -89,7 +89,7 @@ func (h *history) judged() (ops []*op) {
 			ops = append(ops, o)
 		}
 	}
-	scratch.markTwins()
+	scratch.markCovers()
 	for _, e := range excuses {
 		var loosened []*op
 		for _, o := range ops {
@@ -100,15 +100,15 @@ func (h *history) judged() (ops []*op) {
 	return ops
 }
 
-// markTwins lets each op know the others that were told the same version.
-func (h *history) markTwins() {
+// markCovers lets each op know the others that were told its version, or one that covers it.
+func (h *history) markCovers() {
 	for _, o := range h.ops {
 		if o.outcome != answered || o.version.Equal(kvstore.Version{}) {
 			continue
 		}
 		for _, other := range h.ops {
-			if other != o && other.outcome == answered && other.version.Equal(o.version) {
-				o.twins |= h.markOf(other)
+			if other != o && other.outcome == answered && other.version.Clock().Covers(o.version.Clock()) {
+				o.coveredBy |= h.markOf(other)
 			}
 		}
 	}

@@ -235,10 +235,10 @@ func (s state) with(written sibling) state {
 	return s
 }
 
-// reusesVersion reports whether an op was told a version for this value that another op was told before the value was
-// written. A condition on that version would overwrite what its caller has never seen.
+// reusesVersion reports whether an op was told a version for this value that is covered by one from before the value
+// was written. A condition on the older version would overwrite what its caller has never seen.
 func (s state) reusesVersion(o *op) bool {
-	return len(s.siblings) > 0 && o.twins&s.past&^s.unchanged.possible != 0
+	return len(s.siblings) > 0 && o.coveredBy&s.past&^s.unchanged.possible != 0
 }
 
 // witnessedBy notes that an op has told its caller the version of this state.

@@ -31,11 +31,11 @@ type op struct {
 	isExpiryEvent bool // it is a watch's event Expired
 	pending       bool // it had not ended by the time of a shortened history
 
-	mark     marks
-	follows  marks // the ops that its caller has put before it, although they overlap
-	twins    marks // the ops that were told the same version
-	precedes marks // the ops after which it can no longer take effect
-	half     half
+	mark      marks
+	follows   marks // the ops that its caller has put before it, although they overlap
+	coveredBy marks // the ops whose versions have seen all that its own has
+	precedes  marks // the ops after which it can no longer take effect
+	half      half
 	// excuses let a read pass in a state that its result does not fit. It then leaves no trace.
 	excuses []func(state) bool
 }
