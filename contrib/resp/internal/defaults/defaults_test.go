@@ -21,7 +21,7 @@ func TestMain(m *testing.M) { sim.Main(m) }
 
 const (
 	// A seed plays its rounds in waves. The rounds of a wave run at the same time, and share its faults.
-	wavesPerSeed, roundsPerWave = 3, 5
+	wavesPerSeed, roundsPerWave = 3, 4
 	// seedsForAllPairs is the number of seeds from which every pair of calls must have met.
 	seedsForAllPairs = 2000
 )

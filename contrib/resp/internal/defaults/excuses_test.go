@@ -22,6 +22,7 @@ type excuse struct {
 	loosen func(h *history, o *op) []*op
 }
 
+// excuses begin with the one that most histories need.
 var excuses = []excuse{
 	{
 		"docs/guarantees.md",
@@ -178,24 +179,30 @@ func scanOfLoser(h *history, o *op) []*op {
 			attempts = append(attempts, &attempt)
 		}
 	}
-	o.excuses = append(o.excuses, func(s state) bool { return s.couldShow(o, attempts) })
+	o.excuses = append(o.excuses, func(s state) bool { return s.couldShow(o, attempts, maxLosers) })
 	return []*op{o}
 }
 
-// couldShow reports whether a read fits the state after some of the writes, in any order.
-func (s state) couldShow(read *op, writes []*op) bool {
-	for i, write := range writes {
-		rest := slices.Delete(slices.Clone(writes), i, i+1)
+// maxLosers is how many writes of one ballot that has lost a scan may show. More would take the judge too long.
+const maxLosers = 3
+
+// couldShow reports whether a read fits the state after one of the writes, or after a few that may have shared a ballot.
+func (s state) couldShow(read *op, writes []*op, most int) bool {
+	for _, write := range writes {
+		others := slices.DeleteFunc(slices.Clone(writes), func(other *op) bool { return !mayShareBallot(write, other) })
 		for _, aged := range s.aged(read.end) {
 			for _, next := range aged.apply(write) {
-				changed := !slices.Equal(next.shown(), aged.shown())
-				if changed && (next.shows(read) || next.couldShow(read, rest)) {
+				if next.shows(read) || most > 1 && next.couldShow(read, others, most-1) {
 					return true
 				}
 			}
 		}
 	}
 	return false
+}
+
+func mayShareBallot(a, b *op) bool {
+	return a != b && a.isStrong() && b.isStrong() && a.start <= b.end && b.start <= a.end
 }
 
 func (s state) shows(read *op) bool {

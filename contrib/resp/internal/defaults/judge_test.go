@@ -50,10 +50,13 @@ func (h *history) overlapping(o *op) []*op {
 // maxSteps bounds the search for an order. No history is meant to come near it.
 const maxSteps = 1_000_000
 
-// linearizable reports whether one order of the ops explains all their results, the excuses aside.
-func (h *history) linearizable() bool {
+// linearizable reports whether one order of the ops explains all their results, the excuses aside. Those widen the search,
+// and are seldom needed, so it tries with the first alone before it takes all.
+func (h *history) linearizable() bool { return h.hasOrder(excuses[:1]) || h.hasOrder(excuses) }
+
+func (h *history) hasOrder(allowed []excuse) bool {
 	operations := []porcupine.Operation{{Input: endOfHistory, Call: int64(forever), Return: int64(forever)}}
-	for _, o := range h.judged() {
+	for _, o := range h.judged(allowed) {
 		returned := o.end
 		if o.outcome == unknown { // It may wait for endOfHistory. Before that, the model keeps it within its end.
 			returned = forever
@@ -80,7 +83,7 @@ func (h *history) linearizable() bool {
 }
 
 // judged gives copies of the ops that need a place in the order, as the excuses leave them.
-func (h *history) judged() (ops []*op) {
+func (h *history) judged(allowed []excuse) (ops []*op) {
 	scratch := history{disturbed: h.disturbed, marks: h.marks}
 	for _, original := range h.ops {
 		o := new(*original)
@@ -90,7 +93,7 @@ func (h *history) judged() (ops []*op) {
 		}
 	}
 	scratch.markCovers()
-	for _, e := range excuses {
+	for _, e := range allowed {
 		var loosened []*op
 		for _, o := range ops {
 			loosened = append(loosened, e.loosen(&scratch, o)...)

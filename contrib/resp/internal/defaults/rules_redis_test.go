@@ -36,16 +36,20 @@ func oneCommand(o *op, v value) effect { return keepCounter(v, runCommand(o, o.c
 
 // allCommands is the rule of a transaction, and of a script that returns the replies of its commands.
 func allCommands(o *op, found value) effect {
-	all := effect{next: found}
+	all, discarded := effect{next: found}, false
 	var replies []string
 	for _, words := range o.commands {
 		e := runCommand(o, words, all.next)
 		replies = append(replies, e.answer)
 		if e.writes {
 			all.next, all.writes = e.next, true
+			discarded = discarded || !e.next.isNumber()
 		}
 	}
 	all.answer = array(replies...)
+	if discarded {
+		return all
+	}
 	return keepCounter(found, all)
 }
 
@@ -63,7 +67,8 @@ func branch(reply string) rule {
 
 // keepCounter has a counter stay one if a step sets it to a number.
 func keepCounter(found value, e effect) effect {
-	if n, ok := e.next.number(); ok && e.writes && found.kind == counter && e.next.kind != absent {
+	if found.kind == counter && e.next.isNumber() {
+		n, _ := e.next.number()
 		e.next.content, e.next.requests = content{kind: counter, count: n, counts: true}, found.requests
 	}
 	return e

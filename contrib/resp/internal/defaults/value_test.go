@@ -80,6 +80,11 @@ func (c content) number() (n int64, ok bool) {
 	return n, err == nil
 }
 
+func (c content) isNumber() bool {
+	_, ok := c.number()
+	return ok && c.kind != absent
+}
+
 // empty reports whether c is a set without elements, or a map without fields.
 func (c content) empty() bool { return c == content{kind: set} || c == content{kind: record} }
 

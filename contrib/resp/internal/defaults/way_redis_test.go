@@ -99,16 +99,13 @@ func (c *redisConn) reply() (string, error) {
 // send gives the reply to one command.
 func (o *op) send(words []string) string { return o.redis(o.host).pipe(words)[0] }
 
-// closingReply is that of a command which a server has given up in order to close, and which has had no effect.
-const closingReply = "-ERR context canceled"
-
 // replied notes the reply to the op. An error that no fault explains becomes an answer, which no rule gives.
 func (o *op) replied(reply string) {
 	code, _, _ := strings.Cut(reply, " ")
 	switch {
 	case code == "-UNCERTAIN":
 		o.finish(unknown, reply)
-	case code == "-TRYAGAIN", code == "-REJECTED", code == "-MOVED", strings.HasPrefix(reply, closingReply):
+	case code == "-TRYAGAIN", code == "-REJECTED", code == "-MOVED":
 		o.finish(notApplied, reply)
 	default:
 		o.finish(answered, reply)
