@@ -118,7 +118,7 @@ func (e Event) String() string {
 // It follows states, and is no log: of fast changes some may be skipped, the last never. There is
 // no order between keys. Each state is what a read gives, at Quorum unless opts or Options.Read
 // name LocalQuorum or more. So it never goes back, and a later Get at that level shows it or a
-// newer one. Only Expired goes by this node's clock alone: a node whose clock is behind may still show
+// newer one. But it judges expiry by this node's clock: a node whose clock is behind may still show
 // the value, and a renewal that was under way may bring it back. Weaker levels in opts are ErrInvalid.
 //
 // The loop may be as slow as it likes. Dead owners, cuts and moves do not end it: see Stale. It

@@ -45,13 +45,13 @@ var excuses = []excuse{
 	{
 		"docs/watch.md",
 		"A node whose clock is behind may still show the value, and a renewal that was under way may bring it back.",
-		hiddenByWatch,
+		ownExpiry(watch),
 	},
-	{"docs/guarantees.md", "A scan is not a snapshot.", hiddenByScan},
+	{"docs/guarantees.md", "A scan is not a snapshot.", ownExpiry(scan)},
 	{
 		"docs/using.md",
 		"It keeps its last state, and still hides values that expire.",
-		hiddenByMirror,
+		ownExpiry(mirror),
 	},
 	{
 		"contrib/resp/DESIGN.md",
@@ -136,33 +136,15 @@ func replacedLater(h *history, o *op) []*op {
 	return []*op{o, &rest}
 }
 
-// hiddenByWatch is ownExpiry for the event Expired.
-func hiddenByWatch(_ *history, o *op) []*op {
-	if o.isExpiryEvent {
-		ownExpiry(o)
+// ownExpiry lets the reads of a class miss a value whose expiry has come by their end, without that value being gone for
+// other calls.
+func ownExpiry(c class) func(*history, *op) []*op {
+	return func(_ *history, o *op) []*op {
+		if o.class == c {
+			o.excuses = append(o.excuses, func(s state) bool { return s.shows(o) })
+		}
+		return []*op{o}
 	}
-	return []*op{o}
-}
-
-// hiddenByMirror is ownExpiry for a mirror, which may not have learnt yet that the value was renewed.
-func hiddenByMirror(_ *history, o *op) []*op {
-	if strings.Contains(o.row.name, "Mirror") {
-		ownExpiry(o)
-	}
-	return []*op{o}
-}
-
-// hiddenByScan is ownExpiry for a scan, since only of Get does the manual say that it never goes back.
-func hiddenByScan(_ *history, o *op) []*op {
-	if o.class == scan {
-		ownExpiry(o)
-	}
-	return []*op{o}
-}
-
-// ownExpiry lets a read miss a value whose expiry has come by its end, without that value being gone for other calls.
-func ownExpiry(o *op) {
-	o.excuses = append(o.excuses, func(s state) bool { return s.shows(o) })
 }
 
 // scanOfLoser lets a scan that overlaps a strong call show what the writes that overlap it would make of the key.

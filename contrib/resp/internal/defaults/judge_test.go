@@ -103,10 +103,11 @@ func (h *history) judged(allowed []excuse) (ops []*op) {
 	return ops
 }
 
-// markCovers lets each op know the others that were told its version, or one that covers it.
+// markCovers lets each op know the others that were told its version, or one that covers it. It passes over plain
+// writes: one that another has superseded on its way keeps its old stamp, under which nobody has seen it.
 func (h *history) markCovers() {
 	for _, o := range h.ops {
-		if o.outcome != answered || o.version.Equal(kvstore.Version{}) {
+		if o.outcome != answered || o.version.Equal(kvstore.Version{}) || o.class == plainWrite {
 			continue
 		}
 		for _, other := range h.ops {

@@ -22,14 +22,13 @@ type op struct {
 	ctx   context.Context
 
 	arguments
-	start, end    time.Duration
-	slack         time.Duration // by which the clock that has set an expiry may differ from the one that judges it
-	outcome       outcome
-	answer        string          // or the error, if it was not answered
-	version       kvstore.Version // that it was told, if any
-	saw           sight
-	isExpiryEvent bool // it is a watch's event Expired
-	pending       bool // it had not ended by the time of a shortened history
+	start, end time.Duration
+	slack      time.Duration // by which the clock that has set an expiry may differ from the one that judges it
+	outcome    outcome
+	answer     string          // or the error, if it was not answered
+	version    kvstore.Version // that it was told, if any
+	saw        sight
+	pending    bool // it had not ended by the time of a shortened history
 
 	mark      marks
 	follows   marks // the ops that its caller has put before it, although they overlap

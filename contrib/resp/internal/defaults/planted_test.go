@@ -90,7 +90,8 @@ var plants = map[string]func(p *plant, right bool){
 	},
 	"a new value has a new version": func(p *plant, right bool) {
 		p.get(1, 2, "").version = kvstore.NewVersion(1)
-		p.put(3, 4, "1").version = kvstore.NewVersion(choose[uint64](right, 2, 1))
+		p.put(3, 4, "1")
+		p.get(5, 6, "1").version = kvstore.NewVersion(choose[uint64](right, 2, 1))
 	},
 	"a causal put has replaced its value when it ends": func(p *plant, right bool) {
 		basis := p.put(1, 2, "1")
@@ -104,10 +105,10 @@ var plants = map[string]func(p *plant, right bool){
 		p.get(5, 6, "3").saw.siblings = &[]string{"2", "3"}
 		p.get(9, 10, choose(right, "2", "1"))
 	},
-	"a watch hides a renewed value only by the event Expired": func(p *plant, right bool) {
+	"a watch misses a value only if its expiry has come": func(p *plant, right bool) {
 		p.put(1, 2, "1").ttl = 5 * tick
 		p.add("DB.Touch", 3, 4, arguments{ttl: time.Hour}, done)
-		p.read("DB.Watch Key", 3, 8, "").isExpiryEvent = right
+		p.read("DB.Watch Key", 3, choose[time.Duration](right, 8, 5), "")
 	},
 	"a condition holds through a Touch": func(p *plant, right bool) {
 		basis := p.put(1, 2, "1")
@@ -143,7 +144,7 @@ var plants = map[string]func(p *plant, right bool){
 		p.add("DB.Update", 3, 4, arguments{delta: 10}, "11")
 		p.get(6, 7, choose(right, "11", "1"))
 	},
-	"only a mirror hides a value that was renewed": func(p *plant, right bool) {
+	"a mirror hides a value that was renewed, and a Get does not": func(p *plant, right bool) {
 		p.put(1, 2, "1").ttl = 5 * tick
 		p.add("DB.Touch", 3, 4, arguments{ttl: time.Hour}, done)
 		p.read(choose(right, "typed.NewMirror Mirror.Get", "DB.Get"), 3, 8, "")

@@ -43,18 +43,18 @@ var typedCalls = slices.Concat(through(onEither, "Values", []storeCall{
 	{"Scan", scan, plain, groupKey, look, func(o *op, s store) {
 		o.scanned(untyped(typed.New(s, contents{}).Scan(o.ctx, o.group), func(it typed.Item[content]) kvstore.Item { return it.Item }))
 	}},
-	{"Watch", plainRead, plain, anyKey, look, func(o *op, s store) {
+	{"Watch", watch, plain, anyKey, look, func(o *op, s store) {
 		events := typed.New(s, contents{}).Watch(o.watching(), kvstore.Key(o.key))
 		o.follow(untyped(events, func(e typed.Event[content]) kvstore.Event { return e.Event }))
 	}},
 }), through(onEither, "typed", []storeCall{
-	{"NewMirror Mirror.Get", plainRead, plain, groupKey, look, func(o *op, s store) {
+	{"NewMirror Mirror.Get", mirror, plain, groupKey, look, func(o *op, s store) {
 		o.mirror(s, func(m *typed.Mirror[content]) content {
 			c, _ := m.Get(nameInGroup)
 			return c
 		})
 	}},
-	{"NewMirror Mirror.All", plainRead, plain, groupKey, look, func(o *op, s store) {
+	{"NewMirror Mirror.All", mirror, plain, groupKey, look, func(o *op, s store) {
 		o.mirror(s, func(m *typed.Mirror[content]) content { return maps.Collect(m.All())[nameInGroup] })
 	}},
 }))

@@ -44,8 +44,8 @@ var readCalls = []storeCall{
 	}},
 	{"Scan Prefix", scan, plain, ordinaryKey, look, func(o *op, s store) { o.scanned(s.Scan(o.ctx, kvstore.Prefix(o.key))) }},
 	{"Scan Group", scan, plain, groupKey, look, func(o *op, s store) { o.scanned(s.Scan(o.ctx, o.group)) }},
-	{"Watch Key", plainRead, plain, anyKey, look, func(o *op, s store) { o.follow(s.Watch(o.watching(), kvstore.Key(o.key))) }},
-	{"Watch Group", plainRead, plain, groupKey, look, func(o *op, s store) { o.follow(s.Watch(o.watching(), o.group)) }},
+	{"Watch Key", watch, plain, anyKey, look, func(o *op, s store) { o.follow(s.Watch(o.watching(), kvstore.Key(o.key))) }},
+	{"Watch Group", watch, plain, groupKey, look, func(o *op, s store) { o.follow(s.Watch(o.watching(), o.group)) }},
 }
 
 // nodeCalls are those that the client lacks.

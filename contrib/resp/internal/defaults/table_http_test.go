@@ -54,7 +54,7 @@ var httpCalls = []*row{
 	}, noteItem),
 	route("GET /scan prefix", scan, plain, ordinaryKey, look, nil, noteScan),
 	route("GET /scan", scan, plain, groupKey, look, nil, noteScan),
-	route("GET /watch key", plainRead, plain, anyKey, look, nil, noteEvents),
+	route("GET /watch key", watch, plain, anyKey, look, nil, noteEvents),
 }
 
 func addition(o *op) string { return fmt.Sprintf(`{"add":%d}`, o.newDelta()) }

@@ -32,6 +32,8 @@ const (
 	plainRead class = iota
 	strongRead
 	scan
+	watch
+	mirror
 	plainWrite
 	causalWrite
 	strongWrite

@@ -204,7 +204,7 @@ func (o *op) follow(events iter.Seq2[kvstore.Event, error]) {
 		next := o.again()
 		next.start, next.follows, last = o.start, o.markOf(last), next
 		next.finish(answered, done)
-		next.saw, next.isExpiryEvent = o.sightOf(told), e.Kind == kvstore.Expired
+		next.saw = o.sightOf(told)
 		o.events++
 		if o.events >= maxEvents {
 			return
