@@ -40,11 +40,17 @@ var excuses = []excuse{
 		"It sees all acknowledged writes, but it may also show a write that is racing with a strong call and then loses.",
 		scanOfLoser,
 	},
-	{"docs/guarantees.md", "loses nothing.** It replaces only the values that its author had read.", replacedLater},
-	{"docs/guarantees.md", "A call may find it beside that write as a sibling, and it may replace both afterwards.", besideCausal},
+	{"docs/guarantees.md", "It replaces only the values that its author had read.", replacedLater},
+	{
+		"docs/guarantees.md",
+		"A plain write that overlaps a causal write is in no order with it. A call may find it beside that write as a sibling, " +
+			"and it may replace both afterwards.",
+		besideCausal,
+	},
 	{
 		"docs/watch.md",
-		"A node whose clock is behind may still show the value, and a renewal that was under way may bring it back.",
+		"**It judges expiry by the clock of its node.** A node whose clock is behind may still show the value, and " +
+			"a renewal that was under way may bring it back.",
 		ownExpiry(watch),
 	},
 	{"docs/guarantees.md", "A scan is not a snapshot.", ownExpiry(scan)},
@@ -113,14 +119,20 @@ const (
 	arriving                  // a plain write adds its value, and may take any values away
 )
 
-// besideCausal lets a plain write that overlaps a causal one show as a sibling before it takes effect.
+// besideCausal lets a plain write show as a sibling before it takes effect, if a causal write overlaps it. It may also spare
+// the value of that write, whichever was seen first.
 func besideCausal(h *history, o *op) []*op {
-	isCausal := func(other *op) bool { return other.class == causalWrite && other.outcome != notApplied }
-	if o.class != plainWrite || !slices.ContainsFunc(h.overlapping(o), isCausal) {
+	rivals := slices.DeleteFunc(h.overlapping(o), func(other *op) bool { return other.class != causalWrite || other.outcome == notApplied })
+	if o.class != plainWrite || len(rivals) == 0 {
 		return []*op{o}
 	}
 	early := *o
 	early.half, early.outcome, early.mark, early.precedes = arriving, unknown, 0, h.markOf(o)
+	for _, rival := range rivals {
+		if rival.text != "" {
+			o.spares = append(o.spares, rival.text)
+		}
+	}
 	return []*op{o, &early}
 }
 

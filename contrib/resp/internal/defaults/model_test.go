@@ -172,7 +172,7 @@ func (s state) after(o *op, met value, e effect) []state {
 	s.expired = false
 	written := sibling{value: e.next}
 	switch {
-	case o.class == causalWrite, o.half == arriving:
+	case o.class == causalWrite, o.half == arriving, o.spares != nil:
 		return s.replaced(o, written)
 	case len(s.siblings) > 1 || e.next.content != met.content:
 		s.unchanged = witnesses{}
@@ -188,7 +188,7 @@ func (s state) after(o *op, met value, e effect) []state {
 	return []state{s.with(written)}
 }
 
-// replaced gives the states after a causal write, which takes away the values that its version has seen.
+// replaced gives the states after a write that need not take all values away. A causal one takes those that its version has seen.
 func (s state) replaced(o *op, written sibling) (all []state) {
 	kept := [][]sibling{nil}
 	for _, old := range s.siblings {
@@ -215,12 +215,14 @@ func (s state) replaced(o *op, written sibling) (all []state) {
 	return all
 }
 
-// takesAway gives the answers that are allowed to the question whether a causal write removes a sibling.
+// takesAway gives the answers that are allowed to the question whether a write removes a sibling.
 func (o *op) takesAway(old sibling) []bool {
-	switch o.half {
-	case arriving:
+	switch {
+	case o.half == arriving, slices.Contains(o.spares, old.text):
 		return []bool{true, false}
-	case adding:
+	case o.class == plainWrite:
+		return []bool{true}
+	case o.half == adding:
 		old.seenBy.doubt()
 	}
 	return old.seenBy.include(o.basis)

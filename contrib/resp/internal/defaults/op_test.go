@@ -34,7 +34,10 @@ type op struct {
 	follows   marks // the ops that its caller has put before it, although they overlap
 	coveredBy marks // the ops whose versions have seen all that its own has
 	precedes  marks // the ops after which it can no longer take effect
-	half      half
+
+	// Only excuses set the rest.
+	half   half
+	spares []string // the values that a plain write may leave standing
 	// excuses let a read pass in a state that its result does not fit. It then leaves no trace.
 	excuses []func(state) bool
 }
