@@ -88,7 +88,7 @@ func (h *history) judged(allowed []excuse) (ops []*op) {
 	for _, original := range h.ops {
 		o := new(*original)
 		scratch.ops = append(scratch.ops, o)
-		if o.outcome == answered || o.outcome == unknown && o.class.writes() {
+		if o.hasPlace() {
 			ops = append(ops, o)
 		}
 	}

@@ -175,6 +175,11 @@ func (o *op) finish(result outcome, answer string) {
 	}
 }
 
+// hasPlace reports whether the op belongs in the order of its key, or may.
+func (o *op) hasPlace() bool {
+	return o.outcome == answered || o.outcome == unknown && o.class.writes()
+}
+
 func (o *op) isStrong() bool { return o.class == strongRead || o.class == strongWrite }
 
 func (o *op) String() string {

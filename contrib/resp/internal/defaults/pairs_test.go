@@ -68,14 +68,15 @@ func castsOf(n uint64) [][]*row {
 	return [][]*row{cast}
 }
 
-// meetings are the pairs of rows that have met: the two overlapped on one key, and both were answered.
+// meetings are the pairs of rows that have met: the two overlapped on one key, one was answered, and the other may have been applied.
 type meetings map[[2]*row]bool
 
 func (m meetings) add(h *history) {
 	for _, a := range h.ops {
-		for _, b := range h.overlapping(a) {
-			if a.outcome == answered && b.outcome == answered && a.caller != b.caller {
-				m[[2]*row{a.row, b.row}] = true
+		for _, b := range h.ops {
+			overlap := a.caller != b.caller && a.start <= b.end && b.start <= a.end
+			if overlap && a.outcome == answered && b.hasPlace() {
+				m[[2]*row{a.row, b.row}], m[[2]*row{b.row, a.row}] = true, true
 			}
 		}
 	}
