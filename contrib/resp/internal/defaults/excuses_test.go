@@ -91,7 +91,7 @@ func lateWrite(h *history, o *op) []*op {
 // firstValueAgain lets a plain write take effect a second time in a disturbed cluster, but only right after a plain write
 // that overlaps it.
 func firstValueAgain(h *history, o *op) []*op {
-	rivals := slices.DeleteFunc(h.overlapping(o), func(other *op) bool { return other.class != plainWrite || other.outcome == notApplied })
+	rivals := h.rivals(o, plainWrite)
 	if o.class != plainWrite || !h.disturbed || len(rivals) == 0 {
 		return []*op{o}
 	}
@@ -119,21 +119,30 @@ const (
 	arriving                  // a plain write adds its value, and may take any values away
 )
 
-// besideCausal lets a plain write show as a sibling before it takes effect, if a causal write overlaps it. It may also spare
-// the value of that write, whichever was seen first.
+// besideCausal lets each of a plain and a causal write that overlap show before it takes effect. The plain one may also spare
+// the value of the causal one, whichever was seen first.
 func besideCausal(h *history, o *op) []*op {
-	rivals := slices.DeleteFunc(h.overlapping(o), func(other *op) bool { return other.class != causalWrite || other.outcome == notApplied })
-	if o.class != plainWrite || len(rivals) == 0 {
+	early := *o
+	early.outcome, early.mark = unknown, 0
+	switch {
+	case o.class == plainWrite && len(h.rivals(o, causalWrite)) > 0:
+		early.half = arriving
+		for _, rival := range h.rivals(o, causalWrite) {
+			if rival.text != "" {
+				o.spares = append(o.spares, rival.text)
+			}
+		}
+	case o.class == causalWrite && o.half == adding && len(h.rivals(o, plainWrite)) > 0:
+	default:
 		return []*op{o}
 	}
-	early := *o
-	early.half, early.outcome, early.mark, early.precedes = arriving, unknown, 0, h.markOf(o)
-	for _, rival := range rivals {
-		if rival.text != "" {
-			o.spares = append(o.spares, rival.text)
-		}
-	}
+	early.precedes = h.markOf(o)
 	return []*op{o, &early}
+}
+
+// rivals gives the writes of a class that overlap an op, and may have taken effect.
+func (h *history) rivals(o *op, c class) []*op {
+	return slices.DeleteFunc(h.overlapping(o), func(other *op) bool { return other.class != c || other.outcome == notApplied })
 }
 
 // replacedLater lets the values that a causal put replaces stand beside the new one until that put ends. Only strong calls
