@@ -139,7 +139,8 @@ func (db *DB) Counter(key string) Counter { return mergeableBy{db}.Counter(key) 
 // each. An id that comes again after 256 others were counted is counted again: so
 // give up a request before that many could have been made. Both sides of a partition count
 // an id that reaches both, and take one back when they meet, provided that
-// neither has counted 256 others by then.
+// neither has counted 256 others by then. A counter that expires, or is deleted or
+// removed from its map, forgets its ids.
 type RequestID string
 
 func (RequestID) counterOption() {}
