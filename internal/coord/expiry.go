@@ -9,11 +9,12 @@ import (
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
-// Each node judges expiry by its own clock. So for MaxClockOffset after a deadline, a node with a slower clock could
-// still find a value that a read has missed. A read at a majority therefore has such a value deleted before it
-// answers, as a strong call does (rule: read-expiry).
+// A value that has expired can be found again for a while: by a node whose clock is behind, or through a strong call that
+// has found it alive and is still under way, such as a Touch. A read at a majority therefore has such a value deleted before
+// it answers, as a strong call does (rule: read-expiry).
 
 // HasJustExpired reports whether a read at the level, which has found no value in rec, must call DeleteExpired.
 func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record) bool {
@@ -22,7 +23,10 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	v := c.cluster.View()
-	if v.Alone() || !level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(key))))) {
+	if !level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(key))))) {
+		return false
+	}
+	if v.Alone() && !c.store.Ballots.Contests(ring.Token(key), rec.Dot) { // It has the only clock, and knows all ballots.
 		return false
 	}
 	// The delete of a plain value supersedes what it has not seen, so it could discard other writes at a low level.
@@ -30,8 +34,8 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	set, _ := rec.Set() // The read has decoded it.
-	aliveBySlowestClock := siblings.Alive(set, c.cluster.Time().Add(-c.life.MaxClockOffset))
-	return len(aliveBySlowestClock) > 0
+	oldestCall := c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
+	return len(siblings.Alive(set, oldestCall)) > 0
 }
 
 // DeleteExpired has the value that a read has found in rec deleted, unless it has been replaced or renewed. It gives what

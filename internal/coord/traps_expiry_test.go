@@ -81,14 +81,39 @@ func expiredBySomeClocks(t *testing.T, c *kvtest.Cluster) (err error) {
 	return err
 }
 
-// TestSimReadsOfExpiredValuesWriteNothing: a read takes no ballot if no clock can differ about the value, or if the
+// TestSimReadBesideASlowTouch: a Touch finds a value alive, and its sync outlasts the expiry by a second. A Get must not
+// miss the value meanwhile, since later ones find it.
+func TestSimReadBesideASlowTouch(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		sim.Settled(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
+			kv := db(c, 0)
+			put(t, kv, "key", "value", kvstore.TTL(50*time.Millisecond), kvstore.IfAbsent)
+			for i := range nodes {
+				c.SlowDisk(i, time.Second)
+			}
+			var meanwhile error
+			together(2, func(i int) {
+				if i == 0 {
+					require.NoError(t, kv.Touch(ctx, "key", time.Hour))
+					return
+				}
+				time.Sleep(700 * time.Millisecond)
+				_, meanwhile = kv.Get(ctx, "key")
+			})
+			require.NoError(t, meanwhile)
+			get(t, kv, "key", "value")
+		})
+	}
+}
+
+// TestSimReadsOfExpiredValuesWriteNothing: a read takes no ballot if no call can find the value again, or if the
 // read or the put has a low level.
 func TestSimReadsOfExpiredValuesWriteNothing(t *testing.T) {
 	ttl := kvstore.TTL(time.Second)
 	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		kv := db(c, 0)
 		put(t, kv, "long ago", "value", ttl)
-		time.Sleep(time.Second)
+		time.Sleep(11 * time.Second)
 		put(t, kv, "read at One", "value", ttl, kvstore.All)
 		put(t, kv, "put at One", "value", ttl, kvstore.One)
 		time.Sleep(time.Second)

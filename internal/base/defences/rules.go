@@ -137,7 +137,7 @@ const (
 	ReadFloors = true
 	// MissedRecords: no horizon passes a record that an open ballot has missed.
 	MissedRecords = true
-	// ReadExpiry: a read at a majority deletes a value that has expired by some clocks only.
+	// ReadExpiry: a read at a majority deletes a value that has just expired.
 	ReadExpiry = true
 	// A full volume takes seals and strong deletes.
 	VitalBallots = true
