@@ -53,7 +53,7 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	set = paxos.WithoutLate(set)
 	merged := takenIn(set)
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !Expired(s, now) && (s.Dot.Strong() || !merged.Contains(s.Dot)) {
+		if !s.Tombstone && !Expired(s, now) && !isTakenIn(s, merged) {
 			alive = append(alive, paxos.Shown(s))
 		}
 	}
@@ -71,6 +71,16 @@ func takenIn(set vclock.Set) vclock.History {
 	}
 	state, _ := crdt.Decode(paxos.Shown(set.Siblings[strong]).Value) // any other value has merged nothing
 	return state.Context()
+}
+
+// isTakenIn reports whether a sibling is part of what takenIn has given. A seal may have given it the dot of a ballot
+// since. A change then simply merges once more, but a number that was made into a counter must stay hidden.
+func isTakenIn(s vclock.Sibling, merged vclock.History) bool {
+	if !s.Dot.Strong() {
+		return merged.Contains(s.Dot)
+	}
+	shown := paxos.Shown(s)
+	return !shown.Dot.Strong() && merged.Contains(shown.Dot) && !crdt.Encoded(shown.Value)
 }
 
 // Expired reports whether the deadline of a value has passed.

@@ -62,3 +62,20 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	unseen, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: other, Value: change(crdt.State{}, other).Append(nil)})
 	require.Len(t, Alive(vclock.Join(sent, unseen), time.UnixMilli(1)), 2)
 }
+
+// TestNumberStaysTakenIn: a ballot makes a counter of a number that a causal put has written, and leaves that beside it.
+func TestNumberStaysTakenIn(t *testing.T) {
+	number := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("7")})
+	found := paxos.Found{Ballot: paxos.BallotAbove(1, 0), Set: number}
+	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.Dot(found.Ballot))
+	require.NoError(t, err)
+	value := paxos.Value{Sibling: vclock.Sibling{Value: counter.Append(nil)}, Causal: true}
+	sent := found.Beside(new(paxos.Proposal).Write(&found, value))
+	sealed := (&paxos.Found{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).Seal()
+	for _, set := range []vclock.Set{sent, sealed} {
+		require.Len(t, set.Siblings, 2)
+		alive := Alive(set, time.Time{})
+		require.Len(t, alive, 1)
+		require.Equal(t, value.Value, alive[0].Value)
+	}
+}
