@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -199,6 +200,27 @@ func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestSimCarriedBallotIsNotOvertaken: a causal write brings the value of a ballot to an owner, where reads can see it, and a
+// delete follows. When the ballot's own record comes, the owner must not say that nobody has seen it, or it would be made again.
+func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		for key, want := range map[string]paxos.Use{"carried": paxos.Unused, "not carried": paxos.Overtaken} {
+			time.Sleep(time.Second)
+			s := probe.Store(db(c, 0))
+			strong := proposed(paxos.BallotAbove(s.Clock.In(0), 0), "value")
+			if key == "carried" {
+				set, err := strong.Set()
+				require.NoError(t, err)
+				causal := vclock.Sibling{Dot: vclock.Dot{Stamp: strong.Dot.Stamp + 1, Actor: 1}}
+				copyTo(t, c, 0, key, replica.FromSet(set.Write(vclock.History{}, causal)))
+			}
+			deleted := plainRecord(c, 0, time.Millisecond, "")
+			copyTo(t, c, 0, key, deleted)
+			require.Equal(t, want, paxos.UseOf(s.Ballots.Objection(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
+		}
+	})
 }
 
 // timeBesideOneWrongClock: a node that hears of only one other clock does not follow that one.

@@ -30,7 +30,7 @@ const (
 	// Untraced says that it cannot tell.
 	Untraced Use = 102
 	// Overtaken says of a record under a ballot that the owner has never had it as its newest, since a
-	// write of no ballot came first, and that it has promised no higher ballot.
+	// plain write at a majority came first, and that it has promised no higher ballot.
 	Overtaken Use = 103
 )
 
@@ -131,6 +131,15 @@ func BaseOf(r *replica.Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
+// CarriedBy gives the dot of the ballot whose value a causal write carries as a sibling, or zero.
+func CarriedBy(r *replica.Record) vclock.Dot {
+	set, err := r.Set()
+	if i := strongSibling(set); err == nil && i >= 0 {
+		return set.Siblings[i].Dot
+	}
+	return vclock.Dot{}
+}
+
 // NoteStart tells of an earlier process of this owner, which may have had writes up to a stamp. Its traces are gone.
 func (a *Acceptor) NoteStart(stamp uint64) { a.started.Store(stamp) }
 
@@ -142,8 +151,8 @@ func (a *Acceptor) NoteBase(token uint64, base vclock.Dot) {
 	}
 }
 
-// NoteCopy must be called when repair has made the write d the newest at this owner, so that reads may see
-// it there. For a plain write that is a vote, which stands when the write itself arrives later.
+// NoteCopy must be called when repair has made the write d the newest at this owner, or a causal write has carried it
+// there, so that reads may see it. For a plain write that is a vote, which stands when the write itself arrives later.
 func (a *Acceptor) NoteCopy(token uint64, d vclock.Dot) {
 	if d.Strong() || a.Vote(token, d, nil) == 0 {
 		a.copies.note(token, d)
@@ -174,6 +183,7 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	facts := objectionFacts{
 		underBallot: d.Strong(),
 		superseded:  !newer.IsZero(),
+		besideNewer: !newer.IsZero() && !newer.Strong() && StandingOf(newer) == Low,
 		metBallot:   promise != 0 || newer.Strong(),
 		forgetful:   d.Stamp <= max(a.Floor(token), a.started.Load()),
 		voted:       a.votes.has(token, d),
@@ -207,6 +217,7 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 type objectionFacts struct {
 	underBallot bool // the write is a ballot's record, and no plain or causal one
 	superseded  bool // the owner holds a newer write
+	besideNewer bool // that may be a causal one, beside which the record can be seen
 	metBallot   bool // it has promised or stored a ballot above the write
 	forgetful   bool // it may have lost its votes and traces since the write was stamped
 	voted       bool // it remembers a vote for the write
@@ -226,7 +237,7 @@ const (
 // next is the owner's decision.
 func (f objectionFacts) next() (response, Use) {
 	if f.underBallot {
-		neverSeen := !f.metBallot && !f.forgetful && f.copied == Unused
+		neverSeen := !f.metBallot && !f.besideNewer && !f.forgetful && f.copied == Unused
 		if neverSeen {
 			return nameBallot, Overtaken
 		}

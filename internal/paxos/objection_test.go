@@ -36,6 +36,8 @@ func TestObjection(t *testing.T) {
 
 	a, accept := new(Acceptor), Dot(ballotOf(1))
 	require.Equal(t, Overtaken, UseOf(a.Objection(token, accept, later, clock)))
+	causal := vclock.Dot{Stamp: later.Stamp, Actor: 9}
+	require.Equal(t, Dot(above), a.Objection(token, accept, causal, clock), "it stands beside a causal write")
 	a.NoteCopy(token, accept)
 	require.Equal(t, Dot(above), a.Objection(token, accept, later, clock), "it may have been read here")
 	a = new(Acceptor)

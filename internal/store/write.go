@@ -68,9 +68,10 @@ type Write struct {
 
 // A note is what finish must know of a record. The caller's memory may be gone when the log answers.
 type note struct {
-	index  int        // in Records
-	traced bool       // see Store.answersFor
-	base   vclock.Dot // see paxos.BaseOf
+	index   int        // in Records
+	traced  bool       // see Store.answersFor
+	base    vclock.Dot // see paxos.BaseOf
+	carried vclock.Dot // see paxos.CarriedBy
 }
 
 // accept adds the engine's form of Records[i] to the batch.
@@ -78,6 +79,9 @@ func (w *Write) accept(i int, rec lsm.Record, traced bool) {
 	n := note{index: i, traced: traced}
 	if traced && rec.Max.Strong() {
 		n.base = paxos.BaseOf(&w.Records[i].Record)
+	}
+	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
+		n.carried = paxos.CarriedBy(&w.Records[i].Record)
 	}
 	// An owner that objects to a write vouches that the record has never been the newest here. So the
 	// engine must find the newer record itself; the upper bound of a table's dots would not prove that.
@@ -384,6 +388,9 @@ func (w *Write) finish(err error) {
 		}
 		if w.Source != replica.Fresh && n.traced && isNewest {
 			w.store.Ballots.NoteCopy(rec.Token, rec.Max)
+		}
+		if !n.carried.IsZero() && !w.store.callIsOver(n.carried) {
+			w.store.Ballots.NoteCopy(rec.Token, n.carried)
 		}
 	}
 	clear(w.batch)
