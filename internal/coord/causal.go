@@ -427,6 +427,10 @@ func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalSt
 		if standing && f.MayHaveReplaced(step.dot) {
 			return decision{}, call.failure.Because(errFateUnknown)
 		}
+		if standing && f.HasLost(step.dot) {
+			again = true
+			return decision{}, nil
+		}
 		if standing {
 			joined := f.Including(own, w.Seen)
 			again = false

@@ -143,6 +143,8 @@ func (s *search) decideCausal(write uint16, f Found) choice {
 	switch own := s.records[write].Dot; {
 	case f.Floor.Less(own) && f.MayHaveReplaced(own):
 		return choice{unknown: true}
+	case f.Floor.Less(own) && f.HasLost(own):
+		return choice{result: anew}
 	case f.Floor.Less(own):
 		including := f.Including(s.sets[write], VersionOf(s.first))
 		return choice{replace: &including}

@@ -146,31 +146,24 @@ func (f *Found) MayHaveSeen(d vclock.Dot) bool {
 // HasMergedSince reports whether f, or a strong write in it, has taken in a write of no ballot that is above d.
 func (f *Found) HasMergedSince(d vclock.Dot) bool { return d.Less(f.since().Since) }
 
-// Including joins f with the record of a causal write, whose own sibling is the first, and leaves out
-// seals of what its author has seen. The result must be sealed.
-//
-// A ballot that has lost may have sealed the write, and a higher one have superseded that unseen. The
-// history then has the write although nobody has replaced it, so it is put back.
+// Including joins f with the record of a causal write, and leaves out seals of what its author has seen. The result
+// must be sealed.
 func (f *Found) Including(write vclock.Set, seen vclock.Version) vclock.Set {
-	joined, own := WithoutSeen(vclock.Join(f.Set, write), seen), write.Siblings[0]
-	if lacksUnderBallot(joined, own.Dot) {
-		joined.Siblings = append(slices.Clone(joined.Siblings), own)
-		slices.SortFunc(joined.Siblings, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
-	}
-	return joined
+	return WithoutSeen(vclock.Join(f.Set, write), seen)
 }
 
-// MayHaveReplaced reports whether Including would put back the causal write with the dot d although a later
-// write is there, whose author may have seen it. Nothing tells that from a write that was lost with a seal.
+// HasLost reports whether f has the causal write with the dot d only in its history, below a ballot. A ballot that has
+// lost may have sealed the write, and a higher one have superseded that unseen. The write must then be made again under
+// a new dot, since callers may have been given a version that covers d without its value.
+func (f *Found) HasLost(d vclock.Dot) bool {
+	return f.Contains(d) && slices.ContainsFunc(f.V, func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }) &&
+		!slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return Shown(s).Dot == d })
+}
+
+// MayHaveReplaced reports whether the causal write with the dot d seems lost although a later write is there, whose
+// author may have seen it. Nothing tells that from a write that was lost with a seal.
 func (f *Found) MayHaveReplaced(d vclock.Dot) bool {
-	return f.Contains(d) && lacksUnderBallot(f.Set, d) &&
-		slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(Shown(s).Dot) })
-}
-
-// lacksUnderBallot reports whether the history has a ballot above d, and no sibling shows d.
-func lacksUnderBallot(set vclock.Set, d vclock.Dot) bool {
-	return slices.ContainsFunc(set.V, func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }) &&
-		!slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return Shown(s).Dot == d })
+	return f.HasLost(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(Shown(s).Dot) })
 }
 
 // FateOfPlain tells what has become of the plain write with the dot d, if f is chosen and contains d.

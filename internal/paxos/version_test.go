@@ -43,7 +43,7 @@ func TestSealsKeepTheVersion(t *testing.T) {
 	}
 }
 
-// TestMayHaveReplaced: a causal write that is gone under a ballot is only put back if nothing later is there.
+// TestMayHaveReplaced: a causal write that is gone under a ballot is only made again if nothing later is there.
 func TestMayHaveReplaced(t *testing.T) {
 	older, own, later := vclock.Dot{Stamp: 100, Actor: 1}, vclock.Dot{Stamp: 200, Actor: 3}, vclock.Dot{Stamp: 900, Actor: 5}
 	found := func(siblings ...vclock.Dot) *Found {
@@ -55,6 +55,8 @@ func TestMayHaveReplaced(t *testing.T) {
 	}
 	require.True(t, found(later).MayHaveReplaced(own))
 	require.False(t, found(older).MayHaveReplaced(own))
+	require.True(t, found(older).HasLost(own))
+	require.False(t, found(older, own).HasLost(own))
 	require.False(t, found(later, own).MayHaveReplaced(own))
 	require.False(t, found(later).MayHaveReplaced(vclock.Dot{Stamp: 300, Actor: 3}), "the history does not have it")
 }
