@@ -137,6 +137,19 @@ func TestCounterThatAStepDiscardsForgetsItsRequests(t *testing.T) {
 	}
 }
 
+// A counter that a step has made is set to a number as one that it has found is.
+func TestCounterThatAStepMakesStaysOne(t *testing.T) {
+	s := single(t, nil)
+	w := dial(t, s.Addr())
+	for _, commands := range []string{"INCR n; SET n 70", "SET n 5; DECR n; GETSET n 70", "INCRBY n 7; APPEND n 0"} {
+		w.do("DEL n")
+		w.pipe(strings.Split("MULTI; "+commands+"; EXEC", "; ")...)
+		count, err := s.db.Counter("n").Value(t.Context())
+		assert.NoError(t, err, commands)
+		assert.EqualValues(t, 70, count, commands)
+	}
+}
+
 // A change comes either before a DEL or after it, and never brings back what that has removed.
 func TestChangeThatMeetsDelRevivesNothing(t *testing.T) {
 	withEachResolver(t, func(t testing.TB, _ *kvtest.Cluster, at []*wire) {

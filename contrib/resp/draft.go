@@ -14,14 +14,12 @@ import (
 // in the place of the node: see request.draft. A copy of it is a state to go back to.
 type draft struct {
 	value
-	key     string
-	hasKey  bool           // a step without one is not sent to the node
-	now     time.Time      // which stands still, so that nothing expires halfway
-	seen    vclock.History // by the version and the state that the step has found
-	changed bool
-	// discarded says that nothing builds on the counter or set that was found: a command has deleted the key, or has
-	// put a string that is no number. To remove the last element of a set is not to discard it.
-	discarded bool
+	key       string
+	hasKey    bool           // a step without one is not sent to the node
+	now       time.Time      // which stands still, so that nothing expires halfway
+	seen      vclock.History // by the version and the state that the step has found
+	changed   bool
+	deleted   bool // a command has deleted the key, and not only removed the elements that it has seen
 	ownsValue bool // APPEND has made the bytes, and may use the room behind them
 }
 
@@ -34,17 +32,14 @@ func (d *draft) put(data []byte, expires time.Time) {
 		// Only the expiry is new, so the state and its edits stay.
 		d.Item = kvstore.NewItem(d.key, data)
 	default:
-		d.value, d.ownsValue = valueOf(kvstore.NewItem(d.key, data)), false
-		if _, notNumber := parseInt(data); notNumber != nil && d.state.Kind() == 0 {
-			d.discarded = true
-		}
+		d.value, d.ownsValue = valueOf(kvstore.NewItem(d.key, d.bytesFor(data))), false
 	}
 	d.Expires, d.changed = expires, true
 }
 
 func (d *draft) delete() {
 	d.clear()
-	d.discarded = true
+	d.deleted = true
 }
 
 // clear leaves the draft without a value.
@@ -105,27 +100,34 @@ func (d *draft) apply(state crdt.State, changes ...crdt.Mutation) error {
 	return nil
 }
 
-// storedOver gives the bytes to write in the place of what was found. A counter that was set to a number
-// counts the difference, so that an increment that was on its way is neither lost nor brings the old
-// count back.
-func (d *draft) storedOver(found draft) []byte {
+// bytesFor gives what to hold for a new string. A counter that is set to a number counts the difference, so that an
+// increment that was on its way is neither lost nor brings the old count back.
+func (d *draft) bytesFor(data []byte) []byte {
+	if d.state.Kind() != crdt.CounterKind {
+		return data
+	}
+	n, bad := parseInt(data)
+	old, err := d.state.Count()
+	overflows := (n-old < n) != (old > 0)
+	switch {
+	case bad != nil || err != nil || overflows:
+		return data
+	case n == old:
+		return d.Value
+	}
+	counted := *d
+	if err := counted.mutate(crdt.Mutation{Kind: crdt.CounterKind, Delta: n - old}); err != nil {
+		return data
+	}
+	return counted.Value
+}
+
+// stored gives the bytes to write when the step is over.
+func (d *draft) stored() []byte {
 	if d.edits != nil {
 		_ = d.apply(d.state, d.edits.mutation()) // each was checked, and a set cannot overflow
 	}
-	if found.state.Kind() != crdt.CounterKind || d.discarded {
-		return d.Value
-	}
-	text, _ := d.text()
-	n, bad := parseInt(text)
-	old, err := found.state.Count()
-	overflows := (n-old < n) != (old > 0)
-	if bad != nil || err != nil || overflows {
-		return d.Value
-	}
-	if n != old && found.mutate(crdt.Mutation{Kind: crdt.CounterKind, Delta: n - old}) != nil {
-		return d.Value
-	}
-	return found.Value
+	return d.Value
 }
 
 // step lets edit change the key as one step in its order, at a level. edit may run more than once, and
@@ -134,19 +136,18 @@ func (r *request) step(key string, level kvstore.Consistency, edit func(*draft) 
 	var step bridge.Step
 	var stopped error
 	change := func(it kvstore.Item) ([]byte, error) {
-		found := draft{value: valueOf(it), key: key, hasKey: true, now: r.db.Time()}
-		found.seen = it.Version.Clock().Past.Join(found.state.Context())
-		d := found
+		d := draft{value: valueOf(it), key: key, hasKey: true, now: r.db.Time()}
+		d.seen = it.Version.Clock().Past.Join(d.state.Context())
 		stopped = edit(&d)
 		switch {
 		case stopped != nil || !d.changed:
 			return nil, errUnchanged
 		case !d.exists():
-			step.SparesUnseen = !d.discarded // A removal undoes only the additions that it has seen.
+			step.SparesUnseen = !d.deleted // A removal undoes only the additions that it has seen.
 			return nil, kvstore.DeleteKey
 		}
 		step.Expires = r.bounded(d.Expires)
-		return d.storedOver(found), nil
+		return d.stored(), nil
 	}
 	for inDoubt := false; ; {
 		r.releaseValues()

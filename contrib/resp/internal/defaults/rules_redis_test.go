@@ -36,21 +36,17 @@ func oneCommand(o *op, v value) effect { return keepCounter(v, runCommand(o, o.c
 
 // allCommands is the rule of a transaction, and of a script that returns the replies of its commands.
 func allCommands(o *op, found value) effect {
-	all, discarded := effect{next: found}, false
+	all := effect{next: found}
 	var replies []string
 	for _, words := range o.commands {
-		e := runCommand(o, words, all.next)
+		e := keepCounter(all.next, runCommand(o, words, all.next))
 		replies = append(replies, e.answer)
 		if e.writes {
 			all.next, all.writes = e.next, true
-			discarded = discarded || !e.next.isNumber()
 		}
 	}
 	all.answer = array(replies...)
-	if discarded {
-		return all
-	}
-	return keepCounter(found, all)
+	return all
 }
 
 // branch gives the rule of a script that runs its second command only after a certain reply to its first.
