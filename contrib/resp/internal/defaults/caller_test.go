@@ -64,6 +64,9 @@ func (c *caller) begin(ctx context.Context, r *row, h *host) *op {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.begunOps++
+	if r.class == causalWrite {
+		c.causal++
+	}
 	o := &op{caller: c, id: c.begunOps, row: r, class: r.class, rule: r.rule, host: h, ctx: ctx}
 	o.start, o.end, o.slack = c.Now(), forever, rounding+2*c.skew
 	c.history.ops = append(c.history.ops, o)

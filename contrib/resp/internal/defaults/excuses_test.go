@@ -22,7 +22,7 @@ type excuse struct {
 	loosen func(h *history, o *op) []*op
 }
 
-// excuses begin with the one that most histories need.
+// excuses begin with the one that most histories need, and end with those that widen the search most.
 var excuses = []excuse{
 	{
 		"docs/guarantees.md",
@@ -31,21 +31,8 @@ var excuses = []excuse{
 	},
 	{
 		"docs/guarantees.md",
-		"If an owner fails or stalls just then, or one of the writes has a low level, reads may even show the first value, " +
-			"then the second, and then the first again.",
-		firstValueAgain,
-	},
-	{
-		"docs/guarantees.md",
 		"It sees all acknowledged writes, but it may also show a write that is racing with a strong call and then loses.",
 		scanOfLoser,
-	},
-	{"docs/guarantees.md", "It replaces only the values that its author had read.", replacedLater},
-	{
-		"docs/guarantees.md",
-		"A plain write that overlaps a causal write is in no order with it. A call may find it beside that write as a sibling, " +
-			"and it may replace both afterwards.",
-		besideCausal,
 	},
 	{
 		"docs/watch.md",
@@ -63,6 +50,24 @@ var excuses = []excuse{
 		"contrib/resp/DESIGN.md",
 		"`EXEC` may report that a watched key has changed, although the owners have only rewritten the same value.",
 		needlessAbort,
+	},
+	{
+		"docs/guarantees.md",
+		"A causal write takes effect at no single moment. While it is under way, a call may find it beside a value that it " +
+			"replaces, and a condition on that call's version still holds when the value has gone.",
+		replacedLater,
+	},
+	{
+		"docs/guarantees.md",
+		"If an owner fails or stalls just then, or one of the writes has a low level, reads may even show the first value, " +
+			"then the second, and then the first again.",
+		firstValueAgain,
+	},
+	{
+		"docs/guarantees.md",
+		"A plain write that overlaps a causal write is in no order with it. A call may find it beside that write as a sibling, " +
+			"and it may replace both afterwards.",
+		besideCausal,
 	},
 }
 
@@ -114,7 +119,7 @@ func firstValueAgain(h *history, o *op) []*op {
 type half int
 
 const (
-	adding    half = iota + 1 // a causal put adds its value, and may take some of those away that it replaces
+	adding    half = iota + 1 // a causal write adds its value or its delete, and may take some of those away that it replaces
 	replacing                 // it takes the others away
 	arriving                  // a plain write adds its value, and may take any values away
 )
@@ -132,7 +137,7 @@ func besideCausal(h *history, o *op) []*op {
 				o.spares = append(o.spares, rival.text)
 			}
 		}
-	case o.class == causalWrite && o.half == adding && len(h.rivals(o, plainWrite)) > 0:
+	case o.class == causalWrite && o.half == adding && o.text != "" && len(h.rivals(o, plainWrite)) > 0:
 	default:
 		return []*op{o}
 	}
@@ -145,10 +150,9 @@ func (h *history) rivals(o *op, c class) []*op {
 	return slices.DeleteFunc(h.overlapping(o), func(other *op) bool { return other.class != c || other.outcome == notApplied })
 }
 
-// replacedLater lets the values that a causal put replaces stand beside the new one until that put ends. Only strong calls
-// are promised to take effect at a single moment.
+// replacedLater lets the values that a causal write replaces stay until that write ends. Their going then fails no condition.
 func replacedLater(h *history, o *op) []*op {
-	if o.class != causalWrite || o.text == "" {
+	if o.class != causalWrite {
 		return []*op{o}
 	}
 	rest := *o

@@ -51,8 +51,15 @@ func (h *history) overlapping(o *op) []*op {
 const maxSteps = 1_000_000
 
 // linearizable reports whether one order of the ops explains all their results, the excuses aside. Those widen the search,
-// and are seldom needed, so it tries with the first alone before it takes all.
-func (h *history) linearizable() bool { return h.hasOrder(excuses[:1]) || h.hasOrder(excuses) }
+// and are seldom needed, so it allows one more after each failure.
+func (h *history) linearizable() bool {
+	for allowed := range excuses {
+		if h.hasOrder(excuses[:allowed+1]) {
+			return true
+		}
+	}
+	return false
+}
 
 func (h *history) hasOrder(allowed []excuse) bool {
 	operations := []porcupine.Operation{{Input: endOfHistory, Call: int64(forever), Return: int64(forever)}}

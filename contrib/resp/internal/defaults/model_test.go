@@ -193,9 +193,9 @@ func (s state) replaced(o *op, written sibling) (all []state) {
 	kept := [][]sibling{nil}
 	for _, old := range s.siblings {
 		var longer [][]sibling
-		for _, seen := range o.takesAway(old) {
+		for _, gone := range o.takesAway(old) {
 			for _, some := range kept {
-				if !seen {
+				if !gone {
 					some = append(slices.Clone(some), old)
 				}
 				longer = append(longer, some)
@@ -203,11 +203,13 @@ func (s state) replaced(o *op, written sibling) (all []state) {
 		}
 		kept = longer
 	}
+	seen := func(old sibling) bool { return old.seenBy.sure&o.basis != 0 }
 	for _, some := range kept {
+		changes := written.kind != absent || len(some) < len(s.siblings) || slices.ContainsFunc(s.siblings, seen)
 		next := s
 		next.siblings = some
 		next.unchanged.doubt()
-		if written.kind != absent || len(some) < len(s.siblings) && o.half != replacing {
+		if changes && o.half != replacing {
 			next.unchanged = witnesses{}
 		}
 		all = append(all, next.with(written))

@@ -105,6 +105,11 @@ var plants = map[string]func(p *plant, right bool){
 		p.get(5, 6, "3").saw.siblings = &[]string{"2", "3"}
 		p.get(9, 10, choose(right, "2", "1"))
 	},
+	"a condition outlasts a causal delete only if its version was read meanwhile": func(p *plant, right bool) {
+		basis := p.put(1, 2, "1")
+		p.add("DB.Delete Replaces", 3, 6, arguments{basis: p.markOf(basis)}, done)
+		p.swap(7, 8, choose(right, p.get(4, 5, "1"), basis), done)
+	},
 	"a watch misses a value only if its expiry has come": func(p *plant, right bool) {
 		p.put(1, 2, "1").ttl = 5 * tick
 		p.add("DB.Touch", 3, 4, arguments{ttl: time.Hour}, done)

@@ -26,6 +26,7 @@ type round struct {
 	mu       sync.Mutex
 	history  history
 	begunOps int
+	causal   int   // writes of that class
 	drawn    int64 // unique numbers so far
 	unknowns int   // writes with that outcome
 }
@@ -33,8 +34,8 @@ type round struct {
 const (
 	nameInGroup = "k"
 	anyNode     = -1
-	// Porcupine's work grows steeply with these two, so callers stop at them.
-	maxOps, maxUnknowns = 40, 4
+	// Porcupine's work grows steeply with these, so callers stop at them.
+	maxOps, maxUnknowns, maxCausal = 40, 4, 3
 )
 
 // A fate is what happens to the first value of a key before the callers come.
@@ -93,7 +94,7 @@ func (r *round) unique() int64 {
 func (r *round) full() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.history.ops) >= maxOps || r.unknowns >= maxUnknowns
+	return len(r.history.ops) >= maxOps || r.unknowns >= maxUnknowns || r.causal >= maxCausal
 }
 
 func (r *round) markOf(o *op) marks {
