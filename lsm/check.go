@@ -126,7 +126,7 @@ func (c *checker) run() error {
 			c.problem(err)
 		}
 	}
-	return c.log(state.LogFrom, state.LogEnd, logs)
+	return c.log(logExtent(state), logs)
 }
 
 // listCold looks for orphans in the cold directory.
@@ -176,8 +176,8 @@ func (c *checker) table(m manifest.Table) error {
 	return errors.Join(r.Verify(func(int) error { return nil }), r.Close())
 }
 
-func (c *checker) log(from uint64, closed base.LogEnd, logs []uint64) error {
-	found, err := wal.Replay(c.fsys, c.dir, from, closed, logs, func(segment uint64, off int64, b []byte) error {
+func (c *checker) log(extent wal.Extent, logs []uint64) error {
+	found, err := wal.Replay(c.fsys, c.dir, extent, logs, func(segment uint64, off int64, b []byte) error {
 		for len(b) > 0 {
 			_, n, err := base.DecodeRecord(b)
 			if err != nil {
@@ -192,6 +192,10 @@ func (c *checker) log(from uint64, closed base.LogEnd, logs []uint64) error {
 	if errors.Is(err, ErrCorrupt) {
 		c.problem(err)
 		return nil
+	}
+	if found.Unbegun {
+		name := path.Join(c.dir, base.LogName(extent.From))
+		c.problem(base.Corrupt(name, 0, "a segment with a group", "none, as after a failed sync; the next Open goes on without it"))
 	}
 	return err
 }

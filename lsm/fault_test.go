@@ -18,7 +18,7 @@ import (
 // KVSTORE_THOROUGH=1, and for some of them torture.
 //
 //	S1   torn tail, damage in the log     wal: TestDamage (x), TestLazyTail; TestEveryBit (x), TestEveryCut (x), TestDamagedLog
-//	S2   a sync fails                     TestFailedSync (x), TestEditOnlyInPageCache, the ordeals (x)
+//	S2   a sync fails                     TestFailedSync (x), TestEditOnlyInPageCache, TestFailedFirstGroup, the ordeals (x)
 //	S3   full disk                        TestQuota (x), TestNoSpace, TestReserve, TestOpenWithoutRoom, TestColdFull, TestSmallVolume (a real one); manifest: TestFullVolume
 //	S4   bit rot                          TestEveryBit (x), TestRestoreRefuses (x), TestManyFlips, TestBitRot, TestScrub; table, manifest: TestEveryBit... (x)
 //	     a read fails                     TestUnreadable
@@ -36,12 +36,14 @@ import (
 
 // TestFailedSync lets the i-th sync fail, for every i. Nothing may be
 // acknowledged after a failed sync of the log, and nothing that was acknowledged
-// may be lost, whatever the kernel does with the pages.
+// may be lost, whatever the kernel does with the pages. Nor may it be lost by
+// a restart, its flushes and a power cut after any of them.
 func TestFailedSync(t *testing.T) {
 	effort.Long(t)
 	step := sized(1, 1, 5)
 	failedSyncs(t, vfs.PagesDropped, step, 200)
 	failedSyncs(t, vfs.PagesKept, step, 2000)
+	failedSyncs(t, vfs.PagesKept, sized(1, 3, 7), 20_000) // Memtables are full before the workload flushes them.
 	if torture {
 		failedSyncs(t, vfs.PagesDropped, 1, 2000)
 		failedSyncs(t, vfs.PagesKept, 1, 200)
@@ -83,12 +85,30 @@ func failedSyncs(t testing.TB, pages vfs.Pages, step, value int) {
 				require.ErrorIs(t, err, vfs.ErrInjected)
 				continue
 			}
+			if disk == w.disk {
+				for k, cut := range restartAndFlush(t, disk, small) {
+					w.verify(t, crashPoint{cut, p.finding, fmt.Sprintf("%s, power cut %d after a restart", at, k)}, cut)
+				}
+			}
 			if n := w.verify(t, p, disk); disk == w.disk {
 				w.goOn(t, p, n)
 			}
 		}
 	}
 	t.Logf("%d failed syncs under a running tree, %d during Open", opened, refused)
+}
+
+// restartAndFlush opens a disk whose page cache has outlived a failed sync, and flushes the tree. It
+// returns what a power cut leaves after Open and after each flush.
+func restartAndFlush(t testing.TB, disk *vfs.Mem, options func(vfs.FS) *Options) []*vfs.Mem {
+	var flushed []*vfs.Mem
+	o := options(disk)
+	o.Events = &EventListener{Flushed: func(FlushInfo) { flushed = append(flushed, disk.Strict()) }}
+	tree := open(t, o)
+	opened := disk.Strict()
+	require.NoError(t, tree.Flush())
+	require.NoError(t, tree.Close())
+	return append([]*vfs.Mem{opened}, flushed...)
 }
 
 // TestEditOnlyInPageCache fails the sync of a flush's edit. The kernel shows the edit all the

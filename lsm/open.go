@@ -207,7 +207,7 @@ func (r *recovery) run() error {
 			r.top = max(r.top, d.Stamp)
 		}
 	}
-	if err := r.replay(state.LogFrom, state.LogEnd); err != nil {
+	if err := r.replay(logExtent(state)); err != nil {
 		return err
 	}
 	t.clock = vclock.NewClock(t.o.Now, maxOffset, r.top)
@@ -287,13 +287,22 @@ func (r *recovery) openManifest() error {
 	return err
 }
 
+// logExtent gives what a manifest says of the log.
+func logExtent(state *manifest.State) wal.Extent {
+	extent := wal.Extent{From: state.LogFrom, Closed: state.LogEnd}
+	for i := range state.Tables {
+		extent.NewestTable = max(extent.NewestTable, state.Tables[i].ID)
+	}
+	return extent
+}
+
 // replay reads the log into memtables and begins a new segment.
-func (r *recovery) replay(from uint64, closed base.LogEnd) error {
-	t := r.t
+func (r *recovery) replay(extent wal.Extent) error {
+	t, from := r.t, extent.From
 	i, _ := slices.BinarySearch(r.logs, from)
 	idle, logs := r.logs[:i:i], r.logs[i:]
 	r.replayQueue.dir = t.dir
-	found, err := wal.Replay(t.o.FS, t.dir, from, closed, logs, r.visit)
+	found, err := wal.Replay(t.o.FS, t.dir, extent, logs, r.visit)
 	if bad := r.replayQueue.flush(); bad != nil && (err == nil || errors.Is(err, ErrCorrupt)) {
 		// A good group that does not hold records is met later than it is read.
 		err = bad
@@ -320,8 +329,11 @@ func (r *recovery) replay(from uint64, closed base.LogEnd) error {
 	t.log = wal.NewWriter(wal.WriterOptions{
 		FS: t.o.FS, Dir: t.dir, SegmentBytes: t.o.MemtableBytes, Number: t.number, Salt: t.o.Random, Ahead: !t.o.Sync.lazy, Segments: t.o.MaxMemtables + 2,
 	}, found.At, found.Live, idle)
-	if damaged {
+	switch {
+	case damaged:
 		return r.salvage(found.Damaged, logs)
+	case found.Unbegun:
+		return r.passOver(from)
 	}
 	return r.renew(from, found)
 }
@@ -331,6 +343,9 @@ func (r *recovery) replay(from uint64, closed base.LogEnd) error {
 // The groups that may never have been synced are written again before anybody
 // sees them; and so is everything when it is little, so that segments do not add
 // up over many short lives.
+//
+// Invariant: no memtable begins with a segment whose first group is not known to be
+// durable, since a flush makes that segment the first one of the manifest.
 func (r *recovery) renew(from uint64, found wal.Recovered) error {
 	t := r.t
 	if len(r.mems) == 0 {
@@ -344,7 +359,11 @@ func (r *recovery) renew(from uint64, found wal.Recovered) error {
 	if err := t.log.Rotate(first); err != nil {
 		return r.wait(from, found, err)
 	}
-	r.mems[len(r.mems)-1].segments++
+	last := r.mems[len(r.mems)-1]
+	last.segments++
+	if last.first > found.At.Segment {
+		last.first = t.log.Segment() // All that the memtable holds was just written there.
+	}
 	if short {
 		r.mems[0].segments, found.Live = 1, nil
 	}
@@ -361,10 +380,42 @@ func (r *recovery) renew(from uint64, found wal.Recovered) error {
 	return nil
 }
 
-// salvage writes what was before the damage to tables, in one edit with the fact
-// that the rest is lost and that the log begins anew. Before the edit nothing has
-// changed for the next Open; after it the damaged segments are needed by nobody.
+// salvage keeps what was before the damage, notes that the rest is lost, and sets the
+// damaged segments aside.
 func (r *recovery) salvage(damaged uint64, logs []uint64) error {
+	r.doubtLog(damaged)
+	if err := r.beginAnew(); err != nil {
+		return err
+	}
+	for _, n := range logs {
+		if n >= damaged {
+			r.t.putAside(path.Join(r.t.dir, base.LogName(n)))
+		}
+	}
+	return nil
+}
+
+// passOver goes on without the log's first segment, which never got a group. A disk that loses
+// synced writes could have left the same, so a tree that has replicas is compared with them.
+func (r *recovery) passOver(segment uint64) error {
+	t := r.t
+	t.o.Logger.Warn("lsm: the first segment of the log is empty, and the log goes on in the next. "+
+		"If a sync has failed in this directory before, nothing is lost. If none has, the disk has lost writes: check it, and restore a backup",
+		"file", path.Join(t.dir, base.LogName(segment)))
+	if t.o.Isolate {
+		r.doubtLog(segment)
+	}
+	return r.beginAnew()
+}
+
+// doubtLog notes that any record may have been lost with a segment.
+func (r *recovery) doubtLog(segment uint64) {
+	r.loss.Damage = append(r.loss.Damage, manifest.Damage{Part: manifest.Part{File: segment, Span: base.AllTokens}, MaxDot: unknownDot})
+}
+
+// beginAnew writes all that was replayed to tables, and begins the log anew. The manifest gets the
+// tables first, because the new segment's empty group replaces the log's tail.
+func (r *recovery) beginAnew() error {
 	t := r.t
 	e := r.loss
 	for _, m := range r.mems {
@@ -380,6 +431,9 @@ func (r *recovery) salvage(damaged uint64, logs []uint64) error {
 			}
 		}
 	}
+	if err := r.edit(e); err != nil {
+		return err
+	}
 	if err := t.log.Rotate(make([]byte, wal.GroupHeaderBytes)); err != nil {
 		return err
 	}
@@ -387,17 +441,7 @@ func (r *recovery) salvage(damaged uint64, logs []uint64) error {
 		m.Free()
 	}
 	r.mems = []*mem{t.newMem(t.log.Segment(), 0)}
-	e.LogFrom = t.log.Segment()
-	e.Damage = append(e.Damage, manifest.Damage{Part: manifest.Part{File: damaged, Span: base.AllTokens}, MaxDot: unknownDot})
-	if err := r.edit(e); err != nil {
-		return err
-	}
-	for _, n := range logs {
-		if n >= damaged {
-			t.putAside(path.Join(t.dir, base.LogName(n)))
-		}
-	}
-	return nil
+	return r.edit(manifest.Edit{LogFrom: t.log.Segment()})
 }
 
 // edit is Tree.edit while there is no version yet.
@@ -639,13 +683,15 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 // wait starts the log without a segment, because creating one failed with cause.
 //
 // The possibly unsynced tail must be durable before it becomes visible. It is rewritten
-// in place, and again in the first group of the next segment.
+// in place, and again in the first group of the next segment. Even an empty group is
+// rewritten if a memtable begins with it: see renew.
 func (r *recovery) wait(from uint64, found wal.Recovered, cause error) error {
 	t := r.t
 	if !t.o.full || !errors.Is(cause, ErrNoSpace) || t.log.Err() != nil || from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
 		return cause
 	}
-	if len(found.Tail) > 0 {
+	beginsMemtable := len(r.mems) > 1 && r.mems[len(r.mems)-1].first > found.At.Segment
+	if len(found.Tail) > 0 || beginsMemtable {
 		for _, n := range found.Live {
 			if n < found.At.Segment {
 				continue

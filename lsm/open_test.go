@@ -93,7 +93,7 @@ func TestMalformedGroup(t *testing.T) {
 		require.True(t, ok)
 		logs = append(logs, n)
 	}
-	found, err := wal.Replay(disk, "db", logs[0], base.LogEnd{}, logs, func(uint64, int64, []byte) error { return nil })
+	found, err := wal.Replay(disk, "db", wal.Extent{From: logs[0]}, logs, func(uint64, int64, []byte) error { return nil })
 	require.NoError(t, err)
 	next := uint64(1000)
 	w := wal.NewWriter(wal.WriterOptions{FS: disk, Dir: "db", SegmentBytes: 1 << 16, Segments: 9, Number: func() uint64 { return next }, Salt: systemRandom},

@@ -155,9 +155,10 @@ func (x *ordeal) syncs(t *testing.T) int {
 	for _, pages := range []vfs.Pages{vfs.PagesDropped, vfs.PagesKept} {
 		for i := 0; ; i += sized(1, 1, 3) {
 			disk := x.base()
-			var hit atomic.Bool
-			fail := vfs.Nth(i, vfs.Kind.Syncs, func(vfs.Op) error {
+			var hit, ofDirectory atomic.Bool
+			fail := vfs.Nth(i, vfs.Kind.Syncs, func(op vfs.Op) error {
 				hit.Store(true)
+				ofDirectory.Store(op.Kind == vfs.OpSyncDir)
 				return &vfs.SyncError{Pages: pages, Err: vfs.ErrInjected}
 			})
 			at := fmt.Sprintf("sync %d, pages %v", i, pages)
@@ -173,7 +174,13 @@ func (x *ordeal) syncs(t *testing.T) int {
 					require.ErrorIs(t, err, vfs.ErrInjected, at)
 				}
 			}
-			for _, disk := range []*vfs.Mem{disk.Strict(), disk.CrashSynced()} {
+			cuts := []*vfs.Mem{disk.Strict(), disk.CrashSynced()}
+			// A directory whose sync has failed never syncs again, so the tree does not restart in it.
+			if pages == vfs.PagesKept && !ofDirectory.Load() {
+				restarted := restartAndFlush(t, disk, x.options)
+				cuts = append(cuts, restarted[len(restarted)-1])
+			}
+			for _, disk := range cuts {
 				x.reopen(t, at, disk, done)
 			}
 			if !hit.Load() {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -43,7 +42,7 @@ func TestZerosStayAhead(t *testing.T) {
 		require.Equal(t, max(w.o.SegmentBytes, end), size)
 
 		var got []string
-		_, err = Replay(disk.Crash(uint64(i)), "log", 1, base.LogEnd{}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
+		_, err = Replay(disk.Crash(uint64(i)), "log", Extent{From: 1}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
 			got = append(got, string(b))
 			return nil
 		})
@@ -113,7 +112,7 @@ func TestGroupsOnARealDisk(t *testing.T) {
 		require.Equal(t, max(w.o.SegmentBytes, w.Bytes()), size)
 	}
 	var got []string
-	_, err := Replay(vfs.OS, dir, 1, base.LogEnd{}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
+	_, err := Replay(vfs.OS, dir, Extent{From: 1}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
 		got = append(got, string(b))
 		return nil
 	})

@@ -31,6 +31,19 @@ type Recovered struct {
 	// Damaged is, with an error that is damage, the first segment that may hold
 	// some of it: that of the last good group.
 	Damaged uint64
+	// Unbegun says that the log's first segment has no group, and that a later one was taken in its
+	// place. That is very likely no loss, but cannot be proven: see unbegun.go.
+	Unbegun bool
+}
+
+// An Extent is what the manifest knows of the log.
+type Extent struct {
+	// From is the segment where the chain must begin, 0 when there may be none.
+	From uint64
+	// Closed is where the log ended when it was closed. It counts unless it lies before From.
+	Closed base.LogEnd
+	// NewestTable is the highest file number of a table.
+	NewestTable uint64
 }
 
 // A Visitor gets the records of each group in turn, encoded one behind the
@@ -39,15 +52,13 @@ type Recovered struct {
 type Visitor func(segment uint64, off int64, records []byte) error
 
 // Replay reads the chain of groups through the given segments, ascending, and
-// stops at its end. From is the segment where the chain must begin, 0 when there
-// may be none; closed is where the log ended when it was closed, if that was in one of
-// these segments. It writes nothing. It fails with a *base.CorruptError when the
+// stops at its end. It writes nothing. It fails with a *base.CorruptError when the
 // chain was longer once: see the package comment. All good groups before the
 // damage were visited then, and nothing behind it.
-func Replay(fs vfs.FS, dir string, from uint64, closed base.LogEnd, numbers []uint64, visit Visitor) (Recovered, error) {
-	r := replayer{visit: visit}
-	if closed.Segment >= from {
-		r.closed = closed
+func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visitor) (Recovered, error) {
+	r, from := replayer{visit: visit, extent: extent}, extent.From
+	if extent.Closed.Segment >= from {
+		r.closed = extent.Closed
 	}
 	if from != 0 && (len(numbers) == 0 || numbers[0] != from) {
 		return Recovered{Damaged: from}, base.Corrupt(path.Join(dir, base.LogName(from)), 0, "a log segment", "no such file")
@@ -71,6 +82,9 @@ func Replay(fs vfs.FS, dir string, from uint64, closed base.LogEnd, numbers []ui
 	}
 	if r.refused {
 		return r.out, damage // nothing follows a group that was not taken
+	}
+	if r.unbegun != nil {
+		return Recovered{Damaged: from}, r.unbegun.damage
 	}
 	if damage == nil {
 		if damage = r.missing(dir, math.MaxUint64); damage != nil {
@@ -110,6 +124,7 @@ type end struct {
 
 type replayer struct {
 	visit  Visitor
+	extent Extent
 	closed base.LogEnd
 	whole  bool // that was reached
 	out    Recovered
@@ -123,6 +138,8 @@ type replayer struct {
 	cut error
 	// refused says that a visit failed.
 	refused bool
+	// unbegun is the first segment while it is open whether another stands in for it.
+	unbegun *unbegun
 }
 
 // find gives the index in ends of a sequence, or -1.
@@ -230,6 +247,11 @@ func (r *replayer) groups(s *segmentFile) (chainEnd, error) {
 			found := fmt.Sprintf("group %d with %d durable", g.sequence, g.synced)
 			return chainEnd{}, base.Corrupt(s.name, off, "a group that was not durable when it was written", found)
 		}
+		if r.unbegun != nil {
+			if err := r.standIn(g, s.number); err != nil {
+				return chainEnd{}, err
+			}
+		}
 		if off == headBytes {
 			if err := r.follow(g, s.name, off); err != nil {
 				return chainEnd{}, err
@@ -256,7 +278,7 @@ func (e *end) precedes(g group) bool {
 func (r *replayer) judgeEnd(s *segmentFile, end chainEnd, required bool) error {
 	used := end.off > headBytes
 	if !used && required {
-		return end.damage
+		return r.judgeUnbegun(s, end.damage)
 	}
 	missing := uint64(1)
 	if used {
