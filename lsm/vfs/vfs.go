@@ -51,9 +51,7 @@ type File interface {
 	io.ReaderAt
 	io.WriterAt
 	io.Closer
-	// Sync makes data and metadata durable (fsync). On Linux it parks the goroutine
-	// instead of blocking a thread, at the cost of some latency; use SyncData where
-	// latency matters.
+	// Sync makes data and metadata durable (fsync).
 	Sync() error
 	// SyncData makes data, and the metadata needed to read it back, durable
 	// (fdatasync).

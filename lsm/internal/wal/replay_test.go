@@ -472,7 +472,7 @@ func TestPrepare(t *testing.T) {
 		require.NoError(t, w.Prepare(), "there is one already")
 		ops = nil
 		require.NoError(t, w.Rotate(group1("next")))
-		require.Equal(t, []vfs.Kind{vfs.OpWrite, vfs.OpSync}, ops, "a lazy log: nobody waits for the sync")
+		require.Equal(t, []vfs.Kind{vfs.OpWrite, vfs.OpSyncData}, ops)
 	}
 	require.NoError(t, w.Prepare())
 	var numbers []uint64

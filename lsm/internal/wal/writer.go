@@ -140,12 +140,8 @@ func (w *Writer) Rotate(b []byte) error { return w.rotate(b, true) }
 func (w *Writer) RotateSparing(b []byte) error { return w.rotate(b, false) }
 
 func (w *Writer) rotate(b []byte, allocate bool) error {
-	syncFile := vfs.File.SyncData
-	if !w.o.Ahead {
-		syncFile = vfs.File.Sync // Hardly any writer waits for this sync.
-	}
 	if defences.SegmentSync {
-		if err := w.syncWith(syncFile); err != nil {
+		if err := w.Sync(); err != nil {
 			return err
 		}
 	}
@@ -161,7 +157,7 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 		}
 		return err
 	}
-	sequence, err := w.begin(s, b, syncFile)
+	sequence, err := w.begin(s, b)
 	if err != nil {
 		return w.abandon(s, fmt.Errorf("lsm: beginning log segment %d: %w", s.number, err))
 	}
@@ -176,7 +172,7 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 }
 
 // begin makes b the first group of s, durably, and gives its sequence.
-func (w *Writer) begin(s *segment, b []byte, syncFile func(vfs.File) error) (sequence uint64, err error) {
+func (w *Writer) begin(s *segment, b []byte) (sequence uint64, err error) {
 	g, err := w.follow(b, s.salt)
 	if err != nil {
 		return 0, err
@@ -185,7 +181,7 @@ func (w *Writer) begin(s *segment, b []byte, syncFile func(vfs.File) error) (seq
 	if _, err := s.file.WriteAt(b, headBytes); err != nil {
 		return 0, err
 	}
-	return g.sequence, syncFile(s.file)
+	return g.sequence, s.file.SyncData()
 }
 
 // abandon gives up a segment whose first group has failed with err, and returns err. The present
@@ -433,9 +429,7 @@ func (w *Writer) follow(b []byte, salt uint64) (group, error) {
 }
 
 // Sync makes everything written durable.
-func (w *Writer) Sync() error { return w.syncWith(vfs.File.SyncData) }
-
-func (w *Writer) syncWith(syncFile func(vfs.File) error) error {
+func (w *Writer) Sync() error {
 	if w.err != nil {
 		return w.err
 	}
@@ -443,7 +437,7 @@ func (w *Writer) syncWith(syncFile func(vfs.File) error) error {
 		return nil
 	}
 	if defences.GroupSync {
-		if err := syncFile(w.file); err != nil {
+		if err := w.file.SyncData(); err != nil {
 			err = fmt.Errorf("lsm: syncing the log: %w", err)
 			if defences.FailedSync {
 				w.err = err
