@@ -402,6 +402,26 @@ func TestWriterReportsEveryFailure(t *testing.T) {
 	}
 }
 
+// TestFinishGivesBackSpareSpace checks that the last thing done to a table is a truncation to its own
+// size, on which XFS frees what it has set aside behind the file.
+func TestFinishGivesBackSpareSpace(t *testing.T) {
+	var last vfs.Op
+	f, err := vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+		last = op
+		return nil
+	}).Create("table")
+	require.NoError(t, err)
+	defer f.Close()
+	w := NewWriter(f, 1, WriterOptions{})
+	for _, r := range halfRandom(100, 1) {
+		require.NoError(t, w.Add(&r))
+	}
+	meta, err := w.Finish()
+	require.NoError(t, err)
+	require.Equal(t, vfs.OpTruncate, last.Kind)
+	require.EqualValues(t, meta.Bytes, last.Len)
+}
+
 func TestEstimatedSize(t *testing.T) {
 	recs := halfRandom(30_000, 1)
 	f, err := vfs.NewMem(1).Create("f")
