@@ -26,6 +26,7 @@ import (
 type space struct {
 	tight  atomic.Bool   // values are refused
 	short  atomic.Int64  // bytes that must become free for that to end
+	excess atomic.Int64  // or bytes of keys and values that must be deleted
 	gauge  atomic.Int64  // so many bytes of the log until the next look
 	latest atomic.Int64  // and until the spare space may be gone, as a byte also takes room in the reserve and in a table
 	look   chan struct{} // capacity 1: wakes headroomLoop
@@ -57,6 +58,8 @@ const (
 	// noteBytes bounds a value of a system key, other than those of SystemToken, that counts as
 	// a note.
 	noteBytes = 64
+	// leastShare is the least part of a slice that is worth a merge, even on a full volume.
+	leastShare = 0.01
 )
 
 // gauge has headroomLoop look at the volume when so much was logged that its room may have become
@@ -143,9 +146,9 @@ func (t *Tree) gaugeNow() (merge, slack int64) {
 	}
 	free += t.space.held.Load()
 	memory, merge := t.setAside(v)
-	t.release(v, 0)
+	defer t.release(v, 0)
 	aside := memory + merge
-	if t.space.tight.Load() {
+	if t.space.tight.Load() || free < aside {
 		aside += aside / slackShare // so that it does not change with every write
 	}
 	slack = free - aside
@@ -153,12 +156,21 @@ func (t *Tree) gaugeNow() (merge, slack int64) {
 	t.space.gauge.Store(logged + min(max(slack/slackShare, leastSlack), t.o.MemtableBytes/slackShare))
 	tight := slack < 0
 	t.space.short.Store(-slack)
+	t.space.excess.Store(v.toDelete(-slack))
 	was := t.space.tight.Swap(tight)
 	if was != tight {
 		t.o.Logger.Warn("lsm: the volume is nearly full, or was", "values are refused", tight, "free", free, "set aside", aside)
 		kick(t.space.shrunk)
 	}
 	return merge, slack
+}
+
+// toDelete returns how many bytes of keys and values must be deleted for merges to free so many bytes. That
+// includes the garbage that is not worth a merge, and allows for compression.
+func (v *version) toDelete(free int64) int64 {
+	stays := leastShare*float64(v.bytes) + float64(leastWaste*len(v.slices))
+	rawPerStored := max(float64(v.rawBytes)/float64(max(v.bytes, 1)), 1)
+	return int64((float64(max(free, 0)) + stays) * rawPerStored)
 }
 
 // measureHeadroom takes the size of the room file from the file system.
@@ -283,7 +295,8 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 		allowed := frees(r) || (t.o.Vital != nil && t.o.Vital(r))
 		if !allowed {
 			kick(t.space.look) // Space may have been freed since the last look.
-			return fmt.Errorf("lsm: delete data, or make %d MB free: what is left is kept for deletes and for merges, which make room: %w", t.space.short.Load()>>20+1, ErrNoSpace)
+			return fmt.Errorf("lsm: delete %d MB of data, or make %d MB free: what is left is kept for deletes and for merges, which make room: %w",
+				t.space.excess.Load()/1e6+1, t.space.short.Load()/1e6+1, ErrNoSpace)
 		}
 	}
 	return nil

@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -67,6 +68,33 @@ func fillUntilRefused(t *testing.T, tree *Tree, value func(n int) []byte) (n int
 		time.Sleep(surveyEvery)
 	}
 	return n
+}
+
+// TestDeletingAsAdvisedMakesRoom deletes just as much as the error asks for, which is well below a tenth of the data.
+func TestDeletingAsAdvisedMakesRoom(t *testing.T) {
+	for name, value := range map[string]func(int) []byte{"incompressible": noise, "compressible": mostlyZeros} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk := vfs.NewMem(1)
+				disk.SetCapacity(32 << 20)
+				tree := open(t, &Options{FS: disk, MemtableBytes: 1 << 20, Slices: 8})
+				defer tree.Close()
+				n := fillUntilRefused(t, tree, value)
+				refusal := tree.Put(key(n), nil)
+				require.ErrorIs(t, refusal, ErrNoSpace)
+				var megabytes int
+				_, err := fmt.Sscanf(refusal.Error(), "lsm: delete %d MB", &megabytes)
+				require.NoError(t, err, "%v", refusal)
+				keys := megabytes * 1e6 / len(value(0))
+				require.Less(t, keys, n/10)
+				for i := range keys {
+					require.NoError(t, tree.Delete(key(i)))
+				}
+				time.Sleep(2 * time.Minute)
+				require.NoError(t, tree.Put(key(n), nil))
+			})
+		})
+	}
 }
 
 // TestSlowMergeKeepsItsRoom checks that the room for merges is not taken back from a merge that is

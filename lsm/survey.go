@@ -204,12 +204,14 @@ func (t *Tree) surveyOnce() (again bool) {
 	return again
 }
 
-// worth is the share of a slice that must be in vain for a merge while the tree is calm.
+// worth is the share of a slice that must be in vain for a merge while the tree is calm. While values
+// are refused, it is the share that would end that if all slices had it.
 func (t *Tree) worth() float64 {
-	if t.space.tight.Load() {
-		return compaction.RestShare
+	if !t.space.tight.Load() {
+		return compaction.PurgeShare
 	}
-	return compaction.PurgeShare
+	needed := float64(t.space.short.Load()) / float64(max(t.version.Load().bytes, 1))
+	return min(max(needed, leastShare), compaction.RestShare)
 }
 
 // findings are what a survey found, in bytes.
