@@ -291,15 +291,19 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 		return nil // A tree that is closed or has failed gives that reason instead.
 	}
 	for i := range batch {
-		r := &batch[i]
-		allowed := frees(r) || (t.o.Vital != nil && t.o.Vital(r))
-		if !allowed {
+		if !t.AcceptsWhenFull(&batch[i]) {
 			kick(t.space.look) // Space may have been freed since the last look.
 			return fmt.Errorf("lsm: delete %d MB of data, or make %d MB free: what is left is kept for deletes and for merges, which make room: %w",
 				t.space.excess.Load()/1e6+1, t.space.short.Load()/1e6+1, ErrNoSpace)
 		}
 	}
 	return nil
+}
+
+// AcceptsWhenFull reports whether a record is accepted even while the volume is too full for values.
+// A batch is refused whole if one of its records is not.
+func (t *Tree) AcceptsWhenFull(r *Record) bool {
+	return frees(r) || t.o.Vital != nil && t.o.Vital(r)
 }
 
 // frees reports whether a record is a delete or a small system record.

@@ -34,6 +34,7 @@ type partner struct {
 	uid uint64
 	// The partitions in need have a pass of their own, since the node is not ready until that is over.
 	needed, routine pass
+	room            roomPass
 	// harmless are the offsets of sums after which an exchange has found the records equal. While one stays
 	// the same, both sides have logged the same since.
 	harmless offsets
@@ -60,6 +61,7 @@ func (r *Repair) catchUpLoop() {
 			if all[uid] == nil {
 				all[uid] = &partner{uid: uid, harmless: offsets{}}
 			}
+			r.exchangeDeletes(v, all[uid])
 			r.exchangeNeeded(all[uid], purpose)
 			if next == nil || all[uid].visited.Before(next.visited) {
 				next = all[uid]

@@ -4,6 +4,7 @@
 //	exchange  two owners compare hash trees and send what differs  exchange*.go, comparison.go
 //	sums      they first find out where they may differ at all     sums.go
 //	catch-up  exchanges of what lies above the horizon             catchup.go
+//	room      a full node fetches the deletes that it has missed   room.go
 //	verify    the daily exchange of all records                    exchange.go
 //	round     all owners prove a horizon, so tombstones can go     round*.go
 //	heal      an owner that lost data gets it back                 heal.go

@@ -40,6 +40,8 @@ const (
 	Routine
 	// afterHeal is Needed for the writes that a node has missed while it healed. It has a heal's share.
 	afterHeal
+	// makeRoom only fetches the deletes that a full node has missed: see room.go.
+	makeRoom
 	// The purposes below have no cut, and are about what this node lacks.
 	merge            // the second step of a round
 	healFromComplete // also drops what the other side has purged
@@ -185,6 +187,12 @@ func (x *exchange) run(named ring.Set) error {
 	}
 	if x.routine { // What was overwritten since the cut is left for the next exchange.
 		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.store.Engine().Overwritten(t, store.HorizonDot(x.cut)) })
+	}
+	if x.purpose == makeRoom {
+		tokens, err = x.heldTokens(tokens)
+		if err != nil {
+			return err
+		}
 	}
 	x.result.Tokens, x.result.differed = len(tokens), x.view.Ring.NewSet().Union(opened.Lost)
 	for _, token := range tokens {

@@ -54,7 +54,7 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 	}
 	pause, err := x.receive(m.Records, done)
 	switch {
-	case err != nil, x.purpose == healFromDamaged:
+	case err != nil, x.purpose == healFromDamaged, x.purpose == makeRoom:
 	case x.purpose == healFromComplete:
 		err = x.dropPurged(m.Wanted)
 	default:
@@ -116,6 +116,9 @@ func (x *exchange) receive(records []replica.KeyRecord, tokens int) (pause time.
 	began := run.Now()
 	n, err := x.take(records)
 	x.result.Received += n
+	if x.purpose == makeRoom {
+		err = unlessNoSpace(err)
+	}
 	switch {
 	case err != nil || size == 0:
 		return 0, err
@@ -151,6 +154,9 @@ func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]b
 		p, err := replica.DecodeBatchReply(a.Body, len(b.Records))
 		if err := cmp.Or(a.Err, err); err != nil {
 			return nil, err
+		}
+		if slices.Contains(p.Statuses, replica.NoSpace) {
+			return nil, errs.NoSpace
 		}
 		x.result.Sent += len(b.Records)
 		x.credit = int(min(p.Credit.Bytes, replica.BatchBytes))

@@ -317,6 +317,8 @@ func (s *Store) submit(w *Write) {
 			w.Began = run.Now()
 		}
 		s.Throttle.Began(w.Began, w.batch)
+	} else if s.tree.Refuses() {
+		s.refuseValues(w)
 	}
 	if s.mayConfirmAtOnce(w) {
 		if tried, err := s.tree.TryApply(w.batch); tried {
@@ -326,6 +328,25 @@ func (s *Store) submit(w *Write) {
 	}
 	w.InGroup = true
 	s.tree.Submit(w.batch, w.logged)
+}
+
+// refuseValues takes the values out of a batch and answers them with NoSpace. A full engine would refuse the
+// whole batch, with the deletes that make room. A batch without deletes is left to it, as its error says more.
+func (s *Store) refuseValues(w *Write) {
+	accepted := func(rec lsm.Record) bool { return s.tree.AcceptsWhenFull(&rec) }
+	if !slices.ContainsFunc(w.batch, accepted) {
+		return
+	}
+	place, batch, notes := s.Place(), w.batch, w.notes
+	w.batch, w.notes, w.tally.terms = nil, nil, nil
+	for i, n := range notes {
+		if !accepted(batch[i]) {
+			w.Answers[n.index].Status = replica.NoSpace
+			continue
+		}
+		w.batch, w.notes = append(w.batch, batch[i]), append(w.notes, n)
+		w.tally.note(place, &w.Records[n.index], &batch[i])
+	}
 }
 
 // mayConfirmAtOnce reports whether a write may be confirmed without waiting for the log's goroutine.

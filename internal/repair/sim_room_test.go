@@ -1,0 +1,84 @@
+package repair_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// putRandom puts values of 10 kB that do not compress under the keys of a name.
+func putRandom(c *kvtest.Cluster, name string, from, to int) {
+	random, value := rand.NewChaCha8([32]byte{byte(from), byte(to)}), make([]byte, 10_000)
+	for i := from; i < to; i++ {
+		random.Read(value)
+		_, err := c.Node(0).DB().Put(ctx, fmt.Sprint(name, i), value)
+		require.NoError(c.T, err)
+	}
+}
+
+// runFull has something else take the rest of a node's volume, and waits until the node refuses values.
+func runFull(c *kvtest.Cluster, node int) {
+	sim.Flush(c, node)
+	disk := c.Node(node).Disk()
+	for range 3 { // A node at rest gives back what its log has grown by.
+		disk.SetCapacity(disk.Used())
+		time.Sleep(15 * time.Second)
+	}
+	require.True(c.T, sim.Status(c, node).Members[node].RefusesWrites)
+}
+
+// TestSimFullNodeGetsDeletes has a full node miss deletes among new values and overwrites. It gets the
+// deletes, which make room for the rest.
+func TestSimFullNodeGetsDeletes(t *testing.T) {
+	for name, hintBytes := range map[string]int64{"hints": 0, "marks": 1} {
+		t.Run(name, func(t *testing.T) {
+			set := func(_ int, o *kvstore.Options) { o.HintBytes = hintBytes }
+			sim.Run(t, 1, &kvtest.Options{Configure: set}, func(c *kvtest.Cluster) {
+				c.Settle()
+				putRandom(c, "old", 0, 600)
+				runFull(c, 2)
+				c.Partition([]int{0, 1})
+				putRandom(c, "old", 0, 100)
+				for i := 100; i < 600; i++ {
+					require.NoError(c.T, c.Node(0).DB().Delete(ctx, fmt.Sprint("old", i)))
+				}
+				putRandom(c, "new", 0, 100)
+				time.Sleep(time.Minute)
+				c.Heal()
+				time.Sleep(2 * time.Minute)
+				sim.Converge(c, 3*time.Minute)
+				time.Sleep(30 * time.Second)
+				require.NoError(c.T, c.Node(2).DB().Health(ctx))
+			})
+		})
+	}
+}
+
+// TestSimRepairTellsOfFullNode repairs with a node that takes the deletes of a batch and not its values.
+// That must not pass for success.
+func TestSimRepairTellsOfFullNode(t *testing.T) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		putRandom(c, "old", 0, 100)
+		runFull(c, 2)
+		c.Partition([]int{0, 1})
+		putRandom(c, "new", 0, 1)
+		require.NoError(c.T, c.Node(0).DB().Delete(ctx, "old0"))
+		time.Sleep(3 * time.Second)
+		c.Heal()
+		var failure error
+		for _, err := range c.Node(0).DB().Repair(ctx, kvstore.RepairWith("n2")) {
+			if err != nil {
+				failure = err
+			}
+		}
+		require.ErrorIs(c.T, failure, kvstore.ErrNoSpace)
+	})
+}
