@@ -46,6 +46,7 @@ const (
 // What an established member gains in a change does not count as lacking: the old owners still
 // answer for it, and all members may gain at once. Nor do missed writes while all others have
 // missed some too. Nor does a slow log while half of the others have one, up to half of MaxRequest.
+// Nor does a full volume, or the writes that it has missed, while half of the others refuse writes too.
 //
 // A standby is healthy also while it gets an owner's data. But a new one waits while an owner is
 // handing over, so that a deploy goes no faster than the data. Without Options.Persistent it also waits
@@ -88,9 +89,11 @@ func notReadyf(format string, a ...any) error {
 	return fmt.Errorf("%w: %w", ErrNotReady, fmt.Errorf(format, a...))
 }
 
-// checkStanding is the part of Health that needs no I/O.
+// checkStanding is the part of Health that does not wait for the disk. Replicas run full together, and turning
+// callers away from all of them would also stop reads, and the deletes that make room.
 func (db *DB) checkStanding() error {
 	v, err := db.cluster.Serving()
+	refuses := db.store.Engine().Refuses()
 	switch {
 	case err != nil:
 		return err
@@ -102,7 +105,7 @@ func (db *DB) checkStanding() error {
 		return notReadyf("this node is joining, and has not got its data yet")
 	case db.cluster.Confined() && !db.opts.localLevels():
 		return db.cluster.NotReady()
-	case db.store.Engine().Refuses():
+	case refuses && !db.prove().othersRefuse():
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
 	standby := v.Standing(int(v.Self)).Standby
@@ -111,7 +114,11 @@ func (db *DB) checkStanding() error {
 			return err
 		}
 	}
-	if n := v.Held.Intersect(db.repair.NearNeeds().Union(db.store.Damage.Incomplete())).Len(); n > 0 && !standby {
+	lacking := db.store.Damage.Incomplete()
+	if !refuses { // A full node cannot take what it has missed.
+		lacking = db.repair.NearNeeds().Union(lacking)
+	}
+	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice", n)
 	}
 	return cmp.Or(checkReach(v, db.opts.Read), checkReach(v, db.opts.Write))
@@ -158,7 +165,7 @@ type proof struct {
 	began  time.Time
 	syncs  uint64        // of the log until then
 	before time.Duration // what the proof before took
-	missed func() error  // waits for what the other members say
+	hearsay
 
 	done  chan struct{} // closed when the fields below are set
 	took  time.Duration // by the log
@@ -192,7 +199,7 @@ func (db *DB) prove() *proof {
 	if last := db.proofs.latest; last != nil {
 		p.before = last.took
 	}
-	p.missed = db.askIfMissed(p.began.Add(proofAskWait))
+	p.hearsay = db.askOthers(p.began.Add(proofAskWait))
 	db.proofs.latest = p
 	db.life.Go(func() {
 		defer close(p.done)
@@ -208,20 +215,37 @@ func (db *DB) prove() *proof {
 	return p
 }
 
-// askIfMissed asks the other members whether they keep writes for this node, and gives a function that waits
-// for their answers. Standbys may be many, and need not ask.
-func (db *DB) askIfMissed(deadline time.Time) func() error {
+// Hearsay is what the other members say. Its functions wait for their answers.
+type hearsay struct {
+	missed       func() error // fails if they keep writes for this node that it could take
+	othersRefuse func() bool  // reports whether half of them take no writes
+}
+
+// askOthers asks the other members for their condition. Standbys may be many, and need not ask.
+func (db *DB) askOthers(deadline time.Time) hearsay {
 	v := db.cluster.View()
 	if v.Self >= 0 && v.Standing(int(v.Self)).Standby {
-		return func() error { return nil }
+		return hearsay{missed: func() error { return nil }, othersRefuse: func() bool { return false }}
 	}
-	answers := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, deadline)
-	return sync.OnceValue(func() error {
-		if keeper := db.inspect.KeeperOfMissed(v, answers(db.life.Context())); keeper != "" {
-			return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
-		}
-		return nil
+	wait := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, deadline)
+	var all []cluster.Answer
+	answered := make(chan struct{}) // closed when all is set
+	db.life.Go(func() {
+		defer close(answered)
+		all = wait(db.life.Context())
 	})
+	answers := func() []cluster.Answer {
+		<-answered
+		return all
+	}
+	missed := func() error {
+		keeper := db.inspect.KeeperOfMissed(v, answers())
+		if keeper == "" || db.store.Engine().Refuses() {
+			return nil
+		}
+		return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
+	}
+	return hearsay{missed: missed, othersRefuse: func() bool { return db.inspect.OthersRefuse(v, answers()) }}
 }
 
 // checkPace judges a log that has had the proof's record for so long, and has made ownSyncs for

@@ -252,6 +252,22 @@ func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
 	return slow > 0 && 2*slow >= len(others)
 }
 
+// OthersRefuse reports whether at least half of the other members that hold data, and have answered, take no writes.
+func (in *Inspector) OthersRefuse(v *cluster.View, answers []cluster.Answer) bool {
+	others, refusing := 0, 0
+	for i, a := range answers {
+		told, err := cluster.Decode(a, replica.DecodeConditionReply)
+		if err != nil || v.Nodes[i].Local() || v.Members[i].Weight == 0 {
+			continue
+		}
+		others++
+		if told.Refuses {
+			refusing++
+		}
+	}
+	return refusing > 0 && 2*refusing >= others
+}
+
 // KeeperOfMissed names a member that answered that it keeps hints or marks for this node, unless all
 // that answer have missed writes too: overload or a lossy network would turn callers away from all.
 // Only this node's data centre counts, since all of it misses writes while a link is down.

@@ -94,7 +94,7 @@ func (r *Repair) exchangeNeeded(with *partner, purpose Purpose) {
 	if x.over() {
 		cut := r.cutNow()
 		due := r.needsWhere(func(_ int, n need) bool { return n.dueWith(with.uid, cut) })
-		*x = pass{left: Piece{Purpose: purpose, Partitions: due, AboveHorizon: true}, cut: cut}
+		*x = pass{left: Piece{Purpose: purpose, Partitions: due, AboveHorizon: true, forNeeds: true}, cut: cut}
 	}
 	for x.ready() {
 		r.needs.compared(r.advance(x, with.uid), with.uid, x.cut)

@@ -56,6 +56,9 @@ type Piece struct {
 	Partitions ring.Set
 	// AboveHorizon leaves out what the owners have already proven to be equal.
 	AboveHorizon bool
+
+	// forNeeds says that only this node's needs depend on it. A full partner must not keep those from being settled.
+	forNeeds bool
 }
 
 // A Result is what one exchange did.
@@ -85,8 +88,10 @@ type exchange struct {
 	ctx     context.Context
 	with    *cluster.Node
 	purpose Purpose
-	session uint64
-	credit  int // bytes that the other side takes at once
+	// forNeeds is that of the Piece.
+	forNeeds bool
+	session  uint64
+	credit   int // bytes that the other side takes at once
 	// tokenBytes is how much each token brought in the last answer; 0 before the first.
 	tokenBytes int
 	result     Result
@@ -100,7 +105,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 	}
 	defer r.asking.Unlock()
 	v, named := r.cluster.View(), piece.Partitions
-	x := &exchange{ctx: ctx, with: v.Reach(uid), purpose: piece.Purpose, credit: replica.BatchBytes, comparison: comparison{
+	x := &exchange{ctx: ctx, with: v.Reach(uid), purpose: piece.Purpose, forNeeds: piece.forNeeds, credit: replica.BatchBytes, comparison: comparison{
 		Repair: r, view: v, Range: merkle.Range{Lo: piece.From, Hi: store.LastToken}, cut: r.cutNow(),
 		above: piece.AboveHorizon, routine: piece.Purpose == Routine, salvage: piece.Purpose >= healFromComplete}}
 	switch piece.Purpose {

@@ -60,6 +60,9 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 	default:
 		var left [][]byte
 		left, err = x.send(m.Wanted, tokens[0], over)
+		if x.forNeeds {
+			err = unlessNoSpace(err)
+		}
 		if len(left) > 0 { // The next piece begins with the keys for which there was no time.
 			unsent, _ := slices.BinarySearch(tokens, lsm.Token(left[0]))
 			done = min(done, unsent)

@@ -82,3 +82,46 @@ func TestSimRepairTellsOfFullNode(t *testing.T) {
 		require.ErrorIs(c.T, failure, kvstore.ErrNoSpace)
 	})
 }
+
+// TestSimFullNodesStayHealthy fills one volume after the other. A full node is not healthy while the others
+// can take its calls. When most are full they all are, whatever they have missed.
+func TestSimFullNodesStayHealthy(t *testing.T) {
+	for name, hintBytes := range map[string]int64{"hints": 0, "marks": 1} {
+		t.Run(name, func(t *testing.T) {
+			set := func(_ int, o *kvstore.Options) { o.HintBytes = hintBytes }
+			sim.Run(t, 1, &kvtest.Options{Configure: set}, func(c *kvtest.Cluster) {
+				c.Settle()
+				putRandom(c, "old", 0, 100)
+				runFull(c, 2)
+				require.ErrorContains(c.T, c.Node(2).DB().Health(ctx), "takes no writes")
+				putRandom(c, "new", 0, 20)
+				for _, node := range []int{1, 0} {
+					runFull(c, node)
+					for i := range 3 {
+						require.NoError(c.T, c.Node(i).DB().Health(ctx), "node %d", i)
+					}
+				}
+			})
+		})
+	}
+}
+
+// TestSimCatchUpBesideFullNode has a node miss writes that a full one lacks too. It becomes healthy although
+// it cannot pass them on.
+func TestSimCatchUpBesideFullNode(t *testing.T) {
+	marks := func(_ int, o *kvstore.Options) { o.HintBytes = 1 }
+	sim.Run(t, 1, &kvtest.Options{Configure: marks}, func(c *kvtest.Cluster) {
+		c.Settle()
+		putRandom(c, "old", 0, 100)
+		runFull(c, 2)
+		putRandom(c, "new", 0, 100)
+		c.Crash(1)
+		for i := range 50 {
+			require.NoError(c.T, c.Node(0).DB().Delete(ctx, fmt.Sprint("absent", i)))
+		}
+		time.Sleep(10 * time.Second)
+		c.Restart(1)
+		time.Sleep(2 * time.Minute)
+		require.NoError(c.T, c.Node(1).DB().Health(ctx))
+	})
+}
