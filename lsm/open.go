@@ -29,6 +29,9 @@ import (
 // go on, and writes when there is room. Nil options are all defaults. A relative dir or
 // ColdDir is resolved once, as by vfs.Abs.
 //
+// Open stays within the memory of the options, whatever the log holds. It exceeds that only on
+// a volume that has no room for the log's records in tables.
+//
 // Nothing irreversible happens before everything has been read: a crash during
 // Open leaves a directory that opens as well as before.
 func Open(dir string, o *Options) (*Tree, error) {
@@ -106,6 +109,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	r := recovery{t: t}
 	if err := r.run(); err != nil {
 		r.free()
+		r.removeSpills()
 		if t.manifest != nil {
 			err = errors.Join(err, t.manifest.Close())
 		}
@@ -165,6 +169,7 @@ type recovery struct {
 	last        uint64        // the segment that was visited last
 	top         uint64        // the highest stamp found
 	loss        manifest.Edit // what is not there any more
+	spills      spills
 }
 
 func (r *recovery) run() error {
@@ -303,6 +308,9 @@ func (r *recovery) replay(extent wal.Extent) error {
 	idle, logs := r.logs[:i:i], r.logs[i:]
 	r.replayQueue.dir = t.dir
 	found, err := wal.Replay(t.o.FS, t.dir, extent, logs, r.visit)
+	if r.spills.err != nil {
+		return r.spills.err
+	}
 	if bad := r.replayQueue.flush(); bad != nil && (err == nil || errors.Is(err, ErrCorrupt)) {
 		// A good group that does not hold records is met later than it is read.
 		err = bad
@@ -334,6 +342,8 @@ func (r *recovery) replay(extent wal.Extent) error {
 		return r.salvage(found.Damaged, logs)
 	case found.Unbegun:
 		return r.passOver(from)
+	case r.outgrown(found.Tail):
+		return r.beginAnew()
 	}
 	return r.renew(from, found)
 }
@@ -351,7 +361,10 @@ func (r *recovery) renew(from uint64, found wal.Recovered) error {
 	if len(r.mems) == 0 {
 		r.mems = []*mem{t.newMem(0, 0)}
 	}
-	first := append(make([]byte, wal.GroupHeaderBytes), found.Tail...)
+	first, err := found.Tail.Append(make([]byte, wal.GroupHeaderBytes))
+	if err != nil {
+		return err
+	}
 	short := len(r.mems) == 1 && found.Bytes <= uint64(min(t.o.MemtableBytes/shortLog, shortLogBytes))
 	if short {
 		first = r.mems[0].appendTo(first[:wal.GroupHeaderBytes])
@@ -413,45 +426,17 @@ func (r *recovery) doubtLog(segment uint64) {
 	r.loss.Damage = append(r.loss.Damage, manifest.Damage{Part: manifest.Part{File: segment, Span: base.AllTokens}, MaxDot: unknownDot})
 }
 
-// beginAnew writes all that was replayed to tables, and begins the log anew. The manifest gets the
-// tables first, because the new segment's empty group replaces the log's tail.
-func (r *recovery) beginAnew() error {
-	t := r.t
-	e := r.loss
-	for _, m := range r.mems {
-		out, tables, err := t.writeAll(m, 0)
-		t.load.flushing.Store(0)
-		if err != nil {
-			return out.abandon(err)
-		}
-		for _, f := range tables {
-			e.Add = append(e.Add, f.Table)
-			if err := f.discard(); err != nil {
-				return err
-			}
-		}
-	}
-	if err := r.edit(e); err != nil {
-		return err
-	}
-	if err := t.log.Rotate(make([]byte, wal.GroupHeaderBytes)); err != nil {
-		return err
-	}
-	for _, m := range r.mems {
-		m.Free()
-	}
-	r.mems = []*mem{t.newMem(t.log.Segment(), 0)}
-	return r.edit(manifest.Edit{LogFrom: t.log.Segment()})
-}
-
 // edit is Tree.edit while there is no version yet.
 func (r *recovery) edit(e manifest.Edit) error {
 	e.NextFile = r.t.nextFile.Load()
 	return r.t.manifest.Apply(e)
 }
 
-// visit takes in one group of the log.
+// visit takes in one group of the log, or a piece of a large one.
 func (r *recovery) visit(segment uint64, off int64, b []byte) error {
+	if err := r.spillIfDue(len(b)); err != nil {
+		return err
+	}
 	var m *mem
 	if n := len(r.mems); n > 0 {
 		m = r.mems[n-1]
@@ -690,8 +675,12 @@ func (r *recovery) wait(from uint64, found wal.Recovered, cause error) error {
 	if !t.o.full || !errors.Is(cause, ErrNoSpace) || t.log.Err() != nil || from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
 		return cause
 	}
+	tail, err := found.Tail.Append(nil)
+	if err != nil {
+		return err
+	}
 	beginsMemtable := len(r.mems) > 1 && r.mems[len(r.mems)-1].first > found.At.Segment
-	if len(found.Tail) > 0 || beginsMemtable {
+	if len(tail) > 0 || beginsMemtable {
 		for _, n := range found.Live {
 			if n < found.At.Segment {
 				continue
@@ -706,7 +695,7 @@ func (r *recovery) wait(from uint64, found wal.Recovered, cause error) error {
 			}
 		}
 	}
-	t.tail = slices.Clone(found.Tail)
+	t.tail = tail
 	t.refusing.Store(t.o.Sync.lazy)
 	r.mems[0].first = slices.Concat(found.Live, []uint64{from})[0]
 	return nil

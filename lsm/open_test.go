@@ -98,7 +98,8 @@ func TestMalformedGroup(t *testing.T) {
 	next := uint64(1000)
 	w := wal.NewWriter(wal.WriterOptions{FS: disk, Dir: "db", SegmentBytes: 1 << 16, Segments: 9, Number: func() uint64 { return next }, Salt: systemRandom},
 		found.At, found.Live, nil)
-	group := append(make([]byte, wal.GroupHeaderBytes), found.Tail...)
+	group, err := found.Tail.Append(make([]byte, wal.GroupHeaderBytes))
+	require.NoError(t, err)
 	require.NoError(t, w.Rotate(append(group, 0xff, 0xff)))
 	require.NoError(t, w.Close())
 

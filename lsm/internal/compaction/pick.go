@@ -28,6 +28,9 @@ const (
 	// Waiting is how many runs of one level may wait for the bottom of their slice to be
 	// merged, if that is soon.
 	Waiting = 3 * Width
+	// MostFlushed is how many runs of level 0 are merged at once, since each takes a buffer. Only
+	// the recovery of a log that was too large for the memory leaves more.
+	MostFlushed = 48
 	// FirstRuns is how many runs become the bottom of a slice that has none.
 	FirstRuns = 4
 	// Share is the part of the bottom that one slice collects above it before
@@ -96,6 +99,9 @@ func (c Conditions) scale() float64 { return c.share() / Share }
 // none.
 func Pick(slices [][]Run, c Conditions) (Job, bool) {
 	free := func(s int) bool { return c.Held == nil || !c.Held(s) }
+	if j, ok := excess(slices, free); ok {
+		return j, true
+	}
 	if !c.NoBottoms {
 		most, at := 0.0, -1
 		for s, runs := range slices {
@@ -166,6 +172,25 @@ func Pressure(all [][]Run, most int, c Conditions) float64 {
 		p = max(p, (waste-softWaste)/(hardWaste-softWaste))
 	}
 	return min(p, 1)
+}
+
+// excess chooses MostFlushed runs of level 0 in a slice that has more.
+func excess(slices [][]Run, free func(int) bool) (Job, bool) {
+	for s, runs := range slices {
+		if len(runs) <= MostFlushed || !free(s) {
+			continue
+		}
+		var flushed []int
+		for i, r := range runs {
+			if r.Level == 0 && !r.Busy {
+				flushed = append(flushed, i)
+			}
+		}
+		if len(flushed) > MostFlushed {
+			return Job{s, flushed[:MostFlushed], 1}, true
+		}
+	}
+	return Job{}, false
 }
 
 // whole merges all that is neither busy nor kept apart into the bottom.

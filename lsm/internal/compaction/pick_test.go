@@ -502,3 +502,14 @@ func TestOutage(t *testing.T) {
 		}
 	}
 }
+
+// TestManyFlushedRuns checks that no merge opens all of the runs that a recovery may leave.
+func TestManyFlushedRuns(t *testing.T) {
+	runs := make([]Run, 10*MostFlushed)
+	for i := range runs {
+		runs[i] = Run{Bytes: 1 << 20, Records: 1000}
+	}
+	j, ok := Pick([][]Run{runs}, Conditions{})
+	require.True(t, ok)
+	require.Len(t, j.Runs, MostFlushed)
+}

@@ -19,11 +19,8 @@ type Recovered struct {
 	// At is the durable end of the chain: the last group that a later one calls
 	// synced. The next group to be written follows it.
 	At Position
-	// Tail holds the records of the groups after At, which may never have been
-	// synced. The caller shows them only after it has written them again, in the
-	// first group of a new segment: the kernel may keep pages in memory that a
-	// failed sync never brought to the disk.
-	Tail []byte
+	// Tail is the groups after At.
+	Tail Tail
 	// Live are the numbers of the segments that hold groups.
 	Live []uint64
 	// Groups and Bytes count what was replayed.
@@ -47,8 +44,8 @@ type Extent struct {
 }
 
 // A Visitor gets the records of each group in turn, encoded one behind the
-// other, with the place of the first one. They are never written to again, so that it
-// may keep them for later.
+// other, with the place of the first one. Those of a group of more than a megabyte
+// come in several calls. They are never written to again, so that it may keep them for later.
 type Visitor func(segment uint64, off int64, records []byte) error
 
 // Replay reads the chain of groups through the given segments, ascending, and
@@ -56,7 +53,8 @@ type Visitor func(segment uint64, off int64, records []byte) error
 // chain was longer once: see the package comment. All good groups before the
 // damage were visited then, and nothing behind it.
 func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visitor) (Recovered, error) {
-	r, from := replayer{visit: visit, extent: extent}, extent.From
+	r, from := replayer{visit: visit, extent: extent, again: rereader{fs: fs, dir: dir}}, extent.From
+	defer r.again.close()
 	if extent.Closed.Segment >= from {
 		r.closed = extent.Closed
 	}
@@ -92,34 +90,20 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 		}
 	}
 	if damage == nil && r.cut != nil && defences.LogEnd {
-		damage, r.out.Damaged = r.cut, r.last().Segment
+		damage, r.out.Damaged = r.cut, r.last.Segment
 	}
-	i := r.find(r.synced)
-	for _, e := range r.ends[i+1:] {
-		if err := r.show(&e); err != nil {
-			r.out.Damaged = e.Segment
-			return r.out, err
-		}
-		r.out.Tail = append(r.out.Tail, e.records...)
+	r.out.At = r.shown
+	tail, durable := Tail{fs: fs, dir: dir, stretches: slices.Clone(r.waiting)}, r.out.Bytes
+	if err := r.showUpTo(r.last.Sequence); err != nil {
+		r.out.Damaged = r.waiting[0].segment
+		return r.out, err
 	}
+	tail.Bytes = int64(r.out.Bytes - durable)
+	r.out.Tail = tail
 	if !defences.RewriteTail {
-		i, r.out.Tail = len(r.ends)-1, nil
-	}
-	if i >= 0 {
-		r.out.At = r.ends[i].Position
-	} else if len(r.ends) > 0 { // the very first group of a directory
-		r.out.At = Position{Sequence: r.ends[0].Sequence - 1, End: r.ends[0].previous}
+		r.out.At, r.out.Tail = r.last, Tail{}
 	}
 	return r.out, damage
-}
-
-// An end is where a valid group ends. A group above the synced sequence keeps its
-// records: the next segment may replace it.
-type end struct {
-	Position
-	previous int64
-	off      int64 // of the records
-	records  []byte
 }
 
 type replayer struct {
@@ -128,11 +112,13 @@ type replayer struct {
 	closed base.LogEnd
 	whole  bool // that was reached
 	out    Recovered
-	// ends are those of the last groups, ascending by sequence without gaps:
-	// all from the synced one on.
-	ends   []end
-	synced uint64 // the highest sequence that is known to be durable
-	shown  uint64 // the highest sequence that was shown
+	// last is the end of the last valid group, and shown that of the last one that is known to be
+	// durable. Before there is such a group they are the beginning of the chain, with no segment.
+	last, shown Position
+	begun       bool // there is a valid group
+	// waiting are the groups between the two. The next segment may replace them.
+	waiting []stretch
+	again   rereader
 	// cut says that the last segment is shorter than it was made, and may have had more
 	// groups. What another one follows was all there.
 	cut error
@@ -142,18 +128,6 @@ type replayer struct {
 	unbegun *unbegun
 }
 
-// find gives the index in ends of a sequence, or -1.
-func (r *replayer) find(sequence uint64) int {
-	if len(r.ends) == 0 || sequence < r.ends[0].Sequence {
-		return -1
-	}
-	i := sequence - r.ends[0].Sequence
-	if i >= uint64(len(r.ends)) {
-		return -1
-	}
-	return int(i)
-}
-
 // missing says that the log was longer when it was closed, if so. Next is the segment
 // to be read now: what an Open that was cut short began to write is no part of it.
 func (r *replayer) missing(dir string, next uint64) error {
@@ -161,8 +135,8 @@ func (r *replayer) missing(dir string, next uint64) error {
 		return nil
 	}
 	var end int64
-	if len(r.ends) > 0 && r.last().Segment == r.closed.Segment {
-		end = r.last().End
+	if r.last.Segment == r.closed.Segment {
+		end = r.last.End
 	}
 	return base.Corrupt(path.Join(dir, base.LogName(r.closed.Segment)), end, fmt.Sprintf("groups up to %d", r.closed.Sequence), "the end of the log")
 }
@@ -182,16 +156,11 @@ func (s *segmentFile) readError(err error) error {
 
 // segment replays one segment. One without any valid group was never used, unless it is required.
 func (r *replayer) segment(fs vfs.FS, dir string, number uint64, required bool) error {
-	s := &segmentFile{name: path.Join(dir, base.LogName(number)), number: number}
-	f, err := fs.Open(s.name)
+	s, err := openSegment(fs, dir, number)
 	if err != nil {
-		return fmt.Errorf("lsm: opening a log segment: %w", err)
+		return err
 	}
-	defer f.Close()
-	s.window, err = newWindow(f)
-	if err != nil {
-		return s.readError(err)
-	}
+	defer s.f.Close()
 	head, err := s.bytes(0, headBytes)
 	if err != nil {
 		return s.readError(err)
@@ -236,7 +205,7 @@ type chainEnd struct {
 func (r *replayer) groups(s *segmentFile) (chainEnd, error) {
 	off := int64(headBytes)
 	for {
-		g, records, ok, err := s.group(s.number, s.salt, off)
+		g, ok, err := s.group(s.number, s.salt, off)
 		if err != nil {
 			return chainEnd{}, s.readError(err)
 		}
@@ -257,20 +226,20 @@ func (r *replayer) groups(s *segmentFile) (chainEnd, error) {
 				return chainEnd{}, err
 			}
 			r.out.Live = append(r.out.Live, s.number)
-		} else if !r.last().precedes(g) {
-			wanted := fmt.Sprintf("group %d", r.last().Sequence+1)
+		} else if !r.last.precedes(g) {
+			wanted := fmt.Sprintf("group %d", r.last.Sequence+1)
 			return chainEnd{off, base.Corrupt(s.name, off, wanted, fmt.Sprintf("group %d", g.sequence))}, nil
 		}
-		if err := r.add(g, s.number, off, records); err != nil {
+		if err := r.add(g, s.number, off); err != nil {
 			return chainEnd{}, err
 		}
 		off += g.bytes()
 	}
 }
 
-// precedes reports whether g was written directly after the group that ends at e.
-func (e *end) precedes(g group) bool {
-	return g.sequence == e.Sequence+1 && int64(g.previous) == e.End
+// precedes reports whether g was written directly after the group that ends at p.
+func (p Position) precedes(g group) bool {
+	return g.sequence == p.Sequence+1 && int64(g.previous) == p.End
 }
 
 // judgeEnd tells the natural end of a segment from damage. The bytes behind the end are old or torn,
@@ -285,7 +254,7 @@ func (r *replayer) judgeEnd(s *segmentFile, end chainEnd, required bool) error {
 		if err := r.noteCut(s, end.off); err != nil {
 			return err
 		}
-		missing = r.last().Sequence + 1
+		missing = r.last.Sequence + 1
 	}
 	wasDurable, err := s.search(s.number, s.salt, end.off, missing)
 	if err != nil {
@@ -315,69 +284,86 @@ func (r *replayer) noteCut(s *segmentFile, off int64) error {
 	return nil
 }
 
-func (r *replayer) last() *end { return &r.ends[len(r.ends)-1] }
-
 // follow checks that g, the first group of a segment, continues the chain, and
 // drops the groups that it replaces: a segment made by recovery begins with the
 // unproven groups of the one before.
 func (r *replayer) follow(g group, name string, off int64) error {
-	if len(r.ends) == 0 {
+	if !r.begun {
+		r.shown = Position{Sequence: g.sequence - 1, End: int64(g.previous)}
+		r.begun = true
 		return nil
 	}
-	if g.sequence <= r.shown {
-		return base.Corrupt(name, off, fmt.Sprintf("a group above %d", r.shown), fmt.Sprintf("group %d", g.sequence))
+	if g.sequence <= r.shown.Sequence {
+		return base.Corrupt(name, off, fmt.Sprintf("a group above %d", r.shown.Sequence), fmt.Sprintf("group %d", g.sequence))
 	}
-	if first := &r.ends[0]; g.sequence == first.Sequence && int64(g.previous) == first.previous {
-		r.ends = r.ends[:0]
-		return nil
+	before, err := r.endOf(g.sequence - 1)
+	if err != nil {
+		return err
 	}
-	i := r.find(g.sequence - 1)
-	if i < 0 || r.ends[i].End != int64(g.previous) {
-		return base.Corrupt(name, off, fmt.Sprintf("group %d", r.last().Sequence+1), fmt.Sprintf("group %d after offset %d", g.sequence, g.previous))
+	if !before.precedes(g) {
+		return base.Corrupt(name, off, fmt.Sprintf("group %d", r.last.Sequence+1), fmt.Sprintf("group %d after offset %d", g.sequence, g.previous))
 	}
-	r.ends = r.ends[:i+1]
+	r.waiting = slices.DeleteFunc(r.waiting, func(s stretch) bool { return s.first > before.Sequence })
+	if n := len(r.waiting); n > 0 {
+		r.waiting[n-1].last = before.Sequence
+	}
 	return nil
+}
+
+// endOf gives the end of the group with a sequence from the shown one on, or that of the last group if there is none.
+func (r *replayer) endOf(sequence uint64) (Position, error) {
+	if sequence >= r.last.Sequence {
+		return r.last, nil
+	}
+	at := r.shown
+	for _, s := range r.waiting {
+		for s.first <= min(s.last, sequence) {
+			if err := r.again.take(&s, func(uint64, int64, []byte) error { return nil }); err != nil {
+				return Position{}, err
+			}
+			at = s.start()
+		}
+	}
+	return at, nil
 }
 
 // add takes in a valid group, and shows those that it calls durable. The others
 // wait: a sync of them may have failed, a recovery may have found them missing
 // and gone on without them, and yet the disk may show them now.
-func (r *replayer) add(g group, segment uint64, off int64, records []byte) error {
-	r.ends = append(r.ends, end{
-		Position: Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()},
-		previous: int64(g.previous),
-		off:      off + GroupHeaderBytes,
-		records:  bytes.Clone(records),
-	})
-	r.synced = max(r.synced, g.synced)
+func (r *replayer) add(g group, segment uint64, off int64) error {
+	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
+	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
+		r.waiting[n-1].last = g.sequence
+	} else {
+		r.waiting = append(r.waiting, stretch{segment: segment, salt: g.salt, off: off, first: g.sequence, last: g.sequence})
+	}
+	durable := g.synced
 	if segment == r.closed.Segment {
-		r.synced = max(r.synced, min(g.sequence, r.closed.Sequence))
+		durable = max(durable, min(g.sequence, r.closed.Sequence))
 		r.whole = r.whole || g.sequence >= r.closed.Sequence
 	}
-	proven := min(r.synced, g.sequence)
-	if proven <= r.shown {
-		return nil
-	}
-	i := r.find(proven)
-	for j := range r.ends[:i+1] {
-		if e := &r.ends[j]; e.Sequence > r.shown {
-			if err := r.show(e); err != nil {
-				return err
-			}
-			e.records = nil
+	return r.showUpTo(durable)
+}
+
+// showUpTo shows the waiting groups up to a sequence.
+func (r *replayer) showUpTo(sequence uint64) error {
+	for r.shown.Sequence < sequence {
+		s := &r.waiting[0]
+		if err := r.again.take(s, r.show); err != nil {
+			return err
 		}
-	}
-	r.shown = proven
-	if i > 0 {
-		r.ends = slices.Delete(r.ends, 0, i)
+		r.out.Groups++
+		r.shown = s.start()
+		if s.first > s.last {
+			r.waiting = slices.Delete(r.waiting, 0, 1)
+		}
 	}
 	return nil
 }
 
-func (r *replayer) show(e *end) error {
-	r.out.Groups++
-	r.out.Bytes += uint64(len(e.records))
-	err := r.visit(e.Segment, e.off, e.records)
+func (r *replayer) show(segment uint64, off int64, records []byte) error {
+	r.out.Bytes += uint64(len(records))
+	err := r.visit(segment, off, records)
 	r.refused = err != nil
 	return err
 }
@@ -414,21 +400,38 @@ func (w *window) bytes(off, n int64) ([]byte, error) {
 	return w.buf[off-w.start:][:n], nil
 }
 
-// group reads the group of a segment at off. Not ok means that there is none.
-func (w *window) group(segment, salt uint64, off int64) (g group, records []byte, ok bool, err error) {
+// A header is that of a group which is being verified.
+type header struct {
+	group
+	want uint32 // the group's checksum
+	sum  uint32 // that of what was read so far
+}
+
+// header reads the header of the group of a segment at off. Not ok means that there is none.
+func (w *window) header(segment, salt uint64, off int64) (h header, ok bool, err error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
-		return group{}, nil, false, err
+		return header{}, false, err
 	}
-	g, sum := decodeGroup(b)
-	if g.salt != salt || g.bytes() > w.size-off {
-		return group{}, nil, false, nil
+	h.group, h.want = decodeGroup(b)
+	h.sum = base.Checksum(segment, off, b[4:])
+	return h, h.salt == salt && h.bytes() <= w.size-off, nil
+}
+
+// group verifies the group of a segment at off. Not ok means that there is none.
+func (w *window) group(segment, salt uint64, off int64) (g group, ok bool, err error) {
+	h, ok, err := w.header(segment, salt, off)
+	if !ok {
+		return group{}, false, err
 	}
-	b, err = w.bytes(off, g.bytes())
-	if err != nil || base.Checksum(segment, off, b[4:]) != sum {
-		return group{}, nil, false, err
+	for at, end := off+GroupHeaderBytes, off+h.bytes(); at < end; at += windowBytes {
+		b, err := w.bytes(at, min(windowBytes, end-at))
+		if err != nil {
+			return group{}, false, err
+		}
+		h.sum = base.Extend(h.sum, b)
 	}
-	return g, b[GroupHeaderBytes:], true, nil
+	return h.group, h.sum == h.want, nil
 }
 
 // cut reports whether a group may have been at off before the file was cut. Where there
@@ -484,7 +487,7 @@ func (w *window) search(segment, salt uint64, off int64, next uint64) (bool, err
 		}
 		if g, _ := decodeGroup(h); g.synced >= next && g.sequence > next && g.bytes() <= w.size-off {
 			budget -= g.bytes()
-			_, _, ok, err := w.group(segment, salt, off)
+			_, ok, err := w.group(segment, salt, off)
 			if ok || err != nil || budget < 0 {
 				return true, err
 			}

@@ -55,13 +55,19 @@ func replayed(fs vfs.FS, numbers ...uint64) (got []string, r Recovered, err erro
 	return got, r, err
 }
 
+func tailOf(t testing.TB, r Recovered) string {
+	records, err := r.Tail.Append(nil)
+	require.NoError(t, err)
+	return string(records)
+}
+
 func TestReplay(t *testing.T) {
 	fs := vfs.NewMem(1)
 	want := chain(t, fs)
 	got, r, err := replayed(fs.Strict(), 1, 2, 3)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
-	require.Equal(t, want[len(want)-1], string(r.Tail), "only the last group is not known to be durable")
+	require.Equal(t, want[len(want)-1], tailOf(t, r), "only the last group is not known to be durable")
 	require.Equal(t, uint64(len(want)-1), r.At.Sequence)
 }
 
@@ -103,7 +109,7 @@ func TestDamage(t *testing.T) {
 		require.NoError(t, err)
 		off := int64(headBytes)
 		for {
-			g, _, ok, err := w.group(s, s<<32, off)
+			g, ok, err := w.group(s, s<<32, off)
 			require.NoError(t, err)
 			if !ok {
 				break
@@ -559,4 +565,20 @@ func TestRotateFull(t *testing.T) {
 		require.Positive(t, soft)
 		require.Equal(t, onward, final > 0, "%d", final)
 	}
+}
+
+// TestChangedTail loses the pages of an unsynced group between its two readings. Those bytes must not be written again.
+func TestChangedTail(t *testing.T) {
+	fs := vfs.NewMem(1)
+	chain(t, fs)
+	_, r, err := replayed(fs, 1, 2, 3)
+	require.NoError(t, err)
+	f, err := fs.OpenReadWrite("log/" + base.LogName(3))
+	require.NoError(t, err)
+	defer f.Close()
+	_, err = f.WriteAt(make([]byte, 4), r.At.End+GroupHeaderBytes)
+	require.NoError(t, err)
+	_, err = r.Tail.Append(nil)
+	require.ErrorContains(t, err, "has changed")
+	require.NotErrorIs(t, err, base.ErrCorrupt)
 }

@@ -45,7 +45,7 @@ func TestUnbegunSegment(t *testing.T) {
 		found, err := twoSegments(t, true, func(b []byte) { clear(b[reached:]) })
 		require.NoError(t, err)
 		require.True(t, found.Unbegun)
-		require.Equal(t, "records", string(found.Tail))
+		require.Equal(t, "records", tailOf(t, found))
 	}
 }
 

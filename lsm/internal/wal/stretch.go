@@ -1,0 +1,157 @@
+package wal
+
+import (
+	"bytes"
+	"fmt"
+	"path"
+	"slices"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// A group is shown only when a later one calls it durable, and under a lazy policy that is a whole segment
+// later. So Replay keeps just the places of the groups that wait, and reads them a second time.
+
+// A stretch is a series of valid groups in one segment.
+type stretch struct {
+	segment, salt uint64
+	off           int64  // of the first group
+	first, last   uint64 // sequences
+}
+
+// start is the end of the group before s, once one has been taken from it.
+func (s *stretch) start() Position {
+	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
+}
+
+// A Tail is the groups at the end of the log that may never have been synced. The caller shows
+// their records only after it has written them again: the kernel may keep pages in memory that a
+// failed sync never brought to the disk.
+type Tail struct {
+	// Bytes is the size of the records.
+	Bytes int64
+
+	fs        vfs.FS
+	dir       string
+	stretches []stretch
+}
+
+// Append reads the records, and appends them to dst.
+func (t Tail) Append(dst []byte) ([]byte, error) {
+	if t.Bytes == 0 {
+		return dst, nil
+	}
+	dst = slices.Grow(dst, int(t.Bytes))
+	r := rereader{fs: t.fs, dir: t.dir}
+	defer r.close()
+	collect := func(_ uint64, _ int64, records []byte) error {
+		dst = append(dst, records...)
+		return nil
+	}
+	for _, s := range t.stretches {
+		for s.first <= s.last {
+			if err := r.take(&s, collect); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return dst, nil
+}
+
+// A rereader reads groups that have verified before. It has one segment open at a time.
+type rereader struct {
+	fs   vfs.FS
+	dir  string
+	file *segmentFile // nil if none is open
+}
+
+func (r *rereader) close() {
+	if r.file != nil {
+		r.file.f.Close()
+		r.file = nil
+	}
+}
+
+// take gives visit the records of the first group of s, and removes that group from s.
+func (r *rereader) take(s *stretch, visit Visitor) error {
+	if r.file == nil || r.file.number != s.segment {
+		r.close()
+		file, err := openSegment(r.fs, r.dir, s.segment)
+		if err != nil {
+			return err
+		}
+		r.file = file
+	}
+	size, err := r.file.reread(s.salt, s.off, visit)
+	if err != nil {
+		return err
+	}
+	s.off += size
+	s.first++
+	return nil
+}
+
+// openSegment opens a segment, and reads nothing yet.
+func openSegment(fs vfs.FS, dir string, number uint64) (*segmentFile, error) {
+	s := &segmentFile{name: path.Join(dir, base.LogName(number)), number: number}
+	f, err := fs.Open(s.name)
+	if err != nil {
+		return nil, fmt.Errorf("lsm: opening a log segment: %w", err)
+	}
+	s.window, err = newWindow(f)
+	if err != nil {
+		f.Close()
+		return nil, s.readError(err)
+	}
+	return s, nil
+}
+
+// reread gives visit the records of the group at off, those of a large group in pieces, and returns the
+// group's size. It verifies the group once more, since the kernel may have dropped the pages of a failed
+// sync meanwhile. That is no damage: the next Replay finds the log's true end.
+func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64, err error) {
+	changed := func() error {
+		return fmt.Errorf("lsm: %s has changed at offset %d while it was read; check the disk and try again", s.name, off)
+	}
+	h, ok, err := s.header(s.number, salt, off)
+	if err != nil {
+		return 0, s.readError(err)
+	}
+	if !ok {
+		return 0, changed()
+	}
+	var records []byte
+	for at, end := off+GroupHeaderBytes, off+h.bytes(); ; {
+		b, err := s.bytes(at, min(windowBytes, end-at))
+		if err != nil {
+			return 0, s.readError(err)
+		}
+		h.sum, records = base.Extend(h.sum, b), append(records, b...)
+		at += int64(len(b))
+		start := at - int64(len(records))
+		if at == end {
+			if h.sum != h.want {
+				return 0, changed()
+			}
+			return h.bytes(), visit(s.number, start, records)
+		}
+		if n := wholeRecords(records); n > 0 {
+			if err := visit(s.number, start, records[:n]); err != nil {
+				return 0, err
+			}
+			records = bytes.Clone(records[n:])
+		}
+	}
+}
+
+// wholeRecords is how many bytes at the beginning of b are whole records.
+func wholeRecords(b []byte) (n int) {
+	for {
+		_, size, err := base.DecodeRecord(b[n:])
+		if err != nil {
+			return n
+		}
+		n += size
+	}
+}
