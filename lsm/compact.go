@@ -413,7 +413,7 @@ func (t *Tree) compact(j *job) error {
 	if !defences.HoldFiles {
 		for _, f := range gone.whole {
 			_ = f.discard()
-			_ = f.dispose()
+			f.dispose()
 		}
 	}
 	if t.space.tight.Load() {

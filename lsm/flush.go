@@ -184,9 +184,7 @@ func (t *Tree) flush(m, next *mem) error {
 		raw += int64(f.RawBytes + f.Count*recordBytes)
 	}
 	if !defences.ReleaseLast {
-		if err := t.log.Release(next.first); err != nil {
-			return err
-		}
+		t.log.Release(next.first)
 	}
 	err = t.edit(edit, func(v *version) {
 		v.mems = v.mems[:len(v.mems)-1]
@@ -203,7 +201,8 @@ func (t *Tree) flush(m, next *mem) error {
 	t.stats.flushes.Add(1)
 	t.putOffRest()
 	close(m.flushed)
-	return t.log.Release(next.first)
+	t.log.Release(next.first)
+	return nil
 }
 
 // edit makes a manifest edit durable, then publishes the version that change builds.
@@ -542,9 +541,9 @@ func (o *output) finish() ([]*tableFile, error) {
 	return o.tables, nil
 }
 
-// abandon removes what was written, and returns err. What it cannot remove is
-// left to the next Open; so is everything once the tree has failed, because an
-// edit that failed may be in the manifest all the same.
+// abandon removes what was written, and returns err. Once the tree has failed
+// it leaves everything to the next Open, because an edit that failed may be in the
+// manifest all the same.
 func (o *output) abandon(err error) error {
 	o.wait() // a table that could not be finished goes like the one being written
 	remove := o.t.failure() == nil
@@ -555,7 +554,7 @@ func (o *output) abandon(err error) error {
 		b.writer.Close()
 		b.file.Close()
 		if remove {
-			o.t.o.FS.Remove(o.name(b.ID))
+			o.t.remove(o.name(b.ID))
 		}
 	}
 	for _, f := range o.tables {

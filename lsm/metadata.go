@@ -67,7 +67,7 @@ func (p *part) release() error {
 	default:
 		err := p.file.Close()
 		if p.f.handles.Add(-1) == -discarded {
-			err = errors.Join(err, p.f.dispose())
+			p.f.dispose()
 		}
 		if err != nil {
 			return fmt.Errorf("lsm: closing a table: %w", err)
@@ -483,24 +483,19 @@ func (f *tableFile) discard() error {
 	}
 	f.t.rebalance()
 	if f.handles.Add(-discarded) == -discarded {
-		err = errors.Join(err, f.dispose())
+		f.dispose()
 	}
 	return err
 }
 
 // dispose deletes an obsolete file, or puts a damaged one aside. Nobody has it open.
-func (f *tableFile) dispose() error {
+func (f *tableFile) dispose() {
 	switch {
 	case f.aside.Load():
 		f.t.putAside(f.name())
 	case f.obsolete.Load():
-		err := f.t.o.FS.Remove(f.name())
-		if err == nil || !f.Cold {
-			return err
-		}
-		f.t.o.Logger.Warn("lsm: an old table stays in the cold directory until the next open", "error", err)
+		f.t.remove(f.name())
 	}
-	return nil
 }
 
 // Where the filters of one level of upper runs do not all fit, each table keeps the same share of its

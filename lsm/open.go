@@ -217,7 +217,8 @@ func (r *recovery) run() error {
 	}
 	t.clock = vclock.NewClock(t.o.Now, maxOffset, r.top)
 	r.publish(t.manifest.State())
-	return r.clean()
+	r.clean()
+	return nil
 }
 
 // lose notes a live table that is not there.
@@ -335,7 +336,8 @@ func (r *recovery) replay(extent wal.Extent) error {
 		}
 	}
 	t.log = wal.NewWriter(wal.WriterOptions{
-		FS: t.o.FS, Dir: t.dir, SegmentBytes: t.o.MemtableBytes, Number: t.number, Salt: t.o.Random, Ahead: !t.o.Sync.lazy, Segments: t.o.MaxMemtables + 2,
+		FS: t.o.FS, Dir: t.dir, SegmentBytes: t.o.MemtableBytes, Number: t.number, Salt: t.o.Random, Remove: t.remove,
+		Ahead: !t.o.Sync.lazy, Segments: t.o.MaxMemtables + 2,
 	}, found.At, found.Live, idle)
 	switch {
 	case damaged:
@@ -486,10 +488,10 @@ func (r *recovery) publish(state *manifest.State) {
 // clean removes what a crash left over: tables that no manifest names, and
 // segments beyond the log's allotment. It is the last step, when the tree is
 // known to be good.
-func (r *recovery) clean() error {
+func (r *recovery) clean() {
 	t := r.t
 	if t.log.Segment() == 0 {
-		return nil // the segments that are there are needed: see wait
+		return // the segments that are there are needed: see wait
 	}
 	state := t.manifest.State()
 	places := state.Places()
@@ -509,27 +511,26 @@ func (r *recovery) clean() error {
 		}
 	}
 	for _, n := range r.cold {
-		if !places[n] {
-			leftovers = append(leftovers, path.Join(t.cold, base.TableName(n)))
+		name := path.Join(t.cold, base.TableName(n))
+		switch cold, live := places[n]; {
+		case !live:
+			leftovers = append(leftovers, name)
+		case !cold: // The table may still move to that name, so there is no later try.
+			t.o.FS.Remove(name)
+			t.stats.orphans.Add(1)
 		}
 	}
 	for _, name := range leftovers {
-		if err := t.o.FS.Remove(name); err != nil {
-			return fmt.Errorf("lsm: removing a leftover: %w", err)
-		}
+		t.remove(name)
 		t.stats.orphans.Add(1)
 	}
 	for _, n := range r.unused {
-		if err := t.o.FS.Remove(path.Join(t.dir, base.LogName(n))); err != nil {
-			return fmt.Errorf("lsm: removing an unused log segment: %w", err)
-		}
+		t.remove(path.Join(t.dir, base.LogName(n)))
 	}
 	if r.copied { // the manifest stands in its place by now
-		if err := t.o.FS.Remove(path.Join(t.dir, base.CheckpointName)); err != nil {
-			return fmt.Errorf("lsm: removing the checkpoint file: %w", err)
-		}
+		t.remove(path.Join(t.dir, base.CheckpointName))
 	}
-	return t.log.Release(r.mems[0].first)
+	t.log.Release(r.mems[0].first)
 }
 
 // A replayQueue replays the log into memtables on several goroutines, while the next groups

@@ -149,10 +149,9 @@ func (t *Tree) surveyLoop() {
 			}
 		}
 		if t.calm() {
-			if err := t.log.Shed(); err != nil {
-				t.o.Logger.Warn("lsm: segments of the log stay for now", "error", err)
-			}
+			t.log.Shed()
 		}
+		t.removeLeftovers()
 		timer.Reset(surveyEvery)
 	}
 }

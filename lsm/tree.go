@@ -79,6 +79,7 @@ type Tree struct {
 	load        load
 	surveys     surveys
 	space       space
+	leftovers   leftovers
 	// horizonMoves counts the calls of HorizonMoved.
 	horizonMoves atomic.Uint64
 	opened       time.Time     // for differences
@@ -223,7 +224,9 @@ func (t *Tree) shut() error {
 	t.cache.Close()
 	err := t.sweep()
 	t.releaseAll(t.metadata.close()...)
-	return errors.Join(err, t.markEnd(), t.log.Shrink(), t.manifest.Close(), t.unlockCold(), t.lock.Close())
+	err = errors.Join(err, t.markEnd(), t.log.Shrink())
+	t.removeLeftovers()
+	return errors.Join(err, t.manifest.Close(), t.unlockCold(), t.lock.Close())
 }
 
 // markEnd records the end of the log in the manifest, so that the next Open detects

@@ -20,7 +20,7 @@ func writerOptions(fs vfs.FS, next *uint64) WriterOptions {
 	return WriterOptions{FS: fs, Dir: "log", SegmentBytes: segmentBytes, Segments: 2, Number: func() uint64 {
 		*next++
 		return *next
-	}, Salt: func() uint64 { return *next << 32 }}
+	}, Salt: func() uint64 { return *next << 32 }, Remove: func(name string) { fs.Remove(name) }}
 }
 
 func group1(payload string) []byte { return append(make([]byte, GroupHeaderBytes), payload...) }
@@ -186,7 +186,7 @@ func TestRecycled(t *testing.T) {
 			require.NoError(t, w.Write(group1(fmt.Sprint("group", g))))
 			require.NoError(t, w.Sync())
 		}
-		require.NoError(t, w.Release(w.Segment()))
+		w.Release(w.Segment())
 	}
 	live, idle := w.Segments()
 	require.Equal(t, []int{1, 1}, []int{live, idle}, "one was recycled")
@@ -267,7 +267,7 @@ func TestForgedGroup(t *testing.T) {
 		at = w.Bytes() + GroupHeaderBytes
 		require.NoError(t, w.Write(group1(forged(3, 77, at))))
 		require.NoError(t, w.Rotate(group1("")))
-		require.NoError(t, w.Release(2))
+		w.Release(2)
 		require.NoError(t, w.Rotate(group1("")))
 		require.Equal(t, uint64(3), w.Segment())
 		judge("in a recycled file", 3, 1)
@@ -318,7 +318,7 @@ func TestCutRecycling(t *testing.T) {
 		require.NoError(t, w.Write(group1(forged(3, 7, w.Bytes()+GroupHeaderBytes))))
 	}
 	require.NoError(t, w.Rotate(group1("")))
-	require.NoError(t, w.Release(2))
+	w.Release(2)
 	armed = true
 	require.NoError(t, w.Prepare())
 	require.NotEmpty(t, cuts)
@@ -494,7 +494,7 @@ func TestPrepare(t *testing.T) {
 	}
 	live, idle := w.Segments()
 	require.Equal(t, []int{4, 1}, []int{live, idle})
-	require.NoError(t, w.Release(4))
+	w.Release(4)
 	live, idle = w.Segments()
 	require.Equal(t, []int{1, 1}, []int{live, idle}, "the allotment is two")
 	require.NoError(t, w.Close())

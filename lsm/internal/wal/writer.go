@@ -35,6 +35,8 @@ type WriterOptions struct {
 	Number func() uint64
 	// Salt draws the salt of a segment, which nobody can foresee.
 	Salt func() uint64
+	// Remove removes a segment that nobody needs. What it cannot remove does no harm to the log.
+	Remove func(name string)
 	// Ahead is for a log whose groups are synced one by one, because their writers wait:
 	// zeros are written ahead of the groups. See ahead.go.
 	Ahead bool
@@ -246,7 +248,7 @@ func (w *Writer) take(capacity int64, allocate bool) (*segment, error) {
 			return s, nil
 		}
 		s.file.Close()
-		w.o.FS.Remove(w.name(s.number)) // it was never used, and does no harm
+		w.o.Remove(w.name(s.number)) // it was never used, and does no harm
 	}
 	return w.create(capacity, allocate)
 }
@@ -282,7 +284,7 @@ func (w *Writer) create(capacity int64, allocate bool) (*segment, error) {
 	if err != nil {
 		if s.file != nil {
 			s.file.Close()
-			w.o.FS.Remove(name) // an empty leftover; recovery removes it too
+			w.o.Remove(name) // an empty leftover; recovery removes it too
 		}
 		return nil, fmt.Errorf("lsm: creating log segment %s: %w", name, err)
 	}
@@ -324,7 +326,8 @@ func (w *Writer) undo(s *segment) bool {
 
 func (w *Writer) name(number uint64) string { return path.Join(w.o.Dir, base.LogName(number)) }
 
-// recycle makes a released segment to s, under its name. Without one s gets no file.
+// recycle makes a released segment to s, under its name. Without one s gets no file. Neither
+// does it if the old one cannot be opened or renamed, as on Windows while another program has it open.
 //
 // Invariant: the head is durable before the file has the name; so behind a head that
 // does not verify nothing is from an earlier use.
@@ -342,29 +345,39 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	w.free.Unlock()
 	old := w.name(number)
 	f, err := w.o.FS.OpenReadWrite(old)
-	if err != nil {
+	if vfs.Lacking(err) {
 		w.free.Lock()
 		w.free.idle = append(w.free.idle, number)
 		w.free.filled[number] = s.filled
 		w.free.Unlock()
 		return err
 	}
+	if err != nil {
+		w.forgo(s, old)
+		return nil
+	}
 	if w.o.Ahead {
 		uncache(f, 0, 0)
 	}
-	err = errors.Join(w.cut(f, s), w.prepare(f, s, allocate), f.Close())
-	if err == nil {
-		err = w.o.FS.Rename(old, name)
-	}
-	if err != nil {
-		w.o.FS.Remove(old)
+	if err := errors.Join(w.cut(f, s), w.prepare(f, s, allocate), f.Close()); err != nil {
+		w.o.Remove(old)
 		return err
+	}
+	if err := w.o.FS.Rename(old, name); err != nil {
+		w.forgo(s, old)
+		return nil
 	}
 	if s.file, err = w.o.FS.OpenReadWrite(name); err != nil {
 		s.file = nil
-		w.o.FS.Remove(name)
+		w.o.Remove(name)
 	}
 	return err
+}
+
+// forgo gives up a released segment that was to become s.
+func (w *Writer) forgo(s *segment, old string) {
+	s.filled = 0
+	w.o.Remove(old)
 }
 
 // Write appends the group in b, which is GroupHeaderBytes of room and then the
@@ -452,7 +465,7 @@ func (w *Writer) Sync() error {
 
 // Release gives up all segments below number: their records are in tables, by a
 // durable edit of the manifest. It may be called by any one goroutine at a time.
-func (w *Writer) Release(number uint64) error {
+func (w *Writer) Release(number uint64) {
 	var remove []uint64
 	w.free.Lock()
 	for len(w.free.live) > 0 && w.free.live[0] < number {
@@ -469,11 +482,8 @@ func (w *Writer) Release(number uint64) error {
 		w.free.Lock()
 		delete(w.free.filled, s)
 		w.free.Unlock()
-		if err := w.o.FS.Remove(w.name(s)); err != nil {
-			return fmt.Errorf("lsm: removing a log segment: %w", err)
-		}
+		w.o.Remove(w.name(s))
 	}
-	return nil
 }
 
 // Segments says how many segments are in use and how many wait to be recycled.
@@ -495,9 +505,7 @@ func (w *Writer) DropNext() error {
 	if err := s.file.Close(); err != nil {
 		return err
 	}
-	if err := w.o.FS.Remove(w.name(s.number)); err != nil {
-		return fmt.Errorf("lsm: removing a log segment: %w", err)
-	}
+	w.o.Remove(w.name(s.number))
 	return nil
 }
 
@@ -518,12 +526,10 @@ func (w *Writer) Trim() error {
 		return nil
 	}
 	f, err := w.o.FS.OpenReadWrite(w.name(w.number))
-	if vfs.Lacking(err) {
-		return nil // it stays as long as it is
+	if err != nil {
+		return nil // It stays as long as it is.
 	}
-	if err == nil {
-		err = errors.Join(f.Truncate(w.off), f.Close())
-	}
+	err = errors.Join(f.Truncate(w.off), f.Close())
 	if err != nil {
 		return fmt.Errorf("lsm: trimming the log: %w", err)
 	}
@@ -532,7 +538,7 @@ func (w *Writer) Trim() error {
 
 // Shed removes the segments that wait to be recycled, for a log that is not written to. It
 // may be called by any goroutine.
-func (w *Writer) Shed() error {
+func (w *Writer) Shed() {
 	w.free.Lock()
 	remove := w.free.idle
 	w.free.idle = nil
@@ -541,11 +547,8 @@ func (w *Writer) Shed() error {
 	}
 	w.free.Unlock()
 	for _, s := range remove {
-		if err := w.o.FS.Remove(w.name(s)); err != nil {
-			return fmt.Errorf("lsm: removing a log segment: %w", err)
-		}
+		w.o.Remove(w.name(s))
 	}
-	return nil
 }
 
 // Shrink removes all segments that are not in use, and lets the next ones be as small as the first.
@@ -554,7 +557,8 @@ func (w *Writer) Shrink() error {
 	w.free.Lock()
 	w.free.capacity, w.free.largest = 0, 0
 	w.free.Unlock()
-	return errors.Join(w.Shed(), w.DropNext())
+	w.Shed()
+	return w.DropNext()
 }
 
 // Largest is the size of the largest segment that was made since the last Shrink. It may be called by
