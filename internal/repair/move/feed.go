@@ -52,6 +52,7 @@ type piece struct {
 	lo, hi    uint64
 	got       chan fetched // of capacity 1; nil until it is being fetched
 	held      uint64       // the most that the first source sends for it
+	window    uint64       // the bytes of the window in which it was asked for
 	unwanted  bool         // a piece before it in the partition has failed
 }
 
@@ -92,6 +93,9 @@ func (f *feed) next() *page {
 		got = f.fetchPiece(f.requestFor(head))
 	}
 	f.queue, f.held = f.queue[1:], f.held-head.held
+	if errs.Is(got.err, errs.Timeout) {
+		f.allowance.timedOut(head.window)
+	}
 	switch {
 	case head.unwanted:
 		return nil
@@ -106,6 +110,7 @@ func (f *feed) next() *page {
 		rest := &piece{partition: head.partition, lo: pg.after.next, hi: head.hi}
 		if got.rest != nil {
 			rest.got, rest.held, f.held = make(chan fetched, 1), head.held, f.held+head.held
+			rest.window = head.window
 			rest.got <- *got.rest
 		}
 		f.queue = slices.Insert(f.queue, 0, rest)
@@ -122,6 +127,7 @@ func (f *feed) next() *page {
 // stored ends the use of a page that took this node so long to store, and pauses.
 func (f *feed) stored(pg *page, worked, pause time.Duration) {
 	f.window.Answered(pg.took, worked+pause, f.store.Throttle.Crowded())
+	f.allowance.answered(pg.bytes, pg.took, f.life.MaxRequest)
 	pg.free()
 	f.pause(pause)
 }
@@ -137,7 +143,8 @@ func (f *feed) leaveOut(p int) {
 // fetchAhead begins to fetch the pieces in the window, as far as there is memory for them. The first one is
 // always fetched.
 func (f *feed) fetchAhead() {
-	for i := 0; i < min(f.window.Size(), len(f.queue)); i++ {
+	pages, size := f.shape()
+	for i := 0; i < min(pages, len(f.queue)); i++ {
 		pc := f.queue[i]
 		if pc.got != nil {
 			continue
@@ -153,6 +160,7 @@ func (f *feed) fetchAhead() {
 		}
 		pc.hi = r.hi
 		pc.held = r.largest
+		pc.window = uint64(pages) * size
 		pc.got = make(chan fetched, 1)
 		f.held += r.largest
 		f.fetching.Go(func() { pc.got <- f.fetchPiece(r) })
@@ -160,12 +168,17 @@ func (f *feed) fetchAhead() {
 }
 
 func (f *feed) requestFor(pc *piece) pageRequest {
-	r := pageRequest{partition: pc.partition, lo: pc.lo, hi: pc.hi, first: f.given[pc.partition].first}
-	r.bytes = min(f.pageSize(jobOf(f.fill != nil)), windowBytes/uint64(f.window.Size()))
+	_, size := f.shape()
+	return pageRequest{partition: pc.partition, lo: pc.lo, hi: pc.hi, first: f.given[pc.partition].first, bytes: size}
+}
+
+// shape gives how many pages may be on their way now, and their size.
+func (f *feed) shape() (pages int, size uint64) {
+	size = min(f.pageSize(jobOf(f.fill != nil)), windowBytes/uint64(f.window.Size()))
 	if f.cfg.BytesPerSecond > 0 && f.fill == nil {
-		r.bytes = min(r.bytes, uint64(f.cfg.BytesPerSecond))
+		size = min(size, uint64(f.cfg.BytesPerSecond))
 	}
-	return r
+	return f.allowance.limit(f.window.Size(), size)
 }
 
 // fetchPiece gets the first page of a piece. Small pages often end short by chance, and the whole window would

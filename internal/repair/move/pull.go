@@ -73,6 +73,8 @@ type pass struct {
 	rest    time.Duration // pauses that are due
 	fill    *Fill         // nil in a move
 
+	allowance allowance // lasts from pass to pass
+
 	// cursors are those of partitions of which a part is durable. They last from pass to pass, as
 	// long as the move is the same and no more is lost.
 	cursors map[int]cursor
