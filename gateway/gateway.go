@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/pause"
 	"example.com/kvstore/internal/room"
@@ -46,8 +47,8 @@ type Options struct {
 	// base64. The store has its own limit for values.
 	MaxBodyBytes int64
 	// MaxBufferedBytes bounds the bodies and values that all requests hold together; default
-	// 128 MiB. Beyond it reads of more than 32 KiB wait for their turn, and such bodies get 503.
-	// One request alone may have more.
+	// an eighth of the process's memory, from 16 to 128 MiB. Beyond it reads of more than 32 KiB
+	// wait for their turn, and such bodies get 503. One request alone may have more.
 	MaxBufferedBytes int64
 	// Patience is how long a caller may take to send a body, or to receive one value; default 30 s.
 	Patience time.Duration
@@ -72,7 +73,7 @@ type Options struct {
 func (o *Options) withDefaults() Options {
 	e := *cmp.Or(o, &Options{})
 	e.MaxBodyBytes = cmp.Or(max(e.MaxBodyBytes, 0), 16<<20)
-	e.MaxBufferedBytes = cmp.Or(max(e.MaxBufferedBytes, 0), 128<<20)
+	e.MaxBufferedBytes = cmp.Or(max(e.MaxBufferedBytes, 0), buffers.Bound(128<<20))
 	e.Patience = cmp.Or(max(e.Patience, 0), 30*time.Second)
 	e.MaxConnections = cmp.Or(max(e.MaxConnections, 0), min(2048, cmp.Or(vfs.MaxFiles()/8, 2048)))
 	e.Logger = cmp.Or(e.Logger, slog.New(slog.DiscardHandler))

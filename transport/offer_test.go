@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/buffers"
 )
 
 // unread is the writing half of a connection from which nothing leaves.
@@ -20,7 +22,7 @@ func TestOffersLeaveRoomForReplies(t *testing.T) {
 
 func TestClientsShareTheirQueues(t *testing.T) {
 	var shared atomic.Int64
-	shared.Store(allClientsQueueBytes - 3<<20) // of others
+	shared.Store(buffers.Bound(allClientsQueueBytes) - 3<<20) // of others
 	value, before := make([]byte, 1<<20), shared.Load()
 	var outs []*out
 	for _, want := range []error{nil, nil, nil, ErrBusy} {

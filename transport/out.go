@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/base/prefetch"
 )
 
@@ -119,7 +120,7 @@ func (o *out) busyLocked(size int, offered bool) bool {
 	waiting, limit := len(o.mu.buf)+o.mu.flight, o.limits.queueBytes()
 	if offered {
 		limit -= limit / 4
-		if o.shared != nil && waiting+size > ownQueueBytes && o.shared.Load()+int64(size) > allClientsQueueBytes {
+		if o.shared != nil && waiting+size > ownQueueBytes && o.shared.Load()+int64(size) > buffers.Bound(allClientsQueueBytes) {
 			return true
 		}
 	}

@@ -24,6 +24,7 @@ import (
 	"example.com/kvstore/internal/base/outlet"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/web"
+	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -109,6 +110,8 @@ func (s *server) run(ctx context.Context, out *output) error {
 	if err != nil {
 		return err
 	}
+	undo := limitHeap(cmp.Or(c.node.MemoryBytes, lsm.DefaultMemory()))
+	defer undo()
 	// Grants can be revoked also while the node waits for its cluster, and while it drains.
 	following, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var follower sync.WaitGroup

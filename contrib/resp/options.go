@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -43,14 +44,14 @@ type Options struct {
 	// limit of file descriptors if that is less. Each takes about 30 KiB.
 	MaxConnections int
 	// BufferBytes bounds large commands, and replies that wait for their clients, over all
-	// connections; default 128 MiB, at least 1 MiB. Beyond it they wait, and connections whose
-	// clients hold memory up for a second are closed. Values that are being read may take a quarter
-	// as much again.
+	// connections; at least 1 MiB, and by default an eighth of the process's memory, from 16 to
+	// 128 MiB. Beyond it they wait, and connections whose clients hold memory up for a second are
+	// closed. Values that are being read may take a quarter as much again.
 	BufferBytes int
 }
 
 func (o *Options) hasPassword() bool { return o.Password != "" || o.SecondPassword != "" }
-func (o *Options) bufferBytes() int  { return cmp.Or(o.BufferBytes, 128<<20) }
+func (o *Options) bufferBytes() int  { return cmp.Or(o.BufferBytes, int(buffers.Bound(128<<20))) }
 
 // maxConnections leaves most file descriptors to the node.
 func (o *Options) maxConnections() int {

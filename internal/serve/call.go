@@ -143,7 +143,7 @@ func (c *call) insist(ctx context.Context, reply []byte) {
 	}
 }
 
-var buffers = sync.Pool{New: func() any { return new([]byte) }}
+var replyBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // encode appends a reply, with its errors in the words of the client.
 func encode(b []byte, to transport.Responder, p *wire.Reply) []byte {
@@ -155,8 +155,8 @@ func encode(b []byte, to transport.Responder, p *wire.Reply) []byte {
 
 // offer sends a reply unless the connection's queue is full.
 func offer(to transport.Responder, p *wire.Reply) bool {
-	buf := buffers.Get().(*[]byte)
-	defer buffers.Put(buf)
+	buf := replyBuffers.Get().(*[]byte)
+	defer replyBuffers.Put(buf)
 	b := encode((*buf)[:0], to, p)
 	if cap(b) <= keepBytes {
 		*buf = b

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wire"
@@ -140,7 +141,7 @@ func (t *conversation) lead(ctx context.Context) wire.Reply {
 				return nil, errClosing
 			}
 			t.resize(size + int64(it.Size()))
-			if t.open == t.call && t.size > smallBytes && t.server.bytes.Load() > maxBytes {
+			if t.open == t.call && t.size > smallBytes && t.server.bytes.Load() > buffers.Bound(maxBytes) {
 				return nil, errBusy // it was let in before its size was known
 			}
 			if err := t.ask(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
@@ -89,7 +90,7 @@ type conn struct {
 func New(life *run.Life, cl *cluster.Cluster, node Node, judge *access.Judge) *Server {
 	s := &Server{life: life, cluster: cl, node: node, judge: judge, calls: run.NewGate(), closing: make(chan struct{})}
 	s.clock = newClock(node.Layout(nil).Node)
-	s.reading, s.unsent = room.NewBudget(maxReading), room.NewBudget(maxUnsent)
+	s.reading, s.unsent = room.NewBudget(buffers.Bound(maxReading)), room.NewBudget(buffers.Bound(maxUnsent))
 	cl.ServeClients(s)
 	return s
 }
@@ -157,7 +158,7 @@ func (s *Server) Handle(r *transport.Request) {
 		c.start((*call).awaitLayout)
 	case q.Op == wire.Subscribe, q.Op == wire.Listen:
 		c.subscribe()
-	case (c.size > smallBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > maxBytes:
+	case (c.size > smallBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > buffers.Bound(maxBytes):
 		c.refuse(errBusy)
 	case q.Op == wire.Next, q.Op == wire.Stop:
 		c.continues()
