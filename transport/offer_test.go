@@ -38,6 +38,18 @@ func TestClientsShareTheirQueues(t *testing.T) {
 	require.Equal(t, before, shared.Load())
 }
 
+// TestOneReplyMayExceedTheSharedQueues has a reply that is larger than what all clients may have queued, as
+// the largest value is in a small container.
+func TestOneReplyMayExceedTheSharedQueues(t *testing.T) {
+	var shared atomic.Int64
+	size := int(buffers.Bound(allClientsQueueBytes)) + 1
+	o := unread()
+	o.serveClient(&Limits{}, &shared)
+	require.False(t, o.busyLocked(size, true))
+	shared.Store(1)
+	require.True(t, o.busyLocked(size, true), "another client's replies wait")
+}
+
 func TestClientsHaveALimitOfTheirOwn(t *testing.T) {
 	m, err := NewMux(TCP(), MuxConfig{Listen: "127.0.0.1:0", Identity: identity("n"), Clients: Clients{Open: true, Most: 1}})
 	require.NoError(t, err)

@@ -120,11 +120,18 @@ func (o *out) busyLocked(size int, offered bool) bool {
 	waiting, limit := len(o.mu.buf)+o.mu.flight, o.limits.queueBytes()
 	if offered {
 		limit -= limit / 4
-		if o.shared != nil && waiting+size > ownQueueBytes && o.shared.Load()+int64(size) > buffers.Bound(allClientsQueueBytes) {
+		if o.shared != nil && waiting+size > ownQueueBytes && o.exceedsShared(size) {
 			return true
 		}
 	}
 	return waiting > 0 && waiting+size > limit
+}
+
+// exceedsShared reports whether the queues of all clients have no room for a frame. One frame alone may
+// exceed their bound, which in a small container is less than the largest reply.
+func (o *out) exceedsShared(size int) bool {
+	queued := o.shared.Load()
+	return queued > 0 && queued+int64(size) > buffers.Bound(allClientsQueueBytes)
 }
 
 // chargeLocked follows every change of what waits.

@@ -12,7 +12,7 @@ import (
 const (
 	// ample is the memory from which on all buffers have their full size.
 	ample = 1 << 30
-	// leastShare is the part of its full size, as a divisor, that a buffer always has. That holds the largest request.
+	// leastShare is the part of its full size, as a divisor, that a buffer always has.
 	leastShare = 8
 )
 
