@@ -11,6 +11,7 @@
 //	Ready          whether a node serves, and why not          ready.go
 //	Confined       a node that reaches only its data centre    centres.go
 //	which cluster  seeds and callers of another cluster        foreign.go
+//	FindMember     whether an archived cluster still runs      predecessor.go
 //	same name      two nodes that claim to be one member       duplicate.go
 //	coming back    a new node whose owners have all stopped    rejoin.go
 //	clocks         whose wall clock is wrong                   clocks.go, clockquery.go

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/replica"
 	"example.com/kvstore/topology"
 	"example.com/kvstore/transport"
 )
@@ -263,24 +261,4 @@ func (m *members) checkOrigin() error {
 		return nil
 	}
 	return restoreFailure{err}
-}
-
-// FindMember calls the members of another cluster, and gives the address of one that answers in time, or "". It
-// leaves out the seeds, whose cluster this node would join.
-func (c *Cluster) FindMember(ctx context.Context, of *topology.Epoch, within time.Duration) string {
-	deadline, answers := run.Now().Add(within), make(chan string, len(of.Members)) // never closed
-	for _, m := range of.Members {
-		if c.mux == nil || m.Addr == "" || m.Addr == c.mux.Addr() || slices.Contains(c.members.seeds.addrs(), m.Addr) {
-			continue
-		}
-		c.members.hear(m.Addr, 0) // so that the connection is closed some day, unless this node joins there
-		p := c.mux.Peer(m.Addr)
-		_ = p.Call(replica.OpClock, deadline, []byte{askLogDelay}, nil, completion(func(_ []byte, err error) {
-			if (err == nil || errors.As(err, new(*transport.RemoteError))) && p.Remote().Cluster == of.Cluster {
-				answers <- m.Addr
-			}
-		}), 0)
-	}
-	addr, _ := run.Wait(ctx, deadline, answers)
-	return addr
 }

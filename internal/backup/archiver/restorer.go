@@ -223,7 +223,8 @@ func (r *Restorer) checkNotOlder(ctx context.Context, target *archive.Catalog) e
 
 // checkEnded fails if a cluster of the archive still runs: if one of its members answers, or a tail arrives.
 func (r *Restorer) checkEnded(ctx context.Context) error {
-	const advice = "it is not restored a second time: stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}"
+	const advice = "it is not restored a second time: stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
+		"or none if this is a rehearsal"
 	if len(r.catalog.Histories) == 0 { // a partial restore has found no placement, which a cluster that runs would send again
 		return nil
 	}
@@ -241,10 +242,15 @@ func (r *Restorer) checkEnded(ctx context.Context) error {
 	if !wasQuiet && r.Store.Place() == nil {
 		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.Silence())
 	}
-	if addr := r.Cluster.FindMember(ctx, h.Epoch, dialFor); addr != "" {
-		return delay{wording.Errorf("a cluster that answers at %s still writes to the archive, and "+advice, addr)}
-	}
-	if wasQuiet {
+	switch sign, err := r.Cluster.FindMember(ctx, h.Epoch, dialFor); {
+	case err != nil:
+		return delay{fmt.Errorf("the members of the archived cluster cannot be called: %v", err)}
+	case sign != nil && sign.Refusal != nil:
+		return delay{wording.Errorf("a node that answers at %s, the address of a member, does not tell this one its cluster (%v); "+
+			"so that cluster probably still writes to the archive, and "+advice, sign.Addr, sign.Refusal)}
+	case sign != nil:
+		return delay{wording.Errorf("a cluster that answers at %s still writes to the archive, and "+advice, sign.Addr)}
+	case wasQuiet:
 		return nil
 	}
 	_ = run.Pause(ctx, r.catalog.Silence()-run.Since(began))
