@@ -203,8 +203,8 @@ func (o *Options) moveConfig(dir string, given *Options) move.Config {
 // fixed addresses and this node's is among them, Expect defaults to their number.
 //
 // It fails with ErrInvalid and names each variable that it cannot use. That includes KVSTORE_CONFIG and
-// KVSTORE_GRANTS, whose files only kvctl reads. For an archive in S3, first set Archive.Bucket to what
-// contrib/s3 makes of KVSTORE_ARCHIVE.
+// KVSTORE_GRANTS, whose files only kvctl reads. For an archive in S3, first set Archive.Bucket and
+// RestoreFrom.Bucket to what contrib/s3 makes of KVSTORE_ARCHIVE and KVSTORE_RESTORE_FROM.
 //
 // A variable that begins with KVSTORE_ and is no setting is no error, but the node's log and Status.Advice name it.
 func (o *Options) FromEnv() (dir string, err error) {
@@ -262,24 +262,20 @@ func (o *Options) secretsFromEnv() error {
 func (o *Options) archiveFromEnv() error {
 	var key, second string
 	a, r := *cmp.Or(o.Archive, &Archive{}), *cmp.Or(o.RestoreFrom, &RestoreFrom{})
-	bucket := func(url string) (Bucket, error) {
+	source := func(url string) (Bucket, error) {
 		if a.Bucket != nil && url == settings.Variable("ARCHIVE") {
 			return a.Bucket, nil
 		}
-		dir, err := settings.Directory(url)
-		if err != nil {
-			return nil, fmt.Errorf("%w; for S3, set the Bucket in the options by s3.Open of contrib/s3", err)
-		}
-		return DirBucket(dir), nil
+		return bucketOf(url, "RestoreFrom")
 	}
 	err := errors.Join(
 		settings.FillSecret(&key, "ARCHIVE_KEY"),
 		settings.FillSecret(&second, "SECOND_ARCHIVE_KEY"),
-		settings.Fill(&a.Bucket, "ARCHIVE", bucket),
+		settings.Fill(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return bucketOf(url, "Archive") }),
 		settings.Fill(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.Bool),
 		settings.Fill(&a.Keep, "ARCHIVE_KEEP", settings.Duration),
 		settings.Fill(&a.Every, "ARCHIVE_EVERY", settings.Duration),
-		settings.Fill(&r.Bucket, "RESTORE_FROM", bucket),
+		settings.Fill(&r.Bucket, "RESTORE_FROM", source),
 		settings.Fill(&r.At, "AT", settings.Time),
 		settings.Fill(&r.IfArchived, "IF_ARCHIVED", settings.Bool),
 		settings.Fill(&r.AllowPartial, "ALLOW_PARTIAL", settings.Bool),
@@ -298,6 +294,18 @@ func (o *Options) archiveFromEnv() error {
 		o.RestoreFrom = &r
 	}
 	return err
+}
+
+// bucketOf opens the directory of a URL, which is meant for the named option.
+func bucketOf(url, option string) (Bucket, error) {
+	if strings.HasPrefix(url, "s3://") {
+		return nil, fmt.Errorf("the program must open this bucket itself: before FromEnv, set the Bucket of Options.%s by s3.Open of contrib/s3", option)
+	}
+	dir, err := settings.Directory(url)
+	if err != nil {
+		return nil, fmt.Errorf("%w, or a bucket as s3://BUCKET/PREFIX", err)
+	}
+	return DirBucket(dir), nil
 }
 
 func (o *Options) tlsFromEnv() (err error) {

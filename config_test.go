@@ -56,6 +56,21 @@ func TestArchiveFromEnv(t *testing.T) {
 	require.Equal(t, o.RestoreFrom.Keys, o.Archive.Keys)
 }
 
+func TestFromEnvForARehearsal(t *testing.T) {
+	t.Setenv("KVSTORE_RESTORE_FROM", "s3://b/p")
+	t.Setenv("KVSTORE_ARCHIVE_KEY", "secret")
+	_, err := new(Options).FromEnv()
+	require.ErrorContains(t, err, "Options.RestoreFrom by s3.Open")
+	require.NotContains(t, err.Error(), "file://")
+
+	given := DirBucket("given")
+	o := Options{RestoreFrom: &RestoreFrom{Bucket: given}}
+	_, err = o.FromEnv()
+	require.NoError(t, err)
+	require.Equal(t, &RestoreFrom{Bucket: given, Keys: [][]byte{[]byte("secret")}}, o.RestoreFrom)
+	require.Nil(t, o.Archive)
+}
+
 func TestFromEnvNamesWhatItIgnores(t *testing.T) {
 	for name, value := range map[string]string{"DATA_DIR": "hush", "NODEID": "a", "HTTP": ":80", "PORT": "tcp://10.0.0.1:80", "SERVICE_HOST": "10.0.0.1"} {
 		t.Setenv("KVSTORE_"+name, value)

@@ -5,10 +5,13 @@ import (
 	"fmt"
 	"go/format"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -51,7 +54,7 @@ func stepsOf(t *testing.T, page string) (steps []step) {
 	return steps
 }
 
-// freePorts gives a prefix that makes a free port with each of the digits 1 to 3, as the tutorial's 747 and 808 do.
+// freePorts gives a prefix that makes a free port with each of the digits 1 to 4, as the tutorial's 747 and 808 do.
 // The ports are below those that the system hands out by itself.
 func freePorts(t *testing.T, from int) int {
 	isFree := func(port int) bool {
@@ -59,7 +62,7 @@ func freePorts(t *testing.T, from int) int {
 		return err == nil && l.Close() == nil
 	}
 	for prefix := from; prefix < 3200; prefix++ {
-		if isFree(10*prefix+1) && isFree(10*prefix+2) && isFree(10*prefix+3) {
+		if isFree(10*prefix+1) && isFree(10*prefix+2) && isFree(10*prefix+3) && isFree(10*prefix+4) {
 			return prefix
 		}
 	}
@@ -85,6 +88,7 @@ func TestTutorial(t *testing.T) {
 	for _, page := range []string{"tutorial.md", "backup.md"} {
 		steps = append(steps, stepsOf(t, here.Replace(readPage(t, page)))...)
 	}
+	steps = withWritesDuringRehearsal(t, steps, httpPorts)
 	steps = append(steps, productionSteps(t, here.Replace(readPage(t, "production.md")))...)
 
 	const separator = "==== the next step\n"
@@ -100,14 +104,35 @@ func TestTutorial(t *testing.T) {
 	}
 }
 
-// productionSteps are those of the page's first section, with its line put into main.go. The other sections need Kubernetes.
+// withWritesDuringRehearsal has the cluster take writes from before the rehearsal until it has ended. The archive must
+// then agree with the cluster.
+func withWritesDuringRehearsal(t *testing.T, steps []step, httpPorts int) []step {
+	i := slices.IndexFunc(steps, func(s step) bool { return strings.Contains(s.commands, "KVSTORE_DIR=rehearsal") })
+	check := slices.IndexFunc(steps, func(s step) bool { return strings.Contains(s.commands, "--compare") })
+	require.Positive(t, min(i, check))
+	write := fmt.Sprintf("until [ -e rehearsed ]; do curl -fsS -X PUT -d $RANDOM 127.0.0.1:%d2/notes/busy; sleep 0.1; done &\nwriter=$!\n", httpPorts)
+	before, after := step{commands: write}, step{commands: "touch rehearsed; wait $writer\n"}
+	return slices.Concat(steps[:i], []step{before, steps[i], steps[i+1], after, steps[check]}, steps[i+2:])
+}
+
+// productionSteps are those of the page's first section, with its line put into main.go, and a start that only restores
+// from S3. The other sections need Kubernetes.
 func productionSteps(t *testing.T, page string) []step {
 	section, _, found := strings.Cut(page, "\n## 2.")
 	require.True(t, found)
 	edit := regexp.MustCompile("(?s)before the call of `FromEnv`:\n\n```go\n(.*?)```").FindStringSubmatch(section)
 	require.NotNil(t, edit)
 	insert := fmt.Sprintf("cat >lines <<'END'\n%sEND\nsed -i '/options := /r lines' main.go\n", edit[1])
-	return append([]step{{commands: insert}}, stepsOf(t, section)...)
+	bucket := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "<Error><Code>AccessDenied</Code><Message>the source was asked</Message></Error>", http.StatusForbidden)
+	}))
+	t.Cleanup(bucket.Close)
+	rehearse := step{
+		commands: "env -i HOME=$PWD KVSTORE_DIR=rehearsal AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret " +
+			"KVSTORE_RESTORE_FROM='s3://bucket/notes?endpoint=" + bucket.URL + "' ./notes -http 127.0.0.1:0 2>&1 || true\n",
+		output: "...the source was asked...",
+	}
+	return slices.Concat([]step{{commands: insert}}, stepsOf(t, section), []step{rehearse})
 }
 
 // runShell runs the script in an empty directory, and ends all processes that it leaves.
