@@ -78,10 +78,13 @@ func (t *Ties) change(edit func(*remembered)) {
 
 // isBehind reports whether a tail of this node comes from a later state of the directory than the present one.
 func (r remembered) isBehind(tail *archive.Upload) bool {
-	if tail.Start == r.Start {
+	switch tail.Start {
+	case 0: // A tail of version 0.4.0 does not tell which state it comes from.
+		return false
+	case r.Start:
 		return tail.Reached > r.Ceiling || tail.Closed && !r.Closing
 	}
-	return tail.Start != 0 && tail.Through >= r.Since
+	return tail.Through >= r.Since
 }
 
 var errPutBack = errors.New("kvstore: this node runs on an older copy of its directory, so its uploads count only after new bases; " +

@@ -77,6 +77,12 @@ func testArchiveGoesOn(t *testing.T, fixture string) {
 		found, err := a.Check(ctx)
 		require.NoError(t, err)
 		require.Len(t, found.Clusters, 1)
+		require.Empty(t, found.Gaps)
+		for _, n := range c.Nodes() {
+			for _, entry := range n.DB().RecentLog() {
+				require.NotContains(t, entry.Message, "older copy")
+			}
+		}
 		checkArchived(t, a.At(archiveMoment), false)
 		latest := a.At(time.Time{})
 		checkArchived(t, latest, true)
