@@ -203,7 +203,11 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	// Of a member that has only just started, or is turned away, the others all seem to be silent.
 	if db.cluster.Ready() || db.cluster.Stranded() {
-		trouble = cmp.Or(move.WithOwnersHint(v, db.move.Advice(ctx, v, seen)), trouble)
+		// A member that has never been ready has not looked at the archive, and only owners know how far it reaches.
+		ownerAnswers := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Weight > 0 && !m.Silent })
+		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
+		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
+		trouble = cmp.Or(move.WithOwnersHint(v, db.move.Advice(ctx, v, seen, archiveInDoubt)), trouble)
 	}
 	s.Advice = db.advise(ctx, &s, trouble)
 	return s, nil

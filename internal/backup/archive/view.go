@@ -75,7 +75,8 @@ const longestLag = 10 * time.Second
 
 // lacks is the error for a state that may lack writes after the time nearest.
 func lacks(kind error, cause string, nearest int64) error {
-	return refusef(kind, "in the archive, %s; the nearest time that works is %s, or restore all that is left {with AllowPartial|with --allow-partial}", cause, Format(nearest))
+	return refusef(kind, "in the archive, %s; the nearest time that works is %s, which gives up all later writes; "+
+		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, Format(nearest))
 }
 
 // checkFlaws fails if an object is flawed whose records have no proven copy: those after the time reached, of this
@@ -108,7 +109,9 @@ func (v *View) checkLag() error {
 			return b.sinceEnded(whole).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
-			return lacks(errs.DataLoss, "there are writes until "+Format(written)+", but too few owners have archived theirs", v.Reached)
+			return refusef(errs.DataLoss, "in the archive, there are writes until %s, but too few owners have archived theirs; if the others are lost, "+
+				"restore {with AllowPartial|with --allow-partial}, which keeps these writes; without it the nearest time that works is %s, which gives them up",
+				Format(written), Format(v.Reached))
 		}
 	}
 	return nil

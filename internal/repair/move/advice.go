@@ -25,9 +25,11 @@ type Sighting struct {
 	Incomplete           ring.Set
 }
 
-// Advice says what the operator has to do, given a sighting of each member, or is nil.
-func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting) error {
-	s := &survey{View: v, told: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)), archives: m.cluster.Archives()}
+// Advice says what the operator has to do, given a sighting of each member, or is nil. archiveInDoubt says that the
+// archive may lack much of what the members have.
+func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, archiveInDoubt bool) error {
+	s := &survey{View: v, told: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)),
+		archives: m.cluster.Archives(), archiveInDoubt: archiveInDoubt}
 	for i, member := range seen {
 		s.told[i].Incomplete = member.Incomplete
 		if member.Answers {
@@ -62,14 +64,23 @@ func (s *survey) adviseRecovery() error {
 		return nil
 	}
 	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, which may lose acknowledged writes", strings.Join(gone, " "))
-	if s.archives {
+	switch {
+	case s.archiveInDoubt:
+		recovery = wording.Errorf("%w; otherwise %w", errCheckArchive, recovery)
+	case s.archives:
 		recovery = wording.Errorf("%w; only if the archive is of no use, %w, also from the archive's latest state", errUseArchive, recovery)
 	}
 	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, %w", strings.Join(gone, ", "), recovery)
 }
 
-// errUseArchive comes before a recovery, since the archive has the writes that only the lost members had.
-var errUseArchive = wording.Errorf("stop all members and restore the archive, by starting empty nodes with {Options.RestoreFrom|--restore-from}")
+// errUseArchive comes before a recovery, since the archive has the writes that only the lost members had. The survivors
+// may take writes until they are stopped, for which too few owners can testify, and only a partial restore keeps those.
+var errUseArchive = wording.Errorf("stop all members and restore the archive, by starting empty nodes with {Options.RestoreFrom|--restore-from} and " +
+	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss, and keep the old directories until that has worked")
+
+// errCheckArchive takes its place if a restore may lose more than the members have.
+var errCheckArchive = wording.Errorf("the archive may lack much, so stop no member before {backup.Archive.Check|'kvctl check'} has told how far it reaches: " +
+	"restore it only if that is the time of the loss")
 
 // adviseRemoval is for missing members that the others can do without.
 func (s *survey) adviseRemoval() error {
@@ -120,7 +131,10 @@ func (m *Mover) adviseRestore(ctx context.Context, s *survey) error {
 		return nil
 	}
 	way := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, and add the others with empty directories")
-	if s.archives {
+	switch {
+	case s.archiveInDoubt:
+		way = wording.Errorf("%w; otherwise %w", errCheckArchive, way)
+	case s.archives:
 		way = wording.Errorf("%w; or else %w", errUseArchive, way)
 	}
 	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, way)

@@ -39,6 +39,8 @@ type survey struct {
 	replaced []string
 	// archives says that this node keeps an archive, as all members then should.
 	archives bool
+	// archiveInDoubt is known only to Advice.
+	archiveInDoubt bool
 }
 
 // ownReport is this node's answer to a survey.
@@ -90,7 +92,7 @@ func (m *Mover) unready() string {
 // survey asks all members.
 func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
 	n, own := len(v.Nodes), make(chan cluster.Answer, 1)
-	s := &survey{v, make([]topology.Report, n), make([]replica.Report, n), make([]uint64, n), nil, m.cluster.Archives()}
+	s := &survey{View: v, reports: make([]topology.Report, n), told: make([]replica.Report, n), epochs: make([]uint64, n), archives: m.cluster.Archives()}
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte{'*'}, own, run.Now().Add(surveyWait))
 	own <- cluster.Answer{Body: m.ownReport(v, nil), Epoch: v.Number}
 	answers, heardOf := wait(ctx), m.cluster.Gossip()

@@ -1,0 +1,83 @@
+package archiver_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
+)
+
+// These tests follow the advice about the archive, and want no acknowledged write to be lost by it.
+
+// putWhatItCan writes for a minute to a cluster that has lost the quorum of some keys.
+func (w *world) putWhatItCan() (acknowledged []string) {
+	for i := range 60 {
+		key := fmt.Sprint("since the loss ", i)
+		brief, cancel := context.WithTimeout(w.ctx, 300*time.Millisecond)
+		if _, err := w.db().Put(brief, key, []byte("v")); err == nil {
+			acknowledged = append(acknowledged, key)
+		}
+		cancel()
+		time.Sleep(time.Second)
+	}
+	w.NotEmpty(acknowledged)
+	return acknowledged
+}
+
+func TestTheAdvisedRestoreKeepsTheWritesOfSurvivors(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0, 1, 2, 3, 4)
+		w.put("k", 40, 10)
+		w.archived(5 * time.Second)
+		w.Retire(3)
+		w.Retire(4)
+		since := w.putWhatItCan()
+		advice := w.advice()
+		w.Contains(advice, "RestoreFrom")
+		for i := range 3 {
+			w.Stop(i)
+		}
+		w.loseAll()
+		_, err := restoreAlone(w.ctx, w.restore)
+		w.ErrorIs(err, kvstore.ErrDataLoss)
+		w.Regexp("AllowPartial, which keeps .* works is .*, which gives them up", err)
+
+		w.restore.AllowPartial = strings.Contains(advice, "AllowPartial")
+		w.found(5, 6, 7)
+		found, err := contents(w.ctx, w.db())
+		w.NoError(err)
+		w.Subset(found, w.model)
+		for _, key := range since {
+			w.Contains(found, key)
+		}
+		w.Empty(w.advice())
+	})
+}
+
+func TestNoRestoreIsAdvisedOfAnArchiveThatLacksTheData(t *testing.T) {
+	for name, everArchived := range map[string]bool{"empty": false, "outdated": true} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.bucket.SetFaults(kvtest.BucketFaults{Away: !everArchived})
+				w.found(0, 1, 2)
+				if everArchived {
+					w.archived(5 * time.Second)
+				}
+				w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+				w.put("k", 10, 10)
+				time.Sleep(time.Minute)
+				w.Retire(1)
+				w.Retire(2)
+				time.Sleep(30 * time.Second)
+				w.Regexp("stop no member before .* otherwise use DB.ForceRecoverWithDataLoss of n1 n2", w.advice())
+				_, err := w.db().ForceRecoverWithDataLoss(w.ctx, "n1", "n2")
+				w.NoError(err)
+				w.holds(w.db(), w.model)
+			})
+		})
+	}
+}
