@@ -61,11 +61,19 @@ func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions)
 	c := &comparer{Archive: a, CompareOptions: *cmp.Or(o, &CompareOptions{}), kv: kv}
 	err := c.run(ctx)
 	if err == nil && c.Differing > 0 {
-		err = fmt.Errorf("%w: the archive differs from the cluster in %d keys; give the members an empty directory or prefix to archive to, and compare that",
-			kvstore.ErrDataLoss, c.Differing)
+		err = differsError{c.Differing}
 	}
 	return c.Comparison, err
 }
+
+// A differsError is kvstore.ErrDataLoss without the text of that, which advises a restore. Here the cluster is sound.
+type differsError struct{ keys int }
+
+func (e differsError) Error() string {
+	return fmt.Sprintf("kvstore: the archive differs from the cluster in %d keys; give the members an empty directory or prefix to archive to, and compare that", e.keys)
+}
+
+func (differsError) Unwrap() error { return kvstore.ErrDataLoss }
 
 type comparer struct {
 	*Archive

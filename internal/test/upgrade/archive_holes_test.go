@@ -41,6 +41,7 @@ func TestHolesOfAnArchiveAreFoundAndMendedOnce(t *testing.T) {
 		restartAll(c)
 		differing, err := compare()
 		require.ErrorIs(t, err, kvstore.ErrDataLoss)
+		require.NotContains(t, err.Error(), "Restore", "the cluster is sound")
 		require.Len(t, differing, 72)
 		require.Contains(t, differing["missing 69"], "the archive lacks")
 		require.Contains(t, differing["overwritten"], "the cluster another")
