@@ -81,3 +81,42 @@ func TestNoRestoreIsAdvisedOfAnArchiveThatLacksTheData(t *testing.T) {
 		})
 	}
 }
+
+func TestASettingThatWouldGoBackAgainIsAdvisedAgainst(t *testing.T) {
+	for want, set := range map[string]func(w *world){
+		"is done, but RestoreFrom.At is still set": func(w *world) { w.restore.At = w.now().at },
+		"RestoreFrom.ClusterID is still set":       func(w *world) { w.restore.ClusterID = w.status().ClusterID },
+	} {
+		t.Run(want, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.found(0)
+				w.put("k", 10, 10)
+				w.restore = &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys}
+				set(w)
+				w.Stop(0)
+				w.found(1)
+				w.put("later", 10, 10)
+				time.Sleep(time.Minute)
+				w.Contains(w.advice(), want)
+
+				w.Stop(1)
+				w.restore = &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys}
+				w.found(1)
+				w.Empty(w.advice())
+				w.Stop(1)
+				w.found(2)
+				w.holds(w.db(), w.model)
+			})
+		})
+	}
+}
+
+func TestATimeThatAMemberIgnoresIsAdvisedAgainst(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0)
+		w.restore = &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, At: w.now().at}
+		w.Stop(0)
+		w.found(0)
+		w.Contains(w.advice(), "did not begin with that restore")
+	})
+}

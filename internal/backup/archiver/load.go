@@ -79,6 +79,24 @@ func (r *Restorer) tellWhyNot() {
 	}
 }
 
+// Fault tells of a setting that would take a member's cluster back to an old state again. It is nil if there is none.
+func (r *Restorer) Fault() error {
+	const danger = "if all nodes ever start empty, they go back there and lose all later writes; remove it from the settings, and restart the nodes"
+	if r.Source == nil || !r.Cluster.Ready() {
+		return nil
+	}
+	origin, _ := archive.ParseOrigin(r.Store.Place().Origin) // A cluster that was not restored has none.
+	switch {
+	case r.Source.At != 0 && r.Source.At == origin.Asked:
+		return wording.Errorf("the restore to %s is done, but {RestoreFrom.At|--at} is still set: "+danger, archive.Format(r.Source.At))
+	case r.Source.At != 0:
+		return wording.Errorf("{RestoreFrom.At|--at} is set to %s, but this cluster did not begin with that restore: "+danger, archive.Format(r.Source.At))
+	case r.Source.ClusterID != "":
+		return wording.Errorf("{RestoreFrom.ClusterID|--cluster-id} is still set to the earlier cluster %s: "+danger, r.Source.ClusterID)
+	}
+	return nil
+}
+
 // load tries until the node has its partitions, or an error shows that it cannot get them.
 func (r *Restorer) load(ctx context.Context) error {
 	origin, err := archive.ParseOrigin(r.Store.Place().Origin)
