@@ -207,6 +207,7 @@ func (o *Options) moveConfig(dir string, given *Options) move.Config {
 // RestoreFrom.Bucket to what contrib/s3 makes of KVSTORE_ARCHIVE and KVSTORE_RESTORE_FROM.
 //
 // A variable that begins with KVSTORE_ and is no setting is no error, but the node's log and Status.Advice name it.
+// They also tell of an empty KVSTORE_ARCHIVE, and of an archive's settings without that variable.
 func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
@@ -293,7 +294,22 @@ func (o *Options) archiveFromEnv() error {
 	if r.Bucket != nil || r.IfArchived || !r.At.IsZero() {
 		o.RestoreFrom = &r
 	}
+	switch {
+	case o.Archive != nil:
+	case settings.IsEmpty("ARCHIVE"):
+		o.missingArchive = "KVSTORE_ARCHIVE is given, but empty, so the node keeps no archive; set it to a URL, or leave it out"
+	case a.Keep != 0 || a.Every != 0 || o.RestoreFrom == nil && (a.Keys != nil || a.Unencrypted):
+		o.missingArchive = "settings of an archive are given without KVSTORE_ARCHIVE, so the node keeps no archive; set that to a URL, or leave them out"
+	}
 	return err
+}
+
+// ignoredVariables has a sentence for each thing that FromEnv has read to no effect. A program may set Archive after that call.
+func (o *Options) ignoredVariables() []string {
+	if o.missingArchive == "" || o.Archive != nil {
+		return o.unknownVariables
+	}
+	return append(slices.Clip(o.unknownVariables), o.missingArchive)
 }
 
 // bucketOf opens the directory of a URL, which is meant for the named option.

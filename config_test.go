@@ -69,6 +69,7 @@ func TestFromEnvForARehearsal(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, &RestoreFrom{Bucket: given, Keys: [][]byte{[]byte("secret")}}, o.RestoreFrom)
 	require.Nil(t, o.Archive)
+	require.Empty(t, o.ignoredVariables())
 }
 
 func TestFromEnvNamesWhatItIgnores(t *testing.T) {
@@ -86,6 +87,28 @@ func TestFromEnvNamesWhatItIgnores(t *testing.T) {
 	require.Equal(t, "KVSTORE_DATA_DIR is no setting and is ignored; the names are those of 'kvctl serve --help'. "+
 		"Also, KVSTORE_NODEID is no setting and is ignored; use KVSTORE_NODE_ID", s.Advice)
 	require.Contains(t, db.RecentLog()[0].Message, "KVSTORE_DATA_DIR")
+}
+
+func TestFromEnvMissesTheArchive(t *testing.T) {
+	for name, value := range map[string]string{"ARCHIVE": "", "ARCHIVE_KEY": "secret", "ARCHIVE_UNENCRYPTED": "true", "ARCHIVE_KEEP": "1h", "ARCHIVE_EVERY": "5s"} {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv("KVSTORE_"+name, value)
+			o := Options{Partitions: 4, MemoryBytes: 1 << 20}
+			_, err := o.FromEnv()
+			require.NoError(t, err)
+			advice := func() string {
+				db, err := Open("", &o)
+				require.NoError(t, err)
+				defer db.Close()
+				s, err := db.Status(t.Context())
+				require.NoError(t, err)
+				return s.Advice
+			}
+			require.Contains(t, advice(), "keeps no archive")
+			o.Archive = &Archive{Bucket: DirBucket(t.TempDir()), Unencrypted: true}
+			require.NotContains(t, advice(), "keeps no archive")
+		})
+	}
 }
 
 func TestNodeOutlastsChdir(t *testing.T) {

@@ -323,7 +323,7 @@ func (db *DB) advise(ctx context.Context, s *Status, trouble error) string {
 			all = append(all, adviceFor(ctx, fault))
 		}
 	}
-	return strings.Join(slices.Concat(all, db.opts.unknownVariables, db.opts.doubts.All(), s.findingsInFields()), also)
+	return strings.Join(slices.Concat(all, db.opts.ignoredVariables(), db.opts.doubts.All(), s.findingsInFields()), also)
 }
 
 func adviceFor(ctx context.Context, err error) string {

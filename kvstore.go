@@ -114,7 +114,7 @@ func start(dir string, o *Options) (*DB, error) {
 		return nil, err
 	}
 	db.opts.Logger = db.journal.Tap(db.opts.Logger)
-	for _, variable := range given.unknownVariables {
+	for _, variable := range given.ignoredVariables() {
 		db.opts.Logger.Warn("kvstore: " + variable)
 	}
 	db.opts.Events = db.opts.Events.through(&db.events, db.opts.Logger)

@@ -295,6 +295,7 @@ type Options struct {
 	beforeFormat3    bool     // for this module's tests: see package older
 	deserted         bool     // the start before this one has ended with cluster.ErrDeserted
 	unknownVariables []string // a sentence for each variable that FromEnv did not know
+	missingArchive   string   // a sentence, if FromEnv has found signs of an archive but no URL
 
 	doubts *settings.Doubts // of whoever has read the settings, or nil
 }

@@ -44,7 +44,8 @@ func (c *config) doubtTwins(flags *pflag.FlagSet, source string, gives func(*pfl
 // doubtValues notes what is given and has no effect.
 func (c *config) doubtValues(flags *pflag.FlagSet) {
 	o := &c.node
-	guards := append(c.secrets(), []struct{ flag, value string }{{"tls-cert", c.tls.cert}, {"tls-ca", c.tls.ca}, {"client-ca", c.clientCA}, {"grants", c.grants.name}}...)
+	guards := append(c.secrets(), []struct{ flag, value string }{{"tls-cert", c.tls.cert}, {"tls-ca", c.tls.ca}, {"client-ca", c.clientCA}, {"grants", c.grants.name},
+		{"archive", c.archive.to}}...)
 	for _, g := range guards {
 		_, variable := os.LookupEnv(variableOf(flags.Lookup(g.flag)))
 		switch {
@@ -68,6 +69,9 @@ func (c *config) doubtValues(flags *pflag.FlagSet) {
 		if n.value == 0 && flags.Changed(n.flag) {
 			c.doubt("--%s is 0, which stands for the default; 'kvctl serve --help' has it", n.flag)
 		}
+	}
+	if a := &c.archive; a.to == "" && a.from == "" && (a.key != "" || a.secondKey != "" || a.unencrypted) {
+		c.doubt("--archive-key and --archive-unencrypted are ignored without --archive, so the node keeps no archive")
 	}
 	if o.Proxy && o.Weight != 0 {
 		c.doubt("--weight is ignored, since a --proxy holds no data")

@@ -15,6 +15,9 @@ import (
 // Variable is the value of KVSTORE_ and the name. An empty one counts as not set.
 func Variable(name string) string { return os.Getenv(VariablePrefix + name) }
 
+// IsEmpty reports whether a variable is set to the empty string.
+func IsEmpty(name string) bool { return slices.Contains(environment(), VariablePrefix+name+"=") }
+
 func environment() []string { return os.Environ() }
 
 func readFile(name string) ([]byte, error) { return os.ReadFile(name) }
