@@ -19,6 +19,7 @@ import (
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/topology"
 )
 
 const (
@@ -50,8 +51,9 @@ const (
 //
 // A standby is healthy also while it gets an owner's data. But a new one waits while an owner is
 // handing over, so that a deploy goes no faster than the data. Without Options.Persistent it also waits
-// while an owner is missing, and that has the owner replaced within seconds. It is new until Health
-// has once succeeded, so leave the first call to the platform's probe. A scrape of the metrics does not count.
+// while its data centre has no owners, and while an owner is missing, which has that owner replaced within
+// seconds. It is new until Health has once succeeded, so leave the first call to the platform's probe. A scrape
+// of the metrics does not count.
 //
 // Calls within 100 ms share one sync, and one question to the other members.
 func (db *DB) Health(ctx context.Context) error {
@@ -129,6 +131,9 @@ var errHeldBack = errors.New("this node is new, and waits for an owner that is m
 // checkOwners fails while a data centre cannot spare another owner. A platform stops an old instance as soon as a new
 // one is healthy. A standby that has served is not judged by this, since all may be standbys at once.
 func (db *DB) checkOwners(v *cluster.View) error {
+	if err := db.checkCentre(v); err != nil {
+		return notReadyf("%w", err)
+	}
 	if owner := fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" {
 		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
 	}
@@ -136,6 +141,22 @@ func (db *DB) checkOwners(v *cluster.View) error {
 		return notReadyf("%w, until %s is back or replaced", errHeldBack, owner)
 	}
 	return nil
+}
+
+// checkCentre fails if this node is a new standby in a data centre without owners, and has no volume. It can take no
+// owner's place there, so a deploy that has changed the centre's name must not stop the old instances. v may be nil.
+func (db *DB) checkCentre(v *cluster.View) error {
+	isNewStandby := v != nil && v.Self >= 0 && v.Standing(int(v.Self)).Standby && !db.wasHealthy.Load()
+	if !isNewStandby || db.opts.Proxy || v.Policy.Owners == 0 || v.Policy.Persistent {
+		return nil
+	}
+	isNearOwner := func(m topology.Member) bool { return m.Weight > 0 && m.DataCenter == db.opts.DataCenter }
+	if slices.ContainsFunc(v.Members, isNearOwner) {
+		return nil
+	}
+	return wording.Errorf("this node is new, and can take no owner's place, since its data centre %q has no owners; if a deploy has changed "+
+		"{Options.DataCenter|--data-center}, roll it back; to add that centre, start %d instances there; for one that only passes calls on, set {Proxy|--proxy}",
+		db.opts.DataCenter, max(v.Policy.Owners, v.Ring.N()))
 }
 
 // localLevels reports whether calls at the default levels can do without other data centres.
@@ -318,7 +339,7 @@ const also = ". Also, "
 // advise gives the Advice of s, whose other fields are set. The present trouble comes first, and may be nil.
 func (db *DB) advise(ctx context.Context, s *Status, trouble error) string {
 	var all []string
-	for _, fault := range slices.Concat([]error{trouble, db.restorer.Fault()}, db.cluster.Faults(), db.move.Faults(), db.limits.Faults()) {
+	for _, fault := range slices.Concat([]error{trouble, db.checkCentre(db.cluster.View()), db.restorer.Fault()}, db.cluster.Faults(), db.move.Faults(), db.limits.Faults()) {
 		if fault != nil {
 			all = append(all, adviceFor(ctx, fault))
 		}

@@ -292,3 +292,41 @@ func TestTheStatusNamesWhatKeepsAServiceFromComingBack(t *testing.T) {
 		w.comesBack()
 	}))
 }
+
+func TestADeployThatNamesTheDataCentreWaits(t *testing.T) {
+	asService(func(w *world) {
+		unnamed := w.configure
+		w.configure = func(i int, o *kvstore.Options) {
+			unnamed(i, o)
+			o.DataCenter = "east"
+		}
+		w.start(3)
+		time.Sleep(30 * time.Second)
+		w.ErrorContains(w.Node(3).DB().Health(w.ctx), `data centre "east" has no owners`)
+		s, err := w.Node(3).DB().Status(w.ctx)
+		w.NoError(err)
+		w.Contains(s.Advice, "Options.DataCenter, roll it back")
+
+		// The manual's way to the new name is a stop of all instances.
+		w.NoError(w.Node(3).DB().Shutdown(w.ctx))
+		w.deletePods(3)
+		w.scaleToZero()()
+		w.start(4, 5, 6)
+		w.comesBack()
+		w.Empty(w.advice())
+	})(t)
+}
+
+func TestADataCentreIsReadyOnceItHasOwners(t *testing.T) {
+	asService(func(w *world) {
+		unnamed := w.configure
+		w.configure = func(i int, o *kvstore.Options) {
+			unnamed(i, o)
+			o.DataCenter = "west"
+		}
+		w.start(3, 4, 5)
+		for i := 3; i < 6; i++ {
+			w.await("health", 2*time.Minute, func() bool { return w.Node(i).DB().Health(w.ctx) == nil })
+		}
+	})(t)
+}
