@@ -56,10 +56,10 @@ func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int)
 		return nil, err
 	}
 	body, _, header, err := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, options)
-	switch refusal := minio.ToErrorResponse(err); {
-	case refusal.Code == minio.NoSuchKey:
+	switch {
+	case isNoSuchKey(err):
 		return nil, b.explain(fmt.Errorf("%s: %w", name, fs.ErrNotExist))
-	case refusal.StatusCode == http.StatusRequestedRangeNotSatisfiable:
+	case minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable:
 		return nil, nil
 	case err != nil:
 		return nil, b.explain(err)
@@ -111,15 +111,30 @@ func (b *Bucket) confirmEmpty() error {
 // Delete removes an object.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
 	err := b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{})
-	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+	if isNoSuchKey(err) {
 		return nil
 	}
 	return b.explain(err)
 }
 
+// isNoSuchKey reports whether the server has said that there is no such object.
+func isNoSuchKey(err error) bool {
+	return minio.ToErrorResponse(err).Code == minio.NoSuchKey && !isForeign404(err)
+}
+
+// isForeign404 reports whether a 404 has come without the XML of S3, as from a proxy whose server is away. The client
+// makes up a code for it, which says that the object or the bucket does not exist.
+func isForeign404(err error) bool {
+	refusal := minio.ToErrorResponse(err)
+	return refusal.StatusCode == http.StatusNotFound && refusal.XMLName.Local == ""
+}
+
 func (b *Bucket) explain(err error) error {
 	if err == nil {
 		return nil
+	}
+	if isForeign404(err) {
+		err = errors.New("the answer is a 404 that does not come from S3; check the endpoint, and any proxy in front of it")
 	}
 	return fmt.Errorf("s3://%s/%s at %s: %w", b.name, b.prefix, b.client.EndpointURL().Host, err)
 }

@@ -62,6 +62,27 @@ func TestBadAnswersAreNoData(t *testing.T) {
 	require.ErrorContains(t, err, "no list of this bucket")
 }
 
+func TestOnlyS3SaysThatAnObjectIsMissing(t *testing.T) {
+	setKeys(t)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "missing") {
+			http.Error(w, "<Error><Code>NoSuchKey</Code></Error>", http.StatusNotFound)
+			return
+		}
+		http.NotFound(w, r)
+	}))
+	defer server.Close()
+	b := open(t, "s3://test/a?endpoint="+server.URL)
+	_, err := b.Get(t.Context(), "missing", 0, 100)
+	require.ErrorIs(t, err, fs.ErrNotExist)
+	require.NoError(t, b.Delete(t.Context(), "missing"))
+
+	_, err = b.Get(t.Context(), "sound", 0, 100)
+	require.ErrorContains(t, err, "does not come from S3")
+	require.NotErrorIs(t, err, fs.ErrNotExist)
+	require.ErrorContains(t, b.Delete(t.Context(), "sound"), "does not come from S3")
+}
+
 func TestBadURLs(t *testing.T) {
 	setKeys(t)
 	for _, url := range []string{"", "test/a", "s3:///a", "s3://127.0.0.1:9000/test", "s3://id:hunter2@test/a", "s3://test/a?endpont=127.0.0.1:1",

@@ -2,10 +2,12 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -157,16 +159,35 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 	}
 	defer r.gets.Unlock()
 	data, err := request(ctx, r, "read", length, r.readTries(), func(ctx context.Context) ([]byte, error) {
-		return r.bucket.Get(ctx, name.String(), int64(offset), length)
+		data, err := r.bucket.Get(ctx, name.String(), int64(offset), length)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, cmp.Or(r.checkUnlisted(ctx, name.String()), err)
+		}
+		return data, err
 	})
 	failed, _ := errors.AsType[*BucketError](err)
 	switch {
-	case failed != nil && errors.Is(failed.cause, fs.ErrNotExist):
+	case failed != nil && (errors.Is(failed.cause, fs.ErrNotExist) || failed.cause == errStillListed):
 		return nil, flawOf(name, isMissing)
 	case err == nil && len(data) != length:
 		return nil, flawOf(name, "is cut short")
 	}
 	return data, err
+}
+
+var errStillListed = errors.New("an object is listed, but not found")
+
+// checkUnlisted fails unless the listing agrees that an object is missing. A proxy whose server is away finds nothing
+// for a moment, so the error has the read repeated.
+func (r *Remote) checkUnlisted(ctx context.Context, name string) error {
+	page, err := r.bucket.List(ctx, name[:len(name)-1])
+	switch {
+	case err != nil:
+		return errors.New(err.Error()) // A bucket that is not found must not pass for a missing object.
+	case slices.Contains(page, name):
+		return errStillListed
+	}
+	return nil
 }
 
 // list gives the names of all objects, in order. Unless through is empty, it ends with the page that reaches that name.

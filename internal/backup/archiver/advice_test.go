@@ -3,11 +3,13 @@ package archiver_test
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"strings"
 	"testing"
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/backup"
 	"example.com/kvstore/kvtest"
 )
 
@@ -118,5 +120,36 @@ func TestATimeThatAMemberIgnoresIsAdvisedAgainst(t *testing.T) {
 		w.Stop(0)
 		w.found(0)
 		w.Contains(w.advice(), "did not begin with that restore")
+	})
+}
+
+// A blindBucket finds no object until some time, but lists them all.
+type blindBucket struct {
+	kvstore.Bucket
+	until time.Time
+}
+
+func (b *blindBucket) Get(ctx context.Context, name string, offset int64, length int) ([]byte, error) {
+	if time.Now().Before(b.until) {
+		return nil, fs.ErrNotExist
+	}
+	return b.Bucket.Get(ctx, name, offset, length)
+}
+
+func TestAnObjectThatIsListedIsAskedForAgain(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0)
+		w.put("k", 10, 10)
+		w.Stop(0)
+		blind := &blindBucket{Bucket: w.bucket}
+		a, err := backup.Open(w.ctx, blind, keys)
+		w.NoError(err)
+		blind.until = time.Now().Add(2 * time.Second)
+		_, err = a.Check(w.ctx)
+		w.NoError(err)
+
+		blind.until = time.Now().Add(time.Hour)
+		_, err = a.Check(w.ctx)
+		w.ErrorIs(err, kvstore.ErrCorrupt, "an object that stays away is missing")
 	})
 }
