@@ -155,7 +155,7 @@ func (e *streamEndpoint) admit(nc net.Conn) {
 
 // receive runs an accepted connection.
 func (e *streamEndpoint) receive(c *streamConn, nc net.Conn) {
-	sc, err := c.shake(nc, "")
+	sc, err := c.shakeAccepted(nc)
 	if err == nil {
 		err = e.promote(c)
 	}
@@ -177,6 +177,20 @@ func (e *streamEndpoint) receive(c *streamConn, nc net.Conn) {
 	c.h = e.cfg.Accept()
 	c.finish(c.serve(sc, true))
 	e.remove(c)
+}
+
+// shakeAccepted is shake that also finds out whether a caller whose TLS does not fit is a node.
+func (c *streamConn) shakeAccepted(nc net.Conn) (net.Conn, error) {
+	who := &caller{Conn: nc}
+	sc, err := c.shake(who, "")
+	if errors.Is(err, ErrTLS) && !who.isNode() {
+		return nil, noNodeError{err}
+	}
+	who.known, who.opening = true, nil
+	if sc == who { // Without TLS, reads and writes go straight to the socket.
+		return nc, nil
+	}
+	return sc, err
 }
 
 // promote counts a connection as accepted.

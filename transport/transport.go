@@ -40,7 +40,8 @@ type Config struct {
 	// given only Addr; what one that dials says of itself is not proven yet. It must not block.
 	Incognito func(other Identity) bool
 	// Refused, if not nil, is told of each connection from another endpoint that was
-	// turned away during the handshake. It must not block.
+	// turned away during the handshake. It must not block. An ErrTLS has a method NoNode
+	// if the caller has not begun as a node does: it is a client, or a health check.
 	Refused func(remote string, err error)
 	Limits  Limits
 	// Compress, if not nil, reports whether a byte stream compresses its larger messages with another endpoint. Both

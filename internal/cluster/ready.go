@@ -328,9 +328,15 @@ type rejected struct {
 		sync.Mutex
 		last  error // the newest, and when
 		at    time.Time
-		said  map[string]bool // by machine, since the given time
+		said  map[visitor]bool // since the given time
 		since time.Time
 	}
+}
+
+// A visitor is a machine's nodes, or its other programs.
+type visitor struct {
+	host   string
+	isNode bool
 }
 
 // note is told of every connection that was turned away.
@@ -340,18 +346,25 @@ func (a *rejected) note(remote string, err error) {
 	}
 	host, _, _ := net.SplitHostPort(remote)
 	t := run.Now()
+	isNode := !errors.As(err, new(interface{ NoNode() }))
 	a.mu.Lock()
-	a.mu.last, a.mu.at = fmt.Errorf("turned away a node at %s: %w", host, err), t
-	if a.mu.said == nil || t.Sub(a.mu.since) > sayEvery {
-		a.mu.said, a.mu.since = map[string]bool{}, t
+	if isNode {
+		a.mu.last, a.mu.at = fmt.Errorf("turned away a node at %s: %w", host, err), t
 	}
-	say := !a.mu.said[host] && len(a.mu.said) < maxRejected
+	if a.mu.said == nil || t.Sub(a.mu.since) > sayEvery {
+		a.mu.said, a.mu.since = map[visitor]bool{}, t
+	}
+	who := visitor{host, isNode}
+	say := !a.mu.said[who] && len(a.mu.said) < maxRejected
 	if say {
-		a.mu.said[host] = true
+		a.mu.said[who] = true
 	}
 	a.mu.Unlock()
-	if say {
+	switch {
+	case say && isNode:
 		a.log.Warn("kvstore: turned away a node that wanted to connect", "remote", remote, "err", err)
+	case say:
+		a.log.Warn("kvstore: turned away a client or a health check, whose TLS does not fit", "remote", remote, "err", err)
 	}
 }
 
