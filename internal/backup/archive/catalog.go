@@ -219,7 +219,7 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 			}
 		}
 		if flaw != nil {
-			c.Flaws = append(c.Flaws, &Flaw{n, flaw.text, flaw.kind})
+			c.Flaws = append(c.Flaws, flaw.of(n))
 		} else {
 			whole = append(whole, u)
 		}
@@ -262,11 +262,25 @@ func (c *Catalog) noteAbsent(absent []*Flaw) {
 	for _, a := range absent {
 		for _, f := range known {
 			if a.name.includes(f.name) || a.name.Kind == Base && a.name.UID == f.name.UID && a.name.Through == f.name.Through {
-				a.text, a.kind = f.text, f.kind
+				a.text, a.kind, a.missing = f.text, f.kind, f.missing
 			}
 		}
 		c.Flaws = append(c.Flaws, a)
 	}
+}
+
+// IsHarmless reports whether a flaw leaves nothing to do: the object has gone, and all times that it would serve for
+// are covered without it. A tail serves for its own times, and a base or a patch for all later ones.
+func (c *Catalog) IsHarmless(f *Flaw) bool {
+	h := c.History(f.name.Cluster)
+	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {
+		return false
+	}
+	from, through := f.name.Through, h.Covered.Last()
+	if f.name.Kind == Tail { // The first tails begin before any time is covered.
+		from, through = max(f.name.From, h.Covered[0].From), f.name.Through
+	}
+	return from < through && h.Covered.includes(between(from, through))
 }
 
 // History gives that of a cluster, or nil.

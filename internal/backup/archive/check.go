@@ -63,11 +63,11 @@ func (c *Catalog) verdict(cluster string) error {
 	flaws := c.Flaws
 	for _, n := range c.headNames() { // the catalog reads no copy whose original is sound
 		if f := c.condemned[n.part(0)]; f != nil {
-			flaws = append(flaws, f)
+			flaws = append(flaws, f.of(n))
 		}
 	}
 	for _, f := range flaws {
-		if strings.HasPrefix(f.name.Cluster, cluster) {
+		if strings.HasPrefix(f.name.Cluster, cluster) && !c.IsHarmless(f) {
 			return refusef(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, Format(v.Reached))
 		}
 	}

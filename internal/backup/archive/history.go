@@ -107,7 +107,7 @@ func (h *History) placedMarks(u *Upload) []Mark {
 			until = rest[0].Time
 		}
 		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
-		flaw := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt}
+		flaw := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
 		h.unplaced = append(h.unplaced, unplaced{flaw, until, u.Keep})
 		return rest
 	}
@@ -207,13 +207,13 @@ func (h *History) absent(now int64) (flaws []*Flaw) {
 			}
 			if n.From < n.Through && n.Through >= prunedUntil {
 				flaws = append(flaws, &Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
-					n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt})
+					n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt, true})
 			}
 		}
 		scanned := chains[len(chains)-1].last.Scanned
 		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.scans, func(u *Upload) bool { return u.UID == uid && u.Through == scanned }) {
 			n := Name{Cluster: h.Cluster, Kind: Base, UID: uid, Through: scanned}
-			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing", h.nodeID(uid), Format(scanned)), errs.Corrupt})
+			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing", h.nodeID(uid), Format(scanned)), errs.Corrupt, true})
 		}
 	}
 	return flaws

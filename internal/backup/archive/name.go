@@ -73,13 +73,18 @@ type Flaw struct {
 	name Name
 	text string
 	kind error
+	// missing says that the object is not there at all.
+	missing bool
 }
 
 const isMissing, isDamaged = "is missing", "is damaged, or was swapped with another"
 
 func flawOf(n Name, what string) *Flaw {
-	return &Flaw{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt}
+	return &Flaw{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
+
+// of gives the flaw of a part as that of its upload.
+func (f *Flaw) of(head Name) *Flaw { return &Flaw{head, f.text, f.kind, f.missing} }
 
 func (f *Flaw) Error() string { return "kvstore: in the archive, " + f.text }
 func (f *Flaw) Unwrap() error { return f.kind }

@@ -153,3 +153,38 @@ func TestAnObjectThatIsListedIsAskedForAgain(t *testing.T) {
 		w.ErrorIs(err, kvstore.ErrCorrupt, "an object that stays away is missing")
 	})
 }
+
+func TestTheAlarmEndsWhenADamagedObjectIsMovedAway(t *testing.T) {
+	for name, nodes := range map[string][]int{"others have its writes": {0, 1, 2}, "nobody has": {0}} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				write := func(prefix string) {
+					for i := range 4 {
+						w.put(fmt.Sprint(prefix, i), 5, 10)
+						w.archived(5 * time.Second)
+					}
+				}
+				w.found(nodes...)
+				write("before")
+				tails := w.names("-tail-")
+				write("after")
+				stem := w.damage(tails[len(tails)-1])
+				_, err := w.open().Check(w.ctx)
+				w.ErrorContains(err, stem)
+
+				for _, name := range w.names(stem) {
+					w.NoError(w.bucket.Delete(w.ctx, name))
+				}
+				time.Sleep(2 * time.Minute)
+				w.covers()
+				_, err = w.open().Check(w.ctx)
+				if len(nodes) == 1 {
+					w.ErrorContains(err, "are missing")
+					return
+				}
+				w.NoError(err)
+				w.Empty(w.advice())
+			})
+		})
+	}
+}

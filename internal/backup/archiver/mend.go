@@ -140,10 +140,26 @@ func (u *upkeep) trouble(h *archive.History) error {
 		return c.Forked()
 	case newest != h:
 		return wording.Errorf("kvstore: another cluster, %s, was restored from this archive and writes to it; stop one of the two, or give this one an archive of its own", newest.Cluster)
-	case len(c.Flaws) > 0:
-		return c.Flaws[len(c.Flaws)-1]
 	}
+	for _, f := range slices.Backward(c.Flaws) {
+		if !c.IsHarmless(f) {
+			return f
+		}
+	}
+	u.tellOfHarmless()
 	return nil
+}
+
+// tellOfHarmless logs the newest flaw once. It needs no remedy, but whatever has deleted the object may go on.
+func (u *upkeep) tellOfHarmless() {
+	if len(u.catalog.Flaws) == 0 {
+		return
+	}
+	newest := u.catalog.Flaws[len(u.catalog.Flaws)-1]
+	if newest.Error() != u.toldFlaw {
+		u.toldFlaw = newest.Error()
+		u.life.Logger.Warn("kvstore: the archive does without a missing object; unless you have moved it away, see that nothing else deletes there", "err", newest)
+	}
 }
 
 // witnesses gives the streams of the members whose tails count for all that they own, and the UIDs of the other owners.

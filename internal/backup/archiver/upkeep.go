@@ -56,6 +56,7 @@ type upkeep struct {
 
 	glancedAt      time.Time
 	sourceCompared bool
+	toldFlaw       string // the last harmless one that the log has got
 }
 
 func (a *Archiver) situation() situation {
