@@ -6,163 +6,103 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
-	"path/filepath"
 	"strings"
-	"time"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/credentials/ec2rolecreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/endpointcreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/stscreds"
+	"github.com/aws/aws-sdk-go-v2/service/sts"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-const (
-	// renewWithin leaves a request the time to go on with the old credentials.
-	renewWithin = 4 * time.Second
-	// renewAgain is the pause after a renewal has failed, while the old credentials still hold.
-	renewAgain = 10 * time.Second
-)
-
-// findCredentials takes the first source that the environment names. The client's own chain is not used, since that
-// asks the metadata service of an instance. sts is the default address at which a role is assumed.
-func findCredentials(sts string) (*credentials.Credentials, error) {
-	id, secret := strings.TrimSpace(os.Getenv("AWS_ACCESS_KEY_ID")), strings.TrimSpace(os.Getenv("AWS_SECRET_ACCESS_KEY"))
-	switch tokenFile := os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE"); {
+// findCredentials takes the first source that is there. Amazon's library is stricter about a key and a role in the
+// environment than nodes that run may be, so only profiles and containers are left to its search. tokenService
+// adjusts each client that assumes a role.
+func findCredentials(settings aws.Config, tokenService func(*sts.Options)) (*credentials.Credentials, error) {
+	variable := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
+	id, secret := variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")
+	switch token := tokenFile(os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE")); {
 	case id != "" && secret != "":
-		return credentials.NewStaticV4(id, secret, os.Getenv("AWS_SESSION_TOKEN")), nil
+		return credentials.NewStaticV4(id, secret, variable("AWS_SESSION_TOKEN")), nil
 	case id != "" || secret != "":
 		return nil, invalidf("the bucket needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither")
-	case tokenFile != "":
-		return ofRole(tokenFile, sts)
+	case token != "":
+		if _, err := token.GetIdentityToken(); err != nil {
+			return nil, invalidf("AWS_WEB_IDENTITY_TOKEN_FILE: %v", err)
+		}
+		role := stscreds.NewWebIdentityRoleProvider(sts.NewFromConfig(settings, tokenService), variable("AWS_ROLE_ARN"), token,
+			func(o *stscreds.WebIdentityRoleOptions) { o.RoleSessionName = variable("AWS_ROLE_SESSION_NAME") })
+		return credentials.New(&renewer{what: "assuming the role", open: func() aws.CredentialsProvider { return role }}), nil
 	}
-	file := os.Getenv("AWS_SHARED_CREDENTIALS_FILE")
-	if home, err := os.UserHomeDir(); file == "" && err == nil {
-		file = filepath.Join(home, ".aws", "credentials")
-	}
-	if _, err := os.ReadFile(file); err != nil {
+	files := findFiles()
+	_, notFound := files.findSource(tokenService)
+	if _, unreadable := os.ReadFile(files.credentials); notFound != nil && unreadable != nil { // A sidecar may yet fill a file that is there.
 		return nil, invalidf("the bucket needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, "+
-			"or AWS_SHARED_CREDENTIALS_FILE (%v)", err)
+			"or AWS_SHARED_CREDENTIALS_FILE (%v; %s)", unreadable, withoutSecrets(notFound))
 	}
-	return credentials.New(&renewer{what: "reading " + file, source: &credentialsFile{FileAWSCredentials: credentials.FileAWSCredentials{Filename: file}}}), nil
-}
-
-func ofRole(tokenFile, sts string) (*credentials.Credentials, error) {
-	readToken := func() (*credentials.WebIdentityToken, error) { // the platform replaces the token before it expires
-		token, err := os.ReadFile(tokenFile)
-		return &credentials.WebIdentityToken{Token: string(bytes.TrimSpace(token))}, err
+	open := func() aws.CredentialsProvider {
+		source, err := files.findSource(tokenService)
+		if err != nil {
+			return lenientFile{files.credentials, err}
+		}
+		return source
 	}
-	if _, err := readToken(); err != nil {
-		return nil, invalidf("AWS_WEB_IDENTITY_TOKEN_FILE: %v", err)
+	return credentials.New(&renewer{what: "reading " + files.credentials + " and " + files.config, files: []string{files.credentials, files.config}, open: open}), nil
+}
+
+// A tokenFile is read for each renewal, since the platform replaces the token before it expires.
+type tokenFile string
+
+func (f tokenFile) GetIdentityToken() ([]byte, error) {
+	token, err := os.ReadFile(string(f))
+	return bytes.TrimSpace(token), err
+}
+
+var errNoSource = errors.New("there is no key or role in the profile, and an instance's metadata service is never asked")
+
+// findSource has Amazon's library choose among the sources of a profile and of a container. It makes no request.
+func (f sharedFiles) findSource(tokenService func(*sts.Options)) (aws.CredentialsProvider, error) {
+	var needsMetadata bool
+	found, err := f.load(
+		config.WithEC2RoleCredentialOptions(func(*ec2rolecreds.Options) { needsMetadata = true }),
+		config.WithEndpointCredentialOptions(func(o *endpointcreds.Options) { o.HTTPClient = newHTTPClient() }),
+		// The library calls these two also before it has made a client.
+		config.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) {
+			if client, ok := o.Client.(*sts.Client); ok {
+				o.Client = sts.New(client.Options(), tokenService)
+			}
+		}),
+		config.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) {
+			if client, ok := o.Client.(*sts.Client); ok {
+				o.Client = sts.New(client.Options(), tokenService)
+			}
+			if file, ok := o.TokenRetriever.(stscreds.IdentityTokenFile); ok {
+				o.TokenRetriever = tokenFile(file)
+			}
+		}),
+	)
+	if needsMetadata {
+		return nil, cmp.Or(err, errNoSource)
 	}
-	endpoint, err := parseEndpoint(cmp.Or(os.Getenv("AWS_ENDPOINT_URL_STS"), sts))
-	if err != nil {
-		return nil, invalidf("write AWS_ENDPOINT_URL_STS as https://HOST:PORT")
+	return found.Credentials, err
+}
+
+// A lenientFile is a credentials file in which Amazon's library has found nothing. The S3 client's own reader takes
+// more, such as a byte order mark or a section [profile NAME], and nodes may depend on that.
+type lenientFile struct {
+	name    string
+	refusal error // of Amazon's library
+}
+
+func (f lenientFile) Retrieve(ctx context.Context) (aws.Credentials, error) {
+	reader := credentials.FileAWSCredentials{Filename: f.name}
+	v, err := reader.RetrieveWithCredContext(&credentials.CredContext{Context: ctx})
+	if err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" { // Its errors quote the file.
+		return aws.Credentials{}, fmt.Errorf("%w; write aws_access_key_id and aws_secret_access_key each on one line", f.refusal)
 	}
-	var role source = &credentials.STSWebIdentity{STSEndpoint: endpoint.String(), RoleARN: os.Getenv("AWS_ROLE_ARN"), GetWebIDTokenExpiry: readToken}
-	if name := os.Getenv("AWS_ROLE_SESSION_NAME"); name != "" {
-		role = namedSession{role, name}
-	}
-	return credentials.New(&renewer{what: "assuming the role at " + endpoint.Host, source: role}), nil
-}
-
-// A source is the part of a credentials.Provider that a renewer needs.
-type source interface {
-	RetrieveWithCredContext(*credentials.CredContext) (credentials.Value, error)
-	IsExpired() bool
-}
-
-// A namedSession assumes a role under a name, which the role's trust policy may demand. The client takes such a name only
-// in the provider that also asks the metadata service, so the name is put into the request on its way.
-type namedSession struct {
-	source
-	name string
-}
-
-func (s namedSession) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
-	client := *cmp.Or(cc.Client, http.DefaultClient)
-	client.Transport = sessionNamer{cmp.Or(client.Transport, http.DefaultTransport), s.name}
-	return s.source.RetrieveWithCredContext(&credentials.CredContext{Client: &client, Context: cc.Context})
-}
-
-// A sessionNamer sets the name of the session in the form that it sends.
-type sessionNamer struct {
-	next http.RoundTripper
-	name string
-}
-
-func (n sessionNamer) RoundTrip(r *http.Request) (*http.Response, error) {
-	if r.Body == nil { // a redirect has dropped the form
-		return n.next.RoundTrip(r)
-	}
-	defer r.Body.Close()
-	named := r.Clone(r.Context())
-	if err := named.ParseForm(); err != nil {
-		return nil, err
-	}
-	named.PostForm.Set("RoleSessionName", n.name)
-	form := named.PostForm.Encode()
-	named.Body, named.GetBody, named.ContentLength = io.NopCloser(strings.NewReader(form)), nil, int64(len(form))
-	return n.next.RoundTrip(named)
-}
-
-// A credentialsFile also expires when the file changes.
-type credentialsFile struct {
-	credentials.FileAWSCredentials
-	text    []byte // that the credentials were last taken from
-	expires bool   // they have come from a process that the file names
-}
-
-func (f *credentialsFile) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
-	f.text, _ = os.ReadFile(f.Filename) // the next line reports an error
-	value, err := f.FileAWSCredentials.RetrieveWithCredContext(cc)
-	f.expires = !value.Expiration.IsZero()
-	return value, err
-}
-
-// IsExpired compares the contents, since a key of the same length may be written within one tick of the file's time.
-func (f *credentialsFile) IsExpired() bool {
-	text, _ := os.ReadFile(f.Filename) // a file that has gone has changed
-	return !bytes.Equal(text, f.text) || f.expires && f.FileAWSCredentials.IsExpired()
-}
-
-// A renewer goes on with the last credentials while they hold, if a token service is away or a file is half written.
-// The client calls it under a lock.
-type renewer struct {
-	what     string
-	source   source
-	last     credentials.Value
-	failedAt time.Time // of the last renewal, or zero
-}
-
-func (r *renewer) holds() bool {
-	return r.last.AccessKeyID != "" && (r.last.Expiration.IsZero() || time.Now().Before(r.last.Expiration))
-}
-
-func (r *renewer) IsExpired() bool {
-	if r.failedAt.IsZero() || r.last.Expiration.IsZero() {
-		return r.source.IsExpired()
-	}
-	return !r.holds() || time.Since(r.failedAt) > renewAgain
-}
-
-func (r *renewer) Retrieve() (credentials.Value, error) {
-	return r.RetrieveWithCredContext(&credentials.CredContext{})
-}
-
-func (r *renewer) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
-	ctx, cancel := context.WithTimeout(cmp.Or(cc.Context, context.Background()), renewWithin)
-	defer cancel()
-	value, err := r.source.RetrieveWithCredContext(&credentials.CredContext{Client: cc.Client, Context: ctx})
-	if err == nil && (value.AccessKeyID == "" || value.SecretAccessKey == "") { // the client would go on unsigned
-		err = errors.New("there is no key")
-	}
-	if err == nil {
-		r.last, r.failedAt = value, time.Time{}
-		return value, nil
-	}
-	r.failedAt = time.Now()
-	if r.holds() {
-		return r.last, nil
-	}
-	return credentials.Value{}, fmt.Errorf("%s: %v", r.what, err) // a file that is missing must not pass for a missing object
+	return aws.Credentials{AccessKeyID: v.AccessKeyID, SecretAccessKey: v.SecretAccessKey, SessionToken: v.SessionToken,
+		CanExpire: !v.Expiration.IsZero(), Expires: v.Expiration}, nil
 }

@@ -17,6 +17,7 @@ import (
 	"strings"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"example.com/kvstore"
 )
@@ -28,6 +29,7 @@ const pageNames = 1000
 type Bucket struct {
 	client       *minio.Client
 	name, prefix string
+	creds        *credentials.Credentials // nil with a client of the caller's
 }
 
 var _ kvstore.Bucket = (*Bucket)(nil)
@@ -39,7 +41,7 @@ func New(client *minio.Client, bucket, prefix string) *Bucket {
 	if prefix != "" {
 		prefix += "/"
 	}
-	return &Bucket{client, bucket, prefix}
+	return &Bucket{client: client, name: bucket, prefix: prefix}
 }
 
 // Put sends one request, with the one checksum that all providers take and locked buckets require.
@@ -129,9 +131,14 @@ func isForeign404(err error) bool {
 	return refusal.StatusCode == http.StatusNotFound && refusal.XMLName.Local == ""
 }
 
+// explain names the bucket in the error of a request. If that says that the credentials have expired, it also has the next
+// request renew them, since this machine's clock may be behind.
 func (b *Bucket) explain(err error) error {
 	if err == nil {
 		return nil
+	}
+	if b.creds != nil && minio.ToErrorResponse(err).Code == "ExpiredToken" {
+		b.creds.Expire()
 	}
 	if isForeign404(err) {
 		err = errors.New("the answer is a 404 that does not come from S3; check the endpoint, and any proxy in front of it")

@@ -8,6 +8,8 @@ import (
 	"os"
 	"strings"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/sts"
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
@@ -17,18 +19,14 @@ import (
 // Open gives the bucket of a URL such as s3://BUCKET/PREFIX?endpoint=https://HOST:PORT&region=REGION. It sends no
 // request, and fails only with kvstore.ErrInvalid.
 //
-// The endpoint defaults to $AWS_ENDPOINT_URL or Amazon's. Without a scheme it has TLS, unless it is on loopback. The
-// region defaults to the one in the name of Amazon's endpoint, $AWS_REGION or $AWS_DEFAULT_REGION. Without any, Amazon is
-// asked for it, and other servers get us-east-1. Amazon's dual-stack hosts are used only if the endpoint is one, or
-// $AWS_USE_DUALSTACK_ENDPOINT is true.
+// What the URL leaves out, and the credentials, are found as Amazon's tools find them: in the variables that begin with
+// AWS_, and in the profile $AWS_PROFILE of ~/.aws/credentials and ~/.aws/config. docs/archive.md lists the sources.
+// Credentials are renewed in time, and read again when one of those files changes. An instance's metadata service is
+// never asked; for that, use New.
 //
-// The credentials are the first of these that is there. No metadata service is asked; for that, use New.
-//   - $AWS_ACCESS_KEY_ID, $AWS_SECRET_ACCESS_KEY and, if there is one, $AWS_SESSION_TOKEN.
-//   - The role $AWS_ROLE_ARN, by the token in $AWS_WEB_IDENTITY_TOKEN_FILE. It is assumed, and renewed in time, at
-//     $AWS_ENDPOINT_URL_STS, or else at the token service of Amazon or of the other server. $AWS_ROLE_SESSION_NAME
-//     names the session.
-//   - The profile $AWS_PROFILE or "default" of the file $AWS_SHARED_CREDENTIALS_FILE or ~/.aws/credentials. The file
-//     is read again when it changes.
+// An endpoint without a scheme has TLS, unless it is on loopback. If neither the URL nor a variable names the region,
+// Amazon is asked for it, and other servers get the profile's or us-east-1. Amazon's dual-stack hosts are used only if
+// the endpoint is one, or $AWS_USE_DUALSTACK_ENDPOINT is true.
 func Open(address string) (*Bucket, error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "s3" || u.User != nil || u.Port() != "" || u.Fragment != "" || s3utils.CheckValidBucketName(u.Host) != nil {
@@ -43,17 +41,21 @@ func Open(address string) (*Bucket, error) {
 			return nil, invalidf("the parameter %q of the bucket is empty or unknown; there are endpoint and region", name)
 		}
 	}
-	endpoint, err := parseEndpoint(cmp.Or(query.Get("endpoint"), os.Getenv("AWS_ENDPOINT_URL"), "s3.amazonaws.com"))
+	settings := loadSettings()
+	own, common := endpointsOf(settings, "S3")
+	endpoint, err := parseEndpoint(cmp.Or(query.Get("endpoint"), own, common, "s3.amazonaws.com"))
 	if err != nil {
 		return nil, err
 	}
+	// A profile's region says little about a bucket of Amazon, which refuses requests for another region than its own.
 	region := cmp.Or(query.Get("region"), s3utils.GetRegionFromURL(*endpoint), os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
-	creds, err := findCredentials(tokenService(endpoint, region))
+	usualRegion := cmp.Or(region, settings.Region, "us-east-1")
+	if !s3utils.IsAmazonEndpoint(*endpoint) {
+		region = usualRegion
+	}
+	creds, err := findCredentials(settings, tokenService(settings, endpoint, usualRegion))
 	if err != nil {
 		return nil, err
-	}
-	if !s3utils.IsAmazonEndpoint(*endpoint) {
-		region = cmp.Or(region, "us-east-1")
 	}
 	client, err := minio.New(endpoint.Host, &minio.Options{
 		Creds: creds, Secure: endpoint.Scheme == "https", Region: region,
@@ -64,7 +66,9 @@ func Open(address string) (*Bucket, error) {
 	}
 	// The client's default is dual-stack hosts, which private networks may not reach.
 	client.SetS3EnableDualstack(strings.Contains(endpoint.Host, ".dualstack.") || os.Getenv("AWS_USE_DUALSTACK_ENDPOINT") == "true")
-	return New(client, u.Host, u.Path), nil
+	b := New(client, u.Host, u.Path)
+	b.creds = creds
+	return b, nil
 }
 
 // parseEndpoint gives a URL of only a scheme and a host.
@@ -83,14 +87,23 @@ func parseEndpoint(text string) (*url.URL, error) {
 	return &url.URL{Scheme: cmp.Or(u.Scheme, scheme), Host: u.Host}, nil
 }
 
-// tokenService is where roles are assumed for an endpoint. Other servers than Amazon's have that service at their own address.
-func tokenService(endpoint *url.URL, region string) string {
-	for _, domain := range []string{".amazonaws.com", ".amazonaws.com.cn"} {
-		if strings.HasSuffix(endpoint.Hostname(), domain) {
-			return "sts." + cmp.Or(region, "us-east-1") + domain
+// tokenService gives what points a client at the service where roles are assumed for a bucket's endpoint. Other
+// servers than Amazon's have that at their own address, unless the settings name one.
+func tokenService(settings aws.Config, bucket *url.URL, region string) func(*sts.Options) {
+	address, _ := endpointsOf(settings, "STS")
+	isAmazon := strings.HasSuffix(bucket.Hostname(), ".amazonaws.com") || strings.HasSuffix(bucket.Hostname(), ".amazonaws.com.cn")
+	if address == "" && !isAmazon {
+		address = bucket.String()
+	}
+	if complete, err := parseEndpoint(address); err == nil { // The client judges any other.
+		address = complete.String()
+	}
+	return func(o *sts.Options) {
+		o.Region, o.BaseEndpoint = region, nil
+		if address != "" { // The client refuses an address beside the options for Amazon's hosts.
+			o.BaseEndpoint, o.EndpointOptions = &address, sts.EndpointResolverOptions{}
 		}
 	}
-	return endpoint.String()
 }
 
 func invalidf(format string, a ...any) error {

@@ -14,6 +14,8 @@ func TestAmazonIsAddressedAsTheURLSays(t *testing.T) {
 	t.Setenv("AWS_REGION", "")
 	t.Setenv("AWS_DEFAULT_REGION", "sa-east-1")
 	t.Setenv("AWS_ENDPOINT_URL", "")
+	t.Setenv("AWS_ENDPOINT_URL_S3", "")
+	t.Setenv("AWS_CONFIG_FILE", "missing")
 	t.Setenv("AWS_USE_DUALSTACK_ENDPOINT", "")
 	for query, host := range map[string]string{
 		"":                                    "test.s3.sa-east-1.amazonaws.com",
