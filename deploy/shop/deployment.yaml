@@ -40,7 +40,7 @@ spec:
             - {name: KVSTORE_LISTEN, value: ":7470"}
             - {name: KVSTORE_ADVERTISE, value: auto}
             - {name: KVSTORE_SEEDS, value: "dns://shop-nodes:7470"}
-            # Remove this after the first deploy, so that no second cluster can be formed.
+            # Remove this after the first deploy, so that no second cluster can be formed. With archive.patch, keep it.
             - {name: KVSTORE_EXPECT, value: "3"}
             - {name: KVSTORE_CLUSTER_KEY_FILE, value: /etc/shop/cluster-key}
             # kvctl, /status, /metrics and the console need this, and it cannot be added once the majority is lost.

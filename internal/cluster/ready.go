@@ -287,8 +287,10 @@ func (m *members) notMember() error {
 			return wording.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), and one that lost its directory when they take the old one for dead; if half of them or more are gone for good, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor", addr)
 		}
 	}
-	switch {
-	case outside > 0 && outside == len(addrs) && why == nil && !m.cfg.Bootstrap:
+	switch allOutside := outside > 0 && outside == len(addrs) && why == nil; {
+	case allOutside && m.cfg.Policy.Owners > 0: // That excludes Bootstrap.
+		return wording.Errorf("all seeds answer, and none is a member of a cluster; if there is none yet, or its instances have all stopped, start all of these nodes with {Options.Expect|--expect}")
+	case allOutside && !m.cfg.Bootstrap:
 		return wording.Errorf("all seeds answer, and none is a member of a cluster; if there is none yet, start one of these nodes, and only one, with {Options.Bootstrap|--bootstrap}, or all of them with {Options.Expect|--expect}")
 	case why != nil && outside == 0:
 		return fmt.Errorf("no seed answers: %w", why)

@@ -330,3 +330,25 @@ func TestADataCentreIsReadyOnceItHasOwners(t *testing.T) {
 		}
 	})(t)
 }
+
+func TestAServiceThatHasLostExpectIsToldToSetIt(t *testing.T) {
+	asService(func(w *world) {
+		w.scaleToZero()()
+		withExpect := w.configure
+		w.configure = func(i int, o *kvstore.Options) {
+			withExpect(i, o)
+			o.Expect = 0
+		}
+		w.start(3, 4, 5)
+		time.Sleep(20 * time.Second)
+		w.Contains(w.advice(), "with Options.Expect")
+		w.NotContains(w.advice(), "Bootstrap")
+
+		w.configure = withExpect
+		for i := 3; i < 6; i++ {
+			w.Stop(i)
+		}
+		w.start(3, 4, 5)
+		w.comesBack()
+	})(t)
+}
