@@ -207,12 +207,13 @@ func (o *Options) moveConfig(dir string, given *Options) move.Config {
 // RestoreFrom.Bucket to what contrib/s3 makes of KVSTORE_ARCHIVE and KVSTORE_RESTORE_FROM.
 //
 // A variable that begins with KVSTORE_ and is no setting is no error, but the node's log and Status.Advice name it.
-// They also tell of an empty KVSTORE_ARCHIVE, and of an archive's settings without that variable.
+// They also name a variable whose field has another value already, an empty KVSTORE_ARCHIVE, and an archive's settings
+// without that variable.
 func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
-	o.unknownVariables = settings.Unknown()
+	o.unknownVariables = slices.Concat(settings.Unknown(), settings.Twins(), o.overriddenVariables())
 	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
 	case err != nil:
@@ -230,6 +231,20 @@ func (o *Options) FromEnv() (dir string, err error) {
 		o.Expect = settings.Expect(o.Seeds, o.Listen, o.Advertise)
 	}
 	return cmp.Or(settings.Variable("DIR"), "data"), nil
+}
+
+// overriddenVariables has a sentence for each variable whose option the program has given another value.
+func (o *Options) overriddenVariables() (all []string) {
+	const sentence = "%s is ignored, since the program sets Options.%s to another value; leave one of them out"
+	if settings.Overrides(o.Seeds, "SEEDS", func(s string) ([]string, error) { return settings.List(s), nil }) {
+		all = append(all, fmt.Sprintf(sentence, "KVSTORE_SEEDS", "Seeds"))
+	}
+	for _, r := range o.table() {
+		if r.overridden != nil && r.overridden() != "" {
+			all = append(all, fmt.Sprintf(sentence, r.overridden(), r.name))
+		}
+	}
+	return all
 }
 
 func (o *Options) valuesFromEnv() error {

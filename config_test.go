@@ -18,6 +18,8 @@ func TestFromEnv(t *testing.T) {
 	dir, err := o.FromEnv()
 	require.NoError(t, err)
 	require.Equal(t, "here", dir)
+	require.Equal(t, []string{"KVSTORE_ZONE is ignored, since the program sets Options.Zone to another value; leave one of them out"}, o.unknownVariables)
+	o.unknownVariables = nil
 	require.Equal(t, Options{Zone: "given", Listen: "a:1", Seeds: []string{"a:1", "b:1"}, Expect: 2, ClusterKey: []byte("secret")}, o)
 }
 
@@ -87,6 +89,20 @@ func TestFromEnvNamesWhatItIgnores(t *testing.T) {
 	require.Equal(t, "KVSTORE_DATA_DIR is no setting and is ignored; the names are those of 'kvctl serve --help'. "+
 		"Also, KVSTORE_NODEID is no setting and is ignored; use KVSTORE_NODE_ID", s.Advice)
 	require.Contains(t, db.RecentLog()[0].Message, "KVSTORE_DATA_DIR")
+}
+
+func TestFromEnvNamesWhatIsOverridden(t *testing.T) {
+	for name, value := range map[string]string{"OWNERS": "3", "PERSISTENT": "false", "SEEDS": "b:1", "TOKEN": "hush", "TOKEN_FILE": "unread"} {
+		t.Setenv("KVSTORE_"+name, value)
+	}
+	o := Options{Owners: 3, Persistent: true, Seeds: []string{"a:1"}}
+	_, err := o.FromEnv()
+	require.NoError(t, err)
+	require.Equal(t, []string{
+		"KVSTORE_TOKEN_FILE is ignored, since KVSTORE_TOKEN is set too; leave one of them out",
+		"KVSTORE_SEEDS is ignored, since the program sets Options.Seeds to another value; leave one of them out",
+		"KVSTORE_PERSISTENT is ignored, since the program sets Options.Persistent to another value; leave one of them out",
+	}, o.ignoredVariables())
 }
 
 func TestFromEnvMissesTheArchive(t *testing.T) {

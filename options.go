@@ -294,7 +294,7 @@ type Options struct {
 
 	beforeFormat3    bool     // for this module's tests: see package older
 	deserted         bool     // the start before this one has ended with cluster.ErrDeserted
-	unknownVariables []string // a sentence for each variable that FromEnv did not know
+	unknownVariables []string // a sentence for each variable that FromEnv did not know, or could not apply
 	missingArchive   string   // a sentence, if FromEnv has found signs of an archive but no URL
 
 	doubts *settings.Doubts // of whoever has read the settings, or nil
@@ -370,11 +370,19 @@ type row struct {
 	value any // of a secret, only whether it is set
 	// fromEnv fills the option from its variable. It is nil if there is none, or FromEnv has more to do for it.
 	fromEnv func() error
+	// overridden gives the name of that variable if the option has another value already, and else "".
+	overridden func() string
 }
 
 // plainRow is that of an option which is printed as it is, and parsed from one variable.
 func plainRow[T any](name string, field *T, variable string, parse func(string) (T, error)) row {
-	return row{name, *field, func() error { return settings.Fill(field, variable, parse) }}
+	overridden := func() string {
+		if settings.Overrides(*field, variable, parse) {
+			return settings.VariablePrefix + variable
+		}
+		return ""
+	}
+	return row{name, *field, func() error { return settings.Fill(field, variable, parse) }, overridden}
 }
 
 // table lists the options in the order of String.

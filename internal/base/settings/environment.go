@@ -35,6 +35,27 @@ func Fill[T any](field *T, name string, parse func(string) (T, error)) error {
 	return nil
 }
 
+// Overrides reports whether Fill leaves a field at another value than its variable has.
+func Overrides[T any](field T, name string, parse func(string) (T, error)) bool {
+	if Variable(name) == "" || reflect.ValueOf(&field).Elem().IsZero() {
+		return false
+	}
+	value, err := parse(Variable(name))
+	return err != nil || !reflect.DeepEqual(value, field)
+}
+
+// Twins has a sentence for each secret that is given both by itself and as a file.
+func Twins() (doubts []string) {
+	for _, name := range Names {
+		secret, isFile := strings.CutSuffix(VariableOf(name), "_FILE")
+		rest := strings.TrimPrefix(secret, VariablePrefix)
+		if isFile && Variable(rest) != "" && Variable(rest+"_FILE") != "" {
+			doubts = append(doubts, fmt.Sprintf("%s_FILE is ignored, since %[1]s is set too; leave one of them out", secret))
+		}
+	}
+	return doubts
+}
+
 // FillSecret is Fill from the variable, or else from the file that the variable with _FILE names.
 func FillSecret(field *string, name string) error {
 	if v := Variable(name); v != "" && strings.TrimSpace(v) == "" {
