@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/inspect/limits"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -410,6 +412,27 @@ func (db *DB) openArchive() {
 		db.archiver = archiver.New(db.life, db.store, db.cluster, config)
 	}
 	db.restorer.Cluster, db.restorer.Archiver = db.cluster, db.archiver
+	db.archiveDoubt = db.doubtArchive(config.Ties)
+	if db.archiveDoubt != nil {
+		o.Logger.Warn("kvstore: " + db.archiveDoubt.Error())
+	}
+}
+
+// doubtArchive tells, once in a start, why the node is less safe than its operator may think.
+func (db *DB) doubtArchive(ties *archiver.Ties) error {
+	if db.archiver == nil {
+		if ties.MissArchive() {
+			return wording.Errorf("this node has kept an archive until this start, and now keeps none; set {Options.Archive|--archive} again, " +
+				"or if that is meant, restart the node once more")
+		}
+		return nil
+	}
+	dir := db.archiver.Remote.Directory()
+	below, err := filepath.Rel(db.store.Dir(), dir)
+	if dir != "" && db.opts.FS == vfs.OS && err == nil && filepath.IsLocal(below) {
+		return wording.Errorf("the archive %s is inside this node's directory, and would be lost or emptied with it; give {Options.Archive|--archive} a place outside", dir)
+	}
+	return nil
 }
 
 func (db *DB) diskIsShort() bool {

@@ -339,7 +339,7 @@ const also = ". Also, "
 // advise gives the Advice of s, whose other fields are set. The present trouble comes first, and may be nil.
 func (db *DB) advise(ctx context.Context, s *Status, trouble error) string {
 	var all []string
-	for _, fault := range slices.Concat([]error{trouble, db.checkCentre(db.cluster.View()), db.restorer.Fault()}, db.cluster.Faults(), db.move.Faults(), db.limits.Faults()) {
+	for _, fault := range slices.Concat([]error{trouble, db.checkCentre(db.cluster.View()), db.restorer.Fault(), db.archiveDoubt}, db.cluster.Faults(), db.move.Faults(), db.limits.Faults()) {
 		if fault != nil {
 			all = append(all, adviceFor(ctx, fault))
 		}

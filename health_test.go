@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"errors"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -30,6 +31,18 @@ func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
 		require.Equal(t, 1, strings.Count(s.String(), fault), fault)
 	}
 	require.Equal(t, "c is silent. Also, a setting is ignored", s.adviceBeyondFields())
+}
+
+func TestAnArchiveInsideTheNodesDirectoryIsAdvisedAgainst(t *testing.T) {
+	for archive, isInside := range map[string]bool{"node/archive": true, "node-archive": false} {
+		home := t.TempDir()
+		db, err := Open(filepath.Join(home, "node"), &Options{Partitions: 4, MemoryBytes: 1 << 20,
+			Archive: &Archive{Bucket: DirBucket(filepath.Join(home, archive)), Unencrypted: true}})
+		require.NoError(t, err)
+		s, err := db.Status(t.Context())
+		require.NoError(t, errors.Join(err, db.Close()))
+		require.Equal(t, isInside, strings.Contains(s.Advice, "inside this node's directory"), s.Advice)
+	}
 }
 
 func TestHandoverLimitLeavesTimeForTheLastUpload(t *testing.T) {

@@ -51,6 +51,8 @@ type DB struct {
 
 	archiver *archiver.Archiver // nil without Options.Archive
 	restorer *archiver.Restorer
+	// archiveDoubt is what Open has found amiss with the archive, or nil.
+	archiveDoubt error
 
 	log, audit *outlet.Outlet // the same, unless Options.Audit is set
 	journal    outlet.Journal

@@ -188,3 +188,23 @@ func TestTheAlarmEndsWhenADamagedObjectIsMovedAway(t *testing.T) {
 		})
 	}
 }
+
+func TestAnArchiveThatIsTakenAwayIsMissed(t *testing.T) {
+	inWorld(t, func(w *world) {
+		kept := w.archive
+		restartWith := func(a *kvstore.Archive) string {
+			w.Stop(0)
+			w.archive = a
+			w.found(0)
+			time.Sleep(time.Minute)
+			return w.advice()
+		}
+		w.found(0)
+		w.put("k", 10, 10)
+		w.Contains(restartWith(nil), "now keeps none")
+		w.Empty(restartWith(kept))
+		w.covers()
+		w.Contains(restartWith(nil), "now keeps none")
+		w.Empty(restartWith(nil))
+	})
+}

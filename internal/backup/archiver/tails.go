@@ -210,7 +210,7 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	t.collector.sent(u.Idle)
 	t.upkeep.wake.Set()
 	t.moveHold(b.hold)
-	t.Ties.change(func(r *remembered) { r.Stored, r.Directory = true, t.Remote.Directory() })
+	t.Ties.change(func(r *remembered) { r.Stored, r.Missed, r.Directory = true, false, t.Remote.Directory() })
 	return nil
 }
 

@@ -38,6 +38,8 @@ type remembered struct {
 	// Stored says that a tail has arrived, in the archive with this Directory if it has one.
 	Stored    bool
 	Directory string
+	// Missed says that a start without an archive has told of that since.
+	Missed bool `json:",omitempty"`
 	// IsBackup says that the directory was one, and has not been compared with the archive since.
 	IsBackup bool
 	// PutBack is a time after all writes that the directory may have lost by being a copy. It is 0 once bases have passed it.
@@ -55,6 +57,12 @@ func OpenTies(st *store.Store) *Ties {
 		}
 	})
 	return t
+}
+
+// MissArchive is for a start without an archive. It reports whether that is the first one since the node has archived.
+func (t *Ties) MissArchive() (first bool) {
+	t.change(func(r *remembered) { first, r.Missed = r.Stored && !r.Missed, r.Stored })
+	return first
 }
 
 func (t *Ties) get() remembered {
