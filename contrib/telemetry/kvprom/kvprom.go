@@ -38,7 +38,8 @@ type collector struct {
 // NewCollector gives a collector of db's metrics, and has db measure latencies from now on. Each scrape asks
 // the other members how they are. After db is closed, kvstore_ready is 0 and the counters keep their last values.
 //
-// To register several nodes in one registry, give each a label with prometheus.WrapRegistererWith.
+// To register several nodes in one registry, give each a label such as "store" with prometheus.WrapRegistererWith.
+// The registry refuses one that a metric has already, such as "node", "cluster" or "zone".
 func NewCollector(db *kvstore.DB) prometheus.Collector {
 	db.MeasureLatencies()
 	c := &collector{
