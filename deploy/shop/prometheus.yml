@@ -1,5 +1,5 @@
 # A job for a Prometheus that runs in Kubernetes, beside alerts.yml of contrib/monitoring. Its service account must be
-# allowed to list and watch the pods of the shop's namespace.
+# allowed to list and watch the pods of the shop's namespace. Put that namespace in the place of "default".
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: shop
