@@ -70,21 +70,22 @@ var graph = map[string]edges{
 	},
 
 	// Between nodes.
-	"internal/base/group":     {imports: []string{"ring"}, modules: []string{xxhash}},
-	"internal/base/names":     {},
-	"internal/base/older":     {imports: []string{"internal/bridge"}},
-	"internal/base/outlet":    {},
-	"internal/base/buffers":   {imports: []string{"lsm/vfs"}},
-	"internal/secret":         {},
-	"internal/wording":        {},
-	"internal/base/defences":  {},
-	"internal/base/worst":     {},
-	"internal/base/run":       {},
-	"transport":               {imports: []string{"internal/base/buffers", "internal/base/prefetch", "internal/base/names", "internal/base/run", "internal/secret"}, modules: []string{compress}, tests: []string{"transport/transporttest"}},
-	"transport/transporttest": {imports: []string{"transport"}, modules: []string{testify}},
-	"gossip":                  {},
-	"topology":                {imports: []string{"ring"}},
-	"replica":                 {imports: []string{"ring", "vclock", "merkle", "topology"}, tests: []string{"crdt"}}, // of counters whose actors end
+	"internal/base/group":      {imports: []string{"ring"}, modules: []string{xxhash}},
+	"internal/base/names":      {},
+	"internal/base/older":      {imports: []string{"internal/bridge"}},
+	"internal/base/outlet":     {},
+	"internal/base/buffers":    {imports: []string{"lsm/vfs"}},
+	"internal/secret":          {},
+	"internal/wording":         {},
+	"internal/base/defences":   {},
+	"internal/base/worst":      {},
+	"internal/base/invariants": {},
+	"internal/base/run":        {},
+	"transport":                {imports: []string{"internal/base/buffers", "internal/base/prefetch", "internal/base/names", "internal/base/run", "internal/secret"}, modules: []string{compress}, tests: []string{"transport/transporttest"}},
+	"transport/transporttest":  {imports: []string{"transport"}, modules: []string{testify}},
+	"gossip":                   {},
+	"topology":                 {imports: []string{"ring"}},
+	"replica":                  {imports: []string{"ring", "vclock", "merkle", "topology"}, tests: []string{"crdt"}}, // of counters whose actors end
 
 	// The parts of a node, from the bottom up.
 	"internal/base/errs":       {imports: []string{"crdt", "internal/base/group", "internal/base/run", "lsm", "replica", "transport"}},
@@ -144,7 +145,7 @@ var graph = map[string]edges{
 	"deploy/test":                  {tests: []string{"go.yaml.in/yaml/v3"}},
 	"internal/check":               {imports: []string{"vclock", "crdt", "internal/base/group"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
-	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
+	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/bridge", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
@@ -155,8 +156,8 @@ var graph = map[string]edges{
 	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/check", "internal/cluster", "internal/coord", "internal/repair/hints", "internal/base/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
 }
 
-// everywhere is the one package that all may import, since each has messages.
-const everywhere = "internal/wording"
+// everywhere are the packages that all may import, since each has messages and rules.
+var everywhere = []string{"internal/wording", "internal/base/invariants"}
 
 // part adds what every part of a node may import.
 func part(imports ...string) []string {
@@ -199,7 +200,7 @@ func checkImports(s source, module string, requires []requirement) []string {
 	for _, imported := range s.imports() {
 		switch inside, isInside := within(imported, module); {
 		case isInside:
-			if inside == pkg || inside == everywhere || s.test() && inside == "internal/test/effort" || slices.Contains(allowed.imports, inside) || s.test() && slices.Contains(allowed.tests, inside) {
+			if inside == pkg || slices.Contains(everywhere, inside) || s.test() && inside == "internal/test/effort" || slices.Contains(allowed.imports, inside) || s.test() && slices.Contains(allowed.tests, inside) {
 				continue
 			}
 			if inside == "." && !matches(pkg, aboveRoot) {
