@@ -330,7 +330,7 @@ func (o *Options) ignoredVariables() []string {
 // bucketOf opens the directory of a URL, which is meant for the named option.
 func bucketOf(url, option string) (Bucket, error) {
 	if strings.HasPrefix(url, "s3://") {
-		return nil, fmt.Errorf("the program must open this bucket itself: before FromEnv, set the Bucket of Options.%s by s3.Open of contrib/s3", option)
+		return nil, fmt.Errorf("FromEnv needs the program to open this bucket itself: first set the Bucket of Options.%s by s3.Open of contrib/s3", option)
 	}
 	dir, err := settings.Directory(url)
 	if err != nil {

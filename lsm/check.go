@@ -195,7 +195,7 @@ func (c *checker) log(extent wal.Extent, logs []uint64) error {
 	}
 	if found.Unbegun {
 		name := path.Join(c.dir, base.LogName(extent.From))
-		c.problem(base.Corrupt(name, 0, "a segment with a group", "none, as after a failed sync; the next Open goes on without it"))
+		c.problem(base.Corrupt(name, 0, "a segment with a group", "none, as after a failed sync; the next start goes on without it"))
 	}
 	return err
 }

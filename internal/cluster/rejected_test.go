@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/transport"
 )
@@ -54,7 +55,7 @@ func TestOnlyANodeThatIsTurnedAwayGivesAdvice(t *testing.T) {
 			launch.Ready(t, db)
 			c.call(t, launch.AddrOf(t, db))
 			require.Eventually(t, func() bool {
-				return slices.ContainsFunc(db.RecentLog(), func(e slog.Record) bool { return strings.Contains(e.Message, "turned away") })
+				return slices.ContainsFunc(bridge.MemberOf(db).RecentLog(), func(e slog.Record) bool { return strings.Contains(e.Message, "turned away") })
 			}, time.Minute, 10*time.Millisecond)
 			s, err := db.Status(t.Context())
 			require.NoError(t, err)

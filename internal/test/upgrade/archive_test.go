@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
 )
@@ -79,7 +80,7 @@ func testArchiveGoesOn(t *testing.T, fixture string) {
 		require.Len(t, found.Clusters, 1)
 		require.Empty(t, found.Gaps)
 		for _, n := range c.Nodes() {
-			for _, entry := range n.DB().RecentLog() {
+			for _, entry := range bridge.MemberOf(n.DB()).RecentLog() {
 				require.NotContains(t, entry.Message, "older copy")
 			}
 		}
