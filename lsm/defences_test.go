@@ -212,12 +212,13 @@ func slowWriter(t testing.TB) {
 }
 
 // TestSlowReader: what a scan reads stays until it ends, whatever is compacted
-// meanwhile.
+// meanwhile. A file that is open outlives its name, so the scan must have tables left to open.
 func TestSlowReader(t *testing.T) { slowReader(t) }
 
 func slowReader(t testing.TB) {
-	disk := vfs.NewMem(1)
-	tree := open(t, small(disk))
+	o := small(vfs.NewMem(1))
+	o.Compression = NoCompression // Each run then has several tables, which a scan opens one by one.
+	tree := open(t, o)
 	defer tree.Close()
 	for i := range 300 {
 		require.NoError(t, tree.Put(key(i), make([]byte, 1000)))
