@@ -396,7 +396,7 @@ func (db *DB) openArchive() {
 		keys, _ := archive.NewKeys(secrets)
 		return archive.NewRemote(b, keys)
 	}
-	config := archiver.Config{Ties: archiver.OpenTies(db.store), DiskIsShort: db.diskIsShort, BufferBytes: int(max(o.archiveBytes()*3/16, 1<<20))}
+	config := archiver.Config{LocalState: archiver.OpenLocalState(db.store), DiskIsShort: db.diskIsShort, BufferBytes: int(max(o.archiveBytes()*3/16, 1<<20))}
 	if r := o.RestoreFrom; r != nil {
 		source := &archiver.Source{Backups: slices.Clone(r.Backups), FS: o.FS, At: archive.MillisOf(r.At), ClusterID: r.ClusterID, IfArchived: r.IfArchived, AllowPartial: r.AllowPartial}
 		if r.Bucket != nil {
@@ -412,16 +412,16 @@ func (db *DB) openArchive() {
 		db.archiver = archiver.New(db.life, db.store, db.cluster, config)
 	}
 	db.restorer.Cluster, db.restorer.Archiver = db.cluster, db.archiver
-	db.archiveDoubt = db.doubtArchive(config.Ties)
+	db.archiveDoubt = db.doubtArchive(config.LocalState)
 	if db.archiveDoubt != nil {
 		o.Logger.Warn("kvstore: " + db.archiveDoubt.Error())
 	}
 }
 
 // doubtArchive tells, once in a start, why the node is less safe than its operator may think.
-func (db *DB) doubtArchive(ties *archiver.Ties) error {
+func (db *DB) doubtArchive(local *archiver.LocalState) error {
 	if db.archiver == nil {
-		if ties.MissArchive() {
+		if local.MissArchive() {
 			return wording.Errorf("this node has kept an archive until this start, and now keeps none; set {Options.Archive|--archive} again, " +
 				"or if that is meant, restart the node once more")
 		}

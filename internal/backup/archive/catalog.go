@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A Catalog is what a bucket held at one time, and the judgement of that. It is immutable.
+// A Catalog is what a bucket held at one time, and which times that covers. It is immutable.
 type Catalog struct {
 	// Histories has one for each cluster, the newest last.
 	Histories []*History
@@ -26,9 +26,9 @@ type Catalog struct {
 	listed     map[Name]bool
 	unfinished map[string]Name // files that a Dir has begun
 	heads      map[Name]*Upload
-	condemned  map[Name]*Flaw      // by part(0) of the upload whose pages have failed
+	unreadable map[Name]*Flaw      // by part(0) of the upload whose pages have failed
 	lost       map[Name]lostTokens // likewise, if a partial view has looked for them
-	folded     []Name              // tails that a sound fold includes
+	folded     []Name              // tails that an intact fold includes
 }
 
 // Empty is the catalog from which to Refresh for the first time.
@@ -73,8 +73,8 @@ func (c *Catalog) Silence() time.Duration {
 // Without is Refresh after the pages of an upload have shown a flaw. A fold or pruning may also have deleted it.
 func (c *Catalog) Without(ctx context.Context, f *Flaw) (*Catalog, error) {
 	next := *c
-	next.condemned = map[Name]*Flaw{f.name.part(0): f}
-	maps.Copy(next.condemned, c.condemned)
+	next.unreadable = map[Name]*Flaw{f.name.part(0): f}
+	maps.Copy(next.unreadable, c.unreadable)
 	return next.Refresh(ctx)
 }
 
@@ -83,7 +83,7 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
-	next.condemned, next.lost = c.condemned, c.lost
+	next.unreadable, next.lost = c.unreadable, c.lost
 	var uploads []*Upload
 	for names := next.headNames(); len(names) > 0; {
 		var first []Name
@@ -94,22 +94,22 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 		}
 		uploads = append(uploads, read...)
 		names = slices.DeleteFunc(names, func(n Name) bool {
-			needless := slices.ContainsFunc(read, func(u *Upload) bool { return u.includes(n) })
-			if needless && n.Kind == Tail {
+			obsolete := slices.ContainsFunc(read, func(u *Upload) bool { return u.includes(n) })
+			if obsolete && n.Kind == Tail {
 				next.folded = append(next.folded, n)
 			}
-			return needless
+			return obsolete
 		})
 	}
-	next.judge(uploads)
+	next.buildHistories(uploads)
 	return next, nil
 }
 
 // List gives a catalog that has only the names.
 func (r *Remote) List(ctx context.Context) (*Catalog, error) { return r.listThrough(ctx, "") }
 
-// Glance is List that spares the request for what may follow the page with the newest tail. So it may miss names, but seldom.
-func (r *Remote) Glance(ctx context.Context, newest Name) (*Catalog, error) {
+// ListUpTo is List that saves the request for what may follow the page with the newest tail. So it may miss names, but seldom.
+func (r *Remote) ListUpTo(ctx context.Context, newest Name) (*Catalog, error) {
 	return r.listThrough(ctx, newest.String())
 }
 
@@ -189,8 +189,8 @@ func withoutCopies(names []Name) (first, copies []Name) {
 	return first, copies
 }
 
-// readHeads gives the uploads that are whole as far as is known, and notes the flaws of the others.
-func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*Upload) (whole []*Upload, err error) {
+// readHeads gives the uploads that are intact as far as is known, and notes the flaws of the others.
+func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*Upload) (intact []*Upload, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
@@ -212,7 +212,7 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 			continue
 		}
 		c.heads[n] = u
-		flaw := c.condemned[n.part(0)]
+		flaw := c.unreadable[n.part(0)]
 		for i := range u.Parts {
 			if !c.listed[n.part(i)] {
 				flaw = flawOf(n.part(i), isMissing)
@@ -221,14 +221,14 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 		if flaw != nil {
 			c.Flaws = append(c.Flaws, flaw.of(n))
 		} else {
-			whole = append(whole, u)
+			intact = append(intact, u)
 		}
 	}
-	return whole, err
+	return intact, err
 }
 
-// judge sets Histories and completes Flaws.
-func (c *Catalog) judge(uploads []*Upload) {
+// buildHistories sets Histories and completes Flaws.
+func (c *Catalog) buildHistories(uploads []*Upload) {
 	slices.SortStableFunc(uploads, func(a, b *Upload) int { return cmp.Compare(a.Through, b.Through) })
 	byCluster, latest := map[string][]*Upload{}, int64(0)
 	for _, u := range uploads {
@@ -248,7 +248,7 @@ func (c *Catalog) judge(uploads []*Upload) {
 		if parent := c.History(h.Origin.Cluster); parent != nil && h.Origin.Generation > 0 && parent.Covered.upTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.has(h.Origin.Reached) {
 			h.parent = parent
 		}
-		h.judge()
+		h.computeCoverage()
 		c.noteAbsent(h.absent(latest))
 	}
 	slices.SortFunc(c.Flaws, func(a, b *Flaw) int {

@@ -21,7 +21,7 @@ func (r *Remote) Verify(ctx context.Context, u *Upload, rest func() error) error
 	return nil
 }
 
-// Check reads every object. It gives what they cover, their number and size, and an error unless all are sound and
+// Check reads every object. It gives what they cover, their number and size, and an error unless all are intact and
 // the latest state can be restored.
 func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects int, bytes int64, err error) {
 	c, err = r.Empty().Refresh(ctx)
@@ -45,24 +45,24 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 		}
 	}
 	if len(flaws) > 0 {
-		c.condemned = flaws
-		judged, err := c.Refresh(ctx)
+		c.unreadable = flaws
+		refreshed, err := c.Refresh(ctx)
 		if err != nil {
 			return c, objects, bytes, err
 		}
-		c = judged
+		c = refreshed
 	}
-	return c, objects, bytes, c.verdict(cluster)
+	return c, objects, bytes, c.checkResult(cluster)
 }
 
-func (c *Catalog) verdict(cluster string) error {
+func (c *Catalog) checkResult(cluster string) error {
 	v, err := c.View(cluster, 0, 0)
 	if err != nil {
 		return err
 	}
 	flaws := c.Flaws
-	for _, n := range c.headNames() { // the catalog reads no copy whose original is sound
-		if f := c.condemned[n.part(0)]; f != nil {
+	for _, n := range c.headNames() { // the catalog reads no copy whose original is intact
+		if f := c.unreadable[n.part(0)]; f != nil {
 			flaws = append(flaws, f.of(n))
 		}
 	}

@@ -25,11 +25,11 @@ const (
 // A class is the partitions that have had the same owners, bases and patches, and so get the same judgement.
 type class struct {
 	*History
-	partition         int // one of them
-	terms             []term
-	bases             []base // the newest last
-	patches           []*Upload
-	covered, presumed Spans
+	partition              int // one of them
+	terms                  []term
+	bases                  []base // the newest last
+	patches                []*Upload
+	covered, coveredIfIdle Spans
 }
 
 // A term is the epochs from first to before next, in which a partition keeps its owners.
@@ -50,11 +50,11 @@ type base struct {
 	horizon uint64
 	epoch   uint64
 	ended   int64
-	// whole are the times up to which it lacks no write, with the uploads above its horizon. It covers those since
+	// complete are the times up to which it lacks no write, with the uploads above its horizon. It covers those since
 	// it has ended, as it may have later writes than the others.
-	whole, covered Spans
-	// vouching are the present owners whose newest tails count.
-	vouching []uint64
+	complete, covered Spans
+	// counting are the present owners whose newest tails count.
+	counting []uint64
 }
 
 func (h *History) newClass(p int, placements []uint64) *class {
@@ -67,17 +67,17 @@ func (h *History) newClass(p int, placements []uint64) *class {
 	}
 	for _, u := range h.scans {
 		if x := u.extent(p); x != nil && u.Kind == Base {
-			c.bases = append(c.bases, base{upload: u, horizon: x.Floor, epoch: u.Epoch, ended: u.Through})
+			c.bases = append(c.bases, base{upload: u, horizon: x.Horizon, epoch: u.Epoch, ended: u.Through})
 		} else if x != nil {
 			c.patches = append(c.patches, u)
 		}
 	}
 	for i := range c.bases {
 		b := &c.bases[i]
-		b.whole, b.vouching = c.cover(b, asUploaded)
-		b.covered = b.sinceEnded(b.whole)
-		presumed, _ := c.cover(b, asIdle)
-		c.covered, c.presumed = union(c.covered, b.covered), union(c.presumed, b.sinceEnded(presumed))
+		b.complete, b.counting = c.cover(b, asUploaded)
+		b.covered = b.sinceRead(b.complete)
+		coveredIfIdle, _ := c.cover(b, asIdle)
+		c.covered, c.coveredIfIdle = union(c.covered, b.covered), union(c.coveredIfIdle, b.sinceRead(coveredIfIdle))
 	}
 	return c
 }
@@ -102,8 +102,8 @@ func (c *class) addTerm(e *topology.Epoch) {
 	c.terms = append(c.terms, t)
 }
 
-// sinceEnded leaves out the times before an uploaded base was read.
-func (b *base) sinceEnded(times Spans) Spans {
+// sinceRead leaves out the times before an uploaded base was read.
+func (b *base) sinceRead(times Spans) Spans {
 	if b.upload == nil {
 		return times
 	}
@@ -111,31 +111,31 @@ func (b *base) sinceEnded(times Spans) Spans {
 }
 
 // cover gives the times up to which b lacks no write, under an assumption.
-func (c *class) cover(b *base, assumed assumption) (whole Spans, vouching []uint64) {
+func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []uint64) {
 	if b.upload == nil {
-		whole = between(max(c.born, 1), c.born)
+		complete = between(max(c.founded, 1), c.founded)
 	}
-	settled := between(0, never) // the times at which no write of the terms so far is missing
+	noneMissing := between(0, never) // the times at which no write of the terms so far is missing
 	for i := range c.terms {
 		t := &c.terms[i]
 		if t.forced && b.epoch < t.next {
-			return whole, nil
+			return complete, nil
 		}
 		if !t.follows {
-			settled = nil
+			noneMissing = nil
 		}
 		held, logged := map[int32]Spans{}, map[int32]Spans{}
-		vouching = nil
+		counting = nil
 		for _, owner := range t.epoch.Ring.Owners(c.partition) {
 			uid := t.epoch.Members[owner].UID
-			held[owner], logged[owner] = c.testimony(uid, t, b, assumed)
-			if last := c.LastTail(uid); last != nil && (held[owner].has(last.Through) || logged[owner].has(last.Through) && settled.has(never)) {
-				vouching = append(vouching, uid)
+			held[owner], logged[owner] = c.archivedBy(uid, t, b, assumed)
+			if last := c.LastTail(uid); last != nil && (held[owner].has(last.Through) || logged[owner].has(last.Through) && noneMissing.has(never)) {
+				counting = append(counting, uid)
 			}
 		}
-		settled = union(c.byQuorum(t.epoch.Ring, held), intersection(c.byQuorum(t.epoch.Ring, logged), settled))
+		noneMissing = union(c.byQuorum(t.epoch.Ring, held), intersection(c.byQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
-			settled = nil
+			noneMissing = nil
 		}
 		lasted := between(t.began, never)
 		hasNext := i+1 < len(c.terms)
@@ -148,9 +148,9 @@ func (c *class) cover(b *base, assumed assumption) (whole Spans, vouching []uint
 		if mayHaveMoved || (hasNext && !followed) {
 			lasted = intersection(lasted, c.stillIn(t, assumed))
 		}
-		whole = union(whole, intersection(settled, lasted))
+		complete = union(complete, intersection(noneMissing, lasted))
 	}
-	return whole, vouching
+	return complete, counting
 }
 
 // wasGivenUp reports whether the later terms show that the move of t has ended without effect. They may first go on
@@ -177,21 +177,21 @@ func (c *class) ownerUIDs(e *topology.Epoch, r *ring.Ring) (uids []uint64) {
 	return uids
 }
 
-// byQuorum gives the times for which so many owners testify that every quorum includes one of them.
-func (c *class) byQuorum(r *ring.Ring, testimony map[int32]Spans) Spans {
+// byQuorum gives the times for which so many owners have archived that every quorum includes one of them.
+func (c *class) byQuorum(r *ring.Ring, archived map[int32]Spans) Spans {
 	var all []Spans
 	for _, owners := range restore.Quorums(r, c.partition) {
 		var each []Spans
 		for _, owner := range owners {
-			each = append(each, testimony[owner])
+			each = append(each, archived[owner])
 		}
-		all = append(all, atLeast(Witnesses(len(owners)), each...))
+		all = append(all, atLeast(ReadQuorum(len(owners)), each...))
 	}
 	return intersection(all...)
 }
 
-// Witnesses is how many of n owners have every write of a majority between them.
-func Witnesses(n int) int { return n - replica.Majority(n) + 1 }
+// ReadQuorum is how many of n owners have every write of a majority between them.
+func ReadQuorum(n int) int { return n - replica.Majority(n) + 1 }
 
 // stillIn gives the times at which enough of a term's new owners have not left it. The old owners of a move may not
 // know that it has ended.
@@ -220,9 +220,9 @@ func (h *History) reach(ch *chain, assumed assumption) int64 {
 	return ch.last.Through
 }
 
-// testimony gives the times at which the archive has all that an owner held above the base's horizon, and those
+// archivedBy gives the times at which the archive has all that an owner held above the base's horizon, and those
 // at which it has at least all that the owner had logged in the term.
-func (c *class) testimony(uid uint64, t *term, b *base, assumed assumption) (held, logged Spans) {
+func (c *class) archivedBy(uid uint64, t *term, b *base, assumed assumption) (held, logged Spans) {
 	type since struct{ held, logged int64 }
 	chains, wasIn := c.chains[uid], false
 	all := make([]since, len(chains))
@@ -246,7 +246,7 @@ func (c *class) testimony(uid uint64, t *term, b *base, assumed assumption) (hel
 				continue
 			}
 			x := u.extent(c.partition)
-			if x.Floor <= b.horizon {
+			if x.Horizon <= b.horizon {
 				s.held = min(s.held, u.Through)
 			}
 			for j, before := range chains[:i] {
@@ -265,7 +265,7 @@ func (c *class) testimony(uid uint64, t *term, b *base, assumed assumption) (hel
 }
 
 // sources are the tails and patches that may have records of the class above a base, up to a time. They include
-// those of owners that do not testify, which may have writes that were made below a quorum.
+// those of owners that do not count, which may have writes that were made below a quorum.
 func (c *class) sources(b *base, at int64) (found []source) {
 	holders := map[uint64]bool{}
 	for _, t := range c.terms {

@@ -42,10 +42,10 @@ func (r trio) tail(uid uint64, from, through int64) {
 	r.finish(w)
 }
 
-func (r trio) scan(uid uint64, kind Kind, at, floor int64, records ...lsm.Record) {
+func (r trio) scan(uid uint64, kind Kind, at, horizon int64, records ...lsm.Record) {
 	w := r.beginAt(uid, kind, at, at)
 	w.Epoch = r.epoch.Number
-	w.Extend(0, dotAt(floor).Stamp, false)
+	w.Extend(0, dotAt(horizon).Stamp, false)
 	r.finish(w, records...)
 }
 
@@ -73,7 +73,7 @@ func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 	}
 }
 
-// The base of owner 2 is needless for its partition. But while another partition is behind, a check would miss it.
+// The base of owner 2 is obsolete for its partition. But while another partition is behind, a check would miss it.
 func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
 	r := newTrio(t)
 	r.tail(1, 10, 100)
@@ -84,7 +84,7 @@ func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
 	c, err := r.Empty().Refresh(t.Context())
 	require.NoError(t, err)
 	pruned := func() bool {
-		names, _ := c.needless(16, 1000)
+		names, _ := c.obsolete(16, 1000)
 		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == Base && n.UID == 2 })
 	}
 	require.True(t, pruned())
@@ -119,25 +119,25 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	for uid := uint64(1); uid <= 3; uid++ {
 		archives(uid, oldOwnersLearn)
 	}
-	whole, _ := c.cover(&base{}, asUploaded)
-	require.False(t, whole.has(40))
+	complete, _ := c.cover(&base{}, asUploaded)
+	require.False(t, complete.has(40))
 
 	c.terms[1].epoch = e
-	whole, _ = c.cover(&base{}, asUploaded)
-	require.True(t, whole.has(40), "the move was given up")
+	complete, _ = c.cover(&base{}, asUploaded)
+	require.True(t, complete.has(40), "the move was given up")
 	c.terms[1].epoch = moving
-	whole, _ = c.cover(&base{}, asUploaded)
-	require.False(t, whole.has(40), "the move has gone on behind a fence")
+	complete, _ = c.cover(&base{}, asUploaded)
+	require.False(t, complete.has(40), "the move has gone on behind a fence")
 	c.terms = append(c.terms, term{first: next + 1, next: never, epoch: e, began: 55, follows: true})
-	whole, _ = c.cover(&base{}, asUploaded)
-	require.True(t, whole.has(40), "and was given up then")
+	complete, _ = c.cover(&base{}, asUploaded)
+	require.True(t, complete.has(40), "and was given up then")
 	c.terms = c.terms[:2]
 	c.terms[1].epoch = moved
 
 	archives(4, newOwnersLearn)
-	whole, _ = c.cover(&base{}, asUploaded)
-	require.True(t, whole.has(newOwnersLearn-1))
-	require.False(t, whole.has(40))
+	complete, _ = c.cover(&base{}, asUploaded)
+	require.True(t, complete.has(newOwnersLearn-1))
+	require.False(t, complete.has(40))
 }
 
 // The owners of one data centre may acknowledge writes at LocalQuorum while those of another have yet to learn that the

@@ -7,13 +7,13 @@
 //	Catalog         what a bucket holds, and lacks          catalog.go, history.go, check.go
 //	                which times that covers                 coverage.go, spans.go
 //	View, Reader    the keys at one time                    view.go, reader.go, pages.go, merge.go
-//	                all that is left of them                remains.go, lost.go
+//	                all that is left of them                salvage.go, lost.go
 //	Need            what an owner has to upload             need.go
 //	Fold, Prune     fewer objects, and no old ones          fold.go, prune.go
 //
 // Rules:
 //   - Objects never change. An upload exists from the moment at which its head does.
-//   - Readers, uploaders and pruning all go by the one judgement in coverage.go.
+//   - Readers, uploaders and pruning all go by the same coverage, which coverage.go computes.
 //   - Times are Unix milliseconds, by the clock that stamps follow.
 //
 // DESIGN.md has the reasons and FORMAT.md the bytes. Packages archiver and backup call it.

@@ -240,7 +240,7 @@ func FuzzArchive(f *testing.F) {
 			require.True(t, errs.Is(err, errs.Corrupt, errs.DataLoss), err)
 		}
 		c, _, _, _ := l.Check(t.Context(), "")
-		c.needless(5, 1)
+		c.obsolete(5, 1)
 	})
 }
 

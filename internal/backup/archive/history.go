@@ -26,18 +26,18 @@ type History struct {
 	// Covered are the times that can be restored.
 	Covered Spans
 
-	presumed   Spans     // Covered, if the nodes that were idle have stayed so
-	parent     *History  // whose state it began with, if the archive still has that
-	scans      []*Upload // bases and patches
-	placements map[uint64]*topology.Epoch
-	epochs     map[uint64]uint64   // the placement of each epoch that a tail has marked
-	chains     map[uint64][]*chain // by UID, in order
-	unplaced   []unplaced
-	classes    []*class
-	classOf    []*class // by partition
-	highest    uint64   // of the stamps in tails and patches
-	born       int64    // when it was founded, or 0 if no tail tells
-	holesUntil int64    // the end of the last tail that MayHaveHoles, or 0
+	coveredIfIdle     Spans     // Covered, if the nodes that were idle have stayed so
+	parent            *History  // whose state it began with, if the archive still has that
+	scans             []*Upload // bases and patches
+	placements        map[uint64]*topology.Epoch
+	epochs            map[uint64]uint64   // the placement of each epoch that a tail has marked
+	chains            map[uint64][]*chain // by UID, in order
+	missingPlacements []missingPlacement
+	classes           []*class
+	classOf           []*class // by partition
+	highest           uint64   // of the stamps in tails and patches
+	founded           int64    // when it was founded, or 0 if no tail tells
+	holesUntil        int64    // the end of the last tail that MayHaveHoles, or 0
 }
 
 // A chain is a sequence of tails without a gap.
@@ -64,9 +64,9 @@ func appendMarks(marks, next []Mark) []Mark {
 	return marks
 }
 
-// An unplaced is a tail that refers to a missing placement until some time. That is no flaw if pruning has passed
+// A missingPlacement is a tail that refers to a missing placement until some time. That is no flaw if pruning has passed
 // the time: a fold, or a late upload, brings the marks of pruned tails back.
-type unplaced struct {
+type missingPlacement struct {
 	*Flaw
 	until, keep int64
 }
@@ -108,7 +108,7 @@ func (h *History) placedMarks(u *Upload) []Mark {
 		}
 		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
 		flaw := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
-		h.unplaced = append(h.unplaced, unplaced{flaw, until, u.Keep})
+		h.missingPlacements = append(h.missingPlacements, missingPlacement{flaw, until, u.Keep})
 		return rest
 	}
 	return u.Marks
@@ -136,29 +136,29 @@ func (h *History) addTail(u *Upload) {
 			h.epochs[m.Epoch] = m.Placement
 		}
 		if m.Epoch > 0 && m.Placement == 1 && c.marks[0].Epoch == 0 {
-			h.born = min(cmp.Or(h.born, never), m.Time)
+			h.founded = min(cmp.Or(h.founded, never), m.Time)
 		}
 	}
 }
 
-// judge sets the classes and the times that are covered.
-func (h *History) judge() {
+// computeCoverage sets the classes and the times that are covered.
+func (h *History) computeCoverage() {
 	placements := slices.Compact(slices.Sorted(maps.Values(h.epochs)))
 	bySignature := map[uint64]*class{}
-	h.Covered, h.presumed = between(1, never), between(1, never)
+	h.Covered, h.coveredIfIdle = between(1, never), between(1, never)
 	for p := range h.Epoch.Ring.Partitions() {
 		signature := h.signature(p, placements)
 		c := bySignature[signature]
 		if c == nil {
 			c = h.newClass(p, placements)
 			bySignature[signature], h.classes = c, append(h.classes, c)
-			h.Covered, h.presumed = intersection(h.Covered, c.covered), intersection(h.presumed, c.presumed)
+			h.Covered, h.coveredIfIdle = intersection(h.Covered, c.covered), intersection(h.coveredIfIdle, c.coveredIfIdle)
 		}
 		h.classOf = append(h.classOf, c)
 	}
 }
 
-// signature is a hash of all that the judgement of a partition depends on.
+// signature is a hash of all that the coverage of a partition depends on.
 func (h *History) signature(p int, placements []uint64) (sum uint64) {
 	for _, number := range placements {
 		e := h.placements[number]
@@ -172,7 +172,7 @@ func (h *History) signature(p int, placements []uint64) (sum uint64) {
 	}
 	for _, u := range h.scans {
 		if x := u.extent(p); x != nil {
-			sum = run.Mix(run.Mix(sum^u.Random) ^ x.Floor)
+			sum = run.Mix(run.Mix(sum^u.Random) ^ x.Horizon)
 			if x.Bridges {
 				sum++
 			}
@@ -191,7 +191,7 @@ func (h *History) absent(now int64) (flaws []*Flaw) {
 		}
 		prunable = min(prunable, Millis(highest))
 	}
-	for _, u := range h.unplaced {
+	for _, u := range h.missingPlacements {
 		if h.classes == nil || u.until >= min(prunable, now-u.keep) {
 			flaws = append(flaws, u.Flaw)
 		}
@@ -251,7 +251,7 @@ func (h *History) nodeID(uid uint64) string {
 func (h *History) end() int64 { return h.Tails[len(h.Tails)-1].Through }
 
 // LastChange is the latest time at which a chain began, a node entered an epoch, or a base or patch ended. From
-// then on a time is covered if the tails of enough owners that vouch have reached it.
+// then on a time is covered if the tails of enough owners that count have reached it.
 func (h *History) LastChange() (last int64) {
 	for _, chains := range h.chains {
 		for _, c := range chains {

@@ -95,7 +95,7 @@ func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
 			}
 		}
 		if c.token <= hi {
-			h = append(h, head{c.token, i})
+			h = append(h, heapEntry{c.token, i})
 		}
 	}
 	for i := len(h)/2 - 1; i >= 0; i-- {
@@ -119,9 +119,9 @@ func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
 
 // A heap has the cursor with the lowest token first. It does without container/heap, whose calls through an
 // interface would cost as much as decoding a record.
-type heap []head
+type heap []heapEntry
 
-type head struct {
+type heapEntry struct {
 	token  uint64
 	cursor int
 }

@@ -18,7 +18,7 @@ const (
 	Tail Kind = "tail"
 	// A Base has all that one owner holds of some partitions.
 	Base Kind = "base"
-	// A Patch has what one owner holds of some partitions above a floor. It makes up for a gap in its tails.
+	// A Patch has what one owner holds of some partitions above a horizon. It makes up for a gap in its tails.
 	Patch Kind = "patch"
 	// A Placement has an epoch in which the owners of some partition have changed.
 	Placement Kind = "placement"

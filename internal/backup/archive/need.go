@@ -91,13 +91,13 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	return n
 }
 
-// Vouching are the owners of partition p whose newest tails count for its newest base.
-func (h *History) Vouching(p int) []uint64 {
+// Counting are the owners of partition p whose newest tails count for its newest base.
+func (h *History) Counting(p int) []uint64 {
 	bases := h.classOf[p].bases
 	if len(bases) == 0 {
 		return nil
 	}
-	return bases[len(bases)-1].vouching
+	return bases[len(bases)-1].counting
 }
 
 // partitions is how many a base has, and at least 1.

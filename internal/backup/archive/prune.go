@@ -12,22 +12,22 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// abandonedAfter is how long parts may be seen without a head before their upload is taken to have failed.
-const abandonedAfter = 24 * time.Hour
+// orphanPatience is how long parts may be seen without a head before their upload is taken to have failed.
+const orphanPatience = 24 * time.Hour
 
 // A Pruner deletes what no time within Keep needs. Several may work at once, since each only deletes what the
-// uploads that it keeps make needless.
+// uploads that it keeps make obsolete.
 type Pruner struct {
 	Keep time.Duration
 	// Rest is called between pages and between deletes, and ends the work if it fails.
 	Rest func() error
 
-	first    int64 // the time of the first call
-	firstAt  time.Time
-	verified map[Name]int64   // when
-	orphans  map[string]int64 // since when
-	spares   map[Name]key
-	deleted  map[Name]bool // by the last call
+	first           int64 // the time of the first call
+	firstAt         time.Time
+	verified        map[Name]int64   // when
+	orphans         map[string]int64 // since when
+	placementCopies map[Name]key
+	deleted         map[Name]bool // by the last call
 }
 
 // Prune works for the newest cluster of an archive. It deletes nothing after a fork, or if it lacks a key. Before
@@ -38,26 +38,26 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return f.kind == errs.Incompatible }) {
 		return nil
 	}
-	needless, relied := c.needless(p.KeepFrom(c, now), Grace(p.Keep).Milliseconds())
-	needless, err := p.withoutSpares(ctx, c, needless, relied)
+	obsolete, replacements := c.obsolete(p.KeepFrom(c, now), Grace(p.Keep).Milliseconds())
+	obsolete, err := p.withoutPlacementCopies(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
 	}
-	if len(needless) == 0 {
-		relied = nil
+	if len(obsolete) == 0 {
+		replacements = nil
 	}
 	for _, h := range c.Histories {
 		for _, u := range h.Tails {
 			if slices.ContainsFunc(c.folded, u.includes) {
-				relied = append(relied, u)
+				replacements = append(replacements, u)
 			}
 		}
 	}
-	if err := p.verify(ctx, c, relied, now); err != nil {
+	if err := p.verify(ctx, c, replacements, now); err != nil {
 		return err
 	}
-	names := p.abandoned(c, now)
-	for _, n := range slices.Concat(needless, c.folded) {
+	names := p.expiredOrphans(c, now)
+	for _, n := range slices.Concat(obsolete, c.folded) {
 		p.deleted[n] = true
 		names = append(names, n.String())
 		for i := 0; c.listed[n.part(i)]; i++ {
@@ -75,30 +75,30 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 // Deleted reports whether the last call of Prune, which has succeeded, has deleted an upload that its catalog still has.
 func (p *Pruner) Deleted(n Name) bool { return p.deleted[n] }
 
-// withoutSpares leaves out the other nodes' copies of a placement, which stay in case the one that is read gets
+// withoutPlacementCopies leaves out the other nodes' copies of a placement, which stay in case the one that is read gets
 // damaged. One that is flawed goes, and so does one with another key, or that key would be needed for ever.
-func (p *Pruner) withoutSpares(ctx context.Context, c *Catalog, names []Name, relied []*Upload) (rest []Name, err error) {
-	spares := map[Name]key{}
+func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, names []Name, replacements []*Upload) (rest []Name, err error) {
+	placementCopies := map[Name]key{}
 	for _, n := range names {
-		i := slices.IndexFunc(relied, func(u *Upload) bool {
+		i := slices.IndexFunc(replacements, func(u *Upload) bool {
 			return n.Kind == Placement && u.includes(n) && u.Through-n.Through < Grace(p.Keep).Milliseconds()
 		})
-		sealedWith, isSound := p.spares[n]
-		if i >= 0 && !isSound {
+		sealedWith, isIntact := p.placementCopies[n]
+		if i >= 0 && !isIntact {
 			u, err := c.remote.Head(ctx, n)
 			if _, flawed := errors.AsType[*Flaw](err); err != nil && !flawed {
 				return nil, err
 			} else if err == nil {
-				sealedWith, isSound = u.key, true
+				sealedWith, isIntact = u.key, true
 			}
 		}
-		if i >= 0 && isSound && sealedWith.id == relied[i].key.id {
-			spares[n] = sealedWith
+		if i >= 0 && isIntact && sealedWith.id == replacements[i].key.id {
+			placementCopies[n] = sealedWith
 		} else {
 			rest = append(rest, n)
 		}
 	}
-	p.spares = spares
+	p.placementCopies = placementCopies
 	return rest, nil
 }
 
@@ -141,9 +141,9 @@ func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now 
 	return nil
 }
 
-// abandoned names the parts and files of uploads that have not ended. The parts of a fold have the time of its
+// expiredOrphans names the parts and files of uploads that have not ended. The parts of a fold have the time of its
 // oldest tail, so their names do not tell their age.
-func (p *Pruner) abandoned(c *Catalog, now int64) (names []string) {
+func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
 	headed := map[Name]bool{}
 	for _, n := range c.headNames() {
 		headed[n.part(0)] = true
@@ -157,8 +157,8 @@ func (p *Pruner) abandoned(c *Catalog, now int64) (names []string) {
 	seen := map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seen[name] = cmp.Or(p.orphans[name], now)
-		patience := abandonedAfter
-		if now-orphans[name].From > (3*p.Keep + abandonedAfter).Milliseconds() { // nodes may never run for a whole day
+		patience := orphanPatience
+		if now-orphans[name].From > (3*p.Keep + orphanPatience).Milliseconds() { // nodes may never run for a whole day
 			patience = time.Hour
 		}
 		if now-seen[name] > patience.Milliseconds() {
@@ -169,9 +169,9 @@ func (p *Pruner) abandoned(c *Catalog, now int64) (names []string) {
 	return names
 }
 
-// needless gives the heads without which all times since keepFrom stay covered, in the order in which to delete
+// obsolete gives the heads without which all times since keepFrom stay covered, in the order in which to delete
 // them, and the uploads that this relies on.
-func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upload) {
+func (c *Catalog) obsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads, inherited := c.headNames(), map[*History]int64{}
 	for i, h := range slices.Backward(c.Histories) {
 		from := min(keepFrom, cmp.Or(inherited[h], never))
@@ -194,9 +194,9 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 			switch u := c.heads[n]; {
 			case n.Cluster != h.Cluster:
 			case u != nil && kept[u]:
-				relied = append(relied, u)
+				replacements = append(replacements, u)
 			case n.Kind == Placement && u != nil && h.refersTo(n.Stream, oldest):
-				relied = append(relied, u)
+				replacements = append(replacements, u)
 			case n.Kind == Base && h.wouldBeMissed(n, oldest):
 			case n.Through < oldest, n.Kind == Base && slices.Contains(h.scans, u):
 				names = append(names, n)
@@ -205,7 +205,7 @@ func (c *Catalog) needless(keepFrom, spacing int64) (names []Name, relied []*Upl
 	}
 	order := map[Kind]int{Base: -1, Placement: 1} // so that a pruner which is interrupted leaves no flaw
 	slices.SortStableFunc(names, func(a, b Name) int { return cmp.Or(order[a.Kind]-order[b.Kind], cmp.Compare(a.Through, b.Through)) })
-	return names, relied
+	return names, replacements
 }
 
 // wouldBeMissed reports whether a check would take a base for lost if it were deleted. Other bases may cover its

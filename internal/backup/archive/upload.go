@@ -84,8 +84,8 @@ type Mark struct {
 type Extent struct {
 	First int `json:"first"`
 	Last  int `json:"last"`
-	// Floor is the horizon of a base, or the stamp above which a patch has everything.
-	Floor uint64 `json:"floor"`
+	// Horizon is that of a base when it was read. A patch has all that its node holds above it.
+	Horizon uint64 `json:"floor"`
 	// Bridges says that a patch has all that its node has logged since Header.GapFrom.
 	Bridges bool `json:"bridges,omitempty"`
 }
@@ -113,12 +113,12 @@ func PlacementOf(e *topology.Epoch) (number uint64) {
 }
 
 // Extend adds partition p, which is above those that the header has.
-func (h *Header) Extend(p int, floor uint64, bridges bool) {
-	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (Extent{h.Extents[n].First, p - 1, floor, bridges}) {
+func (h *Header) Extend(p int, horizon uint64, bridges bool) {
+	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (Extent{h.Extents[n].First, p - 1, horizon, bridges}) {
 		h.Extents[n].Last = p
 		return
 	}
-	h.Extents = append(h.Extents, Extent{p, p, floor, bridges})
+	h.Extents = append(h.Extents, Extent{p, p, horizon, bridges})
 }
 
 // extent gives the one with partition p, or nil.

@@ -21,8 +21,8 @@ type View struct {
 	At, Reached int64
 
 	catalog *Catalog
-	history *History // nil only beside remains
-	remains *remains // what is read in the place of history, or nil
+	history *History // nil only beside salvage
+	salvage *salvage // what is read in the place of history, or nil
 	exact   bool     // At was asked for, and is covered
 	partial bool     // flaws after Reached are put up with
 	onwards bool     // see Onwards
@@ -64,7 +64,7 @@ func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
 	}
 	h, upTo := histories[len(histories)-1], cmp.Or(at, never)
 	v := &View{At: min(upTo, h.end()), Reached: h.Covered.upTo(upTo), catalog: c, history: h}
-	if v.Reached == 0 || at != 0 && (at > now || !h.presumed.has(at)) {
+	if v.Reached == 0 || at != 0 && (at > now || !h.coveredIfIdle.has(at)) {
 		return nil, c.uncovered(histories, at)
 	}
 	return v, nil
@@ -105,8 +105,8 @@ func (v *View) checkLag() error {
 	enough := written - (longestLag + v.catalog.Silence()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b base) bool {
-			whole, _ := c.cover(&b, asClosed)
-			return b.sinceEnded(whole).Last() >= enough
+			complete, _ := c.cover(&b, asClosed)
+			return b.sinceRead(complete).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
 			return refusef(errs.DataLoss, "in the archive, there are writes until %s, but too few owners have archived theirs; if the others are lost, "+
@@ -173,7 +173,7 @@ func (c *Catalog) uncovered(histories []*History, at int64) error {
 	if kind == errs.Incompatible {
 		nearest += " with this key"
 	}
-	if kind == errs.Corrupt && len(c.remains()) > 0 {
+	if kind == errs.Corrupt && len(c.salvage()) > 0 {
 		return refusef(kind, "the archive cannot give %s: %s; %s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
 	}
 	return refusef(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
@@ -182,8 +182,8 @@ func (c *Catalog) uncovered(histories []*History, at int64) error {
 // Origin describes the view for a cluster that begins with it.
 func (v *View) Origin(continues bool) Origin {
 	o, newest := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}, 0
-	if v.remains != nil {
-		o.Cluster, newest = v.remains.cluster, v.remains.origin.Generation
+	if v.salvage != nil {
+		o.Cluster, newest = v.salvage.cluster, v.salvage.origin.Generation
 	} else {
 		o.Cluster = v.history.Cluster
 	}
@@ -206,11 +206,11 @@ func (c *Catalog) ViewOf(o Origin) (*View, error) {
 	if !o.Partial {
 		return c.coveredViewOf(o)
 	}
-	r := remainsOf(c.remains(), o.Cluster)
+	r := salvageOf(c.salvage(), o.Cluster)
 	if r == nil {
 		return nil, c.uncovered(c.Histories, o.At)
 	}
-	return &View{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), remains: r, partial: true}, nil
+	return &View{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), salvage: r, partial: true}, nil
 }
 
 func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
@@ -254,8 +254,8 @@ func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
 	if !ok {
 		return nil, failed
 	}
-	if v.remains != nil {
-		c, err := v.salvage(ctx, flaw)
+	if v.salvage != nil {
+		c, err := v.withoutLostPages(ctx, flaw)
 		if err != nil {
 			return nil, err
 		}
@@ -328,15 +328,15 @@ type source struct {
 }
 
 func (v *View) members() int {
-	if v.remains != nil {
-		return v.remains.members
+	if v.salvage != nil {
+		return v.salvage.members
 	}
 	return len(v.history.Epoch.Members)
 }
 
 func (v *View) plan(token uint64) plan {
-	if v.remains != nil {
-		return v.remains.plan(v.catalog, token, v.Reached, v.At)
+	if v.salvage != nil {
+		return v.salvage.plan(v.catalog, token, v.Reached, v.At)
 	}
 	c, basedBy := v.history.classOf[v.history.Epoch.Ring.Partition(token)], v.At
 	if v.onwards {
@@ -346,27 +346,27 @@ func (v *View) plan(token uint64) plan {
 }
 
 // baseFor gives the newest base that covers a time from reached to at, or was made in between. Such a one may have writes
-// that no tail has, as when its node has dropped them and closed before others could testify. The class covers reached.
+// that no tail has, as when its node has dropped them and closed before others could archive them. The class covers reached.
 func (c *class) baseFor(reached, at int64) *base {
-	hiding := c.hiding(reached, at)
+	incomplete := c.incompleteBases(reached, at)
 	i := len(c.bases) - 1
 	for ; c.bases[i].covered.upTo(at) < reached; i-- {
-		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at && !slices.Contains(hiding, b.upload) {
+		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at && !slices.Contains(incomplete, b.upload) {
 			break
 		}
 	}
 	return &c.bases[i]
 }
 
-// hiding gives the bases that may lack writes from before reached which an older one has. An owner that testifies by
+// incompleteBases gives the bases that may lack writes from before reached which an older one has. An owner that counts by
 // its own base may have some above a later horizon that are in no tail or patch.
-func (c *class) hiding(reached, at int64) (found []*Upload) {
+func (c *class) incompleteBases(reached, at int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
 		switch {
 		case b.upload == nil:
 		case b.covered.upTo(at) >= max(reached, 1):
 			return found
-		case Millis(b.horizon) < reached && !b.whole.has(reached):
+		case Millis(b.horizon) < reached && !b.complete.has(reached):
 			found = append(found, b.upload)
 		}
 	}

@@ -24,7 +24,7 @@ type Config struct {
 	BufferBytes int
 	// DiskIsShort reports whether the node needs the room that deleted keys take.
 	DiskIsShort func() bool
-	Ties        *Ties
+	LocalState  *LocalState
 	// ComesBackFrom is the archive that the cluster restores by itself after a stop of all nodes, or nil.
 	ComesBackFrom *archive.Remote
 }
@@ -36,22 +36,22 @@ type Archiver struct {
 	store   *store.Store
 	cluster *cluster.Cluster
 
-	collector collector
-	tails     tails
-	upkeep    upkeep
-	draws     atomic.Uint64
-	opened    time.Time
-	hurried   atomic.Bool // see StopRetrying
+	collector   collector
+	tails       tails
+	maintenance maintenance
+	draws       atomic.Uint64
+	opened      time.Time
+	noRetries   atomic.Bool // see StopRetrying
 
 	mu struct {
 		sync.Mutex
-		last     *archive.Upload   // the newest tail of this start
-		fresh    []*archive.Upload // the tails that upkeep has not taken yet
-		verdict  verdict           // of the last survey
-		faults   [stages]error
-		told     int64    // the highest Status.Until since that survey
-		uploaded int64    // the same, without the time for which nodes were idle
-		streams  []uint64 // of the members that have answered the last Status
+		last        *archive.Upload   // the newest tail of this start
+		fresh       []*archive.Upload // the tails that maintenance has not taken yet
+		auditResult auditResult       // of the last audit
+		faults      [stages]error
+		told        int64    // the highest Status.Until since that audit
+		uploaded    int64    // the same, without the time for which nodes were idle
+		streams     []uint64 // of the members that have answered the last Status
 	}
 }
 
@@ -60,20 +60,20 @@ type stage int
 
 const (
 	sending stage = iota
-	mending
-	surveying
+	backfilling
+	auditing
 	finding   // the node's earlier objects
 	returning // from the archive, after a stop of all nodes
-	tidying
+	cleaning
 	stages
 )
 
 // New begins to collect what the node logs. It must precede cluster.Listen.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
-	a.tails = tails{Archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), left: st.Hold.Resume(), spare: new(batch)}
-	a.upkeep = upkeep{Archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
-	cfg.Remote.KnowsDirectory(cfg.Ties.get().Directory)
+	a.tails = tails{Archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), left: st.Hold.Resume(), free: new(batch)}
+	a.maintenance = maintenance{Archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
+	cfg.Remote.KnowsDirectory(cfg.LocalState.get().Directory)
 	a.collector.init(a, a.tails.left.Through)
 	st.Tap(a.collector.see)
 	cl.HandleAll(opArchive, a.answer)
@@ -83,8 +83,8 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Arch
 // Start begins the background work.
 func (a *Archiver) Start() {
 	a.life.Go(a.tails.loop)
-	a.life.Go(a.upkeep.loop)
-	a.life.Go(a.spareDisk)
+	a.life.Go(a.maintenance.loop)
+	a.life.Go(a.releaseHoldOnShortDisk)
 }
 
 // Close uploads what is left, once the node has stopped and logs nothing more. It tries until ctx ends, and then
@@ -98,7 +98,7 @@ func (a *Archiver) Close(ctx context.Context) error {
 	for {
 		err := a.tails.flush(ctx, ifWritten)
 		if err == nil {
-			err = a.upkeep.mendAtClose(ctx)
+			err = a.maintenance.backfillAtClose(ctx)
 		}
 		if err == nil {
 			err = a.tails.flush(ctx, closing)
@@ -110,7 +110,7 @@ func (a *Archiver) Close(ctx context.Context) error {
 		switch {
 		case err != nil && ctx.Err() != nil:
 			return cmp.Or(refusal, err)
-		case a.hurried.Load() || !errors.Is(err, errs.Unavailable):
+		case a.noRetries.Load() || !errors.Is(err, errs.Unavailable):
 			return err
 		}
 		refusal = err
@@ -121,10 +121,10 @@ func (a *Archiver) Close(ctx context.Context) error {
 var errDropped = errors.New("kvstore: the bucket has not kept up with the writes, and this node could not make up for them before it stopped")
 
 // StopRetrying has Close give up at its next error.
-func (a *Archiver) StopRetrying() { a.hurried.Store(true) }
+func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 
-// spareDisk lets go of the deletes that the archive lacks when the disk runs short. New bases make up for them.
-func (a *Archiver) spareDisk() {
+// releaseHoldOnShortDisk lets go of the deletes that the archive lacks when the disk runs short. New bases make up for them.
+func (a *Archiver) releaseHoldOnShortDisk() {
 	const every = 10 * time.Second
 	var before *store.HoldPoint
 	for a.life.Pause(every + a.store.Self.Jitter()) {
@@ -188,7 +188,7 @@ func (a *Archiver) note(s stage, err error) {
 	case (err == nil) == (before == nil):
 	case err == nil:
 		log.Info("kvstore: a trouble of the archive is over", "was", before)
-	case s == tidying:
+	case s == cleaning:
 		log.Warn("kvstore: the archive keeps more objects than it needs", "err", err)
 	default:
 		log.Error("kvstore: the archive is in trouble", "err", err)

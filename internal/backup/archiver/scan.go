@@ -30,9 +30,9 @@ type scanner struct {
 	blocks     []byte
 }
 
-// scan makes one upload of the first partitions of a chore, and tells which it has.
-func (u *upkeep) scan(ctx context.Context, place *store.Place, c chore) (ring.Set, error) {
-	s := scanner{Writer: u.Remote.NewWriter(ctx, u.name(c.kind, u.surveyed.stream, u.collector.now())), store: u.store}
+// scan makes one upload of the first partitions of a task, and tells which it has.
+func (u *maintenance) scan(ctx context.Context, place *store.Place, c task) (ring.Set, error) {
+	s := scanner{Writer: u.Remote.NewWriter(ctx, u.name(c.kind, u.audited.stream, u.collector.now())), store: u.store}
 	defer s.Abandon()
 	s.Epoch, s.Rest, s.ReadBack = place.Number, u.rest(ctx, c.job), true
 	if u.store.Engine().Metrics().TableBytes >= uint64(leastBlockBytes*place.Held.Len()) {
@@ -64,14 +64,14 @@ func (u *upkeep) scan(ctx context.Context, place *store.Place, c chore) (ring.Se
 }
 
 func (s *scanner) partition(place *store.Place, p int, gap *store.HoldPoint) error {
-	floor := s.store.Horizons.At(p).Recorded
+	horizon := s.store.Horizons.At(p).Recorded
 	if gap != nil {
-		floor = gap.Horizons[p]
+		horizon = gap.Horizons[p]
 	}
 	lo, hi := place.Tokens(p)
 	end := s.store.BeginScan(lo, hi)
 	for lo <= hi {
-		page, err := s.page(lo, hi, floor)
+		page, err := s.page(lo, hi, horizon)
 		if err != nil {
 			return errs.FromEngine(err)
 		}
@@ -87,16 +87,16 @@ func (s *scanner) partition(place *store.Place, p int, gap *store.HoldPoint) err
 		lo = page.Hi + 1
 	}
 	if s.Kind == archive.Patch && gap == nil { // deletes up to there may have been purged meanwhile
-		floor = max(floor, s.store.Horizons.At(p).Recorded)
+		horizon = max(horizon, s.store.Horizons.At(p).Recorded)
 	}
-	s.Extend(p, floor, gap != nil)
+	s.Extend(p, horizon, gap != nil)
 	return end()
 }
 
 // page reads from the token lo on, and gives the blocks and the range that it has read.
-func (s *scanner) page(lo, hi, floor uint64) (page lsm.Blocks, err error) {
+func (s *scanner) page(lo, hi, horizon uint64) (page lsm.Blocks, err error) {
 	if s.Kind == archive.Patch {
-		page.Hi, err = s.records(s.store.Engine().ScanAbove(lo, hi, store.HorizonDot(floor)), floor, hi)
+		page.Hi, err = s.records(s.store.Engine().ScanAbove(lo, hi, store.HorizonDot(horizon)), horizon, hi)
 		return page, err
 	}
 	want := lsm.Blocks{Lo: lo, Hi: hi, Floor: store.HorizonDot(math.MaxUint64), Encoded: s.blocks[:0]}
@@ -108,8 +108,8 @@ func (s *scanner) page(lo, hi, floor uint64) (page lsm.Blocks, err error) {
 	return page, err
 }
 
-// records adds those of a scan that are above floor, and gives the token up to which it has come.
-func (s *scanner) records(scan iter.Seq2[lsm.Record, error], floor, hi uint64) (uint64, error) {
+// records adds those of a scan that are above the horizon, and gives the token up to which it has come.
+func (s *scanner) records(scan iter.Seq2[lsm.Record, error], horizon, hi uint64) (uint64, error) {
 	limit, looks, last := archive.PageBytes, pageLooks, uint64(0)
 	if len(s.blocks) > 0 { // a page that ends before its blocks do has stored the rest of them in vain
 		limit, looks = 8*basePageBytes, math.MaxInt
@@ -118,13 +118,13 @@ func (s *scanner) records(scan iter.Seq2[lsm.Record, error], floor, hi uint64) (
 		if err == nil && rec.Token != last && (s.Pending() >= limit || looks <= 0) {
 			return rec.Token - 1, nil
 		}
-		if err == nil && rec.Kind == lsm.Causal && floor > 0 && rec.Max.Stamp > floor { // it may have siblings in tables that were skipped
+		if err == nil && rec.Kind == lsm.Causal && horizon > 0 && rec.Max.Stamp > horizon { // it may have siblings in tables that were skipped
 			rec, err = s.store.ReadWhole(rec)
 		}
 		if err != nil {
 			return 0, err
 		}
-		if rec.Max.Stamp > floor {
+		if rec.Max.Stamp > horizon {
 			s.Add(&rec)
 		}
 		looks, last = looks-1, rec.Token

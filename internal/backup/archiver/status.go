@@ -20,7 +20,7 @@ import (
 )
 
 // opArchive asks a member how far it has archived. The request is a read request, whose key is a time of 8 bytes
-// through which the member is to upload a tail, and then the UIDs of any members that are to survey. The reply head
+// through which the member is to upload a tail, and then the UIDs of any members that are to audit. The reply head
 // is followed by a report in JSON.
 const opArchive replica.Op = 52
 
@@ -34,23 +34,23 @@ const (
 type report struct {
 	// Through is the end of its last tail. Current is that, or the present time if it has been idle since.
 	Through, Current int64
-	// Stream is that of the tail. Version 0.4.0 tells neither that nor Witnesses.
+	// Stream is that of the tail. Version 0.4.0 tells neither that nor Counting.
 	Stream uint64
-	// Since and Witnesses are as in a verdict, if that still holds, and Placement is what it holds for.
+	// Since and Counting are as in an auditResult, if that still holds, and Placement is what it holds for.
 	Since     int64
-	Witnesses []uint64
+	Counting  []uint64 `json:"Witnesses"`
 	Placement uint64
 	// Able says that it could upload a base.
 	Able bool
-	// Covered is what it has found at the time Surveyed.
-	Covered  archive.Spans
-	Surveyed int64
-	Fault    string
+	// Covered is what it has found at the time Audited.
+	Covered archive.Spans
+	Audited int64 `json:"Surveyed"`
+	Fault   string
 }
 
 func (a *Archiver) report() report {
-	last, known := a.lastTail(), a.verdict()
-	r := report{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Surveyed: known.at,
+	last, known := a.lastTail(), a.auditResult()
+	r := report{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
 		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
 		now := a.collector.now() // first, so that no write before it is overlooked
@@ -58,15 +58,15 @@ func (a *Archiver) report() report {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
-	if known.situation == (situation{last.Stream, a.collector.placement()}) {
-		r.Since, r.Witnesses = known.since, known.witnesses
+	if known.auditScope == (auditScope{last.Stream, a.collector.placement()}) {
+		r.Since, r.Counting = known.since, known.countingStreams
 	}
-	failed := cmp.Or(a.fault(sending), a.fault(mending))
+	failed := cmp.Or(a.fault(sending), a.fault(backfilling))
 	r.Able = failed == nil && !a.store.Damage.Any()
-	if failed == nil && a.Ties.get().PutBack != 0 {
+	if failed == nil && a.LocalState.get().PutBack != 0 {
 		failed = errPutBack
 	}
-	if fault := cmp.Or(failed, a.fault(finding), a.fault(surveying), a.fault(returning), a.fault(tidying)); fault != nil {
+	if fault := cmp.Or(failed, a.fault(finding), a.fault(auditing), a.fault(returning), a.fault(cleaning)); fault != nil {
 		r.Fault = strings.TrimPrefix(fault.Error(), "kvstore: ")
 	}
 	return r
@@ -78,8 +78,8 @@ func (a *Archiver) answer(_ *cluster.View, key []byte) []byte {
 	}
 	for i := 8; i+8 <= len(key); i += 8 {
 		if binary.LittleEndian.Uint64(key[i:]) == a.store.Self.UID && a.lastTail().Through != 0 {
-			a.upkeep.urged.Store(true)
-			a.upkeep.wake.Set()
+			a.maintenance.auditWanted.Store(true)
+			a.maintenance.wake.Set()
 		}
 	}
 	head := a.store.Head(replica.OK)
@@ -96,9 +96,9 @@ func (a *Archiver) want(through int64) {
 }
 
 // ask gives the reports in the order of v.Nodes. That of a member which does not answer is empty.
-func (a *Archiver) ask(ctx context.Context, v *cluster.View, wanted int64, urged ...uint64) []report {
+func (a *Archiver) ask(ctx context.Context, v *cluster.View, wanted int64, toAudit ...uint64) []report {
 	key, own := binary.LittleEndian.AppendUint64(nil, uint64(wanted)), make(chan cluster.Answer, 1)
-	for _, uid := range urged {
+	for _, uid := range toAudit {
 		key = binary.LittleEndian.AppendUint64(key, uid)
 	}
 	own <- cluster.Answer{Body: a.answer(v, key)}
@@ -125,7 +125,7 @@ type Status struct {
 // Status asks the members. It makes no request to the bucket.
 func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	reports := a.ask(ctx, v, 0)
-	covered := slices.MaxFunc(reports, func(x, y report) int { return cmp.Compare(x.Surveyed, y.Surveyed) }).Covered
+	covered := slices.MaxFunc(reports, func(x, y report) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
 	placement, since := archive.PlacementOf(v.Epoch), int64(1)
 	var streams []uint64
 	for i := range reports {
@@ -141,8 +141,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 			s.Fault = fmt.Sprintf("%s: %s", v.Nodes[i].ID, r.Fault)
 		}
 	}
-	until := promised(v, reports, func(r *report) int64 { return r.Current })
-	uploaded := promised(v, reports, func(r *report) int64 { return r.Through })
+	until := restorableUntil(v, reports, func(r *report) int64 { return r.Current })
+	uploaded := restorableUntil(v, reports, func(r *report) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.told)) > a.Keep {
 		a.mu.told, a.mu.uploaded = 0, 0 // members that have left since may have pruned that time
@@ -169,34 +169,34 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	return s
 }
 
-// promised is the latest time for which the witnesses of some member's survey testify. Those of two surveys do not add
-// up, since they may count for different bases. reach gives the time of one owner.
-func promised(v *cluster.View, reports []report, reach func(*report) int64) (until int64) {
-	var sinceOfOlder int64 // no survey can name a member of version 0.4.0, so that one speaks for itself
+// restorableUntil is the latest time that the owners which count in some member's audit have reached. Those of two
+// audits do not add up, since they may count for different bases. reach gives the time of one owner.
+func restorableUntil(v *cluster.View, reports []report, reach func(*report) int64) (until int64) {
+	var sinceOfOlder int64 // no audit can name a member of version 0.4.0, so that one speaks for itself
 	for _, r := range reports {
 		if r.Stream == 0 {
 			sinceOfOlder = max(sinceOfOlder, r.Since)
 		}
 	}
-	for i, survey := range reports {
-		agrees := func(r report) bool { return r.Since == survey.Since && slices.Equal(r.Witnesses, survey.Witnesses) }
-		if survey.Since == 0 || slices.ContainsFunc(reports[:i], agrees) {
+	for i, audit := range reports {
+		agrees := func(r report) bool { return r.Since == audit.Since && slices.Equal(r.Counting, audit.Counting) }
+		if audit.Since == 0 || slices.ContainsFunc(reports[:i], agrees) {
 			continue
 		}
 		times := make([]int64, len(reports))
 		for j, r := range reports {
-			isWitness := r.Since != 0 && (r.Stream == 0 || slices.Contains(survey.Witnesses, r.Stream))
-			if isWitness && r.Through >= max(survey.Since, sinceOfOlder) {
+			counts := r.Since != 0 && (r.Stream == 0 || slices.Contains(audit.Counting, r.Stream))
+			if counts && r.Through >= max(audit.Since, sinceOfOlder) {
 				times[j] = reach(&r)
 			}
 		}
-		until = max(until, testified(v, times))
+		until = max(until, reachedByQuorum(v, times))
 	}
 	return until
 }
 
-// testified is the latest time that enough owners of every partition have reached. reached is in the order of v.Nodes.
-func testified(v *cluster.View, reached []int64) int64 {
+// reachedByQuorum is the latest time that enough owners of every partition have reached. reached is in the order of v.Nodes.
+func reachedByQuorum(v *cluster.View, reached []int64) int64 {
 	until := int64(math.MaxInt64)
 	var times []int64
 	seen := map[uint64]bool{}
@@ -215,7 +215,7 @@ func testified(v *cluster.View, reached []int64) int64 {
 				times = append(times, reached[i])
 			}
 			slices.Sort(times)
-			until = min(until, times[len(times)-archive.Witnesses(len(times))])
+			until = min(until, times[len(times)-archive.ReadQuorum(len(times))])
 		}
 	}
 	return until

@@ -107,7 +107,7 @@ func TestAnIdleMemberThatWasOutOfReachIsAskedAgain(t *testing.T) {
 
 // TiKV 14099: a leader that was cut off went on vouching for a log that lacked the others' writes. TiKV 13637: the
 // log stood still while one node was cut off.
-func TestANodeThatIsCutOffNeitherVouchesNorHoldsUp(t *testing.T) {
+func TestANodeThatIsCutOffNeitherCountsNorHoldsUp(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.found(0, 1, 2)
 		w.archived(3 * time.Second)
@@ -126,7 +126,7 @@ func TestANodeThatIsCutOffNeitherVouchesNorHoldsUp(t *testing.T) {
 	})
 }
 
-func TestAnIdleTimeIsNoLongerPromisedAfterACrash(t *testing.T) {
+func TestAnIdleTimeIsNoLongerRestorableAfterACrash(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.found(0, 1, 2)
 		w.put("k", 10, 10)

@@ -39,7 +39,7 @@ type tails struct {
 	wake    run.Signal
 	wanted  atomic.Int64  // a member waits for a tail through this time
 	scanned atomic.Int64  // see archive.Header
-	mended  atomic.Uint64 // the stream before which no gap is left to bridge
+	bridged atomic.Uint64 // the stream before which no gap is left to bridge
 	// overflowed is the stream that has begun after records were dropped, until the archive has made up for them.
 	overflowed atomic.Uint64
 	// connected says that the bucket has admitted this node, and has the placement called placed.
@@ -50,7 +50,7 @@ type tails struct {
 	left           store.HoldTail // by the last start
 	stream         store.HoldTail // as far as it is stored
 	placed         uint64
-	sending, spare *batch
+	sending, free  *batch
 	empty          int // tails in a row
 	sentAt, heldAt time.Time
 }
@@ -75,7 +75,7 @@ func (t *tails) loop() {
 		case errs.Is(err, errs.Incompatible):
 			t.life.Pause(refusedRetry)
 		default:
-			t.upkeep.urged.Store(true)
+			t.maintenance.auditWanted.Store(true)
 			t.life.Pause(retry)
 			retry = min(2*retry, lastRetry)
 		}
@@ -92,7 +92,7 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 		return err
 	}
 	if when == closing {
-		t.Ties.change(func(r *remembered) { r.Closing = true })
+		t.LocalState.change(func(r *savedState) { r.Closing = true })
 	}
 	if t.sending != nil {
 		if err := t.send(ctx, false); err != nil {
@@ -107,7 +107,7 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 		t.moveHold(hold)
 		return nil
 	}
-	t.sending = t.collector.cut(t.spare)
+	t.sending = t.collector.cut(t.free)
 	if !t.sending.full { // else the horizons may have passed records that were dropped, and a patch from there would lack them
 		t.sending.hold = hold
 	}
@@ -200,17 +200,17 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 		return err
 	}
 	t.stream.Through, t.stream.Closed = b.through, closed
-	t.sending, t.spare, t.empty, t.sentAt = nil, b, empty, run.Now()
+	t.sending, t.free, t.empty, t.sentAt = nil, b, empty, run.Now()
 	if u.Idle {
-		t.spare = new(batch)
+		t.free = new(batch)
 	}
 	t.mu.Lock()
 	t.mu.last, t.mu.fresh = u, append(t.mu.fresh, u)
 	t.mu.Unlock()
 	t.collector.sent(u.Idle)
-	t.upkeep.wake.Set()
+	t.maintenance.wake.Set()
 	t.moveHold(b.hold)
-	t.Ties.change(func(r *remembered) { r.Stored, r.Missed, r.Directory = true, false, t.Remote.Directory() })
+	t.LocalState.change(func(r *savedState) { r.Stored, r.Missed, r.Directory = true, false, t.Remote.Directory() })
 	return nil
 }
 
@@ -239,7 +239,7 @@ func (t *tails) moveHold(to *store.HoldPoint) {
 	case to == nil:
 		return
 	case old == nil:
-	case old.Stream != t.stream.Stream && t.mended.Load() != t.stream.Stream:
+	case old.Stream != t.stream.Stream && t.bridged.Load() != t.stream.Stream:
 		return
 	case old.Stream == t.stream.Stream && old.Epoch == to.Epoch && slices.Equal(old.Horizons, to.Horizons) && !t.stream.Closed:
 		return

@@ -214,7 +214,7 @@ func TestMembersWithOtherArchivesAreNoticed(t *testing.T) {
 // Litestream 1171: an idle database that kept making requests.
 func TestIdleNodesAreQuietAndCurrent(t *testing.T) {
 	inWorld(t, func(w *world) {
-		// The time includes a survey and a fold, whose 16 deletes come together.
+		// The time includes an audit and a fold, whose 16 deletes come together.
 		nodes, hours := effort.Of([]int{0}, []int{0}, []int{0, 1, 2}), 7
 		w.configure = func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 20*time.Second }
 		w.found(nodes...)

@@ -13,14 +13,14 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// This file reads an archive without the judgement of coverage.go, for AllowPartial. Each token comes from the newest base
+// This file reads an archive without regard to coverage, for AllowPartial. Each token comes from the newest base
 // that still has its page, joined with every page of tails and patches that can be read.
 
-// remains are the uploads of one cluster whose headers can be read, whatever else is wrong with them.
-type remains struct {
+// A salvage is the uploads of one cluster whose headers can be read, whatever else is wrong with them.
+type salvage struct {
 	cluster    string
 	origin     Origin
-	parent     *remains
+	parent     *salvage
 	begin, end int64
 	// placed says that a placement is left. Else origin, partitions and members are guesses.
 	placed              bool
@@ -29,41 +29,41 @@ type remains struct {
 	expelled            map[uint64]uint64 // the first placement in which a UID was
 }
 
-// remains gives those of each cluster that has data, the newest last.
-func (c *Catalog) remains() (all []*remains) {
-	byCluster := map[string]*remains{}
+// salvage gives that of each cluster that has data, the newest last.
+func (c *Catalog) salvage() (all []*salvage) {
+	byCluster := map[string]*salvage{}
 	uploads := slices.DeleteFunc(slices.Collect(maps.Values(c.heads)), func(u *Upload) bool { return u == nil })
 	slices.SortFunc(uploads, func(a, b *Upload) int {
 		return cmp.Or(cmp.Compare(a.Through, b.Through), cmp.Compare(a.Random, b.Random))
 	})
 	for _, u := range uploads {
 		if byCluster[u.Cluster] == nil {
-			byCluster[u.Cluster] = &remains{cluster: u.Cluster, begin: u.From, partitions: 1, expelled: map[uint64]uint64{}}
+			byCluster[u.Cluster] = &salvage{cluster: u.Cluster, begin: u.From, partitions: 1, expelled: map[uint64]uint64{}}
 			all = append(all, byCluster[u.Cluster])
 		}
 		byCluster[u.Cluster].add(u)
 	}
-	all = slices.DeleteFunc(all, func(r *remains) bool { return r.end == 0 })
+	all = slices.DeleteFunc(all, func(r *salvage) bool { return r.end == 0 })
 	for i, r := range all {
 		if !r.placed && i > 0 { // a cluster is admitted to an archive only if it was restored from there
 			r.origin = Origin{Cluster: all[i-1].cluster, At: all[i-1].end, Generation: all[i-1].origin.Generation + 1}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b *remains) int { return a.origin.Generation - b.origin.Generation })
+	slices.SortStableFunc(all, func(a, b *salvage) int { return a.origin.Generation - b.origin.Generation })
 	for i, r := range all {
-		r.parent = remainsOf(all[:i], r.origin.Cluster)
+		r.parent = salvageOf(all[:i], r.origin.Cluster)
 	}
 	return all
 }
 
-func remainsOf(all []*remains, cluster string) *remains {
-	if i := slices.IndexFunc(all, func(r *remains) bool { return r.cluster == cluster }); i >= 0 {
+func salvageOf(all []*salvage, cluster string) *salvage {
+	if i := slices.IndexFunc(all, func(r *salvage) bool { return r.cluster == cluster }); i >= 0 {
 		return all[i]
 	}
 	return nil
 }
 
-func (r *remains) add(u *Upload) {
+func (r *salvage) add(u *Upload) {
 	if u.Kind == Placement {
 		r.placed, r.partitions, r.members = true, u.epoch.Ring.Partitions(), len(u.epoch.Members)
 		r.origin, _ = ParseOrigin(u.epoch.Origin) // decode has checked it
@@ -86,27 +86,27 @@ func (r *remains) add(u *Upload) {
 }
 
 // partition gives that of a token, and its last token.
-func (r *remains) partition(token uint64) (p int, hi uint64) {
+func (r *salvage) partition(token uint64) (p int, hi uint64) {
 	shift := 64 - bits.Len(uint(r.partitions-1))
 	return int(token >> shift), min(token|(1<<shift-1), store.LastToken)
 }
 
-func (r *remains) plan(c *Catalog, token uint64, reached, at int64) plan {
+func (r *salvage) plan(c *Catalog, token uint64, reached, at int64) plan {
 	partition, hi := r.partition(token)
 	p, epoch := plan{hi: hi}, uint64(0)
-	var hiding []*Upload
+	var incomplete []*Upload
 	if h := c.History(r.cluster); h != nil {
-		hiding = h.classOf[h.Epoch.Ring.Partition(token)].hiding(reached, at)
+		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBases(reached, at)
 	}
 	for _, u := range slices.Backward(r.bases) {
 		x := u.extent(partition)
-		if x == nil || u.Through > at || slices.Contains(hiding, u) {
+		if x == nil || u.Through > at || slices.Contains(incomplete, u) {
 			continue
 		}
 		isLost, through := c.lostOf(u).at(token)
 		p.hi = min(p.hi, through)
 		if !isLost {
-			p.base, p.horizon, epoch = u, x.Floor, u.Epoch
+			p.base, p.horizon, epoch = u, x.Horizon, u.Epoch
 			break
 		}
 	}
@@ -133,20 +133,20 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	}
 	isBeyondHelp := errors.Is(err, errs.Incompatible) || at != 0 && !errors.Is(err, errs.Corrupt)
 	upTo := cmp.Or(at, never)
-	all := slices.DeleteFunc(c.remains(), func(r *remains) bool { return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo })
+	all := slices.DeleteFunc(c.salvage(), func(r *salvage) bool { return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo })
 	if isBeyondHelp || len(all) == 0 {
 		return nil, err
 	}
 	r := all[len(all)-1]
-	v := &View{At: min(upTo, r.end), catalog: c, history: c.History(r.cluster), remains: r, partial: true}
+	v := &View{At: min(upTo, r.end), catalog: c, history: c.History(r.cluster), salvage: r, partial: true}
 	if v.history != nil {
 		v.Reached = v.history.Covered.upTo(upTo)
 	}
 	return v, nil
 }
 
-// salvage is Despite for a view of remains. It reads all of the flawed upload, so that each costs one more try at most.
-func (v *View) salvage(ctx context.Context, flaw *Flaw) (*Catalog, error) {
+// withoutLostPages is Despite for a view of a salvage. It reads all of the flawed upload, so that each costs one more try at most.
+func (v *View) withoutLostPages(ctx context.Context, flaw *Flaw) (*Catalog, error) {
 	next, upload := *v.catalog, flaw.name.part(0)
 	next.lost = map[Name]lostTokens{upload: {{0, end}}}
 	_, wasRead := v.catalog.lost[upload]
@@ -172,14 +172,14 @@ func (v *View) salvage(ctx context.Context, flaw *Flaw) (*Catalog, error) {
 func (v *View) Lacks(lo, hi uint64) bool {
 	isCovered := v.history != nil
 	for token := lo; isCovered && token <= min(hi, store.LastToken); {
-		p, last := v.remains.partition(token)
+		p, last := v.salvage.partition(token)
 		isCovered = v.history.classOf[p].covered.upTo(v.At) >= max(v.Reached, 1)
 		token = last + 1
 	}
 	if isCovered {
 		return false
 	}
-	// If all that is wrong are known pages, the other tokens are whole.
+	// If all that is wrong are known pages, the other tokens are complete.
 	c, known, isHit := v.catalog, map[string]bool{}, false
 	for _, f := range c.Flaws {
 		if u := c.heads[f.name]; u != nil {

@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// The tails of other owners may yet make this node's count, so it waits for patience and one of their intervals.
-	patience = 2 * time.Second
+	// The tails of other owners may yet make this node's count, so it waits for othersWait and one of their intervals.
+	othersWait = 2 * time.Second
 	// A store of more than smallBytes waits up to roundWithin for a round before its first base. Behind the
 	// horizon one copy is enough.
 	smallBytes, roundWithin = 4 << 20, time.Minute
 )
 
-// A survey is the archive and the members as this node has found them.
-type survey struct {
+// An audit is the archive and the members as this node has found them.
+type audit struct {
 	*cluster.View
 	self    uint64
 	history *archive.History
@@ -35,39 +35,39 @@ type survey struct {
 	mixed   bool             // see isMixed
 }
 
-// A verdict is what a survey has found, for Status.
-type verdict struct {
-	situation
-	// witnesses are the streams of the members whose tails count for all their partitions, from the time since on.
+// An auditResult is what an audit has found, for Status.
+type auditResult struct {
+	auditScope
+	// countingStreams are those of the members whose tails count for all their partitions, from the time since on.
 	// Both are zero unless this node is among them.
-	witnesses []uint64
-	since     int64
+	countingStreams []uint64
+	since           int64
 
 	at      int64
 	covered archive.Spans
 }
 
-func (a *Archiver) verdict() verdict {
+func (a *Archiver) auditResult() auditResult {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.mu.verdict
+	return a.mu.auditResult
 }
 
 // Counts reports whether the archive has all that it needs of this node, up to its last tail.
 func (a *Archiver) Counts() bool {
-	known := a.verdict()
-	return known.since != 0 && known.situation == a.situation()
+	known := a.auditResult()
+	return known.since != 0 && known.auditScope == a.auditScope()
 }
 
 var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
 
-// survey reads what is new in the archive. The reports are in the order of v.Nodes, and may be missing.
-func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) (*survey, error) {
+// audit reads what is new in the archive. The reports are in the order of v.Nodes, and may be missing.
+func (u *maintenance) audit(ctx context.Context, v *cluster.View, reports []report) (*audit, error) {
 	err := u.tails.flush(ctx, always)
 	last := u.lastTail()
-	now := situation{last.Stream, archive.PlacementOf(v.Epoch)}
-	if now != u.surveyed {
-		u.surveyed, u.unsoundAt, u.patched, u.own = now, run.Now(), nil, nil
+	now := auditScope{last.Stream, archive.PlacementOf(v.Epoch)}
+	if now != u.audited {
+		u.audited, u.uncountedSince, u.patched, u.own = now, run.Now(), nil, nil
 	}
 	u.unfinished = false
 	if err != nil {
@@ -78,7 +78,7 @@ func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) 
 		return nil, err
 	}
 	u.catalog = catalog
-	s := &survey{View: v, self: u.store.Self.UID, history: catalog.History(last.Cluster), shared: true}
+	s := &audit{View: v, self: u.store.Self.UID, history: catalog.History(last.Cluster), shared: true}
 	if s.history == nil || !s.has(last.Stream, last.Through) {
 		u.tails.connected.Store(false) // so that it sends its placement again
 		u.conclude(nil, false)
@@ -88,19 +88,19 @@ func (u *upkeep) survey(ctx context.Context, v *cluster.View, reports []report) 
 	if held := u.store.Hold.Point(); held != nil && held.Stream != last.Stream && s.has(held.Stream, held.Through) {
 		s.gap = held
 	}
-	u.note(surveying, cmp.Or(s.meet(reports), u.trouble(s.history)))
+	u.note(auditing, cmp.Or(s.findAble(reports), u.trouble(s.history)))
 	u.compareSource(ctx, last)
 	s.mixed = s.isMixed(reports, last.Through)
 	return s, nil
 }
 
 // has reports whether a stream in the archive reaches a time.
-func (s *survey) has(stream uint64, through int64) bool {
+func (s *audit) has(stream uint64, through int64) bool {
 	return slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
 
-// meet finds the members that are able, and fails if one writes to another bucket.
-func (s *survey) meet(reports []report) (err error) {
+// findAble finds the members that are able, and fails if one writes to another bucket.
+func (s *audit) findAble(reports []report) (err error) {
 	s.able = []uint64{s.self}
 	for i, r := range reports {
 		switch n, last := &s.Nodes[i], s.history.LastTail(s.Nodes[i].UID); {
@@ -117,7 +117,7 @@ func (s *survey) meet(reports []report) (err error) {
 }
 
 // isMixed reports whether more tails that may have holes are to be expected, each of which would call for new bases again.
-func (s *survey) isMixed(reports []report, now int64) bool {
+func (s *audit) isMixed(reports []report, now int64) bool {
 	const lately = 2 * time.Minute // a node that is not idle uploads at least once in a minute
 	for i, n := range s.Nodes {
 		last := s.history.LastTail(n.UID)
@@ -133,7 +133,7 @@ func (s *survey) isMixed(reports []report, now int64) bool {
 }
 
 // trouble is what an operator should know of the archive as a whole.
-func (u *upkeep) trouble(h *archive.History) error {
+func (u *maintenance) trouble(h *archive.History) error {
 	c := u.catalog
 	switch newest := c.Histories[len(c.Histories)-1]; {
 	case c.Forked() != nil:
@@ -150,8 +150,8 @@ func (u *upkeep) trouble(h *archive.History) error {
 	return nil
 }
 
-// tellOfHarmless logs the newest flaw once. It needs no remedy, but whatever has deleted the object may go on.
-func (u *upkeep) tellOfHarmless() {
+// tellOfHarmless logs the newest flaw once. It calls for no action, but whatever has deleted the object may go on.
+func (u *maintenance) tellOfHarmless() {
 	if len(u.catalog.Flaws) == 0 {
 		return
 	}
@@ -162,30 +162,30 @@ func (u *upkeep) tellOfHarmless() {
 	}
 }
 
-// witnesses gives the streams of the members whose tails count for all that they own, and the UIDs of the other owners.
-func (s *survey) witnesses() (streams, doubted []uint64) {
-	isDoubted := make([]bool, len(s.Nodes))
+// countingStreams gives the streams of the members whose tails count for all that they own, and the UIDs of the other owners.
+func (s *audit) countingStreams() (streams, uncounted []uint64) {
+	isUncounted := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
-		vouching := s.history.Vouching(p)
+		counting := s.history.Counting(p)
 		for _, i := range s.Ring.Owners(p) {
-			isDoubted[i] = isDoubted[i] || !slices.Contains(vouching, s.Nodes[i].UID)
+			isUncounted[i] = isUncounted[i] || !slices.Contains(counting, s.Nodes[i].UID)
 		}
 	}
 	for i, n := range s.Nodes {
-		if isDoubted[i] {
-			doubted = append(doubted, n.UID)
+		if isUncounted[i] {
+			uncounted = append(uncounted, n.UID)
 		} else if last := s.history.LastTail(n.UID); last != nil {
 			streams = append(streams, last.Stream)
 		}
 	}
-	return streams, doubted
+	return streams, uncounted
 }
 
-func (s *survey) isJanitor() bool { return s.able[0] == s.self && s.Owned.Len() > 0 }
+func (s *audit) isPruner() bool { return s.able[0] == s.self && s.Owned.Len() > 0 }
 
 // isChosen reports whether this node is to make the base of partition p, among the able owners that are not excused. Each gets
 // a range of tokens, so that a restore finds long runs of one node's blocks.
-func (s *survey) isChosen(p int, excused []uint64) bool {
+func (s *audit) isChosen(p int, excused []uint64) bool {
 	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
 		return uid != s.self && (!slices.Contains(s.able, uid) || slices.Contains(excused, uid))
 	})
@@ -193,19 +193,19 @@ func (s *survey) isChosen(p int, excused []uint64) bool {
 	return owners[p*len(owners)/s.Ring.Partitions()] == s.self
 }
 
-// A chore is the partitions for which this node has to upload something.
-type chore struct {
+// A task is the partitions for which this node has to upload something.
+type task struct {
 	kind       archive.Kind
 	job        pace.Job
 	gap        *store.HoldPoint // that a patch is to bridge
 	partitions ring.Set
 }
 
-// mend makes one upload for the most urgent chore, if there is any.
-func (u *upkeep) mend(ctx context.Context, s *survey) error {
-	chores, sound := u.chores(s)
-	u.conclude(s, sound && s.shared)
-	for _, c := range chores {
+// backfill makes one upload for the most urgent task, if there is any.
+func (u *maintenance) backfill(ctx context.Context, s *audit) error {
+	tasks, allCount := u.tasks(s)
+	u.conclude(s, allCount && s.shared)
+	for _, c := range tasks {
 		if c.partitions.Len() == 0 {
 			continue
 		}
@@ -221,11 +221,11 @@ func (u *upkeep) mend(ctx context.Context, s *survey) error {
 	return nil
 }
 
-// A remedy is what this node does about one partition after a survey.
-type remedy uint8
+// An action is what this node does about one partition after an audit.
+type action uint8
 
 const (
-	leaveAlone   remedy = iota
+	leaveAlone   action = iota
 	raiseHorizon        // no upload is of use before a round has raised the horizon
 	bridgeGap
 	makePatch
@@ -233,8 +233,8 @@ const (
 	renewBase
 )
 
-// circumstances are the facts of one survey that hold for all partitions.
-type circumstances struct {
+// conditions are the facts of one audit that hold for all partitions.
+type conditions struct {
 	closing bool
 	// lastChance says that the node closes and has dropped writes that the others may lack too.
 	lastChance bool
@@ -243,39 +243,39 @@ type circumstances struct {
 	// awaitsRound says that the node has so much data that it had better wait for a round than upload all of it.
 	awaitsRound bool
 	tailsBegan  int64 // when this node's present tails began, in Unix milliseconds
-	putBack     int64 // see remembered.PutBack
+	putBack     int64 // see savedState.PutBack
 }
 
-func (u *upkeep) circumstances(s *survey) circumstances {
-	waited := run.Since(cmp.Or(u.unsoundAt, run.Now()))
-	c := circumstances{closing: u.life.Stopped()}
+func (u *maintenance) conditions(s *audit) conditions {
+	waited := run.Since(cmp.Or(u.uncountedSince, run.Now()))
+	c := conditions{closing: u.life.Stopped()}
 	engine := u.store.Engine().Metrics()
 	c.tailsBegan = u.lastTail().Began
 	// A node that closes leaves its bases to the others, unless it has dropped writes that they may lack too.
 	// It then begins with a patch, which also counts for a base that another owner stores after this node has closed.
 	c.lastChance = c.closing && u.tails.overflowed.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.lastChance {
-		c.leavesToOthers = c.closing || waited < patience+u.Every
+		c.leavesToOthers = c.closing || waited < othersWait+u.Every
 		large := int64(engine.TableBytes)+engine.MemtableBytes > smallBytes
 		isDown := func(n cluster.Node) bool { return !n.Up() }
 		c.awaitsRound = waited < roundWithin && large && !slices.ContainsFunc(s.Nodes, isDown)
 	}
-	c.putBack = u.Ties.get().PutBack
+	c.putBack = u.LocalState.get().PutBack
 	return c
 }
 
-// coverage is what the archive has of one partition that this node owns.
-type coverage struct {
+// A partitionState is what the archive has of one partition that this node owns.
+type partitionState struct {
 	archive.Need
 	partition  int
 	ownHorizon uint64   // this node's; Need.Horizon is that of the base
-	vouching   []uint64 // the owners whose tails count
+	counting   []uint64 // the owners whose tails count
 	// leftBehind says that this node has missed a change of owners. No upload of it counts meanwhile.
 	leftBehind bool
 }
 
-// refresh chooses the remedy for a partition for which this node's tails count. At most it needs a newer base.
-func (c *circumstances) refresh(s *survey, have *coverage) remedy {
+// renew chooses the action for a partition for which this node's tails count. At most it needs a newer base.
+func (c *conditions) renew(s *audit, have *partitionState) action {
 	makesBase := func() bool { return !c.closing && s.isChosen(have.partition, nil) }
 	switch {
 	case have.Suspect && !s.mixed && makesBase():
@@ -288,9 +288,9 @@ func (c *circumstances) refresh(s *survey, have *coverage) remedy {
 	return leaveAlone
 }
 
-// catchUp chooses the remedy for a partition for which this node's tails do not count. patched says that the
+// catchUp chooses the action for a partition for which this node's tails do not count. patched says that the
 // node has uploaded a patch of it already.
-func (c *circumstances) catchUp(s *survey, have *coverage, patched bool) remedy {
+func (c *conditions) catchUp(s *audit, have *partitionState, patched bool) action {
 	p := have.partition
 	// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
 	mayRevive := c.putBack != 0 && archive.Millis(min(have.ownHorizon, have.Horizon)) <= c.putBack
@@ -312,43 +312,43 @@ func (c *circumstances) catchUp(s *survey, have *coverage, patched bool) remedy 
 	case patchSuffices:
 		return makePatch
 	}
-	if s.isChosen(p, have.vouching) {
+	if s.isChosen(p, have.counting) {
 		return makeBase
 	}
 	return leaveAlone
 }
 
-// chores decides what to upload, most urgent first, and reports whether this node's tails count for all that it owns.
-func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
-	bridge := chore{archive.Patch, pace.Archive, s.gap, s.Ring.NewSet()}
-	patch := chore{archive.Patch, pace.Archive, nil, s.Ring.NewSet()}
-	base := chore{archive.Base, pace.Archive, nil, s.Ring.NewSet()}
-	renewal := chore{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
+// tasks decides what to upload, most urgent first, and reports whether this node's tails count for all that it owns.
+func (u *maintenance) tasks(s *audit) (_ []task, allCount bool) {
+	bridge := task{archive.Patch, pace.Archive, s.gap, s.Ring.NewSet()}
+	patch := task{archive.Patch, pace.Archive, nil, s.Ring.NewSet()}
+	base := task{archive.Base, pace.Archive, nil, s.Ring.NewSet()}
+	renewal := task{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
 	needOf := u.catalog.Needs(s.history, u.collector.now(), u.Keep)
 	incomplete := u.store.Damage.Incomplete()
-	c := u.circumstances(s)
-	sound = true
+	c := u.conditions(s)
+	allCount = true
 	hasMadeUp := true // for the writes that this node has dropped
 	wakes := false
 	for p := range s.Owned.All() {
 		horizon := u.store.Horizons.At(p).Recorded
 		need := needOf(p, horizon)
-		have := coverage{Need: need, partition: p, ownHorizon: horizon, vouching: s.history.Vouching(p), leftBehind: need.Term > s.Number}
-		counts := need.Based && slices.Contains(have.vouching, s.self)
+		have := partitionState{Need: need, partition: p, ownHorizon: horizon, counting: s.history.Counting(p), leftBehind: need.Term > s.Number}
+		counts := need.Based && slices.Contains(have.counting, s.self)
 		if !counts {
-			sound = false
+			allCount = false
 			// A node that is left behind can do no more than one patch, which has the writes that it has dropped.
 			hasMadeUp = hasMadeUp && have.leftBehind && u.patched.Has(p)
 		}
 		if need.Suspect {
-			u.wroteAt = run.Now() // This makes the next survey come soon.
+			u.wroteAt = run.Now() // This makes the next audit come soon.
 		}
 		if incomplete.Has(p) || need.Recovering {
 			continue
 		}
-		var todo remedy
+		var todo action
 		if counts {
-			todo = c.refresh(s, &have)
+			todo = c.renew(s, &have)
 		} else {
 			todo = c.catchUp(s, &have, u.patched.Has(p))
 		}
@@ -369,52 +369,52 @@ func (u *upkeep) chores(s *survey) (_ []chore, sound bool) {
 		u.wakeRounds()
 	}
 	if hasMadeUp {
-		u.tails.overflowed.CompareAndSwap(u.surveyed.stream, 0)
+		u.tails.overflowed.CompareAndSwap(u.audited.stream, 0)
 	}
 	if bridge.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
-		u.tails.mended.Store(u.surveyed.stream)
+		u.tails.bridged.Store(u.audited.stream)
 	}
-	return []chore{bridge, patch, base, renewal}, sound
+	return []task{bridge, patch, base, renewal}, allCount
 }
 
 // wakeRounds has the horizons rise although nobody writes, and this node look at them soon.
-func (u *upkeep) wakeRounds() {
-	_, _ = u.store.Clock.Next(u.life.Context(), 0, run.Now().Add(u.life.MaxRequest)) // the next survey tries again
+func (u *maintenance) wakeRounds() {
+	_, _ = u.store.Clock.Next(u.life.Context(), 0, run.Now().Add(u.life.MaxRequest)) // the next audit tries again
 	u.wroteAt = run.Now()
 }
 
-// conclude publishes the verdict of a survey, which is nil if it has not found this node's tails.
-func (u *upkeep) conclude(s *survey, sound bool) {
-	next := verdict{situation: u.surveyed, at: u.collector.now()}
+// conclude publishes the result of an audit, which is nil if it has not found this node's tails.
+func (u *maintenance) conclude(s *audit, allCount bool) {
+	next := auditResult{auditScope: u.audited, at: u.collector.now()}
 	if s != nil {
 		last := s.history.Covered.Last()
-		kept := min(u.pruner.KeepFrom(u.catalog, next.at), last) // earlier times may be pruned before the next survey
+		kept := min(u.pruner.KeepFrom(u.catalog, next.at), last) // earlier times may be pruned before the next audit
 		next.covered = u.catalog.Covered("").Since(kept).Through(last)
 	}
-	u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
-	if sound {
-		u.unsoundAt, next.since = time.Time{}, s.history.LastChange()
-		next.witnesses, _ = s.witnesses()
-		u.Ties.change(func(r *remembered) { r.PutBack = 0 })
+	u.uncountedSince = cmp.Or(u.uncountedSince, run.Now())
+	if allCount {
+		u.uncountedSince, next.since = time.Time{}, s.history.LastChange()
+		next.countingStreams, _ = s.countingStreams()
+		u.LocalState.change(func(r *savedState) { r.PutBack = 0 })
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.mu.verdict = next
-	if !sound && (s == nil || len(u.catalog.Flaws) > 0) {
+	u.mu.auditResult = next
+	if !allCount && (s == nil || len(u.catalog.Flaws) > 0) {
 		u.mu.told, u.mu.uploaded = 0, 0
 	}
 }
 
-// mendAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone or has dropped writes.
-func (u *upkeep) mendAtClose(ctx context.Context) error {
+// backfillAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone or has dropped writes.
+func (u *maintenance) backfillAtClose(ctx context.Context) error {
 	// If the last tail was full, the gap behind it shows only with the next one.
 	if u.Counts() && !u.collector.hasNews() || !u.cluster.TrustedHere() {
 		return nil
 	}
 	for {
-		s, err := u.survey(ctx, u.cluster.View(), nil)
+		s, err := u.audit(ctx, u.cluster.View(), nil)
 		if err == nil {
-			err = u.mend(ctx, s)
+			err = u.backfill(ctx, s)
 		}
 		if err != nil || !u.unfinished {
 			return err

@@ -16,18 +16,18 @@ import (
 // This file notices that the directory and the archive have gone separate ways: the directory is an older copy, so the
 // archive has writes that the cluster may have given up (rule: archive-follows), or the archive has lost the node's objects.
 
-const keyTies = "archive/ties"
+const keyLocalState = "archive/ties"
 
-// Ties are what a directory remembers of its archive. They are among the node's own keys, so a copy has those of its moment.
-type Ties struct {
+// A LocalState is what a directory remembers of its archive. It is among the node's own keys, so a copy has that of its moment.
+type LocalState struct {
 	store *store.Store
 	mu    struct {
 		sync.Mutex
-		remembered
+		savedState
 	}
 }
 
-type remembered struct {
+type savedState struct {
 	// Start is the last one that has archived, and no tail of another start is as late as Since.
 	Start uint64
 	Since int64
@@ -46,46 +46,46 @@ type remembered struct {
 	PutBack int64
 }
 
-// OpenTies notes what only this start can know. It is for nodes without an archive too, which may get theirs back later.
-func OpenTies(st *store.Store) *Ties {
-	t := &Ties{store: st}
-	_ = json.Unmarshal(st.Keys.Get(keyTies), &t.mu.remembered) // without any the node has never archived
-	t.change(func(r *remembered) {
+// OpenLocalState notes what only this start can know. It is for nodes without an archive too, which may get theirs back later.
+func OpenLocalState(st *store.Store) *LocalState {
+	l := &LocalState{store: st}
+	_ = json.Unmarshal(st.Keys.Get(keyLocalState), &l.mu.savedState) // without one the node has never archived
+	l.change(func(r *savedState) {
 		r.IsBackup = r.IsBackup || st.Self.FromCopy
 		if r.Start != 0 && r.Ceiling == 0 {
 			r.Ceiling = max(st.Clock.OldCeiling(), 1)
 		}
 	})
-	return t
+	return l
 }
 
 // MissArchive is for a start without an archive. It reports whether that is the first one since the node has archived.
-func (t *Ties) MissArchive() (first bool) {
-	t.change(func(r *remembered) { first, r.Missed = r.Stored && !r.Missed, r.Stored })
+func (l *LocalState) MissArchive() (first bool) {
+	l.change(func(r *savedState) { first, r.Missed = r.Stored && !r.Missed, r.Stored })
 	return first
 }
 
-func (t *Ties) get() remembered {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.mu.remembered
+func (l *LocalState) get() savedState {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.mu.savedState
 }
 
 // change also saves. A full disk must not stop the archive, so after a failure the change holds for this start only.
-func (t *Ties) change(edit func(*remembered)) {
-	t.mu.Lock()
-	before := t.mu.remembered
-	edit(&t.mu.remembered)
-	after := t.mu.remembered
-	t.mu.Unlock()
+func (l *LocalState) change(edit func(*savedState)) {
+	l.mu.Lock()
+	before := l.mu.savedState
+	edit(&l.mu.savedState)
+	after := l.mu.savedState
+	l.mu.Unlock()
 	if after != before {
 		text, _ := json.Marshal(after) // it never fails
-		_ = t.store.Keys.Set(store.Bytes(keyTies, text))
+		_ = l.store.Keys.Set(store.Bytes(keyLocalState, text))
 	}
 }
 
 // isBehind reports whether a tail of this node comes from a later state of the directory than the present one.
-func (r remembered) isBehind(tail *archive.Upload) bool {
+func (r savedState) isBehind(tail *archive.Upload) bool {
 	switch tail.Start {
 	case 0: // A tail of version 0.4.0 does not tell which state it comes from.
 		return false
@@ -100,7 +100,7 @@ var errPutBack = errors.New("kvstore: this node runs on an older copy of its dir
 
 // compareDirectory finds out, once in a start, whether the directory was put back. last is the node's newest tail, if it has any.
 func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
-	known := t.Ties.get()
+	known := t.LocalState.get()
 	if known.Start == t.store.Self.Actor {
 		return nil
 	}
@@ -125,7 +125,7 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 		t.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
 	}
 	now := max(t.collector.now(), last.Through+1)
-	t.Ties.change(func(r *remembered) {
+	t.LocalState.change(func(r *savedState) {
 		r.Start, r.Since = t.store.Self.Actor, now
 		r.Ceiling, r.Closing, r.IsBackup = 0, false, false
 		if isOlder {
@@ -135,7 +135,7 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 	return nil
 }
 
-// compareMembers fails if the whole cluster has gone back behind a change of its members. No base can mend that,
+// compareMembers fails if the whole cluster has gone back behind a change of its members. No base can make up for that,
 // since the archive would go on expecting the tails of the later owners.
 func (t *tails) compareMembers(ctx context.Context) error {
 	catalog, err := t.Remote.Empty().Refresh(ctx)
@@ -153,7 +153,7 @@ func (t *tails) compareMembers(ctx context.Context) error {
 // compareBucket tells if the archive has nothing of the cluster, although this node has archived before. Another bucket is
 // taken for the operator's choice. The same directory is more likely the mount point of a volume that is missing.
 func (t *tails) compareBucket(listing *archive.Catalog, cluster string) {
-	known, dir := t.Ties.get(), t.Remote.Directory()
+	known, dir := t.LocalState.get(), t.Remote.Directory()
 	switch {
 	case listing.HasCluster(cluster) || !known.Stored && t.left.Stream == 0:
 	case dir != "" && dir == known.Directory:
@@ -164,7 +164,7 @@ func (t *tails) compareBucket(listing *archive.Catalog, cluster string) {
 }
 
 // compareSource tells if a service that is to come back by itself would look for another archive than this one.
-func (u *upkeep) compareSource(ctx context.Context, last *archive.Upload) {
+func (u *maintenance) compareSource(ctx context.Context, last *archive.Upload) {
 	if u.ComesBackFrom == nil || u.sourceCompared {
 		return
 	}

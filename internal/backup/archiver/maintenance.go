@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// A survey reads the new heads of all owners, so the pause between two is one of these times the number of owners.
-	busySurvey, idleSurvey = 15 * time.Second, 8 * time.Hour
+	// An audit reads the new heads of all owners, so the pause between two is one of these times the number of owners.
+	busyAudit, idleAudit = 15 * time.Second, 8 * time.Hour
 	// A node whose tails do not count, or that waits for a member's, pauses for a quarter of the time that this has
 	// lasted, within these bounds.
 	soonestLook, latestLook = 250 * time.Millisecond, time.Minute
@@ -26,46 +26,46 @@ const (
 	busyFor = 2 * time.Minute
 )
 
-// errInterrupted ends routine work when a survey is more urgent.
+// errInterrupted ends routine work when an audit is more urgent.
 var errInterrupted = errors.New("kvstore: interrupted")
 
-// A situation is what a survey's verdict holds for.
-type situation struct{ stream, placement uint64 }
+// An auditScope is what the result of an audit holds for.
+type auditScope struct{ stream, placement uint64 }
 
-// upkeep does all but tails. Its fields are owned by loop, and after that by Close.
-type upkeep struct {
+// maintenance does all but tails. Its fields are owned by loop, and after that by Close.
+type maintenance struct {
 	*Archiver
 	wake run.Signal
-	// urged says that a survey is due, since an upload has failed or another member has made a base. Anybody may set it.
-	urged atomic.Bool
+	// auditWanted says that an audit is due, since an upload has failed or another member has made a base. Anybody may set it.
+	auditWanted atomic.Bool
 
 	catalog *archive.Catalog
 	pruner  archive.Pruner
 
-	surveyed   situation
-	surveyedAt time.Time
-	unsoundAt  time.Time // since when some tails of this node do not count, or zero
-	wroteAt    time.Time
-	unfinished bool              // the last survey has left work
-	patched    ring.Set          // the partitions of which it has made a patch in the surveyed situation
-	own        []*archive.Upload // the tails of that stream
+	audited        auditScope
+	auditedAt      time.Time
+	uncountedSince time.Time // since when some tails of this node do not count, or zero
+	wroteAt        time.Time
+	unfinished     bool              // the last audit has left work
+	patched        ring.Set          // the partitions of which it has made a patch within the scope of that audit
+	own            []*archive.Upload // the tails of that stream
 
-	madeBase bool      // since the last survey that has left nothing to do
-	toUrge   []uint64  // the members that may not know yet that their tails do not count for it
+	madeBase bool      // since the last audit that has left nothing to do
+	toNotify []uint64  // the members that may not know yet that their tails do not count for it
 	remindAt time.Time // or zero
 
-	glancedAt      time.Time
+	polledAt       time.Time
 	sourceCompared bool
 	toldFlaw       string // the last harmless one that the log has got
 }
 
-func (a *Archiver) situation() situation {
-	return situation{a.lastTail().Stream, a.collector.placement()}
+func (a *Archiver) auditScope() auditScope {
+	return auditScope{a.lastTail().Stream, a.collector.placement()}
 }
 
-func (u *upkeep) loop() {
+func (u *maintenance) loop() {
 	ctx := u.life.Context()
-	for next := run.Forever; ; next = u.nextSurvey() {
+	for next := run.Forever; ; next = u.nextAudit() {
 		wakeAt := next
 		if !u.remindAt.IsZero() && u.remindAt.Before(next) {
 			wakeAt = u.remindAt
@@ -74,34 +74,34 @@ func (u *upkeep) loop() {
 		if u.life.Stopped() {
 			return
 		}
-		urged := u.urged.Swap(false)
-		isDue := urged || u.situation() != u.surveyed || !run.Now().Before(next)
+		wanted := u.auditWanted.Swap(false)
+		isDue := wanted || u.auditScope() != u.audited || !run.Now().Before(next)
 		if !isDue {
-			isDue = u.glance(ctx)
+			isDue = u.poll(ctx)
 		}
 		if isDue {
-			u.attend(ctx)
+			u.maintain(ctx)
 		} else if !u.remindAt.IsZero() && !run.Now().Before(u.remindAt) {
-			u.remind(ctx, u.cluster.View(), run.Since(u.surveyedAt))
+			u.remind(ctx, u.cluster.View(), run.Since(u.auditedAt))
 		}
 		u.takeFresh()
 		if archive.NextFold(u.own, false, u.Keep) != nil {
 			var err error
 			u.own, err = u.fold(ctx, u.own, false)
-			u.noteTidying(ctx, err)
+			u.noteCleaning(ctx, err)
 		}
 	}
 }
 
-// glance lists the bucket after the heartbeat of an idle node, whose surveys are hours apart. It reports
+// poll lists the bucket after the heartbeat of an idle node, whose audits are hours apart. It reports
 // whether another cluster has written there, or an upload has gone that no other node may have folded.
-func (u *upkeep) glance(ctx context.Context) (changed bool) {
+func (u *maintenance) poll(ctx context.Context) (changed bool) {
 	last := u.lastTail()
-	if !last.Idle || min(run.Since(u.surveyedAt), run.Since(u.glancedAt)) < archive.Heartbeat/2 {
+	if !last.Idle || min(run.Since(u.auditedAt), run.Since(u.polledAt)) < archive.Heartbeat/2 {
 		return false
 	}
-	u.glancedAt = run.Now()
-	listing, err := u.Remote.Glance(ctx, last.Name)
+	u.polledAt = run.Now()
+	listing, err := u.Remote.ListUpTo(ctx, last.Name)
 	if err != nil {
 		return false // the next heartbeat shows whether the bucket is in trouble
 	}
@@ -112,82 +112,82 @@ func (u *upkeep) glance(ctx context.Context) (changed bool) {
 	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(u.own, func(t *archive.Upload) bool { return !listing.Has(t.Name) })
 }
 
-func (u *upkeep) nextSurvey() time.Time {
+func (u *maintenance) nextAudit() time.Time {
 	owners := time.Duration(u.store.Place().Voters())
-	pause := idleSurvey * owners
+	pause := idleAudit * owners
 	switch {
 	case u.unfinished:
 		pause = 0
-	case !u.unsoundAt.IsZero():
-		pause = backOff(u.surveyedAt.Sub(u.unsoundAt))
-	case u.surveyedAt.Sub(u.wroteAt) < busyFor:
-		pause = busySurvey * owners
+	case !u.uncountedSince.IsZero():
+		pause = backOff(u.auditedAt.Sub(u.uncountedSince))
+	case u.auditedAt.Sub(u.wroteAt) < busyFor:
+		pause = busyAudit * owners
 	}
-	return u.surveyedAt.Add(min(pause, max(archive.Grace(u.Keep), time.Second)) + u.store.Self.Jitter())
+	return u.auditedAt.Add(min(pause, max(archive.Grace(u.Keep), time.Second)) + u.store.Self.Jitter())
 }
 
 // backOff is the pause before another look at something that has been amiss for so long.
 func backOff(lasted time.Duration) time.Duration { return min(max(lasted/4, soonestLook), latestLook) }
 
-// attend surveys the archive and does a bounded part of what it needs.
-func (u *upkeep) attend(ctx context.Context) {
-	defer func() { u.surveyedAt = run.Now() }()
+// maintain audits the archive and does a bounded part of what it needs.
+func (u *maintenance) maintain(ctx context.Context) {
+	defer func() { u.auditedAt = run.Now() }()
 	v := u.cluster.View()
 	reports := u.ask(ctx, v, u.collector.now())
-	s, err := u.survey(ctx, v, reports)
+	s, err := u.audit(ctx, v, reports)
 	if err == nil {
-		err = u.mend(ctx, s)
+		err = u.backfill(ctx, s)
 	}
-	u.note(mending, err)
+	u.note(backfilling, err)
 	if err != nil {
-		u.unsoundAt = cmp.Or(u.unsoundAt, run.Now())
+		u.uncountedSince = cmp.Or(u.uncountedSince, run.Now())
 		return
 	}
-	if u.unfinished || !u.unsoundAt.IsZero() {
+	if u.unfinished || !u.uncountedSince.IsZero() {
 		return
 	}
 	if u.madeBase {
-		_, u.toUrge = s.witnesses()
+		_, u.toNotify = s.countingStreams()
 		u.madeBase = false
 	}
 	u.remind(ctx, v, 0)
-	if s.isJanitor() {
-		u.noteTidying(ctx, u.tidy(ctx, v, s.history))
+	if s.isPruner() {
+		u.noteCleaning(ctx, u.clean(ctx, v, s.history))
 	}
 }
 
-// remind asks the members for what this node's verdict needs of them: idle ones have yet to testify for its time, and
-// those whose tails a new base has left out have to survey. Neither would do so for a long time by itself, so
+// remind asks the members for what this node's last audit needs of them: idle ones have yet to upload a tail for its time, and
+// those whose tails a new base has left out have to audit. Neither would do so for a long time by itself, so
 // a member that is out of reach is asked again. waited is how long that has gone on.
-func (u *upkeep) remind(ctx context.Context, v *cluster.View, waited time.Duration) {
-	since, isOwed := u.verdict().since, false
+func (u *maintenance) remind(ctx context.Context, v *cluster.View, waited time.Duration) {
+	since, isOwed := u.auditResult().since, false
 	var unheard []uint64
-	for i, r := range u.ask(ctx, v, since, u.toUrge...) {
+	for i, r := range u.ask(ctx, v, since, u.toNotify...) {
 		isOwed = isOwed || v.HoldsData(i) && r.Through < since
-		if uid := v.Nodes[i].UID; r.Through == 0 && slices.Contains(u.toUrge, uid) {
+		if uid := v.Nodes[i].UID; r.Through == 0 && slices.Contains(u.toNotify, uid) {
 			unheard = append(unheard, uid)
 		}
 	}
-	u.toUrge, u.remindAt = unheard, time.Time{}
+	u.toNotify, u.remindAt = unheard, time.Time{}
 	if isOwed {
 		u.remindAt = run.Now().Add(backOff(waited) + u.store.Self.Jitter())
 	}
 }
 
-// noteTidying has the next survey make up for an object that a fold or pruning has found flawed.
-func (u *upkeep) noteTidying(ctx context.Context, err error) {
+// noteCleaning has the next audit make up for an object that a fold or pruning has found flawed.
+func (u *maintenance) noteCleaning(ctx context.Context, err error) {
 	if flaw, ok := errors.AsType[*archive.Flaw](err); ok {
 		var without *archive.Catalog
 		without, err = u.catalog.Without(ctx, flaw)
 		u.catalog, u.own, u.unfinished = cmp.Or(without, u.catalog), nil, err == nil
 	}
-	u.note(tidying, err)
+	u.note(cleaning, err)
 }
 
-// tidy prunes the archive, and folds the tails of streams that have ended, also those of earlier clusters.
-func (u *upkeep) tidy(ctx context.Context, v *cluster.View, h *archive.History) error {
+// clean prunes the archive, and folds the tails of streams that have ended, also those of earlier clusters.
+func (u *maintenance) clean(ctx context.Context, v *cluster.View, h *archive.History) error {
 	u.pruner.Rest = u.rest(ctx, pace.Routine)
-	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.verdict().at); err != nil {
+	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.auditResult().at); err != nil {
 		return err
 	}
 	ended := map[uint64][]*archive.Upload{}
@@ -212,12 +212,12 @@ func (u *upkeep) tidy(ctx context.Context, v *cluster.View, h *archive.History) 
 	return nil
 }
 
-// takeFresh adds the tails since the last survey to own.
-func (u *upkeep) takeFresh() {
+// takeFresh adds the tails since the last audit to own.
+func (u *maintenance) takeFresh() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, t := range u.mu.fresh {
-		if t.Stream == u.surveyed.stream && (len(u.own) == 0 || t.From >= u.own[len(u.own)-1].Through) {
+		if t.Stream == u.audited.stream && (len(u.own) == 0 || t.From >= u.own[len(u.own)-1].Through) {
 			u.own = append(u.own, t)
 		}
 		if t.Bytes > 0 {
@@ -228,7 +228,7 @@ func (u *upkeep) takeFresh() {
 }
 
 // fold makes fewer of the tails of one stream, and gives those.
-func (u *upkeep) fold(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
+func (u *maintenance) fold(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
 		some := archive.NextFold(tails, ended, u.Keep)
 		if some == nil {
@@ -243,17 +243,17 @@ func (u *upkeep) fold(ctx context.Context, tails []*archive.Upload, ended bool) 
 		}
 		first := slices.Index(tails, some[0])
 		tails = slices.Replace(tails, first, first+len(some), folded)
-		if err != nil || !ended && !u.unfinished && run.Now().After(u.nextSurvey()) {
+		if err != nil || !ended && !u.unfinished && run.Now().After(u.nextAudit()) {
 			return tails, err
 		}
 	}
 }
 
-// rest is a pacer that also ends the job when a survey is more urgent, and hurries it while tails wait to be folded.
-func (u *upkeep) rest(ctx context.Context, job pace.Job) func() error {
+// rest is a pacer that also ends the job when an audit is more urgent, and hurries it while tails wait to be folded.
+func (u *maintenance) rest(ctx context.Context, job pace.Job) func() error {
 	pause := u.pacer(ctx)
 	return func() error {
-		if u.situation() != u.surveyed {
+		if u.auditScope() != u.audited {
 			return errInterrupted
 		}
 		u.mu.Lock()

@@ -259,7 +259,7 @@ func TestUndoKnowsOfPurgedDeletesAndRestores(t *testing.T) {
 	})
 }
 
-func TestNoSpareOfAPlacementKeepsAnOldKeyInUse(t *testing.T) {
+func TestNoCopyOfAPlacementKeepsAnOldKeyInUse(t *testing.T) {
 	inWorld(t, func(w *world) {
 		next := []byte("another secret of thirty-two bytes")
 		w.configure = func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 20*time.Second }
@@ -279,7 +279,7 @@ func TestNoSpareOfAPlacementKeepsAnOldKeyInUse(t *testing.T) {
 			}
 			return err == nil
 		})
-		w.Len(w.names("-placement-"), 2, "the spare with the new key stays")
+		w.Len(w.names("-placement-"), 2, "the copy with the new key stays")
 	})
 }
 
