@@ -156,7 +156,7 @@ func (c *Coordinator) release(b *ballot) {
 	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.Now(), Key: bytesOf(b.Key)}
 	for _, t := range b.targets {
 		if t.Local() {
-			c.store.Ballots.Release(run.Now(), &b.Prepare)
+			c.owner.Release(&b.Prepare)
 		} else if !t.Down {
 			q.To = t.UID
 			_ = c.cluster.Send(t.Node, paxos.OpRelease, b.Append(q.AppendRead(nil)), nil, run.Now().Add(c.life.MaxRequest), func(cluster.Answer) {})

@@ -28,6 +28,7 @@ type Owner struct {
 	// promised and waited wake the loops of prepare.go.
 	promised, waited run.Signal
 	answering        *room.Budget
+	released         releases
 }
 
 // New registers the handlers of an owner. replies belongs to the log's goroutine, which

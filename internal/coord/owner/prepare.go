@@ -113,6 +113,9 @@ func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time,
 func (p *preparing) ask() {
 	o := p.owner
 	o.store.Ballots.Prepare(run.Now(), &p.Prepare)
+	if o.released.has(&p.Prepare) {
+		o.store.Ballots.Release(run.Now(), &p.Prepare)
+	}
 	o.promised.Set()
 	if o.store.Ballots.Waiting() {
 		o.waited.Set()
@@ -178,14 +181,6 @@ func (o *Owner) awaitFree(ctx context.Context, free <-chan struct{}, longest tim
 	}
 	o.waited.Set()
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(longest)), free)
-}
-
-func (o *Owner) serveRelease(r cluster.Request) {
-	q, p, err := paxos.DecodePrepare(r.Body)
-	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
-		o.store.Ballots.Release(run.Now(), &p)
-		r.Answer(replica.OK)
-	}
 }
 
 // voteByCopy is the vote for a record under a ballot that has gone into the log by a reread.

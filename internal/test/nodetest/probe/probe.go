@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/keylock"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/repair"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
@@ -34,6 +35,9 @@ func Store(db *kvstore.DB) *store.Store { return *field[*store.Store](db, "store
 
 // Cluster is that of a node.
 func Cluster(db *kvstore.DB) *cluster.Cluster { return *field[*cluster.Cluster](db, "cluster") }
+
+// Owner is that of a node.
+func Owner(db *kvstore.DB) *owner.Owner { return coordOf(db).Owner() }
 
 func lifeOf(db *kvstore.DB) *run.Life           { return *field[*run.Life](db, "life") }
 func repairOf(db *kvstore.DB) *repair.Repair    { return *field[*repair.Repair](db, "repair") }
