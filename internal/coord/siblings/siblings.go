@@ -21,17 +21,31 @@ const MaxSiblings, MaxSiblingBytes = 100, 1 << 20
 // them, so a join drops them at the other owners too, and what they replaced never comes back.
 // Only if there would be too many does it leave out all that are not alive now.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowest time.Time) (vclock.Set, vclock.Version, error) {
-	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return Expired(s, slowest) })
+	set = withoutExpired(set, slowest)
 	next, version := paxos.Replace(set, seen, value)
 	if checkSiblings(next) == nil || !defences.SiblingLimit {
 		return next, version, nil
 	}
-	set.Siblings = slices.DeleteFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone || Expired(s, now) })
+	set = withoutExpired(set, now)
+	set.Siblings = slices.DeleteFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone })
 	next, version = paxos.Replace(set, seen, value)
 	if len(next.Siblings) < len(set.Siblings) {
 		return next, version, nil
 	}
 	return next, version, checkSiblings(next)
+}
+
+// withoutExpired gives a copy of a set without the siblings that have expired. What the value of a ballot has taken in
+// goes with that value, or it would count again.
+func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
+	var merged vclock.History
+	if slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && Expired(s, now) }) {
+		merged = takenIn(set)
+	}
+	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
+		return Expired(s, now) || isTakenIn(s, merged)
+	})
+	return set
 }
 
 // checkSiblings fails if a set is beyond the limits. A single value never is.
@@ -74,7 +88,8 @@ func takenIn(set vclock.Set) vclock.History {
 }
 
 // isTakenIn reports whether a sibling is part of what takenIn has given. A seal may have given it the dot of a ballot
-// since. A change then simply merges once more, but a number that was made into a counter must stay hidden.
+// since. A sealed change of a counter, set or map may show, since merging it twice changes nothing. A sealed number that was
+// made into a counter must stay hidden.
 func isTakenIn(s vclock.Sibling, merged vclock.History) bool {
 	if !s.Dot.Strong() {
 		return merged.Contains(s.Dot)
@@ -120,7 +135,12 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 
 // AllExpired reports whether a key has no value because its last one has expired.
 func AllExpired(set vclock.Set, now time.Time) (some bool) {
-	for _, s := range paxos.WithoutLate(set).Siblings {
+	set = paxos.WithoutLate(set)
+	merged := takenIn(set)
+	for _, s := range set.Siblings {
+		if isTakenIn(s, merged) {
+			continue
+		}
 		s = paxos.Shown(s)
 		if !s.Tombstone && !Expired(s, now) {
 			return false

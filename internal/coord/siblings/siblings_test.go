@@ -69,7 +69,7 @@ func TestNumberStaysTakenIn(t *testing.T) {
 	found := paxos.Found{Ballot: paxos.BallotAbove(1, 0), Set: number}
 	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.Dot(found.Ballot))
 	require.NoError(t, err)
-	value := paxos.Value{Sibling: vclock.Sibling{Value: counter.Append(nil)}, Causal: true}
+	value := paxos.Value{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
 	sent := found.Beside(new(paxos.Proposal).Write(&found, value))
 	sealed := (&paxos.Found{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).Seal()
 	for _, set := range []vclock.Set{sent, sealed} {
@@ -77,5 +77,11 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		alive := Alive(set, time.Time{})
 		require.Len(t, alive, 1)
 		require.Equal(t, value.Value, alive[0].Value)
+
+		later := time.UnixMilli(5000)
+		require.True(t, AllExpired(set, later), "the number expires with the counter")
+		next, _, err := Replace(set, vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 9000, Actor: 3}, Value: []byte("new")}, later, later)
+		require.NoError(t, err)
+		require.Len(t, Alive(next, later), 1, "the number goes with the counter")
 	}
 }
