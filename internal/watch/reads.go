@@ -118,7 +118,7 @@ func (f *feed) read() {
 				f.failure, e.queued = b.failed[i], false
 				continue
 			}
-			changed = f.storeLocked(e, Read{got[i].Record, at}) || changed
+			changed = f.storeLocked(e, Read{got[i].Record, h.judgedAt(&got[i].Record, at)}) || changed
 			f.answerLocked(e, began, e.reports != b.reports[i])
 		}
 		if changed {
@@ -131,6 +131,19 @@ func (f *feed) read() {
 		}
 		h.mu.Unlock()
 	}
+}
+
+// judgedAt gives the time by which the deadlines of a record are judged, whose read began at a time. A slow read may find
+// a sibling that was written later, and what had expired by then has never stood beside that one.
+func (h *Hub) judgedAt(r *replica.Record, began time.Time) time.Time {
+	if !r.Causal {
+		return began
+	}
+	written := vclock.StampTime(r.Dot.Stamp)
+	if written.Before(began) {
+		return began
+	}
+	return run.Earlier(written, h.cluster.AgreedTime())
 }
 
 // takeUnreadLocked gives the entries of the next read.

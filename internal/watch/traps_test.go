@@ -1,7 +1,9 @@
 package watch_test
 
 import (
+	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
 )
@@ -276,4 +279,30 @@ func TestTraps(t *testing.T) {
 	for _, trap := range traps {
 		t.Run(trap.name, func(t *testing.T) { require.Empty(t, trap.run(t)) })
 	}
+}
+
+// TestSlowReadOfSiblings: a read that outlasts one value and finds a later one does not show the two side by side.
+func TestSlowReadOfSiblings(t *testing.T) {
+	play(t, nil, func(s *stage) {
+		watched, stop := context.WithTimeout(ctx, 5*time.Second)
+		defer stop()
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() {
+			time.Sleep(2 * time.Second)
+			for owner := range 3 {
+				s.slow(watching, owner, 400*time.Millisecond)
+			}
+			s.put(key, "brief", kvstore.TTL(200*time.Millisecond))
+			time.Sleep(300 * time.Millisecond)
+			s.put(key, "later", kvstore.Replaces(kvstore.Version{}))
+		})
+		var told [][]string
+		for e := range s.Node(watching).DB().Watch(watched, flags) {
+			if e.Kind == kvstore.Stored {
+				told = append(told, sim.Values(e.Item))
+			}
+		}
+		require.Equal(t, [][]string{{"later"}}, told)
+	})
 }
