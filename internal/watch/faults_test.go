@@ -302,17 +302,23 @@ func TestLostData(t *testing.T) {
 		restartOwners(c.Stop)
 		f, byClient := follow(c, db, flags), follow(c, c.Client(nil), flags)
 		time.Sleep(time.Second)
-		put(c, db, other, "lost")
-		put(c, db, key, "lost")
-		f.ends(soon, "k=lost")
-		restartOwners(c.Crash)
-		left := map[string]string{}
-		for it, err := range db.Scan(ctx, flags, kvstore.All) {
-			require.NoError(c.T, err)
-			left[it.Name()] = string(it.Value)
+		var left map[string]string
+		// A crash may keep what was not synced, so the owners crash until all of them have lost a write.
+		for attempt, lost := 0, false; !lost; attempt++ {
+			require.Less(c.T, attempt, 50, "no crash loses the write")
+			value := fmt.Sprint("lost", attempt)
+			put(c, db, other, value)
+			put(c, db, key, value)
+			f.ends(soon, "k="+value)
+			restartOwners(c.Crash)
+			left = map[string]string{}
+			for it, err := range db.Scan(ctx, flags, kvstore.All) {
+				require.NoError(c.T, err)
+				left[it.Name()] = string(it.Value)
+			}
+			lost = left["k"] != value
+			time.Sleep(5 * time.Second)
 		}
-		require.Equal(c.T, "old", left["k"], "the seed is to lose the write")
-		time.Sleep(5 * time.Second)
 		for _, f := range []*follower{f, byClient} {
 			f.stop()
 			require.Equal(c.T, left, f.values)
