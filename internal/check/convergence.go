@@ -10,7 +10,7 @@ import (
 // A Holding is what one node has of a key on its own disk.
 type Holding struct {
 	Dot       vclock.Dot // the highest in it
-	Tombstone bool       // plain, so that it may be forgotten
+	Tombstone bool       // plain or a ballot's, so that it may be forgotten
 	Bytes     string     // all of it: equal if, and only if, the records are
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -27,7 +28,8 @@ func Holds(db *kvstore.DB) (map[string]check.Holding, error) {
 		if err != nil {
 			return nil, err
 		}
-		all[string(rec.Key)] = check.Holding{Dot: rec.Max, Tombstone: rec.Kind == lsm.Tombstone,
+		deleted := rec.Kind != lsm.Causal && paxos.ShownRecord(store.Record(rec)).Tombstone // A ballot's delete is stored as a value.
+		all[string(rec.Key)] = check.Holding{Dot: rec.Max, Tombstone: deleted,
 			Bytes: fmt.Sprintf("%v %d %d %q", rec.Max, rec.Kind, rec.Deadline, rec.Value)}
 	}
 	return all, nil
