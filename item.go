@@ -167,8 +167,8 @@ func (db *DB) itemAt(level Consistency, key string, rec replica.Record) (Item, e
 }
 
 // settleExpiry gives the item of a key whose record has just expired, once no later read can find that value.
-func (db *DB) settleExpiry(ctx context.Context, key string, rec replica.Record) (Item, error) {
-	got, err := db.coord.DeleteExpired(ctx, key, rec)
+func (db *DB) settleExpiry(ctx context.Context, key string, read coord.Found) (Item, error) {
+	got, err := db.coord.DeleteExpired(ctx, key, read)
 	if err != nil {
 		return Item{Key: key}, db.outward(err)
 	}

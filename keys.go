@@ -50,14 +50,15 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 	}
 	watch := db.timed(callGet, level)
 	got, err := db.coord.Get(ctx, key, coord.Level(level))
-	watch.stop()
 	if err != nil {
+		watch.stop()
 		return Item{Key: key}, db.outward(err)
 	}
 	it, err := db.itemAt(level, key, got.Record)
 	if err == nil && !it.found && db.coord.HasJustExpired(key, coord.Level(level), got.Record) {
-		it, err = db.settleExpiry(ctx, key, got.Record)
+		it, err = db.settleExpiry(ctx, key, got)
 	}
+	watch.stop()
 	if err == nil && !it.found {
 		err = ErrNotFound
 	}

@@ -44,6 +44,7 @@ func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]
 	for i, key := range keys {
 		items[i].Key, failed[i] = key, db.checkKey(key)
 	}
+	began := run.Now()
 	got := db.coord.GetMany(ctx, keys, coord.Level(level), failed)
 	var expired []int
 	for i, key := range keys {
@@ -55,7 +56,9 @@ func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]
 		}
 	}
 	if len(expired) > 0 {
-		run.Each(coord.OneByOne, expired, func(i int) { items[i], failed[i] = db.settleExpiry(ctx, keys[i], got[i].Record) })
+		ctx, cancel := context.WithDeadline(ctx, began.Add(db.life.MaxRequest))
+		defer cancel()
+		run.Each(coord.OneByOne, expired, func(i int) { items[i], failed[i] = db.settleExpiry(ctx, keys[i], got[i]) })
 	}
 	return items, db.batchError(keys, failed, true)
 }

@@ -36,9 +36,13 @@ func (s served) Peek(key string, level coord.Level) (wire.Item, bool) {
 	if !ok {
 		return wire.Item{}, false
 	}
-	watch.stop()
 	it, err := db.item(key, got.Record)
-	return it.sent(), err == nil
+	mustWait := !it.found && db.coord.HasJustExpired(key, level, got.Record)
+	if err != nil || mustWait {
+		return wire.Item{}, false
+	}
+	watch.stop()
+	return it.sent(), true
 }
 
 func (s served) Answer(ctx context.Context, q *wire.Request) wire.Reply {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
@@ -38,18 +39,22 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	return len(siblings.Alive(set, oldestCall)) > 0
 }
 
-// DeleteExpired has the value that a read has found in rec deleted, unless it has been replaced or renewed. It gives what
-// the key then holds, whose expiry is judged as in a Strong read.
-func (c *Coordinator) DeleteExpired(ctx context.Context, key string, rec replica.Record) (Found, error) {
+// DeleteExpired has the value that a read has found deleted, unless it has been replaced or renewed. It gives what the key
+// then holds, whose expiry is judged as in a Strong read. It has only the time that the read has left over.
+func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found) (Found, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
 		f := Failure{Op: OpGet, Key: key, Level: Quorum}
 		return Found{}, f.Because(err)
 	}
+	if !read.deadline.IsZero() {
+		deadline = run.Earlier(deadline, read.deadline)
+	}
 	got, err := readByBallot(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
-		call.reads, call.above = !rec.Causal, rec.Dot.Stamp
-		call.blind = true
+		call.above = read.Dot.Stamp
+		call.reads = !read.Causal // The delete of a plain value can take a low ballot, but a causal one is a write.
+		call.blind = true         // The caller learns nothing of the expired value, so a later write may overtake the delete.
 		call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
 			d := withoutWrite(f.Set, now, nil)
 			if d.expire && !f.IsPlain() { // A causal delete leaves the siblings and changes that the ballot has not found.

@@ -169,7 +169,7 @@ func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.
 	if !f.reads() {
 		to.Health.NoteWrite()
 	}
-	return result{p.Version, Found{p.Held, p.Dot.Stamp}}, nil
+	return result{p.Version, Found{Record: p.Held, horizon: p.Dot.Stamp}}, nil
 }
 
 // awaitForward waits for an answer. If the member is found to hang meanwhile it calls stuck,

@@ -26,6 +26,8 @@ type Found struct {
 	// horizon is a stamp up to which all that was written of the key is in the record, or has been deleted and
 	// purged. Beside a record it may be too low.
 	horizon uint64
+	// deadline is that of the read, for the work that may follow it. It is zero unless this node has asked the owners.
+	deadline time.Time
 }
 
 // found copies a record out of memory that will be used again.
@@ -115,6 +117,14 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 		return got, nil
 	}
 	r := reading{failure: Failure{Op: OpGet, Key: key, Level: level}}
+	got, err := c.getFromOwners(ctx, &r)
+	got.deadline = r.deadline
+	return got, err
+}
+
+// getFromOwners makes the attempts of a read.
+func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, error) {
+	key, level := r.failure.Key, r.failure.Level
 	token, start := ring.Token(key), run.Now()
 	c.store.Prefetch(token)
 	f := &r.failure
@@ -150,7 +160,7 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 		}
 		out := r.ask(ctx, call, v, targets, need, start)
 		var step readStep
-		step, err = c.follow(ctx, &r, v, targets, need, &out)
+		step, err = c.follow(ctx, r, v, targets, need, &out)
 		switch {
 		case err == nil && step == stepAnswer:
 			return out.Found, nil

@@ -2,6 +2,7 @@ package coord
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -34,18 +35,26 @@ func (c *Coordinator) settle(ctx context.Context, key string, level Level, above
 	})
 }
 
-// readByBallot gives what the strong call of a read has had chosen. An owner answers reads a moment before it promises
-// ballots again, and a read that has had its majority must not fail for that. So the call is made anew meanwhile.
+// readByBallot gives what the strong call of a read has had chosen. A read that has had its majority must not fail
+// because a ballot is out of reach for a moment, so the call is made anew meanwhile.
 func readByBallot(newCall func() *strongCall) (Found, error) {
-	isStarting := func(r ReplicaError) bool { return r.Err == errs.NotReady }
 	for began := run.Now(); ; {
 		call := newCall()
 		out, err := call.run()
-		f, failed := err.(*Failure)
-		waits := failed && slices.ContainsFunc(f.Replicas, isStarting) && run.Since(began) < awaitStart
+		waits := isMomentary(call, err) && run.Since(began) < awaitStart
 		if !waits || !hasTime(call.ctx, call.deadline) {
 			return foundAt(out.chosen, out.horizon), err
 		}
 		_ = run.Pause(call.ctx, maxPause) // The next call judges the context.
 	}
+}
+
+// isMomentary reports whether the ballot of a read has failed for a cause that soon ends. An owner answers reads a moment
+// before it promises ballots again. And all readers of a key meet in its line when the value has just expired.
+func isMomentary(call *strongCall, err error) bool {
+	if errors.Is(err, errLineFull) {
+		return !call.final
+	}
+	f, failed := err.(*Failure)
+	return failed && slices.ContainsFunc(f.Replicas, func(r ReplicaError) bool { return r.Err == errs.NotReady })
 }

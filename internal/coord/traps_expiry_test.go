@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/coord/keylock"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -86,24 +87,90 @@ func expiredBySomeClocks(t *testing.T, c *kvtest.Cluster) (err error) {
 func TestSimReadBesideASlowTouch(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		sim.Settled(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
-			kv := db(c, 0)
+			kv, remote := db(c, 0), c.Client(nil, 0)
+			put(t, remote, "first", "value")
 			put(t, kv, "key", "value", kvstore.TTL(50*time.Millisecond), kvstore.IfAbsent)
 			for i := range nodes {
 				c.SlowDisk(i, time.Second)
 			}
-			var meanwhile error
-			together(2, func(i int) {
-				if i == 0 {
+			readers := []kvstore.KV{kv, remote}
+			meanwhile := make([]error, len(readers))
+			together(len(readers)+1, func(i int) {
+				if i == len(readers) {
 					require.NoError(t, kv.Touch(ctx, "key", time.Hour))
 					return
 				}
 				time.Sleep(700 * time.Millisecond)
-				_, meanwhile = kv.Get(ctx, "key")
+				_, meanwhile[i] = readers[i].Get(ctx, "key")
 			})
-			require.NoError(t, meanwhile)
+			require.NoError(t, errors.Join(meanwhile...))
 			get(t, kv, "key", "value")
 		})
 	}
+}
+
+// TestSimHerdAtAnExpiry: more readers than may wait for a ballot meet at a value that has just expired, and none is refused.
+func TestSimHerdAtAnExpiry(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "key", "value", kvstore.TTL(time.Second))
+		time.Sleep(1100 * time.Millisecond)
+		together(keylock.MaxWaiters+500, func(int) { absent(t, db(c, 0), "key") })
+	})
+}
+
+// TestSimExpiryOnFullVolumes: the delete of an expired causal value has the old siblings beside it if an owner has missed them.
+// Full volumes take it all the same.
+func TestSimExpiryOnFullVolumes(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		kv, ttl := db(c, 0), kvstore.TTL(30*time.Second)
+		fill := func(i int) { c.Node(i).Disk().SetCapacity(c.Node(i).Disk().Used() + 32<<10) }
+		put(t, kv, "first", "value", kvstore.All, kvstore.IfAbsent)
+		fill(2)
+		time.Sleep(15 * time.Second)
+		for i := range 3 {
+			put(t, kv, fmt.Sprint("causal", i), "value", ttl, kvstore.Replaces(kvstore.Version{}))
+			require.NoError(t, kv.Counter(fmt.Sprint("counter", i)).Add(ctx, 1, ttl, kvstore.One))
+		}
+		time.Sleep(time.Second)
+		fill(0)
+		fill(1)
+		time.Sleep(30 * time.Second)
+		_, err := kv.Put(ctx, "other", []byte("value"))
+		require.ErrorIs(t, err, kvstore.ErrNoSpace)
+		for i := range 3 {
+			absent(t, db(c, i), fmt.Sprint("causal", i))
+			absent(t, db(c, i), fmt.Sprint("counter", i))
+		}
+	})
+}
+
+// TestSimExpiryWithinMaxRequest: reads whose deletes hang take no longer than any call may.
+func TestSimExpiryWithinMaxRequest(t *testing.T) {
+	const maxRequest = 2 * time.Second
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = maxRequest }}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		kv, keys := db(c, 0), make([]string, 100)
+		for i := range keys {
+			keys[i] = fmt.Sprint("key", i)
+			put(t, kv, keys[i], "value", kvstore.ExpiresAt(time.Now().Truncate(time.Minute).Add(2*time.Minute)))
+		}
+		c.Crash(2)
+		time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(2 * time.Minute)))
+		c.SlowDisk(1, time.Minute)
+		defer c.SlowDisk(1, 0)
+		c.Freeze(1, maxRequest/4) // The reads use up a part of the time.
+		together(2, func(i int) {
+			began := time.Now()
+			var err error
+			if i == 0 {
+				_, err = kv.Get(ctx, keys[0])
+			} else {
+				_, err = kv.GetMany(ctx, keys[1:])
+			}
+			require.ErrorContains(t, err, "deadline exceeded")
+			require.LessOrEqual(t, time.Since(began), maxRequest+maxRequest/10)
+		})
+	})
 }
 
 // TestSimReadsOfExpiredValuesWriteNothing: a read takes no ballot if no call can find the value again, or if the

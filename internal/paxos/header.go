@@ -175,12 +175,12 @@ func Proposed(r *replica.Record) bool {
 	return err == nil && strongSibling(set) >= 0
 }
 
-// AddsNothing reports whether all that a set holds are deletes and seals. A write has a receipt of its
-// own ballot, and a seal has none.
+// AddsNothing reports whether all that the record of a ballot holds are deletes, seals, and the older siblings that stay
+// beside these until they are chosen. A write has a receipt of its own ballot, and a seal has none.
 func AddsNothing(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinct(set.Siblings), func(s vclock.Sibling) bool {
-		return !Shown(s).Tombstone && (!s.Dot.Strong() || slices.ContainsFunc(headerOf(&s).Receipts, own))
+		return !Shown(s).Tombstone && slices.ContainsFunc(headerOf(&s).Receipts, own)
 	})
 }
 

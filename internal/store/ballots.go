@@ -50,7 +50,7 @@ func (b *Ballots) load() error {
 	if former == inUse || b.store.Damage.KeysLost() {
 		b.former = b.store.Clock.OldCeiling()
 	}
-	untold := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil // Versions up to 0.5.0 do not tell.
+	untold := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil // Versions up to 0.5.0 do not record whether they have promised one.
 	b.promised.Store(promised == 1 || untold)
 	return cmp.Or(err, bad)
 }
