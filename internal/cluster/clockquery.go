@@ -79,7 +79,7 @@ func (c *clocks) answered(id string, body []byte, took time.Duration) {
 		return
 	}
 	c.life.Workers.Run(func() { // the reading may make the node Trusted, so it comes second
-		if c.store.Damage.Doubt("another member knows of later writes") == nil {
+		if c.store.Damage.MarkOlderCopy("another member knows of later writes") == nil {
 			c.note(id, r)
 		}
 	})

@@ -23,7 +23,7 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 	config := topology.Config{
 		Self: self, Name: m.cfg.Cluster, State: state, Chain: chain, Seed: m.seed(),
 		Seeds: m.answering, Outside: m.outside, TakenFor: 2 * m.cfg.deadAfter(),
-		Fence: m.store.Fence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.store.Fence.Awaited,
+		Fence: m.store.JoinFence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.store.JoinFence.Awaited,
 		Address: m.address, Gone: m.gone, Whole: m.whole, Upgraded: m.announces(flagFormat2),
 		Terms: m.terms(), Survey: m.survey,
 	}
@@ -82,7 +82,7 @@ func (m *members) carryOut(e topology.Effects) (err error) {
 	}
 	if m.unfence { // not before the epoch that it was raised for is in force here
 		m.unfence = false
-		m.store.Fence.Lower()
+		m.store.JoinFence.Lower()
 	}
 	for _, msg := range e.Send {
 		m.send(msg.Addr, replica.OpTopology, msg.Body)

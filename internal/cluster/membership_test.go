@@ -162,7 +162,7 @@ func TestFencedReads(t *testing.T) {
 		_, err = c.Node(1).Get(own, "k", kvstore.One)
 		require.ErrorIs(c.T, err, kvstore.ErrTimeout)
 
-		fence, awaited := &probe.Store(c.Node(1).DB()).Fence, make(chan bool, 1)
+		fence, awaited := &probe.Store(c.Node(1).DB()).JoinFence, make(chan bool, 1)
 		time.AfterFunc(time.Second, func() {
 			awaited <- fence.Awaited()
 			lower()

@@ -5,8 +5,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Every owner promises a stamp before any of them records it as its horizon. So a node that meets
-// a horizon above its own promise runs on an older copy of its directory, and may hold values that
+// Every owner closes a partition up to a stamp before any of them records it as its horizon. So a node that meets
+// a horizon above its own closed timestamp runs on an older copy of its directory, and may hold values that
 // the others have deleted and purged (rule: older-copy). Each start asks every voter for its
 // horizons once, along with its time, and no reading makes the node Trusted before they are compared.
 
@@ -22,12 +22,12 @@ func (c *clocks) appendHorizons(reply []byte, uid uint64) []byte {
 		return reply
 	}
 	// A copy that was found out has forgotten its horizons, but they still expose an older one.
-	proven, floors := c.store.Horizons.Proven(), make([]vclock.Dot, v.Ring.Partitions())
+	proven, horizons := c.store.Horizons.Proven(), make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
-		floors[p] = proven[p]
+		horizons[p] = proven[p]
 	}
 	reply = append(reply, words(bit(c.store.Self.FromCopy))...)
-	for _, run := range replica.FloorRuns(floors) {
+	for _, run := range replica.FloorRuns(horizons) {
 		reply = append(reply, words(uint64(run.Count), run.Floor.Stamp)...)
 	}
 	return reply
@@ -64,7 +64,7 @@ func (c *clocks) uncompared() (waiting map[string]reading) {
 	return waiting
 }
 
-// compareHorizons holds the horizons that members have told against this node's promises. Those of
+// compareHorizons holds the horizons that members have told against this node's closed timestamps. Those of
 // a newer epoch wait until it is in force here: this node may have given the partitions up.
 func (c *clocks) compareHorizons() {
 	for id, r := range c.uncompared() {
@@ -73,7 +73,7 @@ func (c *clocks) compareHorizons() {
 		if i < 0 || r.epoch > v.Number {
 			continue
 		}
-		if why := c.whyOlder(v, v.Nodes[i].UID, &r); why != "" && c.store.Damage.Doubt(why) != nil {
+		if why := c.whyOlder(v, v.Nodes[i].UID, &r); why != "" && c.store.Damage.MarkOlderCopy(why) != nil {
 			c.forget(id) // the next reading tries again
 			continue
 		}
@@ -88,7 +88,7 @@ func (c *clocks) whyOlder(v *View, uid uint64, r *reading) string {
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
 	partitions := v.Shared(uid).Intersect(unchanged).Without(c.store.Damage.Incomplete())
 	switch {
-	case c.store.Horizons.Unpromised(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
+	case c.store.Horizons.AboveClosed(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
 	case c.store.Self.FromCopy && !r.fromCopy && !c.Trusted() && partitions.Len() > 0 && v.Ring.Replicated():
 		return "it is a backup, and another owner has gone on since"

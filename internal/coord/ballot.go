@@ -22,10 +22,10 @@ var errOutbid = errors.New("other calls of the key came in between")
 // spareVoterAfter is how long a prepare waits for its majority before it asks another owner as well.
 const spareVoterAfter = 10 * time.Millisecond
 
-// heldTrips is for how many round trips a ballot holds its key, beyond the time that its calls may take. The hold
+// leaseTrips is for how many round trips a ballot holds its key, beyond the time that its calls may take. The lease
 // begins at each owner by itself. The record comes a round trip later at the earliest, and later still if the
 // prepare has to wait behind other ballots at another owner. A ballot that is outbid then leaves its calls in doubt.
-const heldTrips = 3
+const leaseTrips = 3
 
 // A ballot is one attempt to have a record chosen, at the owners of one epoch.
 type ballot struct {
@@ -56,7 +56,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		return paxos.Found{}, f.Because(errTooManyReads)
 	}
 	prepare := b.Prepare
-	prepare.Hold = min(b.Hold+heldTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxHold)
+	prepare.Lease = min(b.Lease+leaseTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
 	call.prepare, call.asksAll = &prepare, b.asksAll
 	out := call.read(ctx, b.view, b.targets, b.need, false, f, run.Now(), deadline)
 	set, err := out.Set()
@@ -75,7 +75,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	case out.damaged:
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.Waits(b.Token, b.Ballot):
-		// After a crash of all nodes their floors lie a moment ahead of the time, and they promise nothing below.
+		// After a crash of all nodes their blanket promises lie a moment ahead of the time, and they promise nothing below.
 	case err == nil && out.promised == 0 && !out.returned:
 		err = c.unlessNewerEpoch(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
@@ -83,7 +83,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 }
 
 // findLowWrites adds to what a seal has found the writes that it would supersede unseen, if an owner that was
-// not among its majority has any. That takes a promise or a floor well above the record, which has pushed
+// not among its majority has any. That takes a promise, perhaps a blanket one, well above the record, which has pushed
 // the ballot up (rule: low-seal).
 func (c *Coordinator) findLowWrites(ctx context.Context, b *ballot, found *paxos.Found, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
@@ -132,7 +132,7 @@ func (c *Coordinator) unlessNewerEpoch(ctx context.Context, b *ballot, f *Failur
 		return c.cluster.FollowEpoch(ctx, newest, deadline)
 	}
 	for _, r := range f.Replicas {
-		if r.Err == errs.Stale || r.Err == errs.Behind { // The owner is entering an epoch, or has promised a horizon.
+		if r.Err == errs.Stale || r.Err == errs.Behind { // The owner is entering an epoch, or has closed the partition up to the ballot.
 			return nil
 		}
 	}

@@ -164,7 +164,7 @@ func TestSimLowChangesFailNoOthers(t *testing.T) {
 }
 
 // TestSimDistantChangesAreSeldomInDoubt: each node makes changes at a majority and at One. A change is in doubt if
-// its ballot is outbid, and one at One then merges the receipts away. So holds must outlast the queues at other owners.
+// its ballot is outbid, and one at One then merges the receipts away. So leases must outlast the queues at other owners.
 func TestSimDistantChangesAreSeldomInDoubt(t *testing.T) {
 	o := regions(150 * time.Millisecond)
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
@@ -273,7 +273,7 @@ func TestSimLowWritesYieldSideBySide(t *testing.T) {
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
 		s := probe.Store(db(c, 0))
-		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: s.Clock.Sent(), Hold: time.Hour,
+		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: s.Clock.Sent(), Lease: time.Hour,
 			Decided: func(replica.Status, uint64) {}})
 		began := c.Now()
 		together(30, func(i int) { put(t, db(c, 0), "key", fmt.Sprint(i), kvstore.Replaces(kvstore.Version{}), kvstore.One) })

@@ -69,26 +69,26 @@ func (c *call) awaitAndLock(done <-chan struct{}) {
 	}
 }
 
-// sweepEvery is the resolution of deadlines and of spare reads. The odd nanoseconds keep it
+// tickEvery is the resolution of deadlines and of spare reads. The odd nanoseconds keep it
 // apart from the transport's sweeps: a simulation cannot order two timers of one instant.
-const sweepEvery = 25*time.Millisecond + 19*time.Nanosecond
+const tickEvery = 25*time.Millisecond + 19*time.Nanosecond
 
-// A sweeper looks at all calls in flight now and then, which spares each a timer. The
+// A watchdog looks at all calls in flight now and then, which spares each a timer. The
 // transport ends remote requests by itself, but a disk that hangs says nothing.
-type sweeper struct {
+type watchdog struct {
 	asleep atomic.Bool // while there are no calls
 	alarm  run.Signal
 }
 
 // wake must be called when a call is taken into use.
-func (s *sweeper) wake() {
+func (s *watchdog) wake() {
 	if s.asleep.Load() && s.asleep.CompareAndSwap(true, false) {
 		s.alarm.Set()
 	}
 }
 
-func (c *Coordinator) sweep() {
-	for s := &c.sweeper; c.life.Pause(sweepEvery); {
+func (c *Coordinator) tick() {
+	for s := &c.watchdog; c.life.Pause(tickEvery); {
 		now := run.Now()
 		for _, w := range c.writes.Every() {
 			w.mu.Lock()
@@ -101,10 +101,10 @@ func (c *Coordinator) sweep() {
 			w.mu.Unlock()
 		}
 		for _, r := range c.reads.Every() {
-			r.sweep(now)
+			r.tick(now)
 		}
 		s.asleep.Store(true)
-		if c.life.Calls.Inside() > 0 { // they may have seen the sweeper awake
+		if c.life.Calls.Inside() > 0 { // they may have seen the watchdog awake
 			s.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)

@@ -143,7 +143,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			return result{}, err
 		}
 		f.Unknown = true // until enough others have it too
-		call.ownOpen = c.store.Ballots.Doubts(step.mark, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
+		call.ownOpen = c.store.Ballots.Doubts(step.drops, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
 		beside, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
 		votedBesideBallot := err == nil && w.ordered(v) && c.metBallot(w.Key, &step, beside)
 		if err == errOutbid || votedBesideBallot {
@@ -230,7 +230,7 @@ func (c *Coordinator) replicate(ctx context.Context, v *cluster.View, call *writ
 
 // A causalStep is one attempt of a causal write at its coordinator.
 type causalStep struct {
-	mark    uint64 // see paxos.Acceptor.Mark
+	drops   uint64 // see paxos.Acceptor.Drops
 	horizon uint64 // that was recorded when the local copy was read
 	dot     vclock.Dot
 	version vclock.Version
@@ -304,9 +304,9 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 	if c.cluster.Expired(deadline) {
 		return step, errs.Timeout
 	}
-	step.mark = c.store.Ballots.Mark()
+	step.drops = c.store.Ballots.Drops()
 	step.horizon = c.store.Horizons.At(v.Partition(bytesOf(w.Key))).Recorded
-	if err := c.store.Fence.Await(ctx, deadline); err != nil {
+	if err := c.store.JoinFence.Await(ctx, deadline); err != nil {
 		return step, refused(err)
 	}
 	if s := c.store.Accepts(); s != replica.OK || v.Number != c.store.Place().Number {
@@ -346,12 +346,12 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 
 // awaitBallot has a write wait briefly while a ballot holds its key here, so that it does not overtake that.
 //
-// A write below a majority waits for the whole hold. The ballot may seal a value which the write replaces, and the
+// A write below a majority waits for the whole lease. The ballot may seal a value which the write replaces, and the
 // seal would then stand beside it. A write at a majority takes it away afterwards.
 func (c *Coordinator) awaitBallot(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.ordered(v) {
-		c.owner.AwaitHold(ctx, bytesOf(w.Key), deadline)
+		c.owner.AwaitLease(ctx, bytesOf(w.Key), deadline)
 	}
 	c.owner.AwaitFree(ctx, bytesOf(w.Key), deadline)
 }

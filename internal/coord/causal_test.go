@@ -226,7 +226,7 @@ func TestSimUpdateContention(t *testing.T) {
 }
 
 // TestSimUpdateHangs: a function that hangs holds up other updates of its key for its
-// ballot's hold. What it returns after its deadline is not written.
+// ballot's lease. What it returns after its deadline is not written.
 func TestSimUpdateHangs(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)

@@ -56,17 +56,17 @@ type Coordinator struct {
 	hints   *hints.Hints
 	cfg     Config
 
-	writes  *run.Pool[writeCall]
-	reads   *run.Pool[readCall]
-	sweeper sweeper
-	lead    lead
+	writes   *run.Pool[writeCall]
+	reads    *run.Pool[readCall]
+	watchdog watchdog
+	backlog  backlog
 	// forwarded has workers of its own, so that calls which wait for other nodes do not use
 	// up those that reads need.
 	forwarded *run.Workers
 	// updating is held by a causal Update from its read to its write, and applying by a causal write
 	// from its local read to its sync. updating is taken first.
 	updating, applying keylock.Locks
-	lines              lines
+	queues             queues
 	draws              atomic.Uint64
 	precedence         keylock.Precedence
 }
@@ -74,16 +74,16 @@ type Coordinator struct {
 // New registers the handler of forwarded calls.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
-	c.lines.byKey = map[string]*line{}
+	c.queues.byKey = map[string]*queue{}
 	c.writes, c.reads = run.NewPool(MaxInFlight, c.newWriteCall), run.NewPool(MaxInFlight, c.newReadCall)
-	c.sweeper.alarm = run.NewSignal()
+	c.watchdog.alarm = run.NewSignal()
 	st.Throttle.WatchReads(c.Reads)
 	cl.Handle(replica.OpForward, c.serveForward)
 	return c
 }
 
 // Start begins to watch the deadlines of calls.
-func (c *Coordinator) Start() { c.life.Go(c.sweep) }
+func (c *Coordinator) Start() { c.life.Go(c.tick) }
 
 // Close waits for the forwarded calls. No more requests may arrive.
 func (c *Coordinator) Close() { c.forwarded.Wait() }

@@ -31,7 +31,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	// The delete of a plain value supersedes what it has not seen, so it could discard other writes at a low level.
-	if !rec.Causal && !rec.Dot.Strong() && paxos.StandingOf(rec.Dot) == paxos.Low {
+	if !rec.Causal && !rec.Dot.Strong() && paxos.FinalityOf(rec.Dot) == paxos.Low {
 		return false
 	}
 	set, _ := rec.Set() // The read has decoded it.

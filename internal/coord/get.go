@@ -102,13 +102,13 @@ type reading struct {
 	failure  Failure
 	deadline time.Time
 	// The owners, by UID, that hold a disputed value, and those that were not firm.
-	witnesses, doubted dispute
-	recorded           uint64 // a horizon that was recorded before this attempt began
-	whole              bool   // digests will not do
-	looks              int
-	overwritten        int // how many attempts have found a write that may be made again
-	lastOverwritten    vclock.Dot
-	doubt              doubt
+	witnesses, unfirmOwners dispute
+	recorded                uint64 // a horizon that was recorded before this attempt began
+	whole                   bool   // digests will not do
+	looks                   int
+	overwritten             int // how many attempts have found a write that may be made again
+	lastOverwritten         vclock.Dot
+	firmSearch              firmSearch
 }
 
 // getHere coordinates a read on this node.
@@ -133,7 +133,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 	var space targetRoom
 	for attempt := 0; attempt < MaxAttempts+r.looks+r.overwritten; attempt++ {
 		var v *cluster.View
-		waited := attempt > 0 || c.store.Fence.Raised()
+		waited := attempt > 0 || c.store.JoinFence.Raised()
 		if err == nil {
 			v, err = c.Readable(ctx, level, r.deadline)
 		}
@@ -179,8 +179,8 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time) readResult {
 	call.shunned = r.witnesses.shunned(targets, need)
 	until := r.deadline
-	if r.doubt == askedOthers { // The others may hang, and the read can do without them.
-		call.shunned = append(call.shunned, r.doubted.shunned(targets, need)...)
+	if r.firmSearch == askedOthers { // The others may hang, and the read can do without them.
+		call.shunned = append(call.shunned, r.unfirmOwners.shunned(targets, need)...)
 		until = run.Earlier(until, run.Now().Add(patienceFor(targets)))
 	}
 	digests := !r.whole && len(targets) <= replica.MaxDigests
@@ -224,8 +224,8 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 	case stepWhole:
 		r.whole = true
 	case stepOthers:
-		r.doubt = askedOthers
-		r.doubted = uidsOf(targets, out.open)
+		r.firmSearch = askedOthers
+		r.unfirmOwners = uidsOf(targets, out.open)
 		r.whole = true
 	case stepLook:
 		err = r.pause(ctx, facts.agreed || !facts.enough)
@@ -251,7 +251,7 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 // it. If the last one found the same record, the owners that have the newer one are not among those asked first.
 func (r *reading) noteOverwritten(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
-		r.doubt, r.doubted = askedOthers, uidsOf(targets, ^(out.holders|among(targets, out.objectors)))
+		r.firmSearch, r.unfirmOwners = askedOthers, uidsOf(targets, ^(out.holders|among(targets, out.objectors)))
 		_ = run.Pause(ctx, time.Millisecond) // the context is judged below
 	}
 	r.overwritten++
@@ -267,9 +267,9 @@ func (r *reading) noteOverwritten(ctx context.Context, targets []cluster.Target,
 // attempt has found no sign of another record, which may be firm at any owner.
 func (r *reading) pause(ctx context.Context, sameDoubt bool) error {
 	r.looks++
-	r.doubt, r.doubted = noDoubt, nil
+	r.firmSearch, r.unfirmOwners = notSearched, nil
 	if sameDoubt {
-		r.doubt = othersNoHelp
+		r.firmSearch = othersNoHelp
 	}
 	if r.looks <= 2 {
 		return run.Ended(ctx)
@@ -280,14 +280,14 @@ func (r *reading) pause(ctx context.Context, sameDoubt bool) error {
 // factsOf sums up an attempt, and notes the witnesses of a disputed value.
 func (c *Coordinator) factsOf(r *reading, targets []cluster.Target, need, holders replica.Need, out *readResult) (facts readFacts, err error) {
 	facts = readFacts{
-		strong:    r.failure.Level == Strong,
-		lacksRoom: out.lacksRoom > 0,
-		enough:    out.Verdict == replica.Done,
-		returned:  out.returned,
-		unclear:   out.unclear && defences.Digests,
-		agreed:    out.agreed && out.open != 0,
-		looks:     r.looks,
-		doubt:     r.doubt,
+		strong:     r.failure.Level == Strong,
+		lacksRoom:  out.lacksRoom > 0,
+		enough:     out.Verdict == replica.Done,
+		returned:   out.returned,
+		unclear:    out.unclear && defences.Digests,
+		agreed:     out.agreed && out.open != 0,
+		looks:      r.looks,
+		firmSearch: r.firmSearch,
 	}
 	if !facts.enough {
 		return facts, nil
@@ -331,7 +331,7 @@ func (c *Coordinator) isChosen(targets []cluster.Target, holders replica.Need, r
 // getFromMemory answers a read that needs only this node's memory. It never blocks, and reads
 // no clock.
 func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level) (Found, bool) {
-	if !c.cluster.Ready() || c.store.Fence.Raised() {
+	if !c.cluster.Ready() || c.store.JoinFence.Raised() {
 		return Found{}, false
 	}
 	v := c.cluster.View()
@@ -350,7 +350,7 @@ func (c *Coordinator) Readable(ctx context.Context, level Level, deadline time.T
 	if !c.cluster.Ready() {
 		return nil, c.cluster.NotReady()
 	}
-	if err := c.store.Fence.Await(ctx, deadline); err != nil {
+	if err := c.store.JoinFence.Await(ctx, deadline); err != nil {
 		return nil, err
 	}
 	return c.cluster.Serving()
@@ -365,7 +365,7 @@ func (c *Coordinator) Stranded(level Level) bool {
 // which may hang, only if told to. If it is not ok another owner may do better.
 func (c *Coordinator) getLocal(ctx context.Context, key string, disk bool) (got Found, ok bool) {
 	take := func(own store.Copy) {
-		ok = !own.InDoubt() && room.Take(ctx, RoomFor(&own.Record))
+		ok = !own.NotFirm() && room.Take(ctx, RoomFor(&own.Record))
 		if ok {
 			got = found(own.Record, own.Horizon.Stamp)
 		}

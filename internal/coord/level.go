@@ -117,9 +117,9 @@ func (c Level) Majority(owners int) bool {
 // local reports whether only owners in the own data centre count.
 func (c Level) local() bool { return c == LocalOne || c == LocalQuorum }
 
-// overlooksFloors reports whether a read at the level takes a record that only a floor speaks against. It would
+// overlooksBlankets reports whether a read at the level takes a record that only a blanket promise speaks against. It would
 // otherwise need a ballot after a crash, and so fail while the other data centres are out of reach.
-func (c Level) overlooksFloors() bool { return c.local() }
+func (c Level) overlooksBlankets() bool { return c.local() }
 
 // byCentre reports whether owners are counted within data centres.
 func (c Level) byCentre() bool { return c.local() || c == EachQuorum }

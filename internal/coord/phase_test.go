@@ -48,7 +48,7 @@ func TestSimBusyKeyRecoversFromAPause(t *testing.T) {
 			ctx, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
 			_, err := node.Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
-				time.Sleep(300 * time.Microsecond) // so that some call of each round runs out of time
+				time.Sleep(300 * time.Microsecond) // so that some call of each batch runs out of time
 				return increment(it)
 			})
 			return err

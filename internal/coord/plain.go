@@ -86,7 +86,7 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 	if w.heardIn == v.Number {
 		heard = among(targets, w.heard)
 	}
-	if err := c.stampPlain(ctx, w, standingOf(heedsBallots(f, targets), need.Met(heard)), deadline); err != nil {
+	if err := c.stampPlain(ctx, w, finalityOf(heedsBallots(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.Because(err)
 	}
 	call := c.writes.Get()
@@ -96,7 +96,7 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 	switch {
 	case w.state == paxos.Tracing: // Every objection is to be told.
 		heard = 0
-	case paxos.StandingOf(w.sent.Dot) == paxos.Final:
+	case paxos.FinalityOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
 	}
 	call.heard, call.earlier = heard, w.usage
@@ -208,9 +208,9 @@ func (c *Coordinator) proposePlain(ctx context.Context, w *Write, f *Failure, de
 // PlainVersion is the version of a plain write, which has seen all that is stamped below it.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// standingOf is that of a write which is stamped now. heardEnough says that as many owners as its level needs
+// finalityOf is that of a write which is stamped now. heardEnough says that as many owners as its level needs
 // have told what it must be above.
-func standingOf(atMajority, heardEnough bool) paxos.Standing {
+func finalityOf(atMajority, heardEnough bool) paxos.Finality {
 	switch {
 	case !atMajority:
 		return paxos.Low
@@ -221,13 +221,13 @@ func standingOf(atMajority, heardEnough bool) paxos.Standing {
 }
 
 // stampPlain gives a plain write its dot, unless it has one (rule: one-dot).
-func (c *Coordinator) stampPlain(ctx context.Context, w *Write, standing paxos.Standing, deadline time.Time) error {
+func (c *Coordinator) stampPlain(ctx context.Context, w *Write, finality paxos.Finality, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil
 	}
 	stamp, err := c.stamp(ctx, w.above.Stamp, deadline)
 	if err == nil {
-		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.PlainActor(standing)}
+		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.PlainActor(finality)}
 		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiry(&w.Options), Value: w.Value}
 	}
 	return err

@@ -31,18 +31,18 @@ type decision struct {
 	expire bool
 	// answer is the error of the call once the decision is chosen.
 	answer error
-	// postpone has the call decide in a later round. If it is in doubt, it no longer is once this round is chosen.
+	// postpone has the call decide in a later batch. If it is in doubt, it no longer is once this batch is chosen.
 	postpone bool
 }
 
-// A strongCall is one caller's way through the ballots of its key. It waits in the key's line, and
-// decides in each round that it takes part in, until the decision of one is chosen.
+// A strongCall is one caller's way through the ballots of its key. It waits in the key's queue, and
+// decides in each batch that it takes part in, until the decision of one is chosen.
 type strongCall struct {
 	*Coordinator
 	ctx      context.Context
 	deadline time.Time
 
-	// decide is asked in each round, unless an earlier round's write has taken effect. It judges expiry
+	// decide is asked in each batch, unless an earlier batch's write has taken effect. It judges expiry
 	// by now. An error of its own ends the call at once, with an unknown outcome if a write is in doubt.
 	decide func(f *paxos.Found, now time.Time) (decision, error)
 	// confirm, if not nil, is asked in its place if one has.
@@ -53,29 +53,29 @@ type strongCall struct {
 	// reads says that decide never writes.
 	reads bool
 	// settles, if not nil, is the record of a causal write, which decide may have sealed along with what was found.
-	// Only other such calls can follow that, so they share their rounds with no others.
+	// Only other such calls can follow that, so they share their batches with no others.
 	settles *vclock.Set
 	// final says that a write which the call does not find must never appear, as a Strong get promises.
 	final bool
 	// above is a stamp that its ballots must be above.
 	above uint64
-	// hold is how long it may keep the key from others.
-	hold time.Duration
+	// lease is how long it may keep the key from others.
+	lease time.Duration
 	// closed says that the node was closed while the caller's function ran, outside run.Life.Calls.
 	closed bool
 
 	turn run.Signal // set when it has the turn or has ended
 
-	// The rest belongs to the call while it has the turn or is not in the line. Otherwise the call that
-	// has the turn may change it, with the lock of the lines.
+	// The rest belongs to the call while it has the turn or is not in the queue. Otherwise the call that
+	// has the turn may change it, with the lock of the queues.
 
 	failure Failure
-	line    *line  // nil while it is not in it
-	boarded bool   // it has been part of a round
+	queue   *queue // nil while it is not in it
+	batched bool   // it has been part of a batch
 	fault   error  // of a phase that was shared, which has ended the call
-	decided *round // the last one in which it has
+	decided *batch // the last one in which it has
 	out     outcome
-	// revivable says that an earlier write of the call is not in what the round has found, but that a higher
+	// revivable says that an earlier write of the call is not in what the batch has found, but that a higher
 	// ballot may still find it and have it chosen.
 	revivable bool
 	ended     bool // out is chosen
@@ -83,9 +83,9 @@ type strongCall struct {
 	written   map[uint64]*vclock.Set // by ballot
 }
 
-// An outcome is how a call ends if the round in which it has decided is chosen.
+// An outcome is how a call ends if the batch in which it has decided is chosen.
 type outcome struct {
-	// held is what the call has seen, and chosen what the key holds after the round. The calls of a round
+	// held is what the call has seen, and chosen what the key holds after the batch. The calls of a batch
 	// share their memory. horizon is as in paxos.Found.
 	held, chosen vclock.Set
 	horizon      uint64
@@ -96,11 +96,11 @@ type outcome struct {
 }
 
 func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level Level, deadline time.Time) *strongCall {
-	return &strongCall{Coordinator: c, ctx: ctx, deadline: deadline, hold: firstHold, turn: run.NewSignal(),
+	return &strongCall{Coordinator: c, ctx: ctx, deadline: deadline, lease: firstLease, turn: run.NewSignal(),
 		failure: Failure{Op: op, Key: key, Level: level}, proposal: paxos.Proposal{Node: c.store.Self.Actor}}
 }
 
-// run takes part in rounds until one ends the call, and then sees to the call's level.
+// run takes part in batches until one ends the call, and then sees to the call's level.
 func (c *strongCall) run() (outcome, error) {
 	if err := c.checkLevel(); err != nil {
 		return outcome{}, err
@@ -126,7 +126,7 @@ func (c *strongCall) checkLevel() error {
 	return err
 }
 
-// takePart is the call's time in the line.
+// takePart is the call's time in the queue.
 func (c *strongCall) takePart() error {
 	defer c.leave() // also if the caller's function panics
 	for {
@@ -143,24 +143,24 @@ func (c *strongCall) takePart() error {
 	}
 }
 
-// resolve decides what to do in a round, unless what the round has found includes an earlier write of
+// resolve decides what to do in a batch, unless what the batch has found includes an earlier write of
 // the call. That is then noted in the outcome (rule: receipts).
-func (c *strongCall) resolve(r *round) (decision, error) {
+func (c *strongCall) resolve(b *batch) (decision, error) {
 	c.out = outcome{}
-	// A record that adds anything could undo what an earlier call of the round has decided. So it waits for the
-	// next round, unless its call is the first.
-	if c.settles != nil && c != r.calls[0] && !vclock.Join(r.batch.Set, *c.settles).Equal(r.batch.Set) {
+	// A record that adds anything could undo what an earlier call of the batch has decided. So it waits for the
+	// next batch, unless its call is the first.
+	if c.settles != nil && c != b.calls[0] && !vclock.Join(b.draft.Set, *c.settles).Equal(b.draft.Set) {
 		return decision{postpone: true}, nil
 	}
-	switch fate, ballot := c.proposal.Fate(&r.found); {
+	switch fate, ballot := c.proposal.Fate(&b.found); {
 	case fate == paxos.Lost:
-		c.revivable = c.proposal.InDoubt() && !c.proposal.Settled(&r.found)
-		seen := r.batch.Found // a copy, since a slow function outlasts the round
-		return c.decide(&seen, r.now)
+		c.revivable = c.proposal.InDoubt() && !c.proposal.Settled(&b.found)
+		seen := b.draft.Found // a copy, since a slow function outlasts the batch
+		return c.decide(&seen, b.now)
 	case fate == paxos.Applied && c.confirm != nil && defences.Renewal:
 		c.out.wrote = c.written[ballot]
-		seen := r.batch.Found
-		return c.confirm(&seen, r.now)
+		seen := b.draft.Found
+		return c.confirm(&seen, b.now)
 	case fate == paxos.Applied, fate == paxos.Overwritten && c.blind:
 		c.out.wrote = c.written[ballot]
 		return decision{}, nil
@@ -178,59 +178,59 @@ func (c *strongCall) noteSent(ballot uint64) {
 	c.written[ballot] = c.out.wrote
 }
 
-var errLineFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, keylock.MaxWaiters)
+var errQueueFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, keylock.MaxWaiters)
 
 var errShared = errors.New("no ballot that it has shared with other calls of the key was chosen")
 
-// lines are the calls of this node that need a ballot, by key.
-type lines struct {
+// queues are the calls of this node that need a ballot, by key.
+type queues struct {
 	sync.Mutex
-	byKey map[string]*line
+	byKey map[string]*queue
 }
 
-// A line is the calls that need a ballot for one key, in the order of their arrival. One of them has
-// the turn: it begins a round, or decides in it and hands the turn on, or has the result sent. So each
+// A queue is the calls that need a ballot for one key, in the order of their arrival. One of them has
+// the turn: it begins a batch, or decides in it and hands the turn on, or has the result sent. So each
 // call decides on its caller's goroutine, and any of them may leave at any time.
-type line struct {
+type queue struct {
 	key string
 
-	// These are guarded by the lock of the lines.
+	// These are guarded by the lock of the queues.
 	calls  []*strongCall
-	holder *strongCall        // has the turn; nil while a phase that is shared has it
+	active *strongCall        // has the turn; nil while a phase that is shared has it
 	cancel context.CancelFunc // ends that phase
-	round  *round             // nil unless a ballot is promised; only the holder changes it
+	batch  *batch             // nil unless a ballot is promised; only the active call changes it
 
-	// The rest belongs to the holder.
+	// The rest belongs to the active call.
 	retries
-	// busy says that the key has had a ballot since the line began.
+	// busy says that the key has had a ballot since the queue began.
 	busy bool
 }
 
-// joinLocked puts the call at the end of its key's line.
+// joinLocked puts the call at the end of its key's queue.
 func (c *strongCall) joinLocked() error {
-	l := c.lines.byKey[c.failure.Key]
+	l := c.queues.byKey[c.failure.Key]
 	switch {
 	case l == nil:
-		l = &line{key: c.failure.Key, holder: c}
-		c.lines.byKey[c.failure.Key] = l
+		l = &queue{key: c.failure.Key, active: c}
+		c.queues.byKey[c.failure.Key] = l
 	case len(l.calls) > keylock.MaxWaiters:
-		return errLineFull
+		return errQueueFull
 	}
 	l.calls = append(l.calls, c)
-	c.line = l
+	c.queue = l
 	return nil
 }
 
-// awaitTurn waits, in the line, until the call has the turn or a round has ended it.
+// awaitTurn waits, in the queue, until the call has the turn or a batch has ended it.
 func (c *strongCall) awaitTurn() (ended bool, err error) {
 	for err == nil {
-		c.lines.Lock()
-		if c.line == nil && !c.ended {
+		c.queues.Lock()
+		if c.queue == nil && !c.ended {
 			err = c.joinLocked()
 		}
 		ended = c.ended
-		hasTurn := c.line != nil && c.line.holder == c
-		c.lines.Unlock()
+		hasTurn := c.queue != nil && c.queue.active == c
+		c.queues.Unlock()
 		if ended || hasTurn {
 			return ended, nil
 		}
@@ -239,72 +239,72 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 		}
 	}
 	c.leave()
-	if c.ended { // A round has ended the call just before it left.
+	if c.ended { // A batch has ended the call just before it left.
 		return true, nil
 	}
 	c.failure.Cause = errTurn
-	if c.boarded {
+	if c.batched {
 		c.failure.Cause = errShared
 	}
 	return false, c.failure.Because(err)
 }
 
-// handOverLocked gives the turn to another call of the line.
-func (l *line) handOverLocked(to *strongCall) {
-	l.holder = to
+// handOverLocked gives the turn to another call of the queue.
+func (l *queue) handOverLocked(to *strongCall) {
+	l.active = to
 	to.turn.Set()
 }
 
-// leave takes the call out of its line, if it is in it.
+// leave takes the call out of its queue, if it is in it.
 func (c *strongCall) leave() {
-	c.lines.Lock()
+	c.queues.Lock()
 	abandoned := c.leaveLocked()
-	c.lines.Unlock()
+	c.queues.Unlock()
 	if abandoned != nil && c.life.Calls.Enter() {
 		c.release(&abandoned.ballot)
 		c.life.Calls.Leave()
 	}
 }
 
-// leaveLocked gives the open round if nobody is left to end it.
-func (c *strongCall) leaveLocked() (abandoned *round) {
-	l := c.line
+// leaveLocked gives the open batch if nobody is left to end it.
+func (c *strongCall) leaveLocked() (abandoned *batch) {
+	l := c.queue
 	if l == nil {
 		return nil
 	}
-	r := l.round
-	writeIsInRound := r != nil && c.decided == r && c.out.wrote != nil
-	if writeIsInRound && !c.ended {
-		if r.sent || r.insists {
+	b := l.batch
+	writeIsInBatch := b != nil && c.decided == b && c.out.wrote != nil
+	if writeIsInBatch && !c.ended {
+		if b.sent || b.insists {
 			c.failure.Unknown = true
 		} else { // The write must not be sent after the caller has been told that it was not.
-			r.void = true
+			b.void = true
 		}
 	}
 	i := slices.Index(l.calls, c)
 	l.calls = slices.Delete(l.calls, i, i+1)
-	c.line = nil
+	c.queue = nil
 	c.proposal.Interrupt()
 	if len(l.calls) > 0 {
-		if l.holder == c {
+		if l.active == c {
 			l.handOverLocked(l.calls[0])
 		}
 		return nil
 	}
-	delete(c.lines.byKey, l.key)
-	if l.holder == nil { // A shared phase has the turn, and releases its round itself.
+	delete(c.queues.byKey, l.key)
+	if l.active == nil { // A shared phase has the turn, and releases its batch itself.
 		l.cancel()
 		return nil
 	}
-	return r
+	return b
 }
 
 // runOutside runs a caller's function while the call has the turn. The function may be slow, hang, call
-// the node for the same key, or close it. So it runs outside run.Life.Calls, and when the call's hold is
-// over the call leaves the line, to join it again afterwards.
+// the node for the same key, or close it. So it runs outside run.Life.Calls, and when the call's lease is
+// over the call leaves the queue, to join it again afterwards.
 func (c *strongCall) runOutside(function func()) {
 	began, left := run.Now(), make(chan struct{})
-	timer := time.AfterFunc(c.hold, func() {
+	timer := time.AfterFunc(c.lease, func() {
 		c.leave()
 		close(left)
 	})
@@ -314,7 +314,7 @@ func (c *strongCall) runOutside(function func()) {
 		if !timer.Stop() {
 			<-left
 		}
-		c.hold = max(c.hold, 2*run.Since(began)) // it has not hung, so a second run is worth waiting for
+		c.lease = max(c.lease, 2*run.Since(began)) // it has not hung, so a second run is worth waiting for
 	}()
 	function()
 }

@@ -71,8 +71,8 @@ type keyWrite struct {
 	acked   replica.Record // what the caller was told is stored, if anything
 }
 
-// A batch is writes that were sent together.
-type batch struct {
+// A writeGroup is writes that were sent together.
+type writeGroup struct {
 	*Coordinator
 	start       time.Time
 	keys        []keyWrite
@@ -91,7 +91,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		failed[i] = err
 		c.Counts.FailedWrites.Add(1)
 	}
-	b := &batch{Coordinator: c, start: run.Now(), keys: make([]keyWrite, 0, len(todo))}
+	b := &writeGroup{Coordinator: c, start: run.Now(), keys: make([]keyWrite, 0, len(todo))}
 	var all shares
 	// The targets and answers of all keys lie in one piece of memory each, unless a key has more.
 	owners := len(v.Holders(0))
@@ -110,7 +110,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 			continue
 		}
 		atMajority := heedsBallots(&k.failure, k.targets)
-		if err := c.stampPlain(ctx, w, standingOf(atMajority, false), deadline); err != nil {
+		if err := c.stampPlain(ctx, w, finalityOf(atMajority, false), deadline); err != nil {
 			fail(i, k.failure.Because(err))
 			continue
 		}
@@ -152,7 +152,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 }
 
 // awaitVerdicts counts answers until every write is decided or the time is over.
-func (b *batch) awaitVerdicts(ctx context.Context, deadline time.Time) {
+func (b *writeGroup) awaitVerdicts(ctx context.Context, deadline time.Time) {
 	for {
 		var until time.Time
 		for n := range b.keys {
@@ -177,7 +177,7 @@ func (b *batch) awaitVerdicts(ctx context.Context, deadline time.Time) {
 }
 
 // countNext waits for one more owner's answer and reports whether it came.
-func (b *batch) countNext(ctx context.Context, until time.Time) bool {
+func (b *writeGroup) countNext(ctx context.Context, until time.Time) bool {
 	if b.outstanding == 0 {
 		return false
 	}
@@ -199,7 +199,7 @@ func (b *batch) countNext(ctx context.Context, until time.Time) bool {
 
 // keepHints has hints kept for the owners that missed an acknowledged write. It leaves the
 // wait for late answers to a worker.
-func (b *batch) keepHints(deadline time.Time) {
+func (b *writeGroup) keepHints(deadline time.Time) {
 	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
 		return
 	}

@@ -81,7 +81,7 @@ func (c *Coordinator) newReadCall() *readCall {
 // it reports to f. Afterwards c must not be used.
 func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, start, deadline time.Time) readResult {
 	defer c.release()
-	c.sweeper.wake()
+	c.watchdog.wake()
 	c.refs.Store(1)
 	c.op = replica.OpRead
 	spareAfter := cluster.SpareAfter
@@ -96,7 +96,7 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.joint = v.Move != nil && v.Moving(v.Partition(c.key))
 	c.sentIn = v.Number
 	c.until = deadline
-	c.asks = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.overlooksFloors()}
+	c.asks = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.overlooksBlankets()}
 
 	first := len(targets)
 	if !c.asksAll {
@@ -357,8 +357,8 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	c.release()
 }
 
-// sweep ends the wait at the deadline, and before that asks a spare owner when it is time.
-func (c *readCall) sweep(now time.Time) {
+// tick ends the wait at the deadline, and before that asks a spare owner when it is time.
+func (c *readCall) tick(now time.Time) {
 	c.mu.Lock()
 	if now.After(c.deadline) {
 		c.wakeLocked()

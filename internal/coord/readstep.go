@@ -21,15 +21,15 @@ type readFacts struct {
 	agreed    bool // all answers were the same
 	others    bool // enough owners are left, and responsive, to do without those that are not firm
 
-	looks int
-	doubt doubt
+	looks      int
+	firmSearch firmSearch
 }
 
-// A doubt is how far a read has got with answers that are equal, but not firm.
-type doubt uint8
+// A firmSearch is how far a read has got with answers that are equal, but not firm.
+type firmSearch uint8
 
 const (
-	noDoubt doubt = iota
+	notSearched firmSearch = iota
 	// askedOthers: the attempt has left out the owners that were not firm.
 	askedOthers
 	// othersNoHelp: no majority can be had without those owners.
@@ -55,7 +55,7 @@ func (f readFacts) next() readStep {
 	switch {
 	case f.lacksRoom:
 		return stepAwaitRoom
-	case !f.enough && f.doubt == askedOthers:
+	case !f.enough && f.firmSearch == askedOthers:
 		return f.whileNotFirm()
 	case !f.enough && f.returned:
 		return stepAgain
@@ -73,14 +73,14 @@ func (f readFacts) next() readStep {
 		return stepBallot
 	case f.chosen:
 		return stepAnswer
-	case f.agreed && f.doubt == noDoubt && f.others: // as after a crash; the others may be firm
+	case f.agreed && f.firmSearch == notSearched && f.others: // as after a crash; the others may be firm
 		return stepOthers
 	}
 	return f.whileNotFirm()
 }
 
 // whileNotFirm goes on with a record that no firm majority holds. A Strong read does not wait for owners that agree,
-// since the promises against which it is not firm have outlasted their holds.
+// since the promises against which it is not firm have outlasted their leases.
 func (f readFacts) whileNotFirm() readStep {
 	differ := f.enough && !f.agreed
 	if f.looks < maxLooks && (differ || !f.strong) {

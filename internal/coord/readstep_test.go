@@ -25,12 +25,12 @@ func TestReadDecision(t *testing.T) {
 		"one owner is not firm":                {readFacts{enough: true, needsFirm: true, agreed: true, others: true}, stepOthers},
 		"and there is no other":                {readFacts{enough: true, needsFirm: true, agreed: true}, stepLook},
 		"and there is no other, at Strong":     {readFacts{enough: true, needsFirm: true, agreed: true, strong: true}, stepBallot},
-		"and the other is silent":              {readFacts{doubt: askedOthers}, stepLook},
-		"and the other is silent, at Strong":   {readFacts{doubt: askedOthers, strong: true}, stepBallot},
-		"and the other is not firm either":     {readFacts{enough: true, needsFirm: true, agreed: true, others: true, doubt: askedOthers}, stepLook},
-		"which is not asked again":             {readFacts{enough: true, needsFirm: true, agreed: true, others: true, doubt: othersNoHelp}, stepLook},
-		"a promise or a floor that stays":      {readFacts{enough: true, needsFirm: true, agreed: true, doubt: othersNoHelp, looks: maxLooks}, stepBallot},
-		"the majority is gone in the meantime": {readFacts{doubt: othersNoHelp}, stepFail},
+		"and the other is silent":              {readFacts{firmSearch: askedOthers}, stepLook},
+		"and the other is silent, at Strong":   {readFacts{firmSearch: askedOthers, strong: true}, stepBallot},
+		"and the other is not firm either":     {readFacts{enough: true, needsFirm: true, agreed: true, others: true, firmSearch: askedOthers}, stepLook},
+		"which is not asked again":             {readFacts{enough: true, needsFirm: true, agreed: true, others: true, firmSearch: othersNoHelp}, stepLook},
+		"a promise or a floor that stays":      {readFacts{enough: true, needsFirm: true, agreed: true, firmSearch: othersNoHelp, looks: maxLooks}, stepBallot},
+		"the majority is gone in the meantime": {readFacts{firmSearch: othersNoHelp}, stepFail},
 	} {
 		require.Equal(t, c.want, c.facts.next(), name)
 	}

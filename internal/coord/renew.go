@@ -16,10 +16,10 @@ import (
 // it is given a new dot before it is acknowledged (rule: renewed-dot).
 type strongChange struct {
 	*crdt.Mutation              // nil while a Step has added nothing
-	dots           []vclock.Dot // that it has had in its rounds
+	dots           []vclock.Dot // that it has had in its batches
 }
 
-// issue gives the change its dot in the round that has found f, above a stamp.
+// issue gives the change its dot in the batch that has found f, above a stamp.
 func (c *strongChange) issue(f *paxos.Found, above uint64) vclock.Dot {
 	d := paxos.Dot(max(f.Ballot, above+1))
 	c.dots = append(c.dots, d)
@@ -28,7 +28,7 @@ func (c *strongChange) issue(f *paxos.Found, above uint64) vclock.Dot {
 
 // adopt makes the change out of the value that the function of a Step has made of the siblings alive, and returns
 // the value to write. That function knows no ballot, so it makes its dots up. They follow the key's version, and a change
-// at a low level may claim them by a seal or a lost ballot. So they give way to the dot of this round.
+// at a low level may claim them by a seal or a lost ballot. So they give way to the dot of this batch.
 func (c *strongChange) adopt(f *paxos.Found, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()

@@ -106,13 +106,13 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 		case len(chosen) == 0:
 			return nil, false, tooFew
 		}
-		st := s.stretchAt(v, s.lo, p+s.span, chosen, failed)
+		tr := s.rangeAt(v, s.lo, p+s.span, chosen, failed)
 		start, until := run.Now(), deadline
 		if spare && defences.SpareReads {
 			until = run.Earlier(deadline, start.Add(s.wait))
 		}
-		s.ask(v, []*stretch{st}, nil, deadline)
-		pages, answers := st.await(ctx, until)
+		s.ask(v, []*tokenRange{tr}, nil, deadline)
+		pages, answers := tr.await(ctx, until)
 		if len(pages) < len(chosen) {
 			f.Received, f.Replicas = len(pages), ReplicaErrors(chosen, answers, start)
 			if !hasTime(ctx, deadline) {
@@ -138,9 +138,9 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 		} else if err != nil {
 			return nil, false, err
 		}
-		s.advance(st.hi, last)
+		s.advance(tr.hi, last)
 		if last == nil {
-			records = s.readAhead(ctx, records, st.lo, filled, start, deadline)
+			records = s.readAhead(ctx, records, tr.lo, filled, start, deadline)
 		}
 		s.span = min(2*s.span, maxSpan)
 		return records, s.lo <= s.end, nil
@@ -225,9 +225,9 @@ func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failur
 	return chosen, spare, err
 }
 
-// stretchAt gives the run of partitions for which the same owners are chosen, from the token lo and before
+// rangeAt gives the run of partitions for which the same owners are chosen, from the token lo and before
 // the partition end.
-func (s *Scan) stretchAt(v *cluster.View, lo uint64, end int, chosen []cluster.Target, failed map[uint64]error) *stretch {
+func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
 	p := v.Ring.Partition(lo)
 	_, hi := v.Ring.Range(p)
 	end = min(end, v.Ring.Partition(s.end)+1)
@@ -239,7 +239,7 @@ func (s *Scan) stretchAt(v *cluster.View, lo uint64, end int, chosen []cluster.T
 		}
 		_, hi = v.Ring.Range(p)
 	}
-	return &stretch{lo: lo, hi: min(hi, s.end), owners: chosen}
+	return &tokenRange{lo: lo, hi: min(hi, s.end), owners: chosen}
 }
 
 // Position is where the next page begins: behind a key, and not before a token.
@@ -248,8 +248,8 @@ func (s *Scan) Position() (after string, token uint64) { return s.after, s.lo }
 // Resume has a new scan, which was given the key of a Position, go on at its token.
 func (s *Scan) Resume(token uint64) { s.lo = max(s.lo, token) }
 
-// With more nodes than replicas the owners change every few partitions, so most stretches fill only a small
-// part of a page. A page therefore goes on with the stretches behind its first one, and asks for many at
+// With more nodes than replicas the owners change every few partitions, so most ranges fill only a small
+// part of a page. A page therefore goes on with the ranges behind its first one, and asks for many at
 // once. Tokens are hashes, so what it has read predicts how many will fit.
 
 const (
@@ -260,14 +260,14 @@ const (
 	// aheadBytes bounds the answers that it holds at once. Further ones are dropped.
 	aheadBytes = pageCopies * owner.PageBytes
 	// An owner does not tell how many keys it has passed over for a prefix. So that the work of a page stays
-	// bounded, a stretch with any key counts as this share of a page at least.
+	// bounded, a range with any key counts as this share of a page at least.
 	prefixedShare = 1.0 / 64
 )
 
-// readAhead adds further stretches to the records of a page, whose first stretch had the tokens from first
+// readAhead adds further ranges to the records of a page, whose first range had the tokens from first
 // up to s.lo and filled a share of it. It stops at the first trouble, which the next page then deals with.
 func (s *Scan) readAhead(ctx context.Context, records []replica.KeyRecord, first uint64, filled float64, began, deadline time.Time) []replica.KeyRecord {
-	// The first stretch has shown how long owners take. The page has to arrive well before its deadline.
+	// The first range has shown how long owners take. The page has to arrive well before its deadline.
 	wait, end := max(s.wait, pageWaitFactor*run.Since(began)), began.Add(deadline.Sub(began)/2)
 	for s.lo <= s.end && filled < aheadFill && run.Now().Before(end) {
 		v, reach := s.cluster.View(), float64(s.lo-first)*min(aheadGrowth, (aheadFill-filled)/filled)
@@ -280,9 +280,9 @@ func (s *Scan) readAhead(ctx context.Context, records []replica.KeyRecord, first
 		defer budget.Store(0) // local reads that have not begun are given up
 		s.ask(v, wave, budget, deadline)
 		until := run.Earlier(end, run.Now().Add(wait))
-		for _, st := range wave {
-			pages, _ := st.await(ctx, until)
-			if len(pages) < len(st.owners) || filled >= 1 || !run.Now().Before(end) {
+		for _, tr := range wave {
+			pages, _ := tr.await(ctx, until)
+			if len(pages) < len(tr.owners) || filled >= 1 || !run.Now().Before(end) {
 				return records
 			}
 			filled += s.shareOf(pages)
@@ -291,7 +291,7 @@ func (s *Scan) readAhead(ctx context.Context, records []replica.KeyRecord, first
 				return records
 			}
 			records = append(records, got...)
-			s.advance(st.hi, last)
+			s.advance(tr.hi, last)
 			if last != nil {
 				return records
 			}
@@ -300,24 +300,24 @@ func (s *Scan) readAhead(ctx context.Context, records []replica.KeyRecord, first
 	return records
 }
 
-// planAhead gives the stretches that lie wholly within reach tokens of s.lo, and before the partition end.
-func (s *Scan) planAhead(v *cluster.View, end int, reach float64) (wave []*stretch) {
+// planAhead gives the ranges that lie wholly within reach tokens of s.lo, and before the partition end.
+func (s *Scan) planAhead(v *cluster.View, end int, reach float64) (wave []*tokenRange) {
 	for lo := s.lo; lo <= s.end && v.Ring.Partition(lo) < end; {
 		f := Failure{Op: OpScan, Level: s.level}
 		chosen, _, err := s.choose(v, v.Ring.Partition(lo), nil, &f)
 		if err != nil {
 			break
 		}
-		st := s.stretchAt(v, lo, end, chosen, nil)
-		if float64(st.hi-s.lo) > reach {
+		tr := s.rangeAt(v, lo, end, chosen, nil)
+		if float64(tr.hi-s.lo) > reach {
 			break
 		}
-		wave, lo = append(wave, st), st.hi+1
+		wave, lo = append(wave, tr), tr.hi+1
 	}
 	return wave
 }
 
-// shareOf is the share of a page that the owners' answers for one stretch fill.
+// shareOf is the share of a page that the owners' answers for one range fill.
 func (s *Scan) shareOf(pages []page) (share float64) {
 	for _, p := range pages {
 		share = max(share, float64(p.bytes())/owner.PageBytes, float64(len(p.Records))/owner.PageRecords)

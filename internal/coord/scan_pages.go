@@ -31,8 +31,8 @@ func (p *page) bytes() (n int) {
 	return n
 }
 
-// A stretch is a range of tokens for which the same owners are asked.
-type stretch struct {
+// A tokenRange is a range of tokens for which the same owners are asked.
+type tokenRange struct {
 	lo, hi  uint64
 	owners  []cluster.Target
 	asked   time.Time
@@ -45,23 +45,23 @@ type pageReply struct {
 	err  error
 }
 
-// ask asks the owners of each stretch for its page. If budget is not nil, answers are dropped once they
+// ask asks the owners of each range for its page. If budget is not nil, answers are dropped once they
 // have used up its bytes.
-func (s *Scan) ask(v *cluster.View, stretches []*stretch, budget *atomic.Int64, deadline time.Time) {
+func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int64, deadline time.Time) {
 	op := replica.OpScan
 	if s.Stranded(s.level) {
 		op = replica.OpScanStranded
 	}
 	spent := func() bool { return budget != nil && budget.Load() <= 0 }
 	var local []func(refused bool)
-	for _, st := range stretches {
-		st.asked, st.replies = run.Now(), make(chan pageReply, len(st.owners))
-		for i, t := range st.owners {
-			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: st.lo, Hi: st.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
+	for _, tr := range stretches {
+		tr.asked, tr.replies = run.Now(), make(chan pageReply, len(tr.owners))
+		for i, t := range tr.owners {
+			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
 			done := func(got replica.ScanReply, err error) {
 				p := page{got, t.Incoming}
 				if err == nil && p.bytes() <= smallPageBytes {
-					t.NoteListing(run.Now(), run.Since(st.asked))
+					t.NoteListing(run.Now(), run.Since(tr.asked))
 				}
 				if err == nil && got.More && !advances(&q, got.Last) {
 					err = replica.ErrMalformed // the same page would be asked for without end
@@ -69,7 +69,7 @@ func (s *Scan) ask(v *cluster.View, stretches []*stretch, budget *atomic.Int64, 
 				if budget != nil && budget.Add(-int64(p.bytes())) < 0 {
 					p, err = page{}, errs.Overloaded
 				}
-				st.replies <- pageReply{i, p, err}
+				tr.replies <- pageReply{i, p, err}
 			}
 			if !t.Local() {
 				s.send(t.Node, op, &q, deadline, done)
@@ -114,14 +114,14 @@ func (s *Scan) send(to *cluster.Node, op replica.Op, q *replica.ScanRequest, dea
 }
 
 // await waits for the owners until the given time. It gives the pages that came, and what each owner did.
-func (st *stretch) await(ctx context.Context, until time.Time) (pages []page, answers []Answer) {
-	answers = make([]Answer, len(st.owners))
-	for range st.owners {
-		r, err := run.Wait(ctx, until, st.replies)
+func (tr *tokenRange) await(ctx context.Context, until time.Time) (pages []page, answers []Answer) {
+	answers = make([]Answer, len(tr.owners))
+	for range tr.owners {
+		r, err := run.Wait(ctx, until, tr.replies)
 		if err != nil {
 			break
 		}
-		answers[r.from] = Answer{Done: true, Err: r.err, Took: run.Since(st.asked)}
+		answers[r.from] = Answer{Done: true, Err: r.err, Took: run.Since(tr.asked)}
 		if r.err == nil {
 			pages = append(pages, r.page)
 		}

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/internal/paxos"
 )
 
-// awaitStart is how long a read waits for an owner that promises nothing yet. A crash leaves its floor about two
+// awaitStart is how long a read waits for an owner that promises nothing yet. A crash leaves its blanket promise about two
 // seconds ahead of the time.
 const awaitStart = 3 * time.Second
 
@@ -50,9 +50,9 @@ func readByBallot(newCall func() *strongCall) (Found, error) {
 }
 
 // isMomentary reports whether the ballot of a read has failed for a cause that soon ends. An owner answers reads a moment
-// before it promises ballots again. And all readers of a key meet in its line when the value has just expired.
+// before it promises ballots again. And all readers of a key meet in its queue when the value has just expired.
 func isMomentary(call *strongCall, err error) bool {
-	if errors.Is(err, errLineFull) {
+	if errors.Is(err, errQueueFull) {
 		return !call.final
 	}
 	f, failed := err.(*Failure)

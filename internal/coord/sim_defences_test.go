@@ -30,7 +30,7 @@ func TestSimDefences(t *testing.T) {
 		{Name: "causal writes supersede what they have not seen", Find: causalShort, Off: "KeepUnseen", Rule: "K1", Seed: 1},
 		{Name: "any number of siblings", Find: blindWriters, Off: "SiblingLimit", Rule: "K8", Seed: 1},
 		{Name: "reads do not heed sessions", Find: sessions, Off: "Sessions", Rule: "K3", Seed: 1},
-		{Name: "writes do not heed sessions", Find: sessions, Off: "SessionFloor", Rule: "K3", Seed: 2},
+		{Name: "writes do not heed sessions", Find: sessions, Off: "SessionStamps", Rule: "K3", Seed: 2},
 		{Name: "a batch has one answer", Find: ownersFillUp, Off: "BatchStatus", Rule: "K7", Seed: 1},
 	})
 }

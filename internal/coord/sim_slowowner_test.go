@@ -300,7 +300,7 @@ func TestSimCrowdAwaitsEpoch(t *testing.T) {
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		c.Settle()
-		fence := &probe.Store(c.Node(1).DB()).Fence
+		fence := &probe.Store(c.Node(1).DB()).JoinFence
 		require.False(c.T, fence.Raise())
 		time.AfterFunc(200*time.Millisecond, fence.Lower)
 		var wg sync.WaitGroup

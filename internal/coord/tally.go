@@ -71,12 +71,12 @@ type tally struct {
 
 	// heedsBallots says that the write is ordered with strong calls. It is not simply stamped above a ballot
 	// that stands against it, since a strong write may have been built on it already (rule: plain-once).
-	heedsBallots    bool
-	underBallot     bool   // the record is a ballot's, and so is never stamped again
-	writeBack       bool   // the record is one that a read has found
-	overlooksFloors bool   // see Level.overlooksFloors
-	heard           uint64 // the owners that have answered an earlier attempt: see plainWrite.heard
-	earlier         *usage // what owners have told in earlier attempts under the same dot, or nil
+	heedsBallots      bool
+	underBallot       bool   // the record is a ballot's, and so is never stamped again
+	writeBack         bool   // the record is one that a read has found
+	overlooksBlankets bool   // see Level.overlooksBlankets
+	heard             uint64 // the owners that have answered an earlier attempt: see plainWrite.heard
+	earlier           *usage // what owners have told in earlier attempts under the same dot, or nil
 
 	// These sum up the answers.
 
@@ -127,7 +127,7 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 		t.Ack(i)
 	case objects:
 		t.Superseded(i, a.newer)
-		t.belowLowWrite = t.belowLowWrite || paxos.StandingOf(a.newer) == paxos.Low
+		t.belowLowWrite = t.belowLowWrite || paxos.FinalityOf(a.newer) == paxos.Low
 	default:
 		t.Fail(i)
 		t.unsure = t.unsure || a.unsure
@@ -140,8 +140,8 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 
 // interpret decides whether an answer is an objection, where the owner cannot know what matters to the write.
 func (t *tally) interpret(a ack) ack {
-	objectionOfFloor := t.writeBack && a.err == errs.Superseded && !a.newer.IsZero()
-	if objectionOfFloor && t.overlooksFloors {
+	blanketObjection := t.writeBack && a.err == errs.Superseded && !a.newer.IsZero()
+	if blanketObjection && t.overlooksBlankets {
 		return ack{}
 	}
 	if a.open && t.heedsBallots && defences.CausalVotes { // The open ballot may not have seen the causal write.

@@ -16,7 +16,7 @@ import (
 
 // This file has the traps around a value that has just expired.
 
-// refusalBesideAWrite: a condition is refused for an expired value, and an Update follows in the same round. The version
+// refusalBesideAWrite: a condition is refused for an expired value, and an Update follows in the same batch. The version
 // in the refusal must not be that of the Update's value, which its caller has never seen.
 func refusalBesideAWrite(t *testing.T, c *kvtest.Cluster) error {
 	kv, key := db(c, 0), sim.KeyOf(db(c, 0), "n1", "n2", "n3") // Without a copy the node refuses nothing by a read.
@@ -26,7 +26,7 @@ func refusalBesideAWrite(t *testing.T, c *kvtest.Cluster) error {
 	together(3, func(i int) {
 		time.Sleep(time.Duration(i) * 20 * time.Millisecond)
 		switch i {
-		case 0: // This call keeps the other two in the line, and then leaves without having sent anything.
+		case 0: // This call keeps the other two in the queue, and then leaves without having sent anything.
 			func() {
 				defer func() { _ = recover() }()
 				_, _ = kv.Update(ctx, key, func(kvstore.Item) ([]byte, error) {

@@ -153,7 +153,7 @@ func TestSimPutAtAllActsOnce(t *testing.T) {
 	}
 }
 
-// TestSimDeclineRestsOnWhatIsChosen: a function is shown the write of an earlier call of its round, which then
+// TestSimDeclineRestsOnWhatIsChosen: a function is shown the write of an earlier call of its batch, which then
 // leaves without having written. The function's error must not be the answer, through a node or a client.
 func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
 	errTaken := errors.New("taken")

@@ -88,7 +88,7 @@ func promise(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) (ballot 
 	}
 	for _, i := range nodes {
 		s := probe.Store(db(c, i))
-		require.NoError(t, s.Ballots.Cover(ctx, ballot, time.Now().Add(time.Second)))
+		require.NoError(t, s.Ballots.Reserve(ctx, ballot, time.Now().Add(time.Second)))
 		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: ballot, Decided: func(status replica.Status, _ uint64) {
 			require.Equal(t, replica.OK, status)
 		}})
@@ -192,7 +192,7 @@ func deleteReadBesideASeal(t *testing.T, c *kvtest.Cluster) error {
 	sealed, err := held.Set()
 	require.NoError(t, err)
 	found := paxos.Found{Ballot: promise(t, c, "key", 1, 2), Set: sealed}
-	s.Ballots.Shown(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
+	s.Ballots.NoteShown(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
 	copyTo(t, c, 2, "key", replica.FromSet(found.Seal()))
 	deleted := replica.FromSet(sealed.Write(sealed.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true}))
 	copyTo(t, c, 0, "key", deleted)
@@ -259,7 +259,7 @@ func forgottenPromise(forget func(*kvtest.Cluster)) func(*testing.T, *kvtest.Clu
 // undone has the readers find the record of the lower ballot without the other node, and then lets that of
 // the higher one arrive there.
 func undone(t *testing.T, c *kvtest.Cluster, lower, higher uint64, other int, readers ...int) error {
-	time.Sleep(time.Second) // for floors that are ahead of the time
+	time.Sleep(time.Second) // for blanket promises that are ahead of the time
 	c.Partition([]int{other})
 	for _, i := range readers {
 		copyTo(t, c, i, "key", proposed(lower, "lower"))

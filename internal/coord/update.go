@@ -53,7 +53,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrot
 	return wrote, err
 }
 
-// A strongUpdate is an Update between its rounds.
+// A strongUpdate is an Update between its batches.
 type strongUpdate struct {
 	*strongCall
 	change Change
@@ -106,7 +106,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	wrote := paxos.Shown(out.wrote.Siblings[0])
-	wrote.Value = bytes.Clone(wrote.Value) // the other calls of the round may still be reading it
+	wrote.Value = bytes.Clone(wrote.Value) // the other calls of the batch may still be reading it
 	return Updated{Sibling: wrote, Version: paxos.VersionOf(*out.wrote)}, nil
 }
 

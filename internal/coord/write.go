@@ -62,7 +62,7 @@ func (c *Coordinator) count(w *Write) {
 func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version, err error) {
 	s := session.Of(ctx)
 	w.Level = c.levelIn(s, w.Key, w.Level)
-	if s != nil && defences.SessionFloor {
+	if s != nil && defences.SessionStamps {
 		w.above = s.Max(w.Key)
 	}
 	switch path := c.pathOf(w); {

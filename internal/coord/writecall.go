@@ -32,7 +32,7 @@ type writeCall struct {
 	// Guarded by mu.
 	tally  tally
 	beside replica.Record
-	ahead  bool // it counts in Coordinator.lead
+	ahead  bool // it counts in Coordinator.backlog
 }
 
 // A writeResult is how a writeCall stood when the coordinator stopped waiting.
@@ -64,7 +64,7 @@ func (c *Coordinator) newWriteCall() *writeCall {
 // no write-back has been synced here already. Afterwards c must not be used.
 func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *Failure, deadline time.Time) writeResult {
 	defer c.release()
-	c.sweeper.wake()
+	c.watchdog.wake()
 	c.refs.Store(int32(1 + len(targets)))
 	c.targets, c.self = append(c.targets[:0], targets...), -1
 	c.mu.Lock()
@@ -72,7 +72,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.tally.heedsBallots = heedsBallots(f, targets)
 	c.tally.underBallot = q.Record.Dot.Strong()
 	c.tally.writeBack = q.Repair
-	c.tally.overlooksFloors = f.Level.overlooksFloors()
+	c.tally.overlooksBlankets = f.Level.overlooksBlankets()
 	c.tally.heard, c.heard = c.heard, 0
 	c.tally.earlier, c.earlier = c.earlier, nil
 	// An objection to a copy matters only if the answer of a read rests on that copy.
@@ -292,10 +292,10 @@ const (
 	holdFor = 100 * time.Millisecond
 )
 
-// A lead counts the writes that are ahead: acknowledged at a low level, while a majority of their
+// A backlog counts the writes that are ahead: acknowledged at a low level, while a majority of their
 // owners in this data centre has yet to answer. Callers that wait for no other node would
 // otherwise fill the queues to those, and what overflows would become hints.
-type lead struct {
+type backlog struct {
 	writes atomic.Int32
 	// stuck says that a caller was held in vain, and that no write has caught up since.
 	stuck atomic.Bool
@@ -325,8 +325,8 @@ func (c *writeCall) holdBackLocked(ctx context.Context, deadline time.Time) {
 	if !c.ahead {
 		return
 	}
-	ahead := c.lead.writes.Add(1)
-	if ahead <= maxAhead || c.lead.stuck.Load() {
+	ahead := c.backlog.writes.Add(1)
+	if ahead <= maxAhead || c.backlog.stuck.Load() {
 		return
 	}
 	now := run.Now()
@@ -337,7 +337,7 @@ func (c *writeCall) holdBackLocked(ctx context.Context, deadline time.Time) {
 	c.mu.Unlock()
 	c.awaitAndLock(ctx.Done())
 	if c.ahead && ctx.Err() == nil {
-		c.lead.stuck.Store(true)
+		c.backlog.stuck.Store(true)
 	}
 }
 
@@ -347,9 +347,9 @@ func (c *writeCall) catchUpLocked(a ack) {
 	if c.ahead {
 		return
 	}
-	c.lead.writes.Add(-1)
-	if a.err == nil && c.lead.stuck.Load() {
-		c.lead.stuck.Store(false)
+	c.backlog.writes.Add(-1)
+	if a.err == nil && c.backlog.stuck.Load() {
+		c.backlog.stuck.Store(false)
 	}
 	c.wakeLocked()
 }

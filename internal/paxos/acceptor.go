@@ -18,25 +18,25 @@ import (
 const (
 	// MaxPromises bounds the keys with a promise, and the prepares that wait, of one owner.
 	MaxPromises = 1 << 18
-	// The tokens are cut into 1<<rangeBits ranges, each with a floor, and these share the locks.
+	// The tokens are cut into 1<<rangeBits ranges, each with a blanket promise, and these share the locks.
 	rangeBits, lockBits = 12, 6
 )
 
 // An Acceptor has the promises of one owner. They are only in memory. The zero Acceptor is ready.
 //
-// The promise of a key is the higher of the ballot in its entry and the floor of its token's range.
-// A floor stands for promises that were forgotten, or that another owner may have given.
+// The promise of a key is the higher of the ballot in its entry and the blanket promise of its token's range.
+// A blanket promise stands for promises that were forgotten, or that another owner may have given.
 //
-// A promise is open until the key's record covers it, or the horizon has passed it. While it is
+// A promise is open until the key's record covers it, or the horizon has passed it. Then it is obsolete. While it is
 // open, its ballot may get a value chosen that is made without what this owner has stored since.
-// An answer is firm if that cannot be so: the promise is closed, or was given along with this record.
+// An answer is firm if that cannot be so: the promise is obsolete, or was given along with this record.
 // Doubts has the reasons why one is not.
 //
-// So that proposers do not outbid each other for ever, a ballot holds its key for a short time.
+// So that proposers do not outbid each other for ever, a ballot holds its key for a short time, its lease.
 // Higher ones wait in their order until its record has come. Nothing but progress rests on that.
 type Acceptor struct {
 	ranges [1 << rangeBits]struct {
-		floor   atomic.Uint64
+		blanket atomic.Uint64
 		entries atomic.Int32 // lets calls for other ranges go without a lock
 		// forgotten is the highest ballot whose entry was dropped.
 		forgotten atomic.Uint64
@@ -49,12 +49,12 @@ type Acceptor struct {
 		sync.Mutex
 		entries map[uint64]*entry // by token
 	}
-	size     atomic.Int64  // entries and waiting prepares
-	waiters  atomic.Int64  // prepares and writes that wait for the end of a hold
-	drops    atomic.Uint64 // see Mark
-	topFloor atomic.Uint64 // the highest floor
-	ownFloor atomic.Uint64 // see NoteOwnFloor
-	started  atomic.Uint64 // see NoteStart
+	size       atomic.Int64  // entries and waiting prepares
+	waiters    atomic.Int64  // prepares and writes that wait for the end of a lease
+	drops      atomic.Uint64 // see Drops
+	topBlanket atomic.Uint64 // the highest blanket promise
+	ownBlanket atomic.Uint64 // see NoteOwnBlanket
+	started    atomic.Uint64 // see NoteStart
 }
 
 // An entry is the promise of one key. The lock of its shard guards it.
@@ -72,9 +72,9 @@ type entry struct {
 	// reading says that the record for the prepare that has the ballot is yet to be read.
 	reading bool
 
-	heldUntil time.Time     // zero if the key is not held
-	waiting   []*Prepare    // by ascending ballot; only while the key is held
-	free      chan struct{} // closed when the hold ends; nil unless a write waits for that
+	leasedUntil time.Time     // zero if the key is not held
+	waiting     []*Prepare    // by ascending ballot; only while the key is held
+	free        chan struct{} // closed when the lease ends; nil unless a write waits for that
 }
 
 // A Prepare asks an owner to promise a ballot for a key.
@@ -83,10 +83,10 @@ type Prepare struct {
 	Token, Ballot uint64
 	// ID tells it from another proposer's prepare of the same ballot.
 	ID uint64
-	// Hold is how long the ballot is to hold the key.
-	Hold time.Duration
+	// Lease is how long the ballot is to hold the key.
+	Lease time.Duration
 	// Decided is called once, at once or when the prepare has had its turn, and without a lock. With
-	// OK the ballot is promised, and the key must be read and Shown next. With Superseded, higher is
+	// OK the ballot is promised, and the key must be read for NoteShown next. With Superseded, higher is
 	// the promise that stands against it. It must not block.
 	Decided func(status replica.Status, higher uint64)
 
@@ -107,7 +107,7 @@ func tell(decisions []decision) {
 }
 
 func rangeOf(token uint64) uint64 {
-	if worst.Floors {
+	if worst.Blankets {
 		return 0
 	}
 	return token >> (64 - rangeBits)
@@ -138,13 +138,13 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 	case e == nil:
 		e = a.addLocked(first, p.Token, p.Key)
 		decisions = []decision{a.promiseLocked(now, e, p)}
-	case !e.heldUntil.IsZero() && p.Ballot > e.ballot:
+	case !e.leasedUntil.IsZero() && p.Ballot > e.ballot:
 		i, _ := slices.BinarySearchFunc(e.waiting, p, compareBallots)
 		e.waiting = slices.Insert(e.waiting, i, p)
 		a.size.Add(1)
 		a.waiters.Add(1)
-		if !now.Before(e.heldUntil) {
-			decisions = a.endHoldLocked(now, e)
+		if !now.Before(e.leasedUntil) {
+			decisions = a.endLeaseLocked(now, e)
 		}
 	default:
 		decisions = []decision{a.promiseLocked(now, e, p)}
@@ -169,29 +169,29 @@ func (a *Acceptor) addLocked(first *entry, token uint64, key string) *entry {
 // promiseLocked decides about a prepare whose turn it is. An equal ballot is refused too, so that a
 // ballot belongs to one proposer, and its dot to one record.
 func (a *Acceptor) promiseLocked(now time.Time, e *entry, p *Prepare) decision {
-	promise := max(e.ballot, a.ranges[rangeOf(p.Token)].floor.Load())
+	promise := max(e.ballot, a.ranges[rangeOf(p.Token)].blanket.Load())
 	if p.Ballot < promise || (p.Ballot == promise && defences.StrictBallots) {
 		return decision{p, replica.Superseded, promise}
 	}
 	p.before, e.before = e.ballot, e.ballot
 	e.ballot, e.id = p.Ballot, p.ID
 	e.reading = true
-	e.heldUntil = now.Add(p.Hold)
-	if worst.Holds {
-		e.heldUntil = now
+	e.leasedUntil = now.Add(p.Lease)
+	if worst.Leases {
+		e.leasedUntil = now
 	}
 	return decision{Prepare: p, status: replica.OK}
 }
 
-// endHoldLocked lets waiting writes go on, and gives the key to the lowest waiting ballot.
-func (a *Acceptor) endHoldLocked(now time.Time, e *entry) (decisions []decision) {
-	e.heldUntil = time.Time{}
+// endLeaseLocked lets waiting writes go on, and gives the key to the lowest waiting ballot.
+func (a *Acceptor) endLeaseLocked(now time.Time, e *entry) (decisions []decision) {
+	e.leasedUntil = time.Time{}
 	if e.free != nil {
 		close(e.free)
 		e.free = nil
 		a.waiters.Add(-1)
 	}
-	for len(e.waiting) > 0 && e.heldUntil.IsZero() {
+	for len(e.waiting) > 0 && e.leasedUntil.IsZero() {
 		decisions = append(decisions, a.promiseLocked(now, e, e.waiting[0]))
 		a.removeWaitingLocked(e, 0)
 	}
@@ -204,21 +204,21 @@ func (a *Acceptor) removeWaitingLocked(e *entry, i int) {
 	a.waiters.Add(-1)
 }
 
-// Shown takes the record that was read after p was promised, with the horizon of before the read.
+// NoteShown takes the record that was read after p was promised, with the horizon of before the read.
 // It reports whether no earlier ballot can replace that record any more.
-func (a *Acceptor) Shown(p *Prepare, r *replica.Record, horizon uint64) (firm bool) {
+func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (firm bool) {
 	first, mu := a.lock(p.Token)
 	defer mu.Unlock()
 	e := first.find(p.Key)
-	earlierClosed, earlierShown := closed(p.before, r, horizon), e.shows(r, horizon)
+	earlierObsolete, earlierShown := obsolete(p.before, r, horizon), e.shows(r, horizon)
 	if e != nil && e.ballot == p.Ballot {
-		e.shown, e.hasShown = asShown(r, horizon), earlierClosed || earlierShown
+		e.shown, e.hasShown = asShown(r, horizon), earlierObsolete || earlierShown
 		e.reading = false
 	}
 	if !defences.Lapsed {
-		earlierClosed = earlierClosed || earlierShown
+		earlierObsolete = earlierObsolete || earlierShown
 	}
-	return earlierClosed && floorClosed(a.Floor(p.Token), r, horizon)
+	return earlierObsolete && blanketObsolete(a.Blanket(p.Token), r, horizon)
 }
 
 // shows reports whether all open promises of the entry, which may be nil, were given with r.
@@ -238,23 +238,23 @@ func asShown(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// floorClosed is the function closed for a floor. A floor does not count against a causal record above it that
+// blanketObsolete is like obsolete, for a blanket promise. That does not count against a causal record above it that
 // has never met a ballot, or every causal write after a heal or a move would need a ballot. A causal delete
-// does need one, since the floor may stand for a seal that would bring the value back.
-func floorClosed(floor uint64, r *replica.Record, horizon uint64) bool {
-	if !r.Causal || r.Dot.Stamp <= floor || floor <= horizon {
-		return closed(floor, r, horizon)
+// does need one, since the blanket promise may stand for a seal that would bring the value back.
+func blanketObsolete(blanket uint64, r *replica.Record, horizon uint64) bool {
+	if !r.Causal || r.Dot.Stamp <= blanket || blanket <= horizon {
+		return obsolete(blanket, r, horizon)
 	}
 	set, err := r.Set()
 	metBallot := highestBallot(set.History) != 0
-	deletes := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone }) && defences.DeleteFloor
+	deletes := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone }) && defences.DeleteBlanket
 	exempt := !metBallot && !deletes
-	return err == nil && (exempt || set.Contains(Dot(floor)))
+	return err == nil && (exempt || set.Contains(Dot(blanket)))
 }
 
-// closed reports whether a record, or the horizon, leaves no room for the value of a ballot. A causal
+// obsolete reports whether a record, or the horizon, leaves no room for the value of a ballot. A causal
 // write with a higher stamp still does: the value would stand beside it.
-func closed(ballot uint64, r *replica.Record, horizon uint64) bool {
+func obsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 	switch {
 	case ballot <= horizon:
 		return true
@@ -271,7 +271,7 @@ func (a *Acceptor) Release(now time.Time, p *Prepare) {
 	var decisions []decision
 	if e := first.find(p.Key); e != nil && e.ballot == p.Ballot && e.id == p.ID {
 		e.ballot = e.before
-		decisions = a.endHoldLocked(now, e)
+		decisions = a.endLeaseLocked(now, e)
 	} else if e != nil {
 		if i := slices.IndexFunc(e.waiting, func(q *Prepare) bool { return q.ID == p.ID }); i >= 0 {
 			decisions = []decision{{e.waiting[i], replica.Superseded, e.ballot}}
@@ -282,25 +282,25 @@ func (a *Acceptor) Release(now time.Time, p *Prepare) {
 	tell(decisions)
 }
 
-// Floor is the least that is promised for any key of a token's range.
-func (a *Acceptor) Floor(token uint64) uint64 { return a.ranges[rangeOf(token)].floor.Load() }
+// Blanket is the blanket promise of a token's range: the least that is promised for any of its keys.
+func (a *Acceptor) Blanket(token uint64) uint64 { return a.ranges[rangeOf(token)].blanket.Load() }
 
-// RaiseFloor promises a stamp for all keys with tokens from lo to hi, and for some around them.
-func (a *Acceptor) RaiseFloor(lo, hi, stamp uint64) {
-	raise(&a.topFloor, stamp)
+// RaiseBlanket promises a stamp for all keys with tokens from lo to hi, and for some around them.
+func (a *Acceptor) RaiseBlanket(lo, hi, stamp uint64) {
+	raise(&a.topBlanket, stamp)
 	for i := rangeOf(lo); i <= rangeOf(hi); i++ {
-		raise(&a.ranges[i].floor, stamp)
+		raise(&a.ranges[i].blanket, stamp)
 	}
 }
 
-// NoteOwnFloor says that floors up to a stamp may stand for promises that this owner has given itself. Other floors
-// follow a copy of all owners' records, which has brought those of the ballots too.
-func (a *Acceptor) NoteOwnFloor(stamp uint64) { raise(&a.ownFloor, stamp) }
+// NoteOwnBlanket says that blanket promises up to a stamp may stand for ballots that this owner has promised
+// itself. Higher ones follow a copy of all owners' records, which has brought those of the ballots too.
+func (a *Acceptor) NoteOwnBlanket(stamp uint64) { raise(&a.ownBlanket, stamp) }
 
-// OwnFloor is the highest stamp that NoteOwnFloor was told.
-func (a *Acceptor) OwnFloor() uint64 { return a.ownFloor.Load() }
+// OwnBlanket is the highest stamp that NoteOwnBlanket was told.
+func (a *Acceptor) OwnBlanket() uint64 { return a.ownBlanket.Load() }
 
-// MayHaveMissed reports whether a ballot for which a floor stands may have been promised before the record r came, and
+// MayHaveMissed reports whether a ballot for which a blanket promise stands may have been promised before the record r came, and
 // may replace it with an older value.
 //
 //  1. A write fails, and only owner A has its record.
@@ -311,16 +311,16 @@ func (a *Acceptor) OwnFloor() uint64 { return a.ownFloor.Load() }
 // TestSimForgottenBallot stages this. No ballot has missed a record behind the horizon (rule:
 // missed-record). A plain write at a low level has no order with ballots, and a seal of it would only put others at risk.
 func (a *Acceptor) MayHaveMissed(token uint64, r *replica.Record, horizon uint64) bool {
-	floor := a.Floor(token)
+	blanket := a.Blanket(token)
 	switch {
-	case floor <= horizon, r.Dot.Stamp <= horizon, !defences.ReadFloors:
+	case blanket <= horizon, r.Dot.Stamp <= horizon, !defences.ReadBlankets:
 		return false
 	case Proposed(r):
-		return !floorClosed(floor, r, horizon)
-	case !r.Causal && StandingOf(r.Dot) == Low:
+		return !blanketObsolete(blanket, r, horizon)
+	case !r.Causal && FinalityOf(r.Dot) == Low:
 		return false
 	}
-	return !floorClosed(min(floor, a.OwnFloor()), r, horizon)
+	return !blanketObsolete(min(blanket, a.OwnBlanket()), r, horizon)
 }
 
 func raise(n *atomic.Uint64, to uint64) {
@@ -330,7 +330,7 @@ func raise(n *atomic.Uint64, to uint64) {
 }
 
 // Below reports whether all promises are below a stamp. It is all that a node without ballots pays.
-func (a *Acceptor) Below(stamp uint64) bool { return a.size.Load() == 0 && a.topFloor.Load() < stamp }
+func (a *Acceptor) Below(stamp uint64) bool { return a.size.Load() == 0 && a.topBlanket.Load() < stamp }
 
 // Vote must be called when a client's write with the dot d has become visible, not before: a ballot
 // that is promised until then may not have seen it. It gives the promise that stands against the
@@ -346,13 +346,13 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (highe
 		for ; e != nil; e = e.next {
 			higher = max(higher, e.ballot)
 			if d.Strong() && e.ballot <= d.Stamp {
-				decisions = append(decisions, a.endHoldLocked(now(), e)...)
+				decisions = append(decisions, a.endLeaseLocked(now(), e)...)
 			}
 		}
 		mu.Unlock()
 	}
-	// The floor is read last, since an entry may turn into it.
-	higher = max(higher, r.floor.Load())
+	// The blanket promise is read last, since an entry may turn into it.
+	higher = max(higher, r.blanket.Load())
 	if !d.Less(Dot(higher)) {
 		higher = 0
 	}
@@ -360,16 +360,16 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (highe
 	return higher
 }
 
-// Held gives a channel that is closed when no ballot holds a key any more, or nil if none does now.
+// Leased gives a channel that is closed when no ballot holds a key any more, or nil if none does now.
 // Other writes wait for it, or a stream of them would overtake every ballot.
-func (a *Acceptor) Held(token uint64, key []byte, now func() time.Time) <-chan struct{} {
+func (a *Acceptor) Leased(token uint64, key []byte, now func() time.Time) <-chan struct{} {
 	if a.size.Load() == 0 || a.ranges[rangeOf(token)].entries.Load() == 0 {
 		return nil
 	}
 	first, mu := a.lock(token)
 	defer mu.Unlock()
 	e := first.find(string(key))
-	if e == nil || !now().Before(e.heldUntil) {
+	if e == nil || !now().Before(e.leasedUntil) {
 		return nil
 	}
 	if e.free == nil {
@@ -379,22 +379,22 @@ func (a *Acceptor) Held(token uint64, key []byte, now func() time.Time) <-chan s
 	return e.free
 }
 
-// Mark must be taken before a record is read, for Doubts.
-func (a *Acceptor) Mark() uint64 { return a.drops.Load() }
+// Drops counts the times that promises were forgotten. It must be taken before a record is read, for Doubts.
+func (a *Acceptor) Drops() uint64 { return a.drops.Load() }
 
 // Doubts are the reasons why an answer is not firm.
 type Doubts struct {
 	// Contested says that a ballot is open which has not seen the record, and may replace it with an
 	// older value.
 	Contested bool
-	// Floor says that such a ballot may have been promised and forgotten.
-	Floor bool
+	// Blanket says that such a ballot may have been promised and forgotten.
+	Blanket bool
 	// Missed says that such a ballot may not have seen the record. See MayHaveMissed.
 	Missed bool
 	// Lapsed says that a ballot is open which has seen the record, but no longer holds the key. Its call
 	// may have failed, and have left a write at other owners that would appear later.
 	Lapsed bool
-	// Swept says that a promise was dropped during the read, which a newer record may have closed.
+	// Swept says that a promise was dropped during the read, which a newer record may have made obsolete.
 	Swept bool
 }
 
@@ -402,27 +402,27 @@ type Doubts struct {
 func (d Doubts) Any() bool { return d != Doubts{} }
 
 // Doubts tells why the answer r, which was just read along with a horizon, is not firm.
-func (a *Acceptor) Doubts(mark, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
+func (a *Acceptor) Doubts(drops, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
 	if a.Below(horizon + 1) {
-		return Doubts{Swept: mark != a.drops.Load()}
+		return Doubts{Swept: drops != a.drops.Load()}
 	}
 	if a.ranges[rangeOf(token)].entries.Load() > 0 {
 		first, mu := a.lock(token)
-		if e := first.find(string(key)); e != nil && !closed(e.ballot, r, horizon) {
+		if e := first.find(string(key)); e != nil && !obsolete(e.ballot, r, horizon) {
 			d.Contested = !e.shows(r, horizon)
-			// A ballot that has followed a lapsed one may end without a record, so its hold says nothing of that one.
-			held := now().Before(e.heldUntil) && closed(e.before, r, horizon)
+			// A ballot that has followed a lapsed one may end without a record, so its lease says nothing of that one.
+			held := now().Before(e.leasedUntil) && obsolete(e.before, r, horizon)
 			d.Lapsed = !d.Contested && !held && defences.Lapsed
 		}
 		mu.Unlock()
 	}
-	d.Floor = !floorClosed(a.Floor(token), r, horizon)
-	d.Missed = d.Floor && a.MayHaveMissed(token, r, horizon)
-	d.Swept = mark != a.drops.Load()
+	d.Blanket = !blanketObsolete(a.Blanket(token), r, horizon)
+	d.Missed = d.Blanket && a.MayHaveMissed(token, r, horizon)
+	d.Swept = drops != a.drops.Load()
 	return d
 }
 
-// Contests reports whether a ballot above d is promised for a key with the token. Floors do not count.
+// Contests reports whether a ballot above d is promised for a key with the token. Blanket promises do not count.
 func (a *Acceptor) Contests(token uint64, d vclock.Dot) bool {
 	if a.size.Load() == 0 || a.ranges[rangeOf(token)].entries.Load() == 0 {
 		return false
@@ -438,7 +438,7 @@ func (a *Acceptor) Contests(token uint64, d vclock.Dot) bool {
 // Size is the number of keys with a promise, and of prepares that wait.
 func (a *Acceptor) Size() int { return int(a.size.Load()) }
 
-// Waiting reports whether anybody waits for the end of a hold. EndHolds must then be called soon.
+// Waiting reports whether anybody waits for the end of a lease. EndLeases must then be called soon.
 func (a *Acceptor) Waiting() bool { return a.waiters.Load() > 0 }
 
 // each calls visit for every entry, with the lock of its shard.
@@ -455,18 +455,20 @@ func (a *Acceptor) each(visit func(token uint64, e *entry)) {
 	}
 }
 
-// EndHolds ends the holds whose time is over, as those of dead proposers.
-func (a *Acceptor) EndHolds(now time.Time) { a.EndHoldsEarly(now, func(uint64) bool { return false }) }
+// EndLeases ends the leases whose time is over, as those of dead proposers.
+func (a *Acceptor) EndLeases(now time.Time) {
+	a.EndLeasesEarly(now, func(uint64) bool { return false })
+}
 
-// EndHoldsEarly is EndHolds, and also ends the holds that wait in vain for a record. Their promises stay.
-func (a *Acceptor) EndHoldsEarly(now time.Time, inVain func(token uint64) bool) {
+// EndLeasesEarly is EndLeases, and also ends the leases that wait in vain for a record. Their promises stay.
+func (a *Acceptor) EndLeasesEarly(now time.Time, inVain func(token uint64) bool) {
 	var decisions []decision
 	a.each(func(token uint64, e *entry) {
-		if e.heldUntil.IsZero() {
+		if e.leasedUntil.IsZero() {
 			return
 		}
-		if !now.Before(e.heldUntil) || inVain(token) {
-			decisions = append(decisions, a.endHoldLocked(now, e)...)
+		if !now.Before(e.leasedUntil) || inVain(token) {
+			decisions = append(decisions, a.endLeaseLocked(now, e)...)
 		}
 	})
 	slices.SortStableFunc(decisions, func(x, y decision) int { // so that a simulation can be replayed
@@ -498,11 +500,13 @@ func (a *Acceptor) Answered(above uint64) (all []Promise) {
 	return all
 }
 
-// Closed reports whether the key's record, or the horizon of before it was read, closes the promise.
-func (p Promise) Closed(r *replica.Record, horizon uint64) bool { return closed(p.Ballot, r, horizon) }
+// Obsolete reports whether the key's record, or the horizon of before it was read, makes the promise obsolete.
+func (p Promise) Obsolete(r *replica.Record, horizon uint64) bool {
+	return obsolete(p.Ballot, r, horizon)
+}
 
-// Forget drops promises that are closed, or that a floor stands for, unless they have changed. All
-// writes that were visible when they were found closed must have had their Vote: from now on only
+// Forget drops promises that are obsolete, or that a blanket promise stands for, unless they have changed. All
+// writes that were visible when they were found obsolete must have had their Vote: from now on only
 // the record speaks against a lower write, and only against one that comes after it.
 func (a *Acceptor) Forget(now time.Time, promises []Promise) {
 	a.drops.Add(1)
@@ -511,7 +515,7 @@ func (a *Acceptor) Forget(now time.Time, promises []Promise) {
 		e := first.find(p.Key)
 		if e != nil && e.ballot == p.Ballot && len(e.waiting) == 0 {
 			raise(&a.ranges[rangeOf(p.Token)].forgotten, e.ballot)
-			a.endHoldLocked(now, e)
+			a.endLeaseLocked(now, e)
 			a.removeLocked(first, p.Token, e)
 		}
 		mu.Unlock()
@@ -538,5 +542,5 @@ func (a *Acceptor) removeLocked(first *entry, token uint64, e *entry) {
 // Highest is the highest promise that is known, open or not.
 func (a *Acceptor) Highest() (stamp uint64) {
 	a.each(func(_ uint64, e *entry) { stamp = max(stamp, e.ballot) })
-	return max(stamp, a.topFloor.Load())
+	return max(stamp, a.topBlanket.Load())
 }

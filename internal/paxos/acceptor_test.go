@@ -11,7 +11,7 @@ import (
 
 // ask makes a prepare that holds its key for a second, and notes its ballot once that is promised.
 func ask(a *Acceptor, promised *[]uint64, key string, ballot uint64) *Prepare {
-	p := &Prepare{Key: key, Token: token, Ballot: ballot, ID: ballot, Hold: time.Second}
+	p := &Prepare{Key: key, Token: token, Ballot: ballot, ID: ballot, Lease: time.Second}
 	p.Decided = func(status replica.Status, _ uint64) {
 		if status == replica.OK {
 			*promised = append(*promised, ballot)
@@ -23,7 +23,7 @@ func ask(a *Acceptor, promised *[]uint64, key string, ballot uint64) *Prepare {
 
 func clock() time.Time { return now }
 
-// TestBallotsTakeTurns: a hold ends with its record, its release or its time, and the lowest ballot is next.
+// TestBallotsTakeTurns: a lease ends with its record, its release or its time, and the lowest ballot is next.
 func TestBallotsTakeTurns(t *testing.T) {
 	var a Acceptor
 	var promised []uint64
@@ -31,16 +31,16 @@ func TestBallotsTakeTurns(t *testing.T) {
 	for _, ballot := range []uint64{20, 60, 10, 40, 30, 50} {
 		prepares[ballot] = ask(&a, &promised, key, ballot)
 	}
-	free := a.Held(token, []byte(key), clock)
+	free := a.Leased(token, []byte(key), clock)
 	a.Release(now, prepares[50])
 	require.Equal(t, []uint64{20}, promised)
 	require.Equal(t, uint64(20), a.Vote(token, Dot(10), clock))
 	require.Zero(t, a.Vote(token, Dot(20), clock))
 	<-free
 	a.Release(now, prepares[30])
-	a.EndHolds(now.Add(time.Second - 1))
+	a.EndLeases(now.Add(time.Second - 1))
 	require.Equal(t, []uint64{20, 30, 40}, promised)
-	a.EndHolds(now.Add(time.Second))
+	a.EndLeases(now.Add(time.Second))
 	require.Equal(t, []uint64{20, 30, 40, 60}, promised)
 	require.False(t, a.Waiting())
 	require.Equal(t, 1, a.Size())
@@ -50,7 +50,7 @@ func TestReleaseGoesBackToTheEarlierPromise(t *testing.T) {
 	var a Acceptor
 	var promised []uint64
 	ask(&a, &promised, key, 10)
-	a.EndHolds(now.Add(time.Second))
+	a.EndLeases(now.Add(time.Second))
 	p := ask(&a, &promised, key, 20)
 	a.Release(now, &Prepare{Key: key, Token: token, Ballot: 20, ID: 1}) // of another proposer, who was refused
 	require.Equal(t, uint64(20), a.Vote(token, Dot(5), clock))
@@ -65,7 +65,7 @@ func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
 		for i, key := range []string{"a", "b", "c"} {
 			ask(&a, &promised, key, uint64(30-10*i))
 		}
-		all, mark := a.Promises(), a.Mark()
+		all, mark := a.Promises(), a.Drops()
 		a.Forget(now, all[forgotten:forgotten+1])
 		require.Equal(t, 2, a.Size())
 		for i, p := range all {
@@ -81,14 +81,14 @@ func TestHoldHidesNoLapsedBallot(t *testing.T) {
 	var a Acceptor
 	var promised []uint64
 	var nothing replica.Record
-	lapsed := func() bool { return a.Doubts(a.Mark(), token, []byte(key), &nothing, 0, clock).Lapsed }
-	a.Shown(ask(&a, &promised, key, 10), &nothing, 0)
+	lapsed := func() bool { return a.Doubts(a.Drops(), token, []byte(key), &nothing, 0, clock).Lapsed }
+	a.NoteShown(ask(&a, &promised, key, 10), &nothing, 0)
 	require.False(t, lapsed())
 
 	second := ask(&a, &promised, key, 20)
 	later := now.Add(time.Minute)
 	a.Prepare(later, &Prepare{Key: key, Token: token, Ballot: 30, Decided: func(replica.Status, uint64) {}})
 	require.Equal(t, []uint64{10, 20}, promised)
-	a.Shown(second, &nothing, 0)
+	a.NoteShown(second, &nothing, 0)
 	require.True(t, lapsed())
 }

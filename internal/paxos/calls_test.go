@@ -102,7 +102,7 @@ type choice struct {
 
 const refused, anew = "refused by ", "anew"
 
-// decide is asked in each round, unless an earlier write of the call has taken effect.
+// decide is asked in each batch, unless an earlier write of the call has taken effect.
 func (s *search) decide(w *world, c int, f *Found, at time.Time) choice {
 	text, kind := textOf(f.Set, at), s.calls[c].kind
 	value := Value{Sibling: s.valueOf(c, vclock.Dot{}), Causal: kind == drain}

@@ -11,9 +11,9 @@
 // accepted values without knowing of them. The price is that a copy is not a vote: repair may bring
 // a record that has lost to every owner. A read therefore needs a majority of firm answers.
 //
-//	round.go     the states of a ballot, and how it goes on when its calls have decided
+//	batch.go     the states of a ballot, and how it goes on when its calls have decided
 //	write.go     the states of a plain write, and what it does when it meets a ballot
-//	standing.go  what the dot of a plain write tells of its level
+//	finality.go  what the dot of a plain write tells of its level
 //	objection.go what an owner says against a write, and whether that write was used before
 //	acceptor.go  an owner's promises, its votes, and whether its answer is firm
 //	proposal.go  the records that a proposer sends, and what has become of those that it has sent

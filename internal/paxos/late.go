@@ -21,7 +21,7 @@ import (
 // isLate reports whether a sibling is a plain write at a majority that a higher ballot has not seen. A ballot that
 // has seen it has replaced it or sealed it under another dot, and every entry of V lies above the floor.
 func isLate(h vclock.History, s vclock.Sibling) bool {
-	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && StandingOf(s.Dot) != Low
+	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && FinalityOf(s.Dot) != Low
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
 }
 

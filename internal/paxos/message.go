@@ -11,19 +11,19 @@ import (
 // OpPrepare is answered like a read, or with Superseded and the promise as the reply's dot.
 // OpRelease takes a prepare back. Both have the form of a read request, followed by
 //
-//	ballot 8 | id 8 | hold 8
+//	ballot 8 | id 8 | lease 8
 //
-// in little-endian order, the hold in nanoseconds.
+// in little-endian order, the lease in nanoseconds.
 const OpPrepare, OpRelease replica.Op = 27, 28
 
-// MaxHold is the longest that a ballot holds its key.
-const MaxHold = time.Second
+// MaxLease is the longest that a ballot holds its key.
+const MaxLease = time.Second
 
 const prepareBytes = 3 * 8
 
 // Append adds p to an encoded read request.
 func (p *Prepare) Append(request []byte) []byte {
-	for _, n := range [...]uint64{p.Ballot, p.ID, uint64(p.Hold)} {
+	for _, n := range [...]uint64{p.Ballot, p.ID, uint64(p.Lease)} {
 		request = binary.LittleEndian.AppendUint64(request, n)
 	}
 	return request
@@ -37,6 +37,6 @@ func DecodePrepare(b []byte) (replica.Request, Prepare, error) {
 	q, err := replica.DecodeRead(b[:len(b)-prepareBytes])
 	b = b[len(b)-prepareBytes:]
 	p := Prepare{Key: string(q.Key), Ballot: binary.LittleEndian.Uint64(b), ID: binary.LittleEndian.Uint64(b[8:])}
-	p.Token, p.Hold = ring.Token(p.Key), time.Duration(min(binary.LittleEndian.Uint64(b[16:]), uint64(MaxHold)))
+	p.Token, p.Lease = ring.Token(p.Key), time.Duration(min(binary.LittleEndian.Uint64(b[16:]), uint64(MaxLease)))
 	return q, p, err
 }

@@ -19,7 +19,7 @@ import (
 // owner remembers for a while which plain writes have been used (rule: plain-once).
 
 // A Use is what an owner knows of a write that it objects to. It travels as the objection's stamp modulo
-// ballotStamps. That is 0 for a ballot, and small for the floors that version 0.3.0 tells as they are.
+// ballotStamps. That is 0 for a ballot, and small for the blanket promises that version 0.3.0 tells as they are.
 type Use uint8
 
 const (
@@ -183,9 +183,9 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	facts := objectionFacts{
 		underBallot: d.Strong(),
 		superseded:  !newer.IsZero(),
-		besideNewer: !newer.IsZero() && !newer.Strong() && StandingOf(newer) == Low,
+		besideNewer: !newer.IsZero() && !newer.Strong() && FinalityOf(newer) == Low,
 		metBallot:   promise != 0 || newer.Strong(),
-		forgetful:   d.Stamp <= max(a.Floor(token), a.started.Load()),
+		forgetful:   d.Stamp <= max(a.Blanket(token), a.started.Load()),
 		voted:       a.votes.has(token, d),
 		base:        a.bases.find(token, d),
 		copied:      a.copies.find(token, d),

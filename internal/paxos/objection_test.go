@@ -24,7 +24,7 @@ func TestObjection(t *testing.T) {
 		"a promise, then a plain write":    {promise, later, Dot(above)},
 		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.Forget(now, a.Promises()) }, later, Dot(above)},
 		"a strong write began with it":     {func(a *Acceptor) { a.NoteBase(token, BaseOf(&builtOn)) }, later, Dot(above + uint64(Used))},
-		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseFloor(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(Untraced))},
+		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseBlanket(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(Untraced))},
 		"the owner has restarted since":    {func(a *Acceptor) { a.NoteStart(write.Stamp) }, later, Dot(above + uint64(Untraced))},
 		"a read has had it stored earlier": {func(a *Acceptor) { a.NoteCopy(token, write); promise(a) }, later, vclock.Dot{}},
 		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteCopy(token, write) }, later, Dot(above + uint64(Used))},

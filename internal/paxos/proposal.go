@@ -193,7 +193,7 @@ func (f *Found) FateOfPlain(d vclock.Dot) Fate {
 }
 
 // A Proposal is one call's attempts to have a write chosen. A header has one receipt for each node. So
-// a proposal that is in doubt must take part in each Batch of its node and key, or be interrupted.
+// a proposal that is in doubt must take part in each Draft of its node and key, or be interrupted.
 //
 // Once sent, a write is in doubt until some ballot at or above it is chosen: an owner may have it,
 // and another proposer may find it there and build on it.
@@ -334,10 +334,10 @@ func (p *Proposal) Fate(f *Found) (fate Fate, ballot uint64) {
 	return Unknown, 0
 }
 
-// A Batch lets several calls of one node share a ballot. Each decides on what those before it have made,
+// A Draft lets several calls of one node share a ballot. Each decides on what those before it have made,
 // and only the last value is sent, with one receipt that stands for all. Each call has one of the
 // ballot's stamps for its version, so versions rise in the order of the calls.
-type Batch struct {
+type Draft struct {
 	// Found is what the next call is to see. Its Ballot is that call's stamp.
 	Found
 
@@ -352,16 +352,16 @@ const MaxBatch = ballotStamps
 // Room is how many calls can share f's ballot.
 func (f *Found) Room() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
 
-// NewBatch begins with what a ballot has found. node and receiptsFrom are as in a Proposal.
-func NewBatch(f Found, node, receiptsFrom uint64) Batch {
-	return Batch{Found: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: receiptsFrom}}
+// NewDraft begins with what a ballot has found. node and receiptsFrom are as in a Proposal.
+func NewDraft(f Found, node, receiptsFrom uint64) Draft {
+	return Draft{Found: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: receiptsFrom}}
 }
 
 // Next gives the turn to a call that at most so many others will follow.
-func (b *Batch) Next(followers int) { b.Ballot = b.ballot - uint64(followers) }
+func (b *Draft) Next(followers int) { b.Ballot = b.ballot - uint64(followers) }
 
 // Write makes v the key's value for the calls that follow, and gives the record as its author sees it.
-func (b *Batch) Write(v Value) vclock.Set {
+func (b *Draft) Write(v Value) vclock.Set {
 	if v.Dot.IsZero() {
 		v.Dot = Dot(b.Ballot)
 	}
@@ -371,11 +371,11 @@ func (b *Batch) Write(v Value) vclock.Set {
 }
 
 // Wrote reports whether any call has written.
-func (b *Batch) Wrote() bool { return b.last != nil }
+func (b *Draft) Wrote() bool { return b.last != nil }
 
 // Record ends a batch that has written, and gives what is to be sent under the ballot. Each call whose
 // write is part of it must note that by Proposal.Sent.
-func (b *Batch) Record() vclock.Set {
+func (b *Draft) Record() vclock.Set {
 	if b.Max().Stamp != b.ballot {
 		b.Next(0)
 		b.Write(*b.last)

@@ -12,8 +12,8 @@ import (
 type scene struct {
 	name  string
 	calls []caller
-	// line is how many of the first calls wait at one node, and so share their ballots.
-	line int
+	// queue is how many of the first calls wait at one node, and so share their ballots.
+	queued int
 	// stamps is the number of ballots, which the calls take in any order, and also the same.
 	stamps  uint8
 	first   vclock.Set
@@ -90,8 +90,8 @@ var scenes = []scene{
 	{name: "a plain put", first: plain, stamps: 2, calls: []caller{{plainPut, 1}, {update, 1}, {get, 0}}},
 	{name: "a plain put is made again", first: plain, stamps: 3, calls: []caller{{plainPut, 2}, {update, 1}}, remakes: true},
 	{name: "a plain delete", first: plain, stamps: 3, calls: []caller{{plainDelete, 1}, {create, 1}}, crashes: 1},
-	{name: "a shared ballot", first: plain, stamps: 3, line: 2, calls: []caller{{update, 2}, {update, 0}, {update, 1}}},
-	{name: "a shared ballot and a plain put", first: plain, stamps: 3, line: 2, calls: []caller{{update, 2}, {update, 0}, {plainPut, 1}}},
+	{name: "a shared ballot", first: plain, stamps: 3, queued: 2, calls: []caller{{update, 2}, {update, 0}, {update, 1}}},
+	{name: "a shared ballot and a plain put", first: plain, stamps: 3, queued: 2, calls: []caller{{update, 2}, {update, 0}, {plainPut, 1}}},
 	{name: "a plain delete is used and replaced", first: plain, stamps: 2, calls: []caller{{plainDelete, 1}, {create, 1}, {plainPut, 0}}, tracesUse: true, large: true},
 	{name: "a purge", first: plain, stamps: 2, calls: []caller{{remove, 1}, {update, 1}, {get, 0}}, purges: true},
 	{name: "a purge under a promise", first: plain, missedFirst: true, stamps: 2, calls: []caller{{update, 1}, {plainDelete, 0}, {get, 0}}, purges: true},
@@ -113,14 +113,14 @@ var scenes = []scene{
 	{name: "a counter expires beside a put", first: expiring(counter), stamps: 2, calls: []caller{{plainPut, 0}, {get, 1}, {increment, 1}}, inTurn: true, skewed: true, inquires: true, remakes: true, large: true},
 
 	// Calls that write nothing, within a batch.
-	{name: "a refusal by an expired value", first: expiring(plain), stamps: 3, line: 2, calls: []caller{{swap, 1}, {update, 1}, {retry, 1}}},
-	{name: "a refusal after a write", first: plain, stamps: 3, line: 2, calls: []caller{{update, 2}, {swap, 0}, {update, 1}}},
-	{name: "a refusal before a write", first: plain, stamps: 3, line: 2, calls: []caller{{create, 2}, {update, 0}, {retry, 1}}},
-	{name: "a write in doubt is postponed", first: expiring(plain), stamps: 3, line: 2, calls: []caller{{get, 2}, {update, 1}, {update, 1}}, skewed: true, large: true},
+	{name: "a refusal by an expired value", first: expiring(plain), stamps: 3, queued: 2, calls: []caller{{swap, 1}, {update, 1}, {retry, 1}}},
+	{name: "a refusal after a write", first: plain, stamps: 3, queued: 2, calls: []caller{{update, 2}, {swap, 0}, {update, 1}}},
+	{name: "a refusal before a write", first: plain, stamps: 3, queued: 2, calls: []caller{{create, 2}, {update, 0}, {retry, 1}}},
+	{name: "a write in doubt is postponed", first: expiring(plain), stamps: 3, queued: 2, calls: []caller{{get, 2}, {update, 1}, {update, 1}}, skewed: true, large: true},
 
 	// Counters.
 	{name: "a counter", stamps: 3, calls: []caller{{increment, 2}, {increment, 1}}},
-	{name: "increments share a ballot", first: counter, stamps: 3, line: 2, calls: []caller{{increment, 2}, {increment, 0}, {increment, 1}}, large: true},
+	{name: "increments share a ballot", first: counter, stamps: 3, queued: 2, calls: []caller{{increment, 2}, {increment, 0}, {increment, 1}}, large: true},
 	{name: "a put of a counter", first: counter, stamps: 2, calls: []caller{{plainPut, 0}, {increment, 1}, {quorumGet, 0}}, inquires: true, remakes: true},
 	{name: "a put between increments", first: counter, stamps: 3, calls: []caller{{plainPut, 0}, {increment, 1}, {increment, 1}}, inTurn: true, inquires: true, remakes: true, large: true},
 	{name: "a put of a busy counter", first: counter, stamps: 2, calls: []caller{{plainPut, 0}, {increment, 1}, {increment, 1}}, inquires: true, remakes: true, large: true},
@@ -158,7 +158,7 @@ var missedIn = map[string]string{
 	"SeenSeals":      "a causal delete and a seal",
 	"ShownHorizon":   "a purge under a promise",
 	"SpannedRound":   "a purge under a promise",
-	"DeleteFloor":    "a causal delete and a forgotten seal",
+	"DeleteBlanket":  "a causal delete and a forgotten seal",
 	"Bases":          "a plain delete is used and replaced",
 	"Firm":           "a read in a duel",
 	"Votes":          "a plain put",
@@ -166,11 +166,11 @@ var missedIn = map[string]string{
 	"SealExpiry":     "a value expires",
 	"SentExpiry":     "a refusal by an expired value",
 	"LatePlain":      "a put and a seal of a counter",
-	"ReadFloors":     "a read at Quorum after a crash",
+	"ReadBlankets":   "a read at Quorum after a crash",
 	"ReadExpiry":     "a read at Quorum of an expired value",
 	"ContestedReads": "a put is written back",
 	"MissedRecords":  "a put is read behind a horizon",
 	"MissedBallots":  "a causal delete is written back",
-	"StartFloor":     "crashes",
-	"MoveFloor":      "a move",
+	"StartBlanket":   "crashes",
+	"MoveBlanket":    "a move",
 }

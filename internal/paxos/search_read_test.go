@@ -80,13 +80,13 @@ type ownersView struct {
 	horizon          uint64
 }
 
-// doubts are those of an owner about its copy. A hold never lapses, which leaves the most answers firm.
+// doubts are those of an owner about its copy. A lease never lapses, which leaves the most answers firm.
 func (s *search) doubts(w *world, o owner) Doubts {
 	view := ownersView{o.record, o.promises, w.horizonIf(o.recorded)}
 	d, known := s.doubted[view]
 	if !known {
 		s.with(&o, func(a *Acceptor) {
-			d = a.Doubts(a.Mark(), token, []byte(key), &s.records[o.record], view.horizon, clock)
+			d = a.Doubts(a.Drops(), token, []byte(key), &s.records[o.record], view.horizon, clock)
 		})
 		d.Lapsed = false
 		s.doubted[view] = d
@@ -148,7 +148,7 @@ func (s *search) confirms(w *world, o owner, record uint16) (ok bool) {
 		newer = held.Dot
 	}
 	// An owner that has voted for such a write would confirm it, but votes are left to TestSearchReadOnce.
-	mayBeStampedAgain := StandingOf(r.Dot) != Low && r.Dot != s.first.Max()
+	mayBeStampedAgain := FinalityOf(r.Dot) != Low && r.Dot != s.first.Max()
 	if !newer.IsZero() && mayBeStampedAgain {
 		return false
 	}

@@ -28,7 +28,7 @@ import (
 //	calls_test.go         what each kind of call decides
 //	search_read_test.go   reads and their write-backs
 //	search_write_test.go  plain and causal writes
-//	search_round_test.go  ballots, and the calls that share them
+//	search_batch_test.go  ballots, and the calls that share them
 //	search_order_test.go  what the calls must seem to have done
 //	search_test.go        the search itself
 

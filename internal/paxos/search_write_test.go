@@ -28,7 +28,7 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 			a.votes.slot(hashOf(token, r.Dot)).Store(0) // the acceptor stands for all owners, in all worlds
 			return
 		}
-		open := a.Doubts(a.Mark(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
+		open := a.Doubts(a.Drops(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
 		voted = (!open || !defences.CausalVotes) && !HasMissedBallot(s.sets[k.sending], s.sets[o.record])
 	})
 	if o.answers[c].given = true; w.isMajority(w.gave(c)) {

@@ -63,7 +63,7 @@ type call struct {
 	after                uint8 // a bit for each call that had answered when it began
 	early                bool  // it was reading when the round began
 	again, remade        bool  // a plain or causal write has been superseded unseen; a plain one has been so before
-	postponed            bool  // it decides again when the record of its round is chosen
+	postponed            bool  // it decides again when the record of its batch is chosen
 	_                    uint8 // The hash of a world must meet no padding.
 }
 
@@ -88,7 +88,7 @@ func (w *world) horizonIf(recorded bool) uint64 {
 
 // promises are all that an Acceptor knows of the key.
 type promises struct {
-	floor, ownFloor    uint64
+	blanket, ownFloor  uint64
 	ballot, before, id uint64
 	shown              vclock.Dot
 	has, hasShown      bool
@@ -109,9 +109,9 @@ func (s *search) timeOf(w *world, c int) time.Time {
 // with lets the real Acceptor act for an owner.
 func (s *search) with(o *owner, act func(a *Acceptor)) {
 	a, p := &s.acceptor, s.promises.values[o.promises]
-	a.ranges[0].floor.Store(p.floor)
-	a.topFloor.Store(p.floor)
-	a.ownFloor.Store(p.ownFloor)
+	a.ranges[0].blanket.Store(p.blanket)
+	a.topBlanket.Store(p.blanket)
+	a.ownBlanket.Store(p.ownFloor)
 	if e := a.shards[0].entries[token]; e != nil {
 		a.removeLocked(e, token, e)
 	}
@@ -120,7 +120,7 @@ func (s *search) with(o *owner, act func(a *Acceptor)) {
 		e.ballot, e.before, e.id, e.shown, e.hasShown = p.ballot, p.before, p.id, p.shown, p.hasShown
 	}
 	act(a)
-	p = promises{floor: a.Floor(token), ownFloor: a.OwnFloor()}
+	p = promises{blanket: a.Blanket(token), ownFloor: a.OwnBlanket()}
 	if e := a.shards[0].entries[token]; e != nil {
 		p.has, p.ballot, p.before, p.id, p.shown, p.hasShown = true, e.ballot, e.before, e.id, e.shown, e.hasShown
 	}
@@ -130,10 +130,10 @@ func (s *search) with(o *owner, act func(a *Acceptor)) {
 	o.promises = s.promises.number(p)
 }
 
-// highest is what a start takes for its floor, and a new owner for that of an old one.
+// highest is what a start takes for its blanket promise, and a new owner for that of an old one.
 func (s *search) highest(o *owner) uint64 {
 	p := s.promises.values[o.promises]
-	return max(p.floor, p.ballot)
+	return max(p.blanket, p.ballot)
 }
 
 // The owners of a move are 0, 1 and 2 in epoch 0, and 0, 3 and 4 in epoch 2.
@@ -276,16 +276,16 @@ func (s *search) stepsOfOwner(w *world, i int, yield step) {
 	if w.crashes < s.crashes {
 		try("owner %d is the %d. to crash", int(w.crashes)+1, func(next *world, o *owner) {
 			next.crashes++
-			floor := s.highest(o)
-			if !defences.StartFloor {
-				floor = 0
+			blanket := s.highest(o)
+			if !defences.StartBlanket {
+				blanket = 0
 			}
-			o.promises = s.promises.number(promises{floor: floor, ownFloor: floor})
+			o.promises = s.promises.number(promises{blanket: blanket, ownFloor: blanket})
 		})
 	}
 	if p := s.promises.values[w.owners[i].promises]; s.sweeps && p.has {
 		try("owner %d sweeps %d promise", 1, func(_ *world, o *owner) {
-			if promise := (Promise{key, token, p.ballot}); promise.Closed(&s.records[o.record], w.horizonIf(o.recorded)) {
+			if promise := (Promise{key, token, p.ballot}); promise.Obsolete(&s.records[o.record], w.horizonIf(o.recorded)) {
 				s.with(o, func(a *Acceptor) { a.Forget(now, []Promise{promise}) })
 			}
 		})
@@ -308,19 +308,19 @@ func (s *search) stepsOfOwner(w *world, i int, yield step) {
 	}
 }
 
-// pull has a new owner copy the records of some old ones, and take a floor for their promises.
+// pull has a new owner copy the records of some old ones, and take a blanket promise for their promises.
 func (s *search) pull(w *world, o *owner, sources uint64) {
 	o.pulled, o.record = true, s.join(o.record, s.joinOf(w, sources))
-	var floor uint64
+	var blanket uint64
 	for i := range w.owners {
-		if sources>>i&1 == 1 && defences.MoveFloor {
-			floor = max(floor, s.highest(&w.owners[i]))
+		if sources>>i&1 == 1 && defences.MoveBlanket {
+			blanket = max(blanket, s.highest(&w.owners[i]))
 		}
 	}
 	s.with(o, func(a *Acceptor) {
-		a.RaiseFloor(token, token, floor)
+		a.RaiseBlanket(token, token, blanket)
 		if sources != oldOwners { // Another new owner may have a ballot's record from the one that was left out.
-			a.NoteOwnFloor(floor)
+			a.NoteOwnBlanket(blanket)
 		}
 	})
 }
@@ -346,7 +346,7 @@ func (s *search) mayHaveMissed(w *world, o owner) (missed bool) {
 	r := &s.records[o.record]
 	isMissed := s.doubts(w, o).Contested && r.Found() && r.Dot.Stamp <= w.horizon()
 	s.with(&o, func(a *Acceptor) {
-		missed = (isMissed && len(a.Answered(w.horizon())) > 0) || w.horizon() < a.OwnFloor()
+		missed = (isMissed && len(a.Answered(w.horizon())) > 0) || w.horizon() < a.OwnBlanket()
 	})
 	return missed
 }
@@ -381,7 +381,7 @@ func (s *search) stepsOfCall(w *world, c int, yield step) {
 			}
 		}
 	}
-	beginsWithRead := k.phase == idle && kind.isRead() && c >= s.line
+	beginsWithRead := k.phase == idle && kind.isRead() && c >= s.queued
 	mayInquire := k.phase == writing && kind.isPlain() && s.inquires
 	for i := range w.owners {
 		if w.members()>>i&1 == 0 {
@@ -407,7 +407,7 @@ func (s *search) stepsOfCall(w *world, c int, yield step) {
 	}
 }
 
-// mayRun reports whether a call that has not ended can take a step. In a line only the oldest call does.
+// mayRun reports whether a call that has not ended can take a step. In a queue only the oldest call does.
 func (s *search) mayRun(w *world, c int) bool {
 	switch {
 	case s.moves != nil && s.moves[c] != w.epoch:
@@ -416,20 +416,20 @@ func (s *search) mayRun(w *world, c int) bool {
 		return w.calls[0].phase == answered && w.calls[0].shown != 0
 	case s.inTurn && c == len(s.calls)-1:
 		return w.calls[c-1].phase == answered
-	case c < s.line:
+	case c < s.queued:
 		return !slices.ContainsFunc(w.calls[:c], func(k call) bool { return k.phase < answered })
 	}
 	return true
 }
 
-// begin notes which calls have answered before a call began. The calls of a line begin together.
+// begin notes which calls have answered before a call began. The calls of a queue begin together.
 func (s *search) begin(w *world, c int) {
 	for other := range s.calls {
 		if w.calls[other].phase == answered {
 			w.calls[c].after |= 1 << other
 		}
 	}
-	for follower := c + 1; follower < s.line; follower++ {
+	for follower := c + 1; follower < s.queued; follower++ {
 		w.calls[follower] = call{phase: between, after: w.calls[c].after}
 	}
 }

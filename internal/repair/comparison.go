@@ -49,10 +49,10 @@ type comparison struct {
 	asked      ring.Set // the partitions that were asked for
 	partitions ring.Set // those of them that take part
 	cut        uint64   // newer records are left out
-	above      bool     // and so are those behind the floors
-	// floors are, by partition, the lower of the two sides' horizons; ownFloors are this
+	above      bool     // and so are those behind the horizons
+	// horizons are, by partition, the lower of the two sides' horizons; ownHorizons are this
 	// node's when the exchange began.
-	floors, ownFloors []vclock.Dot
+	horizons, ownHorizons []vclock.Dot
 	// incomplete are the partitions of which this node lost data, or nil. With salvage (Rest
 	// in the message) what is left of them is compared; otherwise they are left out.
 	incomplete ring.Set
@@ -65,8 +65,8 @@ type comparison struct {
 // begin decides which partitions are compared with the member uid: those named, or all that
 // both own if named is empty. A named one that cannot be compared is an error.
 func (c *comparison) begin(uid uint64, named ring.Set) error {
-	c.floors = c.store.Horizons.Floors()
-	c.ownFloors = slices.Clone(c.floors)
+	c.horizons = c.store.Horizons.Dots()
+	c.ownHorizons = slices.Clone(c.horizons)
 	c.incomplete = c.store.Damage.Incomplete()
 	c.partitions = c.view.Shared(uid)
 	if len(named) > 0 {
@@ -85,34 +85,34 @@ func (c *comparison) begin(uid uint64, named ring.Set) error {
 	return nil
 }
 
-// floorRuns is the form in which floors are sent. No version looks at those of partitions that were not
+// horizonRuns is the form in which horizons are sent. No version looks at those of partitions that were not
 // asked for, so these continue the run before them. The partitions of one round then make one run.
-func (c *comparison) floorRuns(floors []vclock.Dot) []replica.FloorRun {
-	told := make([]vclock.Dot, len(floors))
-	var floor vclock.Dot
+func (c *comparison) horizonRuns(horizons []vclock.Dot) []replica.FloorRun {
+	told := make([]vclock.Dot, len(horizons))
+	var horizon vclock.Dot
 	for p := range told {
 		if c.asked.Has(p) {
-			floor = floors[p]
+			horizon = horizons[p]
 		}
-		told[p] = floor
+		told[p] = horizon
 	}
 	return replica.FloorRuns(told)
 }
 
-// checkOlderCopy fails if the other side has a horizon that this node never promised: then
+// checkOlderCopy fails if the other side has a horizon above this node's closed timestamp: then
 // its directory is an older copy of itself (rule: older-copy).
 func (c *comparison) checkOlderCopy(theirs []vclock.Dot) error {
-	if !c.store.Horizons.Unpromised(c.partitions, theirs) {
+	if !c.store.Horizons.AboveClosed(c.partitions, theirs) {
 		return nil
 	}
-	_ = c.store.Damage.Doubt("another owner's horizon is above what this node has promised")
+	_ = c.store.Damage.MarkOlderCopy("another owner's horizon is above what this node has promised")
 	return errs.Damaged
 }
 
 // horizonUnmoved reports whether the horizon of partition p is what it was at the beginning.
 // If so, nothing that the other side held then can have been purged here since.
 func (c *comparison) horizonUnmoved(p int) bool {
-	return c.store.Horizons.Floor(p) == c.ownFloors[p] || !defences.Promise
+	return c.store.Horizons.Dot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
 // job is what the comparison is paced as. Both sides find the same.
@@ -135,7 +135,7 @@ func (c *comparison) job() pace.Job {
 func (c *comparison) tellDebt() {
 	if c.job() == pace.Round {
 		due := vclock.StampTime(c.store.Clock.In(-c.life.MaxRequest - c.life.MaxClockOffset))
-		c.store.Throttle.Owes(pace.Round, due.Sub(vclock.StampTime(c.lowestFloor().Stamp)))
+		c.store.Throttle.Owes(pace.Round, due.Sub(vclock.StampTime(c.lowestHorizon().Stamp)))
 	}
 }
 
@@ -155,9 +155,9 @@ func (c *comparison) yield(ctx context.Context, since *time.Time) error {
 	return err
 }
 
-// scan gives the local records of the range, from the tables that have dots above a floor. It skips
+// scan gives the local records of the range, from the tables that have dots above a horizon. It skips
 // partitions that this node holds and that do not take part; a group may be a small part of them.
-func (c *comparison) scan(floor vclock.Dot) iter.Seq2[lsm.Record, error] {
+func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	engine, hi := c.store.Engine(), min(c.Hi, store.LastToken)
 	read, skipped := engine.SalvageAbove, c.view.Held.Without(c.partitions)
 	if !c.salvage {
@@ -173,7 +173,7 @@ func (c *comparison) scan(floor vclock.Dot) iter.Seq2[lsm.Record, error] {
 				p++
 			}
 			_, to := c.view.Tokens(p)
-			for rec, err := range read(max(from, c.Lo), min(to, hi), floor) {
+			for rec, err := range read(max(from, c.Lo), min(to, hi), horizon) {
 				if !yield(rec, err) {
 					return
 				}
@@ -182,15 +182,15 @@ func (c *comparison) scan(floor vclock.Dot) iter.Seq2[lsm.Record, error] {
 	}
 }
 
-// lowestFloor is the dot up to which no record takes part.
-func (c *comparison) lowestFloor() vclock.Dot {
+// lowestHorizon is the dot up to which no record takes part.
+func (c *comparison) lowestHorizon() vclock.Dot {
 	if !c.above {
 		return vclock.Dot{}
 	}
 	lowest := store.HorizonDot(math.MaxUint64)
 	for p := range c.partitions.All() {
-		if c.floors[p].Less(lowest) {
-			lowest = c.floors[p]
+		if c.horizons[p].Less(lowest) {
+			lowest = c.horizons[p]
 		}
 	}
 	return lowest
@@ -199,7 +199,7 @@ func (c *comparison) lowestFloor() vclock.Dot {
 // snapshot scans the local records. If there are more than maxCompared, or more than can be
 // read in time, it lowers c.Hi. read is how many it looked at.
 func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err error) {
-	floor := c.lowestFloor()
+	horizon := c.lowestHorizon()
 	since, until := run.Now(), c.workUntil()
 	var last uint64 // the token of the record before
 	if c.routine && c.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
@@ -207,7 +207,7 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 	}
 	c.tellDebt()
 	now, unclocked := since, 0
-	for rec, err := range c.scan(floor) {
+	for rec, err := range c.scan(horizon) {
 		if err != nil {
 			return nil, read, errs.FromEngine(err)
 		}
@@ -234,7 +234,7 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 		if !c.takesPart(&rec, &r.Record) {
 			continue
 		}
-		if r.Causal && !floor.IsZero() { // The record may have siblings in the tables that the scan has skipped.
+		if r.Causal && !horizon.IsZero() { // The record may have siblings in the tables that the scan has skipped.
 			whole, err := c.whole(rec)
 			if err != nil {
 				return nil, read, err
@@ -255,12 +255,12 @@ func (c *comparison) takesPart(rec *lsm.Record, r *replica.Record) bool {
 		return false
 	}
 	afterCut := rec.Min.Stamp > c.cut
-	provenEqual := c.above && !c.floors[p].Less(rec.Max)
+	provenEqual := c.above && !c.horizons[p].Less(rec.Max)
 	if afterCut || provenEqual {
 		return false
 	}
 	// What either side may have purged must not count as a difference.
-	return !r.Gone(c.floors[p].Stamp)
+	return !r.Gone(c.horizons[p].Stamp)
 }
 
 // whole reads the key of rec from all tables.
@@ -290,7 +290,7 @@ func (c *comparison) atToken(token uint64) (own []replica.KeyRecord, err error) 
 		if err != nil {
 			return nil, errs.FromEngine(err)
 		}
-		if r := store.Record(rec); !r.Gone(c.floors[p].Stamp) {
+		if r := store.Record(rec); !r.Gone(c.horizons[p].Stamp) {
 			r.Value = bytes.Clone(r.Value)
 			own = append(own, replica.KeyRecord{Key: bytes.Clone(rec.Key), Record: r})
 		}
@@ -328,8 +328,8 @@ func (s snapshot) tree(shape merkle.Shape) (*merkle.Tree, error) {
 // proven reports whether all owners were proven to hold a record, and may not have purged it. An owner
 // that was taken back to an older version still offers the stripped values that the others have purged.
 func (c *comparison) proven(r replica.KeyRecord) bool {
-	floor := c.floors[c.view.Partition(r.Key)]
-	return !floor.Less(r.Dot) && !r.Gone(floor.Stamp)
+	horizon := c.horizons[c.view.Partition(r.Key)]
+	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)
 }
 
 // missing reports whether this node has lost, without a bad checksum, a record that the other side has
@@ -340,7 +340,7 @@ func (c *comparison) missing(r replica.KeyRecord) bool {
 	}
 	p := c.view.Partition(r.Key)
 	own, err := c.store.Read(r.Key)
-	return err == nil && own.Dot.Less(r.Dot) && c.store.Horizons.Floor(p) == c.floors[p]
+	return err == nil && own.Dot.Less(r.Dot) && c.store.Horizons.Dot(p) == c.horizons[p]
 }
 
 // reportMissing reports those of the received records that are missing. The exchange brings them back

@@ -11,8 +11,8 @@
 //	batch     an owner takes the records that any of these sends   batch.go
 //
 // An exchange is an anti-entropy session, and its cut is the stamp above which it ignores records. A
-// horizon is a partition's GC watermark, and a round advances it; it has nothing to do with a round of Paxos.
-// A floor is a horizon as the lower bound of a comparison. A need is a durable note that this node has
+// horizon is a partition's GC watermark. A round advances it, and begins by raising the closed timestamp, at or
+// below which an owner takes no new write. A need is a durable note that this node has
 // missed writes of a partition.
 //
 // Rules:
@@ -20,7 +20,7 @@
 //     sends it, and joins what arrives (rule: exchange-at-a-cut).
 //   - A round needs all owners, complete and in one epoch (rule: horizon).
 //   - Rounds and routine exchanges read nothing where sums are equal (rule: equal-sums).
-//   - A heal needs N−W+1 complete owners, which promise first (rule: incomplete-owner).
+//   - A heal needs N−W+1 complete owners, which raise their closed timestamps first (rule: incomplete-owner).
 //   - All of it yields to clients, by store.Throttle, and no request outlasts MaxRequest.
 //
 // It calls hints, cluster and store. The root package and inspect call it.

@@ -21,7 +21,7 @@ import (
 
 const (
 	// maxOpens bounds how often one exchange is opened. Horizons only rise, so both sides
-	// normally have the same floors the second time.
+	// normally have the same horizons the second time.
 	maxOpens = 3
 	// cutMargin is how far the cut lies behind the slowest clock. Newer writes may still be on
 	// their way.
@@ -71,7 +71,7 @@ type Result struct {
 
 	read     int          // local records that were looked at
 	differed ring.Set     // the partitions of the Tokens, and those that the other side has left out
-	floors   []vclock.Dot // the other side's horizons, valid for the partitions that were asked for
+	horizons []vclock.Dot // the other side's horizons, valid for the partitions that were asked for
 }
 
 // Covered are those of the partitions that lie at or below r.End.
@@ -222,7 +222,7 @@ func (x *exchange) ask(op replica.Op, msg []byte) cluster.Answer {
 }
 
 // open takes the local snapshot and has the other side build its tree. Either side may
-// shorten the range, and either may have the lower floors.
+// shorten the range, and either may have the lower horizons.
 func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOpened, err error) {
 	asked, read := x.Range, 0
 	for range maxOpens {
@@ -234,23 +234,23 @@ func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOp
 		}
 		q := replica.OpenExchange{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), From: x.store.Self.UID,
 			Above: x.above, Rest: x.purpose == healFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cut,
-			Count: uint64(len(own)), Floors: x.floorRuns(x.floors), Partitions: named}
+			Count: uint64(len(own)), Floors: x.horizonRuns(x.horizons), Partitions: named}
 		opened, err = cluster.Decode(x.ask(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
 		if err != nil {
 			return nil, opened, err
 		}
-		x.session, x.result.floors = opened.Session, replica.Floors(opened.Floors, len(x.floors))
+		x.session, x.result.horizons = opened.Session, replica.Floors(opened.Floors, len(x.horizons))
 		if err := x.checkKept(); err != nil {
 			return nil, opened, err
 		}
 		if !x.salvage {
-			if err := x.checkOlderCopy(x.result.floors); err != nil {
+			if err := x.checkOlderCopy(x.result.horizons); err != nil {
 				return nil, opened, err
 			}
 		}
 		switch {
-		case x.session == 0: // The other side has lower floors, so both begin again from those.
-			replica.LowerFloors(x.floors, opened.Floors)
+		case x.session == 0: // The other side has lower horizons, so both begin again from those.
+			replica.LowerFloors(x.horizons, opened.Floors)
 			continue
 		case opened.Shape.Lo != x.Lo || opened.Shape.Hi > x.Hi:
 			return nil, opened, replica.ErrMalformed

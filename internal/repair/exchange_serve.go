@@ -65,17 +65,17 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	if err := s.begin(o.From, o.Partitions); err != nil {
 		return nil, err
 	}
-	theirs := replica.Floors(o.Floors, len(s.floors))
+	theirs := replica.Floors(o.Floors, len(s.horizons))
 	if !o.Rest {
 		if err := s.checkOlderCopy(theirs); err != nil {
 			return nil, err
 		}
 	}
-	p.Floors = s.floorRuns(s.ownFloors)
-	replica.LowerFloors(s.floors, o.Floors)
+	p.Floors = s.horizonRuns(s.ownHorizons)
+	replica.LowerFloors(s.horizons, o.Floors)
 	for i := range s.partitions.All() {
-		if theirs[i] != s.floors[i] {
-			return p.Append(nil), nil // A reply without a session has the asker open again with the lower floors.
+		if theirs[i] != s.horizons[i] {
+			return p.Append(nil), nil // A reply without a session has the asker open again with the lower horizons.
 		}
 	}
 	s.leaves, _, err = s.snapshot(r.life.Context())

@@ -205,8 +205,8 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 			return err
 		}
 		i := slices.IndexFunc(own, func(r replica.KeyRecord) bool { return bytes.Equal(r.Key, key) })
-		floor := x.result.floors[x.view.Partition(key)]
-		if i < 0 || floor.IsZero() || !defences.HealDrop {
+		horizon := x.result.horizons[x.view.Partition(key)]
+		if i < 0 || horizon.IsZero() || !defences.HealDrop {
 			continue
 		}
 		q := replica.Request{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), Key: key}
@@ -214,7 +214,7 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 		if err != nil {
 			return err
 		}
-		rec, purged, err := replica.Forgotten(own[i].Record, there.Record, floor)
+		rec, purged, err := replica.Forgotten(own[i].Record, there.Record, horizon)
 		if err != nil {
 			return err
 		}
@@ -247,7 +247,7 @@ func (x *exchange) checkKept() error {
 		return nil
 	}
 	differ := x.view.Ring.Select(func(p int) bool {
-		return x.partitions.Has(p) && !x.ownFloors[p].IsZero() && x.ownFloors[p] != x.result.floors[p]
+		return x.partitions.Has(p) && !x.ownHorizons[p].IsZero() && x.ownHorizons[p] != x.result.horizons[p]
 	})
 	if differ.Len() == 0 {
 		return nil

@@ -56,7 +56,7 @@ func (r *Repair) heal() time.Duration {
 		return viewRetry
 	case !r.cluster.ClockCompared():
 		return viewRetry
-	case v.Self < 0, r.cluster.ClockWrong(): // With a wrong clock here, the others would promise up to a wrong time.
+	case v.Self < 0, r.cluster.ClockWrong(): // With a wrong clock here, the others would close up to a wrong time.
 		return healRetry
 	}
 	if err := r.prepareHeal(v); err != nil {
@@ -110,9 +110,9 @@ func (r *Repair) prepareHeal(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(Event{Partitions: loss.Partitions})
 	}
-	// The node's own state includes the floor of its hints and its needs. If these may be lost, it assumes the worst.
-	compensate := func(promised uint64) error {
-		if _, err := r.hints.RaiseFloor(promised, r.deadline()); err != nil {
+	// The node's own state includes the closed timestamp of its hints, and its needs. If these may be lost, it assumes the worst.
+	compensate := func(closed uint64) error {
+		if _, err := r.hints.CloseUpTo(closed, r.deadline()); err != nil {
 			return err
 		}
 		return r.addNeeds(v.Owned, true)
@@ -132,7 +132,7 @@ func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) er
 			if !g.Partitions.Has(p) || !incomplete.Has(p) {
 				return false
 			}
-			hasHorizon := !r.store.Horizons.Floor(p).IsZero()
+			hasHorizon := !r.store.Horizons.Dot(p).IsZero()
 			return hasHorizon == kept
 		})
 		if part.Partitions.Len() == 0 {
@@ -155,7 +155,7 @@ func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) er
 // nobody lost more than unsynced writes (rule: unsynced-lost), or where an owner was expelled.
 func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kept bool) error {
 	began := r.store.Moment(v.Number)
-	h := r.askHelpers(v, g, loss)
+	h := r.askSources(v, g, loss)
 	complete, damaged := h.complete, h.damaged
 	switch {
 	case h.enough:
@@ -172,12 +172,12 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 	if _, err := r.fetch(damaged, Piece{Purpose: healFromDamaged, Partitions: g.Partitions, AboveHorizon: kept}); err != nil {
 		return err
 	}
-	floors, err := r.fetch(complete, Piece{Purpose: healFromComplete, Partitions: g.Partitions, AboveHorizon: kept})
+	horizons, err := r.fetch(complete, Piece{Purpose: healFromComplete, Partitions: g.Partitions, AboveHorizon: kept})
 	if kept { // checkKept has seen that all sources have this node's horizons.
-		floors = r.store.Horizons.Floors()
+		horizons = r.store.Horizons.Dots()
 	}
 	if err == nil {
-		err = r.store.Damage.Healed(loss, g.Partitions, floors, began)
+		err = r.store.Damage.Healed(loss, g.Partitions, horizons, began)
 	}
 	if err != nil {
 		return err
@@ -191,8 +191,8 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 	return nil
 }
 
-// helpers are the other owners of a group, as they have answered the request to promise for a heal.
-type helpers struct {
+// healSources are the other owners of a group, as they have answered the request to close it for a heal.
+type healSources struct {
 	complete, damaged []uint64
 	enough            bool     // the complete ones suffice: see enoughToHeal
 	absent            error    // why one has not answered
@@ -200,8 +200,8 @@ type helpers struct {
 	onlyUnsynced      ring.Set // where nobody lost more than unsynced writes
 }
 
-// askHelpers has the other owners of a group promise up to what this node may have lost.
-func (r *Repair) askHelpers(v *cluster.View, g cluster.Group, loss store.Loss) (h helpers) {
+// askSources has the other owners of a group close it up to what this node may have lost.
+func (r *Repair) askSources(v *cluster.View, g cluster.Group, loss store.Loss) (h healSources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.LostSynced())
 	for _, uid := range r.others(g.Owners) {
@@ -241,38 +241,38 @@ func enoughToHeal(v *cluster.View, owners, complete []uint64) bool {
 // fetch exchanges with each of the owners and gives the lowest of their horizons, by
 // partition: zero if there are no owners.
 func (r *Repair) fetch(owners []uint64, piece Piece) ([]vclock.Dot, error) {
-	floors, first := make([]vclock.Dot, r.store.Place().Ring.Partitions()), true
-	lowerFloors := func(result Result, err error) error {
+	horizons, first := make([]vclock.Dot, r.store.Place().Ring.Partitions()), true
+	lowerHorizons := func(result Result, err error) error {
 		if errs.Is(err, errs.Damaged, errForgot) {
 			return err // Another try of the piece would end the same way.
 		}
 		if err != nil {
 			return nil // exchangeAll tries the piece again.
 		}
-		for p := range floors {
-			if first || result.floors[p].Less(floors[p]) {
-				floors[p] = result.floors[p]
+		for p := range horizons {
+			if first || result.horizons[p].Less(horizons[p]) {
+				horizons[p] = result.horizons[p]
 			}
 		}
 		first = false
 		return nil
 	}
 	for _, uid := range owners {
-		if err := r.exchangeAll(uid, piece, healTries, lowerFloors); err != nil {
+		if err := r.exchangeAll(uid, piece, healTries, lowerHorizons); err != nil {
 			return nil, err
 		}
 	}
-	return floors, nil
+	return horizons, nil
 }
 
-// promiseForHeal refuses from now on what an owner that lost data may have acknowledged.
+// closeForHeal refuses from now on what an owner that lost data may have acknowledged.
 // Otherwise a write could count that lost copy and, after the exchange, this node's.
-func (r *Repair) promiseForHeal(partitions ring.Set, upTo uint64) error {
+func (r *Repair) closeForHeal(partitions ring.Set, upTo uint64) error {
 	if upTo > r.store.Clock.In(0) {
 		return errs.ClockSkew
 	}
-	if defences.HealPromise {
-		if _, err := r.store.Horizons.Promise(partitions, upTo); err != nil {
+	if defences.HealCloses {
+		if _, err := r.store.Horizons.CloseUpTo(partitions, upTo); err != nil {
 			return err
 		}
 	}
@@ -302,7 +302,7 @@ func (r *Repair) fill(v *cluster.View, partitions ring.Set, loss store.Loss) (re
 		if g.Partitions.Len() == 0 {
 			continue
 		}
-		switch h := r.askHelpers(v, g, loss); {
+		switch h := r.askSources(v, g, loss); {
 		case h.enough:
 			for p := range g.Partitions.All() {
 				job.Sources[p] = h.complete

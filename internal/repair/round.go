@@ -102,8 +102,8 @@ func (r *Repair) Driven(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
-// Round raises the horizon, the GC watermark, of a group at all its owners. It has three steps: all owners promise
-// to refuse older writes, each merges what the others have, and all record the horizon.
+// Round raises the horizon, the GC watermark, of a group at all its owners. It has three steps: all owners close
+// the partitions to older writes, each merges what the others have, and all record the horizon.
 //
 // Partitions of which an owner lost data are left out, so that they do not hold up the others.
 // So are those that move: what their new owners have pulled must not be purged elsewhere.
@@ -136,9 +136,9 @@ func (r *Repair) round(v *cluster.View, g cluster.Group, again uint64) error {
 	return errs.Closed
 }
 
-// tryRound takes all owners through each step, this node last, so that no promise rests on
-// its clock alone. Any failure ends the round; promises stay. lost is what an owner gave as
-// its reason not to promise.
+// tryRound takes all owners through each step, this node last, so that no closed timestamp rests on
+// its clock alone. Any failure ends the round; closed timestamps stay. lost is what an owner gave as
+// its reason to refuse the first step.
 func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost ring.Set, err error) {
 	if r.cluster.ClockWrong() {
 		return nil, errs.ClockSkew
@@ -156,7 +156,7 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 		}
 	}
 	actors := make([]uint64, len(g.Owners))
-	promised := run.Now()
+	closedAt := run.Now()
 	var slowest time.Duration // of the merges
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord} {
 		// An owner that was killed since its merge would be left with a lower horizon than the others.
@@ -170,7 +170,7 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
 			began := run.Now()
-			reply, err := r.awaitStep(uid, m, g, promised)
+			reply, err := r.awaitStep(uid, m, g, closedAt)
 			if err != nil && defences.AllOwners {
 				return reply.Lost, fmt.Errorf("step %d at %016x: %w", m.Step, uid, err)
 			}
@@ -188,7 +188,7 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 
 // awaitStep asks an owner for a step of the round of g until it is done. A merge of one partition
 // may take any time while it advances. A round that has taken long also outlasts a short outage.
-func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, promised time.Time) (replica.RoundReply, error) {
+func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
 	began, reminded := run.Now(), run.Now()
 	var done uint64 // the progress of a merge, of mergeWhole
 	merging := m.Step == replica.RoundMerge
@@ -196,7 +196,7 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, pro
 	for tries := 1; ; tries++ {
 		reply, err := r.AskStep(uid, m)
 		stillWorking := errs.Is(err, errs.Timeout, errs.Overloaded)
-		outlastsOutage := errors.Is(err, errs.Down) && run.Since(promised) >= mergeLimit
+		outlastsOutage := errors.Is(err, errs.Down) && run.Since(closedAt) >= mergeLimit
 		if !stillWorking && !outlastsOutage {
 			return reply, err
 		}
@@ -250,7 +250,7 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 	if len(m.Owners) == 1 { // No other clock checks this one, so the horizon stays below all future stamps.
 		m.Horizon = min(m.Horizon, r.store.Clock.Last())
 	}
-	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.HintFloor; i++ {
+	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.ClosedHints; i++ {
 		if v.Standing(i).Joining {
 			continue // A joining member takes no counted hints.
 		}
@@ -280,7 +280,7 @@ func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, e
 // only other owners have taken, and then it is not idle any more.
 //
 // After the last write the horizon is raised twice. A copy of a directory that was made between
-// the first promise and its merge may lack a delete, and only a horizon above that promise
+// the first round's closing and its merge may lack a delete, and only a horizon above that closed timestamp
 // exposes it (rule: older-copy).
 
 // raised has, by partition, the last two horizons that this node's rounds have set in an epoch.
@@ -415,8 +415,8 @@ func (r *Repair) next(v *cluster.View, g cluster.Group) ring.Set {
 	if size == 0 || size >= g.Partitions.Len() {
 		return g.Partitions
 	}
-	list, floors := g.Partitions.List(), r.store.Horizons.Floors()
-	slices.SortStableFunc(list, func(a, b uint32) int { return cmp.Compare(floors[a].Stamp, floors[b].Stamp) })
+	list, horizons := g.Partitions.List(), r.store.Horizons.Dots()
+	slices.SortStableFunc(list, func(a, b uint32) int { return cmp.Compare(horizons[a].Stamp, horizons[b].Stamp) })
 	return v.Ring.NewSet(list[:size]...)
 }
 

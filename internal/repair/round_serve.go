@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// roundExpires is how long a promise waits for the next word of its driver.
+	// roundExpires is how long a round waits for the next word of its driver.
 	roundExpires = 10 * time.Minute
 	// mergeTries is how often one piece of a merge is tried, unless the round has taken long.
 	mergeTries = 5
@@ -28,17 +28,17 @@ const (
 	maxRounds = 1024
 )
 
-// rounds are those for which this node has promised and not yet recorded.
+// rounds are those that this node has begun and not yet recorded.
 type rounds struct {
 	sync.Mutex
 	byID map[uint64]*round
 }
 
-// A round is what an owner keeps of one, from its promise until it records the horizon.
+// A round is what an owner keeps of one, from the first step until it records the horizon.
 type round struct {
 	horizon    uint64
 	partitions ring.Set
-	promised   store.Moment
+	moment     store.Moment
 	began      time.Time
 	expires    atomic.Int64 // in Unix nanoseconds
 
@@ -73,21 +73,21 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	switch {
 	case m.Epoch != v.Number:
 		err = errs.Stale
-	case !r.cluster.Trusted(): // A promise would hide that this directory is an older copy (rule: older-copy).
+	case !r.cluster.Trusted(): // A higher closed timestamp would hide that this directory is an older copy (rule: older-copy).
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
 	case m.Step == replica.RoundFloor:
-		dot.Stamp, err = r.hints.RaiseFloor(m.Horizon, deadline)
+		dot.Stamp, err = r.hints.CloseUpTo(m.Horizon, deadline)
 	case !slices.ContainsFunc(v.Groups(), isGroup):
 		err = errs.NotOwner
 	case m.Step == replica.RoundPromise:
-		dot.Actor, err = r.promise(m, partitions)
+		dot.Actor, err = r.closeForRound(m, partitions)
 		if errors.Is(err, errs.Damaged) {
 			p.Lost = r.store.Damage.Incomplete() // All are named, or the driver would learn them a few at a time.
 		}
 	case m.Step == replica.RoundHeal:
-		err = r.promiseForHeal(partitions, m.Horizon)
+		err = r.closeForHeal(partitions, m.Horizon)
 		if errors.Is(err, errs.Damaged) {
 			p.Lost = r.store.Damage.LostSynced().Intersect(partitions)
 		}
@@ -99,10 +99,10 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	return p
 }
 
-// promise is the first step. It gives this node's causal actor if all its earlier ones have
+// closeForRound is the first step. It gives this node's causal actor if all its earlier ones have
 // ended behind the horizon, else 0.
-func (r *Repair) promise(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
-	x := &round{horizon: m.Horizon, partitions: partitions, promised: r.store.Moment(m.Epoch), began: run.Now(), merged: make(chan struct{})}
+func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
+	x := &round{horizon: m.Horizon, partitions: partitions, moment: r.store.Moment(m.Epoch), began: run.Now(), merged: make(chan struct{})}
 	x.prolong()
 	switch {
 	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest): // Writes below that horizon may still be on their way.
@@ -110,7 +110,7 @@ func (r *Repair) promise(m *replica.RoundStep, partitions ring.Set) (actor uint6
 	case partitions.Overlaps(r.store.Damage.Incomplete()):
 		return 0, errs.Damaged
 	}
-	actor, err = r.store.Horizons.Promise(partitions, m.Horizon)
+	actor, err = r.store.Horizons.CloseUpTo(partitions, m.Horizon)
 	if err != nil {
 		return 0, err
 	}
@@ -135,13 +135,13 @@ func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadli
 	r.rounds.Lock()
 	x := r.rounds.byID[m.Round]
 	r.rounds.Unlock()
-	asPromised := x != nil && x.promised.Epoch == m.Epoch && x.horizon == m.Horizon
+	sameRound := x != nil && x.moment.Epoch == m.Epoch && x.horizon == m.Horizon
 	switch {
 	case x == nil && m.Step == replica.RoundRecord && r.recorded(partitions, m.Horizon):
 		return 0, nil // The step is repeated because its first answer was lost.
-	case !asPromised || x.expired():
+	case !sameRound || x.expired():
 		return 0, errs.Stale
-	case x.promised != r.store.Moment(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
+	case x.moment != r.store.Moment(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
 		return 0, errs.Damaged
 	case m.Step == replica.RoundMerge:
 		x.prolong()
@@ -157,7 +157,7 @@ func (r *Repair) record(x *round, m *replica.RoundStep) error {
 	if _, err := run.Wait(r.life.Context(), run.Now(), x.merged); err != nil || x.mergeErr != nil {
 		return errs.Invalid
 	}
-	if err := r.store.Horizons.Record(x.partitions, x.horizon, x.promised, m.Actors(r.store.Place().Ring.Partitions())); err != nil {
+	if err := r.store.Horizons.Record(x.partitions, x.horizon, x.moment, m.Actors(r.store.Place().Ring.Partitions())); err != nil {
 		return err
 	}
 	r.rounds.Lock()
@@ -222,7 +222,7 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 				failed = 0
 				x.progress.Store(progress(v, piece.Partitions, i, len(others), result.End))
 			}
-			if r.store.Place().Number != x.promised.Epoch { // The round can no longer be recorded.
+			if r.store.Place().Number != x.moment.Epoch { // The round can no longer be recorded.
 				return errs.Stale
 			}
 			// A merge that has run for long has much to lose, so it gets more tries.

@@ -28,7 +28,7 @@ func TestSimDefences(t *testing.T) {
 		{Name: "rounds without those who are away", Find: awhileAway, Off: "AllOwners", Backups: []string{"Exchange", "Hints", "OldCopy"}, Rule: "K1", Seed: 2},
 		{Name: "rounds without a merge", Find: awhileAway, Off: "Merge", Backups: roundsAlone, Rule: "K1", Seed: 1},
 		{Name: "deletes are forgotten at once", Find: awhileAway, Off: "Purge", Backups: []string{"Hints"}, Rule: "K1", Seed: 1},
-		{Name: "what comes late is taken", Find: lateHint, Off: "Promise", Rule: "K1", Seed: 1},
+		{Name: "what comes late is taken", Find: lateHint, Off: "ClosedStamp", Rule: "K1", Seed: 1},
 		{Name: "what was not synced counts after a power cut", Find: lapse, Off: "DoubtUnsynced", Backups: []string{"Hints", "Exchange", "Rounds"}, Rule: "K2", Seed: 1},
 		{Name: "a node with an empty disk counts at once", Find: lostDisk, Off: "Replacement", Backups: []string{"Hints", "Exchange", "Rounds"}, Rule: "K2", Seed: 1},
 		{Name: "who took another's place takes writes at once", Find: followedAlive, Off: "RefuseWrites", Rule: "K2", Seed: 1},
@@ -140,7 +140,7 @@ func TestSimDamageDefences(t *testing.T) {
 		{"enough others in the data centre", "HealQuorum", kvtest.Options{Nodes: 6, Configure: func(i int, o *kvstore.Options) {
 			o.DataCenter, o.Read, o.Write = fmt.Sprint("dc", i/3), kvstore.LocalQuorum, kvstore.LocalQuorum
 		}}, missedByTwo},
-		{"the others promise", "HealPromise", apart, acknowledgedTwice(&far)},
+		{"the others close first", "HealCloses", apart, acknowledgedTwice(&far)},
 		{"a slow read looks again", "LookAgain", apart, lostMeanwhile(&far)},
 		{"an incomplete owner", "Incomplete", kvtest.Options{}, missedByTwo},
 	} {

@@ -218,10 +218,10 @@ func tombstonesWhile(c *kvtest.Cluster, deleted []string) int {
 // TestSimLateHint: a hint that was kept far away for a year, by a node that is no
 // owner, does not bring back what was deleted, and is given up.
 func TestSimLateHint(t *testing.T) {
-	for _, promise := range []bool{true, false} {
-		t.Run(fmt.Sprint("promise ", promise), func(t *testing.T) {
-			if !promise {
-				sim.Off(t, "Promise")
+	for _, closes := range []bool{true, false} {
+		t.Run(fmt.Sprint("closes ", closes), func(t *testing.T) {
+			if !closes {
+				sim.Off(t, "ClosedStamp")
 			}
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 4)
@@ -255,11 +255,11 @@ func TestSimLateHint(t *testing.T) {
 				c.Settle()
 				sim.AwaitHints(c, time.Minute)
 				_, err := c.Node(owner).DB().Get(ctx, key, kvstore.One)
-				if promise {
+				if closes {
 					require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 					require.NotZero(c.T, c.Node(keeper).DB().Metrics().HintsRefused)
 				} else {
-					require.NoError(c.T, err, "the test finds what the promise is for")
+					require.NoError(c.T, err, "the test finds what the closed timestamp is for")
 				}
 			})
 		})

@@ -70,8 +70,8 @@ func TestSimIdleWritesNothing(t *testing.T) {
 	}
 }
 
-// TestSimIdleOutdatesCopies: a cluster does not come to rest at the promise that first covered a
-// write, since a copy of a directory with that promise may lack the write.
+// TestSimIdleOutdatesCopies: a cluster does not come to rest at the closed timestamp that first covered a
+// write, since a copy of a directory with that stamp may lack the write.
 func TestSimIdleOutdatesCopies(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 3, MinDelay: 20 * time.Millisecond, MaxDelay: 20 * time.Millisecond}, func(c *kvtest.Cluster) {
 		c.Settle()

@@ -270,7 +270,7 @@ func TestSimLazySnapshot(t *testing.T) {
 			return putBack(c, snapshot)
 		})
 	})
-	t.Run("between a promise and its merge", func(t *testing.T) {
+	t.Run("between closing and merging", func(t *testing.T) {
 		needed(t, "SameHorizon", o, func(c *kvtest.Cluster) int {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
@@ -284,7 +284,7 @@ func TestSimLazySnapshot(t *testing.T) {
 			horizon := probe.Store(c.Node(0).DB()).Clock.Now()
 			for _, n := range c.Nodes() {
 				s := probe.Store(n.DB())
-				_, err := s.Horizons.Promise(s.Place().Owned, horizon)
+				_, err := s.Horizons.CloseUpTo(s.Place().Owned, horizon)
 				require.NoError(c.T, err)
 			}
 			snapshot := c.Node(2).Disk().CrashSynced()

@@ -357,7 +357,7 @@ func putShared(c *kvtest.Cluster) (keys []string) {
 
 // TestSimLostDiskApart: all owners of some keys are apart from the majority, which gives
 // the place of one of them away, and forget deletes meanwhile. Who takes the place then
-// promises what it learns to be forgotten: a horizon is never above the promise.
+// closes what it learns to be forgotten: a horizon is never above the closed timestamp.
 func TestSimLostDiskApart(t *testing.T) {
 	o := &kvtest.Options{Nodes: 8, Stopped: true, Configure: func(i int, o *kvstore.Options) {
 		if i == 7 {
@@ -506,7 +506,7 @@ func TestSimFill(t *testing.T) {
 		require.Greater(c.T, m.Engine.IngestedBytes, uint64(keys*1000))
 		require.Less(c.T, m.ExchangeBytes, uint64(keys*1200), "the bulk comes once")
 		scanned := 0
-		for range probe.Store(c.Node(2).DB()).Engine().ScanAbove(0, 1<<63, probe.Store(c.Node(2).DB()).Horizons.Floor(0)) {
+		for range probe.Store(c.Node(2).DB()).Engine().ScanAbove(0, 1<<63, probe.Store(c.Node(2).DB()).Horizons.Dot(0)) {
 			scanned++
 		}
 		require.Less(c.T, scanned, 100, "the next round reads the tables of the fill")

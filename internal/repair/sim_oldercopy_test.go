@@ -165,7 +165,7 @@ func TestSimBackAfterMerge(t *testing.T) {
 					require.NoError(c.T, first.Apply(ctx, &b, kvstore.All))
 				}
 				now := time.Now()
-				return func() bool { return probe.Store(first).Horizons.Floor(0).Stamp > vclock.NewStamp(now) }
+				return func() bool { return probe.Store(first).Horizons.Dot(0).Stamp > vclock.NewStamp(now) }
 			}
 			sim.AwaitMembers(c, 3)
 			overwrite(keys)

@@ -193,7 +193,7 @@ func TestSimRoundNewer(t *testing.T) {
 
 // TestSimRoundCrashes: who drives a round, or who has missed the deletes that it is about,
 // loses its power in the place of the i-th message that it sends or change or sync of its
-// disk, for every i. No owner has a horizon that another one has not promised, no deleted
+// disk, for every i. No owner has a horizon above another one's closed timestamp, no deleted
 // value comes back, and the deletes are forgotten by a later round.
 func TestSimRoundCrashes(t *testing.T) {
 	effort.Long(t)
@@ -246,12 +246,12 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 	c.Settle()
 	for start := c.Now(); ; time.Sleep(time.Second) {
 		for _, key := range deleted {
-			promised, recorded := uint64(math.MaxUint64), uint64(0)
+			closed, recorded := uint64(math.MaxUint64), uint64(0)
 			for _, n := range c.Nodes() {
 				h := probe.HorizonOf(n.DB(), key)
-				promised, recorded = min(promised, h.Promised), max(recorded, h.Recorded)
+				closed, recorded = min(closed, h.Promised), max(recorded, h.Recorded)
 			}
-			require.LessOrEqual(c.T, recorded, promised)
+			require.LessOrEqual(c.T, recorded, closed)
 		}
 		if sim.Tombstones(c) == 0 {
 			break
@@ -281,8 +281,8 @@ func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, pass
 		delay.Store(int64(500 * time.Millisecond))
 		defer delay.Store(0)
 		scene(c, func() (n int) {
-			for _, floor := range probe.Store(c.Node(0).DB()).Horizons.Floors() {
-				if floor.Stamp >= vclock.NewStamp(now) {
+			for _, horizon := range probe.Store(c.Node(0).DB()).Horizons.Dots() {
+				if horizon.Stamp >= vclock.NewStamp(now) {
 					n++
 				}
 			}
@@ -404,7 +404,7 @@ func TestSimRoundsWaitForHints(t *testing.T) {
 			_, err := db.Put(ctx, fmt.Sprint("key", n), make([]byte, bytes))
 			require.NoError(c.T, err)
 		}
-		promisedAfter := func(d time.Duration) uint64 {
+		closedAfter := func(d time.Duration) uint64 {
 			for until := c.Now() + d; c.Now() < until; time.Sleep(200 * time.Millisecond) {
 				write(1)
 			}
@@ -415,11 +415,11 @@ func TestSimRoundsWaitForHints(t *testing.T) {
 		for range 300 {
 			write(32 << 10)
 		}
-		before := promisedAfter(40 * time.Second)
+		before := closedAfter(40 * time.Second)
 		c.Restart(away)
 		c.SlowDisk(away, 100*time.Millisecond)
 		defer c.SlowDisk(away, 0)
-		require.Equal(c.T, before, promisedAfter(29*time.Second))
-		require.Greater(c.T, promisedAfter(40*time.Second), before)
+		require.Equal(c.T, before, closedAfter(29*time.Second))
+		require.Greater(c.T, closedAfter(40*time.Second), before)
 	})
 }

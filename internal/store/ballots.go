@@ -21,16 +21,16 @@ import (
 )
 
 // Ballots are the promises that this node has given to Paxos proposers. They are kept in memory, so a start
-// stands in for them by a floor: one ballot that counts as promised for all keys (rule: ballot-floor).
-// keyBallots says which: the highest that
-// was left at Close, or inUse while the node runs. Then the clock's ceiling is above them all.
+// stands in for them by a blanket promise: one ballot that counts as promised for all keys (rule: blanket-promise).
+// keyBallots says which: the highest that was left at Close, or inUse while the node runs.
+// Then the clock's ceiling is above them all.
 type Ballots struct {
 	paxos.Acceptor
 
 	store  *Store
 	former uint64      // no earlier start has an open promise above it
 	marked atomic.Bool // keyBallots is inUse
-	// promised says that a floor may stand for a promise of this directory. Otherwise no ballot can have missed a
+	// promised says that a blanket promise may stand for a promise of this directory. Otherwise no ballot can have missed a
 	// plain write here, and so a cluster that has never taken a ballot needs none after a crash either.
 	promised atomic.Bool
 	// restarted says that an earlier process may have answered the writes of other nodes.
@@ -56,11 +56,11 @@ func (b *Ballots) load() error {
 }
 
 func (b *Ballots) resume() {
-	if defences.StartFloor && b.store.Place().Strong() {
+	if defences.StartBlanket && b.store.Place().Strong() {
 		if b.promised.Load() {
-			b.NoteOwnFloor(b.former)
+			b.NoteOwnBlanket(b.former)
 		}
-		b.RaiseFloor(0, LastToken, b.former)
+		b.RaiseBlanket(0, LastToken, b.former)
 		b.NoteStart(b.store.Clock.EndedBy())
 		b.restarted.Store(true)
 	}
@@ -74,22 +74,22 @@ func (b *Ballots) DateStart(ago time.Duration) {
 	}
 }
 
-// Covers reports whether a ballot may be promised without a write to the disk. It never blocks.
-func (b *Ballots) Covers(ballot uint64) bool {
+// Reserved reports whether a ballot may be promised without a write to the disk. It never blocks.
+func (b *Ballots) Reserved(ballot uint64) bool {
 	return b.marked.Load() && b.promised.Load() && b.store.Clock.TryNext(ballot)
 }
 
-// Cover sees to it that every later start takes the ballot for promised.
-func (b *Ballots) Cover(ctx context.Context, ballot uint64, deadline time.Time) error {
+// Reserve sees to it that every later start takes the ballot for promised.
+func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time) error {
 	if err := b.store.changing.LockBefore(ctx, deadline); err != nil {
 		return err
 	}
 	defer b.store.changing.Unlock()
-	return b.coverLocked(ctx, ballot, true, deadline)
+	return b.reserveLocked(ctx, ballot, true, deadline)
 }
 
-// coverLocked is Cover. own says that the promise is this node's own, or counts as that.
-func (b *Ballots) coverLocked(ctx context.Context, ballot uint64, own bool, deadline time.Time) error {
+// reserveLocked is Reserve. own says that the promise is this node's own, or counts as that.
+func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, own bool, deadline time.Time) error {
 	promised := own || b.promised.Load()
 	if !b.marked.Load() || promised != b.promised.Load() {
 		var mark uint64
@@ -118,14 +118,14 @@ func (b *Ballots) assumeLocked(partitions ring.Set, stamp uint64, partial bool) 
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
 	}
-	if err := b.coverLocked(b.store.life.Context(), stamp, partial, run.Forever); err != nil {
+	if err := b.reserveLocked(b.store.life.Context(), stamp, partial, run.Forever); err != nil {
 		return err
 	}
 	if partial {
-		b.NoteOwnFloor(stamp)
+		b.NoteOwnBlanket(stamp)
 	}
 	for lo, hi := range place.spans(partitions) {
-		b.RaiseFloor(lo, hi, stamp)
+		b.RaiseBlanket(lo, hi, stamp)
 	}
 	return nil
 }
@@ -153,22 +153,22 @@ func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, hig
 	return replica.OK, 0
 }
 
-// endStaleHolds frees the keys whose owners have changed since an earlier place, which may be nil. The records of
-// the ballots that hold them would be refused, and the next ballots would wait for those until the holds are over.
-func (b *Ballots) endStaleHolds(old *Place) {
+// endStaleLeases frees the keys whose owners have changed since an earlier place, which may be nil. The records of
+// the ballots that hold them would be refused, and the next ballots would wait for those until the leases are over.
+func (b *Ballots) endStaleLeases(old *Place) {
 	if old == nil {
 		return
 	}
 	place := b.store.Place()
-	b.EndHoldsEarly(run.Now(), func(token uint64) bool {
+	b.EndLeasesEarly(run.Now(), func(token uint64) bool {
 		return place.Admit(old.Number, place.Ring.Partition(token)) == replica.Stale
 	})
 }
 
-// Waits reports whether a stamp is below a floor that the time has yet to reach, as after a crash.
-// To tell that floor would push the others' stamps ahead.
+// Waits reports whether a stamp is below a blanket promise that the time has yet to reach, as after a crash.
+// To tell that promise would push the others' stamps ahead.
 func (b *Ballots) Waits(token, stamp uint64) bool {
-	return !b.Below(stamp) && stamp <= b.Floor(token) && b.store.Clock.In(time.Millisecond) < b.Floor(token)
+	return !b.Below(stamp) && stamp <= b.Blanket(token) && b.store.Clock.In(time.Millisecond) < b.Blanket(token)
 }
 
 // vote gives the dot that stands against a client's write which has just become visible, or zero.
@@ -183,31 +183,31 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 // passedBy gives newer, which this node holds above a write-back with the dot d, if the call of that write may
 // make it again because of this node. Otherwise it gives zero (rule: read-once).
 func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
-	standing := paxos.StandingOf(d)
-	mayBeStampedAgain := !d.Strong() && standing != paxos.Low
+	finality := paxos.FinalityOf(d)
+	mayBeStampedAgain := !d.Strong() && finality != paxos.Low
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	if b.store.callIsOver(d) || !b.MayObject(token, d, standing == paxos.Final) {
+	if b.store.callIsOver(d) || !b.MayObject(token, d, finality == paxos.Final) {
 		return vclock.Dot{}
 	}
 	return newer
 }
 
-// Sweep forgets the promises that are closed. If the table is half full, floors take the place of
+// Sweep forgets the promises that are obsolete. If the table is half full, blanket promises take the place of
 // those that have stayed open for longer than a call can take. It waits for the disk.
 func (b *Ballots) Sweep() {
 	s, promises := b.store, b.Promises()
-	crowded := len(promises) > paxos.MaxPromises/2 || worst.Floors
+	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
 	abandoned := s.Clock.In(-s.life.MaxRequest)
 	over := promises[:0]
 	for _, p := range promises {
 		switch {
-		case b.closed(p):
+		case b.obsolete(p):
 			over = append(over, p)
 		case crowded && p.Ballot < abandoned:
-			b.NoteOwnFloor(p.Ballot)
-			b.RaiseFloor(p.Token, p.Token, p.Ballot)
+			b.NoteOwnBlanket(p.Ballot)
+			b.RaiseBlanket(p.Token, p.Token, p.Ballot)
 			over = append(over, p)
 		}
 	}
@@ -221,12 +221,12 @@ func (b *Ballots) Sweep() {
 	b.Forget(run.Now(), over)
 }
 
-// closed reports whether a promise is closed, or concerns a partition that has moved away.
-func (b *Ballots) closed(p paxos.Promise) bool {
+// obsolete reports whether a promise is obsolete, or concerns a partition that has moved away.
+func (b *Ballots) obsolete(p paxos.Promise) bool {
 	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
-	return b.copyMeets(p.Key, func(c Copy) bool { return p.Closed(&c.Record, c.Horizon.Stamp) })
+	return b.copyMeets(p.Key, func(c Copy) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
 }
 
 // copyMeets reports whether the copy of a key can be read, and meets a condition. It may wait for the disk.
@@ -252,11 +252,11 @@ func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
 	hasMissed := func(p paxos.Promise) bool {
 		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.copyMeets(p.Key, isMissed)
 	}
-	// The floor is read last, since a promise may turn into it.
-	return slices.ContainsFunc(b.Answered(horizon), hasMissed) || horizon < b.OwnFloor()
+	// The blanket promise is read last, since a promise may turn into it.
+	return slices.ContainsFunc(b.Answered(horizon), hasMissed) || horizon < b.OwnBlanket()
 }
 
-// close leaves the next start a floor that is no higher than it must be.
+// close leaves the next start a blanket promise that is no higher than it must be.
 func (b *Ballots) close() error {
 	if !b.marked.Load() {
 		return nil

@@ -21,7 +21,7 @@ import (
 // The engine keeps the damaged ranges across restarts and refuses reads of them. Of the
 // partitions they touch the node is an incomplete owner (rule: incomplete-owner):
 //
-//	          Found, Doubt                Assess
+//	          Found, MarkOlderCopy         Assess
 //	complete ─────────────> incomplete ───────────> horizons forgotten, new causal actor
 //	    ▲                                                    │
 //	    └────── Healed ────── package repair has exchanged with enough owners
@@ -117,9 +117,9 @@ func clip(place *Place, ranges []lsm.Range, partitions ring.Set) (parts []lsm.Ra
 	return parts
 }
 
-// Doubt makes all partitions incomplete, durably and once a start, because the directory
+// MarkOlderCopy makes all partitions incomplete, durably and once a start, because the directory
 // has turned out to be an older copy of itself (rule: older-copy).
-func (d *Damage) Doubt(why string) error {
+func (d *Damage) MarkOlderCopy(why string) error {
 	d.doubting.Lock()
 	defer d.doubting.Unlock()
 	if d.doubted {
@@ -168,7 +168,7 @@ func (d *Damage) Assess() (Loss, error) {
 // Assessed is the last result of Assess, or the zero Loss.
 func (d *Damage) Assessed() Loss { return *cmp.Or(d.assessed.Load(), &Loss{}) }
 
-// HealsIn is how long the healing of l has to wait: others must not promise what lies ahead of
+// HealsIn is how long the healing of l has to wait: others must not close what lies ahead of
 // their clocks.
 func (d *Damage) HealsIn(l Loss) time.Duration {
 	return vclock.StampTime(l.UpTo).Add(d.HealsAfter() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
@@ -191,22 +191,22 @@ func (d *Damage) DismissUnowned() error {
 
 // Healed makes this node a complete owner of the partitions again, with the horizons that
 // its sources had, unless something has changed since the healing began.
-func (d *Damage) Healed(l Loss, partitions ring.Set, floors []vclock.Dot, began Moment) error {
+func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, began Moment) error {
 	s, t := d.store, d.store.Horizons.current()
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if err := s.Unchanged(began); err != nil {
 		return err
 	}
-	if defences.HealFloor {
+	if defences.HealBlanket {
 		if err := s.Ballots.assumeLocked(partitions, l.UpTo, s.Place().healMayLack(partitions)); err != nil {
 			return err
 		}
 	}
-	// No lost promise of this directory is above l.UpTo; one of a predecessor may be.
+	// No ballot or closed timestamp that this directory has lost is above l.UpTo; one of a predecessor may be.
 	for p := range partitions.All() {
-		t.promise(p, max(l.UpTo, floors[p].Stamp))
-		t.recorded[p].Store(floors[p].Stamp)
+		t.closeUpTo(p, max(l.UpTo, horizons[p].Stamp))
+		t.recorded[p].Store(horizons[p].Stamp)
 	}
 	err := s.Horizons.saveLocked(partitions) // This also syncs the records that the heal has fetched.
 	if err == nil {
@@ -217,7 +217,7 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, floors []vclock.Dot, began 
 		return err
 	}
 	for p := range partitions.All() {
-		t.purgeable[p].Store(floors[p].Stamp)
+		t.purgeable[p].Store(horizons[p].Stamp)
 	}
 	if d.Replacing() {
 		d.refuseWrites(s.Place())
@@ -281,24 +281,24 @@ func (d *Damage) damagedKeys() (parts []lsm.Range) {
 }
 
 // RestoreKeys writes the node's own state again if some of it was lost. What memory does
-// not have either may include a promise, so the node then promises all that it may have.
-// compensate makes up for what other packages lost; it gets that promise, or 0.
-func (d *Damage) RestoreKeys(l Loss, compensate func(promised uint64) error) error {
+// not have either may include a closed timestamp, so the node then closes all that it may have closed.
+// compensate makes up for what other packages lost; it gets that closed timestamp, or 0.
+func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error {
 	s, parts := d.store, d.damagedKeys()
 	if len(parts) == 0 && !d.KeysLost() {
 		return nil
 	}
-	var promised uint64
+	var closed uint64
 	err := s.Keys.rewrite()
 	if err == nil && d.KeysLost() {
 		all := s.Place().Ring.Select(func(int) bool { return true })
 		s.changing.Lock()
-		s.Horizons.current().promiseAll(all, l.UpTo)
-		promised, err = l.UpTo, s.Horizons.saveLocked(all)
+		s.Horizons.current().closeAll(all, l.UpTo)
+		closed, err = l.UpTo, s.Horizons.saveLocked(all)
 		s.changing.Unlock()
 	}
 	if err == nil {
-		err = compensate(promised)
+		err = compensate(closed)
 	}
 	if err == nil {
 		err = s.tree.Healed(parts...)
@@ -385,8 +385,8 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 			return nil, fmt.Errorf("take the place of another directory: %w", errs.FromEngine(err))
 		}
 	}
-	s.Fence.HasData()
-	d.keysLost.Store(true) // The promises of the old directory are lost with it.
+	s.JoinFence.HasData()
+	d.keysLost.Store(true) // The promises and closed timestamps of the old directory are lost with it.
 	d.refuseWrites(place)
 	d.announce()
 	return []Setting{flag(keyReplacing), flag(keySalvaged)}, nil

@@ -5,7 +5,7 @@
 //	Take              a record comes in                             write.go
 //	Read              a record goes out                             read.go, record.go
 //	Place             the epoch in force, and what is owned         place.go, fence.go
-//	Horizons          promises and GC watermarks, by partition      horizons.go
+//	Horizons          closed timestamps and GC watermarks           horizons.go
 //	Sums              what was logged above the horizons            sums.go
 //	Ballots           what outlasts a restart of the Paxos acceptor ballots.go
 //	Damage            what may be missing here                      damage.go, oldercopy.go
@@ -19,16 +19,16 @@
 //	Clock             stamps that never run backwards               package clock
 //	Throttle          how fast background work may go               package throttle
 //
-// Three stamps of a partition recur everywhere. Its promise is the stamp at or below which this node
+// Three stamps of a partition recur everywhere. At or below its closed timestamp this node
 // takes no new write. Its horizon is the GC watermark: all owners are proven to hold the same up to it,
-// so tombstones below it may go. A ballot's floor is a lower bound that stands in for Paxos promises
-// which a restart has forgotten.
+// so tombstones below it may go. A blanket promise is one ballot that counts as promised for all its keys,
+// in the place of Paxos promises that this node may have forgotten.
 //
 // Rules:
 //   - Nothing else writes to the engine, and every user record enters it through Take.
 //     Only Idle, Loading and Moves.Ingest, which fill what has no horizon, write tables directly.
 //   - Take checks a record and hands it to the log inside a barrier (run.Passage). Whoever
-//     changes an epoch, a promise or a horizon drains the barrier and then syncs. So all
+//     changes an epoch, a closed timestamp or a horizon drains the barrier and then syncs. So all
 //     that was accepted under the old state is durable before the new one is told.
 //   - Memory may be ahead of the disk only where that refuses more.
 //   - Under a lazy SyncPolicy, "synced" means for user records "in the log's buffer".

@@ -9,13 +9,13 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A Fence stops reads and writes while the cluster agrees an epoch that presumes there
+// A JoinFence stops reads and writes while the cluster agrees an epoch that presumes there
 // is no data: a member that has promised does not know whether the others already write
 // in the next epoch (rule: empty-join). One goroutine raises and lowers it.
 //
 // Invariant: either Raise sees data, or every later admit sees the fence raised. Both
 // write their own flag before they read the other's.
-type Fence struct {
+type JoinFence struct {
 	data, raised atomic.Bool
 	waiting      atomic.Int32 // calls of Await
 	// lowered is closed when the fence that is up, or was last, is lowered.
@@ -23,8 +23,8 @@ type Fence struct {
 }
 
 // admit notes that this node accepts data, and reports whether it may.
-func (f *Fence) admit() bool {
-	if !defences.Fence {
+func (f *JoinFence) admit() bool {
+	if !defences.JoinFence {
 		return true
 	}
 	if f.raised.Load() {
@@ -37,13 +37,13 @@ func (f *Fence) admit() bool {
 }
 
 // HasData notes that this node holds data, so that it promises no join.
-func (f *Fence) HasData() { f.data.Store(true) }
+func (f *JoinFence) HasData() { f.data.Store(true) }
 
 // Raised reports whether the fence is up.
-func (f *Fence) Raised() bool { return f.raised.Load() }
+func (f *JoinFence) Raised() bool { return f.raised.Load() }
 
 // Raise raises the fence, unless this node ever accepted data, which it reports.
-func (f *Fence) Raise() (hasData bool) {
+func (f *JoinFence) Raise() (hasData bool) {
 	if f.data.Load() { // That never changes back, so the writers need not be disturbed.
 		return true
 	}
@@ -56,14 +56,14 @@ func (f *Fence) Raise() (hasData bool) {
 }
 
 // Lower lowers the fence, and wakes those who wait for that.
-func (f *Fence) Lower() {
+func (f *JoinFence) Lower() {
 	if f.raised.CompareAndSwap(true, false) {
 		close(*f.lowered.Load())
 	}
 }
 
 // Await waits until the fence is down.
-func (f *Fence) Await(ctx context.Context, deadline time.Time) (err error) {
+func (f *JoinFence) Await(ctx context.Context, deadline time.Time) (err error) {
 	if f.Raised() {
 		f.waiting.Add(1)
 		defer f.waiting.Add(-1)
@@ -73,4 +73,4 @@ func (f *Fence) Await(ctx context.Context, deadline time.Time) (err error) {
 }
 
 // Awaited reports whether somebody waits for the fence to be lowered.
-func (f *Fence) Awaited() bool { return f.waiting.Load() > 0 }
+func (f *JoinFence) Awaited() bool { return f.waiting.Load() > 0 }

@@ -20,7 +20,7 @@ import (
 )
 
 // Horizons holds two stamps for each partition (rule: horizon). Nothing new is taken at
-// or below the promise. The recorded horizon is the GC watermark: up to it all owners are proven to
+// or below the closed timestamp. The recorded horizon is the GC watermark: up to it all owners are proven to
 // hold the same, so that tombstones may be purged. Package repair raises both, in what it calls a round.
 type Horizons struct {
 	// Raised counts the times that horizons were recorded, also unchanged ones.
@@ -58,35 +58,35 @@ func HorizonDot(stamp uint64) vclock.Dot {
 	return vclock.Dot{Stamp: stamp, Actor: math.MaxUint64}
 }
 
-// At gives the promise and the horizon of partition p.
+// At gives the closed timestamp and the horizon of partition p.
 func (h *Horizons) At(p int) replica.Horizon {
 	t := h.current()
-	recorded := t.recorded[p].Load() // The horizon is read first, so that it is never above the promise.
-	return replica.Horizon{Promised: t.promised[p].Load(), Recorded: recorded}
+	recorded := t.recorded[p].Load() // The horizon is read first, so that it is never above the closed timestamp.
+	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
 
-// Floor is the horizon of partition p as a dot: the lower bound of what owners still have to compare.
-func (h *Horizons) Floor(p int) vclock.Dot { return HorizonDot(h.current().recorded[p].Load()) }
+// Dot is the horizon of partition p as a dot: the lower bound of what owners still have to compare.
+func (h *Horizons) Dot(p int) vclock.Dot { return HorizonDot(h.current().recorded[p].Load()) }
 
-// Floors is the Floor of every partition.
-func (h *Horizons) Floors() []vclock.Dot {
-	floors := make([]vclock.Dot, len(h.current().recorded))
-	for p := range floors {
-		floors[p] = h.Floor(p)
+// Dots is the Dot of every partition.
+func (h *Horizons) Dots() []vclock.Dot {
+	horizons := make([]vclock.Dot, len(h.current().recorded))
+	for p := range horizons {
+		horizons[p] = h.Dot(p)
 	}
-	return floors
+	return horizons
 }
 
-// Promise refuses from now on what is stamped at or below stamp. When it returns, all that
-// was accepted before is durable, in every snapshot and in the sums. It gives the causal actor if the
-// promise covers all writes of this node's earlier actors, else 0.
-func (h *Horizons) Promise(partitions ring.Set, stamp uint64) (actor uint64, err error) {
+// CloseUpTo raises the closed timestamp: from now on what is stamped at or below stamp is refused. When it returns,
+// all that was accepted before is durable, in every snapshot and in the sums. It gives the causal actor if
+// stamp covers all writes of this node's earlier actors, else 0.
+func (h *Horizons) CloseUpTo(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
-	// Stamps go on above the promise, or a clock that is put back would get local writes refused.
+	// Stamps go on above the closed timestamp, or a clock that is put back would get local writes refused.
 	s.Clock.Adopt(stamp)
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	h.current().promiseAll(partitions, stamp)
+	h.current().closeAll(partitions, stamp)
 	actor = s.Self.CausalActor()
 	if stamp < s.Self.formerActorsUpTo.Load() {
 		actor = 0
@@ -101,17 +101,17 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// Record raises the horizon to stamp, unless something has changed since the promise, or a ballot is in the way.
-// actors are the causal actors that the owners named then, or nil if not all did.
+// Record raises the horizon to stamp, unless something has changed since the round began with CloseUpTo, or a ballot
+// is in the way. actors are the causal actors that the owners named then, or nil if not all did.
 // Compactions see the horizon last, when all that was judged by the old one is in memtables.
-func (h *Horizons) Record(partitions ring.Set, stamp uint64, promised Moment, actors []uint64) error {
+func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actors []uint64) error {
 	s, t := h.store, h.current()
 	if s.Ballots.blocksHorizon(partitions, stamp) {
 		return errs.Superseded
 	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if err := s.Unchanged(promised); err != nil {
+	if err := s.Unchanged(began); err != nil {
 		return err
 	}
 	h.confirm(partitions, stamp)
@@ -120,9 +120,9 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, promised Moment, ac
 		return err
 	}
 	t.purgeable.raise(partitions, stamp)
-	s.Sums.recorded(partitions, stamp, promised)
+	s.Sums.recorded(partitions, stamp, began)
 	if actors != nil {
-		e := &endedActors{promised.Epoch, replica.Ended{Horizon: stamp, Current: actors}}
+		e := &endedActors{began.Epoch, replica.Ended{Horizon: stamp, Current: actors}}
 		for p := range partitions.All() {
 			t.ended[p].Store(e)
 		}
@@ -132,7 +132,7 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, promised Moment, ac
 	return nil
 }
 
-// Forget sets horizons back to 0, durably. Promises stay.
+// Forget sets horizons back to 0, durably. Closed timestamps stay.
 func (h *Horizons) Forget(partitions ring.Set) error {
 	h.store.changing.Lock()
 	defer h.store.changing.Unlock()
@@ -162,9 +162,9 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// judge decides about a record of partition p by the promise and the horizon. The caller is inside the barrier.
+// judge decides about a record of partition p by the closed timestamp and the horizon. The caller is inside the barrier.
 func (h *Horizons) judge(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
-	if rec.Min.Stamp > h.current().highest.Load() || !defences.Promise {
+	if rec.Min.Stamp > h.current().highest.Load() || !defences.ClosedStamp {
 		return replica.Take
 	}
 	at := h.At(p)
@@ -207,12 +207,12 @@ const horizonChunk = 64
 
 // A horizonTable has the values of Horizons, by partition. Store.changing guards writes.
 type horizonTable struct {
-	shift              int // from a token to its partition
-	promised, recorded stamps
-	purgeable          stamps // recorded, as compactions see it
-	confirmed          stamps // up to when the last round has found all owners equal: see Age
-	ended              []atomic.Pointer[endedActors]
-	// highest is the highest promise. A write above it need not fetch the stamps of its partition from memory.
+	shift            int // from a token to its partition
+	closed, recorded stamps
+	purgeable        stamps // recorded, as compactions see it
+	confirmed        stamps // up to when the last round has found all owners equal: see Age
+	ended            []atomic.Pointer[endedActors]
+	// highest is the highest closed timestamp. A write above it need not fetch the stamps of its partition from memory.
 	highest atomic.Uint64
 }
 
@@ -225,7 +225,7 @@ type endedActors struct {
 }
 
 func newHorizonTable(n int) *horizonTable {
-	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), promised: make(stamps, n), recorded: make(stamps, n),
+	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(stamps, n), recorded: make(stamps, n),
 		purgeable: make(stamps, n), confirmed: make(stamps, n), ended: make([]atomic.Pointer[endedActors], n)}
 }
 
@@ -240,7 +240,7 @@ func (h *Horizons) current() *horizonTable {
 // horizonKey is the key that holds partition p.
 func horizonKey(p int) string { return fmt.Sprintf("%s%05d", keyHorizon, p/horizonChunk) }
 
-// load reads the table, and has stamps go on above what was promised.
+// load reads the table, and has stamps go on above the closed timestamps.
 func (h *Horizons) load(partitions int) error {
 	t := newHorizonTable(partitions)
 	for first := 0; first < partitions; first += horizonChunk {
@@ -249,11 +249,11 @@ func (h *Horizons) load(partitions int) error {
 			return fmt.Errorf("%w: system key %q has %d bytes, expected %d", errs.Corrupt, horizonKey(first), len(b), size)
 		}
 		for p := first; len(b) > 0; p, b = p+1, b[16:] {
-			promised, recorded := binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])
-			t.promise(p, promised)
+			closed, recorded := binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])
+			t.closeUpTo(p, closed)
 			t.recorded[p].Store(recorded)
 			t.purgeable[p].Store(recorded)
-			h.store.Clock.Resume(promised)
+			h.store.Clock.Resume(closed)
 		}
 	}
 	h.table.Store(t)
@@ -268,14 +268,14 @@ func (t *horizonTable) settings(partitions, reset ring.Set) (settings []Setting)
 			continue
 		}
 		first := p - p%horizonChunk
-		end = min(first+horizonChunk, len(t.promised))
+		end = min(first+horizonChunk, len(t.closed))
 		var b []byte
 		for q := first; q < end; q++ {
 			recorded := t.recorded[q].Load()
 			if reset.Has(q) {
 				recorded = 0
 			}
-			b = binary.LittleEndian.AppendUint64(b, t.promised[q].Load())
+			b = binary.LittleEndian.AppendUint64(b, t.closed[q].Load())
 			b = binary.LittleEndian.AppendUint64(b, recorded)
 		}
 		settings = append(settings, Setting{horizonKey(p), b})
@@ -283,19 +283,19 @@ func (t *horizonTable) settings(partitions, reset ring.Set) (settings []Setting)
 	return settings
 }
 
-// promise raises the promise of partition p. Nothing else may write one.
-func (t *horizonTable) promise(p int, stamp uint64) {
+// closeUpTo raises the closed timestamp of partition p. Nothing else may write one.
+func (t *horizonTable) closeUpTo(p int, stamp uint64) {
 	t.highest.Store(max(t.highest.Load(), stamp))
-	t.promised[p].Store(max(t.promised[p].Load(), stamp))
+	t.closed[p].Store(max(t.closed[p].Load(), stamp))
 }
 
-func (t *horizonTable) promiseAll(partitions ring.Set, stamp uint64) {
+func (t *horizonTable) closeAll(partitions ring.Set, stamp uint64) {
 	for p := range partitions.All() {
-		t.promise(p, stamp)
+		t.closeUpTo(p, stamp)
 	}
 }
 
-// forget sets horizons back to 0. Promises stay.
+// forget sets horizons back to 0. Closed timestamps stay.
 func (t *horizonTable) forget(partitions ring.Set) {
 	for p := range partitions.All() {
 		t.recorded[p].Store(0)
@@ -376,7 +376,7 @@ type aloneState struct {
 // finds a higher one. They follow the stamps, so they rise when the wall clock was put back.
 func (h *Horizons) AdvanceAlone() {
 	s := h.store
-	if !s.Fence.data.Load() || s.Loading.Pending() != nil || !defences.Rounds {
+	if !s.JoinFence.data.Load() || s.Loading.Pending() != nil || !defences.Rounds {
 		return // Others may still join, and there is nothing to purge.
 	}
 	t, partitions := h.current(), s.Place().Owned.Without(s.Damage.Incomplete())
@@ -386,7 +386,7 @@ func (h *Horizons) AdvanceAlone() {
 		return
 	}
 	if run.Since(h.alone.at) >= s.life.MaxRequest {
-		t.promiseAll(partitions, h.alone.stamp)
+		t.closeAll(partitions, h.alone.stamp)
 		s.barrier.Drain()
 		t.recorded.raise(partitions, h.alone.stamp)
 		s.barrier.Drain()

@@ -49,7 +49,7 @@ type Self struct {
 }
 
 // PlainActor is the actor of a plain write.
-func (s *Self) PlainActor(standing paxos.Standing) uint64 { return s.Actor&^3 | uint64(standing) }
+func (s *Self) PlainActor(finality paxos.Finality) uint64 { return s.Actor&^3 | uint64(finality) }
 
 // CausalActor is the actor of causal writes. It differs from Actor, because a version
 // vector claims all earlier dots of an actor, and it is replaced when data is lost.

@@ -23,25 +23,25 @@ const LastToken = lsm.FirstSystemToken - 1
 
 // The keys of the node's own state. They are described in lsm/FORMAT.md.
 const (
-	keyNode      = "node/id"         // text
-	keyUID       = "node/uid"        // 8 bytes: identity of the directory
-	keyStarts    = "node/boots"      // 8 bytes: starts so far
-	keyCausal    = "node/causal"     // 8 bytes: the present actor of causal writes
-	keySalvaged  = "node/salvaged"   // 1 byte: some of these keys may be missing
-	keyReplacing = "node/heir"       // 1 byte: it replaced a lost directory and is incomplete
-	keyLazy      = "node/lazy"       // 1 byte, while open: writes are acknowledged before the sync
-	keyCluster   = "cluster/name"    // text
-	keyCeiling   = "clock/ceiling"   // 8 bytes: no stamp above it was issued
-	keyBallots   = "ballots/floor"   // 8 bytes: see Ballots
-	keyPromised  = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
-	keyTopology  = "topology/state"  // the agent's, opaque
-	keyEpoch     = "epoch/"          // + number, 20 digits: topology.Epoch
-	keyNewest    = "topology/epoch"  // the newest topology.Epoch, once that is Movable
-	keyMoves     = "move/state"      // see moveState
-	KeyOptions   = "node/options"    // see package move
-	keyHorizon   = "horizon/"        // + partition / 64, 5 digits: (promised 8, recorded 8)*
-	KeyHintFloor = "node/hint-floor" // 8 bytes: see package hints
-	KeyExchange  = "exchange/"       // + partition, 5 digits; 8 bytes: the epoch of the need
+	keyNode        = "node/id"         // text
+	keyUID         = "node/uid"        // 8 bytes: identity of the directory
+	keyStarts      = "node/boots"      // 8 bytes: starts so far
+	keyCausal      = "node/causal"     // 8 bytes: the present actor of causal writes
+	keySalvaged    = "node/salvaged"   // 1 byte: some of these keys may be missing
+	keyReplacing   = "node/heir"       // 1 byte: it replaced a lost directory and is incomplete
+	keyLazy        = "node/lazy"       // 1 byte, while open: writes are acknowledged before the sync
+	keyCluster     = "cluster/name"    // text
+	keyCeiling     = "clock/ceiling"   // 8 bytes: no stamp above it was issued
+	keyBallots     = "ballots/floor"   // 8 bytes: see Ballots
+	keyPromised    = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
+	keyTopology    = "topology/state"  // the agent's, opaque
+	keyEpoch       = "epoch/"          // + number, 20 digits: topology.Epoch
+	keyNewest      = "topology/epoch"  // the newest topology.Epoch, once that is Movable
+	keyMoves       = "move/state"      // see moveState
+	KeyOptions     = "node/options"    // see package move
+	keyHorizon     = "horizon/"        // + partition / 64, 5 digits: (closed 8, recorded 8)*
+	KeyHintsClosed = "node/hint-floor" // 8 bytes: see package hints
+	KeyExchange    = "exchange/"       // + partition, 5 digits; 8 bytes: the epoch of the need
 )
 
 // Keys are the node's own state. Their writes are synced under every policy. Only one

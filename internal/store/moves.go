@@ -65,11 +65,11 @@ func (m *Moves) load(place *Place) {
 		st.leftover, st.received = st.leftover.Intersect(saved), b[8+size:]
 	}
 	m.state.Store(st)
-	m.store.Fence.HasData()
+	m.store.JoinFence.HasData()
 }
 
 // enter gives the state for a new epoch, and the partitions that the node begins to gain in it.
-// These get the move's promise, and must start without a horizon. old may be nil, and any number
+// These are closed up to the move's stamp, and must start without a horizon. old may be nil, and any number
 // of epochs may lie between the two. Store.changing is held.
 func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err error) {
 	s, before := m.store, cmp.Or(m.state.Load(), &moveState{})
@@ -97,9 +97,9 @@ func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err err
 		}
 	}
 	if gains.Len() > 0 {
-		s.Horizons.table.Load().promiseAll(gains, place.Move.Stamp)
+		s.Horizons.table.Load().closeAll(gains, place.Move.Stamp)
 	}
-	s.Fence.HasData()
+	s.JoinFence.HasData()
 	return st, gains, nil
 }
 
@@ -191,7 +191,7 @@ func (pl *Place) spans(partitions ring.Set) iter.Seq2[uint64, uint64] {
 }
 
 // Received records that the node has all that the old owners had of some partitions. It takes
-// over their promises, and their horizons as far as it has refused what lies behind them. What it
+// over their closed timestamps, and their horizons as far as it has refused what lies behind them. What it
 // had lost of them, in loss, is healed. It fails if more was lost since the pull began.
 func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Loss, began Moment) error {
 	s, t := m.store, m.store.Horizons.current()
@@ -208,14 +208,14 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 	for p, h := range horizons {
 		done.Add(p)
 		if !place.Owned.Has(p) {
-			t.promise(p, h.Promised)
+			t.closeUpTo(p, h.Promised)
 			t.recorded[p].Store(min(h.Recorded, place.Move.Stamp))
 		}
 	}
 	gains := done.Without(place.Owned)
 	// The old owners' stamps, which their replies have brought, are above their ballots. Owners that stay
-	// need the floor too: where there will be fewer, a majority may be left that was never asked.
-	if defences.MoveFloor {
+	// need the blanket promise too: where there will be fewer, a majority may be left that was never asked.
+	if defences.MoveBlanket {
 		if err := s.Ballots.assumeLocked(done, max(s.Clock.Last(), s.Clock.In(0)), s.Place().pullMayLack(done)); err != nil {
 			return err
 		}

@@ -17,13 +17,13 @@ const keyOlder = "node/older"
 // its horizons in order to heal. But it has lost nothing of what it had, so if all owners are older
 // copies and none can heal, Restore still tells by these horizons which keys were deleted.
 //
-//	horizon 8, for each partition | doubt 8, any number
+//	horizon 8, for each partition | age mark 8, any number
 type formerSelf struct {
 	horizons []uint64
-	doubts   []uint64 // the lsm.Range.File of the ranges that stand for age, and for no loss
+	ageMarks []uint64 // the lsm.Range.File of the ranges that stand for age, and for no loss
 }
 
-// formerSelf reads it. A directory that never was an older copy has no doubts.
+// formerSelf reads it. A directory that never was an older copy has no ageMarks.
 func (s *Store) formerSelf() formerSelf {
 	n := s.Place().Ring.Partitions()
 	var words []uint64
@@ -38,7 +38,7 @@ func (s *Store) formerSelf() formerSelf {
 
 func (f formerSelf) setting() Setting {
 	var b []byte
-	for _, word := range slices.Concat(f.horizons, f.doubts) {
+	for _, word := range slices.Concat(f.horizons, f.ageMarks) {
 		b = binary.LittleEndian.AppendUint64(b, word)
 	}
 	return Setting{keyOlder, b}
@@ -46,7 +46,7 @@ func (f formerSelf) setting() Setting {
 
 // losses are those of the damaged ranges that stand for more than age.
 func (f formerSelf) losses(damaged []lsm.Range) []lsm.Range {
-	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.doubts, r.File) })
+	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.ageMarks, r.File) })
 }
 
 // provenHorizons gives, for each partition, the stamp up to which a key that the directory lacks was
@@ -65,14 +65,14 @@ func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// Proven is Floors, but an older copy that has not healed tells the horizons that it had. They expose
+// Proven is Dots, but an older copy that has not healed tells the horizons that it had. They expose
 // a copy that is older still, which it would otherwise take for complete and heal from.
 func (h *Horizons) Proven() []vclock.Dot {
-	var floors []vclock.Dot
+	var horizons []vclock.Dot
 	for _, stamp := range h.store.provenHorizons(h.store.tree.Damaged()) {
-		floors = append(floors, HorizonDot(stamp))
+		horizons = append(horizons, HorizonDot(stamp))
 	}
-	return floors
+	return horizons
 }
 
 // lostSynced are the partitions of which the directory has less than some backup of it would have.
@@ -101,16 +101,16 @@ func (s *Store) doubtAsOlder() error {
 	if len(added) != 1 { // A file was lost at the same moment, and the two cannot be told apart.
 		return nil
 	}
-	next.doubts = append(s.formerSelf().doubts, added...)
+	next.ageMarks = append(s.formerSelf().ageMarks, added...)
 	if err := s.Keys.Set(next.setting()); err != nil {
 		s.life.Logger.Warn("kvstore: until this directory has healed, a restore takes it for one that has lost data", "err", err)
 	}
 	return nil
 }
 
-// Unpromised reports whether another owner has a horizon, of one of the partitions, that this node
-// never promised. Then its directory is an older copy of itself (rule: older-copy).
-func (h *Horizons) Unpromised(partitions ring.Set, theirs []vclock.Dot) bool {
+// AboveClosed reports whether another owner has a horizon, of one of the partitions, above this node's
+// closed timestamp. Then this node's directory is an older copy of itself (rule: older-copy).
+func (h *Horizons) AboveClosed(partitions ring.Set, theirs []vclock.Dot) bool {
 	for p := range partitions.All() {
 		if theirs[p].Stamp > h.At(p).Promised {
 			return defences.OldCopy

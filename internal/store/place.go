@@ -189,7 +189,7 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 		if len(chain) == 0 {
 			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w", s.cfg.Dir, wording.Of(startEmpty), errors.Join(errs.Corrupt, err))
 		}
-		s.Fence.HasData() // The node may have had data, so it must not promise that it has none.
+		s.JoinFence.HasData() // The node may have had data, so it must not promise that it has none.
 	}
 	if n := len(chain); n > 0 {
 		if err := s.Horizons.load(chain[n-1].Ring.Partitions()); err != nil {
@@ -278,7 +278,7 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 // taken or any horizon is recorded in that epoch.
 //
 // Where a partition gains an owner before the first write, its horizon starts again at zero:
-// the new owner has promised nothing. For moves see Moves.enter.
+// the new owner has no closed timestamp. For moves see Moves.enter.
 //
 // Invariant: what the log took in an earlier epoch is in every snapshot before this node
 // answers anything in the new one.
@@ -296,7 +296,7 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	} else if !place.Movable() {
 		learned = chain[old.Number:]
 	}
-	defer s.Ballots.endStaleHolds(old) // This comes last, since the prepares that wait are refused while it enters.
+	defer s.Ballots.endStaleLeases(old) // This comes last, since the prepares that wait are refused while it enters.
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))

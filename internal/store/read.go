@@ -27,9 +27,9 @@ type Copy struct {
 	paxos.Doubts
 }
 
-// InDoubt reports whether a read at a majority must not take the copy as it is: it may be a value that
+// NotFirm reports whether a read at a majority must not take the copy as it is: it may be a value that
 // has lost, or a write that a ballot is about to replace with an older one.
-func (c *Copy) InDoubt() bool { return c.OpenTo(&replica.Request{}) }
+func (c *Copy) NotFirm() bool { return c.OpenTo(&replica.Request{}) }
 
 // OpenTo reports whether the copy is not as firm as a read asks for.
 func (c *Copy) OpenTo(q *replica.Request) bool {
@@ -54,7 +54,7 @@ func (s *Store) Peek(key []byte, use func(Copy)) bool {
 	token := lsm.Token(key)
 	// These three are taken before the record, so that a drop, a sweep or a purge during the read shows.
 	moves := s.Moves.state.Load()
-	mark := s.Ballots.Mark()
+	drops := s.Ballots.Drops()
 	horizon := s.Horizons.covering(token)
 	rec, found, certain := s.tree.ReadMemory(token, key, buf[:0])
 	c := Copy{Horizon: HorizonDot(horizon)}
@@ -64,7 +64,7 @@ func (s *Store) Peek(key []byte, use func(Copy)) bool {
 	if !certain || s.Moves.checkRead(moves, token, token) != nil {
 		return false
 	}
-	c.Doubts = s.Ballots.Doubts(mark, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+	c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 	use(c)
 	return true
 }
@@ -79,7 +79,7 @@ func (s *Store) Lazy() bool { return s.Damage.lazy }
 func (s *Store) Read(key []byte) (Copy, error) {
 	token := lsm.Token(key)
 	moves := s.Moves.state.Load() // The order is that of Peek.
-	mark := s.Ballots.Mark()
+	drops := s.Ballots.Drops()
 	c := Copy{Horizon: HorizonDot(s.Horizons.covering(token))}
 	rec, found, err := s.tree.ReadToken(token, key)
 	if err := s.Moves.checkRead(moves, token, token); err != nil {
@@ -88,7 +88,7 @@ func (s *Store) Read(key []byte) (Copy, error) {
 	if found && err == nil {
 		c.Record = Record(rec)
 	}
-	c.Doubts = s.Ballots.Doubts(mark, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+	c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 	return c, errs.FromEngine(err)
 }
 
@@ -139,9 +139,9 @@ func vital(r *lsm.Record) bool {
 // A Reader is the part of the engine that changes nothing. See lsm.Tree for its methods.
 type Reader interface {
 	Scan(lo, hi uint64) iter.Seq2[lsm.Record, error]
-	ScanAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[lsm.Record, error]
+	ScanAbove(lo, hi uint64, horizon vclock.Dot) iter.Seq2[lsm.Record, error]
 	Salvage(lo, hi uint64) iter.Seq2[lsm.Record, error]
-	SalvageAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[lsm.Record, error]
+	SalvageAbove(lo, hi uint64, horizon vclock.Dot) iter.Seq2[lsm.Record, error]
 	Export(want lsm.Blocks, limit int, use func(lsm.Blocks, iter.Seq2[lsm.Record, error]) error) error
 	Latest(token uint64, visit func(lsm.Record))
 	Overwritten(token uint64, d vclock.Dot) bool

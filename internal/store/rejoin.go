@@ -57,7 +57,7 @@ func (s *Store) Claim() (c Claim, ok bool) {
 }
 
 // Unwritten reports whether the directory holds no record of a user's key.
-func (s *Store) Unwritten() bool { return !s.Fence.data.Load() }
+func (s *Store) Unwritten() bool { return !s.JoinFence.data.Load() }
 
 // dismissedIn reports whether the directory uid is no member in e.
 func dismissedIn(e *topology.Epoch, uid uint64) bool {

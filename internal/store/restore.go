@@ -66,7 +66,7 @@ func (s *Idle) Describe(fsys vfs.FS) (*Contents, error) {
 // Format is that of the directory, which is never below that of its epochs.
 func (s *Idle) Format() int { return s.tree.Format() }
 
-// Ceiling is above all that the store's node has stamped or promised, ballots too.
+// Ceiling is above all that the store's node has stamped, closed or promised.
 func (s *Idle) Ceiling() uint64 { return s.Clock.Resumed() }
 
 // Add stores records in any order, without judging them.
@@ -158,7 +158,7 @@ func (l *Loading) begin(first *Place) []Setting {
 	if first.Origin == "" {
 		return nil
 	}
-	s.Fence.HasData()
+	s.JoinFence.HasData()
 	if first.Predecessors(s.Self.UID) != nil {
 		return []Setting{{keyLoading, first.Ring.NewSet()}}
 	}
@@ -173,7 +173,7 @@ func (l *Loading) resume(place *Place) error {
 	if place.Origin == "" {
 		return nil
 	}
-	s.Fence.HasData()
+	s.JoinFence.HasData()
 	pending := ring.Set(s.Keys.Get(keyLoading))
 	notedAsLoaded := pending != nil && pending.Len() == 0
 	if notedAsLoaded || !s.Damage.KeysLost() {

@@ -54,18 +54,18 @@ type Config struct {
 
 // A Store is an open data directory.
 type Store struct {
-	Self     Self
-	Keys     Keys
-	Clock    clock.Clock
-	Fence    Fence
-	Horizons Horizons
-	Sums     Sums
-	Damage   Damage
-	Moves    Moves
-	Ballots  Ballots
-	Hold     Hold
-	Loading  Loading
-	Throttle throttle.Throttle
+	Self      Self
+	Keys      Keys
+	Clock     clock.Clock
+	JoinFence JoinFence
+	Horizons  Horizons
+	Sums      Sums
+	Damage    Damage
+	Moves     Moves
+	Ballots   Ballots
+	Hold      Hold
+	Loading   Loading
+	Throttle  throttle.Throttle
 
 	life       *run.Life
 	cfg        Config
@@ -216,7 +216,7 @@ func (s *Store) load() error {
 		if err != nil && !healable {
 			return errs.FromOpen(s.cfg.Dir, err)
 		}
-		s.Fence.HasData()
+		s.JoinFence.HasData()
 		break
 	}
 	return nil

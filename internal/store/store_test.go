@@ -70,10 +70,10 @@ func TestTakeRules(t *testing.T) {
 		want    error
 	}{
 		"none":            {func(*testing.T, *Store, *Write) {}, nil},
-		"fence":           {func(_ *testing.T, s *Store, _ *Write) { s.Fence.Raise() }, errs.Stale},
+		"fence":           {func(_ *testing.T, s *Store, _ *Write) { s.JoinFence.Raise() }, errs.Stale},
 		"owners changed":  {func(t *testing.T, s *Store, _ *Write) { enter(t, s, "abc", "abd") }, errs.Stale},
 		"no owner":        {func(t *testing.T, s *Store, w *Write) { enter(t, s, "abc", "bcd"); w.Epoch = 2 }, errs.NotOwner},
-		"promised":        {func(_ *testing.T, s *Store, _ *Write) { s.Horizons.Promise(s.Place().Owned, 10) }, errs.Behind},
+		"closed":          {func(_ *testing.T, s *Store, _ *Write) { s.Horizons.CloseUpTo(s.Place().Owned, 10) }, errs.Behind},
 		"no longer valid": {func(_ *testing.T, _ *Store, w *Write) { w.Valid = func(int) bool { return false } }, errs.Behind},
 		"replacing":       {func(_ *testing.T, s *Store, _ *Write) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
 		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *Write) {
@@ -99,12 +99,12 @@ func TestTakeRules(t *testing.T) {
 	}
 }
 
-// TestChangesDrain: an epoch or a promise is in force only when all that was accepted before
+// TestChangesDrain: an epoch or a closed timestamp is in force only when all that was accepted before
 // can be read.
 func TestChangesDrain(t *testing.T) {
 	for name, change := range map[string]func(*Store){
-		"epoch":   func(s *Store) { enter(t, s, "abc", "abc") },
-		"promise": func(s *Store) { s.Horizons.Promise(s.Place().Owned, 5) },
+		"epoch":            func(s *Store) { enter(t, s, "abc", "abc") },
+		"closed timestamp": func(s *Store) { s.Horizons.CloseUpTo(s.Place().Owned, 5) },
 	} {
 		s := open(t)
 		enter(t, s, "abc")
@@ -131,10 +131,10 @@ func TestEpochsSkipped(t *testing.T) {
 	for between, want := range map[string]uint64{"abc": 5, "abd": 0} {
 		s := open(t)
 		enter(t, s, "abc")
-		promised := s.Moment(1)
-		require.NoError(t, s.Horizons.Record(s.Place().Owned, 5, promised, nil))
+		began := s.Moment(1)
+		require.NoError(t, s.Horizons.Record(s.Place().Owned, 5, began, nil))
 		enter(t, s, "abc", between, "abc")
-		require.Equal(t, errs.Stale, s.Horizons.Record(s.Place().Owned, 6, promised, nil))
+		require.Equal(t, errs.Stale, s.Horizons.Record(s.Place().Owned, 6, began, nil))
 		require.Equal(t, want, s.Horizons.At(7).Recorded)
 	}
 }
@@ -176,7 +176,7 @@ func TestKeysRewrite(t *testing.T) {
 func TestFailedHeal(t *testing.T) {
 	s := open(t)
 	enter(t, s, "abc")
-	require.NoError(t, s.Damage.Doubt("a test"))
+	require.NoError(t, s.Damage.MarkOlderCopy("a test"))
 	loss, err := s.Damage.Assess()
 	require.NoError(t, err)
 	s.Keys.deferred.Store(&[]Setting{flag(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails

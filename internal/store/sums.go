@@ -34,9 +34,9 @@ type Sums struct {
 	}
 }
 
-// A tally is what one Write adds to the sums once the log has it. It is made beforehand, because
+// A sumDelta is what one Write adds to the sums once the log has it. It is made beforehand, because
 // keys and values do not outlast Take.
-type tally struct {
+type sumDelta struct {
 	moment Moment
 	terms  []sums.Term
 	state  [sums.Bytes]byte
@@ -44,7 +44,7 @@ type tally struct {
 
 // note takes in a record that goes to the log; rec is the engine's form of r. A causal one counts
 // under the stamp of each sibling too, since a horizon may come to lie between them.
-func (t *tally) note(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
+func (t *sumDelta) note(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
 	if place.Alone() {
 		return
 	}
@@ -69,7 +69,7 @@ func (s *Sums) Width() uint64 {
 }
 
 // add counts what the log has taken. What was checked before a loss may have been lost.
-func (s *Sums) add(t *tally) {
+func (s *Sums) add(t *sumDelta) {
 	if len(t.terms) == 0 {
 		return
 	}
@@ -117,12 +117,12 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	return all
 }
 
-// recorded takes in the end of a round, for which this node has promised at the given moment.
-func (s *Sums) recorded(partitions ring.Set, horizon uint64, promised Moment) {
+// recorded takes in the end of a round, which began for this node at the given moment.
+func (s *Sums) recorded(partitions ring.Set, horizon uint64, began Moment) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
-	if promised != s.mu.moment {
+	if began != s.mu.moment {
 		return
 	}
 	for p := range partitions.All() {
@@ -137,7 +137,7 @@ func (s *Sums) entered() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
-	if !s.store.Fence.data.Load() && !s.store.Damage.Any() && defences.Fence {
+	if !s.store.JoinFence.data.Load() && !s.store.Damage.Any() && defences.JoinFence {
 		s.mu.known = s.store.Place().Owned.Union(s.mu.known)
 	}
 }

@@ -60,14 +60,14 @@ type Write struct {
 
 	store *Store
 	batch []lsm.Record // the records that were accepted
-	notes []note       // one for each record in batch
-	tally tally        // what batch adds to the sums
+	notes []submitted  // one for each record in batch
+	tally sumDelta     // what batch adds to the sums
 
 	logged func(error) // w.finish, bound once so that a write allocates nothing
 }
 
-// A note is what finish must know of a record. The caller's memory may be gone when the log answers.
-type note struct {
+// submitted is what finish must know of a record. The caller's memory may be gone when the log answers.
+type submitted struct {
 	index   int        // in Records
 	traced  bool       // see Store.answersFor
 	base    vclock.Dot // see paxos.BaseOf
@@ -76,7 +76,7 @@ type note struct {
 
 // accept adds the engine's form of Records[i] to the batch.
 func (w *Write) accept(i int, rec lsm.Record, traced bool) {
-	n := note{index: i, traced: traced}
+	n := submitted{index: i, traced: traced}
 	if traced && rec.Max.Strong() {
 		n.base = paxos.BaseOf(&w.Records[i].Record)
 	}
@@ -99,7 +99,7 @@ const (
 	// Shut means that an epoch is being agreed or entered. Nothing was done; see AwaitOpen.
 	Shut
 	// Reread means that the record is so old that it may have been deleted and purged here. Nothing
-	// was done; the other owners must vouch for it (rule: refuse-promised).
+	// was done; the other owners must vouch for it (rule: refuse-closed).
 	Reread
 	// Held means that a Paxos ballot holds the key, and that the write would overtake it. Nothing was
 	// done; see Write.Free.
@@ -132,7 +132,7 @@ func (s *Store) Take(w *Write) Verdict {
 		}
 		freshPlainWrite := w.Source == replica.Fresh && !rec.Max.Strong()
 		if w.CanWait && freshPlainWrite {
-			w.Free = s.Ballots.Held(rec.Token, rec.Key, run.Now)
+			w.Free = s.Ballots.Leased(rec.Token, rec.Key, run.Now)
 			if w.Free != nil {
 				return Held
 			}
@@ -197,7 +197,7 @@ func (s *Store) Accepts() replica.Status {
 		// crash would not know that it may have lost them.
 		return replica.NoSpace
 	}
-	admitted := s.Fence.admit()
+	admitted := s.JoinFence.admit()
 	if !admitted {
 		return replica.NotReady
 	}
@@ -206,7 +206,7 @@ func (s *Store) Accepts() replica.Status {
 
 // AwaitOpen waits until the reason why Take returned Shut has passed.
 func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
-	if err := s.Fence.Await(ctx, deadline); err != nil || !s.entering.Load() {
+	if err := s.JoinFence.Await(ctx, deadline); err != nil || !s.entering.Load() {
 		return err
 	}
 	if err := s.changing.LockBefore(ctx, deadline); err != nil {
@@ -216,7 +216,7 @@ func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
 	return nil
 }
 
-// check applies the rules that do not depend on the promise.
+// check applies the rules that do not depend on the closed timestamp.
 func (s *Store) check(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record, replica.Status) {
 	rec, err := engineRecord(r)
 	p := place.Ring.Partition(rec.Token)
@@ -281,14 +281,14 @@ func (s *Store) answerWriteBack(token uint64, d, newer vclock.Dot) replica.ManyA
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
 	if !d.Strong() && s.Ballots.MayHaveMissed(token, &replica.Record{Dot: d}, s.Horizons.covering(token)) {
-		return ObjectionOfFloor(d)
+		return BlanketObjection(d)
 	}
 	return replica.ManyAnswer{Dot: s.Ballots.passedBy(token, d, newer)}
 }
 
-// ObjectionOfFloor is the answer to a write-back with the dot d against which only a floor stands. It names that very
+// BlanketObjection is the answer to a write-back with the dot d against which only a blanket promise stands. It names that very
 // dot, by which a read at a local level knows that it may go on.
-func ObjectionOfFloor(d vclock.Dot) replica.ManyAnswer {
+func BlanketObjection(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 

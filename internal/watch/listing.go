@@ -224,7 +224,7 @@ func (h *Hub) page(q replica.ScanRequest) (replica.ScanReply, error) {
 	if q.To != h.store.Self.UID {
 		return cluster.Decode(h.cluster.AskWhileUp(q.To, q.Epoch, replica.OpScan, q.Append(nil), deadline), replica.DecodeScanReply)
 	}
-	if !h.cluster.TrustedHere() || h.store.Fence.Raised() {
+	if !h.cluster.TrustedHere() || h.store.JoinFence.Raised() {
 		return replica.ScanReply{}, errs.NotReady
 	}
 	return h.owner.Page(&q, deadline)

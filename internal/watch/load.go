@@ -322,7 +322,7 @@ func (h *Hub) firmPage(q replica.ScanRequest) (owner.Listed, error) {
 	if q.To != h.store.Self.UID {
 		return cluster.Decode(h.cluster.AskWhileUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline), owner.DecodeListed)
 	}
-	if !h.cluster.TrustedHere() || h.store.Fence.Raised() {
+	if !h.cluster.TrustedHere() || h.store.JoinFence.Raised() {
 		return owner.Listed{}, errs.NotReady
 	}
 	return h.owner.List(&q, deadline)

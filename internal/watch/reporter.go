@@ -206,7 +206,7 @@ func (o *reporter) attend(l *servedLink) {
 		case asked == nil:
 		case void:
 			asked.answer(wire.LinkReply{Gone: true}, nil)
-		case !o.cluster.TrustedHere() || o.store.Fence.Raised():
+		case !o.cluster.TrustedHere() || o.store.JoinFence.Raised():
 			asked.answer(wire.LinkReply{}, errs.NotReady)
 		default:
 			asked.answer(p, nil)

@@ -51,7 +51,7 @@ func (w *world) endRoundOnlyAt(node int) {
 	s := probe.Store(w.Node(node).DB())
 	place, stamp := s.Place(), s.Clock.Last()
 	for _, n := range w.Running() {
-		_, err := probe.Store(n.DB()).Horizons.Promise(place.Owned, stamp)
+		_, err := probe.Store(n.DB()).Horizons.CloseUpTo(place.Owned, stamp)
 		w.NoError(err)
 	}
 	w.NoError(s.Horizons.Record(place.Owned, stamp, s.Moment(place.Number), nil))

@@ -21,7 +21,7 @@ const (
 	FreshActors, CausalActors, KeyLocks, SyncFirst = true, true, true, true
 	KeepUnseen, SiblingLimit, NextOwner, Probe     = true, true, true, true
 	// Sessions: reads cover what was seen, plain writes are stamped above it.
-	Sessions, SessionFloor = true, true
+	Sessions, SessionStamps = true, true
 	// Stamps: those too far ahead are refused, and none runs back over a restart. HandOver:
 	// a member whose clock is right coordinates the calls of one whose clock is not.
 	// SharedTime: they follow the time of most members, whatever the own clock does.
@@ -30,17 +30,17 @@ const (
 	TTL = true
 	// Batches: each key has an answer of its own.
 	BatchStatus = true
-	// Fence: no data is taken while an epoch is agreed that presumes there is none.
-	Fence = true
+	// JoinFence: no data is taken while an epoch is agreed that presumes there is none.
+	JoinFence = true
 	// Hints for owners that missed a write (I3): joined with those there are, kept
 	// over a restart, until the owner has just this.
 	Hints, HintJoin, HintLoad, HintStamps = true, true, true, true
 	HintAck                               = true
 	// HintYield: and replaced by marks while the log is behind.
 	HintYield = true
-	// Hints that count: refused without room for them; no horizon is above the floor of
-	// any member (I1).
-	CountedRoom, HintFloor = true, true
+	// Hints that count: refused without room for them; no horizon is above the closed timestamp of
+	// any member's hints (I1).
+	CountedRoom, ClosedHints = true, true
 	// Exchange between owners (I3). NeedCut: a need waits until a comparison covers what
 	// it was noted for.
 	Exchange, NeedCut = true, true
@@ -49,11 +49,11 @@ const (
 	// Yield: hints and exchanges go slower while clients' writes are slow.
 	Yield = true
 	// Rounds, so that tombstones go: with all owners, who merge before they record a
-	// horizon. Purge: not before that. Promise: what comes late is refused; Late: also by
+	// horizon. Purge: not before that. ClosedStamp: what comes late is refused; Late: also by
 	// the coordinator of a causal write. ForgottenBase: a change is made of what was read
 	// without what this owner has forgotten (I5).
-	Rounds, AllOwners, Merge, Purge = true, true, true, true
-	Promise, Late, ForgottenBase    = true, true, true
+	Rounds, AllOwners, Merge, Purge  = true, true, true, true
+	ClosedStamp, Late, ForgottenBase = true, true, true
 	// ShortRounds: a round takes as many partitions as end in time, and waits for a merge that advances.
 	ShortRounds = true
 	// Sums: owners whose sums are equal do not read their records to compare them. UnknownSums: after a
@@ -64,11 +64,11 @@ const (
 	// FillHighest: the bulk of a fill comes from the source with the highest horizon (I5).
 	FillHighest = true
 	// Incomplete: what this node lost is refused until it has exchanged with enough
-	// others (HealQuorum), which promised first (HealPromise), and has dropped what they
+	// others (HealQuorum), which closed the partition first (HealCloses), and has dropped what they
 	// have forgotten (HealDrop); and an older copy of the directory is found out (I1, I4,
 	// I5, I8).
-	Incomplete, HealQuorum, HealPromise, HealDrop = true, true, true, true
-	OldCopy                                       = true
+	Incomplete, HealQuorum, HealCloses, HealDrop = true, true, true, true
+	OldCopy                                      = true
 	// Replacement: a directory that replaces a lost one starts incomplete. RefuseWrites: it
 	// takes no writes until it has healed. OneReplacement: such directories are never a
 	// majority of a partition's owners (I1, I4).
@@ -107,7 +107,7 @@ const (
 	// An owner objects to the write-back of a causal record that has missed a ballot.
 	MissedBallots = true
 	// A seal takes the lowest ballot that it can (LowSeals). A promise is no longer firm for a strong call
-	// once its hold is over (Lapsed). Owners remember the plain writes that strong ones began with (Bases).
+	// once its lease is over (Lapsed). Owners remember the plain writes that strong ones began with (Bases).
 	// A write judges expiry by the time that most clocks show (AgreedTime).
 	LowSeals, Lapsed, Bases, AgreedTime = true, true, true, true
 	// A seal brings all siblings above the lower ballots (SealSiblings). An answer without a record is
@@ -117,32 +117,32 @@ const (
 	// A read at a majority shows no plain write that its call may stamp again.
 	ReadOnce = true
 	// A read that finds nothing is made again if a round may have ended between its answers
-	// (SpannedRound). A causal delete heeds a floor, even if its key has never met a ballot (DeleteFloor).
-	SpannedRound, DeleteFloor = true, true
+	// (SpannedRound). A causal delete heeds a blanket promise, even if its key has never met a ballot (DeleteBlanket).
+	SpannedRound, DeleteBlanket = true, true
 	// A write in doubt is looked for in the receipts, as far as they reach (Since), and a plain one
 	// that a strong write was built on is not made again (PlainOnce).
 	Receipts, Since, PlainOnce = true, true, true
 	// A ballot replaces a causal write only once it is chosen (Beside). An owner objects only for a dot
-	// of the very key (ExactNewer). A round waits for as long as any of its calls does (SharedPhases).
+	// of the very key (ExactNewer). A batch waits for as long as any of its calls does (SharedPhases).
 	Beside, ExactNewer, SharedPhases = true, true, true
 	// LastRun: the function of an Update runs again only when its earlier write is lost for good.
 	LastRun = true
 	// Renewal: a change that a later ballot has brought into effect gets a new dot.
 	Renewal = true
-	// SentExpiry: no call writes in a round whose calls were shown the delete of an expired value.
+	// SentExpiry: no call writes in a batch whose calls were shown the delete of an expired value.
 	SentExpiry = true
 	// LatePlain: nobody sees a plain write that has come too late for the causal record of a ballot.
 	LatePlain = true
-	// ReadFloors: a read at a majority does not rest on a record that a forgotten ballot may have missed.
-	ReadFloors = true
+	// ReadBlankets: a read at a majority does not rest on a record that a forgotten ballot may have missed.
+	ReadBlankets = true
 	// MissedRecords: no horizon passes a record that an open ballot has missed.
 	MissedRecords = true
 	// ReadExpiry: a read at a majority deletes a value that has just expired.
 	ReadExpiry = true
 	// A full volume takes seals and strong deletes.
 	VitalBallots = true
-	// Floors stand for promises that a start, a heal or a move cannot know.
-	StartFloor, HealFloor, MoveFloor = true, true, true
+	// Blanket promises stand for promises that a start, a heal or a move cannot know.
+	StartBlanket, HealBlanket, MoveBlanket = true, true, true
 
 	// Watches: a proof needs a quorum of owners, each listed since it began to report (WatchListed).
 	// It waits for the keys that are open, as each is until a read covers its reports.

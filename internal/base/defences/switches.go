@@ -10,14 +10,14 @@ var (
 	SpareReads, SlowLast, LookAgain, Restamp               = true, true, true, true
 	Outcomes, FreshActors, CausalActors, KeyLocks          = true, true, true, true
 	SyncFirst, KeepUnseen, SiblingLimit, NextOwner         = true, true, true, true
-	Probe, Sessions, SessionFloor, FutureStamps            = true, true, true, true
+	Probe, Sessions, SessionStamps, FutureStamps           = true, true, true, true
 	Ceiling, HandOver, SharedTime, TTL                     = true, true, true, true
-	BatchStatus, Fence, Hints, HintJoin                    = true, true, true, true
+	BatchStatus, JoinFence, Hints, HintJoin                = true, true, true, true
 	HintLoad, HintStamps, HintAck, HintYield               = true, true, true, true
-	CountedRoom, HintFloor, Exchange, NeedCut              = true, true, true, true
+	CountedRoom, ClosedHints, Exchange, NeedCut            = true, true, true, true
 	Expiry, Yield, Rounds, AllOwners                       = true, true, true, true
-	Merge, Purge, Promise, Late                            = true, true, true, true
-	ForgottenBase, Incomplete, HealQuorum, HealPromise     = true, true, true, true
+	Merge, Purge, ClosedStamp, Late                        = true, true, true, true
+	ForgottenBase, Incomplete, HealQuorum, HealCloses      = true, true, true, true
 	HealDrop, OldCopy, Replacement, RefuseWrites           = true, true, true, true
 	OneReplacement, DoubtUnsynced, JointWrites, JointReads = true, true, true, true
 	JointWriteBack, OldOwners, MoveFence, PullAll          = true, true, true, true
@@ -26,16 +26,16 @@ var (
 	Disputed, PullForgets                                  = true, true
 	StrictBallots, Votes, Firm, Seal                       = true, true, true, true
 	SealVersion, Receipts, Since, PlainOnce                = true, true, true, true
-	SealExpiry, StartFloor, HealFloor, MoveFloor           = true, true, true, true
+	SealExpiry, StartBlanket, HealBlanket, MoveBlanket     = true, true, true, true
 	LowSeals, Lapsed, Bases, AgreedTime                    = true, true, true, true
-	SpannedRound, DeleteFloor                              = true, true
+	SpannedRound, DeleteBlanket                            = true, true
 	SealSiblings, ShownHorizon, ContestedReads             = true, true, true
 	VitalBallots, ReadOnce, Beside                         = true, true, true
 	ExactNewer, SharedPhases, ComparedClock, LastRun       = true, true, true, true
 	Renewal, MissedSeals, MissedBallots                    = true, true, true
 	CausalVotes, SeenSeals, SlowRead                       = true, true, true
 	SentExpiry, LatePlain, ReadExpiry                      = true, true, true
-	ReadFloors, MissedRecords                              = true, true
+	ReadBlankets, MissedRecords                            = true, true
 	WatchQuorum, WatchOpen, WatchCover, WatchListed        = true, true, true, true
 	WatchMissing, WatchRelist, WatchEpoch, WatchResend     = true, true, true, true
 	WatchStart, WatchRenewal, WatchLog                     = true, true, true
@@ -48,14 +48,14 @@ var switches = map[string]*bool{
 	"SpareReads": &SpareReads, "SlowLast": &SlowLast, "LookAgain": &LookAgain, "Restamp": &Restamp,
 	"Outcomes": &Outcomes, "FreshActors": &FreshActors, "CausalActors": &CausalActors, "KeyLocks": &KeyLocks,
 	"SyncFirst": &SyncFirst, "KeepUnseen": &KeepUnseen, "SiblingLimit": &SiblingLimit, "NextOwner": &NextOwner,
-	"Probe": &Probe, "Sessions": &Sessions, "SessionFloor": &SessionFloor, "FutureStamps": &FutureStamps,
+	"Probe": &Probe, "Sessions": &Sessions, "SessionStamps": &SessionStamps, "FutureStamps": &FutureStamps,
 	"Ceiling": &Ceiling, "HandOver": &HandOver, "SharedTime": &SharedTime, "TTL": &TTL,
-	"BatchStatus": &BatchStatus, "Fence": &Fence, "Hints": &Hints, "HintJoin": &HintJoin,
+	"BatchStatus": &BatchStatus, "JoinFence": &JoinFence, "Hints": &Hints, "HintJoin": &HintJoin,
 	"HintLoad": &HintLoad, "HintStamps": &HintStamps, "HintAck": &HintAck, "HintYield": &HintYield,
-	"CountedRoom": &CountedRoom, "HintFloor": &HintFloor, "Exchange": &Exchange, "NeedCut": &NeedCut,
+	"CountedRoom": &CountedRoom, "ClosedHints": &ClosedHints, "Exchange": &Exchange, "NeedCut": &NeedCut,
 	"Expiry": &Expiry, "Yield": &Yield, "Rounds": &Rounds, "AllOwners": &AllOwners,
-	"Merge": &Merge, "Purge": &Purge, "Promise": &Promise, "Late": &Late,
-	"ForgottenBase": &ForgottenBase, "Incomplete": &Incomplete, "HealQuorum": &HealQuorum, "HealPromise": &HealPromise,
+	"Merge": &Merge, "Purge": &Purge, "ClosedStamp": &ClosedStamp, "Late": &Late,
+	"ForgottenBase": &ForgottenBase, "Incomplete": &Incomplete, "HealQuorum": &HealQuorum, "HealCloses": &HealCloses,
 	"HealDrop": &HealDrop, "OldCopy": &OldCopy, "Replacement": &Replacement, "RefuseWrites": &RefuseWrites,
 	"OneReplacement": &OneReplacement, "DoubtUnsynced": &DoubtUnsynced, "JointWrites": &JointWrites, "JointReads": &JointReads,
 	"JointWriteBack": &JointWriteBack, "OldOwners": &OldOwners, "MoveFence": &MoveFence, "PullAll": &PullAll,
@@ -64,13 +64,13 @@ var switches = map[string]*bool{
 	"Disputed": &Disputed, "PullForgets": &PullForgets,
 	"StrictBallots": &StrictBallots, "Votes": &Votes, "Firm": &Firm, "Seal": &Seal,
 	"SealVersion": &SealVersion, "Receipts": &Receipts, "Since": &Since, "PlainOnce": &PlainOnce,
-	"SealExpiry": &SealExpiry, "StartFloor": &StartFloor, "HealFloor": &HealFloor, "MoveFloor": &MoveFloor,
+	"SealExpiry": &SealExpiry, "StartBlanket": &StartBlanket, "HealBlanket": &HealBlanket, "MoveBlanket": &MoveBlanket,
 	"LowSeals": &LowSeals, "Lapsed": &Lapsed, "Bases": &Bases, "AgreedTime": &AgreedTime,
-	"SpannedRound": &SpannedRound, "DeleteFloor": &DeleteFloor,
+	"SpannedRound": &SpannedRound, "DeleteBlanket": &DeleteBlanket,
 	"SealSiblings": &SealSiblings, "ShownHorizon": &ShownHorizon, "ContestedReads": &ContestedReads, "VitalBallots": &VitalBallots,
 	"ExactNewer": &ExactNewer, "SharedPhases": &SharedPhases, "ComparedClock": &ComparedClock, "LastRun": &LastRun, "Renewal": &Renewal,
 	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce, "Beside": &Beside, "MissedSeals": &MissedSeals,
-	"MissedBallots": &MissedBallots, "MissedRecords": &MissedRecords, "ReadFloors": &ReadFloors,
+	"MissedBallots": &MissedBallots, "MissedRecords": &MissedRecords, "ReadBlankets": &ReadBlankets,
 	"SentExpiry": &SentExpiry, "LatePlain": &LatePlain, "ReadExpiry": &ReadExpiry,
 	"WatchQuorum": &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
 	"WatchMissing": &WatchMissing, "WatchRelist": &WatchRelist, "WatchEpoch": &WatchEpoch, "WatchResend": &WatchResend,

@@ -11,10 +11,10 @@ const (
 	Caches = false
 	// Slots leaves an owner two slots for each kind of write that it remembers.
 	Slots = false
-	// Holds of ballots end at once.
-	Holds = false
-	// Floors stand for all keys, and take the place of open promises as early as they may.
-	Floors = false
+	// Leases of ballots end at once.
+	Leases = false
+	// Blankets has blanket promises stand for all keys, and take the place of open promises as early as they may.
+	Blankets = false
 	// Sums are equal to no others.
 	Sums = false
 	// Digests stand for values of any size.

@@ -3,11 +3,11 @@
 package worst
 
 // The switches, as in off.go.
-var Bounds, Filters, Caches, Slots, Holds, Floors, Sums, Digests, Latency bool
+var Bounds, Filters, Caches, Slots, Leases, Blankets, Sums, Digests, Latency bool
 
 var switches = map[string]*bool{
 	"Bounds": &Bounds, "Filters": &Filters, "Caches": &Caches, "Slots": &Slots,
-	"Holds": &Holds, "Floors": &Floors, "Sums": &Sums, "Digests": &Digests, "Latency": &Latency,
+	"Leases": &Leases, "Blankets": &Blankets, "Sums": &Sums, "Digests": &Digests, "Latency": &Latency,
 }
 
 // Push turns the named switches on until restore is called. No node or tree may be open at either moment.

@@ -15,19 +15,19 @@ import (
 const precedenceTime = 100 * time.Millisecond
 
 // A Precedence keeps Updates from starving at a key's first owner. A node whose Update lost
-// against a faster one gets in line, and the others wait for its next attempt, for at most
+// against a faster one gets in the queue, and the others wait for its next attempt, for at most
 // precedenceTime. Otherwise distant nodes and slow functions would lose for ever. There is no
-// line until somebody loses, and only Updates and mutations wait: it is not a lock.
+// queue until somebody loses, and only Updates and mutations wait: it is not a lock.
 type Precedence struct {
 	mu struct {
 		sync.Mutex
-		lines map[string]*line // by key
+		queues map[string]*queue // by key
 	}
 }
 
-// A line has one place for each node that updates a key: there are no more than
+// A queue has one place for each node that updates a key: there are no more than
 // members. It is never empty.
-type line struct {
+type queue struct {
 	places []*waiter
 	// timeout takes the first place away from a node that does not come.
 	timeout *time.Timer
@@ -40,10 +40,10 @@ type waiter struct {
 	admit    func()
 }
 
-// Await waits until node is the first in line at key, or there is none.
+// Await waits until node is the first in the queue at key, or there is none.
 func (p *Precedence) Await(ctx context.Context, key, node string, deadline time.Time) error {
 	p.mu.Lock()
-	l := p.mu.lines[key]
+	l := p.mu.queues[key]
 	if l == nil {
 		p.mu.Unlock()
 		return nil
@@ -62,13 +62,13 @@ func (p *Precedence) Await(ctx context.Context, key, node string, deadline time.
 func (p *Precedence) Stay(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	l := p.mu.lines[key]
+	l := p.mu.queues[key]
 	if l == nil {
-		if p.mu.lines == nil {
-			p.mu.lines = map[string]*line{}
+		if p.mu.queues == nil {
+			p.mu.queues = map[string]*queue{}
 		}
-		l = &line{}
-		p.mu.lines[key] = l
+		l = &queue{}
+		p.mu.queues[key] = l
 	}
 	if l.join(node) == 0 {
 		p.admitLocked(key, l)
@@ -79,14 +79,14 @@ func (p *Precedence) Stay(key, node string) {
 func (p *Precedence) Leave(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if l := p.mu.lines[key]; l != nil {
+	if l := p.mu.queues[key]; l != nil {
 		if i := l.find(node); i >= 0 {
 			p.removeLocked(key, l, i)
 		}
 	}
 }
 
-func (p *Precedence) removeLocked(key string, l *line, i int) {
+func (p *Precedence) removeLocked(key string, l *queue, i int) {
 	l.places[i].admit() // other Updates of that node may wait in the same place
 	l.places = slices.Delete(l.places, i, i+1)
 	switch {
@@ -95,12 +95,12 @@ func (p *Precedence) removeLocked(key string, l *line, i int) {
 		p.admitLocked(key, l)
 	default:
 		l.timeout.Stop()
-		delete(p.mu.lines, key)
+		delete(p.mu.queues, key)
 	}
 }
 
-// admitLocked gives the first in line its turn, which lasts precedenceTime.
-func (p *Precedence) admitLocked(key string, l *line) {
+// admitLocked gives the first in the queue its turn, which lasts precedenceTime.
+func (p *Precedence) admitLocked(key string, l *queue) {
 	first := l.places[0]
 	first.admit()
 	if l.timeout != nil {
@@ -109,14 +109,14 @@ func (p *Precedence) admitLocked(key string, l *line) {
 	l.timeout = time.AfterFunc(precedenceTime, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.mu.lines[key] == l && l.places[0] == first {
+		if p.mu.queues[key] == l && l.places[0] == first {
 			p.removeLocked(key, l, 0)
 		}
 	})
 }
 
 // join gives the index of node's place, the last one if it had none.
-func (l *line) join(node string) int {
+func (l *queue) join(node string) int {
 	if i := l.find(node); i >= 0 {
 		return i
 	}
@@ -126,6 +126,6 @@ func (l *line) join(node string) int {
 }
 
 // find gives the index of node's place, or -1.
-func (l *line) find(node string) int {
+func (l *queue) find(node string) int {
 	return slices.IndexFunc(l.places, func(x *waiter) bool { return x.node == node })
 }

@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// TestPrecedenceSharedPlace: of two Updates of one node that wait in line, the second does not
+// TestPrecedenceSharedPlace: of two Updates of one node that wait in the queue, the second does not
 // hang when the first gives up their place.
 func TestPrecedenceSharedPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

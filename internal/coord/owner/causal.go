@@ -64,7 +64,7 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 			case c.Contested, paxos.HasMissedBallot(written, held):
 				*answer = replica.ManyAnswer{Status: replica.Superseded}
 			case c.Missed:
-				*answer = store.ObjectionOfFloor(sent.Dot)
+				*answer = store.BlanketObjection(sent.Dot)
 			}
 			done(err)
 		})

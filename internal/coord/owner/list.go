@@ -18,19 +18,19 @@ const OpList replica.Op = 31
 //	page | firm 1
 type Listed struct {
 	replica.ScanReply
-	// Firm says that no record is in doubt: see store.Copy.InDoubt.
+	// Firm says that all records are firm: see store.Copy.NotFirm.
 	Firm bool
 }
 
 // List is Page, and judges the records as a read would.
 func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
-	mark := o.store.Ballots.Mark()
+	drops := o.store.Ballots.Drops()
 	p, err := o.Page(q, deadline)
 	var c store.Copy
 	inDoubt := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
-		c.Doubts = o.store.Ballots.Doubts(mark, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
-		return c.InDoubt() || c.Swept // a page takes long enough for a ballot to end and be forgotten
+		c.Doubts = o.store.Ballots.Doubts(drops, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
+		return c.NotFirm() || c.Swept // a page takes long enough for a ballot to end and be forgotten
 	}
 	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, inDoubt)}, err
 }

@@ -16,11 +16,11 @@ import (
 
 // The odd nanoseconds keep these timers apart from others: a simulation cannot order two of one instant.
 const (
-	// endHoldsEvery is how late a hold may end.
-	endHoldsEvery = 20*time.Millisecond + 23*time.Nanosecond
+	// endLeasesEvery is how late a lease may end.
+	endLeasesEvery = 20*time.Millisecond + 23*time.Nanosecond
 	// longestYield is how long a write waits for a ballot that holds its key.
 	longestYield = 100*time.Millisecond + 31*time.Nanosecond
-	// sweepEvery is how long closed promises are kept.
+	// sweepEvery is how long obsolete promises are kept.
 	sweepEvery = 500*time.Millisecond + 29*time.Nanosecond
 )
 
@@ -32,7 +32,7 @@ type Answer func(status replica.Status, c store.Copy, higher uint64)
 func (o *Owner) Start() {
 	ballots := &o.store.Ballots
 	o.life.Go(func() {
-		o.whileNeeded(o.waited, endHoldsEvery, ballots.Waiting, func() { ballots.EndHolds(run.Now()) })
+		o.whileNeeded(o.waited, endLeasesEvery, ballots.Waiting, func() { ballots.EndLeases(run.Now()) })
 	})
 	o.life.Go(func() {
 		o.whileNeeded(o.promised, sweepEvery, func() bool { return ballots.Size() > 0 }, ballots.Sweep)
@@ -93,11 +93,11 @@ func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time,
 		answer(status, store.Copy{}, higher)
 	case o.store.Clock.Observe(p.Ballot) != nil:
 		answer(replica.ClockSkew, store.Copy{}, 0)
-	case ballots.Covers(p.Ballot):
+	case ballots.Reserved(p.Ballot):
 		p.ask()
 	default:
 		started := o.life.Workers.RunWaiting(len(p.Key), func() {
-			if err := ballots.Cover(o.life.Context(), p.Ballot, deadline); err != nil {
+			if err := ballots.Reserve(o.life.Context(), p.Ballot, deadline); err != nil {
 				answer(errs.Status(err), store.Copy{}, 0)
 				return
 			}
@@ -155,7 +155,7 @@ func (p *preparing) show(c store.Copy) {
 		p.refuse(replica.Superseded, c.Dot.Stamp)
 		return
 	}
-	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.Shown(&p.Prepare, &c.Record, c.Horizon.Stamp)}
+	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.NoteShown(&p.Prepare, &c.Record, c.Horizon.Stamp)}
 	p.answer(replica.OK, c, 0)
 }
 
@@ -166,15 +166,15 @@ func (p *preparing) refuse(status replica.Status, higher uint64) {
 
 // AwaitFree waits briefly while a ballot holds a key, which a write would otherwise overtake.
 func (o *Owner) AwaitFree(ctx context.Context, key []byte, deadline time.Time) {
-	o.awaitFree(ctx, o.store.Ballots.Held(lsm.Token(key), key, run.Now), longestYield, deadline)
+	o.awaitFree(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), longestYield, deadline)
 }
 
-// AwaitHold is AwaitFree for as long as the hold lasts.
-func (o *Owner) AwaitHold(ctx context.Context, key []byte, deadline time.Time) {
-	o.awaitFree(ctx, o.store.Ballots.Held(lsm.Token(key), key, run.Now), paxos.MaxHold, deadline)
+// AwaitLease is AwaitFree for as long as the lease lasts.
+func (o *Owner) AwaitLease(ctx context.Context, key []byte, deadline time.Time) {
+	o.awaitFree(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
 }
 
-// awaitFree waits until free is closed, unless that is nil. The write goes on whether or not the hold has ended.
+// awaitFree waits until free is closed, unless that is nil. The write goes on whether or not the lease has ended.
 func (o *Owner) awaitFree(ctx context.Context, free <-chan struct{}, longest time.Duration, deadline time.Time) {
 	if free == nil {
 		return

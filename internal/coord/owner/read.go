@@ -31,8 +31,8 @@ func (o *Owner) readable(r cluster.Request) bool {
 		r.Answer(replica.NotReady)
 	case !r.Trusts() && !(acceptsStranded && o.cluster.Stranded()):
 		r.Answer(replica.NotReady)
-	case o.store.Fence.Raised():
-		r.RetryAfter(o.store.Fence.Await)
+	case o.store.JoinFence.Raised():
+		r.RetryAfter(o.store.JoinFence.Await)
 	default:
 		return true
 	}
@@ -153,7 +153,7 @@ func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline tim
 				a.Status = replica.Overloaded
 				continue
 			}
-			if c.InDoubt() { // this reply cannot tell that, so the key is read alone
+			if c.NotFirm() { // this reply cannot tell that, so the key is read alone
 				a.Status = replica.Superseded
 				continue
 			}

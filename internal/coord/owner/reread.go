@@ -12,7 +12,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// reread deals with a record that holds something at or below this node's promise, which
+// reread deals with a record that holds something at or below this node's closed timestamp, which
 // may have been deleted and purged since. What another owner holds now decides. It succeeds
 // if this node then holds all that the record does.
 func (o *Owner) reread(epoch uint64, late replica.KeyRecord, deadline time.Time) error {
@@ -72,11 +72,11 @@ func (o *Owner) readElsewhere(v *cluster.View, key []byte, deadline time.Time) (
 	return rec, len(others) == 0
 }
 
-// vouched reports whether known accounts for all that rec holds at or below a promise:
+// vouched reports whether known accounts for all that rec holds at or below a closed timestamp:
 // each such value is alive in known, or superseded by it.
-func vouched(known, rec replica.Record, promised uint64) bool {
+func vouched(known, rec replica.Record, closed uint64) bool {
 	have, err1 := known.Set()
 	set, err2 := rec.Set()
 	return known.Found() && err1 == nil && err2 == nil &&
-		!slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Stamp <= promised && !have.Contains(s.Dot) })
+		!slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Stamp <= closed && !have.Contains(s.Dot) })
 }

@@ -59,8 +59,8 @@ func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanRe
 		if s := place.Admit(q.Epoch, i); s != replica.OK {
 			return p, errs.FromStatus(s)
 		}
-		if floor := o.store.Horizons.Floor(i); i == place.Ring.Partition(q.Lo) || floor.Less(p.Dot) {
-			p.Dot = floor
+		if horizon := o.store.Horizons.Dot(i); i == place.Ring.Partition(q.Lo) || horizon.Less(p.Dot) {
+			p.Dot = horizon
 		}
 	}
 	var kept chunk
@@ -87,7 +87,7 @@ func (o *Owner) Page(q *replica.ScanRequest, deadline time.Time) (replica.ScanRe
 		}
 		looks++
 		p.Last = append(p.Last[:0], rec.Key...)
-		horizon := min(o.store.Horizons.Floor(place.Ring.Partition(rec.Token)).Stamp, now)
+		horizon := min(o.store.Horizons.Dot(place.Ring.Partition(rec.Token)).Stamp, now)
 		if bytes.HasPrefix(rec.Key, q.Prefix) && !store.Record(rec).Gone(horizon) {
 			size += len(rec.Key) + len(rec.Value)
 			rec.Value = kept.clone(rec.Value)

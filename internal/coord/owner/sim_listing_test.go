@@ -38,7 +38,7 @@ func TestSimListingSkipsOldDeletes(t *testing.T) {
 		horizon := probe.Store(dbs[0]).Clock.Now()
 		record := func(db *kvstore.DB) {
 			s := probe.Store(db)
-			_, err := s.Horizons.Promise(s.Place().Owned, horizon)
+			_, err := s.Horizons.CloseUpTo(s.Place().Owned, horizon)
 			require.NoError(c.T, err)
 			require.NoError(c.T, s.Horizons.Record(s.Place().Owned, horizon, s.Moment(s.Place().Number), nil))
 		}

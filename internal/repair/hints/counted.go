@@ -16,15 +16,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// RaiseFloor raises the floor to a stamp, or as far as the counted hints here allow,
+// CloseUpTo raises the closed timestamp to a stamp, or as far as the counted hints here allow,
 // durably, and gives it. If the deadline passes first it fails with Overloaded.
-func (h *Hints) RaiseFloor(to uint64, deadline time.Time) (uint64, error) {
-	return h.inLoop(deadline, func() (uint64, error) { return h.raiseFloor(to) })
+func (h *Hints) CloseUpTo(to uint64, deadline time.Time) (uint64, error) {
+	return h.inLoop(deadline, func() (uint64, error) { return h.closeUpTo(to) })
 }
 
-// belowFloor reports whether a counted hint comes too late. A floor that was lost may have been as high as the
+// isClosed reports whether a counted hint comes too late. A closed timestamp that was lost may have been as high as the
 // time, until the heal sets a new one.
-func (h *Hints) belowFloor(stamp uint64) bool { return stamp <= h.floor || h.store.Damage.KeysLost() }
+func (h *Hints) isClosed(stamp uint64) bool { return stamp <= h.closed || h.store.Damage.KeysLost() }
 
 // KeepsCounted reports whether there may be counted hints here.
 func (h *Hints) KeepsCounted(deadline time.Time) bool {
@@ -49,24 +49,24 @@ func (h *Hints) lowestCounted() (uint64, error) {
 	return h.lowest, nil
 }
 
-func (h *Hints) raiseFloor(to uint64) (uint64, error) {
+func (h *Hints) closeUpTo(to uint64) (uint64, error) {
 	lowest, err := h.lowestCounted()
 	if err != nil {
 		return 0, err
 	}
 	limit := lowest - 1
-	saved, _ := h.store.Keys.Number(store.KeyHintFloor)
-	to = max(min(to, limit), h.floor)
+	saved, _ := h.store.Keys.Number(store.KeyHintsClosed)
+	to = max(min(to, limit), h.closed)
 	if to > saved {
-		if err := h.store.Keys.Set(store.Number(store.KeyHintFloor, to)); err != nil {
+		if err := h.store.Keys.Set(store.Number(store.KeyHintsClosed, to)); err != nil {
 			return 0, err
 		}
-		h.floor = to
+		h.closed = to
 	}
-	return min(h.floor, limit), nil
+	return min(h.closed, limit), nil
 }
 
-// countedStamp is the stamp that a hint keeps the floor below: the greatest one there is,
+// countedStamp is the stamp that a hint keeps the closed timestamp below: the greatest one there is,
 // unless the hint is counted.
 func countedStamp(hint *replica.Hint) uint64 {
 	if !hint.Counted {

@@ -55,7 +55,7 @@ type Hints struct {
 	marks          map[replica.Mark]uint64 // those on disk, and how often each was set
 	cursors        map[uint64]*cursor      // by owner
 	flights        map[uint64]*flight      // by owner
-	floor          uint64                  // a stamp; durable
+	closed         uint64                  // no counted hint is taken at or below it; durable
 	lowest         uint64                  // no counted hint here is stamped below it
 	recount        bool                    // lowest may be too low by now
 	addressedFor   uint64                  // the epoch that all hints and marks are addressed for: see readdress
@@ -95,7 +95,7 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*cursor{},
 		flights: map[uint64]*flight{}, lowest: math.MaxUint64}
 	h.mu.marks = map[replica.Mark]bool{}
-	h.floor, err = st.Keys.Number(store.KeyHintFloor)
+	h.closed, err = st.Keys.Number(store.KeyHintsClosed)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 			h.handoff.Kept(hint.Target, 1, e.Size())
 			h.lowest = min(h.lowest, countedStamp(&hint))
 			if hint.Counted { // It may be the only copy of an acknowledged write.
-				st.Fence.HasData()
+				st.JoinFence.HasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
 			h.marks[mark] = 1
@@ -149,7 +149,7 @@ func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done
 		// The owners may have changed, and hints follow them only in epochs that are Movable.
 		done(replica.NotReady)
 	case h.store.Damage.Replacing():
-		// The floor was lost with the old directory.
+		// The closed timestamp was lost with the old directory.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, counted: true, done: done})

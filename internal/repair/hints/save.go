@@ -134,8 +134,8 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 	stamp := countedStamp(hint)
 	grown += e.Size()
 	if !g.copies {
-		tooLate := hint.Counted && h.belowFloor(stamp)
-		if tooLate && defences.HintFloor {
+		tooLate := hint.Counted && h.isClosed(stamp)
+		if tooLate && defences.ClosedHints {
 			return replica.Behind
 		}
 		if !h.handoff.Admit(hint.Target, grown) {

@@ -23,7 +23,7 @@ func TestSimDefences(t *testing.T) {
 		{Name: "what came meanwhile counts as delivered", Find: hintRace, Off: "HintStamps", Backups: hintsAlone, Rule: "K5", Seed: 3},
 		{Name: "hints that failed count as delivered", Find: hintLoss, Off: "HintAck", Backups: hintsAlone, Rule: "K5", Seed: 2},
 		{Name: "counted hints without room", Find: sloppyApart, Off: "CountedRoom", Set: func(o *kvstore.Options) { o.HintBytes = 600 }, Rule: "K1", Seed: 1},
-		{Name: "rounds do not heed counted hints", Find: sloppyApart, Off: "HintFloor", Rule: "K1", Seed: 1},
+		{Name: "rounds do not heed counted hints", Find: sloppyApart, Off: "ClosedHints", Rule: "K1", Seed: 1},
 	})
 }
 

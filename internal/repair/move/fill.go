@@ -24,7 +24,7 @@ const maxUnproven = 16 << 20
 
 // A Fill is a heal by pages.
 type Fill struct {
-	// Sources are, for each partition, enough complete owners. They have promised Loss.UpTo since Began.
+	// Sources are, for each partition, enough complete owners. They have closed it up to Loss.UpTo since Began.
 	Sources map[int][]uint64
 	Loss    store.Loss
 	Began   store.Moment
@@ -99,19 +99,19 @@ func (x *pass) fillChunk(f *feed) error {
 	} else if err != nil {
 		return err
 	}
-	done, floors := x.view.Ring.NewSet(), make([]vclock.Dot, x.view.Ring.Partitions())
+	done, horizons := x.view.Ring.NewSet(), make([]vclock.Dot, x.view.Ring.Partitions())
 	for p, at := range reached {
 		x.cursors[p] = at
 		if at.done {
 			done.Add(p)
-			floors[p] = store.HorizonDot(at.horizon.Recorded)
+			horizons[p] = store.HorizonDot(at.horizon.Recorded)
 			delete(x.cursors, p)
 		}
 	}
 	if done.Len() == 0 {
 		return nil
 	}
-	if err := x.store.Damage.Healed(x.fill.Loss, done, floors, x.began); errs.Is(err, errs.Overloaded) {
+	if err := x.store.Damage.Healed(x.fill.Loss, done, horizons, x.began); errs.Is(err, errs.Overloaded) {
 		return errs.NotReady
 	} else if err != nil {
 		return err

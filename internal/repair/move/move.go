@@ -43,7 +43,7 @@ type Mover struct {
 	cfg     Config
 
 	optionsAgreed chan struct{} // closed when new options are goals; nil if there are none
-	promised      atomic.Uint64 // a stamp that this node has durably promised for a Pull
+	closed        atomic.Uint64 // a closed timestamp that this node has made durable for a Pull
 	reading       run.Semaphore // held while a page is read
 	filling       pass          // of Fill
 	queue         fleet.Queue   // owned by driveLoop

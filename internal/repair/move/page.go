@@ -23,7 +23,7 @@ type cursor struct {
 	done bool
 	// first is the source that has turned out to have the highest horizon in a fill, or 0.
 	first uint64
-	// horizon has the highest promise of the old owners, and the lowest horizon of those that have
+	// horizon has the highest closed timestamp of the old owners, and the lowest horizon of those that have
 	// sent whole pages.
 	horizon replica.Horizon
 }
@@ -78,23 +78,23 @@ func sources(v *cluster.View, p int) []cluster.Target {
 	return all
 }
 
-// leadOf gives the new owner in this data centre that pulls partition p first, and then sends the bulk to the
+// firstPuller gives the new owner in this data centre that pulls partition p first, and then sends the bulk to the
 // others, so that it crosses the link once. There is none if an old owner is near, or if it is this node's turn.
-func (x *pass) leadOf(p int, old []cluster.Target) (lead cluster.Target, ok bool) {
+func (x *pass) firstPuller(p int, old []cluster.Target) (puller cluster.Target, ok bool) {
 	if x.damaged.Has(p) || slices.ContainsFunc(old, func(t cluster.Target) bool { return t.Near }) {
-		return lead, false
+		return puller, false
 	}
 	near := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !t.Near || !t.Incoming })
 	if len(near) < 2 {
-		return lead, false
+		return puller, false
 	}
 	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
-	lead = near[p*len(near)/x.view.Ring.Partitions()] // runs of partitions make fewer tables
-	if lead.Local() || !lead.Up() {
-		return lead, false
+	puller = near[p*len(near)/x.view.Ring.Partitions()] // runs of partitions make fewer tables
+	if puller.Local() || !puller.Up() {
+		return puller, false
 	}
-	connecting := lead.Peer.Remote().Node == "" // as nodes are that have joined together
-	return lead, connecting || lead.SparesLinks()
+	connecting := puller.Peer.Remote().Node == "" // as nodes are that have joined together
+	return puller, connecting || puller.SparesLinks()
 }
 
 // A pageRequest asks for the page of a partition that begins at the token lo, and ends at hi or before.
@@ -117,8 +117,8 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 	pg, from := &page{partition: p, after: cursor{first: r.first}, bulk: memories.Get().(*memory)}, sources(x.view, p)
 	if x.fill != nil {
 		from = x.fillSources(p, r.first)
-	} else if lead, ok := x.leadOf(p, from); ok {
-		from = slices.Insert(from, 0, lead)
+	} else if puller, ok := x.firstPuller(p, from); ok {
+		from = slices.Insert(from, 0, puller)
 	}
 	for _, source := range from {
 		if !source.Local() && x.cluster.View().Reach(source.UID) == nil { // before the bulk is sent in vain
@@ -229,7 +229,7 @@ func (x *pass) ask(a *answer, q replica.Pull, p int, into *memory) {
 	}
 }
 
-// charge notes the cost of an answer, and its source's promise.
+// charge notes the cost of an answer, and its source's closed timestamp.
 func (pg *page) charge(a *answer) {
 	pg.bytes, pg.pause = pg.bytes+a.bytes, max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)

@@ -151,7 +151,7 @@ func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
 		return errs.Stale
 	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
 		return errs.NotOwner
-	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p): // see leadOf
+	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p): // see firstPuller
 		return errs.Overloaded
 	case !m.cluster.Trusted():
 		return errs.NotReady
@@ -159,12 +159,12 @@ func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
 		return errs.Damaged
 	case q.Promise > m.store.Clock.In(0):
 		return errs.ClockSkew
-	case q.Promise > min(m.promised.Load(), m.store.Horizons.At(p).Promised):
+	case q.Promise > min(m.closed.Load(), m.store.Horizons.At(p).Promised):
 		// As in a heal: else a write could count the asker's lost copy and, after the pull, this one.
-		if _, err := m.store.Horizons.Promise(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
+		if _, err := m.store.Horizons.CloseUpTo(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
 			return err
 		}
-		m.promised.Store(q.Promise)
+		m.closed.Store(q.Promise)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ type Clock struct {
 	shared atomic.Pointer[SharedTime] // nil until it is known
 
 	oldCeiling uint64        // the one that this start found
-	resumed    uint64        // where stamps went on from: that, or a higher promise
+	resumed    uint64        // where stamps went on from: that, or a higher closed timestamp
 	inherited  atomic.Uint64 // see Inherit
 	reached    atomic.Uint64 // see Reached
 	used       atomic.Bool   // stamps were issued, or writes taken, since the ceiling last rose
@@ -75,9 +75,9 @@ func (c *Clock) Opened() bool { return c.stamps != nil }
 // OldCeiling is the ceiling that this start found: no earlier one has stamped above it.
 func (c *Clock) OldCeiling() uint64 { return c.oldCeiling }
 
-// Resume has stamps go on above one that an earlier start has promised. It is part of opening.
-func (c *Clock) Resume(promised uint64) {
-	c.resumed = max(c.resumed, promised)
+// Resume has stamps go on above a closed timestamp of an earlier start. It is part of opening.
+func (c *Clock) Resume(closed uint64) {
+	c.resumed = max(c.resumed, closed)
 	c.stamps.Adopt(c.resumed)
 }
 

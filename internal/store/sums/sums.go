@@ -101,9 +101,9 @@ type slot struct {
 	sum       Sum
 }
 
-// add counts a sum of one span. No slots are folded across the promise, where the sum of
+// add counts a sum of one span. No slots are folded across the closed timestamp, where the sum of
 // the present round ends and that of the next one begins.
-func (s *Slots) add(x slot, width, promised uint64) {
+func (s *Slots) add(x slot, width, closed uint64) {
 	first := x.low - x.low%width
 	i := len(*s)
 	for i > 0 && (*s)[i-1].high >= first {
@@ -114,8 +114,8 @@ func (s *Slots) add(x slot, width, promised uint64) {
 		return
 	}
 	if len(*s) == maxSlots {
-		s.fold(width, promised)
-		s.add(x, width, promised)
+		s.fold(width, closed)
+		s.add(x, width, closed)
 		return
 	}
 	*s = slices.Insert(*s, i, x)
@@ -125,10 +125,10 @@ func (a slot) with(b slot) slot {
 	return slot{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
 }
 
-// fold makes one slot of the oldest two that lie on the same side of the promise's span.
-func (s *Slots) fold(width, promised uint64) {
+// fold makes one slot of the oldest two that lie on the same side of the closed timestamp's span.
+func (s *Slots) fold(width, closed uint64) {
 	i := 0
-	for (*s)[i].low/width <= promised/width && promised/width <= (*s)[i+1].high/width {
+	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {
 		i++ // at most twice, since slots share no span
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].with((*s)[i+1]))

@@ -19,17 +19,17 @@ func sumOf(r *replica.KeyRecord, secret [16]byte) sums.Sum {
 // An owner has a table of one partition.
 type owner struct {
 	*sums.Table
-	promised uint64
+	closed uint64
 }
 
 func newOwner(width uint64) *owner {
 	o := &owner{}
-	o.Table = sums.NewTable(1, width, func(int) replica.Horizon { return replica.Horizon{Promised: o.promised} })
+	o.Table = sums.NewTable(1, width, func(int) replica.Horizon { return replica.Horizon{Promised: o.closed} })
 	return o
 }
 
-func (o *owner) log(stamp, promised uint64) {
-	o.promised = promised
+func (o *owner) log(stamp, closed uint64) {
+	o.closed = closed
 	o.Add([]sums.Term{{Stamp: stamp, Sum: sumOfWrite(stamp)}})
 }
 
@@ -64,9 +64,9 @@ func TestSlotsMissNothing(t *testing.T) {
 		missed := rapid.IntRange(0, len(stamps)-1).Draw(t, "missed")
 		whole, lacking := newOwner(width), newOwner(width)
 		for i, s := range stamps {
-			whole.log(s, stamp.Draw(t, "promise"))
+			whole.log(s, stamp.Draw(t, "closed timestamp"))
 			if i != missed {
-				lacking.log(s, stamp.Draw(t, "other promise"))
+				lacking.log(s, stamp.Draw(t, "other closed timestamp"))
 			}
 			if rapid.IntRange(0, 20).Draw(t, "drop") == 0 {
 				whole.Slots(0).Drop(horizon)
@@ -82,13 +82,13 @@ func TestSlotsMissNothing(t *testing.T) {
 // TestSlotsOfLongRound: however long a round takes, what is written meanwhile stays out of its sum,
 // and what it has proven stays out of the next one.
 func TestSlotsOfLongRound(t *testing.T) {
-	const width, promised = 10, 499
+	const width, closed = 10, 499
 	for _, last := range []uint64{520, 5000} {
 		t.Run(fmt.Sprint(last), func(t *testing.T) {
 			o := newOwner(width)
 			var before, after sums.Sum
 			for s := uint64(1); s <= last; s++ {
-				if s <= promised {
+				if s <= closed {
 					before = before.Plus(sumOfWrite(s))
 				} else {
 					after = after.Plus(sumOfWrite(s))
@@ -96,13 +96,13 @@ func TestSlotsOfLongRound(t *testing.T) {
 				if s < 520 {
 					o.log(s, 0)
 				} else {
-					o.log(s, promised)
+					o.log(s, closed)
 				}
 			}
 			slots := o.Slots(0)
-			require.Equal(t, before, slots.Between(0, promised, width))
-			slots.Drop(promised)
-			require.Equal(t, after, slots.Between(promised, last, width))
+			require.Equal(t, before, slots.Between(0, closed, width))
+			slots.Drop(closed)
+			require.Equal(t, after, slots.Between(closed, last, width))
 			slots.Drop(last)
 			require.Nil(t, *slots)
 		})

@@ -32,7 +32,7 @@ func TestSimDefences(t *testing.T) {
 		{Name: "stamps follow the own clock", Find: clocksPutRight, Off: "SharedTime", Rule: "K8", Seed: 1},
 		{Name: "stamps begin anew at a start", Find: clockBack, Off: "Ceiling", Backups: []string{"Restamp"}, Rule: "K2", Seed: 1},
 		{Name: "values do not expire", Find: expiring, Off: "TTL", Rule: "K6", Seed: 1},
-		{Name: "data is taken while members join", Find: joining, Off: "Fence", Rule: "K2", Seed: 1},
+		{Name: "data is taken while members join", Find: joining, Off: "JoinFence", Rule: "K2", Seed: 1},
 		{Name: "hints do not yield to clients' writes", Find: stormOfRetries, Off: "HintYield", Rule: "K8", Seed: 1},
 	})
 }

@@ -80,7 +80,7 @@ func outbidding(level kvstore.Consistency, callNames ...string) func(dice) world
 		w := world{nodes: 3, replicas: 3, zones: 3, centres: 1, delay: 5 * time.Millisecond, distance: 40 * time.Millisecond}
 		w.calls = slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return !slices.Contains(callNames, c.name) })
 		w.kinds, w.levels = []kind{w.calls[0].on}, []kvstore.Consistency{kvstore.Quorum, level}
-		w.width = width{hotKeys: true, readsOne: true, pushed: []string{"Holds"}}
+		w.width = width{hotKeys: true, readsOne: true, pushed: []string{"Leases"}}
 		return w
 	}
 }

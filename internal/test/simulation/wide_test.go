@@ -114,17 +114,17 @@ func (w *world) crowd(d dice) {
 		w.faults = []fault{named(wideFaults, flapping)}
 	}
 	if d.oneIn(3) {
-		w.pushed = append(w.pushed, "Holds")
+		w.pushed = append(w.pushed, "Leases")
 	}
 	w.hotKeys, w.readsOne = true, d.oneIn(2)
 }
 
 // approximations are the switches of package worst.
-var approximations = []string{"Bounds", "Filters", "Caches", "Slots", "Holds", "Floors", "Sums", "Digests", "Latency"}
+var approximations = []string{"Bounds", "Filters", "Caches", "Slots", "Leases", "Blankets", "Sums", "Digests", "Latency"}
 
 // hinders reports whether an approximation is pushed on which progress rests, and nothing else.
 func (w *width) hinders() bool {
-	return slices.ContainsFunc(w.pushed, func(name string) bool { return name == "Holds" || name == "Slots" || name == "Latency" })
+	return slices.ContainsFunc(w.pushed, func(name string) bool { return name == "Leases" || name == "Slots" || name == "Latency" })
 }
 
 func (w *world) cannotHave(f fault) bool { return w.nodes < f.nodes }

@@ -224,7 +224,7 @@ func EndRound(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
 	for _, db := range append(others, stale) {
 		s, v := Store(db), Cluster(db).View()
 		partition := v.Ring.NewSet(uint32(v.Ring.Partition(ring.Token(key))))
-		if _, err := s.Horizons.Promise(partition, rec.Max.Stamp); err != nil {
+		if _, err := s.Horizons.CloseUpTo(partition, rec.Max.Stamp); err != nil {
 			return err
 		}
 		if err := s.Horizons.Record(partition, rec.Max.Stamp, s.Moment(v.Number), nil); err != nil {

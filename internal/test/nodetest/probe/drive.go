@@ -26,8 +26,8 @@ import (
 // RaiseFence raises a member's fence, as a promise for a join does, and gives
 // what lowers it.
 func RaiseFence(db *kvstore.DB) (lower func()) {
-	Store(db).Fence.Raise()
-	return Store(db).Fence.Lower
+	Store(db).JoinFence.Raise()
+	return Store(db).JoinFence.Lower
 }
 
 // Observe has a node take in the stamps of a record from elsewhere.
@@ -111,7 +111,7 @@ func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
 	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.Piece{Partitions: partitions})
 	q := replica.OpenExchange{To: uid, Epoch: v.Number, From: UID(db), Range: merkle.Range{Hi: store.LastToken},
-		Floors: replica.FloorRuns(Store(db).Horizons.Floors()), Partitions: partitions}
+		Floors: replica.FloorRuns(Store(db).Horizons.Dots()), Partitions: partitions}
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
 }
 

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the ballots of the search, after round.go and propose.go of package coord. The oldest call of a
-// line stands for its round: it has the ballot, and the answers of the owners.
+// This file has the ballots of the search, after batch.go and propose.go of package coord. The oldest call of a
+// queue stands for its batch: it has the ballot, and the answers of the owners.
 
 func prepareOf(c int, ballot uint8) *Prepare {
 	return &Prepare{Key: key, Token: token, Ballot: ballotOf(ballot), ID: uint64(c)}
@@ -55,7 +55,7 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 	s.with(o, func(a *Acceptor) {
 		p.Decided = func(status replica.Status, _ uint64) { promised = status == replica.OK }
 		if a.Prepare(now, p); promised {
-			o.answers[c] = answer{o.record, true, !a.Shown(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
+			o.answers[c] = answer{o.record, true, !a.NoteShown(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
 		}
 	})
 	if promised && w.isMajority(w.gave(c)) {
@@ -64,17 +64,17 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 	return promised
 }
 
-// A round is a ballot that is promised, while its calls decide.
-type round struct {
+// A batch is a ballot that is promised, while its calls decide.
+type batch struct {
 	found    Found
 	now      time.Time
-	batch    Batch
+	draft    Draft
 	expire   bool
 	replace  *vclock.Set
 	outcomes []outcome
 }
 
-// An outcome is how a call ends if the record of its round is chosen.
+// An outcome is how a call ends if the record of its batch is chosen.
 type outcome struct {
 	call      int
 	proposal  Proposal
@@ -84,10 +84,10 @@ type outcome struct {
 	postponed bool
 }
 
-// sharing gives the calls of the round that call c stands for.
+// sharing gives the calls of the batch that call c stands for.
 func (s *search) sharing(w *world, c int) []int {
 	calls := []int{c}
-	for follower := c + 1; follower < s.line; follower++ {
+	for follower := c + 1; follower < s.queued; follower++ {
 		if w.calls[follower].phase < answered {
 			calls = append(calls, follower)
 		}
@@ -97,7 +97,7 @@ func (s *search) sharing(w *world, c int) []int {
 
 func (s *search) proposalOf(w *world, c int) Proposal {
 	p := Proposal{Node: uint64(c)}
-	if c < s.line {
+	if c < s.queued {
 		p.Node = 0
 	}
 	if s.dropsReceipts {
@@ -119,9 +119,9 @@ func (s *search) propose(w *world, c int) {
 		return
 	}
 	p, calls := s.proposalOf(w, c), s.sharing(w, c)
-	r := round{found: f.Found, now: s.timeOf(w, c), batch: NewBatch(f.Found, p.Node, p.ReceiptsFrom)}
+	r := batch{found: f.Found, now: s.timeOf(w, c), draft: NewDraft(f.Found, p.Node, p.ReceiptsFrom)}
 	for i, next := range calls {
-		r.batch.Next(len(calls) - 1 - i)
+		r.draft.Next(len(calls) - 1 - i)
 		if known := s.decideIn(w, &r, next); !known {
 			w.giveUpRound(c)
 			w.enter(next, unknown)
@@ -135,11 +135,11 @@ func (s *search) propose(w *world, c int) {
 	}
 	for _, out := range r.outcomes {
 		s.noteOutcome(w, &r, out, record)
-		if step == RoundSendWrites && out.wrote != 0 {
+		if step == BatchSendWrites && out.wrote != 0 {
 			w.calls[out.call].written[w.calls[c].ballot] = out.wrote
 		}
 	}
-	if step == RoundAnswer {
+	if step == BatchAnswer {
 		w.release(c)
 		s.chosen(w, c)
 		return
@@ -153,10 +153,10 @@ func (w *world) giveUpRound(c int) {
 	w.enter(c, between)
 }
 
-// decideIn makes the decision of a call a part of the round. It reports whether the call's outcome is known.
-func (s *search) decideIn(w *world, r *round, c int) (known bool) {
-	out := outcome{call: c, proposal: s.proposalOf(w, c), held: r.batch.Set}
-	seen, kind := r.batch.Found, s.calls[c].kind
+// decideIn makes the decision of a call a part of the batch. It reports whether the call's outcome is known.
+func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
+	out := outcome{call: c, proposal: s.proposalOf(w, c), held: r.draft.Set}
+	seen, kind := r.draft.Found, s.calls[c].kind
 	var d choice
 	switch fate, ballot := out.proposal.Fate(&r.found); {
 	case fate == Lost:
@@ -174,11 +174,11 @@ func (s *search) decideIn(w *world, r *round, c int) (known bool) {
 	case d.write != nil && r.expire && defences.SentExpiry:
 		out.postponed = true
 	case d.write != nil:
-		out.wrote = s.recordOf(r.batch.Write(*d.write))
+		out.wrote = s.recordOf(r.draft.Write(*d.write))
 	case d.renew != nil:
-		r.batch.Write(*d.renew)
-	case d.expire && r.batch.Wrote():
-		out.held = r.batch.Write(Value{Sibling: vclock.Sibling{Tombstone: true}})
+		r.draft.Write(*d.renew)
+	case d.expire && r.draft.Wrote():
+		out.held = r.draft.Write(Value{Sibling: vclock.Sibling{Tombstone: true}})
 	case d.expire:
 		r.expire, out.held = true, r.found.Expire()
 	case d.replace != nil:
@@ -188,28 +188,28 @@ func (s *search) decideIn(w *world, r *round, c int) (known bool) {
 	return !d.unknown
 }
 
-// conclude decides how a round goes on, and gives what the key holds if it is chosen.
-func (s *search) conclude(r *round) (record vclock.Set, step RoundStep) {
+// conclude decides how a batch goes on, and gives what the key holds if it is chosen.
+func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
 	if r.replace != nil {
 		r.found.Replace(*r.replace)
 	}
-	facts := RoundFacts{Writes: r.batch.Wrote(), Settled: !r.expire && r.replace == nil, Sealable: r.found.Sealable(), Expires: r.expire}
+	facts := BatchFacts{Writes: r.draft.Wrote(), Settled: !r.expire && r.replace == nil, Sealable: r.found.Sealable(), Expires: r.expire}
 	for _, out := range r.outcomes {
 		facts.Settled = facts.Settled && out.proposal.NeedsNoSeal(&r.found, s.calls[out.call].kind == get)
 	}
 	switch step = facts.Next(); step {
-	case RoundSendWrites:
-		return r.batch.Record(), step
-	case RoundSendExpiry:
+	case BatchSendWrites:
+		return r.draft.Record(), step
+	case BatchSendExpiry:
 		return r.found.Expire(), step
-	case RoundSendSeal:
+	case BatchSendSeal:
 		return r.found.Seal(), step
 	}
 	return r.found.Set, step
 }
 
 // noteOutcome keeps what a call answers once the record is chosen.
-func (s *search) noteOutcome(w *world, r *round, out outcome, record vclock.Set) {
+func (s *search) noteOutcome(w *world, r *batch, out outcome, record vclock.Set) {
 	k, kind := &w.calls[out.call], s.calls[out.call].kind
 	k.postponed, k.shown = out.postponed, 0
 	switch {

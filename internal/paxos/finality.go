@@ -2,24 +2,24 @@ package paxos
 
 import "example.com/kvstore/vclock"
 
-// A Standing tells how firm the place of a plain write is among the other writes of its key. The lowest two
+// A Finality tells how sure a plain write is of its place among the other writes of its key. The lowest two
 // bits of its actor have it, so the dot tells what an owner does not store.
-type Standing uint64
+type Finality uint64
 
 const (
 	// Tentative is a write at a majority that is stamped again if too many owners hold a newer one.
-	Tentative Standing = 0
+	Tentative Finality = 0
 	// Low is a write that may be acknowledged without a majority. The actors of causal writes are odd too.
-	Low Standing = 1
+	Low Finality = 1
 	// Final is a write at a majority that is known to be above all that was acknowledged before its call.
-	Final Standing = 2
+	Final Finality = 2
 )
 
-// StandingOf tells it of the plain write with the dot d. Of one that version 0.3.0 or an older one has
+// FinalityOf tells it of the plain write with the dot d. Of one that version 0.3.0 or an older one has
 // stamped, it may say anything.
-func StandingOf(d vclock.Dot) Standing {
+func FinalityOf(d vclock.Dot) Finality {
 	if d.Actor&1 == 1 {
 		return Low
 	}
-	return Standing(d.Actor & 2)
+	return Finality(d.Actor & 2)
 }

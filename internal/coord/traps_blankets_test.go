@@ -87,7 +87,7 @@ func forgottenBallot(fail failedWrite) func(*testing.T) error {
 					c.Crash(2)
 					c.Partition([]int{0}, []int{1}, []int{2})
 					c.Restart(2)
-					time.Sleep(3 * time.Second) // until the time has passed its floor
+					time.Sleep(3 * time.Second) // until the time has passed its blanket promise
 					if way == "after the crash" {
 						repairFromFirst(t, c, 2)
 					}
@@ -156,7 +156,7 @@ func missedBehindHorizon(crashFirst bool) func(*testing.T, *kvtest.Cluster) erro
 		for node := range 3 {
 			copyTo(t, c, node, "key", failed)
 			s := probe.Store(db(c, node))
-			_, err := s.Horizons.Promise(s.Place().Owned, failed.Dot.Stamp)
+			_, err := s.Horizons.CloseUpTo(s.Place().Owned, failed.Dot.Stamp)
 			require.NoError(t, err)
 			_ = s.Horizons.Record(s.Place().Owned, failed.Dot.Stamp, s.Moment(s.Place().Number), nil) // Node 2 may refuse.
 		}
@@ -185,14 +185,14 @@ func healWithoutTheBallot(t *testing.T, c *kvtest.Cluster) error {
 	return readStays(t, c, false)
 }
 
-// TestSimReadsAfterCrashWithoutBallots: which reads do without a ballot although a floor stands above their record, and
+// TestSimReadsAfterCrashWithoutBallots: which reads do without a ballot although a blanket promise stands above their record, and
 // so discard no write at a low level on the far side of a split.
 func TestSimReadsAfterCrashWithoutBallots(t *testing.T) {
 	strongElsewhere := func(t *testing.T, c *kvtest.Cluster) { put(t, db(c, 0), "other", "v", kvstore.IfAbsent, kvstore.All) }
 	for name, before := range map[string]func(*testing.T, *kvtest.Cluster){
 		"no strong call was ever made": func(t *testing.T, c *kvtest.Cluster) {
 			c.Crash(1)
-			c.LoseDisk(1) // A heal leaves a floor too.
+			c.LoseDisk(1) // A heal leaves a blanket promise too.
 			c.Restart(1)
 			awaitWhole(c)
 			put(t, db(c, 0), "key", "old", kvstore.All)
@@ -245,14 +245,14 @@ func TestSimReadAwaitsAnOwnerThatHasJustCrashed(t *testing.T) {
 	})
 }
 
-// TestSimLocalReadsOverlookFloors: a data centre that is cut off reads at LocalQuorum, although one of its owners is down
+// TestSimLocalReadsOverlookBlankets: a data centre that is cut off reads at LocalQuorum, although one of its owners is down
 // and another has crashed. A ballot would need the other centre.
-func TestSimLocalReadsOverlookFloors(t *testing.T) {
+func TestSimLocalReadsOverlookBlankets(t *testing.T) {
 	centres := func(i int, o *kvstore.Options) { o.DataCenter, o.Partitions = fmt.Sprint("centre", i/3), 16 }
 	sim.Settled(t, &kvtest.Options{Nodes: 6, Configure: centres}, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		s := probe.Store(db(c, 1))
-		require.NoError(t, s.Ballots.Cover(ctx, s.Clock.Sent(), time.Now().Add(time.Second)))
+		require.NoError(t, s.Ballots.Reserve(ctx, s.Clock.Sent(), time.Now().Add(time.Second)))
 		put(t, db(c, 0), "strong", "value", kvstore.IfAbsent, kvstore.All)
 		put(t, db(c, 0), "plain", "value", kvstore.All)
 		c.Partition([]int{0, 1})
