@@ -61,6 +61,7 @@ func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	defer oneThread()()
 	defer holdCollector()()
 	defer c.watch(t.Name())()
+	defer c.reportBrokenRules()()
 	synctest.Test(t, func(t *testing.T) {
 		c.T, c.start = t, time.Now()
 		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.fate, Queue: c.queue, Schedule: c.schedule})

@@ -49,8 +49,7 @@ func TestSimBallotDefences(t *testing.T) {
 		{"VitalBallots", traps["a full disk"].run},
 	} {
 		t.Run(bug.rule, func(t *testing.T) {
-			*defences.Switch(bug.rule) = false
-			defer func() { *defences.Switch(bug.rule) = true }()
+			defer defences.Off(bug.rule)()
 			err := bug.find(t)
 			require.Error(t, err)
 			t.Log(err)

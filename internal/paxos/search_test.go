@@ -63,8 +63,7 @@ func TestSearchDefences(t *testing.T) {
 	}
 	for rule, name := range missedIn {
 		t.Run(rule, func(t *testing.T) {
-			*defences.Switch(rule) = false
-			defer func() { *defences.Switch(rule) = true }()
+			defer defences.Off(rule)()
 			s := newSearch(scenes[slices.IndexFunc(scenes, func(sc scene) bool { return sc.name == name })])
 			s.explore(s.start(), nil)
 			require.NotEmpty(t, s.violation)

@@ -13,12 +13,10 @@ func TestSeededBugs(t *testing.T) {
 	for _, trap := range traps {
 		for _, name := range trap.needs {
 			t.Run(name, func(t *testing.T) {
-				rule := defences.Switch(name)
-				if rule == nil {
+				if defences.Switch(name) == nil {
 					t.Skip("go test -tags=invariants runs it: a rule is switched off")
 				}
-				*rule = false
-				defer func() { *rule = true }()
+				defer defences.Off(name)()
 				found := trap.run(t)
 				require.NotEmpty(t, found)
 				t.Log(found[0])

@@ -17,3 +17,25 @@ func TestCheck(t *testing.T) {
 
 	require.PanicsWithError(t, "invariant votes is broken: holds 3", func() { Check(false, "votes", "holds %d", 3) })
 }
+
+// TestWhoIsTold: an observer comes before tolerance, and that before the report in the place of a panic.
+func TestWhoIsTold(t *testing.T) {
+	var told []string
+	tell := func(who string) func(Violation) {
+		return func(v Violation) { told = append(told, who+" "+v.Why) }
+	}
+	restore := InsteadOfPanic(tell("first"))
+	restoreSecond := InsteadOfPanic(tell("second"))
+	Check(false, "votes", "1")
+	restoreSecond()
+	resume := Tolerate()
+	Check(false, "votes", "2")
+	stop := Observe(tell("observer"))
+	Check(false, "votes", "3")
+	stop()
+	resume()
+	Check(false, "votes", "4")
+	restore()
+	require.Equal(t, []string{"first 1", "observer 3", "first 4"}, told)
+	require.Panics(t, func() { Check(false, "votes", "5") })
+}

@@ -8,4 +8,6 @@
 //	}
 //
 // A check draws no random number, waits for nothing and changes no state of the node, so a seed has the same history with and without it.
+//
+// A check that needs the past, or what other nodes have done, takes that from the Shadow, which only simulations keep.
 package invariants

@@ -72,20 +72,17 @@ func Find(t *testing.T, bugs []Bug) {
 func (b *Bug) withBug(t *testing.T, seed uint64) []check.Violation {
 	if b.Off != "" {
 		NeedSwitches(t)
-		rule := defences.Switch(b.Off)
-		*rule = false
-		defer func() { *rule = true }()
+		defer defences.Off(b.Off)()
 	}
 	return b.Find(t, seed, b.Set)
 }
 
 // switchOff is the flag -without.
 func switchOff(rule string) error {
-	on := defences.Switch(rule)
-	if on == nil {
+	if defences.Switch(rule) == nil {
 		return errors.New("rules can be switched off only with -tags=invariants")
 	}
-	*on = false
+	defences.Off(rule)
 	return nil
 }
 
@@ -93,10 +90,7 @@ func switchOff(rule string) error {
 // constants the test is left out.
 func Off(t testing.TB, rule string) {
 	NeedSwitches(t)
-	on := defences.Switch(rule)
-	before := *on
-	t.Cleanup(func() { *on = before })
-	*on = false
+	t.Cleanup(defences.Off(rule))
 }
 
 // NeedSwitches leaves a test out that switches rules of the product off, where that cannot be.

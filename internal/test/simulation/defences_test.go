@@ -51,8 +51,7 @@ func requireMissed(t *testing.T, rule string, from uint64, draw func(dice) world
 }
 
 func without(t *testing.T, rule string, seed uint64, draw func(dice) world) []violation {
-	*defences.Switch(rule) = false
-	defer func() { *defences.Switch(rule) = true }()
+	defer defences.Off(rule)()
 	return violations(t, seed, draw)
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/worst"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -110,6 +111,7 @@ func simulate(t *testing.T, seed uint64, draw func(dice) world, end func(*sim)) 
 	s := &sim{dice: dice{rand.New(rand.NewPCG(seed, 0))}, slots: map[kind][]*key{}}
 	s.world = draw(s.dice)
 	defer worst.Push(s.pushed...)()
+	defer invariants.KeepShadow()()
 	kvtest.Run(t, seed, s.options(), func(c *kvtest.Cluster) {
 		s.Cluster, s.epoch = c, time.Now().Add(-c.Now())
 		s.awaitWhole()
