@@ -26,6 +26,7 @@ type Catalog struct {
 	listed     map[Name]bool
 	unfinished map[string]Name // files that a Dir has begun
 	heads      map[Name]*Upload
+	uploads    []*Upload           // those of heads that are intact, from which Histories are built
 	unreadable map[Name]*Flaw      // by part(0) of the upload whose pages have failed
 	lost       map[Name]lostTokens // likewise, if a partial view has looked for them
 	folded     []Name              // tails that an intact fold includes
@@ -230,6 +231,7 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 // buildHistories sets Histories and completes Flaws.
 func (c *Catalog) buildHistories(uploads []*Upload) {
 	slices.SortStableFunc(uploads, func(a, b *Upload) int { return cmp.Compare(a.Through, b.Through) })
+	c.uploads = uploads
 	byCluster, latest := map[string][]*Upload{}, int64(0)
 	for _, u := range uploads {
 		byCluster[u.Cluster], latest = append(byCluster[u.Cluster], u), u.Through

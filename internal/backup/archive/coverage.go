@@ -1,108 +1,113 @@
 package archive
 
 import (
-	"slices"
-	"time"
-
 	"example.com/kvstore/internal/backup/restore"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/topology"
 )
 
-// This file judges at which times a base and the uploads above its horizon have every write that a quorum has
-// acknowledged (rule: archive-covers). DESIGN.md has the argument.
+// This file computes which times the archive covers (rule: archive-covers). It reads only headers, and makes no request.
+//
+// The model. The state of a partition at the time T is a base, joined with the records above the base's horizon that
+// its owners had logged by T. The partition's history is a sequence of terms, in each of which it keeps its owners
+// (term.go). An acknowledged write was logged by a majority of one term's owners, so a read quorum of these owners has
+// it. The archive can have an owner's share of a term in two ways (chain.go):
+//
+//	held    all that the owner held above the horizon, which includes what it took over from earlier terms
+//	logged  all that the owner logged in this term, which may be nothing of earlier terms
+//
+// No write of a term, or of those before it, is missing at T if
+//
+//	a read quorum has archived what it held at T, or
+//	a read quorum has archived what it had logged by T, and no write of the earlier terms is missing.
+//
+// A base is complete at T if that is true of the term that was in force at T. It covers T if it was also read by then.
+// A cluster's time is covered if each partition has a base that covers it.
+//
+// Invariants:
+//   - Coverage errs only towards too little. What a gap in the tails, a term without tails or a silent owner may hide
+//     counts as missing.
+//   - Each base is judged by itself. An owner may count for one base and not for another, so owners that count for
+//     different bases make no quorum (TestOwnersThatCountForDifferentBasesDoNotAddUp in package archiver).
+//   - All partitions of a class have the same coverage. So History.signature must hash all that is read of a partition
+//     here, in term.go and in chain.go.
+//   - From History.LastChange on, a time is covered once a read quorum of the owners that count has archived it. The
+//     status relies on that, since it reads no object.
+//
+// invariants.go checks the first and the last two. The races in these files have the owners A, B and C.
 
-// An assumption is how far the last tail of a node is taken to reach.
-type assumption int
-
-const (
-	asUploaded assumption = iota
-	asIdle                // an idle node stays so until its next heartbeat
-	asClosed              // and a closed one stays closed
-)
-
-// A class is the partitions that have had the same owners, bases and patches, and so get the same judgement.
+// A class is the partitions that have had the same owners, bases and patches, and so have the same coverage.
 type class struct {
 	*History
-	partition              int // one of them
-	terms                  []term
-	bases                  []base // the newest last
-	patches                []*Upload
+	// partition is the first of the class, and stands for all.
+	partition int
+	// terms, bases and patches have the newest last.
+	terms   []term
+	bases   []base
+	patches []*Upload
+	// covered are the times that some base covers. coveredIfIdle has those too that follow if idle nodes have stayed idle.
 	covered, coveredIfIdle Spans
 }
 
-// A term is the epochs from first to before next, in which a partition keeps its owners.
-type term struct {
-	first, next uint64
-	epoch       *topology.Epoch
-	began       int64
-	// follows says that no unknown term lies before this one.
-	follows bool
-	// forced says that an owner is expelled, so the cluster may give acknowledged writes up.
-	forced bool
-}
-
-// A base is a state of a class that tails can be joined with. Without an upload it is the one that the cluster
-// began with: its parent's, or nothing.
+// A base is a state of a class that tails can be joined with.
 type base struct {
-	upload  *Upload
+	// upload is nil for the state that the cluster began with, which is its parent's, or empty.
+	upload *Upload
+	// horizon is the stamp up to which the base has every write.
 	horizon uint64
-	epoch   uint64
-	ended   int64
-	// complete are the times up to which it lacks no write, with the uploads above its horizon. It covers those since
-	// it has ended, as it may have later writes than the others.
+	// The base was read in epoch, and the reading was over at the time ended.
+	epoch uint64
+	ended int64
+	// complete are the times at which no acknowledged write is missing from the base and the uploads above its horizon.
+	// covered are those of them that can be restored from it: see sinceRead.
 	complete, covered Spans
-	// counting are the present owners whose newest tails count.
+	// counting are the UIDs of the newest term's owners whose next tails will extend complete.
 	counting []uint64
 }
 
+// newClass computes the coverage of partition p. placements are the numbers of those that tails refer to, ascending.
 func (h *History) newClass(p int, placements []uint64) *class {
 	c := &class{History: h, partition: p}
 	for _, number := range placements {
 		c.addTerm(h.placements[number])
 	}
-	if h.Origin.Cluster == "" || h.parent != nil {
-		c.bases = append(c.bases, base{ended: h.Tails[0].Began})
-	}
-	for _, u := range h.scans {
-		if x := u.extent(p); x != nil && u.Kind == Base {
-			c.bases = append(c.bases, base{upload: u, horizon: x.Horizon, epoch: u.Epoch, ended: u.Through})
-		} else if x != nil {
-			c.patches = append(c.patches, u)
-		}
-	}
+	c.addScans()
 	for i := range c.bases {
 		b := &c.bases[i]
 		b.complete, b.counting = c.cover(b, asUploaded)
 		b.covered = b.sinceRead(b.complete)
-		coveredIfIdle, _ := c.cover(b, asIdle)
-		c.covered, c.coveredIfIdle = union(c.covered, b.covered), union(c.coveredIfIdle, b.sinceRead(coveredIfIdle))
+		c.covered = union(c.covered, b.covered)
+
+		completeIfIdle, _ := c.cover(b, asIdle)
+		c.coveredIfIdle = union(c.coveredIfIdle, b.sinceRead(completeIfIdle))
 	}
 	return c
 }
 
-func (c *class) addTerm(e *topology.Epoch) {
-	t := term{first: e.Ring.Changed(c.partition), next: never, epoch: e, began: never}
-	t.follows = t.first == 1
-	if len(c.terms) > 0 {
-		last := &c.terms[len(c.terms)-1]
-		if t.first <= last.first {
-			return
-		}
-		_, t.follows = c.epochs[t.first-1]
-		last.next = t.first
+// addScans sets the bases and patches that have the class's partitions.
+func (c *class) addScans() {
+	beganEmpty := c.Origin.Cluster == ""
+	if beganEmpty || c.parent != nil {
+		c.bases = append(c.bases, base{ended: c.Tails[0].Began})
 	}
-	t.forced = slices.ContainsFunc(e.Holders(c.partition), func(i int32) bool { return e.Standing(int(i)).Expelled })
-	for _, chains := range c.chains {
-		for _, ch := range chains {
-			t.began = min(t.began, ch.entered(t.first))
+	for _, u := range c.scans {
+		switch x := u.extent(c.partition); {
+		case x == nil:
+		case u.Kind == Base:
+			c.bases = append(c.bases, base{upload: u, horizon: x.Horizon, epoch: u.Epoch, ended: u.Through})
+		default:
+			c.patches = append(c.patches, u)
 		}
 	}
-	c.terms = append(c.terms, t)
 }
 
-// sinceRead leaves out the times before an uploaded base was read.
+// sinceRead leaves out the times before an uploaded base was read, since it may have writes from after them:
+//
+//  1. At 20 a key has the value x.
+//  2. At 25 the owners overwrite it with y.
+//  3. At 30 A reads a base. It lacks no write of the time 20, but it has y, and a reader cannot take that out.
+//
+// TestABaseCoversNoTimeBeforeItWasRead stages this.
 func (b *base) sinceRead(times Spans) Spans {
 	if b.upload == nil {
 		return times
@@ -110,181 +115,91 @@ func (b *base) sinceRead(times Spans) Spans {
 	return times.Since(b.ended)
 }
 
-// cover gives the times up to which b lacks no write, under an assumption.
+// cover gives the times at which b is complete under an assumption, and the owners that count for it.
 func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []uint64) {
-	if b.upload == nil {
+	if b.upload == nil { // Nothing was written before the cluster was founded, so that moment needs no quorum.
 		complete = between(max(c.founded, 1), c.founded)
 	}
-	noneMissing := between(0, never) // the times at which no write of the terms so far is missing
+	// noneMissing are the times at which no write of the terms so far is missing.
+	noneMissing := between(0, never)
 	for i := range c.terms {
 		t := &c.terms[i]
-		if t.forced && b.epoch < t.next {
+		if t.voids(b) {
 			return complete, nil
 		}
+
+		// A term of which no tail tells may have had writes:
+		//
+		//  1. While the bucket is away, the partition gets other owners, which acknowledge a write.
+		//  2. It moves on to A, B and C, which pull that write. The tails of step 1 never arrive.
+		//  3. The tails of A, B and C have all that they log as owners. The write is in none of them.
+		//
+		// TestATermWithoutTailsBreaksTheSequence stages this.
 		if !t.follows {
 			noneMissing = nil
 		}
-		held, logged := map[int32]Spans{}, map[int32]Spans{}
-		counting = nil
-		for _, owner := range t.epoch.Ring.Owners(c.partition) {
-			uid := t.epoch.Members[owner].UID
-			held[owner], logged[owner] = c.archivedBy(uid, t, b, assumed)
-			if last := c.LastTail(uid); last != nil && (held[owner].has(last.Through) || logged[owner].has(last.Through) && noneMissing.has(never)) {
-				counting = append(counting, uid)
-			}
-		}
+
+		// What a quorum has logged is enough only together with the earlier terms:
+		//
+		//  1. A and B acknowledge a write, and crash before they upload it.
+		//  2. A new term begins. The owners have the write on their disks, and log it no second time.
+		//  3. Their new tails have the whole new term. Only a patch or a base brings the write.
+		//
+		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore stages this.
+		held, logged := c.archivedByOwners(t, b, assumed)
+		counting = c.countingOwners(t, held, logged, noneMissing.has(never))
 		noneMissing = union(c.byQuorum(t.epoch.Ring, held), intersection(c.byQuorum(t.epoch.Ring, logged), noneMissing))
-		if t.forced {
+		if t.forced { // See term.voids.
 			noneMissing = nil
 		}
-		lasted := between(t.began, never)
-		hasNext := i+1 < len(c.terms)
-		followed := hasNext && c.terms[i+1].follows
-		if followed {
-			lasted = between(t.began, c.terms[i+1].began-1)
-		}
-		// The new owners of a move may have begun the next term before any owner whose tails are here.
-		mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasGivenUp(t, c.terms[i+1:])
-		if mayHaveMoved || (hasNext && !followed) {
-			lasted = intersection(lasted, c.stillIn(t, assumed))
-		}
-		complete = union(complete, intersection(noneMissing, lasted))
+		complete = union(complete, intersection(noneMissing, c.inForce(i, assumed)))
 	}
 	return complete, counting
 }
 
-// wasGivenUp reports whether the later terms show that the move of t has ended without effect. They may first go on
-// with the same move, and its new owners may finish it there before any old owner has heard of such a term.
-func (c *class) wasGivenUp(t *term, later []term) bool {
-	from, to := c.ownerUIDs(t.epoch, t.epoch.Ring), c.ownerUIDs(t.epoch, t.epoch.Target())
-	for _, next := range later {
-		if !next.follows || !slices.Equal(from, c.ownerUIDs(next.epoch, next.epoch.Ring)) {
-			return false
-		}
-		if !slices.Equal(to, c.ownerUIDs(next.epoch, next.epoch.Target())) {
-			return true
-		}
-	}
-	return false
-}
-
-// ownerUIDs gives the owners in one of an epoch's rings, sorted.
-func (c *class) ownerUIDs(e *topology.Epoch, r *ring.Ring) (uids []uint64) {
-	for _, owner := range r.Owners(c.partition) {
-		uids = append(uids, e.Members[owner].UID)
-	}
-	slices.Sort(uids)
-	return uids
-}
-
-// byQuorum gives the times for which so many owners have archived that every quorum includes one of them.
-func (c *class) byQuorum(r *ring.Ring, archived map[int32]Spans) Spans {
-	var all []Spans
-	for _, owners := range restore.Quorums(r, c.partition) {
-		var each []Spans
-		for _, owner := range owners {
-			each = append(each, archived[owner])
-		}
-		all = append(all, atLeast(ReadQuorum(len(owners)), each...))
-	}
-	return intersection(all...)
-}
-
-// ReadQuorum is how many of n owners have every write of a majority between them.
-func ReadQuorum(n int) int { return n - replica.Majority(n) + 1 }
-
-// stillIn gives the times at which enough of a term's new owners have not left it. The old owners of a move may not
-// know that it has ended.
-func (c *class) stillIn(t *term, assumed assumption) Spans {
-	in := map[int32]Spans{}
-	for _, owner := range t.epoch.Target().Owners(c.partition) {
-		var last int64
-		for _, ch := range c.chains[t.epoch.Members[owner].UID] {
-			if ch.marks[0].Epoch < t.next {
-				last = max(last, min(c.reach(ch, assumed), ch.entered(t.next)))
-			}
-		}
-		in[owner] = between(0, last)
-	}
-	return c.byQuorum(t.epoch.Target(), in)
-}
-
-// reach is the last time of a chain.
-func (h *History) reach(ch *chain, assumed assumption) int64 {
-	if ch.last.Closed && assumed == asClosed && ch.last == h.LastTail(ch.last.UID) {
-		return never
-	}
-	if ch.last.Idle && assumed != asUploaded && ch.last == h.LastTail(ch.last.UID) {
-		return ch.last.Through + (Heartbeat + time.Minute).Milliseconds()
-	}
-	return ch.last.Through
-}
-
-// archivedBy gives the times at which the archive has all that an owner held above the base's horizon, and those
-// at which it has at least all that the owner had logged in the term.
-func (c *class) archivedBy(uid uint64, t *term, b *base, assumed assumption) (held, logged Spans) {
-	type since struct{ held, logged int64 }
-	chains, wasIn := c.chains[uid], false
-	all := make([]since, len(chains))
-	for i, ch := range chains {
-		s, entered := since{never, never}, ch.entered(t.first)
-		if ch.marks[0].Epoch < t.first && !wasIn { // an older copy of a directory enters a term for the second time
-			s.logged = 0
-		}
-		if entered < Millis(b.horizon) {
-			s.held = ch.first.From
-		}
-		wasIn = wasIn || entered < never
-		within := func(u *Upload) bool {
-			return u.Stream == ch.first.Stream && ch.first.From <= u.From && u.Through <= ch.last.Through && t.first <= u.Epoch && u.Epoch < t.next
-		}
-		if b.upload != nil && within(b.upload) {
-			s.held = min(s.held, b.ended)
-		}
-		for _, u := range c.patches {
-			if !within(u) {
-				continue
-			}
-			x := u.extent(c.partition)
-			if x.Horizon <= b.horizon {
-				s.held = min(s.held, u.Through)
-			}
-			for j, before := range chains[:i] {
-				if x.Bridges && before.first.Stream == u.GapStream && before.first.From <= u.GapFrom && u.GapFrom <= before.last.Through {
-					s = since{min(s.held, max(all[j].held, u.Through)), min(s.logged, max(all[j].logged, u.Through))}
-				}
-			}
-		}
-		through := c.reach(ch, assumed)
-		if ch.entered(t.next) < never { // the owner has left the term, and logs nothing more of it
-			through = never
-		}
-		all[i], held, logged = s, union(held, between(s.held, through)), union(logged, between(min(s.held, s.logged), through))
+// archivedByOwners is archivedBy for each owner of a term, by its index among the members.
+func (c *class) archivedByOwners(t *term, b *base, assumed assumption) (held, logged map[int32]Spans) {
+	held, logged = map[int32]Spans{}, map[int32]Spans{}
+	for _, owner := range t.epoch.Ring.Owners(c.partition) {
+		held[owner], logged[owner] = c.archivedBy(t.epoch.Members[owner].UID, t, b, assumed)
 	}
 	return held, logged
 }
 
-// sources are the tails and patches that may have records of the class above a base, up to a time. They include
-// those of owners that do not count, which may have writes that were made below a quorum.
-func (c *class) sources(b *base, at int64) (found []source) {
-	holders := map[uint64]bool{}
-	for _, t := range c.terms {
-		for _, i := range t.epoch.Holders(c.partition) {
-			holders[t.epoch.Members[i].UID] = true
+// countingOwners gives the UIDs of a term's owners whose share the archive has up to their newest tails.
+// hasEarlierTerms says that it has all writes of the terms before.
+func (c *class) countingOwners(t *term, held, logged map[int32]Spans, hasEarlierTerms bool) (uids []uint64) {
+	for _, owner := range t.epoch.Ring.Owners(c.partition) {
+		last := c.LastTail(t.epoch.Members[owner].UID)
+		if last == nil {
+			continue
 		}
-		if t.forced && t.next <= b.epoch {
-			clear(holders)
-		}
-	}
-	for _, u := range slices.Concat(c.Tails, c.patches) {
-		if holders[u.UID] && u.mayCount(b.horizon, at) {
-			found = append(found, source{u, at})
+		if held[owner].has(last.Through) || (hasEarlierTerms && logged[owner].has(last.Through)) {
+			uids = append(uids, last.UID)
 		}
 	}
-	return found
+	return uids
 }
 
-// mayCount reports whether a tail or patch may have records above a horizon that were logged by a time.
-func (u *Upload) mayCount(horizon uint64, at int64) bool {
-	return u.Highest > horizon && u.From <= at && (u.Kind == Tail || u.Through <= at)
+// byQuorum gives the times that a read quorum of the owners in r has, among all of them and in each data centre.
+// Fewer owners may all have missed a write:
+//
+//  1. A and B acknowledge a write, which C misses.
+//  2. C uploads a tail that ends after the write, and does not have it.
+//  3. A and B are lost before they upload theirs.
+//
+// TestATimeIsCoveredOnceAReadQuorumHasArchivedIt stages this.
+func (c *class) byQuorum(r *ring.Ring, ofOwner map[int32]Spans) Spans {
+	var ofGroups []Spans
+	for _, owners := range restore.Quorums(r, c.partition) {
+		var each []Spans
+		for _, owner := range owners {
+			each = append(each, ofOwner[owner])
+		}
+		ofGroups = append(ofGroups, atLeast(ReadQuorum(len(owners)), each...))
+	}
+	return intersection(ofGroups...)
 }
+
+// ReadQuorum is how many of n owners have every write of a majority between them.
+func ReadQuorum(n int) int { return n - replica.Majority(n) + 1 }

@@ -1,52 +1,122 @@
 package archive
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/topology"
 )
 
-// A trio is like a lone, but has three owners. Their UIDs and streams are 1 to 3.
-type trio struct{ *lone }
+func TestATimeIsCoveredOnceAReadQuorumHasArchivedIt(t *testing.T) {
+	r := newTrio(t)
+	r.tail(ownerA, 10, 20)
+	r.tail(ownerB, 10, 20)
+	r.tail(ownerC, 10, 40)
+	r.scan(ownerC, Base, 15, 11)
+	require.Equal(t, between(15, 20), r.covered())
 
-func newTrio(t *testing.T) trio {
-	l := newLone(t)
-	member := func(uid uint64, id string) topology.Member {
-		return topology.Member{UID: uid, Node: ring.Node{ID: id, Weight: 1}}
+	r.tail(ownerB, 20, 30, plain("missed by C", 25, nil))
+	require.Equal(t, between(15, 30), r.covered())
+	require.Equal(t, []string{"missed by C"}, r.keysAt(30))
+}
+
+func TestABaseCoversNoTimeBeforeItWasRead(t *testing.T) {
+	r := newTrio(t)
+	r.tail(ownerA, 10, 40)
+	r.tail(ownerB, 10, 40)
+	r.scan(ownerA, Base, 30, 11, plain("k", 25, []byte("y")))
+	require.Equal(t, between(30, 40), r.covered())
+}
+
+func TestAPatchCountsOnlyForABaseWhoseHorizonItReaches(t *testing.T) {
+	r := newTrio(t)
+	r.tail(ownerA, 11, 12)
+	r.scan(ownerA, Base, 12, 10)
+	for _, uid := range []uint64{ownerB, ownerC} {
+		r.tail(uid, 25, 40)
+		r.scan(uid, Patch, 26, 20)
 	}
-	var err error
-	l.epoch, err = l.epoch.Admit(member(2, "o"), member(3, "p"))
-	require.NoError(t, err)
-	w := l.NewWriter(t.Context(), Name{Cluster: ClusterOf(l.epoch), Kind: Placement, From: 2, Through: 2, UID: 1, Stream: PlacementOf(l.epoch)})
-	w.Topology, _ = l.epoch.AppendBinary(nil)
-	l.finish(w)
-	return trio{l}
+	require.Empty(t, r.covered())
+
+	r.scan(ownerB, Patch, 30, 10, plain("k", 15, nil))
+	r.scan(ownerC, Patch, 31, 10, plain("k", 15, nil))
+	require.Equal(t, between(31, 40), r.covered())
 }
 
-func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {
-	r.uploads++
-	name := Name{Cluster: ClusterOf(r.epoch), Kind: kind, From: from, Through: through, UID: uid, Stream: uid, Random: r.uploads}
-	return r.NewWriter(r.t.Context(), name)
+func TestAPatchBridgesAGapFromItsEndOn(t *testing.T) {
+	const afterCrash = 7
+	for gapFrom, want := range map[int64]Spans{20: {{15, 20}, {40, 50}}, 21: {{15, 20}}} {
+		r := newTrio(t)
+		r.tail(ownerB, 10, 50)
+		r.scan(ownerB, Base, 15, 11)
+		r.tail(ownerA, 10, 20)
+		r.tailOf(ownerA, afterCrash, []Mark{r.mark(30)}, 50)
+		w := r.beginAt(ownerA, Patch, 40, 40)
+		w.Stream, w.Epoch, w.GapStream, w.GapFrom = afterCrash, r.epoch.Number, ownerA, gapFrom
+		w.sealer = w.key.sealer(w.Name)
+		w.Extend(0, dotAt(18).Stamp, true)
+		r.finish(w, plain("k", 28, nil))
+		require.Equal(t, want, r.covered(), "the patch bridges from %d", gapFrom)
+	}
 }
 
-// tail uploads one without records, which begins the stream of an owner.
-func (r trio) tail(uid uint64, from, through int64) {
-	w := r.beginAt(uid, Tail, from, through)
-	w.Began, w.Marks = from, []Mark{{from, r.epoch.Number, PlacementOf(r.epoch)}}
-	r.finish(w)
+// nextTerm enters an epoch in which the partition counts as changed, and has the same owners.
+func (r trio) nextTerm() {
+	change := r.epoch.WithBallots
+	if r.epoch.Format() >= 3 {
+		change = r.epoch.WithRoles
+	}
+	e, err := change()
+	require.NoError(r.t, err)
+	require.Greater(r.t, PlacementOf(e), PlacementOf(r.epoch))
+	r.enter(e)
 }
 
-func (r trio) scan(uid uint64, kind Kind, at, horizon int64, records ...lsm.Record) {
-	w := r.beginAt(uid, kind, at, at)
-	w.Epoch = r.epoch.Number
-	w.Extend(0, dotAt(horizon).Stamp, false)
-	r.finish(w, records...)
+// The owners crash at 20, and are back at 30. The next term begins at 35.
+func TestANewTermDoesNotMakeUpForAGapInTheOneBefore(t *testing.T) {
+	r := newTrio(t)
+	r.scan(ownerA, Base, 15, 11)
+	r.tail(ownerA, 10, 20)
+	r.tail(ownerB, 10, 20)
+	back := r.mark(30)
+	r.nextTerm()
+	for _, uid := range []uint64{ownerA, ownerB} {
+		r.tailOf(uid, 10+uid, []Mark{back, r.mark(35)}, 50)
+	}
+	require.Equal(t, between(15, 20), r.covered())
+	require.Empty(t, r.catalog().Histories[0].Counting(0), "the owners have to upload a patch or a base")
+}
+
+func TestATermWithoutTailsBreaksTheSequence(t *testing.T) {
+	for isKnown, want := range map[bool]Spans{true: between(15, 50), false: between(15, 30)} {
+		r := newTrio(t)
+		r.scan(ownerA, Base, 15, 11)
+		marks := []Mark{r.mark(10)}
+		r.nextTerm()
+		if isKnown {
+			marks = append(marks, r.mark(25))
+		}
+		r.nextTerm()
+		marks = append(marks, r.mark(30))
+		r.tailOf(ownerA, ownerA, marks, 50)
+		r.tailOf(ownerB, ownerB, marks, 50)
+		require.Equal(t, want, r.covered(), "a tail tells of the second term: %v", isKnown)
+	}
+}
+
+func TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain(t *testing.T) {
+	const onTheCopy = 7
+	r := newTrio(t)
+	r.scan(ownerA, Base, 15, 11)
+	began, putBack := r.mark(10), r.mark(30)
+	r.nextTerm()
+	r.tailOf(ownerB, ownerB, []Mark{began, r.mark(20)}, 50)
+	r.tailOf(ownerA, ownerA, []Mark{began, r.mark(20)}, 25)
+	r.tailOf(ownerA, onTheCopy, []Mark{putBack, r.mark(35)}, 50)
+	require.Equal(t, between(15, 25), r.covered())
 }
 
 // Owners 1 and 3 have acknowledged a write before any archived. Only the base of owner 1 has it, since owner 2 has missed it.
@@ -71,25 +141,6 @@ func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 		}))
 		require.Equal(t, []string{"acknowledged"}, keys, name)
 	}
-}
-
-// The base of owner 2 is obsolete for its partition. But while another partition is behind, a check would miss it.
-func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
-	r := newTrio(t)
-	r.tail(1, 10, 100)
-	r.tail(2, 10, 100)
-	r.scan(1, Base, 15, 11)
-	r.scan(2, Base, 20, 12)
-	r.scan(1, Base, 30, 13)
-	c, err := r.Empty().Refresh(t.Context())
-	require.NoError(t, err)
-	pruned := func() bool {
-		names, _ := c.obsolete(16, 1000)
-		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == Base && n.UID == 2 })
-	}
-	require.True(t, pruned())
-	c.Histories[0].Covered = between(15, 18)
-	require.False(t, pruned())
 }
 
 // Owners 4 and 5 take the places of 2 and 3. They may have acknowledged writes for long before the old owners learned

@@ -5,11 +5,13 @@
 //	Keys            how they are sealed                     seal.go
 //	Buffer, Writer  records on their way there              record.go, writer.go
 //	Catalog         what a bucket holds, and lacks          catalog.go, history.go, check.go
-//	                which times that covers                 coverage.go, spans.go
-//	View, Reader    the keys at one time                    view.go, reader.go, pages.go, merge.go
+//	                which times that covers                 coverage.go, term.go, chain.go, spans.go
+//	View, Reader    the keys at one time                    view.go, plan.go, reader.go, pages.go, merge.go
 //	                all that is left of them                salvage.go, lost.go
 //	Need            what an owner has to upload             need.go
-//	Fold, Prune     fewer objects, and no old ones          fold.go, prune.go
+//	Fold            fewer objects                           fold.go
+//	Pruner          no old ones                             prune.go, retention.go, orphans.go
+//	                checks of coverage and pruning          invariants.go
 //
 // Rules:
 //   - Objects never change. An upload exists from the moment at which its head does.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/store"
 )
 
@@ -46,6 +47,9 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 
 // Fold uploads one tail with all records of several, and reads it back. It deletes nothing.
 func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, rest func() error) (*Upload, error) {
+	if invariants.Enabled {
+		checkFoldable(tails)
+	}
 	last := tails[len(tails)-1]
 	name := last.Name
 	name.From, name.Random, name.N = tails[0].From, random, 0

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/topology"
 )
@@ -38,20 +39,6 @@ type History struct {
 	highest           uint64   // of the stamps in tails and patches
 	founded           int64    // when it was founded, or 0 if no tail tells
 	holesUntil        int64    // the end of the last tail that MayHaveHoles, or 0
-}
-
-// A chain is a sequence of tails without a gap.
-type chain struct {
-	first, last *Upload
-	marks       []Mark
-}
-
-// entered is when the node was first in that epoch or a later one.
-func (c *chain) entered(epoch uint64) int64 {
-	if i := slices.IndexFunc(c.marks, func(m Mark) bool { return m.Epoch >= epoch }); i >= 0 {
-		return c.marks[i].Time
-	}
-	return never
 }
 
 // appendMarks adds those of the next tail, but for repetitions.
@@ -155,6 +142,9 @@ func (h *History) computeCoverage() {
 			h.Covered, h.coveredIfIdle = intersection(h.Covered, c.covered), intersection(h.coveredIfIdle, c.coveredIfIdle)
 		}
 		h.classOf = append(h.classOf, c)
+	}
+	if invariants.Enabled {
+		h.checkCoverage(placements)
 	}
 }
 

@@ -56,7 +56,7 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	}
 	b := &c.bases[len(c.bases)-1]
 	n.Horizon, n.Uploaded, n.Recovering = b.horizon, b.upload != nil, last.forced
-	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.forced && b.epoch < t.next })
+	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.voids(b) })
 
 	if b.upload == nil {
 		n.Suspect = c.holesUntil > 0 || c.Origin.Partial

@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -9,11 +8,28 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 )
 
-// orphanPatience is how long parts may be seen without a head before their upload is taken to have failed.
-const orphanPatience = 24 * time.Hour
+// This file deletes what the archive no longer needs (rule: archive-keeps).
+//
+// The model. A pruner works from one catalog, while nodes go on uploading and folding. It deletes three kinds of objects:
+//
+//	obsolete uploads  that no time since KeepFrom needs (retention.go); the bases and placements that stay replace them
+//	folded tails      whose fold is in the bucket, and replaces them
+//	orphans           of uploads that never got their head (orphans.go)
+//
+// It first chooses, then reads the replacements, and only then deletes. It takes no lock, and waits for no reader:
+// one that misses an object lists the bucket again.
+//
+// Invariants:
+//   - A time since KeepFrom that was covered stays covered, and so does the latest covered time, however old it is.
+//   - No tail or patch goes that may have a record for such a time.
+//   - Nothing goes before its replacement has been read, within the last Grace.
+//   - Pruning leaves nothing that a check would take for a lost object.
+//
+// invariants.go checks all four before the first delete.
 
 // A Pruner deletes what no time within Keep needs. Several may work at once, since each only deletes what the
 // uploads that it keeps make obsolete.
@@ -22,49 +38,56 @@ type Pruner struct {
 	// Rest is called between pages and between deletes, and ends the work if it fails.
 	Rest func() error
 
-	first           int64 // the time of the first call
-	firstAt         time.Time
-	verified        map[Name]int64   // when
-	orphans         map[string]int64 // since when
+	// first is the time that the first call was given, and firstAt that moment by the monotonic clock.
+	first   int64
+	firstAt time.Time
+	// verified tells when each replacement was read.
+	verified map[Name]int64
+	// orphans tells since when each was seen without a head.
+	orphans map[string]int64
+	// placementCopies has the keys of the copies that stay, so that each is read only once.
 	placementCopies map[Name]key
-	deleted         map[Name]bool // by the last call
+	// deleted are the heads that the last call has deleted.
+	deleted map[Name]bool
 }
 
-// Prune works for the newest cluster of an archive. It deletes nothing after a fork, or if it lacks a key. Before
-// an upload goes, it reads the ones that take its place.
+// Prune deletes what is not needed at the time now, on behalf of a cluster. If a replacement is damaged, it deletes
+// nothing and returns the Flaw.
 func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int64) error {
 	p.deleted = map[Name]bool{}
-	if c.Histories[len(c.Histories)-1].Cluster != cluster || c.Forked() != nil ||
-		slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return f.kind == errs.Incompatible }) {
+	if !c.mayBePrunedBy(cluster) {
 		return nil
 	}
-	obsolete, replacements := c.obsolete(p.KeepFrom(c, now), Grace(p.Keep).Milliseconds())
+	keepFrom := p.KeepFrom(c, now)
+	obsolete, replacements := c.obsolete(keepFrom, Grace(p.Keep).Milliseconds())
 	obsolete, err := p.withoutPlacementCopies(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
 	}
-	if len(obsolete) == 0 {
+	if len(obsolete) == 0 { // Bases are large, so they are read only if something is to go.
 		replacements = nil
 	}
-	for _, h := range c.Histories {
-		for _, u := range h.Tails {
-			if slices.ContainsFunc(c.folded, u.includes) {
-				replacements = append(replacements, u)
-			}
-		}
-	}
-	if err := p.verify(ctx, c, replacements, now); err != nil {
+
+	// A catalog has read only headers, so it counts on uploads whose pages may be damaged:
+	//
+	//  1. A uploads a base, or a fold. Later one of its pages is damaged in the bucket.
+	//  2. B's catalog has the intact header, by which the older uploads are not needed.
+	//  3. If B deleted those, the only readable copy of their records would be gone.
+	//
+	// TestNothingGoesBeforeItsReplacementWasRead stages this.
+	if err := p.verify(ctx, c, slices.Concat(replacements, c.folds()), now); err != nil {
 		return err
 	}
-	names := p.expiredOrphans(c, now)
-	for _, n := range slices.Concat(obsolete, c.folded) {
-		p.deleted[n] = true
-		names = append(names, n.String())
-		for i := 0; c.listed[n.part(i)]; i++ {
-			names = append(names, n.part(i).String())
-		}
+
+	objects := p.expiredOrphans(c, now)
+	for _, head := range slices.Concat(obsolete, c.folded) {
+		p.deleted[head] = true
+		objects = append(objects, c.objectsOf(head)...)
 	}
-	for _, name := range names {
+	if invariants.Enabled {
+		p.checkDeletes(c, objects, keepFrom)
+	}
+	for _, name := range objects {
 		if err := errors.Join(c.remote.delete(ctx, name), p.Rest()); err != nil {
 			return err
 		}
@@ -75,35 +98,26 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 // Deleted reports whether the last call of Prune, which has succeeded, has deleted an upload that its catalog still has.
 func (p *Pruner) Deleted(n Name) bool { return p.deleted[n] }
 
-// withoutPlacementCopies leaves out the other nodes' copies of a placement, which stay in case the one that is read gets
-// damaged. One that is flawed goes, and so does one with another key, or that key would be needed for ever.
-func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, names []Name, replacements []*Upload) (rest []Name, err error) {
-	placementCopies := map[Name]key{}
-	for _, n := range names {
-		i := slices.IndexFunc(replacements, func(u *Upload) bool {
-			return n.Kind == Placement && u.includes(n) && u.Through-n.Through < Grace(p.Keep).Milliseconds()
-		})
-		sealedWith, isIntact := p.placementCopies[n]
-		if i >= 0 && !isIntact {
-			u, err := c.remote.Head(ctx, n)
-			if _, flawed := errors.AsType[*Flaw](err); err != nil && !flawed {
-				return nil, err
-			} else if err == nil {
-				sealedWith, isIntact = u.key, true
-			}
-		}
-		if i >= 0 && isIntact && sealedWith.id == replacements[i].key.id {
-			placementCopies[n] = sealedWith
-		} else {
-			rest = append(rest, n)
-		}
-	}
-	p.placementCopies = placementCopies
-	return rest, nil
+// mayBePrunedBy reports whether a cluster can tell what the archive needs. It cannot if it lacks the key of some
+// upload, or if it is not the only successor of all other clusters:
+//
+//  1. A's cluster still runs when D's is restored from its archive. Both go on writing there.
+//  2. A's cluster stops. It is not the newest, so its latest time is not kept beyond Keep.
+//  3. D would then delete the writes that A's cluster took after the restore, which no other cluster has.
+//
+// TestOnlyTheSoleSuccessorPrunes stages this.
+func (c *Catalog) mayBePrunedBy(cluster string) bool {
+	isNewest := c.Histories[len(c.Histories)-1].Cluster == cluster
+	lacksKey := slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return f.kind == errs.Incompatible })
+	return isNewest && c.Forked() == nil && !lacksKey
 }
 
-// KeepFrom is the earliest time to keep. It honours the Keep that each tail was written with, so that a node
-// which lacks the option deletes no history. Nor does a clock that leaps ahead while this node runs.
+// KeepFrom is the earliest time to keep. Neither of these mistakes deletes history:
+//
+//   - A's clock leaps ahead by a month. So time passes here no faster than by the monotonic clock since the first call.
+//   - A is started without the option Keep, or with a shorter one. So each tail stays for the Keep that it was written with.
+//
+// TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver stages both.
 func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 	if p.first == 0 {
 		p.first, p.firstAt = now, run.Now()
@@ -121,6 +135,49 @@ func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 	return from
 }
 
+// withoutPlacementCopies takes the recent copies of the placements that stay out of the obsolete heads. A catalog reads
+// one copy, and the others stay in case that one gets damaged. A copy that is flawed goes. So does one with another
+// key, or that key would be needed for ever (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
+func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
+	copies := map[Name]key{}
+	for _, n := range obsolete {
+		i := slices.IndexFunc(replacements, func(u *Upload) bool {
+			return n.Kind == Placement && u.includes(n) && u.Through-n.Through < Grace(p.Keep).Milliseconds()
+		})
+		if i < 0 {
+			rest = append(rest, n)
+			continue
+		}
+		sealedWith, isIntact, err := p.keyOfCopy(ctx, c, n)
+		switch {
+		case err != nil:
+			return nil, err
+		case isIntact && sealedWith.id == replacements[i].key.id:
+			copies[n] = sealedWith
+		default:
+			rest = append(rest, n)
+		}
+	}
+	p.placementCopies = copies
+	return rest, nil
+}
+
+// keyOfCopy gives the key that a copy of a placement is sealed with, unless the copy is flawed.
+func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k key, isIntact bool, err error) {
+	if known, ok := p.placementCopies[n]; ok {
+		return known, true, nil
+	}
+	u, err := c.remote.Head(ctx, n)
+	if _, flawed := errors.AsType[*Flaw](err); flawed {
+		return key{}, false, nil
+	}
+	if err != nil {
+		return key{}, false, err
+	}
+	return u.key, true, nil
+}
+
+// verify reads the header and all pages of each upload that it has not read within the last Grace.
 func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
 	if p.verified == nil {
 		p.verified = map[Name]int64{}
@@ -130,7 +187,7 @@ func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now 
 		if p.verified[u.Name] != 0 {
 			continue
 		}
-		if _, err := c.remote.Head(ctx, u.Name); err != nil {
+		if _, err := c.remote.Head(ctx, u.Name); err != nil { // The catalog may have had the header for a long time.
 			return err
 		}
 		if err := c.remote.Verify(ctx, u, p.Rest); err != nil {
@@ -141,105 +198,24 @@ func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now 
 	return nil
 }
 
-// expiredOrphans names the parts and files of uploads that have not ended. The parts of a fold have the time of its
-// oldest tail, so their names do not tell their age.
-func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
-	headed := map[Name]bool{}
-	for _, n := range c.headNames() {
-		headed[n.part(0)] = true
-	}
-	orphans := maps.Clone(c.unfinished)
-	for n := range c.listed {
-		if !headed[n.part(0)] {
-			orphans[n.String()] = n
+// folds gives the tails that replace the folded ones.
+func (c *Catalog) folds() (found []*Upload) {
+	for _, h := range c.Histories {
+		for _, u := range h.Tails {
+			if slices.ContainsFunc(c.folded, u.includes) {
+				found = append(found, u)
+			}
 		}
 	}
-	seen := map[string]int64{}
-	for _, name := range slices.Sorted(maps.Keys(orphans)) {
-		seen[name] = cmp.Or(p.orphans[name], now)
-		patience := orphanPatience
-		if now-orphans[name].From > (3*p.Keep + orphanPatience).Milliseconds() { // nodes may never run for a whole day
-			patience = time.Hour
-		}
-		if now-seen[name] > patience.Milliseconds() {
-			names = append(names, name)
-		}
+	return found
+}
+
+// objectsOf names the objects of an upload in the order in which to delete them. The head comes first, since parts
+// without a head are only orphans, while a head without its parts is a flaw.
+func (c *Catalog) objectsOf(head Name) []string {
+	names := []string{head.String()}
+	for i := 0; c.listed[head.part(i)]; i++ {
+		names = append(names, head.part(i).String())
 	}
-	p.orphans = seen
 	return names
-}
-
-// obsolete gives the heads without which all times since keepFrom stay covered, in the order in which to delete
-// them, and the uploads that this relies on.
-func (c *Catalog) obsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
-	heads, inherited := c.headNames(), map[*History]int64{}
-	for i, h := range slices.Backward(c.Histories) {
-		from := min(keepFrom, cmp.Or(inherited[h], never))
-		if i == len(c.Histories)-1 {
-			from = min(from, h.Covered.Last())
-		}
-		if from <= 0 { // nothing can be restored, so every object may be the last of its kind
-			return nil, nil
-		}
-		kept, oldest := map[*Upload]bool{}, from
-		for _, class := range h.classes {
-			for _, b := range class.keep(from, spacing) {
-				kept[b.upload], oldest = true, min(oldest, Millis(b.horizon))
-			}
-		}
-		if keepsFirstState := kept[nil]; keepsFirstState && h.parent != nil {
-			inherited[h.parent] = min(cmp.Or(inherited[h.parent], never), h.Origin.Reached)
-		}
-		for _, n := range heads {
-			switch u := c.heads[n]; {
-			case n.Cluster != h.Cluster:
-			case u != nil && kept[u]:
-				replacements = append(replacements, u)
-			case n.Kind == Placement && u != nil && h.refersTo(n.Stream, oldest):
-				replacements = append(replacements, u)
-			case n.Kind == Base && h.wouldBeMissed(n, oldest):
-			case n.Through < oldest, n.Kind == Base && slices.Contains(h.scans, u):
-				names = append(names, n)
-			}
-		}
-	}
-	order := map[Kind]int{Base: -1, Placement: 1} // so that a pruner which is interrupted leaves no flaw
-	slices.SortStableFunc(names, func(a, b Name) int { return cmp.Or(order[a.Kind]-order[b.Kind], cmp.Compare(a.Through, b.Through)) })
-	return names, replacements
-}
-
-// wouldBeMissed reports whether a check would take a base for lost if it were deleted. Other bases may cover its
-// partitions, while the cluster as a whole is not covered that far: see absent. Tails before oldest go too, and miss nothing.
-func (h *History) wouldBeMissed(base Name, oldest int64) bool {
-	last := h.LastTail(base.UID)
-	return last != nil && last.Through >= oldest && base.Through >= last.Scanned && base.Through > h.Covered.Last()
-}
-
-// refersTo reports whether a tail since that time may need a placement.
-func (h *History) refersTo(placement uint64, since int64) bool {
-	return slices.ContainsFunc(h.Tails, func(u *Upload) bool {
-		return u.Through >= since && slices.ContainsFunc(u.Marks, func(m Mark) bool { return m.Epoch > 0 && m.Placement <= placement })
-	})
-}
-
-// keep chooses the bases that cover all that is covered since a time. Of those that only make a restore faster it
-// keeps the newest, and one for each spacing.
-func (c *class) keep(since, spacing int64) (kept []base) {
-	if len(c.bases) == 0 || c.end() < since {
-		return nil
-	}
-	window, first := between(since, never), len(c.bases)-1
-	needed := intersection(c.covered, window)
-	for covered := c.bases[first].covered; !covered.includes(needed); covered = union(covered, c.bases[first].covered) {
-		first--
-	}
-	var covered Spans
-	for i, b := range c.bases[first:] {
-		// A newer base that covers nothing yet takes no other one's place.
-		replaced := slices.ContainsFunc(c.bases[first+i+1:], func(next base) bool { return next.covered != nil })
-		if i == 0 || !replaced || !covered.includes(intersection(b.covered, window)) || b.ended-kept[len(kept)-1].ended >= spacing {
-			kept, covered = append(kept, b), union(covered, b.covered)
-		}
-	}
-	return kept
 }

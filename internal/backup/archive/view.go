@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -312,73 +311,9 @@ func (v *View) scan(ctx context.Context, lo, hi uint64, wanted Wanted, visit fun
 	}
 }
 
-// A plan says where the keys are from some token up to hi.
-type plan struct {
-	hi      uint64
-	base    *Upload // or nil
-	horizon uint64
-	ended   int64
-	sources []source
-}
-
-// A source is an upload whose records count if they were logged by the time cut.
-type source struct {
-	*Upload
-	cut int64
-}
-
 func (v *View) members() int {
 	if v.salvage != nil {
 		return v.salvage.members
 	}
 	return len(v.history.Epoch.Members)
-}
-
-func (v *View) plan(token uint64) plan {
-	if v.salvage != nil {
-		return v.salvage.plan(v.catalog, token, v.Reached, v.At)
-	}
-	c, basedBy := v.history.classOf[v.history.Epoch.Ring.Partition(token)], v.At
-	if v.onwards {
-		basedBy = v.Reached
-	}
-	return c.planWith(c.baseFor(v.Reached, basedBy), token, v.At)
-}
-
-// baseFor gives the newest base that covers a time from reached to at, or was made in between. Such a one may have writes
-// that no tail has, as when its node has dropped them and closed before others could archive them. The class covers reached.
-func (c *class) baseFor(reached, at int64) *base {
-	incomplete := c.incompleteBases(reached, at)
-	i := len(c.bases) - 1
-	for ; c.bases[i].covered.upTo(at) < reached; i-- {
-		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at && !slices.Contains(incomplete, b.upload) {
-			break
-		}
-	}
-	return &c.bases[i]
-}
-
-// incompleteBases gives the bases that may lack writes from before reached which an older one has. An owner that counts by
-// its own base may have some above a later horizon that are in no tail or patch.
-func (c *class) incompleteBases(reached, at int64) (found []*Upload) {
-	for _, b := range slices.Backward(c.bases) {
-		switch {
-		case b.upload == nil:
-		case b.covered.upTo(at) >= max(reached, 1):
-			return found
-		case Millis(b.horizon) < reached && !b.complete.has(reached):
-			found = append(found, b.upload)
-		}
-	}
-	return nil
-}
-
-func (c *class) planWith(b *base, token uint64, at int64) plan {
-	p := plan{hi: store.LastToken, base: b.upload, horizon: b.horizon, ended: b.ended}
-	if b.upload == nil && c.parent != nil {
-		p = (&View{At: c.Origin.At, Reached: c.Origin.Reached, history: c.parent}).plan(token)
-	}
-	_, hi := c.Epoch.Ring.Range(c.Epoch.Ring.Partition(token))
-	p.hi, p.sources = min(p.hi, hi), append(p.sources, c.sources(b, at)...)
-	return p
 }

@@ -1,0 +1,224 @@
+package archive
+
+import (
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+// testKeep has a Grace of 10 ms, which is also the spacing of bases.
+const testKeep = 70 * time.Millisecond
+
+func newPruner() *Pruner { return &Pruner{Keep: testKeep, Rest: func() error { return nil }} }
+
+// whenKeeping is the time at which a pruner with testKeep keeps the times since from.
+func whenKeeping(from int64) int64 { return from + (testKeep + Grace(testKeep)).Milliseconds() }
+
+// prune has a new pruner of the present cluster keep the times since from.
+func (l *lone) prune(from int64) error {
+	return newPruner().Prune(l.t.Context(), l.catalog(), ClusterOf(l.epoch), whenKeeping(from))
+}
+
+// restoreAt goes on with a cluster of one node that is restored from the present one, and has a tail from then on.
+func (r trio) restoreAt(at, through int64) {
+	v, err := r.catalog().View("", at, 0)
+	require.NoError(r.t, err)
+	e, err := topology.Bootstrap([16]byte{2}, "test", topology.Member{UID: ownerD, Node: ring.Node{ID: "d", Weight: 1}}, 1, 3, false)
+	require.NoError(r.t, err)
+	e.Ballots, e.Roles, e.Origin = true, true, v.Origin(true).String()
+	r.enter(e)
+	r.tailOf(ownerD, ownerD, []Mark{{Time: at + 1}, r.mark(at + 1)}, through, plain("child", at+2, nil))
+}
+
+func TestNothingGoesBeforeItsReplacementWasRead(t *testing.T) {
+	record := plain("k", 12, nil)
+	for name, replace := range map[string]func(r trio, tails []*Upload) *Upload{
+		"base": func(r trio, _ []*Upload) *Upload { return r.scan(ownerA, Base, 40, 35, record) },
+		"fold": func(r trio, tails []*Upload) *Upload {
+			fold, err := r.Fold(t.Context(), tails, 99, t.Context().Err)
+			require.NoError(t, err)
+			return fold
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newTrio(t)
+			r.scan(ownerA, Base, 11, 11)
+			r.tail(ownerB, 10, 100)
+			tails := []*Upload{r.tail(ownerA, 10, 20, record), r.tail(ownerA, 20, 100)}
+			require.NoError(t, r.prune(50))
+			replacement := replace(r, tails)
+			r.damage(replacement)
+			before := r.objects()
+			require.ErrorIs(t, r.prune(50), errs.Corrupt)
+			require.Equal(t, before, r.objects())
+			require.Equal(t, []string{"k"}, r.keysAt(50))
+
+			r.damage(replacement) // The same change again undoes it.
+			require.NoError(t, r.prune(50))
+			require.NotContains(t, r.objects(), tails[0].String())
+			require.Equal(t, []string{"k"}, r.keysAt(50))
+		})
+	}
+}
+
+func TestTailsStayFromTheHorizonOfABase(t *testing.T) {
+	r := newTrio(t)
+	r.tail(ownerA, 10, 100)
+	old := r.tail(ownerB, 10, 15)
+	r.tail(ownerB, 15, 30, plain("missed by A", 25, nil))
+	r.tail(ownerB, 30, 100)
+	r.scan(ownerA, Base, 40, 20)
+	require.NoError(t, r.prune(50))
+	require.NotContains(t, r.objects(), old.String())
+	require.Equal(t, []string{"missed by A"}, r.keysAt(50))
+}
+
+func TestTheLatestStateStaysHoweverOldItIs(t *testing.T) {
+	r := newTrio(t)
+	r.tail(ownerA, 10, 30, plain("k", 25, nil))
+	r.tail(ownerB, 10, 30)
+	r.scan(ownerA, Base, 15, 11)
+	require.NoError(t, r.prune(1000))
+	require.Equal(t, []string{"k"}, r.keysAt(0))
+}
+
+func TestABaseThatCoversNothingReplacesNoOther(t *testing.T) {
+	r := newTrio(t)
+	r.tail(ownerA, 10, 100)
+	r.tail(ownerB, 10, 100)
+	r.scan(ownerA, Base, 15, 11)
+	r.scan(ownerA, Base, 60, 12)
+	newest := r.scan(ownerA, Base, 62, 13)
+	r.scan(ownerB, Base, 64, 5)
+	require.NoError(t, r.prune(16))
+	require.Contains(t, r.objects(), newest.String())
+}
+
+func TestAParentStaysWhileItsChildBuildsOnIt(t *testing.T) {
+	r := newTrio(t)
+	parents := r.tail(ownerA, 10, 20, plain("parent", 18, nil))
+	r.tail(ownerB, 10, 20)
+	r.scan(ownerA, Base, 15, 11)
+	r.restoreAt(20, 100)
+	require.NoError(t, r.prune(50))
+	require.Equal(t, []string{"child", "parent"}, r.keysAt(50))
+
+	r.scan(ownerD, Base, 40, 35, plain("parent", 18, nil), plain("child", 22, nil))
+	require.NoError(t, r.prune(50))
+	require.NotContains(t, r.objects(), parents.String())
+	require.Equal(t, []string{"child", "parent"}, r.keysAt(50))
+}
+
+func TestOnlyTheSoleSuccessorPrunes(t *testing.T) {
+	r := newTrio(t)
+	r.tail(ownerA, 10, 20)
+	r.tail(ownerB, 10, 20)
+	r.scan(ownerA, Base, 15, 11)
+	parent := r.epoch
+	r.restoreAt(20, 100)
+	r.scan(ownerD, Base, 40, 35)
+	child, before := r.epoch, r.objects()
+
+	r.epoch = parent
+	require.NoError(t, r.prune(50))
+	require.Equal(t, before, r.objects(), "the parent has pruned")
+
+	r.tail(ownerA, 20, 30, plain("after the restore", 25, nil))
+	r.epoch, before = child, r.objects()
+	require.NoError(t, r.prune(50))
+	require.Equal(t, before, r.objects(), "the child has pruned after a fork")
+}
+
+func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
+	r := newTrio(t)
+	r.scan(ownerA, Base, 15, 11)
+	began := r.mark(10)
+	r.nextTerm()
+	for _, uid := range []uint64{ownerA, ownerB} {
+		r.tailOf(uid, uid, []Mark{began}, 20)
+		r.tailOf(uid, uid, []Mark{{20, began.Epoch, began.Placement}, r.mark(25)}, 30)
+		r.tail(uid, 30, 100)
+	}
+	r.scan(ownerA, Base, 40, 35, plain("k", 12, nil))
+
+	errStop, deletes := errors.New("stopped"), 0
+	for ; ; deletes++ {
+		p, before := newPruner(), len(r.objects())
+		p.Rest = func() error {
+			if len(r.objects()) < before {
+				return errStop
+			}
+			return nil
+		}
+		err := p.Prune(t.Context(), r.catalog(), ClusterOf(r.epoch), whenKeeping(50))
+		if err == nil {
+			break
+		}
+		require.ErrorIs(t, err, errStop)
+		require.Empty(t, r.catalog().Flaws)
+		require.Equal(t, []string{"k"}, r.keysAt(50))
+	}
+	require.Equal(t, 7, deletes, "a base, four tails and two placements")
+}
+
+func TestOnlyPartsThatStayWithoutAHeadAreDeleted(t *testing.T) {
+	value := make([]byte, 3<<20)
+	rand.NewChaCha8([32]byte{}).Read(value)
+	synctest.Test(t, func(t *testing.T) {
+		l, p := newLone(t), newPruner()
+		p.Keep = 7 * 24 * time.Hour
+		pruneAfter := func(pause time.Duration) {
+			time.Sleep(pause)
+			require.NoError(t, p.Prune(t.Context(), l.catalog(), ClusterOf(l.epoch), time.Now().UnixMilli()))
+		}
+		daysAgo := time.Now().Add(-72 * time.Hour).UnixMilli()
+		l.finish(l.begin(Tail, 1, daysAgo))
+		storePart := func() *Writer {
+			w := l.begin(Tail, daysAgo, daysAgo+9)
+			for range 2 {
+				w.Add(new(plain("k", daysAgo+1, value)))
+				require.NoError(t, w.EndPage(lsm.Blocks{}))
+			}
+			require.Len(t, w.Parts, 1)
+			return w
+		}
+		slow, failed := storePart(), storePart()
+		pruneAfter(0)
+		pruneAfter(orphanPatience - time.Minute)
+		require.Contains(t, l.objects(), failed.Name.part(0).String())
+
+		l.finish(slow)
+		pruneAfter(2 * time.Minute)
+		require.NotContains(t, l.objects(), failed.Name.part(0).String())
+		require.Equal(t, []string{"k"}, l.keysAt(0))
+	})
+}
+
+// The base of owner 2 is obsolete for its partition. But while another partition is behind, a check would miss it.
+func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
+	r := newTrio(t)
+	r.tail(1, 10, 100)
+	r.tail(2, 10, 100)
+	r.scan(1, Base, 15, 11)
+	r.scan(2, Base, 20, 12)
+	r.scan(1, Base, 30, 13)
+	c, err := r.Empty().Refresh(t.Context())
+	require.NoError(t, err)
+	pruned := func() bool {
+		names, _ := c.obsolete(16, 1000)
+		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == Base && n.UID == 2 })
+	}
+	require.True(t, pruned())
+	c.Histories[0].Covered = between(15, 18)
+	require.False(t, pruned())
+}

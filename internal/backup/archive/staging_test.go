@@ -1,0 +1,105 @@
+package archive
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/topology"
+)
+
+// These are the UIDs of a trio's owners, and of the node that is restored from it.
+const ownerA, ownerB, ownerC, ownerD uint64 = 1, 2, 3, 4
+
+// A trio is like a lone, but has three owners. The stream of each is its UID, unless a test gives it another.
+type trio struct{ *lone }
+
+func newTrio(t *testing.T) trio {
+	r := trio{newLone(t)}
+	nodes := []ring.Node{r.epoch.Members[0].Node, {ID: "o", Weight: 1}, {ID: "p", Weight: 1}}
+	e := *r.epoch
+	e.Number, e.Prev = 2, r.epoch.Hash()
+	e.Members = []topology.Member{{UID: ownerA, Node: nodes[0]}, {UID: ownerB, Node: nodes[1]}, {UID: ownerC, Node: nodes[2]}}
+	var err error
+	e.Ring, _, err = ring.Rebalance(e.Ring, nodes)
+	require.NoError(t, err)
+	require.Len(t, e.Ring.Owners(0), 3)
+	r.enter(&e)
+	return r
+}
+
+// enter makes an epoch the present one, and uploads its placement.
+func (r trio) enter(e *topology.Epoch) {
+	r.epoch = e
+	w := r.NewWriter(r.t.Context(), Name{Cluster: ClusterOf(e), Kind: Placement, From: 2, Through: 2, UID: ownerA, Stream: PlacementOf(e)})
+	w.Topology, _ = e.AppendBinary(nil)
+	r.finish(w)
+}
+
+// mark says that a node is in the present epoch from a time on.
+func (r trio) mark(at int64) Mark { return Mark{at, r.epoch.Number, PlacementOf(r.epoch)} }
+
+func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {
+	r.uploads++
+	name := Name{Cluster: ClusterOf(r.epoch), Kind: kind, From: from, Through: through, UID: uid, Stream: uid, Random: r.uploads}
+	return r.NewWriter(r.t.Context(), name)
+}
+
+// tail uploads one that begins the stream of an owner, or goes on where the last one has ended.
+func (r trio) tail(uid uint64, from, through int64, records ...lsm.Record) *Upload {
+	return r.tailOf(uid, uid, []Mark{r.mark(from)}, through, records...)
+}
+
+// tailOf uploads a tail of any stream, which begins with its first mark.
+func (r trio) tailOf(uid, stream uint64, marks []Mark, through int64, records ...lsm.Record) *Upload {
+	w := r.beginAt(uid, Tail, marks[0].Time, through)
+	w.Stream, w.Began, w.Marks, w.Start = stream, marks[0].Time, marks, 1
+	w.sealer = w.key.sealer(w.Name)
+	return r.finish(w, records...)
+}
+
+func (r trio) scan(uid uint64, kind Kind, at, horizon int64, records ...lsm.Record) *Upload {
+	w := r.beginAt(uid, kind, at, at)
+	w.Epoch = r.epoch.Number
+	w.Extend(0, dotAt(horizon).Stamp, false)
+	return r.finish(w, records...)
+}
+
+func (l *lone) catalog() *Catalog {
+	c, err := l.Empty().Refresh(l.t.Context())
+	require.NoError(l.t, err)
+	return c
+}
+
+func (l *lone) covered() Spans { return l.catalog().Covered("") }
+
+// keysAt gives the keys of a time, sorted.
+func (l *lone) keysAt(at int64) (keys []string) {
+	v, err := l.catalog().View("", at, 0)
+	require.NoError(l.t, err)
+	require.NoError(l.t, v.Scan(l.t.Context(), 0, end, func(r *replica.KeyRecord) error {
+		keys = append(keys, string(r.Key))
+		return nil
+	}))
+	slices.Sort(keys)
+	return keys
+}
+
+// objects gives the names in the bucket.
+func (l *lone) objects() []string {
+	names, err := l.bucket.List(l.t.Context(), "")
+	require.NoError(l.t, err)
+	return names
+}
+
+// damage changes the last byte of a head, which belongs to a page.
+func (l *lone) damage(u *Upload) {
+	object, err := l.bucket.Get(l.t.Context(), u.String(), 0, partBytes)
+	require.NoError(l.t, err)
+	object[len(object)-1] ^= 1
+	require.NoError(l.t, l.put(l.t.Context(), u.String(), object))
+}
