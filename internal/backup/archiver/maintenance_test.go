@@ -7,13 +7,17 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lsm"
 )
 
 func TestTheBulkIsStoredOnce(t *testing.T) {
@@ -360,5 +364,30 @@ func TestANodeThatHasMissedAChangeOfOwnersDoesNotUploadInCircles(t *testing.T) {
 		scans := slices.DeleteFunc(slices.Concat(w.names("-patch-"), w.names("-base-")), func(name string) bool { return !strings.Contains(name, uid) })
 		w.LessOrEqual(len(scans), 1, "only the patch that bridges its gap is of use")
 		w.covers()
+	})
+}
+
+// The engine knows of damage a moment before it tells the store. A base that ends in that moment would claim a
+// partition of which it may lack writes.
+func TestNoBaseClaimsAPartitionThatWasDamagedWhileItWasRead(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.archive = nil
+		w.found(0)
+		w.put("k", 4600, 1000) // The base has a part, which is stored while the scan goes on.
+		w.Stop(0)
+
+		var isDamaged atomic.Bool
+		w.archive = &kvstore.Archive{Keys: keys, Bucket: meddlingBucket{w.bucket, func(data []byte) []byte {
+			if len(data) > 1<<20 && !isDamaged.Swap(true) {
+				assert.NoError(w.T, probe.Store(w.db()).Engine().(*lsm.Tree).Doubt(0, 1, false))
+			}
+			return data
+		}}}
+		w.start(0)
+		w.await("base", time.Minute, func() bool { return len(w.names("-base-")) > 0 })
+		time.Sleep(10 * time.Second)
+		w.True(isDamaged.Load())
+		_, err := w.open().At(time.Time{}).Reached(w.ctx)
+		w.ErrorIs(err, kvstore.ErrDataLoss)
 	})
 }
