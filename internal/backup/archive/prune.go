@@ -31,8 +31,8 @@ import (
 //
 // invariants.go checks all four before the first delete.
 
-// A Pruner deletes what no time within Keep needs. Several may work at once, since each only deletes what the
-// uploads that it keeps make obsolete.
+// A Pruner deletes what no time within Keep needs. Several may work at once, as during a network split, if the times
+// that they keep begin no more than a Grace apart: see basesToKeep.
 type Pruner struct {
 	Keep time.Duration
 	// Rest is called between pages and between deletes, and ends the work if it fails.

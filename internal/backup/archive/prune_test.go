@@ -215,10 +215,31 @@ func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
 	c, err := r.Empty().Refresh(t.Context())
 	require.NoError(t, err)
 	pruned := func() bool {
-		names, _ := c.obsolete(16, 1000)
+		names, _ := c.obsolete(10, 8)
 		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == Base && n.UID == 2 })
 	}
 	require.True(t, pruned())
 	c.Histories[0].Covered = between(15, 18)
 	require.False(t, pruned())
+}
+
+// Both choose from the same listing, and have read their replacements before either deletes.
+func TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn(t *testing.T) {
+	const spacing = 10
+	for early := int64(10); early < 30; early++ {
+		r := newTrio(t)
+		r.tail(ownerA, 10, 100)
+		r.tail(ownerB, 10, 100)
+		for _, ended := range []int64{15, 20, 24, 33, 90} {
+			r.scan(ownerA, Base, ended, ended-2)
+		}
+		listed, late := r.catalog(), early+spacing
+		for _, keepFrom := range []int64{early, late} {
+			obsolete, _ := listed.obsolete(keepFrom, spacing)
+			for _, n := range obsolete {
+				require.NoError(t, r.delete(t.Context(), n.String()))
+			}
+		}
+		require.Equal(t, between(late, 100), r.covered().Since(late), "they keep the times since %d and %d", early, late)
+	}
 }

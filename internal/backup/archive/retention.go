@@ -131,15 +131,23 @@ func (r *retention) wouldBeMissed(base Name) bool {
 }
 
 // basesToKeep chooses the bases that cover all that is covered since a time. Of those that only make a restore
-// faster it keeps the newest, and one for each spacing.
+// faster it keeps the newest, and one for each spacing. Pruners whose times differ by up to spacing agree on enough of them.
 func (c *class) basesToKeep(since, spacing int64) (kept []base) {
 	if len(c.bases) == 0 || c.end() < since {
 		return nil
 	}
-	first := c.oldestNeeded(since)
-	kept = append(kept, c.bases[first])
-	covered := c.bases[first].covered
-	for i := first + 1; i < len(c.bases); i++ {
+
+	// A base that will soon be the oldest one needed stays, since another pruner may rely on it already:
+	//
+	//  1. There are bases of the times 15, 20 and 90. A and B list the bucket, and both take themselves for the pruner.
+	//  2. A keeps the times since 19. The base of 15 covers these, so A would delete that of 20.
+	//  3. B keeps the times since 21, relies on the base of 20, and deletes that of 15. No time before 90 would be left.
+	//
+	// TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn stages this.
+	first, soonFirst := c.oldestNeeded(since), c.oldestNeeded(since+spacing)
+	kept = slices.Clone(c.bases[first : soonFirst+1])
+	covered := c.bases[soonFirst].covered
+	for i := soonFirst + 1; i < len(c.bases); i++ {
 		b := c.bases[i]
 		// A newer base that covers nothing yet takes no other one's place:
 		//
