@@ -142,9 +142,15 @@ func (h *History) checkKept(left *History, from int64, isDeleted func(*Upload) b
 	}
 	// Pruning goes by the times in names, while a reader goes by stamps. It also takes the records of owners that do not count.
 	for _, c := range left.classes {
-		for _, b := range c.bases {
-			for _, s := range h.classOf[c.partition].sources(&b, intersection(b.covered, kept).Last()) {
-				invariants.Check(!isDeleted(s.Upload), "archive-keeps", "%v goes, but has records above the horizon of a base that stays", s.Name)
+		var byNewer Spans // A reader takes the newest base that covers its time.
+		for _, b := range slices.Backward(c.bases) {
+			times := intersection(b.covered, kept)
+			if byNewer.includes(times) {
+				continue
+			}
+			byNewer = union(byNewer, times)
+			for _, s := range h.classOf[c.partition].sources(&b, times.Last()) {
+				invariants.Check(!isDeleted(s.Upload), "archive-keeps", "%v goes, but has records above the horizon %d of a base that readers take", s.Name, Millis(b.horizon))
 			}
 		}
 	}

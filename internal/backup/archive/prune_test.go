@@ -83,6 +83,17 @@ func TestTailsStayFromTheHorizonOfABase(t *testing.T) {
 	require.Equal(t, []string{"missed by A"}, r.keysAt(50))
 }
 
+// C does not count, so the time stays covered without its tail.
+func TestPruningKeepsAWriteThatOnlyOneOwnerHas(t *testing.T) {
+	r := newTrio(t)
+	r.tail(ownerA, 10, 100)
+	r.tail(ownerB, 10, 100)
+	r.tail(ownerC, 22, 30, plain("below a quorum", 25, nil))
+	r.scan(ownerA, Base, 40, 20)
+	require.NoError(t, r.prune(50))
+	require.Equal(t, []string{"below a quorum"}, r.keysAt(50))
+}
+
 func TestTheLatestStateStaysHoweverOldItIs(t *testing.T) {
 	r := newTrio(t)
 	r.tail(ownerA, 10, 30, plain("k", 25, nil))
@@ -166,6 +177,7 @@ func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
 		}
 		require.ErrorIs(t, err, errStop)
 		require.Empty(t, r.catalog().Flaws)
+		require.Empty(t, r.catalog().Histories[0].missingPlacements)
 		require.Equal(t, []string{"k"}, r.keysAt(50))
 	}
 	require.Equal(t, 7, deletes, "a base, four tails and two placements")
