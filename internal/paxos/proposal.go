@@ -180,7 +180,8 @@ func (f *Found) FateOfPlain(d vclock.Dot) Fate {
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	standsLate := atFloor && lateSibling(f.Set) >= 0
-	replacedByPlain := h.SincePlain || (!atFloor && !f.Floor.Strong())
+	// A plain write below a ballot may have come too late for it, and then has replaced nothing. Only the header tells.
+	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == d:
 		return Applied

@@ -21,6 +21,7 @@ func TestFateOfPlain(t *testing.T) {
 		return on.Write(seen, vclock.Sibling{Dot: vclock.Dot{Stamp: on.Max().Stamp + 1, Actor: 1}})
 	}
 	missed, late := ballot(old, false), vclock.Join(ballot(old, true), own)
+	bothLate := vclock.Join(late, plain(2001))
 	for name, c := range map[string]struct {
 		held vclock.Set
 		want Fate
@@ -37,6 +38,8 @@ func TestFateOfPlain(t *testing.T) {
 		"which has been changed again":                    {ballot(late, true), Lost},
 		"which a causal write has replaced":               {causal(late, ballot(old, true).History), Lost},
 		"which a causal write has replaced along with it": {causal(late, late.History), Unknown},
+		"a put that is as late has replaced it":           {bothLate, Lost},
+		"and a ballot has followed a causal write there":  {ballot(causal(bothLate, old.History), true), Unknown},
 		"a put has replaced it":                           {plain(3000), Overwritten},
 		"and a causal write that put":                     {causal(plain(3000), plain(3000).History), Overwritten},
 		"and a ballot that put":                           {ballot(plain(3000), false), Overwritten},
