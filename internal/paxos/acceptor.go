@@ -211,7 +211,12 @@ func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (fir
 	defer mu.Unlock()
 	e := first.find(p.Key)
 	earlierObsolete, earlierShown := obsolete(p.before, r, horizon), e.shows(r, horizon)
-	if e != nil && e.ballot == p.Ballot {
+	// Only the prepare that has the ballot tells what that ballot has seen. TestLateReadOfAReleasedPrepare stages why:
+	//
+	//  1. Owner A promises ballot 20 to proposer P, and begins to read the key from its disk. P gives up and releases it.
+	//  2. A promises ballot 20 to proposer Q, and shows it the old value.
+	//  3. A stores a put, and the read for P finds that. Q has not seen the put, so A's answer with it is not firm.
+	if e != nil && e.ballot == p.Ballot && e.id == p.ID {
 		e.shown, e.hasShown = asShown(r, horizon), earlierObsolete || earlierShown
 		e.reading = false
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
 )
 
 // ask makes a prepare that holds its key for a second, and notes its ballot once that is promised.
@@ -76,8 +77,8 @@ func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
 	}
 }
 
-// TestHoldHidesNoLapsedBallot: the first ballot's record may be at another owner, and the second may send none.
-func TestHoldHidesNoLapsedBallot(t *testing.T) {
+// TestLeaseHidesNoLapsedBallot: the first ballot's record may be at another owner, and the second may send none.
+func TestLeaseHidesNoLapsedBallot(t *testing.T) {
 	var a Acceptor
 	var promised []uint64
 	var nothing replica.Record
@@ -91,4 +92,19 @@ func TestHoldHidesNoLapsedBallot(t *testing.T) {
 	require.Equal(t, []uint64{10, 20}, promised)
 	a.NoteShown(second, &nothing, 0)
 	require.True(t, lapsed())
+}
+
+// TestLateReadOfAReleasedPrepare: two proposers get one ballot in turn, and the read for the first one ends last.
+func TestLateReadOfAReleasedPrepare(t *testing.T) {
+	var a Acceptor
+	old, put := replica.Record{Dot: vclock.Dot{Stamp: 1, Actor: 4}}, replica.Record{Dot: vclock.Dot{Stamp: 15, Actor: 4}}
+	released := ask(&a, new([]uint64), key, 20)
+	a.Release(now, released)
+	second := *released
+	second.ID++
+	a.Prepare(now, &second)
+	a.NoteShown(&second, &old, 0)
+	a.NoteShown(released, &put, 0)
+	require.True(t, a.Doubts(a.Drops(), token, []byte(key), &put, 0, clock).Contested)
+	require.False(t, a.Doubts(a.Drops(), token, []byte(key), &old, 0, clock).Contested)
 }
