@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
@@ -63,7 +64,11 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	promised := out.Verdict == replica.Done && err == nil && !out.dispute
 	if promised {
 		holders := holdersNeeded(b.targets, Quorum, b.need, out.settled)
-		return paxos.Found{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}, nil
+		found := paxos.Found{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}
+		if invariants.Enabled {
+			c.checkFindsChosen(b.Key, &found)
+		}
+		return found, nil
 	}
 	c.release(b)
 	b.refusedBy = out.promised
@@ -172,9 +177,15 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 		c.release(b)
 		return errTooManyWrites
 	}
+	if invariants.Enabled {
+		c.checkOneRecord(b)
+	}
 	q := replica.Request{Key: bytesOf(b.Key), Record: replica.FromSet(set)}
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)
 	if out.Verdict == replica.Done {
+		if invariants.Enabled {
+			c.shadowChosen(b, set)
+		}
 		return nil
 	}
 	b.overtaken = out.overtaken

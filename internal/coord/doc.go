@@ -13,6 +13,7 @@
 //	by another node forward.go
 //	who is enough   level.go, targets.go
 //	errors          failure.go
+//	checks of rules checks.go, under the tag invariants
 //
 // A plain Put that meets an Update waits at the owners, for at most 100 ms, while the Update's ballot holds the
 // key. Stamped above that ballot, it then replaces the Update's value. Stamped below it, it meets objections, and

@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/session"
@@ -163,6 +164,9 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 		step, err = c.follow(ctx, r, v, targets, need, &out)
 		switch {
 		case err == nil && step == stepAnswer:
+			if invariants.Enabled {
+				checkAnswer(key, &out.Found)
+			}
 			return out.Found, nil
 		case err == nil && step == stepBallot:
 			return c.settle(ctx, key, level, out.Dot.Stamp, r.deadline)

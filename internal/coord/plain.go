@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
@@ -236,6 +237,9 @@ func (c *Coordinator) stampPlain(ctx context.Context, w *Write, finality paxos.F
 // restamp has the next attempt go above the newest write that the owners in heard hold in an epoch.
 // One of them is new each time, so a write is not overtaken for ever (rule: superseded).
 func (c *Coordinator) restamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
+	if invariants.Enabled {
+		c.checkNotBuiltOn(w, newer)
+	}
 	c.Counts.Restamps.Add(1)
 	w.noteHeard(heard, epoch)
 	w.above = newer

@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/keylock"
 	"example.com/kvstore/internal/paxos"
@@ -154,6 +155,9 @@ func (c *strongCall) resolve(b *batch) (decision, error) {
 	}
 	switch fate, ballot := c.proposal.Fate(&b.found); {
 	case fate == paxos.Lost:
+		if invariants.Enabled {
+			c.checkNotFound(&b.found)
+		}
 		c.revivable = c.proposal.InDoubt() && !c.proposal.Settled(&b.found)
 		seen := b.draft.Found // a copy, since a slow function outlasts the batch
 		return c.decide(&seen, b.now)

@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
@@ -64,6 +66,8 @@ type strongUpdate struct {
 	abort error            // or the error that it has given
 
 	added strongChange // what a Step has added to a counter or set
+
+	ofEarlierRuns []*vclock.Set // the writes that were sent before the last run; only for checkLastRun
 }
 
 // updateStrong is an Update as one step in the key's order. change runs between the two phases of a
@@ -104,6 +108,9 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 		noteShown(ctx, w.Key, out.held)
 		return Updated{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
+	if invariants.Enabled {
+		u.checkLastRun(out.wrote)
+	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	wrote := paxos.Shown(out.wrote.Siblings[0])
 	wrote.Value = bytes.Clone(wrote.Value) // the other calls of the batch may still be reading it
@@ -132,6 +139,9 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 		}
 		if u.runs > 0 {
 			u.Counts.Reruns.Add(1)
+		}
+		if invariants.Enabled {
+			u.ofEarlierRuns = slices.AppendSeq(u.ofEarlierRuns, maps.Values(u.written))
 		}
 		u.runs, u.shown = u.runs+1, alive
 		own := withOwnValues(f.Set) // the function may write into them

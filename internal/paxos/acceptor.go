@@ -10,6 +10,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/worst"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
@@ -219,6 +220,9 @@ func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (fir
 	if e != nil && e.ballot == p.Ballot && e.id == p.ID {
 		e.shown, e.hasShown = asShown(r, horizon), earlierObsolete || earlierShown
 		e.reading = false
+		if invariants.Enabled {
+			a.checkPromiseLocked(p)
+		}
 	}
 	if !defences.Lapsed {
 		earlierObsolete = earlierObsolete || earlierShown
@@ -273,6 +277,9 @@ func obsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 // Release takes back a prepare whose proposer will never send a record under its ballot.
 func (a *Acceptor) Release(now time.Time, p *Prepare) {
 	first, mu := a.lock(p.Token)
+	if invariants.Enabled {
+		a.shadowEndLocked(p.Token, func(told toldPromise, id uint64) bool { return told.key == p.Key && id == p.ID })
+	}
 	var decisions []decision
 	if e := first.find(p.Key); e != nil && e.ballot == p.Ballot && e.id == p.ID {
 		e.ballot = e.before
@@ -522,6 +529,9 @@ func (a *Acceptor) Forget(now time.Time, promises []Promise) {
 			raise(&a.ranges[rangeOf(p.Token)].forgotten, e.ballot)
 			a.endLeaseLocked(now, e)
 			a.removeLocked(first, p.Token, e)
+			if invariants.Enabled && a.Blanket(p.Token) < p.Ballot { // The promise is obsolete.
+				a.shadowEndLocked(p.Token, func(told toldPromise, _ uint64) bool { return told.key == p.Key })
+			}
 		}
 		mu.Unlock()
 	}

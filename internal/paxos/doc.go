@@ -21,4 +21,5 @@
 //	replaced.go  seals of values that a causal write has replaced without meeting them
 //	header.go    what a strong record has in front of its value, and how callers see it
 //	message.go   a prepare on the wire
+//	checks.go    what an owner remembers, against what has happened, under the tag invariants
 package paxos

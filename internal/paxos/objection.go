@@ -8,6 +8,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/prefetch"
 	"example.com/kvstore/internal/base/worst"
 	"example.com/kvstore/replica"
@@ -76,17 +77,23 @@ func (t *traces) note(token uint64, d vclock.Dot) {
 		raise(&slot.stamp, d.Stamp)
 		slot.hash.Store(hash)
 	}
+	if invariants.Enabled {
+		shadowWrite(t, token, d)
+	}
 }
 
 func (t *traces) find(token uint64, d vclock.Dot) Use {
-	hash := hashOf(token, d)
+	hash, use := hashOf(token, d), Unused
 	switch first, second := t.slots(hash); {
 	case first.hash.Load() == hash, second.hash.Load() == hash:
-		return Used
+		use = Used
 	case min(first.stamp.Load(), second.stamp.Load()) >= d.Stamp:
-		return Untraced
+		use = Untraced
 	}
-	return Unused
+	if invariants.Enabled {
+		t.checkTrace(token, d, use)
+	}
+	return use
 }
 
 // votes remember recent writes in fixed memory, each by its hash in one slot. Unlike traces they cannot tell
@@ -101,13 +108,20 @@ func (v *votes) slot(hash uint64) *atomic.Uint64 {
 }
 
 func (v *votes) note(token uint64, d vclock.Dot) {
+	if invariants.Enabled {
+		shadowWrite(v, token, d)
+	}
 	hash := hashOf(token, d)
 	v.slot(hash).Store(hash)
 }
 
 func (v *votes) has(token uint64, d vclock.Dot) bool {
 	hash := hashOf(token, d)
-	return v.slot(hash).Load() == hash
+	has := v.slot(hash).Load() == hash
+	if invariants.Enabled && has {
+		v.checkRemembered(token, d)
+	}
+	return has
 }
 
 // PrefetchVote makes the Objection to a write cheaper, if that follows within microseconds.
@@ -168,12 +182,19 @@ func (a *Acceptor) NoteCopy(token uint64, d vclock.Dot) {
 // ballot above d has been promised or stored. That holds even if a plain write has followed, since the
 // ballot may have seen d.
 func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
+	var told map[toldPromise]uint64
+	if invariants.Enabled { // This precedes Vote, which may promise the next ballot and show it the write.
+		told = a.toldPromises(token)
+	}
 	promise := a.Vote(token, d, now)
 	if !defences.Votes {
 		promise = 0
 	}
 	unopposed := promise == 0 && newer.IsZero()
 	if unopposed {
+		if invariants.Enabled {
+			checkVote(d, told)
+		}
 		a.votes.note(token, d)
 		return vclock.Dot{}
 	}

@@ -16,6 +16,7 @@
 //	Checkpoint        copies, and what one says of itself           backup.go, backup_series.go
 //	Idle, Loading     engines that a restore reads and fills        restore.go
 //	Tap, Hold         what an archive sees, and may lack            archive.go
+//	(checks)          answers against what was stored, in tests     checks.go
 //	Clock             stamps that never run backwards               package clock
 //	Throttle          how fast background work may go               package throttle
 //

@@ -6,6 +6,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/lsm"
@@ -56,6 +57,7 @@ func (s *Store) Peek(key []byte, use func(Copy)) bool {
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.Drops()
 	horizon := s.Horizons.covering(token)
+	check := s.beginReadCheck(token)
 	rec, found, certain := s.tree.ReadMemory(token, key, buf[:0])
 	c := Copy{Horizon: HorizonDot(horizon)}
 	if found {
@@ -65,6 +67,9 @@ func (s *Store) Peek(key []byte, use func(Copy)) bool {
 		return false
 	}
 	c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+	if invariants.Enabled {
+		check.end(&c)
+	}
 	use(c)
 	return true
 }
@@ -81,6 +86,7 @@ func (s *Store) Read(key []byte) (Copy, error) {
 	moves := s.Moves.state.Load() // The order is that of Peek.
 	drops := s.Ballots.Drops()
 	c := Copy{Horizon: HorizonDot(s.Horizons.covering(token))}
+	check := s.beginReadCheck(token)
 	rec, found, err := s.tree.ReadToken(token, key)
 	if err := s.Moves.checkRead(moves, token, token); err != nil {
 		return Copy{}, err
@@ -89,6 +95,9 @@ func (s *Store) Read(key []byte) (Copy, error) {
 		c.Record = Record(rec)
 	}
 	c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+	if invariants.Enabled && err == nil {
+		check.end(&c)
+	}
 	return c, errs.FromEngine(err)
 }
 

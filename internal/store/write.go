@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/lsm"
@@ -146,6 +147,9 @@ func (s *Store) Take(w *Write) Verdict {
 		switch j := s.Horizons.judge(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
 			s.checkSeals(w.Epoch, &w.Records[i])
+			if invariants.Enabled {
+				s.checkTaken(w, &rec)
+			}
 			w.accept(i, rec, s.answersFor(w, &rec))
 			w.tally.note(place, &w.Records[i], &rec)
 		case j == replica.Reread && w.CanReread && len(w.Records) == 1:
@@ -412,6 +416,9 @@ func (w *Write) finish(err error) {
 		}
 		if !n.carried.IsZero() && !w.store.callIsOver(n.carried) {
 			w.store.Ballots.NoteCopy(rec.Token, n.carried)
+		}
+		if invariants.Enabled {
+			w.store.checkStored(w, rec, n, a.Dot)
 		}
 	}
 	clear(w.batch)

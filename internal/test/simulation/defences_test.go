@@ -2,62 +2,68 @@ package simulation
 
 import (
 	"slices"
-	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/invariants"
 )
 
-// TestSimRaceDefences: with one rule of the ballots switched off, a promise is broken that the same
-// seed keeps with the rule. The search begins with a seed that was known to show that. Rules that few
-// seeds show have a staged test in internal/coord or internal/cluster, or a scene in the search of internal/paxos.
+// TestSimRaceDefences: with one rule switched off, a check fails in one of the first seeds. Many seeds show that, so no
+// change of their histories spoils the test. The other rules have a staged test in internal/coord or internal/cluster,
+// or a scene in the search of internal/paxos.
 func TestSimRaceDefences(t *testing.T) {
 	if defences.Switch("Seal") == nil {
 		t.Skip("go test -tags=invariants runs it: a rule is switched off")
 	}
 	races := among(kvstore.Strong, "pause", "skewed clock")
 	for _, bug := range []struct {
-		rule  string
-		world func(dice) world
-		seed  uint64
+		off, broken string // a switch of package defences, and the rule that a check then finds broken
+		world       func(dice) world
 	}{
-		{"StrictBallots", races, 8},
-		{"Votes", races, 11},
-		{"Receipts", races, 6},
-		{"PlainOnce", races, 16},
-		{"AgreedTime", among(kvstore.Strong, "wrong clock"), 4},
-		{"Renewal", outbidding(kvstore.One, "add element"), 26},
-		{"LastRun", outbidding(kvstore.Quorum, "add element", "drain set"), 11},
+		{"StrictBallots", "prepare", races},
+		{"Votes", "vote-when-visible", races},
+		{"Receipts", "receipts", outbidding(kvstore.Quorum, "count")},
+		{"Bases", "plain-once", races},
+		{"ExactNewer", "plain-once", pushing(races, "Bounds")},
+		{"LastRun", "last-run", outbidding(kvstore.Quorum, "add element", "drain set")},
 	} {
-		t.Run(bug.rule, func(t *testing.T) {
-			requireMissed(t, bug.rule, bug.seed, bug.world)
+		t.Run(bug.off, func(t *testing.T) {
+			defer defences.Off(bug.off)()
+			for seed := uint64(1); seed <= firstSeeds; seed++ {
+				if v := firstFailedCheck(t, seed, bug.world, bug.broken); v != nil {
+					t.Logf("seed %d: %v", seed, v)
+					return
+				}
+			}
+			t.Errorf("no check of %s fails in %d seeds", bug.broken, firstSeeds)
 		})
 	}
 }
 
-// requireMissed looks for a seed that breaks a promise only without the rule.
-func requireMissed(t *testing.T, rule string, from uint64, draw func(dice) world) {
-	for seed := from; seed < from+500; seed++ {
-		found := without(t, rule, seed, draw)
-		if len(found) > 0 && len(violations(t, seed, draw)) == 0 {
-			why, _, _ := strings.Cut(found[0].why, "\n")
-			t.Logf("seed %d: %s: %s", seed, found[0].promise, why)
-			return
+const firstSeeds = 40
+
+// firstFailedCheck plays a seed, and gives the first violation of a rule, or nil.
+func firstFailedCheck(t *testing.T, seed uint64, draw func(dice) world, rule string) *invariants.Violation {
+	var first atomic.Pointer[invariants.Violation]
+	defer invariants.Observe(func(v invariants.Violation) {
+		if v.Rule == rule {
+			first.CompareAndSwap(nil, &v)
 		}
+	})()
+	simulate(t, seed, draw, func(*sim) {})
+	return first.Load()
+}
+
+// pushing gives the worlds of draw with an inexact answer at its worst.
+func pushing(draw func(dice) world, answer string) func(dice) world {
+	return func(d dice) world {
+		w := draw(d)
+		w.pushed = append(w.pushed, answer)
+		return w
 	}
-	t.Error("no seed shows that the rule is missing")
-}
-
-func without(t *testing.T, rule string, seed uint64, draw func(dice) world) []violation {
-	defer defences.Off(rule)()
-	return violations(t, seed, draw)
-}
-
-func violations(t *testing.T, seed uint64, draw func(dice) world) (found []violation) {
-	simulate(t, seed, draw, func(s *sim) { found = s.judge() })
-	return found
 }
 
 // among draws from the worlds in which calls race most: three nodes that lose messages, and all short
@@ -72,7 +78,7 @@ func among(level kvstore.Consistency, faultNames ...string) func(dice) world {
 	}
 }
 
-// outbidding draws from the worlds in which ballots lose most often: three distant nodes, holds that end at once,
+// outbidding draws from the worlds in which ballots lose most often: three distant nodes, leases that end at once,
 // and some calls of counters or sets, at Quorum and one more level.
 func outbidding(level kvstore.Consistency, callNames ...string) func(dice) world {
 	return func(dice) world {

@@ -1,0 +1,108 @@
+package coord
+
+import (
+	"slices"
+	"strings"
+
+	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// These are the checks of a coordinator. Most compare it with all the others, by the shadow of package invariants, and do
+// nothing unless a simulation keeps that. The callers test invariants.Enabled.
+
+// A clusterKey is a key of one cluster. A simulation may restore a second one.
+type clusterKey struct {
+	cluster [16]byte
+	key     string
+}
+
+// These are the keys of the shadow.
+type (
+	// recordSent is the fact that some proposer has sent a record under a ballot.
+	recordSent struct {
+		clusterKey
+		ballot uint64
+	}
+	// lastChosen names the highest ballot that a proposer has seen chosen.
+	lastChosen clusterKey
+	// builtOn is the fact that a record was chosen which began with a plain write.
+	builtOn struct {
+		clusterKey
+		write vclock.Dot
+	}
+)
+
+func (c *Coordinator) clusterKey(key string) clusterKey {
+	return clusterKey{c.store.Place().Cluster, strings.Clone(key)}
+}
+
+// checkOneRecord checks that a ballot has one record, whichever nodes have proposed it (I6).
+func (c *Coordinator) checkOneRecord(b *ballot) {
+	if shadow := invariants.CurrentShadow(); shadow != nil {
+		_, again := shadow.LoadOrStore(recordSent{c.clusterKey(b.Key), b.Ballot}, nil)
+		invariants.Check(!again, "prepare", "a second record of %q goes out under the ballot %d", b.Key, b.Ballot)
+	}
+}
+
+// shadowChosen takes in that the record of a ballot is chosen.
+func (c *Coordinator) shadowChosen(b *ballot, set vclock.Set) {
+	shadow := invariants.CurrentShadow()
+	if shadow == nil {
+		return
+	}
+	key, record := c.clusterKey(b.Key), replica.FromSet(set)
+	shadow.Note(builtOn{key, paxos.BaseOf(&record)})
+	if last, ok := shadow.Load(lastChosen(key)); !ok || last.(uint64) < b.Ballot {
+		shadow.Store(lastChosen(key), b.Ballot)
+	}
+}
+
+// checkFindsChosen checks what all of Paxos is for: a ballot that a majority has promised finds the record of each lower
+// one that was chosen, or what has superseded it (I11). A lazy SyncPolicy may lose that record in a crash.
+func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
+	shadow := invariants.CurrentShadow()
+	if shadow == nil || c.store.Lazy() {
+		return
+	}
+	kept, _ := shadow.Load(lastChosen(c.clusterKey(key)))
+	chosen, _ := kept.(uint64)
+	if found.Horizon < chosen && chosen < found.Ballot {
+		invariants.Check(found.Contains(paxos.Dot(chosen)), "prepare", "the ballot %d of %q finds %v, although %d was chosen", found.Ballot, key, found.History, chosen)
+	}
+}
+
+// checkNotBuiltOn checks that a plain write at a majority, which a ballot has superseded, has not taken effect when it gets a new dot.
+func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
+	shadow := invariants.CurrentShadow()
+	atMajority := w.Level == Quorum && !w.failure().sloppy
+	if shadow != nil && atMajority && newer.Strong() {
+		used := shadow.Has(builtOn{c.clusterKey(w.Key), w.sent.Dot})
+		invariants.Check(!used, "plain-once", "the write %v of %q is made again, although a chosen value was built on it", w.sent.Dot, w.Key)
+	}
+}
+
+// checkNotFound checks that a call which takes its earlier writes for lost is not looking at the record of one. It goes by
+// the dots, whereas the call has gone by the receipts.
+func (c *strongCall) checkNotFound(found *paxos.Found) {
+	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.written[s.Dot.Stamp] != nil }
+	if slices.ContainsFunc(found.Siblings, isOwn) {
+		invariants.Check(false, "receipts", "a call decides anew on %v of %q, which has its own write", found.Max(), c.failure.Key)
+	}
+}
+
+// checkLastRun checks that the write with which an Update ends was made by the last run of its function.
+func (u *strongUpdate) checkLastRun(wrote *vclock.Set) {
+	if slices.Contains(u.ofEarlierRuns, wrote) {
+		invariants.Check(false, "last-run", "an Update of %q ends with the write of an earlier run", u.failure.Key)
+	}
+}
+
+// checkAnswer checks that a read does not answer with a digest, which says only whether records are equal.
+func checkAnswer(key string, got *Found) {
+	if got.Digest {
+		invariants.Check(false, "write-back", "a read of %q answers with a digest", key)
+	}
+}
