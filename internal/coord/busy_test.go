@@ -140,9 +140,9 @@ func TestSimHungFunctionHoldsNobodyUp(t *testing.T) {
 	}
 }
 
-// TestSimCallersLeaveTheLine: whenever a caller gives up or the node closes, the outcome that it is told
+// TestSimCallersLeaveTheQueue: whenever a caller gives up or the node closes, the outcome that it is told
 // is true, and the others of its batch are not harmed.
-func TestSimCallersLeaveTheLine(t *testing.T) {
+func TestSimCallersLeaveTheQueue(t *testing.T) {
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var applied, unknown atomic.Int64
 		closing := db(c, 2)

@@ -7,8 +7,10 @@
 //	plain writes    plain.go, writecall.go, tally.go; ../paxos/write.go has their states
 //	causal writes   causal.go, update_causal.go
 //	strong calls    conditions.go, update.go; mutate.go for counters, sets and maps
-//	ballots         propose.go is one call in its key's queue, batch.go the calls that share a ballot and
-//	                how long it holds the key, and ballot.go its messages; ../paxos/batch.go has the states
+//	ballots         propose.go is one call, and queue.go the calls that wait for one key
+//	                batch.go lets those that share a ballot decide, and conclude.go has their result chosen
+//	                retries.go picks each ballot and its lease, phase.go who waits for the owners,
+//	                and ballot.go has the messages; ../paxos/batch.go has the states
 //	many keys       getmany.go, putmany.go, shares.go, scan.go, scan_pages.go
 //	by another node forward.go
 //	who is enough   level.go, targets.go

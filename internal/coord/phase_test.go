@@ -95,8 +95,8 @@ func TestSimHastyCallsDecideNoOthersFate(t *testing.T) {
 	}
 }
 
-// TestSimSharedRoundFailsEachCallAsItsOwn: calls that wait together learn why, with their own verb and outcome.
-func TestSimSharedRoundFailsEachCallAsItsOwn(t *testing.T) {
+// TestSimSharedBatchFailsEachCallAsItsOwn: calls that wait together learn why, with their own verb and outcome.
+func TestSimSharedBatchFailsEachCallAsItsOwn(t *testing.T) {
 	sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 		c.Stop(1)
 		c.Stop(2)

@@ -3,16 +3,11 @@ package coord
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
-	"sync"
 	"time"
 
 	"example.com/kvstore/internal/base/defences"
-	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
-	"example.com/kvstore/internal/coord/keylock"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/vclock"
 )
@@ -182,143 +177,14 @@ func (c *strongCall) noteSent(ballot uint64) {
 	c.written[ballot] = c.out.wrote
 }
 
-var errQueueFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, keylock.MaxWaiters)
-
-var errShared = errors.New("no ballot that it has shared with other calls of the key was chosen")
-
-// queues are the calls of this node that need a ballot, by key.
-type queues struct {
-	sync.Mutex
-	byKey map[string]*queue
-}
-
-// A queue is the calls that need a ballot for one key, in the order of their arrival. One of them has
-// the turn: it begins a batch, or decides in it and hands the turn on, or has the result sent. So each
-// call decides on its caller's goroutine, and any of them may leave at any time.
-type queue struct {
-	key string
-
-	// These are guarded by the lock of the queues.
-	calls  []*strongCall
-	active *strongCall        // has the turn; nil while a phase that is shared has it
-	cancel context.CancelFunc // ends that phase
-	batch  *batch             // nil unless a ballot is promised; only the active call changes it
-
-	// The rest belongs to the active call.
-	retries
-	// busy says that the key has had a ballot since the queue began.
-	busy bool
-}
-
-// joinLocked puts the call at the end of its key's queue.
-func (c *strongCall) joinLocked() error {
-	l := c.queues.byKey[c.failure.Key]
-	switch {
-	case l == nil:
-		l = &queue{key: c.failure.Key, active: c}
-		c.queues.byKey[c.failure.Key] = l
-	case len(l.calls) > keylock.MaxWaiters:
-		return errQueueFull
-	}
-	l.calls = append(l.calls, c)
-	c.queue = l
-	return nil
-}
-
-// awaitTurn waits, in the queue, until the call has the turn or a batch has ended it.
-func (c *strongCall) awaitTurn() (ended bool, err error) {
-	for err == nil {
-		c.queues.Lock()
-		if c.queue == nil && !c.ended {
-			err = c.joinLocked()
-		}
-		ended = c.ended
-		hasTurn := c.queue != nil && c.queue.active == c
-		c.queues.Unlock()
-		if ended || hasTurn {
-			return ended, nil
-		}
-		if err == nil {
-			_, err = run.Wait(c.ctx, c.deadline, c.turn)
-		}
-	}
+// resolveDispute has a read find out whether a value was deleted, and repair. The call leaves the queue
+// for that, since the read may need a ballot itself.
+func (c *strongCall) resolveDispute() error {
 	c.leave()
-	if c.ended { // A batch has ended the call just before it left.
-		return true, nil
+	_, err := c.getHere(c.ctx, c.failure.Key, Quorum)
+	err = c.outbidUnless(c.ctx, &c.failure, c.deadline, kindOf(err))
+	if err != errOutbid {
+		return err
 	}
-	c.failure.Cause = errTurn
-	if c.batched {
-		c.failure.Cause = errShared
-	}
-	return false, c.failure.Because(err)
-}
-
-// handOverLocked gives the turn to another call of the queue.
-func (l *queue) handOverLocked(to *strongCall) {
-	l.active = to
-	to.turn.Set()
-}
-
-// leave takes the call out of its queue, if it is in it.
-func (c *strongCall) leave() {
-	c.queues.Lock()
-	abandoned := c.leaveLocked()
-	c.queues.Unlock()
-	if abandoned != nil && c.life.Calls.Enter() {
-		c.release(&abandoned.ballot)
-		c.life.Calls.Leave()
-	}
-}
-
-// leaveLocked gives the open batch if nobody is left to end it.
-func (c *strongCall) leaveLocked() (abandoned *batch) {
-	l := c.queue
-	if l == nil {
-		return nil
-	}
-	b := l.batch
-	writeIsInBatch := b != nil && c.decided == b && c.out.wrote != nil
-	if writeIsInBatch && !c.ended {
-		if b.sent || b.insists {
-			c.failure.Unknown = true
-		} else { // The write must not be sent after the caller has been told that it was not.
-			b.void = true
-		}
-	}
-	i := slices.Index(l.calls, c)
-	l.calls = slices.Delete(l.calls, i, i+1)
-	c.queue = nil
-	c.proposal.Interrupt()
-	if len(l.calls) > 0 {
-		if l.active == c {
-			l.handOverLocked(l.calls[0])
-		}
-		return nil
-	}
-	delete(c.queues.byKey, l.key)
-	if l.active == nil { // A shared phase has the turn, and releases its batch itself.
-		l.cancel()
-		return nil
-	}
-	return b
-}
-
-// runOutside runs a caller's function while the call has the turn. The function may be slow, hang, call
-// the node for the same key, or close it. So it runs outside run.Life.Calls, and when the call's lease is
-// over the call leaves the queue, to join it again afterwards.
-func (c *strongCall) runOutside(function func()) {
-	began, left := run.Now(), make(chan struct{})
-	timer := time.AfterFunc(c.lease, func() {
-		c.leave()
-		close(left)
-	})
-	c.life.Calls.Leave()
-	defer func() { // also if the function panics
-		c.closed = !c.life.Calls.Enter()
-		if !timer.Stop() {
-			<-left
-		}
-		c.lease = max(c.lease, 2*run.Since(began)) // it has not hung, so a second run is worth waiting for
-	}()
-	function()
+	return nil
 }

@@ -45,9 +45,9 @@ func TestSimClosingAwaitsNoEpoch(t *testing.T) {
 	})
 }
 
-// TestSimEpochEndsHolds: a ballot holds a key when its owners change. They will refuse its record, so the next ballot
+// TestSimEpochEndsLeases: a ballot holds a key when its owners change. They will refuse its record, so the next ballot
 // must not wait for that.
-func TestSimEpochEndsHolds(t *testing.T) {
+func TestSimEpochEndsLeases(t *testing.T) {
 	o := &kvtest.Options{Nodes: 3, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.Owners = 3 }}
 	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 1), "data", "for a move", kvstore.All)

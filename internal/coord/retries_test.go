@@ -6,12 +6,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestLineDecidesAgainOnceIfTheKeyHasChanged(t *testing.T) {
+func TestQueueDecidesAgainOnceIfTheKeyHasChanged(t *testing.T) {
 	queue := retries{onlySeals: true, released: 1000}
 	queue.noteRefusal(900)
 	require.True(t, queue.onlySeals, "an old promise changes nothing for the calls")
 	queue.noteRefusal(1000)
-	require.True(t, queue.onlySeals, "nor does the line's own ballot")
+	require.True(t, queue.onlySeals, "nor does the queue's own ballot")
 	require.EqualValues(t, 900, queue.lowAbove)
 
 	queue.noteRefusal(1100)

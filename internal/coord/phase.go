@@ -1,0 +1,88 @@
+package coord
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+)
+
+// A phase is the prepare or the accept of a batch, while it waits for the owners.
+//
+// A batch belongs to none of its calls. If it ran under the deadline of one, a queue whose oldest call
+// has less than a round trip left would give up every prepare, and never get shorter.
+type phase struct {
+	*Coordinator
+	queue    *queue
+	ctx      context.Context
+	deadline time.Time
+	failure  *Failure
+}
+
+// runPhase carries out a phase of a batch. A call that is alone in its queue does that itself. Otherwise a
+// goroutine takes the turn, and goes on for as long as any call of the queue waits.
+func (c *strongCall) runPhase(b *batch, work func(*phase, *batch) error) error {
+	q := c.queue
+	c.queues.Lock()
+	if len(q.calls) == 1 || !defences.SharedPhases {
+		c.queues.Unlock()
+		return work(&phase{c.Coordinator, q, c.ctx, c.deadline, &c.failure}, b)
+	}
+	ctx, cancel := context.WithCancel(c.life.Context())
+	p := &phase{c.Coordinator, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
+	for _, call := range q.calls {
+		p.failure.Unknown = p.failure.Unknown || call.failure.Unknown
+		if call.deadline.After(p.deadline) {
+			p.deadline = call.deadline
+		}
+	}
+	q.active, q.cancel = nil, cancel
+	c.queues.Unlock()
+
+	c.life.Go(func() {
+		defer cancel()
+		p.handBack(b, work(p, b))
+	})
+	return nil
+}
+
+// handBack gives the turn to the oldest call. If the phase has failed, that call ends with its error, and
+// the others try again. Time is not up for a call that is still there.
+func (p *phase) handBack(b *batch, err error) {
+	q := p.queue
+	p.queues.Lock()
+	q.cancel = nil
+	abandoned := q.batch
+	if len(q.calls) > 0 {
+		abandoned = nil
+		first := q.calls[0]
+		if slices.Contains(b.calls, first) && !errs.Is(err, errs.Timeout) {
+			first.fault = err
+		}
+		q.handOverLocked(first)
+	}
+	p.queues.Unlock()
+	if abandoned != nil {
+		p.release(&abandoned.ballot)
+	}
+}
+
+// own makes the error of a phase that was shared the call's own.
+func (c *strongCall) own(err error) error {
+	if err == errDisputed {
+		return err
+	}
+	shared, ok := err.(*Failure)
+	if !ok {
+		return c.failure.Because(err)
+	}
+	f := *shared
+	f.Op, f.Level = c.failure.Op, c.failure.Level
+	f.Unknown = c.failure.Unknown
+	if f.Kind == errs.Partial && f.Cause != nil { // Because has moved the kind there, for another call's outcome
+		f.Kind, f.Cause = f.Cause, nil
+	}
+	return f.Because(f.Kind)
+}

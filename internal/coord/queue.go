@@ -1,0 +1,155 @@
+package coord
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord/keylock"
+)
+
+var errQueueFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, keylock.MaxWaiters)
+
+var errShared = errors.New("no ballot that it has shared with other calls of the key was chosen")
+
+// queues are the calls of this node that need a ballot, by key.
+type queues struct {
+	sync.Mutex
+	byKey map[string]*queue
+}
+
+// A queue is the calls that need a ballot for one key, in the order of their arrival. One of them has
+// the turn: it begins a batch, or decides in it and hands the turn on, or has the result sent. So each
+// call decides on its caller's goroutine, and any of them may leave at any time.
+type queue struct {
+	key string
+
+	// These are guarded by the lock of the queues.
+	calls  []*strongCall
+	active *strongCall        // has the turn; nil while a phase that is shared has it
+	cancel context.CancelFunc // ends that phase
+	batch  *batch             // nil unless a ballot is promised; only the active call changes it
+
+	// The rest belongs to the active call.
+	retries
+	// busy says that the key has had a ballot since the queue began.
+	busy bool
+}
+
+// joinLocked puts the call at the end of its key's queue.
+func (c *strongCall) joinLocked() error {
+	q := c.queues.byKey[c.failure.Key]
+	switch {
+	case q == nil:
+		q = &queue{key: c.failure.Key, active: c}
+		c.queues.byKey[c.failure.Key] = q
+	case len(q.calls) > keylock.MaxWaiters:
+		return errQueueFull
+	}
+	q.calls = append(q.calls, c)
+	c.queue = q
+	return nil
+}
+
+// awaitTurn waits, in the queue, until the call has the turn or a batch has ended it.
+func (c *strongCall) awaitTurn() (ended bool, err error) {
+	for err == nil {
+		c.queues.Lock()
+		if c.queue == nil && !c.ended {
+			err = c.joinLocked()
+		}
+		ended = c.ended
+		hasTurn := c.queue != nil && c.queue.active == c
+		c.queues.Unlock()
+		if ended || hasTurn {
+			return ended, nil
+		}
+		if err == nil {
+			_, err = run.Wait(c.ctx, c.deadline, c.turn)
+		}
+	}
+	c.leave()
+	if c.ended { // A batch has ended the call just before it left.
+		return true, nil
+	}
+	c.failure.Cause = errTurn
+	if c.batched {
+		c.failure.Cause = errShared
+	}
+	return false, c.failure.Because(err)
+}
+
+// handOverLocked gives the turn to another call of the queue.
+func (q *queue) handOverLocked(to *strongCall) {
+	q.active = to
+	to.turn.Set()
+}
+
+// leave takes the call out of its queue, if it is in it.
+func (c *strongCall) leave() {
+	c.queues.Lock()
+	abandoned := c.leaveLocked()
+	c.queues.Unlock()
+	if abandoned != nil && c.life.Calls.Enter() {
+		c.release(&abandoned.ballot)
+		c.life.Calls.Leave()
+	}
+}
+
+// leaveLocked gives the open batch if nobody is left to end it.
+func (c *strongCall) leaveLocked() (abandoned *batch) {
+	q := c.queue
+	if q == nil {
+		return nil
+	}
+	b := q.batch
+	writeIsInBatch := b != nil && c.decided == b && c.out.wrote != nil
+	if writeIsInBatch && !c.ended {
+		if b.sent || b.insists {
+			c.failure.Unknown = true
+		} else { // The write must not be sent after the caller has been told that it was not.
+			b.void = true
+		}
+	}
+	i := slices.Index(q.calls, c)
+	q.calls = slices.Delete(q.calls, i, i+1)
+	c.queue = nil
+	c.proposal.Interrupt()
+	if len(q.calls) > 0 {
+		if q.active == c {
+			q.handOverLocked(q.calls[0])
+		}
+		return nil
+	}
+	delete(c.queues.byKey, q.key)
+	if q.active == nil { // A shared phase has the turn, and releases its batch itself.
+		q.cancel()
+		return nil
+	}
+	return b
+}
+
+// runOutside runs a caller's function while the call has the turn. The function may be slow, hang, call
+// the node for the same key, or close it. So it runs outside run.Life.Calls, and when the call's lease is
+// over the call leaves the queue, to join it again afterwards.
+func (c *strongCall) runOutside(function func()) {
+	began, left := run.Now(), make(chan struct{})
+	timer := time.AfterFunc(c.lease, func() {
+		c.leave()
+		close(left)
+	})
+	c.life.Calls.Leave()
+	defer func() { // also if the function panics
+		c.closed = !c.life.Calls.Enter()
+		if !timer.Stop() {
+			<-left
+		}
+		c.lease = max(c.lease, 2*run.Since(began)) // it has not hung, so a second run is worth waiting for
+	}()
+	function()
+}

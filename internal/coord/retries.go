@@ -1,0 +1,163 @@
+package coord
+
+import (
+	"cmp"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+const (
+	// firstLease is how long a ballot holds its key at the owners, and so the longest that others wait
+	// for a proposer that has died. It doubles each time that a queue turns out to need longer.
+	firstLease = 100 * time.Millisecond
+	// maxLead bounds how far a ballot is stamped ahead of its arrival. A queue that plain writes keep
+	// overtaking takes a lead, to get above those that are on their way.
+	maxLead = 50 * time.Millisecond
+	// maxPause bounds the pause between the ballots of a queue that keeps failing.
+	maxPause = 50 * time.Millisecond
+	// maxLowBallots is how many low ballots a queue tries before it takes one of the present time. Each
+	// refusal names a higher stamp: the closed timestamp, or the promise of one of the owners.
+	maxLowBallots = 6
+)
+
+// retries are what a queue knows of its ballots since the last one that was chosen.
+//
+// A seal gives an old value a new dot, and so would supersede writes at a low level that it has not seen.
+// So a batch that writes nothing takes the lowest ballot that the owners allow (rule: low-seal).
+type retries struct {
+	failed int
+	lease  time.Duration
+	above  uint64        // the next ballot must be above this stamp
+	trip   time.Duration // the quickest prepare so far
+
+	// oneWay is how long a prepare takes to the owners, once other writes or ballots have come first. These are
+	// stamped near the owners meanwhile, so without a lead a distant proposer would always be too late.
+	oneWay time.Duration
+
+	voided bool // a batch was given up for a call that had left, or was late
+
+	onlySeals bool // the last batch had nothing to write
+	lows      int
+	lowAbove  uint64 // the next low ballot must be above this stamp
+	released  uint64 // the ballot that was given up for a low one
+	// lookedAgain says that the queue has once gone back from low ballots to one of the present time.
+	lookedAgain bool
+}
+
+// backOff pauses a queue whose ballots keep failing. It fails if the call has no time for another one.
+func (p *phase) backOff() error {
+	if failed := p.queue.failed; failed >= 3 {
+		longest := min(time.Millisecond<<min(failed-3, 16), maxPause)
+		_ = run.Pause(p.ctx, time.Duration(p.draw()%uint64(longest))) // the context is judged below
+	}
+	if hasTime(p.ctx, p.deadline) {
+		return nil
+	}
+	if p.queue.failed > 0 {
+		p.failure.Cause = errOutbid
+	}
+	return p.failure.Because(cmp.Or(run.Ended(p.ctx), errs.Timeout))
+}
+
+// chooseBallot fills in the prepare of a batch. Ballots need not be issued by this node's clock, since the
+// owners promise none twice. So a node whose own stamps are wrong can propose too.
+func (p *phase) chooseBallot(b *batch) {
+	q, key := p.queue, p.failure.Key
+	reads, inDoubt := true, false
+	var above uint64
+	p.queues.Lock()
+	for _, call := range b.calls {
+		reads = reads && call.reads
+		inDoubt = inDoubt || call.proposal.InDoubt()
+		above = max(above, call.above)
+	}
+	lease := min(max(q.lease, b.calls[0].lease), paxos.MaxLease)
+	p.queues.Unlock()
+	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.draw(), Lease: lease}
+	b.asksAll = q.busy || p.store.Ballots.Contests(b.Token, vclock.Dot{})
+	b.reads = reads
+	writesNothing := (reads || q.onlySeals) && !inDoubt
+	b.low = writesNothing && q.lows < maxLowBallots && defences.LowSeals
+
+	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
+	switch known := max(p.store.Clock.Sent(), q.above, above); {
+	case b.low:
+		q.lows++
+		b.Ballot = paxos.BallotAbove(max(q.lowAbove, above), 1+p.draw()%8)
+	case q.failed == 0:
+		b.Ballot = paxos.BallotAbove(known, 0)
+	default:
+		b.leads = q.trip > 0 || q.failed > 1
+		lead := min(time.Millisecond<<min(q.failed, 16)/4+2*q.trip, maxLead, p.life.MaxClockOffset/4)
+		lead = min(lead+q.oneWay, p.life.MaxClockOffset/2)
+		b.Ballot = paxos.BallotAbove(max(known, p.store.Clock.Ahead(lead)), p.draw()%8)
+	}
+}
+
+// draw gives a number that no other call on any node is likely to give.
+func (c *Coordinator) draw() uint64 { return run.Mix(c.store.Self.Actor + c.draws.Add(1)) }
+
+// getPromises prepares the batch's ballot, and notes in the queue what its next ballot must know.
+func (p *phase) getPromises(b *batch) (err error) {
+	q := p.queue
+	p.Counts.Ballots.Add(1)
+	asked := run.Now()
+	b.found, err = p.prepare(p.ctx, &b.ballot, p.failure, p.deadline)
+	took := run.Since(asked)
+	if err == nil && (q.trip == 0 || took < q.trip) {
+		q.trip = took
+	}
+
+	writesAtPresentTime := !b.reads && !b.low && !b.leads
+	furthest := cluster.LongestRoundTrip(b.targets)
+	switch {
+	case err == nil && writesAtPresentTime && b.amongPlainWrites(q.trip):
+		p.release(&b.ballot)
+		err = errOutbid
+		q.oneWay = furthest / 2
+	case b.refusedBy != 0: // A proposer with a near majority needs no lead.
+		q.oneWay = max(q.oneWay, min(took, furthest)/2)
+	}
+	q.busy = true
+	q.above = max(q.above, b.Ballot)
+	q.noteRefusal(b.refusedBy)
+	return err
+}
+
+// amongPlainWrites reports whether a plain write was stamped within about a round trip of the ballot. Others
+// are then likely to be on their way above it. They would overtake the batch's record, and wipe out what
+// tells its calls whether they have taken effect. A batch of reads has nothing to lose by that.
+func (b *batch) amongPlainWrites(trip time.Duration) bool {
+	last := b.found.Max()
+	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*trip
+}
+
+// noteRefusal takes the promise or the record that has stood against a prepare, or 0.
+func (r *retries) noteRefusal(by uint64) {
+	r.above = max(r.above, by)
+	// A low ballot need not go above the queue's own, whose release has yet to arrive.
+	if by != r.released {
+		r.lowAbove = max(r.lowAbove, by)
+	}
+	// The key has changed since the calls chose to write nothing, and others may have joined them. A distant
+	// proposer would spend all its low ballots behind the near ones, so it first lets the calls decide again.
+	if r.onlySeals && by > r.released && !r.lookedAgain {
+		r.onlySeals = false
+		r.lookedAgain = true
+	}
+}
+
+// noteOutbid counts a ballot that has failed. A low one is expected to.
+func (p *phase) noteOutbid(b *batch) {
+	p.Counts.Outbid.Add(1)
+	if !b.low {
+		p.queue.failed++
+	}
+}
