@@ -14,29 +14,38 @@ import (
 // A batch takes no further calls once it has lasted batchTime, or they have written batchBytes.
 const batchTime, batchBytes = firstLease / 4, 4 << 20
 
-// A batch is one ballot that is promised, and the calls that share it.
+// A batch is one ballot that is promised, and the calls that share it. It goes through three steps, and
+// strongCall.advance picks the next one:
+//
+//  1. beginBatch takes the calls that wait, and has a majority promise a ballot.
+//  2. decideIn lets each call decide in turn, on what those before it have made. Nothing has left this node so far.
+//  3. endBatch sends the last value, or a seal, or releases the ballot. If that is chosen, all the calls end.
+//     Otherwise they stay in the queue for the next batch, and those that have written are in doubt.
+//
+// No caller is told anything before step 3 has succeeded, since what a call has seen may never be sent.
+// Whoever has the queue's turn owns the batch, but for the fields that the lock of the queues guards.
 type batch struct {
 	ballot
-	low, leads bool // its ballot is as low as may be, or ahead of the time
-	reads      bool // none of its calls can write
-	found      paxos.Found
-	began      time.Time // when it was promised, by run.Now
-	now        time.Time // by which its calls judge expiry
+	low   bool        // its ballot is as low as the owners allow
+	leads bool        // its ballot is ahead of the time
+	reads bool        // none of its calls can write
+	found paxos.Found // what the owners have shown with their promises
+	began time.Time   // when it was promised, by run.Now
+	now   time.Time   // by which its calls judge expiry
 
-	// The calls were all waiting before the prepare was sent, so found has whatever had ended before any
-	// of them began. calls[:next] have had their turn.
+	// The calls were all waiting before the prepare was sent: see nextBatch. calls[:next] have had their turn.
 	calls []*strongCall
 	next  int
 
-	draft   paxos.Draft
+	// These sum up what the calls have decided.
+	draft   paxos.Draft // what the next call sees
 	last    *vclock.Set // the batch's last write, as its author has it
-	bytes   int
-	expire  bool
-	replace *vclock.Set
+	bytes   int         // of all values that were written
+	writers int         // the calls whose own writes are in the draft
+	expire  bool        // a call was shown the delete of an expired value, which is to be sent
+	replace *vclock.Set // is to be sealed instead of what was found, or nil
 
-	// insists says that the batch goes on although a call leaves whose write it has. That call then ends as
-	// unknown. Otherwise the batch is void, and the call is not applied. A batch insists after one that was
-	// void, or a queue whose oldest calls keep running out of time would never send anything.
+	// insists says that the batch goes on although a call leaves whose write it has: see leaveLocked.
 	insists bool
 	// void says that the batch must not be sent, and sent that it has been. The lock of the queues guards them.
 	void, sent bool
@@ -96,8 +105,9 @@ func (p *phase) beginBatch(b *batch) error {
 		p.release(&b.ballot)
 		return p.failure.Because(err)
 	}
+	// Each call needs a stamp for its version, between the record that was found and the ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.Room(), 1))]
-	// Another proposer's call may have begun by a slower clock, and its stamps be as far behind.
+	// Older receipts are dropped, since their calls have ended, even those of a proposer with a slower clock.
 	b.draft = paxos.NewDraft(b.found, p.store.Self.Actor, p.store.Clock.In(-p.life.MaxRequest-2*p.life.MaxClockOffset))
 	p.queues.Lock()
 	q.batch = b
@@ -105,13 +115,18 @@ func (p *phase) beginBatch(b *batch) error {
 	return nil
 }
 
-// nextBatch gives the oldest call of the queue, and those that can share a ballot with it.
+// nextBatch gives the oldest call of the queue, and those that can share a ballot with it. It must precede the prepare,
+// and no call may join later (I11). TestSimLateCallAwaitsTheNextBallot stages why:
+//
+//  1. Owners A and B promise the ballot, and show the old value.
+//  2. While their answers are on their way, a put is acknowledged.
+//  3. The caller of that put begins an Update. In this batch it would be shown the old value.
 func (p *phase) nextBatch() (calls []*strongCall) {
 	p.queues.Lock()
 	defer p.queues.Unlock()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
-		if (c.settles == nil) != (first.settles == nil) {
+		if (c.settles == nil) != (first.settles == nil) { // See strongCall.settles.
 			continue
 		}
 		// A call with a longer lease has a slow function, which would keep the others waiting.
@@ -125,7 +140,8 @@ func (p *phase) nextBatch() (calls []*strongCall) {
 	return calls
 }
 
-// nextLocked gives the call that is to decide next, or nil if the batch is to end.
+// nextLocked gives the call that is to decide next, or nil if the batch is to end. A full batch still takes the
+// calls that are in doubt, which would otherwise lose their receipts: see sendWritesLocked.
 func (b *batch) nextLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.void; b.next++ {
 		c := b.calls[b.next]
@@ -154,14 +170,19 @@ func (c *strongCall) decideIn(b *batch) error {
 	c.out.held = b.draft.Set
 	c.out.horizon = b.found.Horizon
 	c.out.answer = d.answer
-	// An earlier call was shown the delete of an expired value, under the ballot's own stamp. A write would be
-	// sent in its place with the same version, which that caller could then name without having seen the write.
+	// No call writes after one that was shown the delete of an expired value (rule: seal). The trap
+	// "a refusal beside a write" stages why:
+	//
+	//  1. Call X finds the value expired. It is refused, with the version of a delete under ballot 20.
+	//  2. Call Y writes. Its value would be sent in the place of that delete, with the version 20 too.
+	//  3. X's caller writes again, if the version is still 20, and replaces Y's value without having seen it.
 	displacesExpiry := b.expire && d.write != nil && defences.SentExpiry
 	switch {
 	case d.postpone, displacesExpiry:
 		c.out.postponed = true
 	case d.write != nil:
 		c.out.wrote = b.write(*d.write)
+		b.writers++
 	case d.renew != nil:
 		b.write(*d.renew)
 	case d.expire && b.draft.Wrote():
@@ -175,6 +196,7 @@ func (c *strongCall) decideIn(b *batch) error {
 	return nil
 }
 
+// write makes v the value that the next calls see, and gives the record as its author has it.
 func (b *batch) write(v paxos.Value) *vclock.Set {
 	set := b.draft.Write(v)
 	b.last, b.bytes = &set, b.bytes+len(v.Value)

@@ -93,6 +93,26 @@ func (c *strongCall) checkNotFound(found *paxos.Found) {
 	}
 }
 
+// checkWritersLocked checks that no write goes out whose caller has been told that it was not applied.
+func (b *batch) checkWritersLocked(q *queue) {
+	waiting := 0
+	for _, call := range q.calls {
+		if call.decided == b && call.out.wrote != nil {
+			waiting++
+		}
+	}
+	if waiting < b.writers && !b.insists {
+		invariants.Check(false, "known-outcome", "%d writes of %q go out, but only %d of their calls wait", b.writers, b.Key, waiting)
+	}
+}
+
+// checkChosen checks that the write with which a call ends is in the history of the record that is chosen.
+func (c *strongCall) checkChosen(record vclock.Set) {
+	if wrote := c.out.wrote; wrote != nil && !record.Contains(wrote.Max()) {
+		invariants.Check(false, "receipts", "a call ends with the write %v of %q, but %v is chosen", wrote.Max(), c.failure.Key, record.History)
+	}
+}
+
 // checkLastRun checks that the write with which an Update ends was made by the last run of its function.
 func (u *strongUpdate) checkLastRun(wrote *vclock.Set) {
 	if slices.Contains(u.ofEarlierRuns, wrote) {

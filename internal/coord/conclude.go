@@ -2,6 +2,7 @@ package coord
 
 import (
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/store"
@@ -14,19 +15,12 @@ func (p *phase) endBatch(b *batch) error {
 	q := p.queue
 	record, step := p.conclude(b)
 	failure := *p.failure
-	failure.Unknown = false
+	failure.Unknown = false // From here on it says whether an owner may have this record.
 	var err error
 	if step.Sends() {
-		err = p.accept(p.ctx, &b.ballot, b.toSend(record), &failure, p.deadline)
-		if err == nil {
-			p.trim(b, record)
-		}
+		err = p.sendRecord(b, record, &failure)
 	} else {
 		p.release(&b.ballot)
-	}
-	if err == errOutbid {
-		p.noteOutbid(b)
-		q.lease = min(2*b.Lease, paxos.MaxLease)
 	}
 
 	p.queues.Lock()
@@ -48,8 +42,22 @@ func (p *phase) endBatch(b *batch) error {
 	return failure.Because(err)
 }
 
+// sendRecord has the record of a batch chosen. Its error and f are those of accept.
+func (p *phase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
+	err := p.accept(p.ctx, &b.ballot, b.toSend(record), f, p.deadline)
+	switch err {
+	case nil:
+		p.trim(b, record)
+	case errOutbid: // The lease may have been too short.
+		p.noteOutbid(b)
+		p.queue.lengthenLease(b)
+	}
+	return err
+}
+
 // conclude decides how a batch goes on, and gives what the key holds if it is chosen. The writes of its calls
-// are in doubt from now on, if they are to be sent.
+// are in doubt from now on, if they are to be sent. It decides that under the lock of the queues, so a call that
+// leaves either makes the batch void or knows that it is sent.
 func (p *phase) conclude(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	if b.replace != nil {
 		b.found.Replace(*b.replace)
@@ -60,22 +68,15 @@ func (p *phase) conclude(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	q, found := p.queue, b.found
 	p.queues.Lock()
 	defer p.queues.Unlock()
-	q.onlySeals = false
 	step = b.factsLocked(q).Next()
+	q.noteStep(b, step)
 	switch step {
-	case paxos.BatchAbandon:
-		q.voided = true
-	case paxos.BatchRetryHigh:
-		q.lows = maxLowBallots
-	case paxos.BatchRetryLonger:
-		q.lease = min(2*b.Lease, paxos.MaxLease)
-	case paxos.BatchRetryLow:
-		q.onlySeals = b.replace == nil
-		q.lowAbove = max(q.lowAbove, found.Max().Stamp)
-		q.released = b.Ballot
 	case paxos.BatchAnswer:
 		record = found.Set
 	case paxos.BatchSendWrites:
+		if invariants.Enabled {
+			b.checkWritersLocked(q)
+		}
 		b.sendWritesLocked(q)
 		record = *b.last
 	case paxos.BatchSendExpiry:
@@ -110,14 +111,21 @@ func (b *batch) factsLocked(q *queue) paxos.BatchFacts {
 			someAwait = true
 		}
 	}
+	// No write is sent after its call's deadline (rule: not-late), unless the batch insists for the sake of the others.
 	facts.Void = b.void || !someAwait || (someLate && !b.insists)
 	facts.MaySealLow = !inDoubt && b.replace == nil && q.lows < maxLowBallots && defences.LowSeals
 	return facts
 }
 
-// sendWritesLocked notes that the batch's record goes out. A header has only the last receipt of each node.
-// So a call whose earlier write the batch has found must look for this ballot's receipt from now on, and a
-// call that is in doubt but has not taken part can no longer rely on receipts.
+// sendWritesLocked notes that the batch's record goes out. A header has only the last receipt of each node
+// (rule: receipts). TestCallThatSitsOutABatchLosesItsReceipt stages what follows from that:
+//
+//  1. Call X writes under ballot 10. Owner A stores the record, but B and C have promised more. So X is in doubt.
+//  2. This node's ballot 20 finds that record at A. Call Y writes on top of it, and the receipt 20 replaces the receipt 10.
+//  3. A later ballot finds Y's value. X misses its receipt there, although it has taken effect.
+//
+// If X has taken part in ballot 20 it has found its receipt in time, and the receipt 20 stands for it from now on. Otherwise
+// it is interrupted, and so takes a later receipt of this node for an unknown outcome.
 func (b *batch) sendWritesLocked(q *queue) {
 	b.sent = true
 	for _, call := range q.calls {
@@ -130,7 +138,12 @@ func (b *batch) sendWritesLocked(q *queue) {
 	}
 }
 
-// toSend is the record with the siblings that stay beside it until it is chosen, unless no owner would take so much.
+// toSend is the record with the siblings that stay beside it until it is chosen, unless no owner would take so much
+// (rule: replace-when-chosen). TestSimLosingBallotKeepsLowWrites stages why they stay:
+//
+//  1. A change at One is acknowledged, and only owner A has it.
+//  2. Ballot 10 finds it at A, and takes it into its record. That reaches only A, where it would replace the change.
+//  3. B and C choose ballot 20, which has seen neither. It supersedes the record of ballot 10, and the change would be gone.
 func (b *batch) toSend(record vclock.Set) vclock.Set {
 	whole := b.found.Beside(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
@@ -147,9 +160,21 @@ func (p *phase) trim(b *batch, record vclock.Set) {
 	}
 }
 
-// noteNotChosenLocked tells the calls whose writes were in the batch's record what may have become of them.
+// noteNotChosenLocked tells the calls whose writes were in a record that was not chosen what may have become of them.
+// mayBeStored says that an owner may have the record, so that a later ballot may yet find it.
+//
+// Such a call looks for its receipt under the next ballot. But a plain write leaves no receipts, so then only the owners'
+// objections can tell its fate. TestSimOvertakenUpdateRunsAgain stages this:
+//
+//  1. Owners A and B promise ballot 10, and an Update decides.
+//  2. A put with the stamp 15 reaches A and B.
+//  3. The Update's record reaches them. It is never their newest, and both object with paxos.Overtaken.
+//  4. The next ballot finds the put. No majority can have shown the Update's value, so the Update runs again.
+//
+// Without a majority of such objections the value may have been read before the put came, and the outcome is unknown.
 func (b *batch) noteNotChosenLocked(q *queue, mayBeStored bool) {
-	// A causal write that has overtaken the record leaves it beside itself, where it can still be seen.
+	// On a causal value the overtaking write may be causal too. That leaves the record beside itself, where it can
+	// still be seen (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.overtaken && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {
 		tookPart := call.queue == q && call.decided == b
@@ -177,6 +202,9 @@ func (b *batch) endCallsLocked(q *queue, record vclock.Set) {
 			call.written = nil
 			call.decided = nil
 			continue
+		}
+		if invariants.Enabled {
+			call.checkChosen(record)
 		}
 		call.ended = true
 		call.out.chosen = record

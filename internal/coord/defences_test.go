@@ -63,6 +63,8 @@ func TestSimStagedDefences(t *testing.T) {
 	for _, staged := range []struct{ rule, test string }{
 		{"ExactNewer", "TestSimOtherKeysOvertakeNoWrite"},
 		{"Beside", "TestSimLosingBallotKeepsLowWrites"},
+		{"PlainOnce", "TestSimPlainDeleteReleasesOnce"},
+		{"Renewal", "TestSimChangeOutlastsALostBallot"},
 		{"SharedPhases", "TestSimBusyKeyRecoversFromAPause"},
 	} {
 		t.Run(staged.rule, func(t *testing.T) { launch.RequireFailsWithout(t, staged.rule, staged.test) })

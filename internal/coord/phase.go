@@ -11,8 +11,11 @@ import (
 
 // A phase is the prepare or the accept of a batch, while it waits for the owners.
 //
-// A batch belongs to none of its calls. If it ran under the deadline of one, a queue whose oldest call
-// has less than a round trip left would give up every prepare, and never get shorter.
+// A batch belongs to none of its calls (rule: shared-batch). TestSimBusyKeyRecoversFromAPause stages why:
+//
+//  1. Owners B and C stand still for a while, and the calls at A queue up.
+//  2. When they go on, the oldest call has less than a round trip left. A prepare under its deadline is given up.
+//  3. By then the next call is as old. So every prepare is given up, and the queue never gets shorter.
 type phase struct {
 	*Coordinator
 	queue    *queue

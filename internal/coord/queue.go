@@ -101,7 +101,16 @@ func (c *strongCall) leave() {
 	}
 }
 
-// leaveLocked gives the open batch if nobody is left to end it.
+// leaveLocked takes the call out of its queue, and gives the open batch if nobody is left to end it.
+//
+// A call may leave between its decision and the accept (rule: known-outcome). TestSimDeclineRestsOnWhatIsChosen stages this:
+//
+//  1. Call X writes, and call Y decides on X's value. So X's write cannot be taken out of the batch any more.
+//  2. X's caller gives up, and is told that nothing was applied.
+//  3. The batch must not be sent. It is void, and Y decides again under the next ballot.
+//
+// In a long queue some call runs out of time in every batch, so none would ever be sent. The batch after a void one
+// therefore insists: it is sent all the same, and X is told that its outcome is unknown (TestSimBusyKeyRecoversFromAPause).
 func (c *strongCall) leaveLocked() (abandoned *batch) {
 	q := c.queue
 	if q == nil {

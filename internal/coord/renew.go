@@ -11,9 +11,14 @@ import (
 
 // A strongChange is a change of a counter, set or map on its way through the ballots of its key.
 //
-// A change whose own ballot was not chosen may have taken effect through a later one. A ballot in between may
-// have lacked it, and a change at a low level have taken that one in, whose context then claims its dot. So
-// it is given a new dot before it is acknowledged (rule: renewed-dot).
+// A change whose own ballot was not chosen is given a new dot before it is acknowledged (rule: renewed-dot).
+// TestSimChangeOutlastsALostBallot stages why:
+//
+//  1. An element is added under ballot 10, which is outbid. Owner A has the record.
+//  2. Ballot 20 lacks the element, and reaches only C. There a change at One is made on top of it. All ballots share
+//     one actor, so the context of that change claims the dot 10.
+//  3. Ballot 30 finds the record of ballot 10 at A, and is chosen. So the element has taken effect.
+//  4. A merge with C's change would take the element under the dot 10 for removed.
 type strongChange struct {
 	*crdt.Mutation              // nil while a Step has added nothing
 	dots           []vclock.Dot // that it has had in its batches

@@ -27,24 +27,24 @@ const (
 	maxLowBallots = 6
 )
 
-// retries are what a queue knows of its ballots since the last one that was chosen.
-//
-// A seal gives an old value a new dot, and so would supersede writes at a low level that it has not seen.
-// So a batch that writes nothing takes the lowest ballot that the owners allow (rule: low-seal).
+// retries are what a queue knows of its ballots since the last one that was chosen. They decide the stamp and the lease
+// of the next one. The owners refuse a ballot that is too low, so a mistake here costs time or a write at a low level,
+// but never the order of strong calls.
 type retries struct {
-	failed int
-	lease  time.Duration
+	failed int           // the ballots that were outbid, low ones aside
+	lease  time.Duration // the next ballot needs at least this one
 	above  uint64        // the next ballot must be above this stamp
 	trip   time.Duration // the quickest prepare so far
 
 	// oneWay is how long a prepare takes to the owners, once other writes or ballots have come first. These are
-	// stamped near the owners meanwhile, so without a lead a distant proposer would always be too late.
+	// stamped near the owners meanwhile, so without a lead a distant proposer would always be too late
+	// (TestSimDistantProposerGetsItsTurn).
 	oneWay time.Duration
 
 	voided bool // a batch was given up for a call that had left, or was late
 
-	onlySeals bool // the last batch had nothing to write
-	lows      int
+	onlySeals bool   // the last batch had nothing to write
+	lows      int    // the low ballots so far
 	lowAbove  uint64 // the next low ballot must be above this stamp
 	released  uint64 // the ballot that was given up for a low one
 	// lookedAgain says that the queue has once gone back from low ballots to one of the present time.
@@ -68,6 +68,13 @@ func (p *phase) backOff() error {
 
 // chooseBallot fills in the prepare of a batch. Ballots need not be issued by this node's clock, since the
 // owners promise none twice. So a node whose own stamps are wrong can propose too.
+//
+// A ballot is of the present time at first, and leads that time after a failure. But a batch that writes nothing takes the
+// lowest one that the owners allow (rule: low-seal). The trap "a strong read beside a lone write" stages why:
+//
+//  1. Owners A and B hold a value with the stamp 10, which a read must seal.
+//  2. A put at One with the stamp 50 is acknowledged, and only C has it.
+//  3. A seal under ballot 60 would bring the old value above that put. One under ballot 20 does not.
 func (p *phase) chooseBallot(b *batch) {
 	q, key := p.queue, p.failure.Key
 	reads, inDoubt := true, false
@@ -132,8 +139,12 @@ func (p *phase) getPromises(b *batch) (err error) {
 }
 
 // amongPlainWrites reports whether a plain write was stamped within about a round trip of the ballot. Others
-// are then likely to be on their way above it. They would overtake the batch's record, and wipe out what
-// tells its calls whether they have taken effect. A batch of reads has nothing to lose by that.
+// are then likely to be on their way above it, so a batch that writes begins again with a lead.
+// TestSimBallotLeadsAmongPlainWrites stages why:
+//
+//  1. Owners A and B promise ballot 10. A put with the stamp 15 is on its way.
+//  2. A gets the ballot's record before the put, and B after it. C is silent.
+//  3. The put has wiped out the receipt, and no majority has said whether the record came first. Its calls end as unknown.
 func (b *batch) amongPlainWrites(trip time.Duration) bool {
 	last := b.found.Max()
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*trip
@@ -153,6 +164,26 @@ func (r *retries) noteRefusal(by uint64) {
 		r.lookedAgain = true
 	}
 }
+
+// noteStep takes in how a batch goes on when its calls have decided.
+func (r *retries) noteStep(b *batch, step paxos.BatchStep) {
+	r.onlySeals = false
+	switch step {
+	case paxos.BatchAbandon:
+		r.voided = true
+	case paxos.BatchRetryHigh:
+		r.lows = maxLowBallots
+	case paxos.BatchRetryLonger:
+		r.lengthenLease(b)
+	case paxos.BatchRetryLow:
+		r.onlySeals = b.replace == nil
+		r.lowAbove = max(r.lowAbove, b.found.Max().Stamp)
+		r.released = b.Ballot
+	}
+}
+
+// lengthenLease has the next ballot ask for twice the lease of b.
+func (r *retries) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
 // noteOutbid counts a ballot that has failed. A low one is expected to.
 func (p *phase) noteOutbid(b *batch) {

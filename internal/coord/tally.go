@@ -156,7 +156,8 @@ func (t *tally) interpret(a ack) ack {
 	return a
 }
 
-// noteUse files what target i has told of the write's past there.
+// noteUse counts the answer of target i to the question whether the write has ever been the newest at that owner. A vote
+// says yes. An objection carries a paxos.Use, and with Untraced the owner counts for neither side. See usage.
 func (t *tally) noteUse(i int, a ack) {
 	votes, objects := a.err == nil, a.err == errs.Superseded
 	if votes || objects {

@@ -255,9 +255,17 @@ const (
 	nameBallot // and tell a Use
 )
 
-// next is the owner's decision.
+// next is the owner's decision. The coordinator makes a plain write again if a majority says that it is unused. So an owner
+// must never say that of a write which a read or a strong call may have seen there. This is the race, which
+// TestSimPlainDeleteReleasesOnce brings about:
+//
+//  1. The delete that releases a lock reaches owner A, which votes for it. It is slow on its way to B and C.
+//  2. A waiter's ballot finds the delete at A, and takes the lock. B and C store that record, and note its base.
+//  3. The delete reaches B and C, which object. Made again under a new dot, it would remove the waiter's lock.
+//
+// So B and C answer Used. TestObjectionDecision has a row for each case below.
 func (f objectionFacts) next() (response, Use) {
-	if f.underBallot {
+	if f.underBallot { // Its proposer goes by receipts, and needs to know only whether nobody can have seen the record here.
 		neverSeen := !f.metBallot && !f.besideNewer && !f.forgetful && f.copied == Unused
 		if neverSeen {
 			return nameBallot, Overtaken
@@ -266,22 +274,22 @@ func (f objectionFacts) next() (response, Use) {
 	}
 	builtOn := f.superseded && f.voted && f.base != Unused
 	switch {
-	case builtOn: // That is what its coordinator is asking about.
+	case builtOn: // The write comes again since its coordinator traces it. A vote would not tell of the strong write.
 		return nameBallot, Used
-	case f.voted, f.copied == Used:
+	case f.voted, f.copied == Used: // It was in time when it first came, and what opposes it now has come since.
 		return repeatVote, Unused
-	case !f.superseded: // Reads count the write once the promise is released.
+	case !f.superseded: // Only a promise opposes it. It is the newest here, and reads count it once that promise is released.
 		return nameBallot, Used
-	case f.base == Used:
+	case f.base == Used: // A strong write that began with it has come first, as in step 3.
 		return nameBallot, Used
-	case f.forgetful:
+	case f.forgetful: // Any of the cases above may have held before a restart.
 		return nameBallot, Untraced
-	case !f.metBallot:
+	case !f.metBallot: // A newer plain write has come first, and the coordinator may stamp this one above it.
 		return nameWrite, Unused
 	case f.copied == Untraced: // A read may have seen the write here.
 		return nameBallot, Untraced
 	}
-	return nameBallot, f.base
+	return nameBallot, f.base // That is Unused, or Untraced if other bases have taken the write's slots.
 }
 
 // MayObject reports whether the plain write d, which is not the newest here, may have got or may yet get an

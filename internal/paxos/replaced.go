@@ -52,14 +52,23 @@ func isSealOfValue(s vclock.Sibling) bool {
 }
 
 // hasReplaced reports whether it is certain that a causal write in set has replaced the value of a seal, which is
-// a sibling of sealed.
+// a sibling of sealed. The trap "a low put misses a seal" of package coord stages the race:
+//
+//  1. All owners hold a value with the dot 10. C is cut off.
+//  2. A and B seal the value under ballot 20.
+//  3. A causal put at One replaces the value at C, under the dot 30. C's history has 10 and 30, but not 20.
+//  4. The seal reaches C. A join keeps both siblings, so the value that was replaced would be back.
+//
+// C's record proves the replacement: its history has the value's version, the value is gone, and a newer write is there.
+// But a ballot that has lost may have removed the value as well, and then the seal is its only copy. So this says no
+// wherever that may be so. TestWithoutReplaced has a row for each such case.
 func hasReplaced(set vclock.Set, seal vclock.Sibling, sealed vclock.Set) bool {
 	if !isSealOfValue(seal) || set.Contains(seal.Dot) {
 		return false
 	}
 	h := headerOf(&seal)
-	// All ballots share one actor, so a history also contains those below a ballot that has lost, without having
-	// seen them. Only its highest ballot proves anything, and that must be the last one that has written the value.
+	// The owner must have had the very value. All ballots share one actor, so a history with the lost ballot 15 also
+	// contains a version 12 that it has never seen. Its highest ballot must therefore be the one that last wrote the value.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot

@@ -1,0 +1,68 @@
+package coord
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/vclock"
+)
+
+const ownNode = 7
+
+// sendWrite has one of the calls of a queue write on what a ballot has found, and gives the batch when it is sent.
+func sendWrite(q *queue, c *strongCall, ballot uint64, found vclock.Set) *batch {
+	b := &batch{calls: []*strongCall{c}, found: paxos.Found{Ballot: ballot, Set: found}}
+	b.Ballot, b.draft = ballot, paxos.NewDraft(b.found, ownNode, 0)
+	c.decided, c.out.wrote = b, b.write(paxos.Value{})
+	b.sendWritesLocked(q)
+	return b
+}
+
+func queueOf(calls int) *queue {
+	q := new(queue)
+	for range calls {
+		q.calls = append(q.calls, &strongCall{queue: q, proposal: paxos.Proposal{Node: ownNode}})
+	}
+	return q
+}
+
+func fateOf(c *strongCall, found vclock.Set) paxos.Fate {
+	fate, _ := c.proposal.Fate(&paxos.Found{Set: found})
+	return fate
+}
+
+// TestCallThatSitsOutABatchLosesItsReceipt: the second call builds on the write of the first one, and its receipt
+// takes the place of that one's. The first call must not conclude that its write is lost.
+func TestCallThatSitsOutABatchLosesItsReceipt(t *testing.T) {
+	q := queueOf(2)
+	first := *sendWrite(q, q.calls[0], 1000, vclock.Set{}).last
+	require.Equal(t, paxos.Applied, fateOf(q.calls[0], first))
+	second := *sendWrite(q, q.calls[1], 2000, first).last
+	require.Equal(t, paxos.Unknown, fateOf(q.calls[0], second))
+	require.Equal(t, paxos.Applied, fateOf(q.calls[1], second))
+}
+
+// TestOvertakenWriteIsLostOnlyOnAPlainValue: a majority has said Overtaken, and the next ballot finds a put.
+func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
+	old := vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}}
+	put := vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: 1500, Actor: 4}})
+	for name, c := range map[string]struct {
+		found     vclock.Set
+		overtaken bool
+		want      paxos.Fate
+	}{
+		"no value":       {vclock.Set{}, true, paxos.Lost},
+		"a plain value":  {vclock.Plain(old), true, paxos.Lost},
+		"a causal value": {vclock.Set{}.Write(vclock.History{}, old), true, paxos.Overwritten},
+		"only outbid":    {vclock.Plain(old), false, paxos.Overwritten},
+	} {
+		q := queueOf(1)
+		b := sendWrite(q, q.calls[0], 1000, c.found)
+		b.overtaken = c.overtaken
+		b.noteNotChosenLocked(q, true)
+		require.Equal(t, c.want, fateOf(q.calls[0], put), name)
+		require.True(t, q.calls[0].failure.Unknown, name)
+	}
+}
