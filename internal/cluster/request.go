@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"time"
 
 	"example.com/kvstore/internal/base/defences"
@@ -28,8 +29,14 @@ type Request struct {
 	cluster  *Cluster
 }
 
-// Handle has serve answer the requests of an operation, on the connection's reader.
-func (c *Cluster) Handle(op replica.Op, serve func(Request)) { c.handlers[op] = serve }
+// Handle has serve answer the requests of an operation, on the connection's reader. It panics if the operation has a
+// handler already: several packages declare operations, and two of them may have taken one number.
+func (c *Cluster) Handle(op replica.Op, serve func(Request)) {
+	if c.handlers[op] != nil {
+		panic(fmt.Sprintf("cluster: operation %d has two handlers", op))
+	}
+	c.handlers[op] = serve
+}
 
 // HandleLater is Handle for a function that may block.
 func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
