@@ -13,6 +13,7 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/lsm/vfs"
 	"example.com/kvstore/replica"
@@ -97,6 +98,23 @@ func TestTakeRules(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestIncompleteOwnerDoesNotVote: it may have lost a promise along with its data. It still takes a ballot's record
+// as a copy, which is no vote.
+func TestIncompleteOwnerDoesNotVote(t *testing.T) {
+	underBallot := func(s *Store, source replica.Source) error {
+		w := writeOf(0, "k")
+		w.Origin, w.Source = Remote, source
+		w.Records[0].Dot = paxos.Dot(paxos.BallotAbove(s.Clock.Now(), 0))
+		return s.TakeAndWait(w)
+	}
+	s := open(t)
+	enter(t, s, "abc")
+	require.NoError(t, underBallot(s, replica.Fresh))
+	require.NoError(t, s.Damage.MarkOlderCopy("a test says so"))
+	require.Equal(t, errs.Damaged, underBallot(s, replica.Fresh))
+	require.NoError(t, underBallot(s, replica.WrittenBack))
 }
 
 // TestChangesDrain: an epoch or a closed timestamp is in force only when all that was accepted before
