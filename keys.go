@@ -247,7 +247,7 @@ func (db *DB) changed(w coord.Write, it Item, fn func(Item) ([]byte, error)) (co
 	return w, db.prepare(&w, db.opts.Write)
 }
 
-// This file has the calls and options that depend on what a key holds.
+// The calls and options below depend on what a key holds.
 
 type absentOption uint8
 

@@ -212,7 +212,7 @@ func sentError(err error) error {
 	return err
 }
 
-// This file answers what clients ask about the cluster. These calls are rare, and travel as JSON.
+// The functions below answer what clients ask about the cluster. These calls are rare, and travel as JSON.
 
 // maxChangeBytes bounds the JSON of a Change.
 const maxChangeBytes = 256 << 10

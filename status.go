@@ -476,7 +476,7 @@ func (s Status) centres() (lines string) {
 	return lines
 }
 
-// This file has what package autoscale is built on.
+// Package autoscale is built on the calls below.
 
 // A Load is how busy one member is.
 type Load struct {

@@ -121,7 +121,7 @@ func (c *strongCall) leaveLocked() (abandoned *batch) {
 	if writeIsInBatch && !c.ended {
 		if b.sent || b.insists {
 			c.failure.Unknown = true
-		} else { // The write must not be sent after the caller has been told that it was not.
+		} else {
 			b.void = true
 		}
 	}

@@ -236,8 +236,8 @@ func quoteKey(key string) string {
 	return fmt.Sprintf("the key %.*q", quotedRunes, key)
 }
 
-// A listing passes over keys that its caller may not see. This file keeps them out of its errors and
-// its cursors.
+// A listing passes over keys that its caller may not see. The functions below keep them out of its
+// errors and its cursors.
 
 // quoted also matches what is left of a quotation in a message that was cut short.
 var quoted = regexp.MustCompile(`"(?:[^"\\]|\\.?)*(?:"|$)`)
