@@ -60,7 +60,7 @@ func (t *Tree) checkpoint(ctx context.Context, dir string, bring bring) error {
 		return ErrClosed
 	}
 	defer t.letGo()
-	dir = vfs.Abs(t.o.FS, dir)
+	dir = vfs.Abs(t.givenFS(), dir)
 	if err := t.Flush(); err != nil {
 		return err
 	}
@@ -331,7 +331,7 @@ type Sharing struct {
 // lacks. The others become hard links to its files, which are read and verified for that. Each of
 // the two can be opened, copied and removed by itself. earlier is not changed, and may be "".
 func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, error) {
-	dir, earlier = vfs.Abs(t.o.FS, dir), vfs.Abs(t.o.FS, earlier)
+	dir, earlier = vfs.Abs(t.givenFS(), dir), vfs.Abs(t.givenFS(), earlier)
 	b := beside{t: t, dir: earlier, has: map[table.Meta]bool{}}
 	if earlier != "" {
 		state, err := manifest.ReadCheckpoint(t.o.FS, earlier)

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/invariants"
 	work "example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/defences"
@@ -67,7 +68,7 @@ func (t *Tree) awaitSyncedGroup(yields *groupYields) {
 	// serves them all. Threads and processes that share the core often add to the group too.
 	yields.goroutines.Yield()
 	yields.goroutines.Yield()
-	if t.o.FS == vfs.OS {
+	if t.givenFS() == vfs.OS {
 		yields.threads.Offer(work.YieldThread)
 	}
 }
@@ -121,7 +122,7 @@ func (t *Tree) commitSynced() (committed bool) {
 	attempted := err == nil
 	if attempted {
 		if !defences.GroupVisible {
-			t.publish(g, everyEntry)
+			t.publishDurable(g, everyEntry)
 		}
 		err = t.persist(g)
 	}
@@ -130,7 +131,7 @@ func (t *Tree) commitSynced() (committed bool) {
 	}
 	switch {
 	case err == nil:
-		t.publish(g, everyEntry)
+		t.publishDurable(g, everyEntry)
 	case t.passingShortage(err):
 		// The writers may try again.
 	default:
@@ -279,6 +280,14 @@ func (t *Tree) failGroup(cause error, attempted bool) error {
 }
 
 func everyEntry(*wal.Entry) bool { return true }
+
+// publishDurable is publish for entries that nobody may see before they are durable.
+func (t *Tree) publishDurable(g wal.Group, chosen func(*wal.Entry) bool) {
+	if invariants.Enabled {
+		t.checkDurable(g, chosen)
+	}
+	t.publish(g, chosen)
+}
 
 // publish joins the records of the chosen entries into the active memtable, in order, and sets their
 // Newer. It reads keys and values from the log's buffer, since a caller of Submit may have reused its own.

@@ -22,6 +22,20 @@ import (
 	"example.com/kvstore/vclock"
 )
 
+// checkedAs has the defences that a check misses as well, each with the rule that the check names.
+var checkedAs = map[string]string{
+	"table-sync":     "table-before-manifest",
+	"table-dir-sync": "table-before-manifest",
+	"manifest-sync":  "table-before-manifest",
+	"group-sync":     "group-chain",
+	"group-visible":  "group-chain",
+	"failed-sync":    "group-chain",
+	"segment-sync":   "group-chain",
+	"rewrite-tail":   "torn-or-damaged",
+	"release-last":   "log-with-memtable",
+	"hold-files":     "I8",
+}
+
 // TestDefences switches off one rule at a time: the same tests that pass with all
 // of them notice. Most run by themselves too; torture has each pass here, as long as
 // it is, before the rule goes.
@@ -85,8 +99,12 @@ func TestDefences(t *testing.T) {
 			*on = false
 			defer func() { *on = true }()
 			began = time.Now()
-			found := verdict(t, tt.test)
+			var found string
+			broken := brokenRules(func() { found = verdict(t, tt.test) })
 			require.NotEmpty(t, found, "nothing notices that %s is off", tt.name)
+			if rule, checked := checkedAs[tt.name]; checked {
+				require.Contains(t, broken, rule, "no check notices that %s is off", tt.name)
+			}
 			t.Logf("%-16s off: noticed by %-20s in %6v, nothing in %6v with it on: %.100s", tt.name, tt.by, time.Since(began).Round(time.Millisecond), control.Round(time.Millisecond), strings.ReplaceAll(found, "\n", " "))
 		})
 	}

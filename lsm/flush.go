@@ -6,6 +6,7 @@ import (
 	"path"
 	"time"
 
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/defences"
@@ -172,6 +173,9 @@ func (t *Tree) flush(m, next *mem) error {
 		t.load.flushing.Store(0)
 		return out.abandon(err)
 	}
+	if invariants.Enabled {
+		checkFlushed(m, tables)
+	}
 	edit := manifest.Edit{LogFrom: next.first}
 	raw := int64(0)
 	i := FlushInfo{Tables: len(tables), MemtableBytes: m.Bytes()}
@@ -184,7 +188,7 @@ func (t *Tree) flush(m, next *mem) error {
 		raw += int64(f.RawBytes + f.Count*recordBytes)
 	}
 	if !defences.ReleaseLast {
-		t.log.Release(next.first)
+		t.releaseLog(next.first)
 	}
 	err = t.edit(edit, func(v *version) {
 		v.mems = v.mems[:len(v.mems)-1]
@@ -201,8 +205,16 @@ func (t *Tree) flush(m, next *mem) error {
 	t.stats.flushes.Add(1)
 	t.putOffRest()
 	close(m.flushed)
-	t.log.Release(next.first)
+	t.releaseLog(next.first)
 	return nil
+}
+
+// releaseLog gives up the segments below first.
+func (t *Tree) releaseLog(first uint64) {
+	if invariants.Enabled {
+		t.checkReleasable(first)
+	}
+	t.log.Release(first)
 }
 
 // edit makes a manifest edit durable, then publishes the version that change builds.
@@ -218,7 +230,7 @@ func (t *Tree) edit(e manifest.Edit, change func(*version)) error {
 // editHeld is edit for a caller that holds t.edits.
 func (t *Tree) editHeld(e manifest.Edit, change func(*version)) error {
 	e.NextFile = t.nextFile.Load()
-	if err := t.writeManifest(func() error { return t.manifest.Apply(e) }); err != nil {
+	if err := t.writeManifest(func() error { return t.applyEdit(e) }); err != nil {
 		return err
 	}
 	state := t.manifest.State()
@@ -228,7 +240,18 @@ func (t *Tree) editHeld(e manifest.Edit, change func(*version)) error {
 			change(v)
 		}
 	})
+	if invariants.Enabled {
+		t.checkRecoverable()
+	}
 	return nil
+}
+
+// applyEdit makes an edit of the manifest durable.
+func (t *Tree) applyEdit(e manifest.Edit) error {
+	if invariants.Enabled {
+		return t.applyChecked(e)
+	}
+	return t.manifest.Apply(e)
 }
 
 // writeManifest runs write, on a full volume again with the space that was kept for that.
@@ -241,8 +264,8 @@ func (t *Tree) writeManifest(write func() error) error {
 	if errors.Is(err, ErrNoSpace) && t.lendHeadroom() {
 		err = write()
 	}
-	if err != nil && t.manifest.Apply(manifest.Edit{}) != nil {
-		return t.fail(err) // not even an empty edit: the manifest is done
+	if err != nil && t.manifest.Err() != nil {
+		return t.fail(err)
 	}
 	return err
 }

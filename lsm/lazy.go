@@ -114,7 +114,7 @@ func (t *Tree) commitLazy() (committed bool) {
 		err = t.failure() // Something else may have failed meanwhile.
 	}
 	if err == nil {
-		t.publish(g, isBarrier)
+		t.publishDurable(g, isBarrier)
 	} else {
 		err = t.failGroup(err, attempted)
 	}

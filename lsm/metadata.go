@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/worst"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/lsm/internal/table"
@@ -477,6 +478,9 @@ const discarded = 1 << 32
 // still has the file open, the last closer disposes of it, because Windows cannot
 // remove open files.
 func (f *tableFile) discard() error {
+	if invariants.Enabled {
+		f.checkUnheld()
+	}
 	var err error
 	for _, p := range f.t.metadata.forget(f) {
 		err = errors.Join(err, p.release())

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/cache"
 	"example.com/kvstore/lsm/internal/manifest"
@@ -85,6 +86,9 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 		closeDone:   make(chan struct{}),
 		reserve:     reserve{turn: make(chan struct{}, 1)},
 		readWhole:   readWhole(opts.FS.Memory()),
+	}
+	if invariants.Enabled {
+		t.beginAudit()
 	}
 	t.mu.busy = map[*run]bool{}
 	t.mu.refused = make(chan struct{})
@@ -217,6 +221,9 @@ func (r *recovery) run() error {
 	}
 	t.clock = vclock.NewClock(t.o.Now, maxOffset, r.top)
 	r.publish(t.manifest.State())
+	if invariants.Enabled {
+		r.checkRecovered()
+	}
 	r.clean()
 	return nil
 }
@@ -323,6 +330,9 @@ func (r *recovery) replay(extent wal.Extent) error {
 	damaged := t.o.Isolate && errors.Is(err, ErrCorrupt)
 	if err != nil && !damaged {
 		return err
+	}
+	if invariants.Enabled {
+		t.shadow.proven = found.At.Segment
 	}
 	t.stats.replayedBytes.Store(found.Bytes)
 	if damaged {
@@ -431,7 +441,7 @@ func (r *recovery) doubtLog(segment uint64) {
 // edit is Tree.edit while there is no version yet.
 func (r *recovery) edit(e manifest.Edit) error {
 	e.NextFile = r.t.nextFile.Load()
-	return r.t.manifest.Apply(e)
+	return r.t.applyEdit(e)
 }
 
 // visit takes in one group of the log, or a piece of a large one.
@@ -530,7 +540,7 @@ func (r *recovery) clean() {
 	if r.copied { // the manifest stands in its place by now
 		t.remove(path.Join(t.dir, base.CheckpointName))
 	}
-	t.log.Release(r.mems[0].first)
+	t.releaseLog(r.mems[0].first)
 }
 
 // A replayQueue replays the log into memtables on several goroutines, while the next groups

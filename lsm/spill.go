@@ -96,7 +96,7 @@ func (r *recovery) beginAnew() error {
 	e := r.loss
 	e.Add = r.spills.tables
 	err := r.edit(e)
-	mayBeNamed := err == nil || t.manifest.Apply(manifest.Edit{}) != nil // A failed sync leaves that open.
+	mayBeNamed := err == nil || t.manifest.Err() != nil // A failed sync leaves that open.
 	if mayBeNamed {
 		r.spills.tables = nil
 	}

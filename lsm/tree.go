@@ -95,6 +95,7 @@ type Tree struct {
 	refusing     atomic.Bool           // a lazy log waits for space: see untilSpace
 	lack         atomic.Pointer[error] // what was missing last; see lacking
 	stats        stats
+	shadow       shadow
 
 	mu struct {
 		sync.Mutex
@@ -237,7 +238,7 @@ func (t *Tree) markEnd() error {
 	if t.failure() != nil || t.log.Unsynced() || t.manifest.State().LogEnd == end {
 		return nil
 	}
-	err := t.manifest.Apply(manifest.Edit{LogEnd: end, NextFile: t.nextFile.Load()})
+	err := t.applyEdit(manifest.Edit{LogEnd: end, NextFile: t.nextFile.Load()})
 	switch {
 	case err == nil:
 		return t.log.Trim()

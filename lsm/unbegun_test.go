@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/wal"
 	"example.com/kvstore/lsm/vfs"
@@ -87,8 +88,13 @@ func nameEmptySegment(t *testing.T) (disk *vfs.Mem, c content, name string) {
 	tree, err := openLocked("db", o, lock)
 	require.NoError(t, err)
 	tree.active.Load().first = segment
-	tree.start()
-	require.NoError(t, tree.awaitRunningFlush())
+	broken := brokenRules(func() {
+		tree.start()
+		require.NoError(t, tree.awaitRunningFlush())
+	})
+	if invariants.Enabled {
+		require.Equal(t, []string{"log-with-memtable"}, broken)
+	}
 	c = c.plus(fill(t, tree, 1000, 10))
 	rebooted := disk.Strict()
 	require.NoError(t, tree.Close())

@@ -106,11 +106,14 @@ type awaited struct {
 	dot   vclock.Dot
 }
 
-func (f *tableFile) name() string {
-	if f.Cold {
-		return path.Join(f.t.cold, base.TableName(f.ID))
+func (f *tableFile) name() string { return f.t.tableName(&f.Table) }
+
+// tableName gives the path of a table's file.
+func (t *Tree) tableName(m *manifest.Table) string {
+	if m.Cold {
+		return path.Join(t.cold, base.TableName(m.ID))
 	}
-	return path.Join(f.t.dir, base.TableName(f.ID))
+	return path.Join(t.dir, base.TableName(m.ID))
 }
 
 // covers reports whether the token is within the table's range.

@@ -52,7 +52,8 @@ var graph = map[string]edges{
 	"lsm/vfs":                 {imports: []string{"internal/base/run"}, modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
 	"lsm/vfs/vfstest":         {imports: []string{"lsm/vfs"}, modules: []string{testify}},
 	"lsm/internal/base":       {imports: []string{"vclock", "lsm/internal/defences"}, modules: []string{xxhash}},
-	"lsm/internal/wal":        {imports: []string{"internal/base/prefetch", "vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/offheap", "lsm/internal/defences"}},
+	"lsm/internal/audit":      {imports: []string{"lsm/vfs"}},
+	"lsm/internal/wal":        {imports: []string{"lsm/internal/audit", "internal/base/prefetch", "vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/offheap", "lsm/internal/defences"}},
 	"lsm/internal/defences":   {},
 	"internal/base/prefetch":  {},
 	"lsm/internal/offheap":    {modules: []string{xsys}},
@@ -62,7 +63,7 @@ var graph = map[string]edges{
 	"lsm/internal/manifest":   {imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/table", "lsm/internal/defences"}},
 	"lsm/internal/compaction": {imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/table", "lsm/internal/manifest"}},
 	"lsm": {
-		imports: []string{"vclock", "lsm/vfs", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
+		imports: []string{"vclock", "lsm/vfs", "lsm/internal/audit", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
 			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
 			"internal/base/outlet", "internal/base/prefetch", "internal/base/pace", "internal/base/run", "internal/base/worst"},
 		modules: []string{xxhash, xsync, xtime},

@@ -22,9 +22,11 @@ import (
 // write. It may be missing or torn itself, and says nothing then.
 const (
 	frameHeadBytes = 12
-	sealBytes      = frameHeadBytes
 	maxEditBytes   = 64 << 20
 )
+
+// SealBytes is the size of a seal, which is all that an edit leaves unsynced.
+const SealBytes = frameHeadBytes
 
 // position is where a manifest goes on.
 type position struct {
@@ -35,12 +37,12 @@ type position struct {
 
 // behind is the position after a frame at p with the given payload and sum.
 func (p position) behind(payload []byte, sum uint32) position {
-	return position{p.generation, p.end + int64(frameHeadBytes+len(payload)+sealBytes), sum}
+	return position{p.generation, p.end + int64(frameHeadBytes+len(payload)+SealBytes), sum}
 }
 
 // seal gives the seal of the last frame and where it goes.
 func (p position) seal() (seal []byte, off int64) {
-	p.end -= sealBytes
+	p.end -= SealBytes
 	return appendFrame(nil, p, nil), p.end
 }
 

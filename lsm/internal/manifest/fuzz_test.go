@@ -31,7 +31,7 @@ func FuzzManifest(f *testing.F) {
 			}
 			return
 		}
-		require.LessOrEqual(t, at.end, int64(len(b)+sealBytes))
+		require.LessOrEqual(t, at.end, int64(len(b)+SealBytes))
 		s := d.publish()
 		p, e, err := decodeEdit(s.append(nil))
 		require.NoError(t, err)
@@ -84,6 +84,6 @@ func repair(b []byte) {
 		payload := b[off+frameHeadBytes : off+frameHeadBytes+n]
 		last = base.Extend(base.Checksum(number, int64(off), b[off:off+8]), payload)
 		binary.LittleEndian.PutUint32(b[off+8:], last)
-		off += frameHeadBytes + n + sealBytes
+		off += frameHeadBytes + n + SealBytes
 	}
 }

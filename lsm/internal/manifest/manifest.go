@@ -178,6 +178,9 @@ func cut(f vfs.File, end int64) error {
 // at any time.
 func (m *Manifest) State() *State { return m.state.Load() }
 
+// Err is the error after which no edit is made any more, or nil.
+func (m *Manifest) Err() error { return m.err }
+
 // Apply makes an edit durable and then current. When writing fails, for want of
 // space for instance, the edit did not happen and Apply may be called again. A
 // failed sync is final: the next Open may or may not find that edit, so every

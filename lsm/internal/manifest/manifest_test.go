@@ -291,7 +291,7 @@ func TestEveryBit(t *testing.T) {
 		}
 		require.ErrorIs(t, err, base.ErrCorrupt)
 	}
-	require.Equal(t, 8*4*sealBytes, harmless, "the seals of a snapshot and three edits")
+	require.Equal(t, 8*4*SealBytes, harmless, "the seals of a snapshot and three edits")
 }
 
 // Cut anywhere behind the first frame, a manifest gives the state of a whole
@@ -311,12 +311,12 @@ func TestTornTail(t *testing.T) {
 		b := good[:n]
 		for _, tail := range [][]byte{nil, make([]byte, 40), bytes.Repeat([]byte{0xa5}, 100)} {
 			d, at, err := decode(append(bytes.Clone(b), tail...))
-			if int64(n) < ends[0]-sealBytes {
+			if int64(n) < ends[0]-SealBytes {
 				require.ErrorIs(t, err, base.ErrCorrupt)
 				continue
 			}
 			whole := 0
-			for whole < 4 && int64(n) >= ends[whole+1]-sealBytes {
+			for whole < 4 && int64(n) >= ends[whole+1]-SealBytes {
 				whole++
 			}
 			require.NoError(t, err)
@@ -325,7 +325,7 @@ func TestTornTail(t *testing.T) {
 		}
 	}
 	// The last edit without its seal, torn: cut. With the seal: damage.
-	torn := bytes.Clone(good[:ends[4]-sealBytes])
+	torn := bytes.Clone(good[:ends[4]-SealBytes])
 	torn[len(torn)-1] ^= 1
 	d, _, err := decode(torn)
 	require.NoError(t, err)
@@ -505,7 +505,7 @@ func TestChain(t *testing.T) {
 	}
 	a, b := history(3), history(4)
 	require.Equal(t, len(a), len(b))
-	last := len(a) - (2 + frameHeadBytes + sealBytes)
+	last := len(a) - (2 + frameHeadBytes + SealBytes)
 	_, _, err := decode(append(bytes.Clone(a[:last]), a[last:]...))
 	require.NoError(t, err)
 	_, _, err = decode(append(bytes.Clone(a[:last]), b[last:]...))

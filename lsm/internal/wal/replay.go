@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/lsm/vfs"
@@ -103,6 +104,9 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 	if !defences.RewriteTail {
 		r.out.At, r.out.Tail = r.last, Tail{}
 	}
+	if invariants.Enabled {
+		r.checkProven(r.out.At)
+	}
 	return r.out, damage
 }
 
@@ -126,6 +130,8 @@ type replayer struct {
 	refused bool
 	// unbegun is the first segment while it is open whether another stands in for it.
 	unbegun *unbegun
+	// proven is the highest sequence that any group calls durable. Only checkProven needs it.
+	proven uint64
 }
 
 // missing says that the log was longer when it was closed, if so. Next is the segment
@@ -336,6 +342,9 @@ func (r *replayer) add(g group, segment uint64, off int64) error {
 		r.waiting[n-1].last = g.sequence
 	} else {
 		r.waiting = append(r.waiting, stretch{segment: segment, salt: g.salt, off: off, first: g.sequence, last: g.sequence})
+	}
+	if invariants.Enabled {
+		r.proven = max(r.proven, g.synced)
 	}
 	durable := g.synced
 	if segment == r.closed.Segment {

@@ -6,6 +6,7 @@ import (
 	"path"
 	"sync"
 
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/defences"
 	"example.com/kvstore/lsm/vfs"
@@ -178,6 +179,9 @@ func (w *Writer) begin(s *segment, b []byte) (sequence uint64, err error) {
 	g, err := w.follow(b, s.salt)
 	if err != nil {
 		return 0, err
+	}
+	if invariants.Enabled {
+		w.checkSuccession(s)
 	}
 	g.seal(b, s.number, headBytes)
 	if _, err := s.file.WriteAt(b, headBytes); err != nil {

@@ -1,0 +1,166 @@
+package lsm
+
+import (
+	"maps"
+	"path"
+	"slices"
+	"sync/atomic"
+
+	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/lsm/internal/audit"
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/manifest"
+	"example.com/kvstore/lsm/internal/wal"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// These are the checks of what recovery relies on. They run only under the build tag "invariants", and do no I/O.
+// What is durable they learn from package audit, and not from the code that they check. The log's own are in package wal.
+
+// A shadow is what only the checks need to know.
+type shadow struct {
+	disk *audit.FS // It is also the tree's Options.FS.
+	// proven is the last segment that had a group which recovery knew to be durable.
+	proven uint64
+	// undecided is the edit that is being written, or whose sync has failed. The next Open may find it or not.
+	undecided atomic.Pointer[manifest.Edit]
+}
+
+// beginAudit makes all of the tree's file operations pass through the audit.
+func (t *Tree) beginAudit() {
+	t.shadow.disk = audit.New(t.o.FS, t.checkUnnamed)
+	t.o.FS = t.shadow.disk
+}
+
+// givenFS is the file system of the caller's options.
+func (t *Tree) givenFS() vfs.FS {
+	if invariants.Enabled {
+		return t.shadow.disk.FS
+	}
+	return t.o.FS
+}
+
+// checkDurable checks that no power cut can take the chosen entries of g, if there are any.
+func (t *Tree) checkDurable(g wal.Group, chosen func(*wal.Entry) bool) {
+	for i := range g.Entries {
+		if chosen(&g.Entries[i]) {
+			t.log.CheckDurable(g.Bytes)
+			return
+		}
+	}
+}
+
+// applyChecked is manifest.Apply between the checks of what an edit needs and of what it promises.
+func (t *Tree) applyChecked(e manifest.Edit) error {
+	t.checkNamable(e)
+	failedBefore := t.shadow.undecided.Load() != nil // The manifest then refuses e, and the earlier edit stays undecided.
+	if failedBefore {
+		return t.manifest.Apply(e)
+	}
+	t.shadow.undecided.Store(&e)
+	err := t.manifest.Apply(e)
+	if err == nil {
+		// Nothing but the seal may be left to sync, since files are deleted on the strength of the edit.
+		s := t.shadow.disk.State(path.Join(t.dir, base.ManifestName))
+		invariants.Check(s.AtRisk.Len() <= manifest.SealBytes, "table-before-manifest", "an edit counts, but the manifest is %+v", s)
+	}
+	if err == nil || t.manifest.Err() == nil {
+		t.shadow.undecided.Store(nil)
+	}
+	return err
+}
+
+// checkNamable checks that a power cut can take none of the files that an edit is about to name.
+//
+// For the first segment of the log it is not enough that its first group can be read:
+//
+//  1. A process begins segment 7, and the sync of its first group fails. The group stays in the system's cache.
+//  2. The next process reads that group, and begins a memtable with segment 7.
+//  3. A flush names segment 7 as the first. After a power cut it has no group, which is damage.
+//
+// TestFailedFirstGroup stages that.
+func (t *Tree) checkNamable(e manifest.Edit) {
+	for _, m := range e.Add {
+		s := t.shadow.disk.State(t.tableName(&m))
+		invariants.Check(s.Synced && s.Named && s.AtRisk.Len() == 0, "table-before-manifest", "table %d is to be named, but is %+v", m.ID, s)
+	}
+	if e.LogFrom > max(t.manifest.State().LogFrom, t.shadow.proven) {
+		s := t.shadow.disk.State(path.Join(t.dir, base.LogName(e.LogFrom)))
+		invariants.Check(s.Synced && s.Named, "log-with-memtable", "segment %d is to be the first, but is %+v", e.LogFrom, s)
+	}
+}
+
+// checkUnnamed checks that the next Open cannot need a file which is about to be removed, renamed or overwritten.
+func (t *Tree) checkUnnamed(name string) {
+	if t.manifest == nil {
+		return
+	}
+	// An edit is in the state before it ceases to be undecided, so this order misses none.
+	undecided := t.shadow.undecided.Load()
+	state := t.manifest.State()
+	isFirstSegment := state.LogFrom != 0 && name == path.Join(t.dir, base.LogName(state.LogFrom))
+	invariants.Check(!isFirstSegment, "log-with-memtable", "%s goes, but the log begins with it", name)
+
+	id, isTable := base.ParseTableName(path.Base(name))
+	if !isTable {
+		return
+	}
+	same := func(m manifest.Table) bool { return m.ID == id && t.tableName(&m) == name }
+	invariants.Check(!slices.ContainsFunc(state.Tables, same), "table-before-manifest", "%s goes, but the manifest names it", name)
+	if undecided != nil {
+		invariants.Check(!slices.ContainsFunc(undecided.Add, same), "table-before-manifest", "%s goes, but an edit that may be on the disk names it", name)
+	}
+}
+
+// checkReleasable checks that the next Open will read none of the segments below first.
+func (t *Tree) checkReleasable(first uint64) {
+	from := t.manifest.State().LogFrom
+	invariants.Check(first <= from, "log-with-memtable", "the segments below %d are released, but the log begins with %d", first, from)
+}
+
+// checkRecoverable checks that the next Open would find all that readers see now. The caller holds t.edits,
+// or is recovery, so that only a rotation can change the version meanwhile.
+func (t *Tree) checkRecoverable() {
+	v, state := t.version.Load(), t.manifest.State()
+	read := map[uint64]bool{}
+	for f := range v.tables() {
+		read[f.ID] = f.Cold
+	}
+	named := state.Places()
+	invariants.Check(maps.Equal(read, named), "table-before-manifest", "readers have the tables %v, but the manifest names %v", read, named)
+	for _, m := range v.mems {
+		invariants.Check(state.LogFrom <= m.first, "log-with-memtable", "a memtable needs segment %d, but the log begins with %d", m.first, state.LogFrom)
+	}
+}
+
+// checkFlushed checks that the tables which take the place of a memtable and its log have all of its keys.
+func checkFlushed(m *mem, tables []*tableFile) {
+	written := 0
+	for _, f := range tables {
+		written += int(f.Count)
+	}
+	invariants.Check(written == m.Count(), "log-with-memtable", "a memtable has %d keys, but its tables have %d", m.Count(), written)
+}
+
+// checkUnheld checks that no reader can still come to a table that is about to be closed for good.
+func (f *tableFile) checkUnheld() {
+	n := f.versions.Load()
+	invariants.Check(n == 0, "I8", "table %d is discarded, but %d versions and pins have it", f.ID, n)
+}
+
+// checkRecovered checks that the tree will use no stamp and no file number of an earlier process again.
+func (r *recovery) checkRecovered() {
+	t := r.t
+	t.checkRecoverable()
+	var top uint64
+	for _, m := range r.mems {
+		top = max(top, m.Top().Stamp)
+	}
+	for f := range t.version.Load().tables() {
+		top = max(top, f.MaxDot.Stamp)
+	}
+	invariants.Check(top <= r.top, "I6", "the clock begins at %d, but a record has the stamp %d", r.top, top)
+	for _, n := range slices.Concat(r.tables, r.cold, r.logs) {
+		invariants.Check(n < t.nextFile.Load(), "table-before-manifest", "file %d is there, but the next one will be %d", n, t.nextFile.Load())
+	}
+}

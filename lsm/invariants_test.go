@@ -1,0 +1,23 @@
+package lsm
+
+import (
+	"slices"
+	"sync"
+
+	"example.com/kvstore/internal/base/invariants"
+)
+
+// brokenRules runs f, which breaks a rule on purpose, and gives the rules whose checks have failed meanwhile.
+func brokenRules(f func()) (rules []string) {
+	var mu sync.Mutex
+	restore := invariants.Observe(func(v invariants.Violation) {
+		mu.Lock()
+		defer mu.Unlock()
+		if !slices.Contains(rules, v.Rule) {
+			rules = append(rules, v.Rule)
+		}
+	})
+	defer restore()
+	f()
+	return rules
+}
