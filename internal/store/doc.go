@@ -10,6 +10,7 @@
 //	Ballots           what outlasts a restart of the Paxos acceptor ballots.go
 //	Damage            what may be missing here                      damage.go, oldercopy.go
 //	Moves             partitions that come and go                   moves.go
+//	                  checks of horizons and moves, across nodes    horizons_checks.go, moves_checks.go
 //	Entry             hints that wait for other owners              outbox.go
 //	Self, Keys        who the node is, and its own state            identity.go, keys.go
 //	Claim             directories that make way for new ones        rejoin.go

@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -113,6 +114,9 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actor
 	defer s.changing.Unlock()
 	if err := s.Unchanged(began); err != nil {
 		return err
+	}
+	if invariants.Enabled {
+		h.checkProven(partitions, stamp)
 	}
 	h.confirm(partitions, stamp)
 	t.recorded.raise(partitions, stamp)
@@ -271,6 +275,9 @@ func (t *horizonTable) settings(partitions, reset ring.Set) (settings []Setting)
 		end = min(first+horizonChunk, len(t.closed))
 		var b []byte
 		for q := first; q < end; q++ {
+			if invariants.Enabled {
+				t.checkOrder(q)
+			}
 			recorded := t.recorded[q].Load()
 			if reset.Has(q) {
 				recorded = 0
@@ -388,6 +395,9 @@ func (h *Horizons) AdvanceAlone() {
 	if run.Since(h.alone.at) >= s.life.MaxRequest {
 		t.closeAll(partitions, h.alone.stamp)
 		s.barrier.Drain()
+		if invariants.Enabled {
+			h.notePassed(partitions, h.alone.stamp)
+		}
 		t.recorded.raise(partitions, h.alone.stamp)
 		s.barrier.Drain()
 		_ = s.tree.ApplySync(nil) // After this, all that was accepted is in a memtable or has failed.

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -152,6 +153,9 @@ func (m *Moves) DropLeftover() error {
 	if st.place.Self < 0 { // A node that is no member any more may have the last copy of something.
 		return nil
 	}
+	if invariants.Enabled {
+		st.checkDroppable()
+	}
 	m.tables.Lock()
 	defer m.tables.Unlock()
 	if err := s.tree.DropRanges(st.place.spans(st.leftover)); err != nil {
@@ -211,6 +215,9 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 			t.closeUpTo(p, h.Promised)
 			t.recorded[p].Store(min(h.Recorded, place.Move.Stamp))
 		}
+	}
+	if invariants.Enabled {
+		m.checkPulled(place, done)
 	}
 	gains := done.Without(place.Owned)
 	// The old owners' stamps, which their replies have brought, are above their ballots. Owners that stay
@@ -275,6 +282,9 @@ func (in *Intake) Add(r *replica.KeyRecord) error {
 	}
 	if err := in.store.Clock.ObserveRecord(&r.Record); err != nil {
 		return err
+	}
+	if invariants.Enabled {
+		in.notePulled(rec)
 	}
 	return in.engine.Add(rec)
 }

@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store/sums"
 	"example.com/kvstore/internal/wording"
@@ -259,6 +260,9 @@ func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) 
 func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(chain)
 	s.place.Store(newPlace(chain, s.Self.UID))
+	if invariants.Enabled {
+		s.Moves.checkEntered(nil, s.Place())
+	}
 	s.Moves.load(s.Place())
 	err := s.Loading.resume(s.Place())
 	if err == nil {
@@ -331,6 +335,9 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	s.Moves.state.Store(moves)
 	if s.cfg.Listen != "" && place.Ring.Replicated() { // N may have been 1 when the engine was opened.
 		s.tree.Isolate()
+	}
+	if invariants.Enabled {
+		s.Moves.checkEntered(old, place)
 	}
 	s.place.Store(place)
 	s.Sums.entered()

@@ -388,6 +388,9 @@ func (w *Write) finish(err error) {
 	if w.InGroup && client && w.store.Damage.lazy {
 		w.store.logAnswered.Store(w.Began.UnixNano())
 	}
+	if invariants.Enabled {
+		w.checkLogged(err)
+	}
 	if err == nil {
 		w.store.Sums.add(&w.tally)
 	}

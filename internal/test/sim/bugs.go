@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/effort"
 )
@@ -29,6 +31,8 @@ type Bug struct {
 	Set     func(*kvstore.Options)
 	Rule    string // is broken
 	Seed    uint64 // by this seed, that is known
+	// Check is the rule of a check under the tag "invariants" that has to fail too, if any.
+	Check string
 }
 
 // Find requires that with one defence switched off, the scenarios that are survived with
@@ -54,9 +58,10 @@ func Find(t *testing.T, bugs []Bug) {
 				case i == 0: // a change elsewhere makes other traces of the seeds
 					seed = b.Seed
 				}
-				found := b.withBug(t, seed)
+				found, checkFailed := b.withBug(t, seed)
 				if v := slices.IndexFunc(found, func(v check.Violation) bool { return v.Rule == b.Rule }); v >= 0 {
 					t.Logf("seed %d: %v", seed, found[v])
+					require.True(t, b.Check == "" || checkFailed, "no check of %s has failed", b.Check)
 					require.Empty(t, b.Find(t, seed, nil), "without the bug")
 					table = append(table, fmt.Sprintf("%-52s %s  seed %d", b.Name, b.Rule, seed))
 					return
@@ -69,12 +74,22 @@ func Find(t *testing.T, bugs []Bug) {
 }
 
 // withBug runs the bug's scenario while the defence is off.
-func (b *Bug) withBug(t *testing.T, seed uint64) []check.Violation {
+func (b *Bug) withBug(t *testing.T, seed uint64) (found []check.Violation, checkFailed bool) {
+	var failed atomic.Bool
+	if b.Check != "" {
+		defer invariants.KeepShadow()()
+		defer invariants.Observe(func(v invariants.Violation) {
+			if v.Rule == b.Check {
+				failed.Store(true)
+			}
+		})()
+	}
 	if b.Off != "" {
 		NeedSwitches(t)
 		defer defences.Off(b.Off)()
 	}
-	return b.Find(t, seed, b.Set)
+	found = b.Find(t, seed, b.Set)
+	return found, failed.Load()
 }
 
 // switchOff is the flag -without.

@@ -1,0 +1,169 @@
+package store
+
+import (
+	"errors"
+	"slices"
+	"sync"
+
+	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+// These are the checks of horizons, and the ledger that they share with those of moves. They run only under
+// the build tag "invariants".
+
+// checkOrder checks the stamps of partition p when they are about to be saved. A horizon above the closed
+// timestamp would let in a write whose tombstone has been purged.
+func (t *horizonTable) checkOrder(p int) {
+	purgeable, recorded, closed := t.purgeable[p].Load(), t.recorded[p].Load(), t.closed[p].Load()
+	if purgeable > recorded || recorded > closed {
+		invariants.Check(false, "horizon", "partition %d is purged up to %d, with the horizon %d, and closed up to %d", p, purgeable, recorded, closed)
+	}
+}
+
+// checkLogged checks that no new write has become visible where compactions already purge, and tells the ledger of w.
+//
+//  1. A put is held up on its way to owner A.
+//  2. The key is deleted, a round passes the delete, and A purges the tombstone.
+//  3. The put arrives. If A stored it, the key would be back.
+//
+// The scenario lateHint of package repair stages that.
+func (w *Write) checkLogged(err error) {
+	s, isNew := w.store, err == nil && w.Source == replica.Fresh
+	t := s.Horizons.current()
+	for i := range w.batch {
+		rec := &w.batch[i]
+		if purgeable := t.purgeable[rec.Token>>t.shift].Load(); isNew && rec.Max.Stamp <= purgeable {
+			invariants.Check(false, "refuse-closed", "the write %v is stored, but tombstones are purged up to %d", rec.Max, purgeable)
+		}
+	}
+	if err != nil && !errors.Is(err, lsm.ErrUncertain) {
+		return
+	}
+	s.withLedger(s.Place(), func(_ *ledger, own *account) {
+		for i := range w.batch {
+			rec := &w.batch[i]
+			own.noteSeen(rec)
+			if isNew && own.store == s {
+				own.writes = append(own.writes, loggedWrite{rec.Token, rec.Max, w.tally.moment})
+			}
+		}
+	})
+}
+
+// checkProven checks what a round claims when it raises a horizon to stamp: that it passes no write which one
+// owner has and another lacks.
+//
+//  1. Owners A and B take a delete, which C misses.
+//  2. A round records a horizon above the delete, although C has not merged it.
+//  3. A and B purge the tombstone. The next exchange brings them C's old value.
+//
+// The scenario awhileAway of package repair stages that. A new owner is in C's place during a move, so then no round may run.
+func (h *Horizons) checkProven(partitions ring.Set, stamp uint64) {
+	place := h.store.Place()
+	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
+	h.store.withLedger(place, func(l *ledger, _ *account) {
+		for uid, holder := range l.accounts {
+			for _, w := range holder.writes {
+				p := place.Ring.Partition(w.token)
+				owners := place.uids(place.Ring.Owners(p))
+				passed := partitions.Has(p) && w.dot.Stamp <= stamp
+				if !passed || !slices.Contains(owners, uid) || !holder.stillHas(w) {
+					continue
+				}
+				for _, other := range owners {
+					invariants.Check(l.account(other).mayHave(w), "horizon",
+						"the horizon %d of partition %d passes the write %v, which %016x has and %016x lacks", stamp, p, w.dot, uid, other)
+				}
+			}
+		}
+	})
+	h.notePassed(partitions, stamp)
+}
+
+// notePassed takes the writes behind a horizon out of the ledger, since they may be purged from now on.
+func (h *Horizons) notePassed(partitions ring.Set, stamp uint64) {
+	place := h.store.Place()
+	h.store.withLedger(place, func(l *ledger, _ *account) {
+		for _, a := range l.accounts {
+			a.writes = slices.DeleteFunc(a.writes, func(w loggedWrite) bool {
+				return partitions.Has(place.Ring.Partition(w.token)) && w.dot.Stamp <= stamp
+			})
+		}
+	})
+}
+
+// A ledger says which directories of a cluster have which writes. It lies in the simulation's invariants.Shadow, so
+// that a check can look at other nodes without reading their disks. Where it cannot know, it errs towards no alarm.
+type ledger struct {
+	sync.Mutex
+	accounts map[uint64]*account // by UID
+}
+
+// An account is what the ledger knows of one directory.
+type account struct {
+	store *Store // the process that has opened it last
+	// writes are the new writes that this process has logged, and that no horizon has passed.
+	writes []loggedWrite
+	// seen has, by token, the highest dot that the directory may ever have stored. Blocks are left out: they lie behind a horizon.
+	seen map[uint64]vclock.Dot
+	// received are the partitions that it has pulled completely, and has held since.
+	received map[int]bool
+}
+
+type loggedWrite struct {
+	token  uint64
+	dot    vclock.Dot
+	moment Moment
+}
+
+// A ledgerKey names a cluster's ledger in the shadow.
+type ledgerKey struct{ cluster [16]byte }
+
+// withLedger calls f with the locked ledger and this directory's account, if a shadow is kept.
+func (s *Store) withLedger(place *Place, f func(l *ledger, own *account)) {
+	shadow := invariants.CurrentShadow()
+	if shadow == nil {
+		return
+	}
+	entry, found := shadow.Load(ledgerKey{place.Cluster})
+	if !found {
+		entry, _ = shadow.LoadOrStore(ledgerKey{place.Cluster}, &ledger{accounts: map[uint64]*account{}})
+	}
+	l := entry.(*ledger)
+	l.Lock()
+	defer l.Unlock()
+	f(l, l.account(s.Self.UID))
+}
+
+func (l *ledger) account(uid uint64) *account {
+	if l.accounts[uid] == nil {
+		l.accounts[uid] = &account{seen: map[uint64]vclock.Dot{}, received: map[int]bool{}}
+	}
+	return l.accounts[uid]
+}
+
+func (a *account) noteSeen(rec *lsm.Record) {
+	if a.seen[rec.Token].Less(rec.Max) {
+		a.seen[rec.Token] = rec.Max
+	}
+}
+
+// mayHave reports whether the directory may have w, or something that supersedes it.
+func (a *account) mayHave(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
+
+// stillHas reports whether the directory has lost no data since it logged w.
+func (a *account) stillHas(w loggedWrite) bool {
+	return a.store.Damage.losses.Load() == w.moment.losses
+}
+
+// uids gives the UIDs of some members.
+func (pl *Place) uids(members []int32) (uids []uint64) {
+	for _, i := range members {
+		uids = append(uids, pl.Members[i].UID)
+	}
+	return uids
+}

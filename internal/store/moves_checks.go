@@ -1,0 +1,68 @@
+package store
+
+import (
+	"maps"
+	"slices"
+
+	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/ring"
+)
+
+// These are the checks of moves. They run only under the build tag "invariants". The ledger is in horizons_checks.go.
+
+// checkEntered checks that this node comes to own only what it has pulled, and tells the ledger what it holds
+// from now on. old is nil for the first epoch of a process.
+func (m *Moves) checkEntered(old, place *Place) {
+	m.store.withLedger(place, func(_ *ledger, own *account) {
+		if old == nil { // The last process may have lost writes without knowing.
+			own.store, own.writes = m.store, nil
+		}
+		counts := place.Self >= 0 && !place.Standing(int(place.Self)).Lost
+		if old != nil && old.Movable() && counts {
+			for p := range place.Owned.Without(old.Owned).All() {
+				invariants.Check(own.received[p], "commit-on-word", "epoch %d makes %016x an owner of partition %d, which it has not pulled", place.Number, m.store.Self.UID, p)
+			}
+		}
+		own.writes = slices.DeleteFunc(own.writes, func(w loggedWrite) bool { return !place.Held.Has(place.Ring.Partition(w.token)) })
+		maps.DeleteFunc(own.received, func(p int, _ bool) bool { return !place.Held.Has(p) })
+	})
+}
+
+// notePulled tells the ledger of a record that passes the log by.
+func (in *Intake) notePulled(rec lsm.Record) {
+	in.store.withLedger(in.place, func(_ *ledger, own *account) { own.noteSeen(&rec) })
+}
+
+// checkPulled checks what this node is about to claim of some partitions: that it has all that their old owners
+// had when the move began. Later writes have counted the new owners too.
+//
+//  1. Old owners A and B acknowledge a write, which C misses.
+//  2. New owners copy the partition from C alone, and the move ends.
+//  3. A and B drop the partition, and with it the only copies.
+//
+// The scenario missedPutsMove of package move stages that.
+func (m *Moves) checkPulled(place *Place, partitions ring.Set) {
+	m.store.withLedger(place, func(l *ledger, own *account) {
+		for i, member := range place.Members {
+			source := l.account(member.UID)
+			for _, w := range source.writes {
+				p := place.Ring.Partition(w.token)
+				isSource := slices.Contains(place.Ring.Owners(p), int32(i)) && !place.Standing(i).Lost
+				if partitions.Has(p) && isSource && w.moment.Epoch < place.MoveID() && source.stillHas(w) {
+					invariants.Check(own.mayHave(w), "pull-all",
+						"%016x has pulled partition %d without the write %v, which %s has", m.store.Self.UID, p, w.dot, member.ID)
+				}
+			}
+		}
+		for p := range partitions.All() {
+			own.received[p] = true
+		}
+	})
+}
+
+// checkDroppable checks that the leftover partitions are none that other nodes count on finding here.
+func (st *moveState) checkDroppable() {
+	invariants.Check(!st.leftover.Overlaps(st.place.Owned), "drop-first", "partitions are dropped that epoch %d has this node own", st.place.Number)
+	invariants.Check(!st.leftover.Overlaps(st.received), "commit-on-word", "partitions are dropped that this node has reported as pulled")
+}
