@@ -690,3 +690,23 @@ func TestRenameInDoubt(t *testing.T) {
 	require.Positive(t, acked)
 	require.NoError(t, m.Close())
 }
+
+// TestEditAfterUnsyncedRename: a rewrite has found no descriptor to sync the directory. The next edit goes
+// into the new file, so it counts only once that has its name for certain.
+func TestEditAfterUnsyncedRename(t *testing.T) {
+	mem, exhausted := newDir(t), false
+	m := create(t, vfs.Faulty(mem, func(op vfs.Op) error {
+		if exhausted && op.Kind == vfs.OpSyncDir {
+			return vfs.ErrExhausted
+		}
+		return nil
+	}))
+	defer m.Close()
+	exhausted = true
+	require.NoError(t, m.rewrite())
+	exhausted = false
+	require.NoError(t, m.Apply(Edit{Add: []Table{tableOf(1)}}))
+	rebooted, err := Read(mem.Strict(), dir)
+	require.NoError(t, err)
+	require.Len(t, rebooted.Tables, 1)
+}
