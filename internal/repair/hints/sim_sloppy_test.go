@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
 )
 
 // allowSloppy is for Options.Configure.
@@ -223,5 +224,18 @@ func sloppyApart(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 		sim.AwaitHints(c, 2*time.Minute)
 		time.Sleep(10 * time.Second)
 		return c.Violations()
+	})
+}
+
+// TestSimMisdirectedCountedHint: a counted hint stays when its target says that it is no owner. It may be the only copy.
+func TestSimMisdirectedCountedHint(t *testing.T) {
+	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: allowSloppy}, func(c *kvtest.Cluster) {
+		sim.AwaitMembers(c, 4)
+		c.Settle()
+		holder := c.Node(0).DB()
+		key := sim.KeyOf(holder, "n0", "n1", "n2")
+		require.Equal(c.T, replica.OK, probe.KeepCounted(holder, key, probe.UID(c.Node(3).DB()), 0))
+		time.Sleep(5 * time.Second)
+		require.Equal(c.T, 1, holder.Metrics().PendingHints)
 	})
 }

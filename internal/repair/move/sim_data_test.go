@@ -218,3 +218,34 @@ func TestSimReadsBehindDrop(t *testing.T) {
 		})
 	})
 }
+
+// TestSimHolderBecomesOwner: the holder of a counted hint gains its key, and at first refuses the write, whose
+// stamp is ahead of its clock. It keeps the hint until it can store it.
+func TestSimHolderBecomesOwner(t *testing.T) {
+	o := kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.SloppyQuorum = i == 3, true }}
+	staged(t, 1, o, nil, func(s *stage) {
+		holder := s.Node(3).DB()
+		s.ignore(replica.OpBatch)
+		require.Equal(s.T, replica.OK, probe.KeepCounted(holder, "hinted", probe.UID(s.Node(2).DB()), 30*time.Second))
+		s.hold(kvstore.Change{Weights: map[string]float64{"n2": 0, "n3": 1}})
+		sim.Until(s.Cluster, time.Minute, "the holder's own copy", func() bool { return sim.Holders(s.Cluster, "hinted", []byte("v")) > 0 })
+	})
+}
+
+// TestSimPullLeavesNoGap loses some requests for pieces in the middle of partitions, while later ones are answered.
+func TestSimPullLeavesNoGap(t *testing.T) {
+	o := kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.MoveBytesPerSecond = i == 3, 32<<10 }}
+	staged(t, 1, o, nil, func(s *stage) {
+		sim.PutNoise(s.Cluster, 500, 2000, kvstore.All)
+		s.hold(kvstore.Change{Weights: map[string]float64{"n2": 0, "n3": 1}})
+		s.ignore(replica.OpReport)
+		for range 5 {
+			s.heed(replica.OpPull)
+			time.Sleep(3 * time.Second)
+			s.ignore(replica.OpPull)
+			time.Sleep(600 * time.Millisecond)
+		}
+		s.pull()
+		require.Equal(s.T, len(sim.Holds(s.Cluster, 0)), len(sim.Holds(s.Cluster, 3)))
+	})
+}

@@ -165,3 +165,25 @@ func Erase(db *kvstore.DB, key string) error {
 func KeepHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
 	(*field[*hints.Hints](db, "hints")).KeepHere(r, []uint64{owner})
 }
+
+// KeepCounted has a node keep a counted hint of a key for a member, stamped so far ahead, and gives whether it has.
+func KeepCounted(db *kvstore.DB, key string, member uint64, ahead time.Duration) replica.Status {
+	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.In(ahead), Actor: 1}, Value: []byte("v")}
+	kept := make(chan replica.Status, 1)
+	(*field[*hints.Hints](db, "hints")).Count(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
+		[]uint64{member}, func(s replica.Status) { kept <- s })
+	return <-kept
+}
+
+// RoundByHand plans a round for the partitions of a node's first group. It gives what has an owner do one step of it.
+func RoundByHand(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
+	v, life := Cluster(db).View(), lifeOf(db)
+	g := v.Groups()[0]
+	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: g.Owners, Partitions: g.Partitions,
+		Horizon: Store(db).Clock.In(-life.MaxRequest - life.MaxClockOffset)}
+	return func(owner *kvstore.DB, step byte) error {
+		m.Step = step
+		_, err := repairOf(owner).AskStep(UID(owner), m)
+		return err
+	}
+}
