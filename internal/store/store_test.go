@@ -150,6 +150,8 @@ func TestEpochsSkipped(t *testing.T) {
 		s := open(t)
 		enter(t, s, "abc")
 		began := s.Moment(1)
+		_, err := s.Horizons.CloseUpTo(s.Place().Owned, 6)
+		require.NoError(t, err)
 		require.NoError(t, s.Horizons.Record(s.Place().Owned, 5, began, nil))
 		enter(t, s, "abc", between, "abc")
 		require.Equal(t, errs.Stale, s.Horizons.Record(s.Place().Owned, 6, began, nil))
