@@ -135,6 +135,7 @@ func (c *class) withBridges(from start, ch *chain, t *term, earlier []start) sta
 		}
 		for i, before := range earlier {
 			if chains[i].reachesGapOf(patch) {
+				// A bridge counts once the earlier chain has counted and the patch has ended. The earliest bridge wins.
 				from.held = min(from.held, max(before.held, patch.Through))
 				from.logged = min(from.logged, max(before.logged, patch.Through))
 			}

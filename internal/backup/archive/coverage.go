@@ -24,6 +24,15 @@ import (
 // A base is complete at T if that is true of the term that was in force at T. It covers T if it was also read by then.
 // A cluster's time is covered if each partition has a base that covers it.
 //
+// One function decides what an owner has archived, and all else follows from its answer:
+//
+//	archivedBy ─┬─ byQuorum ── cover ── base.covered    what a restore and pruning go by
+//	            └─ countingOwners ── base.counting      what the status goes by
+//
+// So a change of which owners count belongs into archivedBy. If it reads more of a partition, History.signature must hash
+// that. checkLastPartition fails if it does not, and checkCountingOwners if the two branches disagree. No check can see
+// what a gap has lost, so the tests that the races name stage those, and TestSimArchive compares restores with the writes.
+//
 // Invariants:
 //   - Coverage errs only towards too little. What a gap in the tails, a term without tails or a silent owner may hide
 //     counts as missing.
@@ -147,7 +156,9 @@ func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []u
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore stages this.
 		held, logged := c.archivedByOwners(t, b, assumed)
-		counting = c.countingOwners(t, held, logged, noneMissing.has(never))
+		// The earlier terms are whole once a quorum's chains reach past their end. Only the last term's owners are returned.
+		hasEarlierTerms := noneMissing.has(never)
+		counting = c.countingOwners(t, held, logged, hasEarlierTerms)
 		noneMissing = union(c.byQuorum(t.epoch.Ring, held), intersection(c.byQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced { // See term.voids.
 			noneMissing = nil

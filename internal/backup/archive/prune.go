@@ -25,7 +25,8 @@ import (
 //
 // Invariants:
 //   - A time since KeepFrom that was covered stays covered, and so does the latest covered time, however old it is.
-//   - No tail or patch goes that may have a record for such a time.
+//     That holds beside another pruner too, as far as the comment on Pruner says.
+//   - No tail or patch goes that may have a record above the base that a reader takes for such a time.
 //   - Nothing goes before its replacement has been read, within the last Grace.
 //   - Pruning leaves nothing that a check would take for a lost object.
 //

@@ -88,10 +88,12 @@ func TestPruningKeepsAWriteThatOnlyOneOwnerHas(t *testing.T) {
 	r := newTrio(t)
 	r.tail(ownerA, 10, 100)
 	r.tail(ownerB, 10, 100)
+	old := r.tail(ownerC, 10, 15, plain("in the base", 12, nil))
 	r.tail(ownerC, 22, 30, plain("below a quorum", 25, nil))
-	r.scan(ownerA, Base, 40, 20)
+	r.scan(ownerA, Base, 40, 20, plain("in the base", 12, nil))
 	require.NoError(t, r.prune(50))
-	require.Equal(t, []string{"below a quorum"}, r.keysAt(50))
+	require.NotContains(t, r.objects(), old.String())
+	require.ElementsMatch(t, []string{"in the base", "below a quorum"}, r.keysAt(50))
 }
 
 func TestTheLatestStateStaysHoweverOldItIs(t *testing.T) {

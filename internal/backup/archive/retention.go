@@ -131,7 +131,8 @@ func (r *retention) wouldBeMissed(base Name) bool {
 }
 
 // basesToKeep chooses the bases that cover all that is covered since a time. Of those that only make a restore
-// faster it keeps the newest, and one for each spacing. Pruners whose times differ by up to spacing agree on enough of them.
+// faster it keeps the newest, and one for each spacing. For each time that two pruners keep, both keep
+// one same base that covers it, if their times differ by no more than spacing.
 func (c *class) basesToKeep(since, spacing int64) (kept []base) {
 	if len(c.bases) == 0 || c.end() < since {
 		return nil
