@@ -451,6 +451,31 @@ func TestTrim(t *testing.T) {
 	}
 }
 
+// TestTrimKeepsStrays: what is left of a table may have the same strays in the log. A purge that forgot them would
+// drop a tombstone, and recovery would bring its value back.
+func TestTrimKeepsStrays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree := open(t, small(vfs.NewMem(1)))
+		defer tree.Close()
+		c := content{}
+		for i := range 100 {
+			c[string(key(i))] = string(incompressible(i, 1000))
+		}
+		require.NoError(t, tree.Ingest(slices.Values(c.ordered(1))))
+		require.NoError(t, tree.DropRanges(scattered(12, 5)))
+		synctest.Wait()
+		for f := range tree.version.Load().tables() {
+			f.strays = 7
+		}
+		require.NotEmpty(t, tree.manifest.State().Dropped)
+		time.Sleep(time.Minute)
+		require.Empty(t, tree.manifest.State().Dropped, "the tables are trimmed")
+		for f := range tree.version.Load().tables() {
+			require.EqualValues(t, 7, f.strays)
+		}
+	})
+}
+
 // TestDropWhenFull: a tree that refuses values can do all that giving data away takes,
 // even if another program has used up the rest of the volume. To get the space back it needs
 // room for one table, which the reserve of such a volume may not have.
