@@ -35,15 +35,14 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 	return next, version, checkSiblings(next)
 }
 
-// withoutExpired gives a copy of a set without the siblings that have expired. What the value of a ballot has taken in
-// goes with that value, or it would count again.
+// withoutExpired gives a copy of a set without the siblings that have expired. The value of a ballot stays while siblings
+// that it has taken in stand beside it. Without it they would count again, and they must not go before it is chosen.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
-	var merged vclock.History
-	if slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && Expired(s, now) }) {
-		merged = takenIn(set)
-	}
+	merged := mergerOf(set)
+	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.hasTakenIn(s) && !Expired(s, now) })
 	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
-		return Expired(s, now) || isTakenIn(s, merged)
+		stays := hidesSome && s.Dot == merged.dot
+		return Expired(s, now) && !stays
 	})
 	return set
 }
@@ -65,9 +64,9 @@ func checkSiblings(set vclock.Set) error {
 // Alive gives the siblings that are neither deleted nor expired, as callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	set = paxos.WithoutLate(set)
-	merged := takenIn(set)
+	merged := mergerOf(set)
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !Expired(s, now) && !isTakenIn(s, merged) {
+		if !s.Tombstone && !Expired(s, now) && !merged.hasTakenIn(s) {
 			alive = append(alive, paxos.Shown(s))
 		}
 	}
@@ -76,26 +75,33 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
 }
 
-// takenIn gives the changes that the counter, set or map of a ballot has merged. They stand beside it until it is
-// chosen, and must not lend it their expiry meanwhile (rule: replace-when-chosen).
-func takenIn(set vclock.Set) vclock.History {
-	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
-	if strong < 0 || len(set.Siblings) == 1 {
-		return vclock.History{}
-	}
-	state, _ := crdt.Decode(paxos.Shown(set.Siblings[strong]).Value) // any other value has merged nothing
-	return state.Context()
+// A merger is the counter, set or map of a ballot. The siblings that it has taken in stand beside it until it is
+// chosen, and must not lend it their expiry meanwhile (rule: replace-when-chosen). The zero merger has taken in nothing.
+type merger struct {
+	dot     vclock.Dot
+	context vclock.History
+	// isSeal says that the ballot has only sealed another write, whose context contains that write itself.
+	isSeal bool
 }
 
-// isTakenIn reports whether a sibling is part of what takenIn has given. A seal may have given it the dot of a ballot
-// since. A sealed change of a counter, set or map may show, since merging it twice changes nothing. A sealed number that was
-// made into a counter must stay hidden.
-func isTakenIn(s vclock.Sibling, merged vclock.History) bool {
+func mergerOf(set vclock.Set) merger {
+	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
+	if strong < 0 || len(set.Siblings) == 1 {
+		return merger{}
+	}
+	shown := paxos.Shown(set.Siblings[strong])
+	state, _ := crdt.Decode(shown.Value) // any other value has merged nothing
+	return merger{dot: set.Siblings[strong].Dot, context: state.Context(), isSeal: !shown.Dot.Strong()}
+}
+
+// hasTakenIn reports whether a sibling is part of the merger. A seal may have given it the dot of a ballot since.
+func (m merger) hasTakenIn(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
-		return merged.Contains(s.Dot)
+		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.Shown(s)
-	return !shown.Dot.Strong() && merged.Contains(shown.Dot) && !crdt.Encoded(shown.Value)
+	sealedChanges := m.isSeal && crdt.Encoded(shown.Value) // These merge, and none stands for the others.
+	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !sealedChanges
 }
 
 // Expired reports whether the deadline of a value has passed.
@@ -135,12 +141,7 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 
 // AllExpired reports whether a key has no value because its last one has expired.
 func AllExpired(set vclock.Set, now time.Time) (some bool) {
-	set = paxos.WithoutLate(set)
-	merged := takenIn(set)
-	for _, s := range set.Siblings {
-		if isTakenIn(s, merged) {
-			continue
-		}
+	for _, s := range paxos.WithoutLate(set).Siblings {
 		s = paxos.Shown(s)
 		if !s.Tombstone && !Expired(s, now) {
 			return false

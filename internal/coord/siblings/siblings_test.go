@@ -58,6 +58,8 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	require.Len(t, sent.Siblings, 2)
 	require.EqualValues(t, 1000, LastDeadline(Alive(sent, time.UnixMilli(1))))
 	require.Empty(t, Alive(sent, time.UnixMilli(1000)))
+	sealed := (&paxos.Found{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).Seal()
+	require.Empty(t, Alive(sealed, time.UnixMilli(1000)), "a seal does not bring the change back")
 
 	unseen, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: other, Value: change(crdt.State{}, other).Append(nil)})
 	require.Len(t, Alive(vclock.Join(sent, unseen), time.UnixMilli(1)), 2)
@@ -79,9 +81,10 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		require.Equal(t, value.Value, alive[0].Value)
 
 		later := time.UnixMilli(5000)
-		require.True(t, AllExpired(set, later), "the number expires with the counter")
+		require.Empty(t, Alive(set, later), "the number expires with the counter")
 		next, _, err := Replace(set, vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 9000, Actor: 3}, Value: []byte("new")}, later, later)
 		require.NoError(t, err)
-		require.Len(t, Alive(next, later), 1, "the number goes with the counter")
+		require.Len(t, Alive(next, later), 1, "the number stays hidden")
+		require.Len(t, next.Siblings, 3, "but is kept, since the counter may not be chosen")
 	}
 }
