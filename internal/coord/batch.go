@@ -11,7 +11,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A batch takes no further calls once it has lasted batchTime, or they have written batchBytes.
+// Once a batch has lasted batchTime, or its calls have written batchBytes, its remaining calls wait for the next one, unless
+// they are in doubt. batchTime must stay well below firstLease, or batches would outlast their lease and be retried.
 const batchTime, batchBytes = firstLease / 4, 4 << 20
 
 // A batch is one ballot that is promised, and the calls that share it. It goes through three steps, and

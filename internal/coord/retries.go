@@ -29,7 +29,7 @@ const (
 
 // retries are what a queue knows of its ballots since the last one that was chosen. They decide the stamp and the lease
 // of the next one. The owners refuse a ballot that is too low, so a mistake here costs time or a write at a low level,
-// but never the order of strong calls.
+// but never the order of strong calls. Whether a batch is retried at all is decided by paxos.BatchFacts.Next.
 type retries struct {
 	failed int           // the ballots that were outbid, low ones aside
 	lease  time.Duration // the next ballot needs at least this one

@@ -156,7 +156,8 @@ func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []u
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore stages this.
 		held, logged := c.archivedByOwners(t, b, assumed)
-		// The earlier terms are whole once a quorum's chains reach past their end. Only the last term's owners are returned.
+		// The earlier terms are whole once a quorum's chains reach past their end, and noneMissing then has no end.
+		// Only the last term's owners are returned.
 		hasEarlierTerms := noneMissing.has(never)
 		counting = c.countingOwners(t, held, logged, hasEarlierTerms)
 		noneMissing = union(c.byQuorum(t.epoch.Ring, held), intersection(c.byQuorum(t.epoch.Ring, logged), noneMissing))
