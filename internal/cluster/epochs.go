@@ -88,7 +88,7 @@ func (m *members) carryOut(e topology.Effects) (err error) {
 		m.send(msg.Addr, replica.OpTopology, msg.Body)
 	}
 	if errors.Is(e.Refused, topology.ErrNameTaken) {
-		m.fail(wording.Errorf("%w: %w, and the node of that one runs; end it, or choose another {Options.NodeID|--node-id}; if that directory is lost, {Status|'kvctl status'} at a member says what to do", errs.JoinRefused, e.Refused))
+		m.fail(wording.Errorf("%w: %w, and the node of that one runs; end it, or choose another {Options.NodeID|--node-id} and an empty directory; if that directory is lost, {Status|'kvctl status'} at a member says what to do", errs.JoinRefused, e.Refused))
 	} else if e.Refused != nil {
 		m.fail(fmt.Errorf("%w: %w", errs.JoinRefused, e.Refused))
 	}

@@ -253,7 +253,7 @@ func (c *Cluster) lastResort() error {
 func (m *members) notMember() error {
 	if p := m.denied.Load(); p != nil {
 		if errors.Is(*p, topology.ErrNameTaken) {
-			return wording.Errorf("%w; if that directory is lost, wait: this node takes its place when the members take the old one for dead and most of them are up (if they never will be, as with one of two, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor); else choose another {Options.NodeID|--node-id}", *p)
+			return wording.Errorf("%w; if that directory is lost, wait: this node takes its place when the members take the old one for dead and most of them are up (if they never will be, as with one of two, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor); else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
 		if errors.Is(*p, topology.ErrTooManyLost) { // the other replacements may need this node's old directory to heal
 			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: {Status|'kvctl status'} at a member tells "+

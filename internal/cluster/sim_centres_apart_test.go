@@ -204,28 +204,3 @@ func TestSimWrongClocksInOneCentre(t *testing.T) {
 		})
 	}
 }
-
-// TestSimForgottenCentre: the status names a member without a data centre, and its advice leads out.
-func TestSimForgottenCentre(t *testing.T) {
-	forgotten := true
-	inTwoCentres(t, 0, func(o *kvstore.Options) {
-		if o.NodeID == "n5" && forgotten {
-			o.DataCenter = ""
-		}
-	}, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 5, 10, kvstore.All)
-		s, err := c.Node(0).DB().Status(ctx)
-		require.NoError(c.T, err)
-		require.Contains(c.T, s.Advice, "n5 has no Options.DataCenter")
-		require.NoError(c.T, c.Node(5).DB().Leave(ctx))
-		forgotten = false
-		c.Stop(5)
-		c.LoseDisk(5)
-		c.Restart(5)
-		time.Sleep(30 * time.Second)
-		s, err = c.Node(0).DB().Status(ctx)
-		require.NoError(c.T, err)
-		require.Empty(c.T, s.Advice)
-		require.Zero(c.T, s.MissingReplicas)
-	})
-}

@@ -60,21 +60,6 @@ func TestSeparateStoresSaySo(t *testing.T) {
 	}
 }
 
-func TestOptionsThatDoNotFitAreInTheAdvice(t *testing.T) {
-	o := &kvtest.Options{Spares: 1, Configure: func(i int, o *kvstore.Options) {
-		o.Partitions = 16
-		if i == 3 {
-			o.Partitions = 8
-		}
-	}}
-	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
-		c.Settle()
-		c.Restart(3)
-		time.Sleep(time.Minute)
-		require.Regexp(c.T, "will not start again.*Options.Partitions", sim.Status(c, 3).Advice)
-	})
-}
-
 func TestANodeThatIsTurnedAwayIsInTheAdvice(t *testing.T) {
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0", ClusterKey: []byte("the key of the member")})
 	launch.Ready(t, first)

@@ -43,31 +43,6 @@ func TestSimAdviceLostDisk(t *testing.T) {
 	})
 }
 
-// TestSimAdviceNobodyBegins: nodes that all wait for each other are told how to form a
-// cluster, and that forms one of all of them.
-func TestSimAdviceNobodyBegins(t *testing.T) {
-	begin := -1
-	o := &kvtest.Options{Stopped: true, Configure: func(i int, o *kvstore.Options) {
-		o.Seeds = []string{"n0:1", "n1:1", "n2:1"}
-		o.Bootstrap = i == begin
-	}}
-	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
-		for i := range 3 {
-			c.Restart(i)
-		}
-		time.Sleep(5 * time.Second)
-		for i := range 3 {
-			soon, cancel := context.WithTimeout(ctx, time.Millisecond)
-			require.ErrorContains(c.T, c.Node(i).DB().Ready(soon), "only one, with Options.Bootstrap")
-			cancel()
-		}
-		c.Crash(1)
-		begin = 1
-		c.Restart(1)
-		sim.AwaitMembers(c, 3)
-	})
-}
-
 // TestSimAdviceTakenName: a node with the name of one that runs is told so in the end.
 func TestSimAdviceTakenName(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Stopped: true, Configure: func(i int, o *kvstore.Options) {

@@ -110,7 +110,7 @@ func (s *Store) identify() error {
 		set, uid = s.Keys.Set, run.Mix(draw.Uint64()^wall)
 		id = []byte(cmp.Or(self.ID, fmt.Sprintf("%016x", draw.Uint64())))
 	case string(name) != s.cfg.Cluster:
-		return wording.Errorf("%w: %s belongs to cluster %q, {Options.Cluster|--cluster} is %q; set it to that name, or use another directory", errs.Incompatible, dir, name, s.cfg.Cluster)
+		return wording.Errorf("%w: %s belongs to cluster %q, but {Options.Cluster|--cluster} is %q; set it to that name, or use another directory", errs.Incompatible, dir, name, s.cfg.Cluster)
 	case self.ID != "" && string(id) != self.ID:
 		return wording.Errorf("%w: %s belongs to node %q, {Options.NodeID|--node-id} is %q; a node keeps its id: set that one, or leave {NodeID|--node-id} out, and for another node use another directory", errs.Incompatible, dir, id, self.ID)
 	}

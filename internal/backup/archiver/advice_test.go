@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
-	"strings"
 	"testing"
 	"time"
 
@@ -14,51 +13,6 @@ import (
 )
 
 // These tests follow the advice about the archive, and want no acknowledged write to be lost by it.
-
-// putWhatItCan writes for a minute to a cluster that has lost the quorum of some keys.
-func (w *world) putWhatItCan() (acknowledged []string) {
-	for i := range 60 {
-		key := fmt.Sprint("since the loss ", i)
-		brief, cancel := context.WithTimeout(w.ctx, 300*time.Millisecond)
-		if _, err := w.db().Put(brief, key, []byte("v")); err == nil {
-			acknowledged = append(acknowledged, key)
-		}
-		cancel()
-		time.Sleep(time.Second)
-	}
-	w.NotEmpty(acknowledged)
-	return acknowledged
-}
-
-func TestTheAdvisedRestoreKeepsTheWritesOfSurvivors(t *testing.T) {
-	inWorld(t, func(w *world) {
-		w.found(0, 1, 2, 3, 4)
-		w.put("k", 40, 10)
-		w.archived(5 * time.Second)
-		w.Retire(3)
-		w.Retire(4)
-		since := w.putWhatItCan()
-		advice := w.advice()
-		w.Contains(advice, "RestoreFrom")
-		for i := range 3 {
-			w.Stop(i)
-		}
-		w.loseAll()
-		_, err := restoreAlone(w.ctx, w.restore)
-		w.ErrorIs(err, kvstore.ErrDataLoss)
-		w.Regexp("AllowPartial, which keeps .* works is .*, which gives them up", err)
-
-		w.restore.AllowPartial = strings.Contains(advice, "AllowPartial")
-		w.found(5, 6, 7)
-		found, err := contents(w.ctx, w.db())
-		w.NoError(err)
-		w.Subset(found, w.model)
-		for _, key := range since {
-			w.Contains(found, key)
-		}
-		w.Empty(w.advice())
-	})
-}
 
 func TestNoRestoreIsAdvisedOfAnArchiveThatLacksTheData(t *testing.T) {
 	for name, everArchived := range map[string]bool{"empty": false, "outdated": true} {
@@ -82,45 +36,6 @@ func TestNoRestoreIsAdvisedOfAnArchiveThatLacksTheData(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestASettingThatWouldGoBackAgainIsAdvisedAgainst(t *testing.T) {
-	for want, set := range map[string]func(w *world){
-		"is done, but RestoreFrom.At is still set": func(w *world) { w.restore.At = w.now().at },
-		"RestoreFrom.ClusterID is still set":       func(w *world) { w.restore.ClusterID = w.status().ClusterID },
-	} {
-		t.Run(want, func(t *testing.T) {
-			inWorld(t, func(w *world) {
-				w.found(0)
-				w.put("k", 10, 10)
-				w.restore = &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys}
-				set(w)
-				w.Stop(0)
-				w.found(1)
-				w.put("later", 10, 10)
-				time.Sleep(time.Minute)
-				w.Contains(w.advice(), want)
-
-				w.Stop(1)
-				w.restore = &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys}
-				w.found(1)
-				w.Empty(w.advice())
-				w.Stop(1)
-				w.found(2)
-				w.holds(w.db(), w.model)
-			})
-		})
-	}
-}
-
-func TestATimeThatAMemberIgnoresIsAdvisedAgainst(t *testing.T) {
-	inWorld(t, func(w *world) {
-		w.found(0)
-		w.restore = &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, At: w.now().at}
-		w.Stop(0)
-		w.found(0)
-		w.Contains(w.advice(), "did not begin with that restore")
-	})
 }
 
 // A blindBucket finds no object until some time, but lists them all.
@@ -187,24 +102,4 @@ func TestTheAlarmEndsWhenADamagedObjectIsMovedAway(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestAnArchiveThatIsTakenAwayIsMissed(t *testing.T) {
-	inWorld(t, func(w *world) {
-		kept := w.archive
-		restartWith := func(a *kvstore.Archive) string {
-			w.Stop(0)
-			w.archive = a
-			w.found(0)
-			time.Sleep(time.Minute)
-			return w.advice()
-		}
-		w.found(0)
-		w.put("k", 10, 10)
-		w.Contains(restartWith(nil), "now keeps none")
-		w.Empty(restartWith(kept))
-		w.covers()
-		w.Contains(restartWith(nil), "now keeps none")
-		w.Empty(restartWith(nil))
-	})
 }

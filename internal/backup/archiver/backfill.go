@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
@@ -139,10 +140,16 @@ func (u *maintenance) trouble(h *archive.History) error {
 	case c.Forked() != nil:
 		return c.Forked()
 	case newest != h:
-		return wording.Errorf("kvstore: another cluster, %s, was restored from this archive and writes to it; stop one of the two, or give this one an archive of its own", newest.Cluster)
+		return wording.Errorf("kvstore: another cluster, %s, was restored from this archive and writes to it; "+
+			"give each cluster that is to go on an archive of its own, also if you stop the other", newest.Cluster)
 	}
 	for _, f := range slices.Backward(c.Flaws) {
-		if !c.IsHarmless(f) {
+		switch {
+		case c.IsHarmless(f):
+		case errors.Is(f, errs.Corrupt):
+			return wording.Errorf("%w; put back what is missing, and move away what is damaged; if this fault stays, wait until those times are pruned, "+
+				"or give all members an empty directory or prefix as {Options.Archive|--archive} and keep the old one", f)
+		default:
 			return f
 		}
 	}

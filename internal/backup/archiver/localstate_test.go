@@ -233,26 +233,3 @@ func TestAnIdleClusterNoticesAFork(t *testing.T) {
 		w.Contains(w.status().Fault, "was restored from this archive")
 	})
 }
-
-func TestTheAdviceForALostMajorityNamesTheArchive(t *testing.T) {
-	inWorld(t, func(w *world) {
-		w.found(0, 1, 2)
-		w.Stop(0)
-		w.put("k", 10, 10)
-		w.archived(5 * time.Second)
-		w.loseAll()
-		source := w.restore
-		w.restore = nil
-		w.Restart(0)
-		time.Sleep(30 * time.Second)
-		s, err := w.db().Status(w.ctx)
-		w.NoError(err)
-		w.Regexp("restore the archive.*RestoreFrom.*ForceRecoverWithDataLoss", s.Advice)
-		w.ErrorContains(w.whyNotReady(0), "restore the archive")
-
-		w.Stop(0)
-		w.restore = source
-		w.found(3, 4, 5)
-		w.holds(w.db(), w.model)
-	})
-}

@@ -147,7 +147,7 @@ var graph = map[string]edges{
 	"internal/check":               {imports: []string{"vclock", "crdt", "internal/base/group"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
 	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/bridge", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
-	"internal/test/advicetest":     {tests: []string{".", "internal/wording", "kvtest", "lsm/vfs"}},
+	"internal/test/advicetest":     {tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/wording", "kvtest", "lsm/vfs", "ring", "transport"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/effort":         {},

@@ -1,0 +1,375 @@
+package advicetest
+
+import (
+	"context"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/kvtest"
+)
+
+var keys, otherKeys = [][]byte{[]byte("a secret of at least thirty-two bytes")}, [][]byte{[]byte("another secret of thirty-two bytes")}
+
+func (w *world) archiveTo(b kvstore.Bucket) {
+	w.setAll(func(o *kvstore.Options) { o.Archive = &kvstore.Archive{Bucket: b, Keys: keys} })
+}
+
+func (w *world) restoreFrom(r kvstore.RestoreFrom) {
+	w.setAll(func(o *kvstore.Options) { o.RestoreFrom = &r })
+}
+
+// formArchived forms a cluster whose first writes are in w.bucket.
+func (w *world) formArchived(nodes ...int) {
+	w.archiveTo(w.bucket)
+	w.form(nodes...)
+	w.awaitArchive()
+}
+
+// end stops a cluster in good order, so that its archive has all writes, and takes its disks away.
+func (w *world) end(nodes ...int) {
+	w.writeThrough()
+	time.Sleep(writeEvery)
+	w.stop(nodes...)
+	w.lose(nodes...)
+}
+
+// moveArchive gives the nodes an empty bucket.
+func (w *world) moveArchive(nodes ...int) {
+	w.bucket = new(kvtest.Bucket)
+	w.archiveTo(w.bucket)
+	w.roll(nodes...)
+}
+
+// withArchive opens a bucket for a call.
+func (w *world) withArchive(b kvstore.Bucket, keys [][]byte, call func(*backup.Archive) error) error {
+	a, err := backup.Open(w.ctx, b, keys)
+	if err != nil {
+		return err
+	}
+	return call(a)
+}
+
+func (w *world) check(b kvstore.Bucket, keys [][]byte) error {
+	return w.withArchive(b, keys, func(a *backup.Archive) error {
+		_, err := a.Check(w.ctx)
+		return err
+	})
+}
+
+func (w *world) compare(b kvstore.Bucket) error {
+	return w.withArchive(b, keys, func(a *backup.Archive) error {
+		_, err := a.Compare(w.ctx, w.db(), nil)
+		return err
+	})
+}
+
+// planUndo asks what was written from a time until some seconds ago.
+func (w *world) planUndo(b kvstore.Bucket, since time.Time) error {
+	return w.withArchive(b, keys, func(a *backup.Archive) error {
+		_, err := a.PlanUndo(w.ctx, w.db(), since, time.Now().Add(-3*time.Second), kvstore.Prefix("key"))
+		return err
+	})
+}
+
+// objects gives the names in w.bucket that have a part, in order.
+func (w *world) objects(part string) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(w.bucket.Objects())), func(name string) bool { return !strings.Contains(name, part) })
+}
+
+// timeAfter gives the time that follows some words in a message.
+func (w *world) timeAfter(words string) time.Time {
+	found := regexp.MustCompile(regexp.QuoteMeta(words) + ` (\S+Z)`).FindStringSubmatch(w.said(words))
+	w.NotNil(found, "no time follows %q", words)
+	at, err := time.Parse(time.RFC3339, found[1])
+	w.NoError(err)
+	return at
+}
+
+func takeArchiveAway(w *world) {
+	w.formArchived(0)
+	w.settings[0].Archive = nil
+	w.restart(0)
+}
+
+// fork restores the archive of the cluster 0 at the machine 1, while the first one is stopped, and starts that again.
+func fork(w *world) {
+	w.formArchived(0)
+	w.writeThrough()
+	w.stop(0)
+	w.settings[1].Seeds, w.settings[1].RestoreFrom = nil, &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys}
+	w.start(1)
+	w.awaitArchive()
+	w.start(0)
+}
+
+var archiveRows = []row{
+	{
+		name: "the bucket is away",
+		cause: func(w *world) {
+			w.formArchived(0, 1, 2)
+			w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+		},
+		says:   []string{"its credentials and its free space"},
+		remedy: func(w *world) { w.bucket.SetFaults(kvtest.BucketFaults{}) },
+	},
+	{
+		name: "the archive's volume is not there",
+		cause: func(w *world) {
+			w.archiveTo(kvstore.DirBucket(filepath.Join(w.T.TempDir(), "volume", "archive")))
+			w.form(0)
+		},
+		says: []string{"to begin a new archive there, create it"},
+		remedy: func(w *world) {
+			dir := regexp.MustCompile(`the directory "(.*?)"`).FindStringSubmatch(w.said("create it"))[1]
+			w.NoError(os.MkdirAll(dir, 0o755))
+		},
+	},
+	{
+		name: "one member keeps no archive",
+		cause: func(w *world) {
+			w.archiveTo(w.bucket)
+			w.settings[2].Archive = nil
+			w.form(0, 1, 2)
+		},
+		says: []string{"it keeps no archive; give all members"},
+		remedy: func(w *world) {
+			w.archiveTo(w.bucket)
+			w.roll(2)
+		},
+	},
+	{
+		name: "one member has another bucket",
+		cause: func(w *world) {
+			w.archiveTo(w.bucket)
+			w.settings[2].Archive.Bucket = new(kvtest.Bucket)
+			w.form(0, 1, 2)
+		},
+		says: []string{"has archived cannot be read here"},
+		remedy: func(w *world) {
+			w.archiveTo(w.bucket)
+			w.roll(2)
+		},
+	},
+	{
+		name:  "the archive is taken away by mistake",
+		cause: takeArchiveAway,
+		says:  []string{"and now keeps none"},
+		remedy: func(w *world) {
+			w.archiveTo(w.bucket)
+			w.restart(0)
+		},
+	},
+	{
+		name: "the archive is taken away a second time, on purpose",
+		cause: func(w *world) {
+			takeArchiveAway(w)
+			w.archiveTo(w.bucket)
+			w.restart(0)
+			w.awaitArchive()
+			w.settings[0].Archive = nil
+			w.restart(0)
+		},
+		says:   []string{"restart the node once more"},
+		remedy: func(w *world) { w.restart(0) },
+	},
+	{
+		name: "something deletes what is uploaded",
+		cause: func(w *world) {
+			w.archiveTo(&leakyBucket{Bucket: w.bucket})
+			w.form(0)
+		},
+		says: []string{"see that nothing else deletes there"},
+		remedy: func(w *world) {
+			w.settings[0].Archive.Bucket.(*leakyBucket).mended.Store(true)
+			w.hear("if this fault stays")
+			w.moveArchive(0)
+		},
+	},
+	{
+		name: "an object is missing, and is put back",
+		cause: func(w *world) {
+			w.formArchived(0)
+			time.Sleep(5 * time.Second)
+			w.moved = w.bucket.Objects()
+			w.NoError(w.bucket.Delete(w.ctx, w.objects("-tail-")[2]))
+			w.restart(0)
+		},
+		says: []string{"put back what is missing"},
+		remedy: func(w *world) {
+			for name, object := range w.moved {
+				w.NoError(w.bucket.Put(w.ctx, name, object))
+			}
+		},
+	},
+	{
+		name: "the clocks are put back",
+		cause: func(w *world) {
+			w.Skew(0, 90*time.Second)
+			w.formArchived(0)
+			w.Skew(0, 0)
+			w.restart(0)
+		},
+		says:   []string{"since clocks were put back"},
+		remedy: func(*world) { time.Sleep(90 * time.Second) },
+	},
+	{
+		name: "an undo reaches back behind a restore",
+		cause: func(w *world) {
+			w.formArchived(0)
+			w.moment = time.Now()
+			time.Sleep(10 * time.Second)
+			w.end(0)
+			w.mayLose(w.moment, time.Now())
+			w.restoreFrom(kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, At: w.moment})
+			w.form(1)
+			w.forgetRestore(1)
+			time.Sleep(5 * time.Second)
+			w.fails(w.planUndo(w.bucket, w.moment.Add(5*time.Second)))
+		},
+		says:   []string{"name another time"},
+		remedy: func(w *world) { w.NoError(w.planUndo(w.bucket, w.moment)) },
+	},
+	{
+		name: "a service would come back from another bucket",
+		cause: func(w *world) {
+			w.restoreFrom(kvstore.RestoreFrom{Bucket: new(kvtest.Bucket), Keys: keys, IfArchived: true})
+			w.formArchived(0)
+		},
+		says: []string{"so the cluster would not come back"},
+		remedy: func(w *world) {
+			w.restoreFrom(kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, IfArchived: true})
+			w.restart(0)
+		},
+	},
+	{
+		name: "the cluster is put back to before a join",
+		cause: func(w *world) {
+			w.formArchived(0)
+			w.moment, w.kept[0] = time.Now(), w.Node(0).Disk().CrashSynced()
+			w.join(1)
+			w.awaitArchive()
+			w.end(1)
+			w.putBack(0)
+			w.mayLose(w.moment, time.Now())
+			w.writeThrough(0)
+			w.start(0)
+		},
+		says:   []string{"which its archive cannot follow"},
+		remedy: func(w *world) { w.moveArchive(0) },
+	},
+	{
+		name:  "a second cluster has restored the archive, and is stopped",
+		cause: fork,
+		says:  []string{"also if you stop the other"},
+		remedy: func(w *world) {
+			w.stop(1)
+			w.moveArchive(0)
+			w.writeThrough(0)
+		},
+	},
+	{
+		name: "two clusters have written to the archive",
+		cause: func(w *world) {
+			fork(w)
+			w.writeThrough(0)
+			_, err := w.Node(1).DB().Put(w.ctx, "elsewhere", nil)
+			w.NoError(err)
+			time.Sleep(5 * time.Second)
+			w.fails(w.check(w.bucket, keys))
+		},
+		says: []string{"side by side"},
+		remedy: func(w *world) {
+			w.stop(1)
+			w.NoError(w.withArchive(w.bucket, keys, func(a *backup.Archive) error {
+				_, err := a.Of(w.status(w.Node(0)).Archive.ClusterID).Check(w.ctx)
+				return err
+			}))
+			w.moveArchive(0)
+		},
+	},
+	{
+		name: "the archive lacks a write",
+		cause: func(w *world) {
+			w.formArchived(0)
+			time.Sleep(5 * time.Second)
+			w.bucket.SetFaults(kvtest.BucketFaults{Full: true})
+			w.NoError(probe.Take(w.db(), "backdated", nil, probe.Store(w.db()).Clock.In(-4*time.Second)))
+			w.fails(w.compare(w.bucket))
+			w.bucket.SetFaults(kvtest.BucketFaults{})
+		},
+		says: []string{"the archive differs from the cluster"},
+		remedy: func(w *world) {
+			w.moveArchive(0)
+			w.awaitArchive()
+			w.NoError(w.compare(w.bucket))
+		},
+	},
+	{
+		name: "the archive of another cluster is named",
+		cause: func(w *world) {
+			other := new(kvtest.Bucket)
+			w.formArchived(0)
+			w.settings[1].Archive.Bucket = other
+			w.alone(1)
+			w.moment = time.Now().Add(time.Second)
+			time.Sleep(6 * time.Second)
+			w.stop(1)
+			w.fails(w.compare(other))
+			w.fails(w.planUndo(other, w.moment))
+		},
+		says: []string{"of another cluster; name the one", "of another cluster than that of"},
+		remedy: func(w *world) {
+			w.NoError(w.compare(w.bucket))
+			w.NoError(w.planUndo(w.bucket, w.moment))
+		},
+	},
+	{
+		name: "an archive is read with a wrong key or address",
+		cause: func(w *world) {
+			w.formArchived(0)
+			w.fails(w.check(w.bucket, otherKeys))
+			w.fails(w.check(w.bucket, nil))
+			w.fails(w.check(new(kvtest.Bucket), keys))
+			renamed := new(kvtest.Bucket)
+			for name, object := range w.bucket.Objects() {
+				w.NoError(renamed.Put(w.ctx, "copy-of-"+name, object))
+			}
+			w.fails(w.check(renamed, keys))
+		},
+		says:   []string{"was sealed with another key", "is encrypted; give its key", "the archive is empty, or not there", "looks like part of one"},
+		remedy: func(w *world) { w.NoError(w.check(w.bucket, keys)) },
+	},
+	{
+		name: "an archive without encryption is read with a key",
+		cause: func(w *world) {
+			w.settings[0].Archive = &kvstore.Archive{Bucket: w.bucket, Unencrypted: true}
+			w.form(0)
+			w.awaitArchive()
+			w.fails(w.check(w.bucket, keys))
+		},
+		says:   []string{"give no key for this archive"},
+		remedy: func(w *world) { w.NoError(w.check(w.bucket, nil)) },
+	},
+}
+
+// A leakyBucket keeps no tail until it is mended.
+type leakyBucket struct {
+	kvstore.Bucket
+	mended atomic.Bool
+}
+
+func (b *leakyBucket) Put(ctx context.Context, name string, data []byte) error {
+	if strings.Contains(name, "-tail-") && !b.mended.Load() {
+		return nil
+	}
+	return b.Bucket.Put(ctx, name, data)
+}

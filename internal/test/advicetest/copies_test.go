@@ -1,0 +1,244 @@
+package advicetest
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"example.com/kvstore"
+	"example.com/kvstore/backup"
+	"example.com/kvstore/lsm/vfs"
+)
+
+// unmount takes the data of a stopped node away, and leaves the file that says whose it was.
+func (w *world) unmount(i int) {
+	w.stop(i)
+	w.NoError(w.Node(i).Disk().Rename("/node/data", "/unmounted"))
+}
+
+func (w *world) mount(i int) { w.NoError(w.Node(i).Disk().Rename("/unmounted", "/node/data")) }
+
+// overwrite leaves a file with a few bytes that mean nothing.
+func (w *world) overwrite(disk *vfs.Mem, name string) {
+	w.NoError(disk.Remove(name))
+	f, err := disk.Create(name)
+	w.NoError(err)
+	_, err = f.WriteAt([]byte("no longer what it was"), 0)
+	w.NoError(errors.Join(err, f.Close()))
+}
+
+// openWithOddSettings has Open refuse a directory. The settings are right again at the next start.
+func (w *world) openWithOddSettings(i int, odd func(*kvstore.Options)) {
+	w.stop(i)
+	right := w.settings[i]
+	odd(&w.settings[i])
+	w.doesNotOpen(i)
+	w.settings[i] = right
+}
+
+var directoryRows = []row{
+	{
+		name: "a directory is opened under other names",
+		cause: func(w *world) {
+			w.form(0)
+			w.openWithOddSettings(0, func(o *kvstore.Options) { o.Cluster = "other" })
+			w.openWithOddSettings(0, func(o *kvstore.Options) { o.NodeID = "other" })
+		},
+		says: []string{", but --cluster is", "a node keeps its id"},
+		remedy: func(w *world) {
+			w.settings[0].NodeID = ""
+			w.start(0)
+		},
+	},
+	{
+		name: "the data of a single node is not mounted",
+		cause: func(w *world) {
+			w.form(0)
+			w.unmount(0)
+			w.doesNotOpen(0)
+			w.openWithOddSettings(0, func(o *kvstore.Options) { o.Cluster = "other" })
+		},
+		says: []string{"and no other has a copy", "says that this directory belongs to cluster"},
+		remedy: func(w *world) {
+			w.mount(0)
+			w.start(0)
+		},
+	},
+	{
+		name: "the data is not mounted, and the file that names it is damaged",
+		cause: func(w *world) {
+			w.form(0)
+			w.unmount(0)
+			w.overwrite(w.Node(0).Disk(), "/node/identity")
+			w.settings[0].Seeds = nil
+			w.doesNotOpen(0)
+		},
+		says: []string{"which says whose data was there, cannot be read"},
+		remedy: func(w *world) {
+			w.mount(0)
+			w.start(0)
+		},
+	},
+	{
+		name: "the identity of a member is damaged twice",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.stop(2)
+			names, err := w.Node(2).Disk().List("/node/data")
+			w.NoError(err)
+			for _, name := range names {
+				if !strings.HasPrefix(name, "manifest") {
+					w.overwrite(w.Node(2).Disk(), "/node/data/"+name)
+				}
+			}
+			w.overwrite(w.Node(2).Disk(), "/node/identity")
+			w.doesNotOpen(2)
+		},
+		says:   []string{"and they bring its data back"},
+		remedy: func(w *world) { w.startEmpty(2) },
+	},
+	{
+		name: "the data of a member without seeds is gone",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.unmount(2)
+			w.openWithOddSettings(2, func(o *kvstore.Options) { o.Seeds = nil })
+		},
+		says:   []string{"to get it from them"},
+		remedy: func(w *world) { w.start(2) },
+	},
+	{
+		name: "the data of a member is gone while the others are down",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.unmount(2)
+			w.stop(0, 1)
+			w.start(2)
+		},
+		says:   []string{"belongs to a cluster and forms no other"},
+		remedy: func(w *world) { w.start(0, 1) },
+	},
+}
+
+// collect ends a cluster of five, and leaves copies of its directories as /n0 to /n4 on the disk of the machine 5.
+func collect(w *world) {
+	w.form(0, 1, 2, 3, 4)
+	w.end(0, 1, 2, 3, 4)
+	for i := range 5 {
+		w.copyDir(w.kept[i], "/node", w.Node(5).Disk(), fmt.Sprint("/n", i))
+	}
+	w.settings[5].Seeds = nil
+}
+
+// restoreCopies makes the directory of the machine 5 from copies on its disk.
+func (w *world) restoreCopies(o kvstore.RestoreOptions, sources ...string) error {
+	o.NodeID, o.FS = "n5", w.Node(5).Disk()
+	return kvstore.Restore("/node", sources, &o)
+}
+
+// checkCopy checks a directory on the disk of the machine 0.
+func (w *world) checkCopy(dir string) error {
+	_, err := backup.Check([]string{dir}, &backup.Options{FS: w.Node(0).Disk()})
+	return err
+}
+
+var copyRows = []row{
+	{
+		name: "too few copies are restored, and the others are added",
+		cause: func(w *world) {
+			collect(w)
+			w.fails(w.restoreCopies(kvstore.RestoreOptions{}, "/n0"))
+			w.fails(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, "/n0", "/n1", "/n2"))
+		},
+		says: []string{"to restore what there is", "or leave out --strict"},
+		remedy: func(w *world) {
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, "/n0", "/n1", "/n2", "/n3", "/n4"))
+			w.start(5)
+		},
+	},
+	{
+		name: "a new cluster is given too few copies",
+		cause: func(w *world) {
+			collect(w)
+			w.settings[5].RestoreFrom = &kvstore.RestoreFrom{Backups: []string{"/n0", "/n1", "/n2"}}
+			w.doesNotOpen(5)
+		},
+		says: []string{"make one directory of what there is"},
+		remedy: func(w *world) {
+			w.NoError(kvstore.Restore("/joined", []string{"/n0", "/n1", "/n2"}, &kvstore.RestoreOptions{FS: w.Node(5).Disk()}))
+			w.settings[5].RestoreFrom.Backups = []string{"/joined"}
+			w.start(5)
+		},
+	},
+	{
+		name: "copies of two clusters are restored together",
+		cause: func(w *world) {
+			collect(w)
+			w.alone(6)
+			w.stop(6)
+			w.copyDir(w.Node(6).Disk(), "/node", w.Node(5).Disk(), "/other")
+			w.fails(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2", "/other"))
+		},
+		says: []string{"restore each cluster by itself"},
+		remedy: func(w *world) {
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2"))
+			w.start(5)
+		},
+	},
+	{
+		name: "the directory of a running node is checked",
+		cause: func(w *world) {
+			w.form(0)
+			w.fails(w.checkCopy("/node"))
+		},
+		says: []string{"stop the node, or check a checkpoint of it"},
+		remedy: func(w *world) {
+			w.NoError(w.db().Checkpoint(w.ctx, "/checkpoint"))
+			w.NoError(w.checkCopy("/checkpoint"))
+		},
+	},
+	{
+		name: "the note of a backup is cut off",
+		cause: func(w *world) {
+			w.form(0)
+			w.NoError(w.db().Backup(w.ctx, "/backup"))
+			w.overwrite(w.Node(0).Disk(), "/backup/backup.json")
+			w.fails(w.checkCopy("/backup"))
+		},
+		says: []string{"or delete that file to use the backup"},
+		remedy: func(w *world) {
+			w.NoError(w.Node(0).Disk().Remove("/backup/backup.json"))
+			w.NoError(w.checkCopy("/backup"))
+		},
+	},
+	{
+		name: "one of the copies is damaged",
+		cause: func(w *world) {
+			collect(w)
+			w.overwrite(w.Node(5).Disk(), "/n0/data/manifest")
+			w.fails(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2", "/n3", "/n4"))
+		},
+		says: []string{"leave it out, or use another copy"},
+		remedy: func(w *world) {
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n1", "/n2", "/n3", "/n4"))
+			w.start(5)
+		},
+	},
+	{
+		name: "a backup is partly copied",
+		cause: func(w *world) {
+			w.form(0)
+			w.writeThrough()
+			w.NoError(w.db().Backup(w.ctx, "/backup"))
+			w.end(0)
+			w.copyDir(w.kept[0], "/backup", w.Node(0).Disk(), "/node")
+			w.unmount(0)
+			w.doesNotOpen(0)
+		},
+		says: []string{"is a backup that was cut short"},
+		remedy: func(w *world) {
+			w.copyDir(w.kept[0], "/backup/data", w.Node(0).Disk(), "/node/data")
+			w.start(0)
+		},
+	},
+}

@@ -1,0 +1,200 @@
+package advicetest
+
+import (
+	"os"
+	"time"
+
+	"example.com/kvstore"
+)
+
+func startWithoutFounder(w *world) {
+	w.seeds(0, 1, 2)
+	w.start(0, 1, 2)
+}
+
+// beginWithOddSeed starts three founders, of which the last has other settings.
+func beginWithOddSeed(odd func(*kvstore.Options)) func(*world) {
+	return func(w *world) {
+		w.seeds(0, 1, 2)
+		w.expect(3)
+		right := w.settings[2]
+		odd(&w.settings[2])
+		w.start(0, 1, 2)
+		w.settings[2] = right
+	}
+}
+
+// joinWithOddSettings starts a fourth node with other settings, which are right again at its next start.
+func joinWithOddSettings(odd func(*kvstore.Options)) func(*world) {
+	return func(w *world) {
+		w.form(0, 1, 2)
+		right := w.settings[3]
+		odd(&w.settings[3])
+		w.start(3)
+		w.settings[3] = right
+	}
+}
+
+var foundingRows = []row{
+	{
+		name:  "nobody begins, and one gets Bootstrap",
+		cause: startWithoutFounder,
+		says:  []string{"and only one, with --bootstrap"},
+		remedy: func(w *world) {
+			w.settings[1].Bootstrap = true
+			w.restart(1)
+		},
+	},
+	{
+		name:  "nobody begins, and all get Expect",
+		cause: startWithoutFounder,
+		says:  []string{"or all of them with --expect"},
+		remedy: func(w *world) {
+			w.expect(3)
+			w.restart(0, 1, 2)
+		},
+	},
+	{
+		name: "a founder does not run",
+		cause: func(w *world) {
+			w.seeds(0, 1, 2)
+			w.expect(3)
+			w.start(0, 1)
+		},
+		says:   []string{"expected nodes answer"},
+		remedy: func(w *world) { w.start(2) },
+	},
+	{
+		name:   "a founder has no Expect",
+		cause:  beginWithOddSeed(func(o *kvstore.Options) { o.Expect = 0 }),
+		says:   []string{"set --expect at all seeds"},
+		remedy: func(w *world) { w.restart(2) },
+	},
+	{
+		name:   "a founder has other partitions",
+		cause:  beginWithOddSeed(func(o *kvstore.Options) { o.Partitions = 4 }),
+		says:   []string{"and this node "},
+		remedy: func(w *world) { w.restart(2) },
+	},
+	{
+		name:   "two founders have one name",
+		cause:  beginWithOddSeed(func(o *kvstore.Options) { o.NodeID = "n1" }),
+		says:   []string{"give each its own node id and directory"},
+		remedy: func(w *world) { w.startEmpty(2) },
+	},
+	{
+		name: "all founders are proxies",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.Proxy = true })
+			w.begin(0, 1, 2)
+		},
+		says: []string{"see that not all are proxies"},
+		remedy: func(w *world) {
+			w.settings[0].Proxy = false
+			w.restart(0)
+		},
+	},
+	{
+		name: "a node is its only seed",
+		cause: func(w *world) {
+			w.seeds(0)
+			w.start(0)
+		},
+		says: []string{"has no other address than"},
+		remedy: func(w *world) {
+			w.settings[0].Seeds = nil
+			w.restart(0)
+		},
+	},
+	{
+		name: "a node with Expect finds a cluster without a majority",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.stop(1, 2)
+			w.expect(3)
+			w.start(3)
+		},
+		says:   []string{"there is a cluster already"},
+		remedy: func(w *world) { w.start(1, 2) },
+	},
+	{
+		name: "a founder has met a member of an earlier cluster",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.stop(1, 2)
+			w.settings[3].Seeds, w.settings[3].Expect = addresses(0, 3, 4), 2
+			w.start(3)
+			w.hear("there is a cluster already")
+			w.lose(0)
+			w.settings[4].Seeds, w.settings[4].Expect = addresses(0, 3, 4), 2
+			w.start(4)
+		},
+		says: []string{"has met a member of a cluster"},
+		remedy: func(w *world) {
+			w.mayLose(time.Time{}, time.Now())
+			w.restart(3)
+			w.writeThrough(3, 4)
+		},
+	},
+	{
+		name: "the seeds are of two clusters",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.alone(3)
+			w.settings[4].Seeds = addresses(0, 3)
+			w.start(4)
+		},
+		says: []string{"so this node joins none"},
+		remedy: func(w *world) {
+			w.settings[4].Seeds = addresses(0)
+			w.restart(4)
+			w.stop(3)
+		},
+	},
+	{
+		name:   "a node has another cluster key",
+		cause:  joinWithOddSettings(func(o *kvstore.Options) { o.ClusterKey = []byte("the key of a stranger") }),
+		says:   []string{"the cluster keys differ"},
+		remedy: func(w *world) { w.restart(3) },
+	},
+	{
+		name:   "a node has joined with other partitions",
+		cause:  joinWithOddSettings(func(o *kvstore.Options) { o.Partitions = 4 }),
+		says:   []string{"will not start again with its options"},
+		remedy: func(w *world) { w.restart(3) },
+	},
+	{
+		name: "a node has other grants",
+		cause: joinWithOddSettings(func(o *kvstore.Options) {
+			o.Grants = []kvstore.Grant{{Name: "reader", Tokens: []string{"a token that is long enough"}}}
+		}),
+		says:   []string{"differ from those of"},
+		remedy: func(w *world) { w.restart(3) },
+	},
+}
+
+var settingRows = []row{
+	ignoredVariable("KVSTORE_NODEID", "n0", "is no setting and is ignored; use"),
+	ignoredVariable("KVSTORE_PARTITIONS", "32", "since the program sets Options."),
+	ignoredVariable("KVSTORE_ARCHIVE", "", "is given, but empty"),
+	ignoredVariable("KVSTORE_ARCHIVE_KEEP", "24h", "are given without KVSTORE_ARCHIVE"),
+	ignoredVariable("KVSTORE_ADMIN_TOKEN_FILE", "token", "is set too; leave one of them out"),
+}
+
+// ignoredVariable is the row of a variable that has no effect, and is then left out.
+func ignoredVariable(name, value, says string) row {
+	return row{
+		name: name + " has no effect",
+		cause: func(w *world) {
+			w.readsVariables = true
+			w.T.Setenv("KVSTORE_ADMIN_TOKEN", "a token that is long enough")
+			w.T.Setenv(name, value)
+			w.form(0)
+		},
+		says: []string{says},
+		remedy: func(w *world) {
+			w.NoError(os.Unsetenv(name))
+			w.restart(0)
+		},
+	}
+}

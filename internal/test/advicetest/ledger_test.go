@@ -1,0 +1,124 @@
+package advicetest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/backup"
+)
+
+// writeEvery is the pause between the writes of a ledger. Its odd nanoseconds keep them apart from other timers.
+const writeEvery = 500*time.Millisecond + 31
+
+// A ledger has what the cluster has acknowledged.
+type ledger struct {
+	mu      sync.Mutex
+	callers []int // the machines that get writes
+	entries map[string]entry
+	written int
+}
+
+// An entry is the last write of a key. A key that is not deleted is its own value.
+type entry struct {
+	deleted bool
+	at      time.Time
+}
+
+// keepWriting goes on through all trouble, until ctx ends.
+func (w *world) keepWriting(ctx context.Context) {
+	for ; ctx.Err() == nil; time.Sleep(writeEvery) {
+		w.write()
+	}
+}
+
+// write puts a new key through the next caller. Every fourth time it deletes an older one instead.
+func (w *world) write() {
+	l := &w.ledger
+	l.mu.Lock()
+	l.written++
+	n, callers := l.written, l.callers
+	l.mu.Unlock()
+	if len(callers) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(w.ctx, writeEvery)
+	defer cancel()
+	node, key, deletes := w.Node(callers[n%len(callers)]), fmt.Sprint("key", n), n%4 == 0
+	var err error
+	if deletes {
+		key = fmt.Sprint("key", n/2-1)
+		err = node.Delete(ctx, key)
+	} else {
+		_, err = node.Put(ctx, key, []byte(key))
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.entries[key] = entry{deletes, time.Now()}
+	if err != nil { // It may have happened or not.
+		delete(l.entries, key)
+	}
+}
+
+// writeThrough replaces the machines that get writes.
+func (w *world) writeThrough(callers ...int) {
+	w.ledger.mu.Lock()
+	defer w.ledger.mu.Unlock()
+	w.ledger.callers = callers
+}
+
+// spare sends a machine no more writes, since it may come back as another cluster.
+func (w *world) spare(i int) {
+	w.ledger.mu.Lock()
+	defer w.ledger.mu.Unlock()
+	w.ledger.callers = slices.DeleteFunc(slices.Clone(w.ledger.callers), func(j int) bool { return j == i })
+}
+
+// mayLose gives up the writes that were acknowledged between two times.
+func (w *world) mayLose(from, to time.Time) {
+	w.ledger.mu.Lock()
+	defer w.ledger.mu.Unlock()
+	for key, e := range w.ledger.entries {
+		if !e.at.Before(from) && !e.at.After(to) {
+			delete(w.ledger.entries, key)
+		}
+	}
+}
+
+// audit ends the writing, and compares the ledger with the cluster and with its archive.
+func (w *world) audit() {
+	w.stopWriting()
+	first := w.Running()[0]
+	_, err := first.Put(w.ctx, "afterwards", nil)
+	w.NoError(err)
+	w.holdsLedger(first.DB())
+	if a := w.settings[first.Index].Archive; a != nil {
+		w.awaitArchive()
+		archive, err := backup.Open(w.ctx, a.Bucket, a.Keys)
+		w.NoError(err)
+		_, err = archive.Check(w.ctx)
+		w.NoError(err)
+		w.holdsLedger(archive.At(time.Time{}))
+	}
+}
+
+func (w *world) holdsLedger(kv kvstore.KV) {
+	w.T.Helper()
+	found := map[string]string{}
+	for it, err := range kv.Scan(w.ctx) {
+		w.NoError(err)
+		found[it.Key] = string(it.Value)
+	}
+	w.ledger.mu.Lock()
+	defer w.ledger.mu.Unlock()
+	for key, e := range w.ledger.entries {
+		if e.deleted {
+			w.NotContains(found, key, "it was deleted at %v", e.at)
+		} else {
+			w.Equal(key, found[key], "it was written at %v", e.at)
+		}
+	}
+}

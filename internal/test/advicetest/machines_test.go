@@ -1,0 +1,100 @@
+package advicetest
+
+import (
+	"context"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
+)
+
+func formWithColdTables(w *world) {
+	w.settings[0].ColdDir, w.settings[0].ColdAfter = "/cold", time.Second
+	w.form(0)
+	w.NoError(probe.Compact(w.db()))
+	w.await("a cold table", func() bool { return w.db().Metrics().Engine.ColdTables > 0 })
+}
+
+var machineRows = []row{
+	{
+		name:   "a link is cut",
+		cause:  func(w *world) { w.form(0, 1, 2); w.Cut(0, 1); w.Cut(1, 0) },
+		says:   []string{"check the routes and firewalls"},
+		remedy: func(w *world) { w.Heal() },
+	},
+	{
+		name: "a data centre is cut off",
+		cause: func(w *world) {
+			for i := range 4 {
+				w.settings[i].DataCenter = []string{"west", "east"}[i/3]
+			}
+			w.form(0, 1, 2, 3)
+			w.Partition([]int{3})
+		},
+		says:   []string{"so check the link first"},
+		remedy: func(w *world) { w.Heal() },
+	},
+	{
+		name: "a clock is wrong",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.Skew(2, time.Hour)
+			w.hear("the clock of this node is far from")
+			w.stop(0, 1)
+			w.fails(w.briefly(func(ctx context.Context) error { return w.db().Delete(ctx, "absent", kvstore.One) }))
+			w.start(0, 1)
+		},
+		says:   []string{"the clock of this node is far from", "this node's wall clock is more than"},
+		remedy: func(w *world) { w.Skew(2, 0) },
+	},
+	{
+		name: "a volume is full",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.Node(2).Disk().SetCapacity(w.Node(2).Disk().Used())
+		},
+		says:   []string{"make room on its volume", "puts are refused when the volume is full"},
+		remedy: func(w *world) { w.Node(2).Disk().SetCapacity(1 << 30) },
+	},
+	{
+		name: "a member with a full volume misses a change",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.stop(2)
+			w.start(3)
+			w.hear("start it, or remove it")
+			w.Node(2).Disk().SetCapacity(w.Node(2).Disk().Used())
+			w.start(2)
+		},
+		says:   []string{"has yet to fetch and store"},
+		remedy: func(w *world) { w.Node(2).Disk().SetCapacity(1 << 30) },
+	},
+	{
+		name: "the cold volume is full",
+		cause: func(w *world) {
+			formWithColdTables(w)
+			w.Node(0).Disk().SetCapacity(w.Node(0).Disk().Used())
+		},
+		says:   []string{"tables stay on the first volume"},
+		remedy: func(w *world) { w.Node(0).Disk().SetCapacity(1 << 30) },
+	},
+	{
+		name: "the cold volume is not mounted",
+		cause: func(w *world) {
+			formWithColdTables(w)
+			w.NoError(w.Node(0).Disk().Rename("/cold", "/unmounted"))
+		},
+		says:   []string{"mount its volume again"},
+		remedy: func(w *world) { w.NoError(w.Node(0).Disk().Rename("/unmounted", "/cold")) },
+	},
+	{
+		name: "a disk is slow",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.SlowDisk(2, 3*time.Second)
+			w.fails(w.Node(2).DB().Health(w.ctx))
+		},
+		says:   []string{"or more to sync; check the disk"},
+		remedy: func(w *world) { w.SlowDisk(2, 0) },
+	},
+}

@@ -1,0 +1,279 @@
+package advicetest
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/ring"
+)
+
+var memberRows = []row{
+	{
+		name:   "a member is down",
+		cause:  func(w *world) { w.form(0, 1, 2); w.Crash(2) },
+		says:   []string{"no answer from"},
+		remedy: func(w *world) { w.start(2) },
+	},
+	{
+		name:   "a member is gone for good",
+		cause:  func(w *world) { w.form(0, 1, 2, 3); w.lose(3) },
+		says:   []string{"no answer from"},
+		remedy: func(w *world) { w.obey("no answer from") },
+	},
+	{
+		name:   "a member has started with an empty directory",
+		cause:  func(w *world) { w.form(0, 1, 2); w.startEmpty(2) },
+		says:   []string{"such a node takes its old place", "if that directory is lost, wait"},
+		remedy: wait,
+	},
+	{
+		name: "most members are down",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.stop(1, 2)
+			w.start(3)
+		},
+		says:   []string{"start each with its own directory", "is asked; it lets a new node in"},
+		remedy: func(w *world) { w.start(1, 2) },
+	},
+	{
+		name: "most members are gone for good",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.moment = time.Now()
+			w.lose(1, 2)
+			w.restart(0)
+			w.hear("--accept-data-loss")
+			w.fails(w.briefly(w.db().Ready))
+		},
+		says: []string{"--accept-data-loss", "see 'kvctl recover'"},
+		remedy: func(w *world) {
+			w.mayLose(w.moment.Add(-time.Second), w.moment)
+			w.obey("--accept-data-loss")
+		},
+	},
+	{
+		name:  "two of five have lost their directories, and one is found",
+		cause: loseTwoOfFive,
+		says:  []string{"if one of the old directories is still there"},
+		remedy: func(w *world) {
+			outside := slices.IndexFunc(w.Running(), func(n *kvtest.Node) bool { return w.status(n).Epoch == 0 })
+			w.putBack(outside)
+			w.start(outside)
+		},
+	},
+	{
+		name:  "two of five have lost their directories for good",
+		cause: loseTwoOfFive,
+		says:  []string{"and of which nodes", "--accept-data-loss"},
+		remedy: func(w *world) {
+			w.mayLose(w.moment.Add(-time.Second), w.moment)
+			w.obey("--accept-data-loss")
+		},
+	},
+	{
+		name:  "all owners of some keys are older copies",
+		cause: putBackThreeOfFive,
+		says:  []string{"'kvctl restore --dir NEW DIR...'", "'kvctl restore', from the stopped members"},
+		remedy: func(w *world) {
+			w.mayLose(w.moment, time.Now())
+			w.obey("'kvctl restore --dir NEW DIR...'")
+		},
+	},
+	{
+		name: "a node that has left is started again",
+		cause: func(w *world) {
+			w.form(0, 1, 2, 3)
+			w.NoError(w.Node(3).DB().Leave(w.ctx))
+			_, err := w.Node(3).DB().Get(w.ctx, "key1")
+			w.fails(err)
+			w.restart(3)
+		},
+		says: []string{"or has left; call another one", "which sets its old data aside"},
+		remedy: func(w *world) {
+			w.settings[3].Rejoin = true
+			w.restart(3)
+		},
+	},
+	{
+		name: "a directory that was replaced comes back",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.lose(2)
+			w.join(2)
+			w.putBack(2)
+			w.start(2)
+		},
+		says: []string{"it has taken this one's place"},
+		remedy: func(w *world) {
+			w.settings[2].Rejoin = true
+			w.restart(2)
+		},
+	},
+	{
+		name: "a new node has a member's name",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.settings[3].NodeID = "n1"
+			w.start(3)
+		},
+		says: []string{"choose another --node-id and an empty directory", "else choose another --node-id and a new directory"},
+		remedy: func(w *world) {
+			w.settings[3].NodeID = "n3"
+			w.startEmpty(3)
+		},
+	},
+	{
+		name: "a copy of a member runs beside it",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.PutDisk(3, w.Node(1).Disk().CrashSynced())
+			w.settings[3].NodeID = "n1"
+			w.start(3)
+		},
+		says:   []string{"the members know a running node of this name"},
+		remedy: func(w *world) { w.stop(3) },
+	},
+	{
+		name: "a copy of a single node is its seed",
+		cause: func(w *world) {
+			w.form(0)
+			w.PutDisk(1, w.Node(0).Disk().CrashSynced())
+			w.settings[1].NodeID = "n0"
+			w.start(1)
+		},
+		says: []string{"a seed runs under this node's name"},
+		remedy: func(w *world) {
+			w.settings[1].NodeID = "n1"
+			w.startEmpty(1)
+		},
+	},
+	{
+		name: "a directory of another cluster gets the seeds",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.alone(3)
+			w.restart(3)
+		},
+		says:   []string{"a seed belongs to another cluster than this directory does"},
+		remedy: func(w *world) { w.startEmpty(3) },
+	},
+	{
+		name: "a member is started empty and without seeds",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.lose(2)
+			w.alone(2)
+		},
+		says:   []string{"has formed a second cluster", "at a member's address answers a node of another cluster"},
+		remedy: func(w *world) { w.startEmpty(2) },
+	},
+	{
+		name: "a join waits for a member",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.stop(2)
+			w.start(3)
+		},
+		says:   []string{"start it, or remove it if it is gone for good"},
+		remedy: func(w *world) { w.start(2) },
+	},
+	{
+		name: "a change waits for a new node",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			go func() {
+				for range w.db().Change(w.ctx, kvstore.Change{Add: []ring.Node{{ID: "n3"}}}) {
+				}
+			}()
+		},
+		says:   []string{"has not asked to join yet"},
+		remedy: func(w *world) { w.start(3) },
+	},
+	{
+		name: "a recovery is to be aborted",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.MoveBytesPerSecond = 50 })
+			w.form(0, 1, 2, 3)
+			w.moment = time.Now()
+			w.lose(2, 3)
+			w.mayLose(w.moment.Add(-time.Second), w.moment)
+			w.hear("--accept-data-loss")
+			go w.db().ForceRecoverWithDataLoss(w.ctx, "n2", "n3")
+			w.await("the recovery", func() bool { return w.status(w.Node(0)).Change != nil })
+			w.fails(w.db().AbortChange(w.ctx))
+		},
+		says: []string{"a recovery cannot be aborted"},
+		remedy: func(w *world) {
+			w.await("its end", w.serves)
+			w.setAll(func(o *kvstore.Options) { o.MoveBytesPerSecond = 0 })
+			w.roll(0, 1)
+			w.start(2, 3)
+		},
+	},
+	{
+		name: "a member is given another data centre",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.DataCenter = "west" })
+			w.form(0, 1, 2)
+			w.stop(2)
+			w.settings[2].DataCenter = "east"
+			w.doesNotOpen(2)
+		},
+		says: []string{"add a new node in the other one"},
+		remedy: func(w *world) {
+			w.settings[2].DataCenter, w.settings[3].DataCenter = "west", "east"
+			w.start(2, 3)
+		},
+	},
+	{
+		name: "a member's data centre is forgotten",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.DataCenter = "west" })
+			w.settings[3].DataCenter = ""
+			w.form(0, 1, 2, 3)
+		},
+		says: []string{"if that was forgotten, have it leave"},
+		remedy: func(w *world) {
+			w.NoError(w.Node(3).DB().Leave(w.ctx))
+			w.settings[3].DataCenter = "west"
+			w.lose(3)
+			w.join(3)
+			w.Zero(w.status(w.Node(0)).MissingReplicas)
+		},
+	},
+}
+
+func loseTwoOfFive(w *world) {
+	w.form(0, 1, 2, 3, 4)
+	w.moment = time.Now()
+	w.startEmpty(3, 4)
+	w.hear("too many owners")
+}
+
+// putBackThreeOfFive starts three members from copies of different moments. The first one is w.moment.
+func putBackThreeOfFive(w *world) {
+	w.form(0, 1, 2, 3, 4)
+	w.moment = time.Now().Add(-time.Second)
+	for i := 2; i < 5; i++ {
+		w.kept[i] = w.Node(i).Disk().CrashSynced()
+		time.Sleep(15 * time.Second)
+	}
+	w.putBack(2, 3, 4)
+	w.start(2, 3, 4)
+	w.hear("no owner has all of")
+	w.await("a key that is lost", func() bool {
+		for k := range 20 {
+			_, err := w.db().Get(w.ctx, fmt.Sprint("key", k))
+			if errors.Is(err, kvstore.ErrDataLoss) {
+				w.fails(err)
+				return true
+			}
+		}
+		return false
+	})
+}

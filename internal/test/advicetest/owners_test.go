@@ -1,0 +1,168 @@
+package advicetest
+
+import (
+	"fmt"
+	"time"
+
+	"example.com/kvstore"
+)
+
+// withOwners lets the cluster choose three owners, and replace them without long waits.
+func withOwners(o *kvstore.Options) { o.Owners, o.ReplaceAfter = 3, 10*time.Second }
+
+func formWithOwners(w *world) {
+	w.setAll(withOwners)
+	w.form(0, 1, 2)
+}
+
+// loseZone leaves the owner 2 dead, and a standby in another zone.
+func loseZone(w *world) {
+	for i := range w.settings {
+		w.settings[i].Zone = fmt.Sprint("zone", i%3)
+	}
+	formWithOwners(w)
+	w.join(3)
+	w.lose(2)
+}
+
+func startInNewCentre(w *world) {
+	formWithOwners(w)
+	for i := 3; i < 6; i++ {
+		w.settings[i].DataCenter = "east"
+	}
+	w.start(3)
+}
+
+var ownerRows = []row{
+	{
+		name: "an owner is dead",
+		cause: func(w *world) {
+			formWithOwners(w)
+			w.join(3)
+			w.lose(2)
+		},
+		says:   []string{"a standby takes its place once"},
+		remedy: wait,
+	},
+	{
+		name: "an owner stops without a standby",
+		cause: func(w *world) {
+			formWithOwners(w)
+			w.spare(2)
+			w.fails(w.briefly(w.Node(2).DB().Shutdown))
+			w.lose(2)
+		},
+		says:   []string{"start another instance, with room for"},
+		remedy: func(w *world) { w.start(3) },
+	},
+	{
+		name: "an owner leaves without a standby",
+		cause: func(w *world) {
+			formWithOwners(w)
+			w.fails(w.briefly(w.Node(2).DB().Leave))
+		},
+		says: []string{"the place of an owner that goes"},
+		remedy: func(w *world) {
+			w.start(3)
+			w.await("the end of the change", func() bool { return w.status(w.Node(0)).Change == nil })
+			w.stop(2)
+		},
+	},
+	{
+		name:   "a zone is silent, and gets an instance",
+		cause:  loseZone,
+		says:   []string{"while nobody in its zone"},
+		remedy: func(w *world) { w.start(5) },
+	},
+	{
+		name:   "a zone is gone for good",
+		cause:  loseZone,
+		says:   []string{"while nobody in its zone"},
+		remedy: func(w *world) { w.NoError(w.db().Remove(w.ctx, "n2")) },
+	},
+	{
+		name:   "a deploy changes the data centre",
+		cause:  startInNewCentre,
+		says:   []string{"roll it back"},
+		remedy: func(w *world) { w.lose(3) },
+	},
+	{
+		name:   "a data centre is added",
+		cause:  startInNewCentre,
+		says:   []string{"to add that centre, start"},
+		remedy: func(w *world) { w.start(4, 5) },
+	},
+	{
+		name: "one member has Owners",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.setAll(withOwners)
+			w.roll(0)
+		},
+		says:   []string{"are not in force"},
+		remedy: func(w *world) { w.roll(1, 2) },
+	},
+	{
+		name: "a deploy without Owners gives new names",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			w.join(3)
+			w.spare(2)
+			w.NoError(w.Node(2).DB().Shutdown(w.ctx))
+			w.lose(2)
+		},
+		says: []string{"so that they hand their data over"},
+		remedy: func(w *world) {
+			w.setAll(withOwners)
+			w.roll(0, 1, 3)
+		},
+	},
+	{
+		name: "an owner has too much to hand over",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.MoveBytesPerSecond = 10 })
+			formWithOwners(w)
+		},
+		says: []string{"may be killed before it has handed over"},
+		remedy: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.Persistent = true })
+			w.roll(0, 1, 2)
+		},
+	},
+	{
+		name: "a service comes back without Expect",
+		cause: func(w *world) {
+			endService(w)
+			w.seeds(3, 4, 5)
+			w.start(3, 4, 5)
+		},
+		says: []string{"or its instances have all stopped"},
+		remedy: func(w *world) {
+			w.expect(3)
+			w.restart(3, 4, 5)
+		},
+	},
+	{
+		name: "a service comes back with a lost instance among its seeds",
+		cause: func(w *world) {
+			endService(w)
+			w.seeds(2, 3, 4, 5)
+			w.expect(3)
+			w.start(3, 4, 5)
+		},
+		says: []string{"take them out of the seeds"},
+		remedy: func(w *world) {
+			w.seeds(3, 4, 5)
+			w.restart(3, 4, 5)
+		},
+	},
+}
+
+// endService stops all instances of a service that is to come back from its archive.
+func endService(w *world) {
+	w.archiveTo(w.bucket)
+	w.restoreFrom(kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, IfArchived: true})
+	formWithOwners(w)
+	w.awaitArchive()
+	w.end(0, 1, 2)
+}
