@@ -45,6 +45,8 @@ var actions = []struct {
 	play func(*deployment)
 }{
 	{"rolling update", (*deployment).roll},
+	{"rolling update of a setting", (*deployment).rollSetting},
+	{"rolling update of the data centre", (*deployment).rollCentre},
 	{"blue-green", (*deployment).blueGreen},
 	{"rollback", (*deployment).rollBack},
 	{"kills in turn", (*deployment).killInTurn},
@@ -190,6 +192,29 @@ func (d *deployment) roll() {
 		d.terminate(d.Cluster, i)
 		time.Sleep(2 * time.Second)
 	}
+}
+
+// rollSetting is a rolling update whose pods have another setting. Zones are among them, since nothing else fails here.
+func (d *deployment) rollSetting() {
+	zone := setting{"Zone", func(o *kvstore.Options) { o.Zone = "new" }}
+	changed := oneOf(d.dice, append(slices.Clone(settings), zone)...)
+	d.T.Log(changed.name)
+	d.deployed = append(d.deployed, changed)
+	d.roll()
+}
+
+// rollCentre must get no further than its first pod, which can take no owner's place. It is then rolled back.
+func (d *deployment) rollCentre() {
+	before := d.deployed
+	d.deployed = append(slices.Clone(before), setting{"DataCenter", func(o *kvstore.Options) { o.DataCenter = "new" }})
+	first := d.create()
+	for range 20 {
+		time.Sleep(time.Second)
+		require.Error(d.T, d.Node(first).DB().Health(d.ctx), "the deploy would go on to stop an owner")
+	}
+	d.deployed = before
+	d.retire(first)
+	d.terminate(d.Cluster, first)
 }
 
 // blueGreen stops all old pods once all new ones are ready, in any order and up to seconds apart.

@@ -36,6 +36,7 @@ func TestSimPlatform(t *testing.T) {
 
 var platformFaults = []fault{
 	{"deploy", 3, time.Second, 0, placement, deploy},
+	{"deploy of a setting", 3, time.Second, 0, placement, deploySetting},
 	{"scale up", 3, time.Millisecond, 0, placement, scaleUp},
 	{"scale down", 3, time.Millisecond, 0, placement, scaleDown},
 	{"lost machine", 3, time.Millisecond, time.Hour, disk, loseMachine},
@@ -61,6 +62,7 @@ type platform struct {
 	persistent          bool
 	replaceAfter, grace time.Duration
 
+	deployed   []setting // for each instance that starts from now on
 	generation [machines]int
 	taken      [machines]bool
 	stopping   [machines]*termination
@@ -81,8 +83,24 @@ func (p *platform) run(o *kvtest.Options) *kvtest.Options {
 		o.NodeID, o.Seed = fmt.Sprintf("n%d-%d", i, p.generation[i]), o.Seed+uint64(p.generation[i])
 		o.Owners, o.Persistent, o.ReplaceAfter = 3, p.persistent, p.replaceAfter
 		configure(i, o)
+		for _, s := range p.deployed {
+			s.set(o)
+		}
 	}
 	return o
+}
+
+// A setting is one that a deploy changes. Old and new instances then run side by side.
+type setting struct {
+	name string
+	set  func(*kvstore.Options)
+}
+
+var settings = []setting{
+	{"ReplaceAfter", func(o *kvstore.Options) { o.ReplaceAfter = 10 * time.Second }},
+	{"StopWithin", func(o *kvstore.Options) { o.StopWithin = time.Minute }},
+	{"Weight", func(o *kvstore.Options) { o.Weight = 2 }},
+	{"MemoryBytes", func(o *kvstore.Options) { o.MemoryBytes = 16 << 20 }},
 }
 
 // terminate is SIGTERM.
@@ -179,6 +197,19 @@ func deploy(s *sim, h *harm) func() {
 	}
 	p.terminate(s.Cluster, i)
 	return func() {}
+}
+
+// deploySetting is a deploy whose instance, and all that start later, have another setting.
+func deploySetting(s *sim, h *harm) func() {
+	p, changed := s.platform, oneOf(s.dice, settings...)
+	p.deployed = append(p.deployed, changed)
+	end := deploy(s, h)
+	if end == nil {
+		p.deployed = p.deployed[:len(p.deployed)-1]
+		return nil
+	}
+	h.note += " and another " + changed.name
+	return end
 }
 
 func scaleUp(s *sim, h *harm) func() {
