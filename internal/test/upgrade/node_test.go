@@ -38,6 +38,8 @@ type node struct {
 	Seeds           []string
 	Memory          int64
 	Partitions      int
+	// Archive and RestoreFrom are directories, or "".
+	Archive, RestoreFrom string
 
 	mu      sync.Mutex
 	process *launch.Process // nil while the node is down
@@ -68,7 +70,8 @@ func smallCluster(t *testing.T, n int) []*node {
 
 func (n *node) command(t *testing.T, b build) *exec.Cmd {
 	t.Helper()
-	config, err := json.Marshal(map[string]any{"Dir": n.Dir, "ID": n.ID, "Listen": n.Listen, "Seeds": n.Seeds, "Memory": n.Memory, "Partitions": n.Partitions})
+	config, err := json.Marshal(map[string]any{"Dir": n.Dir, "ID": n.ID, "Listen": n.Listen, "Seeds": n.Seeds, "Memory": n.Memory, "Partitions": n.Partitions,
+		"Archive": n.Archive, "RestoreFrom": n.RestoreFrom})
 	require.NoError(t, err)
 	return exec.Command(b.bin, string(config))
 }

@@ -19,7 +19,7 @@ type scenario struct {
 }
 
 // allFiles are those of the program in testdata/node. The oldest releases lack the calls of some.
-var allFiles = []string{"main.go", "changes.go", "strong.go"}
+var allFiles = []string{"main.go", "changes.go", "strong.go", "archive.go"}
 
 var releases = []struct {
 	version   string
@@ -39,20 +39,23 @@ var releases = []struct {
 		{"late downgrade", testLateDowngrade, true},
 		{"stripped values", testStrippedDowngrade, true},
 		{"checkpoints", testCheckpoints, false},
+		{"archive", testArchivedCluster, false},
 	}},
 	{"0.2.0", []string{"main.go", "changes.go"}, []scenario{
 		{"lone node", testLoneNode, false},
 		{"cluster", testGrownCluster, false},
 		{"checkpoints", testCheckpoints, false},
+		{"archive", testArchivedCluster, false},
 		{"watch", testWatchDuringUpgrade, false},
 		{"new cluster", testNewCluster, false},
 		{"format 3 begins", testFormat3Begins, false},
 		{"cluster in format 1", testCluster, true},
 	}},
-	{"0.3.0", allFiles, []scenario{
+	{"0.3.0", []string{"main.go", "changes.go", "strong.go"}, []scenario{
 		{"lone node", testLoneNode, false},
 		{"cluster", testGrownCluster, false},
 		{"checkpoints", testCheckpoints, false},
+		{"archive", testArchivedCluster, false},
 		{"first state of a watch", testFirstState, false},
 		{"stripped values", testStrippedDowngrade, false},
 		{"format 4 begins", testFormat4Begins, false},
@@ -64,6 +67,7 @@ var releases = []struct {
 		{"lone node", testLoneNode, false},
 		{"cluster", testGrownCluster, false},
 		{"checkpoints", testCheckpoints, false},
+		{"archive", testArchivedCluster, false},
 		{"busy key", testBusyKey, false},
 		{"conditions and locks", testExclusion, false},
 	}},
@@ -71,6 +75,7 @@ var releases = []struct {
 		{"lone node", testLoneNode, false},
 		{"cluster", testGrownCluster, false},
 		{"checkpoints", testCheckpoints, false},
+		{"archive", testArchivedCluster, false},
 		{"busy key", testBusyKey, false},
 		{"conditions and locks", testExclusion, false},
 	}},

@@ -24,6 +24,8 @@ type config struct {
 	Seeds           []string
 	Memory          int64
 	Partitions      int
+	// Archive and RestoreFrom are directories. A version without archives ignores them.
+	Archive, RestoreFrom string
 }
 
 type question struct {
@@ -43,6 +45,9 @@ type answer struct {
 
 // later has the questions that need a later version.
 var later map[string]func(context.Context, *kvstore.DB, question) (answer, error)
+
+// laterOptions sets the options that need a later version.
+var laterOptions = func(config, *kvstore.Options) {}
 
 func kinds(err error) (names []string) {
 	for name, kind := range map[string]error{
@@ -67,11 +72,13 @@ func main() {
 }
 
 func serve(c config) error {
-	db, err := kvstore.Open(c.Dir, &kvstore.Options{
+	o := &kvstore.Options{
 		NodeID: c.ID, Cluster: "upgrade", Listen: c.Listen, Seeds: c.Seeds, MemoryBytes: c.Memory, Partitions: c.Partitions,
 		GossipInterval: 200 * time.Millisecond, SuspectAfter: time.Second, MaxRequest: 5 * time.Second,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
-	})
+	}
+	laterOptions(c, o)
+	db, err := kvstore.Open(c.Dir, o)
 	if err != nil {
 		return err
 	}
