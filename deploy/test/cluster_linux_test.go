@@ -87,14 +87,17 @@ func (k *cluster) log(format string, a ...any) {
 	k.t.Log(time.Now().Format("15:04:05.0"), fmt.Sprintf(format, a...))
 }
 
-// follow runs a block of commands, and gives the output of the last. Only 'kubectl exec' is not the real one, since
-// the API server would pass it on to a kubelet.
+// follow runs a block of commands, and gives the output of the last. Only 'kubectl exec' and 'kubectl logs' are not
+// the real ones, since the API server would pass them on to a kubelet.
 func (k *cluster) follow(block string) (text string) {
 	for line := range strings.Lines(block) {
 		k.log("$ %s", strings.TrimSpace(line))
 		if words := strings.Fields(line); strings.HasPrefix(line, "kubectl exec ") && words[3] == "--" {
 			text = succeed(k.t, k.container(words[2]).exec(words[4:]...), patience)
 			continue
+		}
+		if words := strings.Fields(line); strings.HasPrefix(line, "kubectl logs ") {
+			line = strings.Replace(line, "kubectl logs "+words[2], "cat "+k.container(words[2]).log, 1)
 		}
 		line = strings.ReplaceAll(line, "kubectl apply", "kubectl apply --validate=strict --warnings-as-errors")
 		line = strings.ReplaceAll(line, ".default.svc", "."+k.namespace+".svc")

@@ -25,7 +25,7 @@ type controlPlane struct {
 const apiServer = "https://127.0.0.1:6443"
 
 // controllers are those that act on our files. The others would only cost CPU.
-const controllers = "deployment,replicaset,statefulset,disruption,endpointslice,nodelifecycle,serviceaccount,persistentvolume-binder,pvc-protection"
+const controllers = "deployment,replicaset,statefulset,job,disruption,endpointslice,nodelifecycle,serviceaccount,persistentvolume-binder,pvc-protection"
 
 // A document is the body of a request to the API server.
 type document = map[string]any

@@ -58,7 +58,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 type podObject struct {
 	Metadata metadata
 	Spec     struct {
-		NodeName                      string
+		NodeName, RestartPolicy       string
 		TerminationGracePeriodSeconds int
 		SecurityContext               struct{ RunAsUser, FSGroup int }
 		Containers                    []containerSpec
@@ -114,6 +114,7 @@ type podState struct {
 	readySince time.Time // or since when it is not
 	restarts   int
 	deleted    bool
+	exit       *os.ProcessState // of a container that has ended by itself, and is not restarted
 }
 
 // notePod starts a pod that the scheduler has bound, and stops one that is deleted.
@@ -172,6 +173,9 @@ func (p *pod) run(number int) {
 	for backOff := time.Duration(0); ; backOff = min(max(2*backOff, 10*time.Second), 5*time.Minute) {
 		k.log("%s starts on %s at %s", p.Metadata.Name, p.Spec.NodeName, p.addr)
 		p.supervise(image.run(k.t, p.Metadata.Name, p.host, user, p.environment(), p.spec().Args, mounts))
+		if p.Spec.RestartPolicy == "Never" {
+			<-p.wanted.Done()
+		}
 		if !pause(p.wanted, backOff) {
 			break
 		}
@@ -224,9 +228,15 @@ func (p *pod) supervise(c *container) {
 		}
 	})
 
+	var exit *os.ProcessState
 	select {
 	case <-c.ended:
-		p.mishap("ends by itself: %v", c.cmd.ProcessState)
+		if p.Spec.RestartPolicy == "Never" {
+			exit = c.cmd.ProcessState
+		}
+		if exit == nil || !exit.Success() {
+			p.mishap("ends by itself: %v", c.cmd.ProcessState)
+		}
 	case <-dead:
 		p.mishap("is not alive")
 		p.stop(c)
@@ -236,7 +246,7 @@ func (p *pod) supervise(c *container) {
 	stopProbes()
 	probes.Wait()
 	p.setReady(false)
-	p.update(func(s *podState) { s.container, s.restarts = nil, s.restarts+1 })
+	p.update(func(s *podState) { s.container, s.restarts, s.exit = nil, s.restarts+1, exit })
 }
 
 // stop runs the hook, sends SIGTERM, and kills the container at the end of the grace period.
@@ -269,6 +279,12 @@ func (p *pod) mishap(format string, a ...any) {
 // verdicts repeats a probe until ctx ends. It yields each success, and each failure from the threshold on.
 func (p *pod) verdicts(ctx context.Context, how probe) iter.Seq[bool] {
 	return func(yield func(bool) bool) {
+		if how == (probe{}) { // A probe that the file leaves out succeeds for good.
+			if yield(true) {
+				<-ctx.Done()
+			}
+			return
+		}
 		next := p.current().started.Add(seconds(how.InitialDelaySeconds))
 		for failures := 0; pause(ctx, time.Until(next)); {
 			next = time.Now().Add(seconds(how.PeriodSeconds))
@@ -321,16 +337,22 @@ func (p *pod) update(change func(*podState)) {
 	defer p.mu.Unlock()
 	change(&p.state)
 	s := p.state
-	state := document{"waiting": document{"reason": "CrashLoopBackOff"}}
-	if s.container != nil {
+	phase, state := "Running", document{"waiting": document{"reason": "CrashLoopBackOff"}}
+	switch {
+	case s.container != nil:
 		state = document{"running": document{"startedAt": s.started}}
+	case s.exit != nil:
+		phase, state = "Failed", document{"terminated": document{"exitCode": s.exit.ExitCode()}}
+		if s.exit.Success() {
+			phase = "Succeeded"
+		}
 	}
 	ready := "False"
 	if s.ready {
 		ready = "True"
 	}
 	p.k.ask("PATCH", p.k.path("pods/"+p.Metadata.Name+"/status"), document{"status": document{
-		"phase":      "Running",
+		"phase":      phase,
 		"podIP":      p.addr,
 		"conditions": []document{{"type": "Ready", "status": ready, "lastTransitionTime": s.readySince}},
 		"containerStatuses": []document{

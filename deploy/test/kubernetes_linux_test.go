@@ -16,6 +16,7 @@ func TestKubernetes(t *testing.T) {
 	c := newControlPlane(t)
 	t.Run("kvctl", func(t *testing.T) { testNodes(t, c) })
 	t.Run("shop", func(t *testing.T) { testShop(t, c) })
+	t.Run("notes", func(t *testing.T) { testNotes(t, c) })
 }
 
 // testNodes runs kubernetes.yaml, with the commands of the README.

@@ -30,6 +30,7 @@ type volume struct {
 	Secret   *struct {
 		SecretName  string
 		DefaultMode os.FileMode
+		Items       []struct{ Key, Path string }
 	}
 	PersistentVolumeClaim *struct{ ClaimName string }
 }
@@ -80,7 +81,16 @@ func (k *cluster) prepare(v volume, group int) string {
 		dir = k.claims[v.PersistentVolumeClaim.ClaimName]
 	case v.Secret != nil:
 		require.Contains(k.t, k.secrets, v.Secret.SecretName)
-		for name, value := range k.secrets[v.Secret.SecretName].Data {
+		files := k.secrets[v.Secret.SecretName].Data
+		if v.Secret.Items != nil {
+			all := files
+			files = map[string][]byte{}
+			for _, item := range v.Secret.Items {
+				require.Contains(k.t, all, item.Key)
+				files[item.Path] = all[item.Key]
+			}
+		}
+		for name, value := range files {
 			file := filepath.Join(dir, "..data", name)
 			write(k.t, file, string(value), v.Secret.DefaultMode)
 			require.NoError(k.t, os.Chown(file, 0, group))
