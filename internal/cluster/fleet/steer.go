@@ -188,9 +188,17 @@ func (s *steering) whyKept(i int) error {
 	case (s.tookDiskAlong(i) || s.anyMember(s.waitsToStop) || s.anyMember(holdsBack)) && s.missed(i, hurriedAfter):
 		return nil
 	case !s.anyMember(answersInZone):
-		return wording.Errorf("%s is not replaced while nobody in its zone %q answers; start an instance there, or if the zone is gone for good, use {DB.Remove|'kvctl remove'}", owner.ID, owner.Zone)
+		return wording.Errorf("%s is not replaced while nobody in its %s answers; start an instance there, or if that is gone for good, use {DB.Remove|'kvctl remove'}", owner.ID, placeOf(owner))
 	case !s.missed(i, s.policy.ReplaceAfter):
 		return fmt.Errorf("%s does not answer; a standby takes its place once most owners have missed it for %v", owner.ID, s.policy.ReplaceAfter)
 	}
 	return nil
+}
+
+// placeOf names the zone of a member, or its data centre if it has only that.
+func placeOf(m topology.Member) string {
+	if m.Zone == "" && m.DataCenter != "" {
+		return fmt.Sprintf("data centre %q", m.DataCenter)
+	}
+	return fmt.Sprintf("zone %q", m.Zone)
 }

@@ -3,6 +3,7 @@ package move
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -42,9 +43,9 @@ func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, ar
 	case advice != nil:
 		return s.withSilentCentre(advice)
 	case v.Policy.Owners > 0:
-		return cmp.Or(s.withSilentCentre(m.adviseRoles(ctx, v)), s.adviseCentreName())
+		return cmp.Or(s.withSilentCentre(m.adviseRoles(ctx, v)), s.adviseCentreName(), s.adviseCentreSpelling())
 	}
-	return cmp.Or(s.withSilentCentre(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName())
+	return cmp.Or(s.withSilentCentre(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(), s.adviseCentreSpelling())
 }
 
 // missing are the members that do not answer and that the others still count on.
@@ -181,4 +182,24 @@ func (s *survey) adviseCentreName() error {
 	}
 	return wording.Errorf("%s has no {Options.DataCenter|--data-center}, so it is in a data centre with too few replicas; "+
 		"if that was forgotten, have it leave, and start it with that setting and an empty directory", unnamed[0])
+}
+
+// adviseCentreSpelling is for an owner in a data centre with too few replicas, whose name is that of a larger one but for its case.
+func (s *survey) adviseCentreSpelling() error {
+	owners := map[string][]string{}
+	for i, n := range s.Nodes {
+		if s.HoldsData(i) && !s.Standing(i).Leaving {
+			owners[n.Centre] = append(owners[n.Centre], n.ID)
+		}
+	}
+	centres := slices.Sorted(maps.Keys(owners))
+	for _, odd := range centres {
+		for _, usual := range centres {
+			if strings.EqualFold(odd, usual) && len(owners[odd]) < min(s.Ring.N(), len(owners[usual])) {
+				return wording.Errorf("%s is in the data centre %q, which has too few replicas, and others are in %q; if that is misspelt, "+
+					"have it leave, and start it with the right {Options.DataCenter|--data-center} and an empty directory", owners[odd][0], odd, usual)
+			}
+		}
+	}
+	return nil
 }

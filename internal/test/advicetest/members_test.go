@@ -230,14 +230,20 @@ var memberRows = []row{
 			w.start(2, 3)
 		},
 	},
-	{
-		name: "a member's data centre is forgotten",
+	wrongCentre("forgotten", "", "if that was forgotten, have it leave"),
+	wrongCentre("misspelt", "West", "if that is misspelt, have it leave"),
+}
+
+// wrongCentre is the row of a member that should be in the data centre of the others.
+func wrongCentre(how, centre, says string) row {
+	return row{
+		name: "a member's data centre is " + how,
 		cause: func(w *world) {
 			w.setAll(func(o *kvstore.Options) { o.DataCenter = "west" })
-			w.settings[3].DataCenter = ""
+			w.settings[3].DataCenter = centre
 			w.form(0, 1, 2, 3)
 		},
-		says: []string{"if that was forgotten, have it leave"},
+		says: []string{says},
 		remedy: func(w *world) {
 			w.NoError(w.Node(3).DB().Leave(w.ctx))
 			w.settings[3].DataCenter = "west"
@@ -245,7 +251,7 @@ var memberRows = []row{
 			w.join(3)
 			w.Zero(w.status(w.Node(0)).MissingReplicas)
 		},
-	},
+	}
 }
 
 func loseTwoOfFive(w *world) {

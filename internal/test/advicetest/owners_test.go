@@ -71,14 +71,30 @@ var ownerRows = []row{
 	{
 		name:   "a zone is silent, and gets an instance",
 		cause:  loseZone,
-		says:   []string{"while nobody in its zone"},
+		says:   []string{"start an instance there, or if"},
 		remedy: func(w *world) { w.start(5) },
 	},
 	{
 		name:   "a zone is gone for good",
 		cause:  loseZone,
-		says:   []string{"while nobody in its zone"},
+		says:   []string{"start an instance there, or if"},
 		remedy: func(w *world) { w.NoError(w.db().Remove(w.ctx, "n2")) },
+	},
+	{
+		name: "the only owner of a data centre is dead",
+		cause: func(w *world) {
+			w.setAll(withOwners)
+			for i := range 3 {
+				w.settings[i].DataCenter = fmt.Sprint("centre", i)
+			}
+			w.form(0, 1, 2)
+			w.Crash(2)
+		},
+		says: []string{`nobody in its data centre "centre2" answers`},
+		remedy: func(w *world) {
+			w.settings[3].DataCenter = "centre2"
+			w.start(3)
+		},
 	},
 	{
 		name:   "a deploy changes the data centre",
