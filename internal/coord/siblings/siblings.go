@@ -85,8 +85,15 @@ type merger struct {
 }
 
 func mergerOf(set vclock.Set) merger {
-	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
-	if strong < 0 || len(set.Siblings) == 1 {
+	if len(set.Siblings) < 2 {
+		return merger{}
+	}
+	// The value that a ballot has written need not come first, since a seal gives newer causal writes strong dots too.
+	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.Shown(s).Dot.Strong() })
+	if strong < 0 {
+		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
+	}
+	if strong < 0 {
 		return merger{}
 	}
 	shown := paxos.Shown(set.Siblings[strong])

@@ -86,5 +86,7 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, Alive(next, later), 1, "the number stays hidden")
 		require.Len(t, next.Siblings, 3, "but is kept, since the counter may not be chosen")
+		sealedAgain := (&paxos.Found{Ballot: paxos.BallotAbove(next.Max().Stamp, 1), Set: next}).Seal()
+		require.Len(t, Alive(sealedAgain, later), 1, "the seal of a newer value does not take the counter's place")
 	}
 }
