@@ -38,6 +38,8 @@ type op struct {
 	// Only excuses set the rest.
 	half   half
 	spares []string // the values that a plain write may leave standing
+	// mayMissSibling lets the op take a sibling for expired that later ones still find.
+	mayMissSibling bool
 	// excuses let a read pass in a state that its result does not fit. It then leaves no trace.
 	excuses []func(state) bool
 }
