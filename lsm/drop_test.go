@@ -462,11 +462,11 @@ func TestTrimKeepsStrays(t *testing.T) {
 			c[string(key(i))] = string(incompressible(i, 1000))
 		}
 		require.NoError(t, tree.Ingest(slices.Values(c.ordered(1))))
-		require.NoError(t, tree.DropRanges(scattered(12, 5)))
 		synctest.Wait()
 		for f := range tree.version.Load().tables() {
 			f.strays = 7
 		}
+		require.NoError(t, tree.DropRanges(scattered(12, 5)))
 		require.NotEmpty(t, tree.manifest.State().Dropped)
 		time.Sleep(time.Minute)
 		require.Empty(t, tree.manifest.State().Dropped, "the tables are trimmed")
