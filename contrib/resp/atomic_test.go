@@ -267,6 +267,22 @@ func TestWatchLosesNoUpdate(t *testing.T) {
 	})
 }
 
+// Redis shows the value of a SET also when siblings stand beside it. A transaction would delete these unseen.
+func TestWatchNoticesANewSibling(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		addSibling := func(value string) {
+			_, err := c.Node(0).DB().Put(t.Context(), "k", []byte(value), kvstore.Replaces(kvstore.Version{}))
+			require.NoError(t, err)
+		}
+		at[0].do("SET k plain")
+		addSibling("first")
+		at[0].do("WATCH k")
+		addSibling("second")
+		require.Equal(t, "*-1", at[0].pipe("MULTI", "DEL k", "EXEC")[2])
+		require.Equal(t, "*1 :1", at[0].pipe("WATCH k", "MULTI", "DEL k", "EXEC")[3])
+	})
+}
+
 func TestExpireRevivesNothingAndDelCountsOnce(t *testing.T) {
 	withEachResolver(t, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
 		for k, key := range numbered("k%d", 90) {

@@ -29,7 +29,7 @@ type watched struct {
 }
 
 func (w *watched) holds(v value) bool {
-	return v.exists() == w.exists && v.Version.Equal(w.version) && (!w.exists || v.Expires.Equal(w.expires))
+	return v.exists() == w.exists && v.keyVersion.Equal(w.version) && (!w.exists || v.Expires.Equal(w.expires))
 }
 
 func watch(r *request) error {
@@ -46,7 +46,7 @@ func watch(r *request) error {
 		if err != nil {
 			return err
 		}
-		r.tx.watched = &watched{r.key, v.Version, v.exists(), v.Expires}
+		r.tx.watched = &watched{r.key, v.keyVersion, v.exists(), v.Expires}
 	}
 	return r.answer(ok)
 }

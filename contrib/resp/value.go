@@ -17,10 +17,12 @@ type value struct {
 	kvstore.Item
 	state crdt.State // of no kind for a string
 	edits *setEdits  // are in neither the state nor the bytes yet; only a draft has any
+	// keyVersion is that of all siblings, also if the Item is only one of them.
+	keyVersion kvstore.Version
 }
 
 func valueOf(it kvstore.Item) value {
-	v := value{Item: it}
+	v := value{Item: it, keyVersion: it.Version}
 	if crdt.Encoded(it.Value) {
 		v.state, _ = crdt.Decode(it.Value) // what is malformed is a string
 	}
@@ -31,7 +33,7 @@ func valueOf(it kvstore.Item) value {
 		dot := s.Version.Clock().Max()
 		plain := dot == it.Version.Clock().Past.Floor
 		if !crdt.Encoded(s.Value) && !v.state.Context().Contains(dot) && (plain || v.state.Kind() != 0 && len(s.Value) > 0) {
-			return value{Item: s}
+			return value{Item: s, keyVersion: it.Version}
 		}
 	}
 	return v
