@@ -116,7 +116,7 @@ func (c *strongCall) checkChosen(record vclock.Set) {
 // checkLastRun checks that the write with which an Update ends was made by the last run of its function.
 func (u *strongUpdate) checkLastRun(wrote *vclock.Set) {
 	if slices.Contains(u.ofEarlierRuns, wrote) {
-		invariants.Check(false, "last-run", "an Update of %q ends with the write of an earlier run", u.failure.Key)
+		invariants.Check(false, "last-run", "an update of %q ends with the write of an earlier run", u.failure.Key)
 	}
 }
 
