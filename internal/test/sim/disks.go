@@ -4,6 +4,7 @@ import (
 	"errors"
 	"path"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -124,4 +125,42 @@ func SameTables(c *kvtest.Cluster, keys int) {
 		require.NoError(c.T, probe.Fill(n.DB(), now, keys, 100, func(_ int, stamp uint64) uint64 { return stamp }))
 		require.NoError(c.T, probe.Compact(n.DB()))
 	}
+}
+
+// A ThrottledDisk serves so many reads and syncs a second, in the order in which they come, as a cloud volume does.
+type ThrottledDisk struct {
+	mu struct {
+		sync.Mutex
+		iops int       // 0 is any number
+		free time.Time // when all that has come is served
+	}
+}
+
+// SetIOPS changes the limit. 0 lifts it.
+func (d *ThrottledDisk) SetIOPS(iops int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.mu.iops = iops
+}
+
+// Wrap puts the limit before the file system of a node.
+func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
+	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
+		if op.Kind == vfs.OpRead || op.Kind.Syncs() {
+			time.Sleep(d.enqueue())
+		}
+		return nil
+	})
+}
+
+// enqueue gives how long an operation takes that comes now.
+func (d *ThrottledDisk) enqueue() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.mu.iops == 0 {
+		return 0
+	}
+	wait := max(time.Until(d.mu.free), 0) + time.Second/time.Duration(d.mu.iops)
+	d.mu.free = time.Now().Add(wait)
+	return wait
 }
