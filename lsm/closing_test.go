@@ -190,3 +190,34 @@ func TestHold(t *testing.T) {
 	require.NoError(t, <-closed)
 	require.Nil(t, tree.version.Load())
 }
+
+// TestCloseDuringShortage: Close begins while a lazy log finds no room for a larger reserve. A closing tree needs
+// none, so it writes what it has acknowledged and ends without an error.
+func TestCloseDuringShortage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		var tree *Tree
+		var full atomic.Bool
+		o := small(vfs.Faulty(disk, func(op vfs.Op) error {
+			if !full.Load() || op.Kind != vfs.OpAllocate || op.Name != tree.reserveName() {
+				return nil
+			}
+			<-tree.ending
+			return vfs.ErrNoSpace
+		}))
+		o.Sync, o.MemtableBytes, o.LogBufferBytes = SyncNever, 64<<20, 8<<20
+		tree = open(t, o)
+		synctest.Wait()
+		full.Store(true)
+		large := make([]byte, 3*leastCovered)
+		require.NoError(t, tree.Put(key(1), large))
+		synctest.Wait()
+		require.NoError(t, tree.Put(key(2), []byte("v")))
+		synctest.Wait()
+		require.NoError(t, tree.Close())
+
+		tree = open(t, small(disk.Strict()))
+		defer tree.Close()
+		requireGet(t, tree, key(2), "v")
+	})
+}

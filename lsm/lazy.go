@@ -161,11 +161,13 @@ func (t *Tree) syncIfDue(g wal.Group) error {
 }
 
 // untilSpace repeats step while that fails for lack of space, and has new writes refused meanwhile.
-// g is the group that step writes.
+// g is the group that step writes. Close ends the wait, but only after one step that knows of it, since
+// a closing tree needs neither a new segment nor a larger reserve.
 func (t *Tree) untilSpace(g *wal.Group, step func() error) error {
 	for {
+		lastTry := t.closing.Load()
 		err := step()
-		mustWait := t.passingShortage(err) && t.failure() == nil && !t.closing.Load()
+		mustWait := t.passingShortage(err) && t.failure() == nil && !lastTry
 		if mustWait != t.refusing.Load() {
 			if mustWait {
 				t.lacks("group of the log", err)
