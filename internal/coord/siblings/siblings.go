@@ -148,7 +148,12 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 
 // AllExpired reports whether a key has no value because its last one has expired.
 func AllExpired(set vclock.Set, now time.Time) (some bool) {
-	for _, s := range paxos.WithoutLate(set).Siblings {
+	set = paxos.WithoutLate(set)
+	merged := mergerOf(set)
+	for _, s := range set.Siblings {
+		if merged.hasTakenIn(s) {
+			continue
+		}
 		s = paxos.Shown(s)
 		if !s.Tombstone && !Expired(s, now) {
 			return false

@@ -82,6 +82,8 @@ func TestNumberStaysTakenIn(t *testing.T) {
 
 		later := time.UnixMilli(5000)
 		require.Empty(t, Alive(set, later), "the number expires with the counter")
+		require.True(t, AllExpired(set, later), "so a read has both deleted, or a slower clock would show the counter again")
+		require.False(t, AllExpired(set, time.UnixMilli(999)))
 		next, _, err := Replace(set, vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 9000, Actor: 3}, Value: []byte("new")}, later, later)
 		require.NoError(t, err)
 		require.Len(t, Alive(next, later), 1, "the number stays hidden")
