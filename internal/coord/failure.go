@@ -65,8 +65,10 @@ func (e *Failure) Error() string {
 	}
 	mayBeStored := e.Unknown && !e.reads()
 	switch {
-	case e.Required == 0 && (len(e.Replicas) > 0 || mayBeStored):
+	case e.Required == 0 && len(e.Replicas) > 0:
 		b.WriteString("handed to another member, no usable answer came")
+	case e.Required == 0 && mayBeStored:
+		b.WriteString("no usable answer came")
 	case e.Required == 0:
 		b.WriteString("over before anything was sent")
 	default:
