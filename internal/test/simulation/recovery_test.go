@@ -116,7 +116,7 @@ const (
 
 // playStream judges recovery: a load that was served before a disturbance is served again soon after it.
 func (s *sim) playStream() {
-	f := &flow{sim: s, home: s.Running()[0], limit: min(time.Second+4*s.roundTrip(), maxRequest)}
+	f := &flow{sim: s, home: s.Running()[0], limit: s.streamLimit()}
 	stop := f.callAt(s.stream.rate, func(dice) time.Duration { return f.limit }, "stream")
 	before := s.Now()
 	time.Sleep(judgedFor + f.limit)
@@ -134,6 +134,16 @@ func (s *sim) playStream() {
 	}
 	s.awaitWhole()
 	f.judgeTotal()
+}
+
+// streamLimit is the time for each call of the stream. The nodes that are called take turns with the key, each for up to
+// a round trip. A call that has just missed its node's ballot waits for that one and the next, and so for two turns of all.
+func (s *sim) streamLimit() time.Duration {
+	trips := 4
+	if s.stream.everywhere {
+		trips = max(trips, 2*len(s.Running()))
+	}
+	return min(time.Second+time.Duration(trips)*s.roundTrip(), maxRequest)
 }
 
 // callAt makes calls at a rate, each with the time limit that it draws, until stop is called.
