@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 )
 
@@ -24,10 +25,16 @@ type Bucket interface {
 }
 
 const (
-	// A request may take requestTime, and a second more for each slowestRate bytes.
-	requestTime, slowestRate = 10 * time.Second, 128 << 10
+	// A request may take requestTime, and a second more for each usualRate bytes. On a thin link that second grows.
+	requestTime, usualRate = 10 * time.Second, 128 << 10
+	// largeBytes is the size from which the time of a request says something about the link.
+	largeBytes = 16 << 10
+	// listBytes is the size that is reckoned for a page of a listing.
+	listBytes = 128 << 10
 	// maxRequests bounds the goroutines that a bucket which hangs can keep.
 	maxRequests = 16
+	// maxGets leaves some of them to the tails.
+	maxGets = maxRequests * 3 / 4
 	// The pause between two tries of a request doubles within these bounds.
 	firstRetry, lastRetry = 50 * time.Millisecond, 2 * time.Second
 )
@@ -49,16 +56,23 @@ type Remote struct {
 	bucket   Bucket
 	keys     Keys
 	requests run.Semaphore
-	// gets queues the reads before their time begins to run, and leaves some requests to the tails.
+	// gets queues the reads before their time begins to run.
 	gets run.Semaphore
+	// shares has maxGets places, of which a read on a thin link takes several. sharing is held meanwhile.
+	shares, sharing run.Semaphore
 	// Patient has reads make manyTries. It is set before the first request.
 	Patient  bool
 	answered atomic.Bool
+	// up and down are the two directions of the link, which other requests and other nodes share.
+	up, down pace.Allowance
 }
 
 // NewRemote returns one that seals with the first of the keys. Without keys it reads and writes plain text.
 func NewRemote(b Bucket, keys Keys) *Remote {
-	return &Remote{bucket: b, keys: keys, requests: run.NewSemaphore(maxRequests), gets: run.NewSemaphore(maxRequests * 3 / 4)}
+	return &Remote{
+		bucket: b, keys: keys, requests: run.NewSemaphore(maxRequests),
+		gets: run.NewSemaphore(maxGets), shares: run.NewSemaphore(maxGets), sharing: run.NewSemaphore(1),
+	}
 }
 
 // A BucketError says that a request has failed, which tells nothing about the archive. It is errs.Unavailable.
@@ -68,21 +82,42 @@ type BucketError struct {
 }
 
 func (e *BucketError) Error() string {
+	if e.cause == errThinLink {
+		return fmt.Sprintf("kvstore: the archive cannot be %s yet: %v; the next try gets more time; if this lasts, check the link's bandwidth", e.verb, e.cause)
+	}
 	return fmt.Sprintf("kvstore: the archive cannot be %s: %v; check its address, its credentials and its free space", e.verb, e.cause)
 }
 
 func (e *BucketError) Unwrap() error { return errs.Unavailable }
 
-var errNoAnswer = errors.New("the bucket does not answer")
+var (
+	errNoAnswer = errors.New("the bucket does not answer")
+	errThinLink = errors.New("the bucket answers, but a large request has run out of time")
+)
 
-// request makes a call that moves about size bytes, up to so many times.
-func request[T any](ctx context.Context, r *Remote, verb string, size, tries int, call func(context.Context) (T, error)) (T, error) {
+// A transfer describes a request to the bucket.
+type transfer struct {
+	verb  string // for errors
+	link  *pace.Allowance
+	bytes int
+	tries int
+	// guessed says that the call may move far fewer bytes, so that a quick answer proves nothing.
+	guessed bool
+	// borrowed says that the call reads memory of its caller, so that no try may follow one which is given up.
+	borrowed bool
+}
+
+// request makes a call until it succeeds, or has used up its tries. One that a thin link has cut short does not count.
+func request[T any](ctx context.Context, r *Remote, t transfer, call func(context.Context) (T, error)) (T, error) {
 	var refusal error
-	for pause := firstRetry; ; pause = min(2*pause, lastRetry) {
-		value, err := attempt(ctx, r, size, call)
-		tries--
-		if err == errNoAnswer {
-			tries -= silentTries - 1
+	for pause, tries := firstRetry, t.tries; ; pause = min(2*pause, lastRetry) {
+		value, err := attemptOnLink(ctx, r, t, call)
+		switch {
+		case err == errThinLink && !t.borrowed:
+		case err == errThinLink, err == errNoAnswer:
+			tries -= silentTries
+		default:
+			tries--
 		}
 		_, isFinal := errors.AsType[dirError](err)
 		switch {
@@ -90,11 +125,11 @@ func request[T any](ctx context.Context, r *Remote, verb string, size, tries int
 			r.answered.Store(true)
 			return value, nil
 		case ctx.Err() != nil && refusal != nil:
-			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.Ended(ctx), verb, refusal)
+			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.Ended(ctx), t.verb, refusal)
 		case ctx.Err() != nil:
 			return value, run.Ended(ctx)
 		case tries <= 0 || isFinal || errors.Is(err, fs.ErrNotExist):
-			return value, &BucketError{verb, err}
+			return value, &BucketError{t.verb, err}
 		}
 		refusal = err
 		_ = run.Pause(ctx, pause)
@@ -109,8 +144,60 @@ func (r *Remote) readTries() int {
 	return someTries
 }
 
-func attempt[T any](ctx context.Context, r *Remote, size int, call func(context.Context) (T, error)) (none T, err error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTime+time.Duration(size/slowestRate)*time.Second)
+// attemptOnLink makes one try, in the time that the link has lately needed for its size. It fails with errThinLink
+// if that was too short, and the next try gets more.
+func attemptOnLink[T any](ctx context.Context, r *Remote, t transfer, call func(context.Context) (T, error)) (T, error) {
+	if t.link == &r.down && t.bytes >= largeBytes && r.down.Next() > 0 {
+		release := r.awaitShare(ctx)
+		defer release()
+	}
+	usual := time.Duration(t.bytes) * time.Second / usualRate
+	step, began := t.link.Next(), run.Now()
+	value, err := attempt(ctx, r, requestTime+step.Time(usual), call)
+	switch {
+	case t.bytes < largeBytes:
+	case err == nil && !t.guessed:
+		t.link.Answered(step, run.Since(began), usual)
+	case err == errNoAnswer && r.answersSmallRequest(ctx):
+		getsMore := t.link.TimedOut(step)
+		if getsMore {
+			err = errThinLink
+		}
+	}
+	return value, err
+}
+
+// awaitShare waits until few enough large reads are under way for a thin link, or ctx has ended.
+func (r *Remote) awaitShare(ctx context.Context) (release func()) {
+	taken := 0
+	release = func() {
+		for range taken {
+			r.shares.Unlock()
+		}
+	}
+	if err := r.sharing.LockBefore(ctx, run.Forever); err != nil {
+		return release
+	}
+	defer r.sharing.Unlock()
+	atOnce, _ := r.down.Next().Shape(maxGets, 0, 0)
+	for ; taken < maxGets/atOnce; taken++ {
+		if err := r.shares.LockBefore(ctx, run.Forever); err != nil {
+			break
+		}
+	}
+	return release
+}
+
+// answersSmallRequest tells a thin link from an outage, by a listing behind all names. Longer times would only
+// delay the first request after an outage.
+func (r *Remote) answersSmallRequest(ctx context.Context) bool {
+	_, err := attempt(ctx, r, requestTime, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })
+	return err != errNoAnswer
+}
+
+// attempt makes a call, and gives it up after some time.
+func attempt[T any](ctx context.Context, r *Remote, within time.Duration, call func(context.Context) (T, error)) (none T, err error) {
+	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	if ctx.Err() != nil {
 		return none, errNoAnswer
@@ -135,7 +222,8 @@ func attempt[T any](ctx context.Context, r *Remote, size int, call func(context.
 
 // put makes no further try after one without an answer, which may still read the data. Nor may the caller reuse that after an error.
 func (r *Remote) put(ctx context.Context, name string, data []byte) error {
-	_, err := request(ctx, r, "written", len(data), fewTries, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
+	t := transfer{verb: "written", link: &r.up, bytes: len(data), tries: fewTries, borrowed: true}
+	_, err := request(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
 }
 
@@ -143,12 +231,14 @@ func (r *Remote) put(ctx context.Context, name string, data []byte) error {
 // data when a later try has succeeded, so the calls share a copy.
 func (r *Remote) putStep(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
-	_, err := request(ctx, r, "written", len(data), someTries, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
+	t := transfer{verb: "written", link: &r.up, bytes: len(data), tries: someTries}
+	_, err := request(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
 }
 
 func (r *Remote) delete(ctx context.Context, name string) error {
-	_, err := request(ctx, r, "pruned", 0, fewTries, func(ctx context.Context) (any, error) { return nil, r.bucket.Delete(ctx, name) })
+	t := transfer{verb: "pruned", link: &r.up, tries: fewTries}
+	_, err := request(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Delete(ctx, name) })
 	return err
 }
 
@@ -158,7 +248,8 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 		return nil, err
 	}
 	defer r.gets.Unlock()
-	data, err := request(ctx, r, "read", length, r.readTries(), func(ctx context.Context) ([]byte, error) {
+	t := transfer{verb: "read", link: &r.down, bytes: length, tries: r.readTries()}
+	data, err := request(ctx, r, t, func(ctx context.Context) ([]byte, error) {
 		data, err := r.bucket.Get(ctx, name.String(), int64(offset), length)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, cmp.Or(r.checkUnlisted(ctx, name.String()), err)
@@ -229,5 +320,6 @@ func (r *Remote) probeEnd(ctx context.Context, last string, within time.Duration
 }
 
 func (r *Remote) listPage(ctx context.Context, after string) ([]string, error) {
-	return request(ctx, r, "listed", 0, r.readTries(), func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, after) })
+	t := transfer{verb: "listed", link: &r.down, bytes: listBytes, tries: r.readTries(), guessed: true}
+	return request(ctx, r, t, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, after) })
 }
