@@ -314,11 +314,8 @@ func (r *reader) large(size int) error {
 	if b = b[:size]; cap(b) <= keepBuffer {
 		*memory = b
 	}
-	if err := r.nc.SetReadDeadline(now().Add(c.e.cfg.Limits.frameTimeout())); err != nil {
-		return err
-	}
 	n := copy(b, r.buf[:r.n])
-	if _, err := io.ReadFull(r.nc, b[n:]); err != nil {
+	if err := r.readRest(b[n:]); err != nil {
 		return err
 	}
 	r.n, r.due = 0, time.Time{}
@@ -338,6 +335,24 @@ func (r *reader) large(size int) error {
 	return err
 }
 
+// readRest reads the rest of a large frame. A node has FrameTimeout for each part of it, since a record cannot be
+// cut, and would otherwise never cross a thin link. A client has it for the whole, so that none holds the budget for long.
+func (r *reader) readRest(rest []byte) error {
+	partBytes := len(rest)
+	if r.c.Remote().Role == RoleNode {
+		partBytes = writePart
+	}
+	for part := range slices.Chunk(rest, partBytes) {
+		if err := r.nc.SetReadDeadline(now().Add(r.c.e.cfg.Limits.frameTimeout())); err != nil {
+			return err
+		}
+		if _, err := io.ReadFull(r.nc, part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // budget bounds the memory of large messages while they are received. It counts
 // in units; a reader takes all units of its message before it allocates.
 type budget struct {
@@ -354,7 +369,7 @@ func newBudget(bytes int) *budget {
 func unitsOf(bytes int) int { return (bytes + budgetUnit - 1) / budgetUnit }
 
 // take waits until bytes are free; false if done was closed first. Those who
-// hold units finish or fail within FrameTimeout, so the wait ends.
+// hold units advance or fail within FrameTimeout, so the wait ends.
 func (b *budget) take(bytes int, done <-chan struct{}) bool {
 	select {
 	case b.turn <- struct{}{}:

@@ -149,7 +149,7 @@ type Limits struct {
 	// HandshakeTimeout bounds dialing, and then the handshake. Default 5 s.
 	HandshakeTimeout time.Duration
 	// FrameTimeout bounds the time from the first to the last byte of a
-	// message. Default 10 s.
+	// message, or of each 256 KiB of one from a node. Default 10 s.
 	FrameTimeout time.Duration
 	// WriteTimeout is how long a peer may leave a write unread before the
 	// connection is closed. Default 5 s.

@@ -1,0 +1,34 @@
+package transport
+
+import (
+	"net"
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestLargeFrameOnThinLink sends a megabyte in 16 s, which is longer than FrameTimeout.
+func TestLargeFrameOnThinLink(t *testing.T) {
+	for role, want := range map[Role]error{RoleNode: nil, RoleClient: os.ErrDeadlineExceeded} {
+		synctest.Test(t, func(t *testing.T) {
+			near, far := net.Pipe()
+			sent := make(chan struct{})
+			go func() {
+				defer close(sent)
+				for range 16 {
+					time.Sleep(time.Second + 1)
+					_, _ = far.Write(make([]byte, 64<<10)) // The reader judges.
+				}
+			}()
+			r := &reader{c: &streamConn{e: new(streamEndpoint)}, nc: near}
+			r.c.remote.Store(&Identity{Role: role})
+			err := r.readRest(make([]byte, 1<<20))
+			near.Close()
+			<-sent
+			require.ErrorIs(t, err, want)
+		})
+	}
+}
