@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
@@ -20,7 +21,7 @@ type Answer struct {
 	Err error
 	// Unsure says that the node may have carried the request out in spite of Err.
 	Unsure bool
-	// Took is how long the answer took to come. Only AskAll measures that.
+	// Took is how long the answer took to come. Only AskAll and AskStep measure that.
 	Took time.Duration
 }
 
@@ -76,6 +77,39 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 		answer <- Answer{Err: err}
 	}
 	return answer
+}
+
+// AskStep asks for a step of background work that may carry large records, and waits for as long as its allowance
+// says. After a step that was too large for the link it takes the other connection, on which no call waits behind it.
+func (c *Cluster) AskStep(ctx context.Context, allowance *pace.Allowance, to *Node, op replica.Op, msg []byte) Answer {
+	step, began, via := allowance.Next(), run.Now(), to.Peer
+	if step > 0 {
+		via = to.Peer.Bulk()
+	}
+	answer := make(chan Answer, 1)
+	err := c.sendInto(nil, to, via, op, msg, nil, began.Add(step.Time(c.life.MaxRequest)), func(a Answer) { answer <- a })
+	if err != nil {
+		return Answer{Err: err}
+	}
+	a, err := run.Wait(ctx, run.Forever, answer)
+	if err != nil {
+		return Answer{Err: err}
+	}
+	a.Took = run.Since(began)
+	c.NoteStep(allowance, step, a)
+	return a
+}
+
+// NoteStep tells an allowance how a step has ended. A connection that one message has blocked for long is given up, maybe
+// before the step's time is over, so its loss then counts as a time-out too.
+func (c *Cluster) NoteStep(allowance *pace.Allowance, step pace.Step, a Answer) {
+	blocked := errs.Is(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
+	switch {
+	case a.Err == nil:
+		allowance.Answered(step, a.Took, c.life.MaxRequest)
+	case a.Err == errs.Timeout, blocked:
+		allowance.TimedOut(step)
+	}
 }
 
 // AskWhileUp asks the member uid and waits for its answer, but only as long as the member

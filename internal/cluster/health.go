@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
@@ -33,6 +34,10 @@ const (
 // Health is what this node has seen of a member: how long it takes over reads, and
 // whether it hangs because its process or its disk stands still.
 type Health struct {
+	// Allowances are those of the jobs that move records to or from the member. Each job has its own, or the
+	// small messages of one would take away the time that another needs.
+	Allowances struct{ Hints, Exchanges, Listings pace.Allowance }
+
 	// latency is a mean over time of what single reads take beyond the round trip, in nanoseconds: an answer weighs as much
 	// as the time since the one before. It is 0 before the first.
 	latency   atomic.Int64

@@ -7,7 +7,7 @@
 //	room      a full node fetches the deletes that it has missed   room.go
 //	verify    the daily exchange of all records                    exchange.go
 //	round     all owners prove a horizon, so tombstones can go     round*.go
-//	heal      an owner that lost data gets it back                 heal.go
+//	heal      an owner that lost data gets it back                 heal.go, heal_fetch.go
 //	batch     an owner takes the records that any of these sends   batch.go
 //
 // An exchange is an anti-entropy session, and its cut is the stamp above which it ignores records. A

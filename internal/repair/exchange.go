@@ -221,6 +221,14 @@ func (x *exchange) ask(op replica.Op, msg []byte) cluster.Answer {
 	return a
 }
 
+// askForRecords is ask for a message that has records, or whose answer has. One of them may be too large for the usual time.
+func (x *exchange) askForRecords(op replica.Op, msg []byte) cluster.Answer {
+	allowance := &x.with.Health.Allowances.Exchanges
+	a := x.cluster.AskStep(x.ctx, allowance, x.with, op, msg)
+	x.result.Bytes += len(msg) + len(a.Body)
+	return a
+}
+
 // open takes the local snapshot and has the other side build its tree. Either side may
 // shorten the range, and either may have the lower horizons.
 func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOpened, err error) {

@@ -47,7 +47,7 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 	if err != nil {
 		return 0, err
 	}
-	m, err := cluster.Decode(x.ask(replica.OpExchange, msg), replica.DecodeExchangeMissing)
+	m, err := cluster.Decode(x.askForRecords(replica.OpExchange, msg), replica.DecodeExchangeMissing)
 	done = int(m.Answered)
 	if err != nil || done <= 0 || done > told {
 		return 0, cmp.Or(err, replica.ErrMalformed)
@@ -153,7 +153,7 @@ func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]b
 		if len(b.Records) == 0 {
 			break
 		}
-		a := x.ask(replica.OpBatch, b.Append(nil))
+		a := x.askForRecords(replica.OpBatch, b.Append(nil))
 		p, err := replica.DecodeBatchReply(a.Body, len(b.Records))
 		if err := cmp.Or(a.Err, err); err != nil {
 			return nil, err
@@ -210,7 +210,7 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 			continue
 		}
 		q := replica.Request{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), Key: key}
-		there, err := cluster.Decode(x.ask(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
+		there, err := cluster.Decode(x.askForRecords(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
 		if err != nil {
 			return err
 		}

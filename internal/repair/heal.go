@@ -16,13 +16,12 @@ import (
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
-	"example.com/kvstore/vclock"
 )
 
 const (
 	// healRetry is the pause after a heal that did not finish, and viewRetry that before the first epoch.
 	healRetry, viewRetry = 5 * time.Second, 100 * time.Millisecond
-	// healTries is how often one piece of a heal is tried.
+	// healTries is how often one piece of a heal is tried before the heal turns to the next group.
 	healTries = 4
 )
 
@@ -169,10 +168,8 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 		}
 	}
 	// The damaged ones come first, so that what the complete ones have purged goes.
-	if _, err := r.fetch(damaged, Piece{Purpose: healFromDamaged, Partitions: g.Partitions, AboveHorizon: kept}); err != nil {
-		return err
-	}
-	horizons, err := r.fetch(complete, Piece{Purpose: healFromComplete, Partitions: g.Partitions, AboveHorizon: kept})
+	f := r.resumeFetch(&healFetch{began: began, damaged: damaged, complete: complete, partitions: g.Partitions, kept: kept})
+	horizons, err := r.fetch(f)
 	if kept { // checkKept has seen that all sources have this node's horizons.
 		horizons = r.store.Horizons.Dots()
 	}
@@ -236,33 +233,6 @@ func enoughToHeal(v *cluster.View, owners, complete []uint64) bool {
 	}
 	aloneInCentre := near(owners) == 1
 	return aloneInCentre || replica.Heals(near(owners), near(complete))
-}
-
-// fetch exchanges with each of the owners and gives the lowest of their horizons, by
-// partition: zero if there are no owners.
-func (r *Repair) fetch(owners []uint64, piece Piece) ([]vclock.Dot, error) {
-	horizons, first := make([]vclock.Dot, r.store.Place().Ring.Partitions()), true
-	lowerHorizons := func(result Result, err error) error {
-		if errs.Is(err, errs.Damaged, errForgot) {
-			return err // Another try of the piece would end the same way.
-		}
-		if err != nil {
-			return nil // exchangeAll tries the piece again.
-		}
-		for p := range horizons {
-			if first || result.horizons[p].Less(horizons[p]) {
-				horizons[p] = result.horizons[p]
-			}
-		}
-		first = false
-		return nil
-	}
-	for _, uid := range owners {
-		if err := r.exchangeAll(uid, piece, healTries, lowerHorizons); err != nil {
-			return nil, err
-		}
-	}
-	return horizons, nil
 }
 
 // closeForHeal refuses from now on what an owner that lost data may have acknowledged.

@@ -48,6 +48,8 @@ type Repair struct {
 	sizes    sizes
 	draws    atomic.Uint64
 	lastHint atomic.Int64 // when hints last arrived, in Unix nanoseconds
+
+	failedFetches []*healFetch // only healLoop uses them
 }
 
 // New reads the needs that earlier starts left, and registers the handlers.

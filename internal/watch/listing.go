@@ -6,6 +6,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
@@ -138,7 +139,7 @@ func (s *source) listRange(lo, hi uint64, listed []*entry) ([]*entry, error) {
 	q := replica.ScanRequest{To: s.link.uid, Epoch: s.link.epoch, Lo: lo, Hi: hi, Prefix: []byte(f.Key)}
 	size := newForecast(f.Key, lo, hi)
 	for {
-		page, err := h.page(q)
+		page, err := s.page(q)
 		if err != nil {
 			return nil, err
 		}
@@ -218,9 +219,34 @@ func (s *source) reportLocked(r *replica.KeyRecord, now instant) *entry {
 	return e
 }
 
+// page is that of the hub, but tries again with more time, so that the listing need not begin anew.
+func (s *source) page(q replica.ScanRequest) (replica.ScanReply, error) {
+	h := s.feed.hub
+	owner := h.cluster.View().Reach(q.To)
+	if owner == nil || owner.Local() {
+		return h.page(q, 0)
+	}
+	allowance := &owner.Health.Allowances.Listings
+	for {
+		step, began := allowance.Next(), run.Now()
+		page, err := h.page(q, step)
+		h.cluster.NoteStep(allowance, step, cluster.Answer{Err: err, Took: run.Since(began)})
+		h.mu.Lock()
+		wanted := s.feed.ended == nil && !s.link.closed
+		h.mu.Unlock()
+		getsMoreTime := err == errs.Timeout && allowance.Next() > step
+		if !wanted || !getsMoreTime {
+			return page, err
+		}
+	}
+}
+
 // page asks an owner for a page of its copy.
-func (h *Hub) page(q replica.ScanRequest) (replica.ScanReply, error) {
-	deadline := run.Now().Add(h.life.MaxRequest)
+func (h *Hub) page(q replica.ScanRequest, step pace.Step) (replica.ScanReply, error) {
+	deadline := run.Now().Add(step.Time(h.life.MaxRequest))
+	if step > 0 { // The page would hold up the calls on the usual connection.
+		return cluster.Decode(h.cluster.AskBulk(nil, q.To, q.Epoch, replica.OpScan, q.Append(nil), deadline), replica.DecodeScanReply)
+	}
 	if q.To != h.store.Self.UID {
 		return cluster.Decode(h.cluster.AskWhileUp(q.To, q.Epoch, replica.OpScan, q.Append(nil), deadline), replica.DecodeScanReply)
 	}

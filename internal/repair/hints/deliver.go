@@ -17,14 +17,16 @@ import (
 
 // A delivery is one message to an owner, of hints or of marks.
 type delivery struct {
-	owner   uint64
-	hints   []store.Entry           // their keys and versions when they were read
-	counted bool                    // all of them are, or none
-	marks   map[replica.Mark]uint64 // and how often each had been set
-	worked  time.Duration           // to read the hints
-	bytes   int                     // of the message
-	answer  cluster.Answer
-	shared  []*delivery // the hints of other owners that travel with these: see share
+	owner     uint64
+	hints     []store.Entry           // their keys and versions when they were read
+	counted   bool                    // all of them are, or none
+	marks     map[replica.Mark]uint64 // and how often each had been set
+	worked    time.Duration           // to read the hints
+	bytes     int                     // of the message
+	step      pace.Step
+	allowance *pace.Allowance // that the step is from
+	answer    cluster.Answer
+	shared    []*delivery // the hints of other owners that travel with these: see share
 }
 
 // A cursor walks once over the hints for one owner.
@@ -81,6 +83,9 @@ func (h *Hints) send(owner uint64, credit int) bool {
 	}
 	began, head := run.Now(), h.store.Head(replica.OK)
 	d := &delivery{owner: owner, marks: map[replica.Mark]uint64{}}
+	d.allowance = &to.Health.Allowances.Hints
+	d.step = d.allowance.Next()
+	f.step = d.step
 	op, msg := replica.OpBatch, []byte(nil)
 	if credit == 0 {
 		q := replica.Needs{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
@@ -92,7 +97,8 @@ func (h *Hints) send(owner uint64, credit int) bool {
 		op, msg = replica.OpNeeds, q.Append(nil)
 	} else {
 		q := replica.Batch{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
-		filled := h.fill(d, &q, credit)
+		_, size := d.step.Shape(f.window.Size(), credit, 1)
+		filled := h.fill(d, &q, size)
 		if !filled {
 			return false
 		}
@@ -109,7 +115,7 @@ func (h *Hints) send(owner uint64, credit int) bool {
 	}
 	d.bytes = len(msg)
 	sent := run.Now()
-	err := h.cluster.SendBulk(to, op, msg, began.Add(h.life.MaxRequest), func(a cluster.Answer) {
+	err := h.cluster.SendBulk(to, op, msg, began.Add(d.step.Time(h.life.MaxRequest)), func(a cluster.Answer) {
 		d.answer, d.answer.Took = a, run.Since(sent)
 		h.post(true, func(in *inbox) { in.answers = append(in.answers, d) })
 	})
@@ -200,6 +206,9 @@ func (h *Hints) failed(owner uint64) {
 func (h *Hints) delivered(d *delivery) {
 	f := h.flightTo(d.owner)
 	f.remove(d)
+	if len(d.hints) > 0 {
+		h.cluster.NoteStep(d.allowance, d.step, d.answer)
+	}
 	reply, err := replica.BatchReply{}, d.answer.Err
 	if err == nil && len(d.hints) > 0 {
 		reply, err = replica.DecodeBatchReply(d.answer.Body, d.records())
@@ -284,6 +293,7 @@ const windowBytes = 4 << 20
 // hint is in two of them: the next walk begins when all are answered.
 type flight struct {
 	window   pace.Window
+	step     pace.Step // of the last message
 	messages int
 	bytes    int
 	marks    bool // one of them has marks
@@ -304,7 +314,8 @@ func (f *flight) windowOpen() bool {
 	if f.messages == 0 {
 		return true
 	}
-	return !f.failed && f.messages < f.window.Size() && f.bytes < windowBytes
+	window, _ := f.step.Shape(f.window.Size(), windowBytes, 1)
+	return !f.failed && f.messages < window && f.bytes < windowBytes
 }
 
 func (f *flight) add(d *delivery) {

@@ -10,7 +10,7 @@
 //	survey  what each member says of its part               survey.go
 //	drive   propose the next step                           drive.go
 //	roles   the facts for package fleet; shutting down      roles.go
-//	pull    copy partitions from their old owners           pull.go, feed.go, allowance.go, page.go
+//	pull    copy partitions from their old owners           pull.go, feed.go, page.go
 //	        and answer for them                             source.go
 //	fill    the same for a directory that was lost          fill.go
 //

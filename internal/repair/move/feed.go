@@ -52,13 +52,14 @@ type piece struct {
 	lo, hi    uint64
 	got       chan fetched // of capacity 1; nil until it is being fetched
 	held      uint64       // the most that the first source sends for it
-	window    uint64       // the bytes of the window in which it was asked for
+	step      pace.Step    // in which it was asked for
 	unwanted  bool         // a piece before it in the partition has failed
 }
 
 type fetched struct {
 	page *page
 	err  error
+	late bool     // it has failed for lack of time
 	rest *fetched // the page behind this one, if that has been fetched with it
 }
 
@@ -93,8 +94,8 @@ func (f *feed) next() *page {
 		got = f.fetchPiece(f.requestFor(head))
 	}
 	f.queue, f.held = f.queue[1:], f.held-head.held
-	if errs.Is(got.err, errs.Timeout) {
-		f.allowance.timedOut(head.window)
+	if got.late {
+		f.allowance.TimedOut(head.step)
 	}
 	switch {
 	case head.unwanted:
@@ -110,7 +111,7 @@ func (f *feed) next() *page {
 		rest := &piece{partition: head.partition, lo: pg.after.next, hi: head.hi}
 		if got.rest != nil {
 			rest.got, rest.held, f.held = make(chan fetched, 1), head.held, f.held+head.held
-			rest.window = head.window
+			rest.step = head.step
 			rest.got <- *got.rest
 		}
 		f.queue = slices.Insert(f.queue, 0, rest)
@@ -127,7 +128,9 @@ func (f *feed) next() *page {
 // stored ends the use of a page that took this node so long to store, and pauses.
 func (f *feed) stored(pg *page, worked, pause time.Duration) {
 	f.window.Answered(pg.took, worked+pause, f.store.Throttle.Crowded())
-	f.allowance.answered(pg.bytes, pg.took, f.life.MaxRequest)
+	if pg.took <= f.life.MaxRequest/4 { // Twice the bytes then still leave room for gossip, however much time a page has.
+		f.allowance.Answered(pg.step, pg.took, f.life.MaxRequest)
+	}
 	pg.free()
 	f.pause(pause)
 }
@@ -143,7 +146,7 @@ func (f *feed) leaveOut(p int) {
 // fetchAhead begins to fetch the pieces in the window, as far as there is memory for them. The first one is
 // always fetched.
 func (f *feed) fetchAhead() {
-	pages, size := f.shape()
+	pages, _ := f.shape()
 	for i := 0; i < min(pages, len(f.queue)); i++ {
 		pc := f.queue[i]
 		if pc.got != nil {
@@ -160,7 +163,7 @@ func (f *feed) fetchAhead() {
 		}
 		pc.hi = r.hi
 		pc.held = r.largest
-		pc.window = uint64(pages) * size
+		pc.step = r.step
 		pc.got = make(chan fetched, 1)
 		f.held += r.largest
 		f.fetching.Go(func() { pc.got <- f.fetchPiece(r) })
@@ -169,7 +172,7 @@ func (f *feed) fetchAhead() {
 
 func (f *feed) requestFor(pc *piece) pageRequest {
 	_, size := f.shape()
-	return pageRequest{partition: pc.partition, lo: pc.lo, hi: pc.hi, first: f.given[pc.partition].first, bytes: size}
+	return pageRequest{partition: pc.partition, lo: pc.lo, hi: pc.hi, first: f.given[pc.partition].first, bytes: size, step: f.allowance.Next()}
 }
 
 // shape gives how many pages may be on their way now, and their size.
@@ -178,7 +181,8 @@ func (f *feed) shape() (pages int, size uint64) {
 	if f.cfg.BytesPerSecond > 0 && f.fill == nil {
 		size = min(size, uint64(f.cfg.BytesPerSecond))
 	}
-	return f.allowance.limit(f.window.Size(), size)
+	pages, bytes := f.allowance.Next().Shape(f.window.Size(), int(size), leastFull)
+	return pages, uint64(bytes)
 }
 
 // fetchPiece gets the first page of a piece. Small pages often end short by chance, and the whole window would
@@ -187,7 +191,8 @@ func (f *feed) fetchPiece(r pageRequest) fetched {
 	began := run.Now()
 	pg, err := f.fetch(r)
 	if err != nil {
-		return fetched{err: err}
+		// Pages that fill a link for long also hold gossip up, and the source is then given up before they time out.
+		return fetched{err: err, late: errs.Is(err, errs.Timeout) || run.Since(began) >= f.life.MaxRequest}
 	}
 	pg.took = run.Since(began)
 	got, used := fetched{page: pg}, max(uint64(pg.bytes), smallPageBytes)

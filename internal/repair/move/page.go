@@ -10,6 +10,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
@@ -37,6 +38,7 @@ type page struct {
 	bytes     int                 // of the messages
 	pause     time.Duration       // the longest that an owner asks for
 	took      time.Duration       // to fetch
+	step      pace.Step           // in which it was fetched
 	bulk      *memory             // of the first source's answer
 }
 
@@ -103,6 +105,7 @@ type pageRequest struct {
 	lo, hi         uint64
 	bytes, largest uint64 // as in a replica.Pull
 	first          uint64 // as in a cursor
+	step           pace.Step
 }
 
 // fetch gets a page, with a cursor that has the horizons of this page alone. The first source sends all its
@@ -114,7 +117,7 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
-	pg, from := &page{partition: p, after: cursor{first: r.first}, bulk: memories.Get().(*memory)}, sources(x.view, p)
+	pg, from := &page{partition: p, step: r.step, after: cursor{first: r.first}, bulk: memories.Get().(*memory)}, sources(x.view, p)
 	if x.fill != nil {
 		from = x.fillSources(p, r.first)
 	} else if puller, ok := x.firstPuller(p, from); ok {
@@ -135,7 +138,7 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 		}
 	}
 	var more []replica.KeyRecord
-	for _, a := range x.askOthers(from, q, p) {
+	for _, a := range x.askOthers(from, q, pg) {
 		if a.err != nil {
 			return nil, a.err
 		}
@@ -160,7 +163,7 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 // askFirst gets the bulk of a page from the first of the sources, and turns q into the request for the others.
 func (x *pass) askFirst(from []cluster.Target, q *replica.Pull, pg *page) error {
 	a := answer{source: from[0].Node}
-	x.ask(&a, *q, pg.partition, pg.bulk)
+	x.ask(&a, *q, pg, pg.bulk)
 	if a.err != nil {
 		return a.err
 	}
@@ -182,7 +185,7 @@ func (x *pass) askFirst(from []cluster.Target, q *replica.Pull, pg *page) error 
 }
 
 // askOthers asks all sources but the first at once.
-func (x *pass) askOthers(from []cluster.Target, q replica.Pull, p int) []answer {
+func (x *pass) askOthers(from []cluster.Target, q replica.Pull, pg *page) []answer {
 	if len(from) < 2 {
 		return nil
 	}
@@ -190,7 +193,7 @@ func (x *pass) askOthers(from []cluster.Target, q replica.Pull, p int) []answer 
 	var asking sync.WaitGroup
 	for i := range answers {
 		answers[i].source = from[i+1].Node
-		asking.Go(func() { x.ask(&answers[i], q, p, new(memory)) })
+		asking.Go(func() { x.ask(&answers[i], q, pg, new(memory)) })
 	}
 	asking.Wait()
 	return answers
@@ -204,10 +207,11 @@ type answer struct {
 	err   error
 }
 
-// ask fills in the answer of a's source for partition p.
-func (x *pass) ask(a *answer, q replica.Pull, p int, into *memory) {
+// ask fills in the answer of a's source for a page.
+func (x *pass) ask(a *answer, q replica.Pull, pg *page, into *memory) {
+	p := pg.partition
 	var got cluster.Answer
-	deadline := run.Now().Add(x.life.MaxRequest)
+	deadline := run.Now().Add(pg.step.Time(x.life.MaxRequest))
 	q.To, q.Stamp = a.source.UID, x.store.Clock.Now()
 	if a.source.Local() {
 		q.Above = x.store.Horizons.At(p).Recorded

@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
@@ -73,7 +74,7 @@ type pass struct {
 	rest    time.Duration // pauses that are due
 	fill    *Fill         // nil in a move
 
-	allowance allowance // lasts from pass to pass
+	allowance pace.Allowance // lasts from pass to pass
 
 	// cursors are those of partitions of which a part is durable. They last from pass to pass, as
 	// long as the move is the same and no more is lost.

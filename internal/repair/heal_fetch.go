@@ -1,0 +1,91 @@
+package repair
+
+import (
+	"slices"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
+)
+
+// A healFetch is the exchanges that heal some partitions, and how far they have come. It outlasts a failure, or a
+// heal that takes longer than the time between two outages of its sources would never end.
+type healFetch struct {
+	began             store.Moment
+	damaged, complete []uint64 // the sources, by UID
+	partitions        ring.Set
+	kept              bool // only what lies above the horizons is compared
+
+	sourcesDone int
+	from        uint64       // the token at which the next source goes on
+	horizons    []vclock.Dot // the lowest of the complete sources so far, by partition; nil before the first
+}
+
+// resumeFetch takes the fetch from those that have failed which has the same task as f, or else gives f.
+func (r *Repair) resumeFetch(f *healFetch) *healFetch {
+	r.failedFetches = slices.DeleteFunc(r.failedFetches, func(old *healFetch) bool {
+		replaced := old.began != f.began || old.partitions.Overlaps(f.partitions)
+		if old.hasTaskOf(f) {
+			f = old
+		}
+		return replaced
+	})
+	return f
+}
+
+func (f *healFetch) hasTaskOf(other *healFetch) bool {
+	sameSources := slices.Equal(f.damaged, other.damaged) && slices.Equal(f.complete, other.complete)
+	samePartitions := slices.Equal(f.partitions.List(), other.partitions.List())
+	return f.began == other.began && f.kept == other.kept && sameSources && samePartitions
+}
+
+// fetch exchanges with each source, and gives the lowest horizons of the complete ones, by partition: zero if
+// there are none.
+func (r *Repair) fetch(f *healFetch) ([]vclock.Dot, error) {
+	for sources := slices.Concat(f.damaged, f.complete); f.sourcesDone < len(sources); f.sourcesDone++ {
+		piece := Piece{Purpose: healFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.kept}
+		if !f.isAtCompleteSource() {
+			piece.Purpose = healFromDamaged
+		}
+		if err := r.exchangeAll(sources[f.sourcesDone], piece, healTries, f.note); err != nil {
+			if !spoilsFetch(err) {
+				r.failedFetches = append(r.failedFetches, f)
+			}
+			return nil, err
+		}
+		f.from = 0
+	}
+	if f.horizons == nil {
+		return make([]vclock.Dot, r.store.Place().Ring.Partitions()), nil
+	}
+	return f.horizons, nil
+}
+
+func (f *healFetch) isAtCompleteSource() bool { return f.sourcesDone >= len(f.damaged) }
+
+// note takes in one try of a piece. It gives the error if another try would end the same way.
+func (f *healFetch) note(result Result, err error) error {
+	if spoilsFetch(err) {
+		return err
+	}
+	if err != nil {
+		return nil
+	}
+	f.from = result.End + 1
+	if !f.isAtCompleteSource() {
+		return nil
+	}
+	if f.horizons == nil {
+		f.horizons = slices.Clone(result.horizons)
+	}
+	for p, horizon := range result.horizons {
+		if horizon.Less(f.horizons[p]) {
+			f.horizons[p] = horizon
+		}
+	}
+	return nil
+}
+
+// spoilsFetch reports whether an error has changed what a heal must fetch, or from whom.
+func spoilsFetch(err error) bool { return errs.Is(err, errs.Damaged, errForgot) }

@@ -1,0 +1,98 @@
+package repair_test
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// TestSimRecordThatOutlastsARequest has node 2 behind a link on which one record takes 2.5 times MaxRequest.
+func TestSimRecordThatOutlastsARequest(t *testing.T) {
+	const size = 1_000_000
+	o := &kvtest.Options{Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest, o.Partitions = time.Second, 4 }}
+	o.Link = func(from, to int) kvtest.Link {
+		if to != 2 {
+			return kvtest.Link{}
+		}
+		return kvtest.Link{Name: string(rune('a' + from)), BytesPerSecond: 400_000, Delay: time.Millisecond}
+	}
+	fillOthers := func(c *kvtest.Cluster) {
+		now := time.Now()
+		for i := range 2 {
+			require.NoError(c.T, probe.Fill(c.Node(i).DB(), now, 1, size, func(_ int, stamp uint64) uint64 { return stamp }))
+		}
+	}
+	t.Run("a hint", func(t *testing.T) {
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+			c.Settle()
+			c.Stop(2)
+			sim.PutNoise(c, 1, size, kvstore.Quorum)
+			c.Restart(2)
+			sim.AwaitHints(c, 30*time.Second)
+		})
+	})
+	t.Run("an exchange", func(t *testing.T) {
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+			c.Settle()
+			fillOthers(c)
+			time.Sleep(3 * time.Second)
+			for tries := 1; len(sim.Holds(c, 2)) == 0; tries++ {
+				require.Less(c.T, tries, 8)
+				_, _ = probe.Exchange(c.Node(2).DB()) // The copy is judged.
+				time.Sleep(3 * time.Second)
+			}
+		})
+	})
+	t.Run("a page", func(t *testing.T) {
+		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+			c.Settle()
+			sim.PutNoise(c, 1, size, kvstore.Quorum)
+			sim.LoseDisk(c, 2)
+			sim.Until(c, time.Minute, "the replacement", func() bool { return probe.Replacing(c.Node(2).DB()) })
+			sim.AwaitComplete(c, 3*time.Minute)
+			require.Len(c.T, sim.Holds(c, 2), 1)
+		})
+	})
+}
+
+// TestSimHealGoesOnWhereItWas takes a source away more often than a heal could end.
+func TestSimHealGoesOnWhereItWas(t *testing.T) {
+	var slow atomic.Bool
+	o := &kvtest.Options{Stall: time.Hour, Configure: func(i int, o *kvstore.Options) {
+		o.Partitions, o.MemoryBytes = 4, 2<<20
+		if i != 2 {
+			o.FS = sim.ThrottleReads(o.FS, 50_000, slow.Load)
+		}
+	}}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		sim.PutNoise(c, 1000, 1000, kvstore.All)
+		time.Sleep(sim.TwoRounds)
+		sim.Flush(c, 0, 1, 2)
+		c.Stop(2)
+		for _, name := range sim.Tables(c, 2) {
+			sim.Rot(c, 2, name)
+		}
+		slow.Store(true)
+		c.Restart(2)
+		sim.Until(c, time.Minute, "the damage", func() bool { return sim.Incomplete(c) > 0 })
+		outages := 0
+		for ; sim.Incomplete(c) > 0; outages++ {
+			require.Less(c.T, outages, 30)
+			time.Sleep(25 * time.Second)
+			c.Partition([]int{0, 1}, []int{2})
+			time.Sleep(20 * time.Second)
+			c.Heal()
+		}
+		slow.Store(false)
+		require.Greater(c.T, outages, 2)
+		sim.RequireSame(c, 0, 2)
+	})
+}
