@@ -26,20 +26,17 @@ type Step int32
 // Next gives the step to begin now.
 func (a *Allowance) Next() Step { return Step(a.step.Load()) }
 
-// TimedOut notes that a step has run out of time, and reports whether another try would get more. Steps that
-// were on their way together count as one.
-func (a *Allowance) TimedOut(s Step) (worthAnotherTry bool) {
-	if s == lastStep {
-		return false
-	}
+// After gives the step with which to repeat one that has run out of time. It has more time than that one,
+// whatever the quick steps of others have undone meanwhile, unless that was the last.
+func (a *Allowance) After(s Step) Step { return max(min(s+1, lastStep), a.Next()) }
+
+// TimedOut notes that a step has run out of time. Steps that were on their way together count as one.
+func (a *Allowance) TimedOut(s Step) {
 	for {
 		present := a.Next()
-		if present > s {
-			return true
-		}
-		raised := a.step.CompareAndSwap(int32(present), int32(s+1))
+		raised := a.step.CompareAndSwap(int32(present), int32(max(present, min(s+1, lastStep))))
 		if raised {
-			return true
+			return
 		}
 	}
 }
@@ -50,6 +47,9 @@ func (a *Allowance) Answered(s Step, took, usual time.Duration) {
 		a.step.CompareAndSwap(int32(s), int32(s-1))
 	}
 }
+
+// IsLast reports whether no step has more time.
+func (s Step) IsLast() bool { return s == lastStep }
 
 // Time is how long the step may take, if one usually may take so long.
 func (s Step) Time(usual time.Duration) time.Duration { return usual << s }

@@ -11,19 +11,26 @@ func TestAllowanceCountsAWindowOnce(t *testing.T) {
 	var a Allowance
 	together := a.Next()
 	for range 4 {
-		require.True(t, a.TimedOut(together))
+		a.TimedOut(together)
 	}
 	require.Equal(t, 2*time.Second, a.Next().Time(time.Second))
 }
 
 func TestAllowanceEnds(t *testing.T) {
 	var a Allowance
-	tries := 1
-	for a.TimedOut(a.Next()) {
-		tries++
+	for range 10 {
+		a.TimedOut(a.Next())
 	}
-	require.Equal(t, 7, tries)
-	require.Equal(t, 64*time.Second, a.Next().Time(time.Second))
+	require.True(t, a.Next().IsLast())
+	require.Equal(t, 64*time.Second, a.After(a.Next()).Time(time.Second))
+}
+
+func TestRepeatedStepGetsMoreTimeBesideQuickOnes(t *testing.T) {
+	var a Allowance
+	a.TimedOut(0)
+	a.Answered(a.Next(), 0, time.Second)
+	require.Equal(t, Step(0), a.Next())
+	require.Equal(t, Step(1), a.After(0))
 }
 
 func TestOnlyQuickStepsUndoATimeout(t *testing.T) {

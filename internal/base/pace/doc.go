@@ -9,6 +9,6 @@
 //   - Writers are slowed only by work that is being done. A peer that is away, or behind a thin link, causes
 //     little of that, however old the debt to it is.
 //
-// A Window says how many messages of a transfer may be on their way at once. A Debt tells operators how long a
-// job has been behind.
+// A Window says how many messages of a transfer may be on their way at once, and an Allowance what its steps get
+// after one has run out of time. A Debt tells operators how long a job has been behind.
 package pace
