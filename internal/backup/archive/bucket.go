@@ -25,12 +25,6 @@ type Bucket interface {
 }
 
 const (
-	// A request may take requestTime, and a second more for each usualRate bytes. On a thin link that second grows.
-	requestTime, usualRate = 10 * time.Second, 128 << 10
-	// largeBytes is the size from which the time of a request says something about the link.
-	largeBytes = 16 << 10
-	// listBytes is the size that is reckoned for a page of a listing.
-	listBytes = 128 << 10
 	// maxRequests bounds the goroutines that a bucket which hangs can keep.
 	maxRequests = 16
 	// maxGets leaves some of them to the tails.
@@ -95,23 +89,11 @@ var (
 	errThinLink = errors.New("the bucket answers, but a large request has run out of time")
 )
 
-// A transfer describes a request to the bucket.
-type transfer struct {
-	verb  string // for errors
-	link  *pace.Allowance
-	bytes int
-	tries int
-	// guessed says that the call may move far fewer bytes, so that a quick answer proves nothing.
-	guessed bool
-	// borrowed says that the call reads memory of its caller, so that no try may follow one which is given up.
-	borrowed bool
-}
-
 // request makes a call until it succeeds, or has used up its tries. One that a thin link has cut short does not count.
 func request[T any](ctx context.Context, r *Remote, t transfer, call func(context.Context) (T, error)) (T, error) {
 	var refusal error
 	for pause, tries := firstRetry, t.tries; ; pause = min(2*pause, lastRetry) {
-		value, err := attemptOnLink(ctx, r, t, call)
+		value, err := attemptOnLink(ctx, r, &t, call)
 		switch {
 		case err == errThinLink && !t.borrowed:
 		case err == errThinLink, err == errNoAnswer:
@@ -142,57 +124,6 @@ func (r *Remote) readTries() int {
 		return manyTries
 	}
 	return someTries
-}
-
-// attemptOnLink makes one try, in the time that the link has lately needed for its size. It fails with errThinLink
-// if that was too short, and the next try gets more.
-func attemptOnLink[T any](ctx context.Context, r *Remote, t transfer, call func(context.Context) (T, error)) (T, error) {
-	if t.link == &r.down && t.bytes >= largeBytes && r.down.Next() > 0 {
-		release := r.awaitShare(ctx)
-		defer release()
-	}
-	usual := time.Duration(t.bytes) * time.Second / usualRate
-	step, began := t.link.Next(), run.Now()
-	value, err := attempt(ctx, r, requestTime+step.Time(usual), call)
-	switch {
-	case t.bytes < largeBytes:
-	case err == nil && !t.guessed:
-		t.link.Answered(step, run.Since(began), usual)
-	case err == errNoAnswer && r.answersSmallRequest(ctx):
-		getsMore := t.link.TimedOut(step)
-		if getsMore {
-			err = errThinLink
-		}
-	}
-	return value, err
-}
-
-// awaitShare waits until few enough large reads are under way for a thin link, or ctx has ended.
-func (r *Remote) awaitShare(ctx context.Context) (release func()) {
-	taken := 0
-	release = func() {
-		for range taken {
-			r.shares.Unlock()
-		}
-	}
-	if err := r.sharing.LockBefore(ctx, run.Forever); err != nil {
-		return release
-	}
-	defer r.sharing.Unlock()
-	atOnce, _ := r.down.Next().Shape(maxGets, 0, 0)
-	for ; taken < maxGets/atOnce; taken++ {
-		if err := r.shares.LockBefore(ctx, run.Forever); err != nil {
-			break
-		}
-	}
-	return release
-}
-
-// answersSmallRequest tells a thin link from an outage, by a listing behind all names. Longer times would only
-// delay the first request after an outage.
-func (r *Remote) answersSmallRequest(ctx context.Context) bool {
-	_, err := attempt(ctx, r, requestTime, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })
-	return err != errNoAnswer
 }
 
 // attempt makes a call, and gives it up after some time.

@@ -1,6 +1,6 @@
 // Package archive is the format of an archive, and all that can be done with one without a node.
 //
-//	Bucket, Dir     where the objects are                  bucket.go, dir.go
+//	Bucket, Dir     where the objects are                  bucket.go, link.go, dir.go
 //	Name, Upload    what they are called, and say           name.go, upload.go, origin.go
 //	Keys            how they are sealed                     seal.go
 //	Buffer, Writer  records on their way there              record.go, writer.go
