@@ -79,24 +79,18 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 	return answer
 }
 
-// AskStep asks for a step of background work that may carry large records, and waits for as long as its allowance
-// says. After a step that was too large for the link it takes the other connection, on which no call waits behind it.
-func (c *Cluster) AskStep(ctx context.Context, allowance *pace.Allowance, to *Node, op replica.Op, msg []byte) Answer {
-	step, began, via := allowance.Next(), run.Now(), to.Peer
-	if step > 0 {
-		via = to.Peer.Bulk()
-	}
-	answer := make(chan Answer, 1)
-	err := c.sendInto(nil, to, via, op, msg, nil, began.Add(step.Time(c.life.MaxRequest)), func(a Answer) { answer <- a })
-	if err != nil {
-		return Answer{Err: err}
-	}
-	a, err := run.Wait(ctx, run.Forever, answer)
-	if err != nil {
-		return Answer{Err: err}
-	}
+// AskStep asks for a step of background work that may carry large records, and waits for as long as the step may take.
+// It is AskWhileUp for a usual step, and AskBulk for one after a time-out, so that no call waits behind that.
+func (c *Cluster) AskStep(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
+	began := run.Now()
+	deadline := began.Add(step.Time(c.life.MaxRequest))
+	a := c.whileUp(ctx, uid, epoch, func(to *Node, done func(Answer)) error {
+		if step > 0 {
+			return c.SendBulk(to, op, msg, deadline, done)
+		}
+		return c.Send(to, op, msg, nil, deadline, done)
+	})
 	a.Took = run.Since(began)
-	c.NoteStep(allowance, step, a)
 	return a
 }
 
@@ -115,18 +109,20 @@ func (c *Cluster) NoteStep(allowance *pace.Allowance, step pace.Step, a Answer) 
 // AskWhileUp asks the member uid and waits for its answer, but only as long as the member
 // is up and the epoch lasts.
 func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
-	return c.whileUp(uid, epoch, func(to *Node, done func(Answer)) error { return c.Send(to, op, msg, nil, deadline, done) })
+	return c.whileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
+		return c.Send(to, op, msg, nil, deadline, done)
+	})
 }
 
 // AskBulk is AskWhileUp on the connection for large messages. It appends the answer's body to buf. After
 // an error buf must not be used again, since the answer may still come.
 func (c *Cluster) AskBulk(buf []byte, uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
-	return c.whileUp(uid, epoch, func(to *Node, done func(Answer)) error {
+	return c.whileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
 		return c.sendInto(buf, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
 	})
 }
 
-func (c *Cluster) whileUp(uid, epoch uint64, send func(to *Node, done func(Answer)) error) Answer {
+func (c *Cluster) whileUp(ctx context.Context, uid, epoch uint64, send func(to *Node, done func(Answer)) error) Answer {
 	var answer chan Answer
 	for {
 		v := c.View()
@@ -145,8 +141,8 @@ func (c *Cluster) whileUp(uid, epoch uint64, send func(to *Node, done func(Answe
 		case a := <-answer:
 			return a
 		case <-v.replaced:
-		case <-c.life.Context().Done():
-			return Answer{Err: errs.Closed}
+		case <-ctx.Done():
+			return Answer{Err: run.Ended(ctx)}
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replic
 	began := run.Now()
 	w, job := &store.Write{Records: b.Records, Epoch: b.Epoch}, pace.CatchUp
 	if b.Exchanged {
-		s := r.sessions.find(b.Session, 0)
+		s := r.sessions.find(b.Session, 0, q.Deadline)
 		if s == nil {
 			q.Answer(replica.Stale)
 			return false
@@ -79,7 +79,7 @@ func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replic
 	}
 	if b.Exchanged {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), 0)
-		r.sessions.find(b.Session, p.Credit.After) // This prolongs the session, which must outlast the sender's pause.
+		r.sessions.find(b.Session, p.Credit.After, q.Deadline) // This prolongs the session, which must outlast the sender's pause.
 	} else {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), run.Since(began))
 	}

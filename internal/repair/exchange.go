@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
@@ -95,6 +96,10 @@ type exchange struct {
 	// tokenBytes is how much each token brought in the last answer; 0 before the first.
 	tokenBytes int
 	result     Result
+	// All messages with records have the same step, since the other side keeps the session for as long as
+	// the last one could take.
+	step      pace.Step
+	allowance *pace.Allowance
 }
 
 // Exchange is one anti-entropy session: it compares a piece with the member uid and moves the records that
@@ -117,6 +122,8 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 	if x.with == nil || x.with.OffLimits {
 		return Result{}, errs.Down
 	}
+	x.allowance = r.allowances.of(v, uid, piece.Purpose)
+	x.step = x.allowance.Next()
 	if err := x.begin(uid, named); err != nil {
 		return Result{}, err
 	}
@@ -223,8 +230,8 @@ func (x *exchange) ask(op replica.Op, msg []byte) cluster.Answer {
 
 // askForRecords is ask for a message that has records, or whose answer has. One of them may be too large for the usual time.
 func (x *exchange) askForRecords(op replica.Op, msg []byte) cluster.Answer {
-	allowance := &x.with.Health.Allowances.Exchanges
-	a := x.cluster.AskStep(x.ctx, allowance, x.with, op, msg)
+	a := x.cluster.AskStep(x.ctx, x.step, x.with.UID, x.view.Number, op, msg)
+	x.cluster.NoteStep(x.allowance, x.step, a)
 	x.result.Bytes += len(msg) + len(a.Body)
 	return a
 }

@@ -34,7 +34,7 @@ func (r *Repair) serveExchange(q cluster.Request) {
 		}
 		reply, err = r.openSession(v, &o, q.Deadline)
 	default:
-		reply, err = r.continueSession(q.Body)
+		reply, err = r.continueSession(q.Body, q.Deadline)
 	}
 	if err != nil {
 		q.Answer(errs.Status(err))
@@ -99,10 +99,10 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 }
 
 // continueSession answers a message of a session that is open. One that does not decode is Invalid.
-func (r *Repair) continueSession(msg []byte) ([]byte, error) {
+func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error) {
 	kind, id, body, err := replica.DecodeAsk(msg)
 	head := r.store.Head(replica.OK)
-	switch s := r.sessions.find(id, 0); {
+	switch s := r.sessions.find(id, 0, deadline); {
 	case err != nil:
 	case kind == replica.ExchangeEnd:
 		r.sessions.end(id)
@@ -169,7 +169,7 @@ const (
 	// maxSessions bounds the exchanges that others have open here, and those that this node
 	// has begun: each holds a snapshot. maxSessionQueue bounds those that wait.
 	maxSessions, maxSessionQueue = 8, 64
-	// sessionGrace is how much longer than MaxRequest a silent session is kept.
+	// sessionGrace is how much longer than a request may take a silent session is kept.
 	sessionGrace = 5 * time.Second
 )
 
@@ -219,13 +219,14 @@ func (ss *sessions) add(s *session) uint64 {
 	return id
 }
 
-// find gives a session, or nil, and keeps it alive for a pause and one more request.
-func (ss *sessions) find(id uint64, pause time.Duration) *session {
+// find gives a session, or nil, and keeps it alive for a pause and one more request. That may take as long as
+// the present one, which has the deadline: an asker on a thin link gives its requests more than MaxRequest.
+func (ss *sessions) find(id uint64, pause time.Duration, deadline time.Time) *session {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	s := ss.mu.open[id]
 	if s != nil {
-		s.expiry.Reset(pause + ss.life.MaxRequest + sessionGrace)
+		s.expiry.Reset(pause + max(ss.life.MaxRequest, deadline.Sub(run.Now())) + sessionGrace)
 	}
 	return s
 }

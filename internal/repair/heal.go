@@ -168,7 +168,7 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 		}
 	}
 	// The damaged ones come first, so that what the complete ones have purged goes.
-	f := r.resumeFetch(&healFetch{began: began, damaged: damaged, complete: complete, partitions: g.Partitions, kept: kept})
+	f := r.resumeFetch(&healFetch{began: began, closedUpTo: loss.UpTo, damaged: damaged, complete: complete, partitions: g.Partitions, kept: kept})
 	horizons, err := r.fetch(f)
 	if kept { // checkKept has seen that all sources have this node's horizons.
 		horizons = r.store.Horizons.Dots()

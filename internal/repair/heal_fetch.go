@@ -13,6 +13,7 @@ import (
 // heal that takes longer than the time between two outages of its sources would never end.
 type healFetch struct {
 	began             store.Moment
+	closedUpTo        uint64   // what the sources had closed before they were compared
 	damaged, complete []uint64 // the sources, by UID
 	partitions        ring.Set
 	kept              bool // only what lies above the horizons is compared
@@ -22,14 +23,13 @@ type healFetch struct {
 	horizons    []vclock.Dot // the lowest of the complete sources so far, by partition; nil before the first
 }
 
-// resumeFetch takes the fetch from those that have failed which has the same task as f, or else gives f.
+// resumeFetch gives the failed fetch that has the same task as f, or else f. It forgets those that f outdates.
 func (r *Repair) resumeFetch(f *healFetch) *healFetch {
+	if i := slices.IndexFunc(r.failedFetches, f.hasTaskOf); i >= 0 {
+		f = r.failedFetches[i]
+	}
 	r.failedFetches = slices.DeleteFunc(r.failedFetches, func(old *healFetch) bool {
-		replaced := old.began != f.began || old.partitions.Overlaps(f.partitions)
-		if old.hasTaskOf(f) {
-			f = old
-		}
-		return replaced
+		return old.began != f.began || old.partitions.Overlaps(f.partitions)
 	})
 	return f
 }
@@ -37,7 +37,8 @@ func (r *Repair) resumeFetch(f *healFetch) *healFetch {
 func (f *healFetch) hasTaskOf(other *healFetch) bool {
 	sameSources := slices.Equal(f.damaged, other.damaged) && slices.Equal(f.complete, other.complete)
 	samePartitions := slices.Equal(f.partitions.List(), other.partitions.List())
-	return f.began == other.began && f.kept == other.kept && sameSources && samePartitions
+	sameLoss := f.began == other.began && f.closedUpTo == other.closedUpTo
+	return sameLoss && f.kept == other.kept && sameSources && samePartitions
 }
 
 // fetch exchanges with each source, and gives the lowest horizons of the complete ones, by partition: zero if

@@ -49,6 +49,7 @@ type Repair struct {
 	draws    atomic.Uint64
 	lastHint atomic.Int64 // when hints last arrived, in Unix nanoseconds
 
+	allowances    allowances
 	failedFetches []*healFetch // only healLoop uses them
 }
 
@@ -56,6 +57,7 @@ type Repair struct {
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events Events) *Repair {
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, asking: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
+	r.allowances.mu.byJob = map[exchangeJob]*pace.Allowance{}
 	r.rounds.byID, r.sizes.byOwners = map[uint64]*round{}, map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)
 	cl.Handle(replica.OpSharedBatch, r.serveSharedBatch)

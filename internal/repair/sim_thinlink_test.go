@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
 )
 
 // TestSimRecordThatOutlastsARequest has node 2 behind a link on which one record takes 2.5 times MaxRequest.
@@ -59,6 +60,18 @@ func TestSimRecordThatOutlastsARequest(t *testing.T) {
 			sim.AwaitComplete(c, 3*time.Minute)
 			require.Len(c.T, sim.Holds(c, 2), 1)
 		})
+	})
+}
+
+// TestSimLongStepEndsWithItsMember asks a frozen member for a step that may take ten minutes.
+func TestSimLongStepEndsWithItsMember(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		asker, frozen := probe.Cluster(c.Node(0).DB()), probe.UID(c.Node(2).DB())
+		c.Freeze(2, time.Minute)
+		a := asker.AskStep(t.Context(), 6, frozen, asker.View().Number, replica.OpRead, nil)
+		require.Error(t, a.Err)
+		require.Less(t, a.Took, 15*time.Second)
+		time.Sleep(time.Minute)
 	})
 }
 

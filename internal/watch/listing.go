@@ -6,7 +6,6 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
@@ -219,41 +218,40 @@ func (s *source) reportLocked(r *replica.KeyRecord, now instant) *entry {
 	return e
 }
 
-// page is that of the hub, but tries again with more time, so that the listing need not begin anew.
+// page asks the owner for a page of its copy. After a time-out it asks again with more time, so that the listing
+// need not begin anew.
 func (s *source) page(q replica.ScanRequest) (replica.ScanReply, error) {
 	h := s.feed.hub
+	if q.To == h.store.Self.UID {
+		return h.ownPage(q)
+	}
 	owner := h.cluster.View().Reach(q.To)
-	if owner == nil || owner.Local() {
-		return h.page(q, 0)
+	if owner == nil {
+		return replica.ScanReply{}, errs.Down
 	}
 	allowance := &owner.Health.Allowances.Listings
-	for {
-		step, began := allowance.Next(), run.Now()
-		page, err := h.page(q, step)
-		h.cluster.NoteStep(allowance, step, cluster.Answer{Err: err, Took: run.Since(began)})
-		h.mu.Lock()
-		wanted := s.feed.ended == nil && !s.link.closed
-		h.mu.Unlock()
-		getsMoreTime := err == errs.Timeout && allowance.Next() > step
-		if !wanted || !getsMoreTime {
-			return page, err
+	for step := allowance.Next(); ; step = allowance.After(step) {
+		a := h.cluster.AskStep(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
+		h.cluster.NoteStep(allowance, step, a)
+		if a.Err != errs.Timeout || step.IsLast() || !s.wanted() {
+			return cluster.Decode(a, replica.DecodeScanReply)
 		}
 	}
 }
 
-// page asks an owner for a page of its copy.
-func (h *Hub) page(q replica.ScanRequest, step pace.Step) (replica.ScanReply, error) {
-	deadline := run.Now().Add(step.Time(h.life.MaxRequest))
-	if step > 0 { // The page would hold up the calls on the usual connection.
-		return cluster.Decode(h.cluster.AskBulk(nil, q.To, q.Epoch, replica.OpScan, q.Append(nil), deadline), replica.DecodeScanReply)
-	}
-	if q.To != h.store.Self.UID {
-		return cluster.Decode(h.cluster.AskWhileUp(q.To, q.Epoch, replica.OpScan, q.Append(nil), deadline), replica.DecodeScanReply)
-	}
+// wanted reports whether a listing of the source is still of use.
+func (s *source) wanted() bool {
+	s.feed.hub.mu.Lock()
+	defer s.feed.hub.mu.Unlock()
+	return s.feed.ended == nil && !s.link.closed
+}
+
+// ownPage reads a page of this node's copy.
+func (h *Hub) ownPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	if !h.cluster.TrustedHere() || h.store.JoinFence.Raised() {
 		return replica.ScanReply{}, errs.NotReady
 	}
-	return h.owner.Page(&q, deadline)
+	return h.owner.Page(&q, run.Now().Add(h.life.MaxRequest))
 }
 
 // missLocked is that of the feed, for a listing of this owner alone.

@@ -118,7 +118,7 @@ var graph = map[string]edges{
 	"internal/backup/archive":  {imports: part("internal/base/pace", "internal/backup/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
 	"internal/backup/archiver": {imports: part("internal/backup/archive", "internal/cluster", "internal/base/pace", "internal/backup/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock"}},
 	"internal/wire":            {imports: part("internal/base/access", "internal/coord/session", "internal/coord")},
-	"internal/watch":           {imports: part("internal/base/pace", "internal/coord/siblings", "internal/cluster", "internal/coord", "internal/base/group", "internal/coord/owner", "internal/store", "internal/wire", "lsm"), tests: wholeNodes},
+	"internal/watch":           {imports: part("internal/coord/siblings", "internal/cluster", "internal/coord", "internal/base/group", "internal/coord/owner", "internal/store", "internal/wire", "lsm"), tests: wholeNodes},
 	"internal/serve":           {imports: part("internal/base/buffers", "internal/base/access", "internal/coord/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.

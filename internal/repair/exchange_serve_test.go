@@ -1,0 +1,28 @@
+package repair
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/run"
+)
+
+// TestSessionOutlastsASlowRequest has an asker that gives each request a minute, which a batch then needs to arrive.
+func TestSessionOutlastsASlowRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var ss sessions
+		ss.init(run.NewLife(run.Settings{MaxRequest: 10 * time.Second}))
+		require.True(t, ss.reserve(run.Forever))
+		id := ss.add(new(session))
+		require.NotNil(t, ss.find(id, 0, time.Now().Add(time.Minute)))
+
+		time.Sleep(time.Minute)
+		require.NotNil(t, ss.find(id, 0, time.Now().Add(time.Second)))
+
+		time.Sleep(16 * time.Second)
+		require.Nil(t, ss.find(id, 0, time.Now()), "after a usual request it has the usual time")
+	})
+}
