@@ -2,6 +2,7 @@ package crdt
 
 import (
 	"cmp"
+	"hash/maphash"
 	"math"
 	"math/bits"
 	"slices"
@@ -83,26 +84,42 @@ func (c *counter) value() int128 {
 	for _, t := range c.totals {
 		sum.add(t.n)
 	}
-	for i, again := range c.repeated() {
-		if again {
-			sum.sub(c.requests[i].delta)
-		}
-	}
+	c.eachRepeat(func(_, again int) { sum.sub(c.requests[again].delta) })
 	return sum
 }
 
 // repeated says of each request whether an earlier one has its id.
 func (c *counter) repeated() []bool {
-	if len(c.requests) < 2 {
-		return make([]bool, len(c.requests))
-	}
-	known := make(map[string]bool, len(c.requests))
 	out := make([]bool, len(c.requests))
-	for i, r := range c.requests {
-		out[i] = known[r.id]
-		known[r.id] = true
-	}
+	c.eachRepeat(func(_, again int) { out[again] = true })
 	return out
+}
+
+var idSeed = maphash.MakeSeed()
+
+// eachRepeat visits the place of each request whose id an earlier one has, with the place of the first. Each change
+// asks for that three times, so it uses a table with linear probing on the stack instead of a map.
+func (c *counter) eachRepeat(visit func(first, again int)) {
+	if len(c.requests) < 2 {
+		return
+	}
+	var usual [4 * MaxRequests]int32
+	table := usual[:] // It holds places plus one, and is at most half full.
+	if 2*len(c.requests) > len(table) {
+		table = make([]int32, 2<<bits.Len(uint(len(c.requests))))
+	}
+	mask := uint64(len(table) - 1)
+	for i, r := range c.requests {
+		slot := maphash.String(idSeed, r.id) & mask
+		for table[slot] != 0 && c.requests[table[slot]-1].id != r.id {
+			slot = (slot + 1) & mask
+		}
+		if table[slot] == 0 {
+			table[slot] = int32(i + 1)
+		} else {
+			visit(int(table[slot]-1), i)
+		}
+	}
 }
 
 // add counts delta under dot d, unless the request was counted before; "" is none.
@@ -119,7 +136,7 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 		}
 	}
 	known := false
-	var requests []request
+	requests := make([]request, 0, len(c.requests))
 	for i, again := range c.repeated() {
 		r := c.requests[i]
 		known = known || id != "" && r.id == id
@@ -183,13 +200,11 @@ func (c counter) forget() counter {
 	if over <= 0 {
 		return c
 	}
-	times := map[string]int{}
-	for _, r := range c.requests {
-		times[r.id]++
-	}
-	var kept []request
-	for _, r := range c.requests {
-		if over > 0 && times[r.id] == 1 {
+	countedTwice := make([]bool, len(c.requests))
+	c.eachRepeat(func(first, again int) { countedTwice[first], countedTwice[again] = true, true })
+	kept := make([]request, 0, len(c.requests))
+	for i, r := range c.requests {
+		if over > 0 && !countedTwice[i] {
 			over--
 			continue
 		}

@@ -44,6 +44,7 @@ const (
 	actionAssign = 3
 	actionRemove = 4
 
+	countBytes    = 2 // are enough for most counts and lengths
 	minDotBytes   = 1 + 8
 	minFieldBytes = 1 + 1 + 1 + minDotBytes + 1 // of a register
 )
@@ -58,12 +59,15 @@ func Encoded(b []byte) bool { return len(b) > len(magic) && string(b[:len(magic)
 // changed has no encoding.
 func (s State) Append(dst []byte) []byte {
 	context := vclock.AppendHistory(nil, s.context)
-	dst = append(append(dst, magic...), format, byte(s.kind))
-	dst = append(binary.AppendUvarint(dst, uint64(len(context))), context...)
-	w := writer{b: dst}
-	s.store.actors(&w)
+	var w writer
+	w.survey(&s.store)
 	slices.Sort(w.actors)
 	w.actors = slices.Compact(w.actors)
+
+	const headBytes = len(magic) + 2 + 2*countBytes
+	dst = slices.Grow(dst, headBytes+len(context)+8*len(w.actors)+w.size)
+	dst = append(append(dst, magic...), format, byte(s.kind))
+	w.b = append(binary.AppendUvarint(dst, uint64(len(context))), context...)
 	w.count(len(w.actors))
 	for _, a := range w.actors {
 		w.b = binary.BigEndian.AppendUint64(w.b, a)
@@ -76,26 +80,41 @@ func (s State) Append(dst []byte) []byte {
 type writer struct {
 	b      []byte
 	actors []uint64
+	size   int // an estimate for the store, so that b seldom has to grow
 }
 
-// actors notes the actors of all dots.
-func (s *store) actors(w *writer) {
+// survey notes the actors of all dots of a store, and its size.
+func (w *writer) survey(s *store) {
+	w.size += 2 * countBytes
 	for _, t := range s.counter.totals {
-		w.actors = append(w.actors, t.dot.Actor)
+		w.noteDot(t.dot)
+		w.size += binary.MaxVarintLen64
 	}
 	for _, r := range s.counter.requests {
-		w.actors = append(w.actors, r.dot.Actor)
+		w.noteDot(r.dot)
+		w.size += countBytes + 1 + len(r.id)
 	}
 	for _, e := range s.set {
 		for _, d := range e.dots {
-			w.actors = append(w.actors, d.Actor)
+			w.noteDot(vclock.Dot(d))
 		}
+		w.size += countBytes + len(e.name) + 1
 	}
 	for _, v := range s.register {
-		w.actors = append(w.actors, v.dot.Actor)
+		w.noteDot(v.dot)
+		w.size += countBytes + len(v.value)
 	}
 	for i := range s.fields {
-		s.fields[i].store.actors(w)
+		w.size += countBytes + len(s.fields[i].name) + 1
+		w.survey(&s.fields[i].store)
+	}
+}
+
+// noteDot leaves out an actor that repeats the last one. All ballots are one actor, so mostly nothing is left to sort.
+func (w *writer) noteDot(d vclock.Dot) {
+	w.size += minDotBytes
+	if n := len(w.actors); n == 0 || w.actors[n-1] != d.Actor {
+		w.actors = append(w.actors, d.Actor)
 	}
 }
 

@@ -70,7 +70,7 @@ type Field struct {
 func (s State) Fields() []Field {
 	out := make([]Field, len(s.store.fields))
 	for i, f := range s.store.fields {
-		out[i] = Field{f.name, f.kind}
+		out[i] = Field{strings.Clone(f.name), f.kind} // The name would keep all of a decoded value in memory.
 	}
 	return out
 }

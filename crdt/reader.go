@@ -20,6 +20,7 @@ type reader struct {
 	context vclock.History
 	actors  []uint64
 	used    []bool
+	copied  string // a copy of b, made for the first text, which all texts share
 }
 
 func (r *reader) store(k Kind) (s store) {
@@ -42,21 +43,7 @@ func (r *reader) store(k Kind) (s store) {
 		ascending(r, s.counter.totals)
 		ascending(r, s.counter.requests)
 	case SetKind:
-		n := r.count(1 + 1 + minDotBytes)
-		s.set = make(set, 0, n)
-		for range n {
-			e := element{name: r.name()}
-			n := r.count(minDotBytes)
-			e.dots = make([]mark, 0, n)
-			for range n {
-				e.dots = append(e.dots, mark(r.dot()))
-			}
-			ascending(r, e.dots)
-			if n := len(s.set); len(e.dots) == 0 || n > 0 && e.name <= s.set[n-1].name {
-				r.fail("elements out of order, or without a dot")
-			}
-			s.set = append(s.set, e)
-		}
+		s.set = r.set()
 	case RegisterKind:
 		n := r.count(minDotBytes + 1)
 		s.register = make(register, 0, n)
@@ -73,6 +60,26 @@ func (r *reader) store(k Kind) (s store) {
 				r.fail("fields out of order")
 			}
 		}
+	}
+	return s
+}
+
+func (r *reader) set() set {
+	n := r.count(1 + 1 + minDotBytes)
+	s := make(set, 0, n)
+	firstDots := make([]mark, n) // Most elements have one dot, and need no slice of their own.
+	for i := range n {
+		e := element{name: r.name()}
+		dots := r.count(minDotBytes)
+		e.dots = firstDots[i : i : i+1]
+		for range dots {
+			e.dots = append(e.dots, mark(r.dot()))
+		}
+		ascending(r, e.dots)
+		if dots == 0 || len(s) > 0 && e.name <= s[len(s)-1].name {
+			r.fail("elements out of order, or without a dot")
+		}
+		s = append(s, e)
 	}
 	return s
 }
@@ -138,7 +145,16 @@ func (r *reader) name() string {
 	return s
 }
 
-func (r *reader) text() string { return string(r.take(r.count(1))) }
+func (r *reader) text() string {
+	n := len(r.take(r.count(1)))
+	if n == 0 {
+		return ""
+	}
+	if r.copied == "" {
+		r.copied = string(r.b)
+	}
+	return r.copied[r.off-n : r.off]
+}
 
 func (r *reader) byte() byte {
 	if b := r.take(1); r.err == nil {
@@ -150,7 +166,8 @@ func (r *reader) byte() byte {
 // count reads the number of things to follow, each of at least size bytes.
 func (r *reader) count(size int) int {
 	n := r.uvarint()
-	if r.err == nil && n > uint64(len(r.b)-r.off)/uint64(size) {
+	left := uint64(len(r.b) - r.off)
+	if n > left || n*uint64(size) > left { // The first test keeps the product from overflowing.
 		r.fail("truncated")
 	}
 	if r.err != nil {
@@ -162,6 +179,10 @@ func (r *reader) count(size int) int {
 func (r *reader) uvarint() uint64 {
 	if r.err != nil {
 		return 0
+	}
+	if r.off < len(r.b) && r.b[r.off] < 0x80 { // Most numbers have one byte.
+		r.off++
+		return uint64(r.b[r.off-1])
 	}
 	v, n := binary.Uvarint(r.b[r.off:])
 	if n <= 0 || n > 1 && r.b[r.off+n-1] == 0 {

@@ -1,6 +1,7 @@
 package crdt
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -32,27 +33,36 @@ func (s set) find(name string) (int, bool) {
 
 // change removes elements, as far as they were seen, and adds others under dot d.
 func (s set) change(d vclock.Dot, add, remove []string) set {
-	out := slices.Clone(s)
-	for _, name := range remove {
-		if i, ok := out.find(name); ok {
-			out = slices.Delete(out, i, i+1)
+	changes := changesOf(d, add, remove)
+	out := make(set, 0, len(s)+len(add))
+	for _, e := range changes {
+		i, found := s.find(e.name)
+		out = append(out, s[:i]...)
+		if found {
+			i++
+		}
+		s = s[i:]
+		if len(e.dots) > 0 {
+			out = append(out, e)
 		}
 	}
-	var added set
+	return append(out, s...)
+}
+
+// changesOf lists the elements that a change names, in their order and each once. Those that it only removes have no dot.
+func changesOf(d vclock.Dot, add, remove []string) []element {
+	changes := make([]element, 0, len(add)+len(remove))
+	dots := []mark{mark(d)}
 	for _, name := range add {
-		e := element{name, []mark{mark(d)}}
-		if i, ok := out.find(name); ok {
-			out[i] = e
-		} else {
-			added = append(added, e)
-		}
+		changes = append(changes, element{name, dots})
 	}
-	if len(added) == 0 {
-		return out
+	for _, name := range remove {
+		changes = append(changes, element{name: name})
 	}
-	out = append(out, added...)
-	slices.SortFunc(out, func(x, y element) int { return strings.Compare(x.name, y.name) })
-	return slices.CompactFunc(out, func(x, y element) bool { return x.name == y.name })
+	slices.SortFunc(changes, func(x, y element) int {
+		return cmp.Or(strings.Compare(x.name, y.name), len(y.dots)-len(x.dots)) // An addition comes first, and so stays.
+	})
+	return slices.CompactFunc(changes, func(x, y element) bool { return x.name == y.name })
 }
 
 func joinSets(a set, seenA seen, b set, seenB seen) set {
@@ -91,7 +101,7 @@ func compareFirst(a, b int, compare func() int) int {
 func (s State) Elements() []string {
 	out := make([]string, len(s.store.set))
 	for i, e := range s.store.set {
-		out[i] = e.name
+		out[i] = strings.Clone(e.name) // It would keep all of a decoded value in memory.
 	}
 	return out
 }
