@@ -293,11 +293,19 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 	for i := range batch {
 		if !t.AcceptsWhenFull(&batch[i]) {
 			kick(t.space.look) // Space may have been freed since the last look.
-			return fmt.Errorf("lsm: delete %d MB of data, or make %d MB free: what is left is kept for deletes and for merges, which make room: %w",
-				t.space.excess.Load()/1e6+1, t.space.short.Load()/1e6+1, ErrNoSpace)
+			return t.Full()
 		}
 	}
 	return nil
+}
+
+// Full returns the ErrNoSpace with which values are refused while the volume is too full for them, and otherwise nil.
+func (t *Tree) Full() error {
+	if !t.space.tight.Load() || t.failure() != nil {
+		return nil
+	}
+	return fmt.Errorf("lsm: delete %d MB of data, or make %d MB free: what is left is kept for deletes and for merges, which make room: %w",
+		t.space.excess.Load()/1e6+1, t.space.short.Load()/1e6+1, ErrNoSpace)
 }
 
 // AcceptsWhenFull reports whether a record is accepted even while the volume is too full for values.

@@ -44,6 +44,12 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 	return nil
 }
 
+// agentTime is the time that the agent is told. An agreement takes four syncs or more, so on a slow disk a proposal
+// would lapse, or be outbid, before it could be chosen.
+func (m *members) agentTime(now time.Time) time.Time {
+	return m.agentClock.At(now, &m.store.Keys.SyncTime)
+}
+
 // apply carries out what the agent asks for, in order. What the disk does not take stays
 // pending, and so does all that follows it.
 func (m *members) apply(effects ...topology.Effects) error {

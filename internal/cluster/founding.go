@@ -94,7 +94,7 @@ func (m *members) found(t time.Time) error {
 	}
 	first := m.first
 	m.first, first.Origin = nil, origin
-	return m.apply(m.agent.Found(t, first))
+	return m.apply(m.agent.Found(m.agentTime(t), first))
 }
 
 // grownWithin is how long the only voter asks whether its cluster has grown. A copy that is opened

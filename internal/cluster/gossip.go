@@ -29,6 +29,7 @@ const (
 	flagFormat3               // it reads those too, and keeps ballots
 	flagStrips                // it compares and purges stripped values: see expiredBefore
 	flagFormat4               // it reads those too, and knows standbys
+	flagFull                  // its volume is too full for values
 )
 
 func (b meta) has(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
@@ -51,6 +52,9 @@ func (m *members) ownMeta() meta {
 	if m.logSpeed.degraded {
 		flags |= flagDegraded
 	}
+	if m.full {
+		flags |= flagFull
+	}
 	return append(words(epoch, m.store.Self.UID), flags)
 }
 
@@ -70,7 +74,10 @@ func (m *members) gossips() bool {
 }
 
 func (m *members) tickGossip(now time.Time) {
-	if m.logSpeed.sample(m.store.Throttle.Delay()) {
+	wasFull := m.full
+	m.full = m.store.Engine().Full() != nil
+	speedChanged := m.logSpeed.sample(m.store.Throttle.Delay())
+	if speedChanged || m.full != wasFull {
 		m.publish()
 	}
 	m.advertise()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -40,6 +41,7 @@ type members struct {
 	// Owned by loop.
 	gossip     *gossip.Gossip // nil without a listener
 	agent      *topology.Agent
+	agentClock pace.DiskClock     // see agentTime
 	pending    []topology.Effects // what the agent asked for and the disk has not taken
 	unfence    bool               // the agent wants the fence lowered
 	learned    time.Time          // when the last epoch was learned, or the node started
@@ -57,6 +59,7 @@ type members struct {
 	greeted    []string             // addresses: see greet
 	sentMeta   meta
 	logSpeed   logSpeed
+	full       bool // see flagFull
 	reported   reported
 	elapsed    elapsed
 
@@ -112,7 +115,7 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 			Interval: m.cfg.GossipInterval, SuspectAfter: m.cfg.SuspectAfter, Seed: m.seed(), Meta: m.ownMeta()})
 	}
 	if len(chain) == 0 {
-		m.agent.Join(run.Now())
+		m.agent.Join(m.agentTime(run.Now()))
 		return nil
 	}
 	m.askIfGrown(chain[len(chain)-1])
@@ -184,15 +187,15 @@ func (m *members) step(in inbound) error {
 		m.knocked(now, in.knock)
 	case len(m.pending) > 0: // dropped: the protocol repeats itself
 	case in.call != nil:
-		return m.apply(in.call(now))
+		return m.apply(in.call(m.agentTime(now)))
 	case in.op == replica.OpTopology:
 		if taken, err := m.stepInquiry(now, in.body); taken || !m.heeds(in.body) {
 			return err
 		}
-		return m.apply(m.agent.Step(now, in.body))
+		return m.apply(m.agent.Step(m.agentTime(now), in.body))
 	default:
 		m.lastUse[in.addr] = now
-		return m.apply(m.agent.Heard(now, in.addr, in.epoch))
+		return m.apply(m.agent.Heard(m.agentTime(now), in.addr, in.epoch))
 	}
 	return nil
 }
@@ -227,7 +230,7 @@ func (m *members) tick() error {
 	if err := m.found(now); err != nil {
 		return err
 	}
-	if err := m.apply(m.agent.Tick(now)); err != nil {
+	if err := m.apply(m.agent.Tick(m.agentTime(now))); err != nil {
 		return err
 	}
 	m.noteWhyOutside()

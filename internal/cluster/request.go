@@ -104,6 +104,9 @@ func (r Request) Answer(s replica.Status) {
 // workers are busy it answers Overloaded.
 func (r Request) Later(serve func(Request)) { r.later(serve, r.cluster.life.Workers.Run) }
 
+// ReadLater is Later for a read of a caller, which may have to wait for its turn at the disk.
+func (r Request) ReadLater(serve func(Request)) { r.later(serve, r.cluster.store.GoForPeer) }
+
 func (r Request) later(serve func(Request), start func(func()) bool) {
 	if r.onWorker {
 		serve(r)

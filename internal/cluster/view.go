@@ -20,6 +20,8 @@ type View struct {
 	*store.Place
 	// Nodes are the members, in the order of Ring.Nodes.
 	Nodes []Node
+	// AnyFull says that one of them is Full.
+	AnyFull bool
 	// Groups are this node's partitions, grouped by their owners. They are worked out once
 	// an epoch and must not be modified.
 	Groups func() []Group
@@ -39,6 +41,7 @@ type Node struct {
 	Dead      bool            // by the failure detector
 	OffLimits bool            // it is far, and this node is confined
 	Degraded  bool            // its log is slow, by its own word
+	Full      bool            // its volume takes no values, by its own word
 	Health    *Health         // the same in all views
 }
 
@@ -199,6 +202,7 @@ func (m *members) publish() {
 		}
 		if g, ok := states[n.ID]; ok && meta(g.Meta).isOf(n.UID) {
 			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, meta(g.Meta).has(flagDegraded)
+			n.Full = meta(g.Meta).has(flagFull)
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
 		n.OffLimits = !n.Near && m.Confined()
@@ -206,6 +210,7 @@ func (m *members) publish() {
 			n.Peer = m.mux.Peer(n.Addr)
 		}
 		v.Nodes = append(v.Nodes, n)
+		v.AnyFull = v.AnyFull || n.Full
 	}
 	if m.view.Store(v); old != nil {
 		close(old.replaced)

@@ -34,6 +34,8 @@ type ballot struct {
 	// asksAll says that other ballots are likely, so that the prepare goes to all owners at once. If it
 	// waited for a silent one it would hold the key at the rest meanwhile.
 	asksAll bool
+	// waitsForAll is as in strongCall.
+	waitsForAll bool
 
 	// refusedBy is the promise that has stood against the prepare, or 0.
 	refusedBy uint64
@@ -59,7 +61,11 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	prepare := b.Prepare
 	prepare.Lease = min(b.Lease+leaseTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
 	call.prepare, call.asksAll = &prepare, b.asksAll
-	out := call.read(ctx, b.view, b.targets, b.need, false, f, run.Now(), deadline)
+	promises := b.need
+	if b.waitsForAll {
+		promises = replica.Need{Count: len(b.targets) - len(downReplicas(b.targets))}
+	}
+	out := call.read(ctx, b.view, b.targets, promises, false, f, run.Now(), deadline)
 	set, err := out.Set()
 	promised := out.Verdict == replica.Done && err == nil && !out.dispute
 	if promised {

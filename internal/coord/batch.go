@@ -159,6 +159,10 @@ func (c *strongCall) decideIn(b *batch) error {
 	b.next++
 	b.draft.Next(len(b.calls) - b.next)
 	d, err := c.resolve(b)
+	addsValue := d.write != nil && !d.write.Tombstone
+	if err == nil && b.view.AnyFull && addsValue && !c.proposal.InDoubt() {
+		err = c.checkRoom(b.targets, b.need, &c.failure)
+	}
 	switch {
 	case err != nil:
 		return err

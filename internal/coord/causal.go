@@ -117,7 +117,11 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 // storeCausal syncs a causal write in the local log, and then sends it to the other owners.
 func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (result, error) {
 	f, p := w.failure(), v.Partition(bytesOf(w.Key))
-	if _, _, err := choose(v, p, &f, nil); err != nil {
+	targets, need, err := choose(v, p, &f, nil)
+	if err == nil && v.AnyFull && w.Op != OpDelete {
+		err = c.checkRoom(targets, need, &f)
+	}
+	if err != nil {
 		return result{}, err
 	}
 	w.above = vclock.Dot{}
@@ -369,14 +373,14 @@ func (c *Coordinator) causalDot(ctx context.Context, above uint64, deadline time
 // readOwn reads the local copy, and waits for the disk no longer than the caller does. A
 // damaged copy is a refusal: another owner must coordinate.
 func (c *Coordinator) readOwn(ctx context.Context, key string, deadline time.Time) (vclock.Set, error) {
-	if got, ok := c.getLocal(context.Background(), key, false); ok {
+	if got, ok := c.getLocal(context.Background(), key, nil); ok {
 		return got.Set()
 	}
 	var own store.Copy
 	read := make(chan error, 1)
 	started := c.store.Go(func() {
 		var err error
-		own, err = c.store.Read(bytesOf(key))
+		own, err = c.store.ReadForCall(bytesOf(key), deadline)
 		read <- err
 	})
 	if !started {

@@ -3,7 +3,9 @@
 //
 //	reads           get.go, readcall.go, writeback.go; readstep.go has their decisions
 //	                settle.go ends one by a ballot, as expiry.go does for a value that has just expired
+//	                fullread.go goes on when full volumes refuse the write-back
 //	writes          write.go chooses the plain, causal or ballot path for each
+//	                fullwrite.go holds back a value that too few owners have room for
 //	plain writes    plain.go, writecall.go, tally.go; ../paxos/write.go has their states
 //	causal writes   causal.go, update_causal.go
 //	strong calls    conditions.go, update.go; mutate.go for counters, sets and maps

@@ -110,6 +110,7 @@ type reading struct {
 	overwritten             int // how many attempts have found a write that may be made again
 	lastOverwritten         vclock.Dot
 	firmSearch              firmSearch
+	lone                    loneCopies
 }
 
 // getHere coordinates a read on this node.
@@ -151,7 +152,11 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 		}
 		ownCopySuffices := f.Required == 1 && targets[0].Local() && level != Strong
 		if ownCopySuffices {
-			if got, ok := c.getLocal(ctx, key, len(targets) == 1 && ctx.Done() == nil); ok {
+			var diskUntil *time.Time
+			if len(targets) == 1 && ctx.Done() == nil {
+				diskUntil = &r.deadline
+			}
+			if got, ok := c.getLocal(ctx, key, diskUntil); ok {
 				return got, nil
 			}
 		}
@@ -169,7 +174,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 			}
 			return out.Found, nil
 		case err == nil && step == stepBallot:
-			return c.settle(ctx, key, level, out.Dot.Stamp, r.deadline)
+			return c.settle(ctx, key, level, &out, r.deadline)
 		}
 		epoch := max(out.epoch, c.store.Place().Number)
 		if err != nil && epoch > v.Number && hasTime(ctx, r.deadline) {
@@ -182,6 +187,9 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 // ask is one attempt.
 func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time) readResult {
 	call.shunned = r.witnesses.shunned(targets, need)
+	if r.lone.holders != nil {
+		call.shunned = append(call.shunned, r.lone.holders.shunned(targets, need)...)
+	}
 	until := r.deadline
 	if r.firmSearch == askedOthers { // The others may hang, and the read can do without them.
 		call.shunned = append(call.shunned, r.unfirmOwners.shunned(targets, need)...)
@@ -213,10 +221,20 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 			step = stepBallot
 		case again:
 			step = stepAgain
+		case err != nil && isRefusal(err, f):
+			avoided := r.lone.avoid(targets, need, out.holders)
+			if avoided {
+				return stepAgain, nil
+			}
+			return c.sealIfFull(f, out, err)
 		}
 	}
 	switch step {
 	case stepFail:
+		if r.lone.holders != nil && hasTime(ctx, r.deadline) {
+			r.lone = loneCopies{needed: true}
+			return stepAgain, nil
+		}
 		err = WaitError(ctx, out.Verdict)
 		if out.damaged && !f.Level.local() {
 			err = errs.DataLoss
@@ -242,6 +260,8 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 			again, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
 			if again {
 				step = stepAgain
+			} else if isRefusal(err, f) {
+				return c.sealIfFull(f, out, err)
 			}
 		}
 	}
@@ -343,7 +363,7 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 	if !oneCopySuffices || v.Move != nil || !v.Owned.Has(v.Partition(bytesOf(key))) {
 		return Found{}, false
 	}
-	return c.getLocal(ctx, key, false)
+	return c.getLocal(ctx, key, nil)
 }
 
 // Readable gives the view to read in, once the fence is down.
@@ -366,8 +386,8 @@ func (c *Coordinator) Stranded(level Level) bool {
 }
 
 // getLocal is the short way of a read for which the local copy is enough. It touches the disk,
-// which may hang, only if told to. If it is not ok another owner may do better.
-func (c *Coordinator) getLocal(ctx context.Context, key string, disk bool) (got Found, ok bool) {
+// which may hang, only if it is given a deadline for that. If it is not ok another owner may do better.
+func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.Time) (got Found, ok bool) {
 	take := func(own store.Copy) {
 		ok = !own.NotFirm() && room.Take(ctx, RoomFor(&own.Record))
 		if ok {
@@ -375,10 +395,10 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, disk bool) (got 
 		}
 	}
 	inMemory := c.store.Peek(bytesOf(key), take)
-	if inMemory || !disk {
+	if inMemory || diskUntil == nil {
 		return got, ok
 	}
-	if own, err := c.store.Read(bytesOf(key)); err == nil {
+	if own, err := c.store.ReadForCall(bytesOf(key), *diskUntil); err == nil {
 		take(own)
 	}
 	return got, ok

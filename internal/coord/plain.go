@@ -80,6 +80,9 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (out writeResult, err error) {
 	var room targetRoom
 	targets, need, err := choose(v, v.Partition(bytesOf(w.Key)), f, room[:0])
+	if err == nil && v.AnyFull && w.Op != OpDelete {
+		err = c.checkRoom(targets, need, f)
+	}
 	if err != nil {
 		return out, err
 	}

@@ -53,6 +53,8 @@ type strongCall struct {
 	settles *vclock.Set
 	// final says that a write which the call does not find must never appear, as a Strong get promises.
 	final bool
+	// waitsForAll says that every owner that is up has to promise, since a majority may lack what the call must find.
+	waitsForAll bool
 	// above is a stamp that its ballots must be above.
 	above uint64
 	// lease is how long it may keep the key from others.

@@ -105,6 +105,9 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		k.answers = answers[n*owners:][:0:owners]
 		var need replica.Need
 		k.targets, need, err = choose(v, v.Partition(bytesOf(w.Key)), &k.failure, targets[n*owners:][:0:owners])
+		if err == nil && v.AnyFull && w.Op != OpDelete {
+			err = c.checkRoom(k.targets, need, &k.failure)
+		}
 		if err != nil {
 			fail(i, err)
 			continue

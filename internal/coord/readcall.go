@@ -67,6 +67,8 @@ type readResult struct {
 	epoch    uint64
 	// unsettled says that the record is not chosen, so that the read will end with a ballot.
 	unsettled bool
+	// mustBeSealed says that this ballot has to find the record where it is, since its write-back was refused.
+	mustBeSealed bool
 	// objectors are the owners, by UID, that have answered a write-back which was overwritten.
 	objectors []uint64
 	// lacksRoom is the size of a value for which the caller had no room. All else is then zero.
@@ -280,7 +282,7 @@ func (c *readCall) readLocally(i int) {
 		return
 	}
 	started := c.store.Go(func() {
-		own, err := c.store.Read(c.key)
+		own, err := c.store.ReadForCall(c.key, c.until)
 		c.note(i, own, c.store.Place().Number, err)
 	})
 	if !started {

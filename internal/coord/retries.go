@@ -84,6 +84,7 @@ func (p *phase) chooseBallot(b *batch) {
 		reads = reads && call.reads
 		inDoubt = inDoubt || call.proposal.InDoubt()
 		above = max(above, call.above)
+		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
 	lease := min(max(q.lease, b.calls[0].lease), paxos.MaxLease)
 	p.queues.Unlock()

@@ -12,24 +12,28 @@ import (
 )
 
 // awaitStart is how long a read waits for an owner that promises nothing yet. A crash leaves its blanket promise about two
-// seconds ahead of the time.
+// seconds ahead of the time, unless its disk is slow.
 const awaitStart = 3 * time.Second
 
 // settle ends a read that has not found a firm majority by taking a ballot. That ballot goes above the stamp of
 // the record that the read has seen.
-func (c *Coordinator) settle(ctx context.Context, key string, level Level, above uint64, deadline time.Time) (Found, error) {
+func (c *Coordinator) settle(ctx context.Context, key string, level Level, read *readResult, deadline time.Time) (Found, error) {
 	if level != Strong {
 		level = Quorum // the read has had its answers
 	}
+	record, above, waitsForAll := read.Record, read.Dot.Stamp, read.mustBeSealed
 	return readByBallot(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, level, deadline)
-		call.reads, call.above = true, above
+		call.reads, call.above, call.waitsForAll = true, above, waitsForAll
 		call.final = level == Strong
 		call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
-			if level != Strong {
-				return decision{}, nil
+			switch {
+			case level == Strong:
+				return withoutWrite(f.Set, now, nil), nil
+			case call.waitsForAll && !includes(f.Set, record): // The owner that has it has gone down since.
+				return decision{}, call.failure.Because(errs.Unavailable)
 			}
-			return withoutWrite(f.Set, now, nil), nil
+			return decision{}, nil
 		}
 		return call
 	})

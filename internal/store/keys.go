@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/vclock"
@@ -32,6 +33,7 @@ const (
 	keyLazy        = "node/lazy"       // 1 byte, while open: writes are acknowledged before the sync
 	keyCluster     = "cluster/name"    // text
 	keyCeiling     = "clock/ceiling"   // 8 bytes: no stamp above it was issued
+	keySlowLead    = "clock/lead"      // 8 bytes: see clock.Ceiling
 	keyBallots     = "ballots/floor"   // 8 bytes: see Ballots
 	keyPromised    = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
 	keyTopology    = "topology/state"  // the agent's, opaque
@@ -47,6 +49,9 @@ const (
 // Keys are the node's own state. Their writes are synced under every policy. Only one
 // goroutine at a time may write a given key.
 type Keys struct {
+	// SyncTime is measured by their writes, and so costs callers nothing. The waits for a disk follow it.
+	SyncTime pace.SyncTime
+
 	tree *lsm.Tree
 	mu   struct {
 		sync.Mutex
@@ -182,9 +187,11 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 		batch[i] = keyRecord(x, kind, k.mu.records[x.key].Max.Stamp+1)
 	}
 	k.mu.Unlock()
+	began := run.Now()
 	if err := k.tree.ApplySync(batch); err != nil {
 		return err
 	}
+	k.SyncTime.Note(run.Since(began))
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for i, x := range settings {

@@ -3,6 +3,7 @@ package store
 import (
 	"iter"
 	"sync"
+	"time"
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
@@ -101,6 +102,18 @@ func (s *Store) Read(key []byte) (Copy, error) {
 	return c, errs.FromEngine(err)
 }
 
+// ReadForCall is Read for a caller who waits until the deadline. While the disk is swamped it waits for its turn, and
+// fails with Overloaded if that comes too late.
+func (s *Store) ReadForCall(key []byte, deadline time.Time) (Copy, error) {
+	turn, inTime := s.readQueue.Enter(deadline)
+	if !inTime {
+		return Copy{}, errs.Overloaded
+	}
+	c, err := s.Read(key)
+	s.readQueue.Leave(turn)
+	return c, err
+}
+
 // ReadWhole gives the record of a key that ScanAbove has found, with the siblings that this may have left out.
 func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
 	whole, exists, err := s.tree.ReadToken(found.Token, found.Key)
@@ -122,20 +135,26 @@ func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 // that hangs. It reports false if MaxReaders are at work.
 func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
 
+// GoForPeer is Go for the reads of other nodes, of which run.MaxWorkers may be at work. On the node's own
+// workers they would keep writes from a disk that they have swamped.
+func (s *Store) GoForPeer(read func()) bool { return s.peerReaders.Run(read) }
+
 // holds reports whether memory shows that rec, or a newer record, is stored, and no ballot may undo that.
 // newer is the dot of that record.
 func (s *Store) holds(rec *lsm.Record) (held bool, newer vclock.Dot) {
-	r := Record(*rec)
-	s.Peek(rec.Key, func(c Copy) {
-		neitherCausal := !c.Causal && !r.Causal
-		overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()
-		if overwritten {
-			newer = c.Dot
-		}
-		uncontested := c.Found() && !c.Contested && !c.Missed
-		held = uncontested && (overwritten || c.Same(r))
-	})
+	s.Peek(rec.Key, func(c Copy) { held, newer = c.holds(Record(*rec)) })
 	return held, newer
+}
+
+// holds is Store.holds for a copy that has been read.
+func (c *Copy) holds(r replica.Record) (held bool, newer vclock.Dot) {
+	neitherCausal := !c.Causal && !r.Causal
+	overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()
+	if overwritten {
+		newer = c.Dot
+	}
+	uncontested := c.Found() && !c.Contested && !c.Missed
+	return uncontested && (overwritten || c.Same(r)), newer
 }
 
 // vital reports whether a full volume takes a record of a ballot, so that reads and deletes go on.
@@ -155,6 +174,7 @@ type Reader interface {
 	Latest(token uint64, visit func(lsm.Record))
 	Overwritten(token uint64, d vclock.Dot) bool
 	Refuses() bool
+	Full() error
 	Spare() bool
 	Expired() int64
 	EstimatedKeys() int64

@@ -67,12 +67,14 @@ type Store struct {
 	Loading   Loading
 	Throttle  throttle.Throttle
 
-	life       *run.Life
-	cfg        Config
-	tree       *lsm.Tree
-	readers    *run.Workers
-	sealChecks *run.Workers
-	tap        func(lsm.Record) // see Tap
+	life        *run.Life
+	cfg         Config
+	tree        *lsm.Tree
+	readers     *run.Workers
+	peerReaders *run.Workers
+	readQueue   throttle.ReadQueue
+	sealChecks  *run.Workers
+	tap         func(lsm.Record) // see Tap
 
 	place         atomic.Pointer[Place] // nil before the first epoch is known
 	logAnswered   atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
@@ -104,6 +106,7 @@ func Open(life *run.Life, cfg Config) (*Store, error) {
 
 func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
+	s.peerReaders = run.NewWorkers(run.MaxWorkers)
 	s.sealChecks = run.NewWorkers(maxSealChecks)
 	s.Self = Self{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
@@ -223,11 +226,24 @@ func (s *Store) load() error {
 }
 
 func (s *Store) openClock() error {
-	ceiling, err := s.Keys.Number(keyCeiling)
-	if err == nil {
-		s.Clock.Open(s.life, ceiling, func(ceiling uint64) error { return s.Keys.Set(Number(keyCeiling, ceiling)) })
+	stamp, err := s.Keys.Number(keyCeiling)
+	if err != nil {
+		return err
 	}
-	return err
+	slowLead, err := s.Keys.Number(keySlowLead)
+	if err != nil {
+		return err
+	}
+	s.Clock.Open(s.life, clock.Ceiling{Stamp: stamp, SlowLead: time.Duration(slowLead)}, &s.Keys.SyncTime, s.saveCeiling)
+	return nil
+}
+
+func (s *Store) saveCeiling(c clock.Ceiling) error {
+	settings := []Setting{Number(keyCeiling, c.Stamp)}
+	if c.SlowLead > 0 || s.Keys.Get(keySlowLead) != nil {
+		settings = append(settings, Number(keySlowLead, uint64(c.SlowLead)))
+	}
+	return s.Keys.Set(settings...)
 }
 
 // Start begins the store's background work, once the node is open.
@@ -252,6 +268,7 @@ func (s *Store) Dir() string { return s.cfg.Dir }
 // Close records a clean end and closes the engine. Nobody may use the store any more.
 func (s *Store) Close() error {
 	s.readers.Wait()
+	s.peerReaders.Wait()
 	s.sealChecks.Wait()
 	var failed []error
 	if s.Clock.Opened() {

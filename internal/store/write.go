@@ -279,6 +279,25 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 	})
 }
 
+// ConfirmFromDisk answers a single write-back whose record is already stored, and reports whether it has. Unlike
+// Take it waits for the disk, and needs no room there.
+func (s *Store) ConfirmFromDisk(w *Write) bool {
+	c, err := s.Read(w.Records[0].Key)
+	// The rules are checked after the read, so the record was here before any epoch that they would refuse it for.
+	if err != nil || s.Accepts() != replica.OK || s.entering.Load() || s.Damage.Incomplete() != nil {
+		return false
+	}
+	rec, status := s.check(s.Place(), w, &w.Records[0])
+	held, newer := c.holds(Record(rec))
+	if status != replica.OK || !held {
+		return false
+	}
+	w.reset()
+	w.Answers[0].Dot = s.Ballots.passedBy(rec.Token, rec.Max, newer)
+	w.Done(nil)
+	return true
+}
+
 // answerWriteBack is the answer to a write-back with the dot d that is stored. newer is as in lsm.Record.
 func (s *Store) answerWriteBack(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
 	if s.overtakes(token, d, newer) {

@@ -10,5 +10,6 @@
 //     little of that, however old the debt to it is.
 //
 // A Window says how many messages of a transfer may be on their way at once, and an Allowance what its steps get
-// after one has run out of time. A Debt tells operators how long a job has been behind.
+// after one has run out of time. A Depth bounds the reads at a disk, and a SyncTime tells how long to wait for its
+// writes. A Debt tells operators how long a job has been behind.
 package pace

@@ -42,7 +42,7 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transpor
 	cl.Handle(replica.OpRead, o.serveRead)
 	cl.Handle(paxos.OpPrepare, o.servePrepare)
 	cl.Handle(paxos.OpRelease, o.serveRelease)
-	cl.HandleLater(replica.OpReadMany, o.serveReadMany)
+	cl.Handle(replica.OpReadMany, func(r cluster.Request) { r.ReadLater(o.serveReadMany) })
 	cl.HandleQueued(OpList, o.serveScan)
 	cl.HandleQueued(replica.OpScan, o.serveScan)
 	cl.Handle(replica.OpReadStranded, o.serveRead)

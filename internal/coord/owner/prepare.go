@@ -78,14 +78,15 @@ func (o *Owner) replyToPrepare(r cluster.Request) Answer {
 // A preparing is a prepare on its way through this owner.
 type preparing struct {
 	paxos.Prepare
-	owner  *Owner
-	epoch  uint64 // the proposer's
-	answer Answer
+	owner    *Owner
+	epoch    uint64 // the proposer's
+	answer   Answer
+	deadline time.Time
 }
 
 // Prepare promises a ballot when it has its turn, and then reads the key. It never blocks.
 func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer Answer) {
-	ballots, p := &o.store.Ballots, &preparing{prepare, o, epoch, answer}
+	ballots, p := &o.store.Ballots, &preparing{prepare, o, epoch, answer, deadline}
 	p.Decided = p.decided
 	status, higher := ballots.Admit(epoch, p.Token, p.Ballot)
 	switch {
@@ -137,7 +138,7 @@ func (p *preparing) decided(status replica.Status, higher uint64) {
 		return
 	}
 	started := s.Go(func() {
-		c, err := s.Read(key)
+		c, err := s.ReadForCall(key, p.deadline)
 		if err != nil {
 			p.refuse(errs.Status(err), 0)
 			return

@@ -53,7 +53,7 @@ func (o *Owner) serveRead(r cluster.Request) {
 		answered = r.TryReply(p.AppendReadHead(head[:0]), p.Record.Value)
 	})
 	if !answered {
-		r.Later(o.serveReadFromDisk)
+		r.ReadLater(o.serveReadFromDisk)
 	}
 }
 
@@ -67,7 +67,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	claim.Begin(o.life.Context(), o.answering)
 	defer claim.Release()
 	for {
-		c, err := o.store.Read(q.Key)
+		c, err := o.store.ReadForCall(q.Key, r.Deadline)
 		if err != nil {
 			r.Answer(errs.Status(err))
 			return
@@ -147,7 +147,7 @@ func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline tim
 		case full || large >= mostLargeBytes || size > replica.ManyBytes || run.Now().After(deadline):
 			a.Status = replica.Overloaded
 		default:
-			c, err := o.store.Read(key)
+			c, err := o.store.ReadForCall(key, deadline)
 			full = !claim.Take(len(c.Value))
 			if full {
 				a.Status = replica.Overloaded

@@ -18,6 +18,30 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	if o.isCausalWriteBack(w) {
 		o.objectIfBallotMissed(w)
 	}
+	if w.Source == replica.WrittenBack && len(w.Records) == 1 && o.store.Engine().Refuses() {
+		o.confirmOrWrite(w, deadline)
+		return
+	}
+	o.write(w, deadline)
+}
+
+// confirmOrWrite is Write for a write-back at a node that takes no values. The reader has not asked all
+// owners, so this one may have the record already, and its word may make the majority.
+func (o *Owner) confirmOrWrite(w *store.Write, deadline time.Time) {
+	w.Detach()
+	w.Began = time.Time{} // The wait is not the log's.
+	started := o.store.Go(func() {
+		confirmed := o.store.ConfirmFromDisk(w)
+		if !confirmed {
+			o.write(w, deadline)
+		}
+	})
+	if !started {
+		w.End(replica.Overloaded)
+	}
+}
+
+func (o *Owner) write(w *store.Write, deadline time.Time) {
 	if verdict := o.store.Take(w); verdict != store.Handled {
 		size := w.Detach()
 		w.Began = time.Time{} // the wait is not the log's

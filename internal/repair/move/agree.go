@@ -21,7 +21,7 @@ import (
 const (
 	// looks is how often members are asked before they count as away.
 	looks = 3
-	// agreeWithin is how long a caller's proposal is repeated.
+	// agreeWithin is how long a caller's proposal is repeated, if the disk is quick.
 	agreeWithin = 30 * time.Second
 	// upgradeWithin is how long it may take to hear of the members' versions.
 	upgradeWithin = 3 * time.Second
@@ -84,7 +84,7 @@ func (m *Mover) agree(ctx context.Context, patience time.Duration, step func(*cl
 			if interrupted {
 				return m.olderMembers(ctx, v, err)
 			}
-		case err != nil && (ctx.Err() != nil || run.Since(began) > agreeWithin):
+		case err != nil && (ctx.Err() != nil || run.Since(began) > m.store.Keys.SyncTime.Stretch(agreeWithin)):
 			return wording.Errorf("%w: the members have not agreed on the change so far, but still may; {Status|'kvctl status'} tells", err)
 		}
 	}

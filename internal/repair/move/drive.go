@@ -16,7 +16,7 @@ const (
 	// down to every pollLate, the longer an epoch lasts.
 	pollSoon, pollLate = 50 * time.Millisecond, time.Second
 	// The first drivers voters that are up propose the next step, each standInAfter later than
-	// the one before. More would only get in each other's way.
+	// the one before, if their disks are quick. More would only get in each other's way.
 	drivers, standInAfter = 3, 3 * time.Second
 	// A joiner's move begins gatherFor after the last epoch, so that nodes which were started
 	// together get their data in one move; or after gatherAtMost, if some are not ready.
@@ -53,7 +53,7 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 		return next
 	}
 	rank := driverRank(v)
-	hasTurn := rank >= 0 && age >= time.Duration(rank)*standInAfter
+	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.Stretch(standInAfter)
 	if !hasTurn || !m.cluster.Trusted() || m.cluster.ClockWrong() {
 		return nil
 	}

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
@@ -20,6 +21,18 @@ import (
 // that time under load, and after a crash a wait of at most that long.
 const ceilingAhead = 2 * time.Second
 
+// On a slow disk the ceiling is set ahead by the time of leadSyncs syncs, up to longestLead. The next one is begun
+// when half of that is left, so it may take twice as long as the last before a write has to wait.
+const leadSyncs, longestLead = 4, 30 * time.Second
+
+// A Ceiling is what a Clock keeps on disk.
+type Ceiling struct {
+	Stamp uint64
+	// SlowLead is by how much more than ceilingAhead it was set ahead, since the disk was slow. Without that the
+	// next start would take such a lead for a clock that was put back.
+	SlowLead time.Duration
+}
+
 // leastRaise is how far above the stamps a ceiling is set while these are a whole ceilingAhead ahead of the time.
 const leastRaise = 10 * time.Millisecond
 
@@ -27,16 +40,19 @@ const leastRaise = 10 * time.Millisecond
 // restart it begins at that ceiling. So stamps never run backwards, whatever the wall
 // clock did meanwhile (rule: clock-ceiling).
 type Clock struct {
-	life   *run.Life
-	save   func(ceiling uint64) error
-	stamps *vclock.Clock
-	shared atomic.Pointer[SharedTime] // nil until it is known
+	life     *run.Life
+	save     func(Ceiling) error
+	syncTime *pace.SyncTime // of save
+	stamps   *vclock.Clock
+	shared   atomic.Pointer[SharedTime] // nil until it is known
 
-	oldCeiling uint64        // the one that this start found
-	resumed    uint64        // where stamps went on from: that, or a higher closed timestamp
-	inherited  atomic.Uint64 // see Inherit
-	reached    atomic.Uint64 // see Reached
-	used       atomic.Bool   // stamps were issued, or writes taken, since the ceiling last rose
+	oldCeiling  uint64        // the one that this start found
+	oldSlowLead time.Duration // its SlowLead
+	resumed     uint64        // where stamps went on from: that, or a higher closed timestamp
+	inherited   atomic.Uint64 // see Inherit
+	reached     atomic.Uint64 // see Reached
+	lastAtSave  atomic.Uint64 // the last stamp when the ceiling last rose
+	used        atomic.Bool   // stamps were issued, or writes taken, since the ceiling last rose
 
 	saving  run.Semaphore // held across the sync; guards ceiling
 	ceiling uint64
@@ -49,17 +65,21 @@ type Clock struct {
 
 // A raise is one raising of the ceiling, shared by all who wait for it.
 type raise struct {
-	done chan struct{} // closed when err is set
-	err  error
+	began time.Time
+	done  chan struct{} // closed when err is set
+	err   error
 }
 
 // Open starts the clock at the ceiling that was saved last. save makes a new one durable.
-func (c *Clock) Open(life *run.Life, old uint64, save func(ceiling uint64) error) {
+func (c *Clock) Open(life *run.Life, saved Ceiling, syncTime *pace.SyncTime, save func(Ceiling) error) {
+	old := saved.Stamp
 	if !defences.Ceiling {
 		old = 0
 	}
 	c.life = life
 	c.save = save
+	c.syncTime = syncTime
+	c.oldSlowLead = min(max(saved.SlowLead, 0), longestLead)
 	c.saving = run.NewSemaphore(1)
 	c.oldCeiling = old
 	c.resumed = old
@@ -67,6 +87,7 @@ func (c *Clock) Open(life *run.Life, old uint64, save func(ceiling uint64) error
 	c.stamps = vclock.NewClock(c.Time, life.MaxClockOffset, old)
 	c.stamps.SetCeiling(old)
 	c.reached.Store(old)
+	c.lastAtSave.Store(old)
 }
 
 // Opened reports whether Open was called.
@@ -121,7 +142,7 @@ func (c *Clock) Ahead(lead time.Duration) uint64 {
 // CrashLead is how far the last crash has left the stamps ahead of the time. A longer lead than crashes explain is
 // taken for a clock that was put back, and gives 0.
 func (c *Clock) CrashLead() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= restartSlack {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowLead {
 		return max(d, 0)
 	}
 	return 0
@@ -145,7 +166,7 @@ func (c *Clock) UsedUntil() uint64 {
 	if c.used.Load() {
 		return math.MaxUint64
 	}
-	return stampAfter(c.reached.Load(), ceilingAhead)
+	return stampAfter(c.lastAtSave.Load(), ceilingAhead)
 }
 
 // RolledBack reports whether the directory is older than an earlier start that had
@@ -155,7 +176,7 @@ func (c *Clock) RolledBack(reached uint64) bool { return reached > c.oldCeiling 
 // StartsIn is how long a node waits after a crash for the time to pass its earlier stamps.
 // If that is longer than a ceiling explains it is 0: others coordinate its writes meanwhile.
 func (c *Clock) StartsIn() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= ceilingAhead {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowLead {
 		return max(d, 0)
 	}
 	return 0
@@ -224,7 +245,7 @@ func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uin
 		case !errors.Is(err, vclock.ErrCeiling):
 			return 0, err
 		}
-		r := c.startRaise(above)
+		r := c.startRaise(func() error { return c.raiseAbove(above) })
 		if r == nil {
 			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
 		}
@@ -247,18 +268,14 @@ func (c *Clock) Use() {
 	}
 }
 
-// startRaise raises the ceiling on a worker, or joins the raise that is running. It gives
+// startRaise calls raiseCeiling on a worker, or joins the raise that is running. It gives
 // nil if no worker is free.
-func (c *Clock) startRaise(above uint64) *raise {
+func (c *Clock) startRaise(raiseCeiling func() error) *raise {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := &raise{done: make(chan struct{})}
+	r := &raise{began: run.Now(), done: make(chan struct{})}
 	if c.mu.raise == nil && c.life.Workers.Run(func() {
-		c.saving.Lock()
-		if needed := max(above, c.stamps.Now()); c.ceiling <= needed {
-			r.err = c.saveLocked(c.nextCeiling(needed))
-		}
-		c.saving.Unlock()
+		r.err = raiseCeiling()
 		c.mu.Lock()
 		c.mu.raise = nil
 		c.mu.Unlock()
@@ -269,13 +286,39 @@ func (c *Clock) startRaise(above uint64) *raise {
 	return c.mu.raise
 }
 
-// Refresh raises the ceiling early if the node is in use, so that requests seldom wait.
+// raiseAbove saves a ceiling above a stamp and above the present, unless there is one.
+func (c *Clock) raiseAbove(stamp uint64) error {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	needed := max(stamp, c.stamps.Now())
+	if c.ceiling > needed {
+		return nil
+	}
+	return c.saveLocked(c.nextCeiling(needed))
+}
+
+// Refresh raises the ceiling early if the node is in use, so that requests seldom wait. It waits for a disk that
+// hangs, but not for one that is as slow as it is known to be.
 func (c *Clock) Refresh() error {
+	lead := c.lead()
+	if lead == ceilingAhead {
+		return c.raiseEarly()
+	}
+	r := c.startRaise(c.raiseEarly)
+	if r == nil || run.Since(r.began) < lead {
+		return nil
+	}
+	<-r.done
+	return r.err
+}
+
+// raiseEarly saves a new ceiling if the node is in use, and half of the lead is gone.
+func (c *Clock) raiseEarly() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	stamp := c.stamps.Now()
 	next := c.nextCeiling(stamp)
-	if !c.used.Load() || c.ceiling > stamp+(next-stamp)/2 {
+	if !c.used.Load() || c.ceiling > stamp+(next.Stamp-stamp)/2 {
 		return nil
 	}
 	return c.saveLocked(next)
@@ -290,13 +333,27 @@ func (c *Clock) CoverLast() error {
 	if last < c.ceiling {
 		return nil
 	}
-	return c.saveLocked(stampAfter(last, leastRaise))
+	return c.saveLocked(Ceiling{stampAfter(last, leastRaise), c.slowLeadLeft()})
 }
 
 // nextCeiling is the one to save for a stamp. It leaves out the lead that the stamps have from the last ceiling.
 // Otherwise quick crashes would add up their leads, which after a restart of all members become the shared time.
-func (c *Clock) nextCeiling(stamp uint64) uint64 {
-	return stampAfter(stamp, max(ceilingAhead-c.CrashLead(), leastRaise))
+func (c *Clock) nextCeiling(stamp uint64) Ceiling {
+	lead := c.lead()
+	return Ceiling{stampAfter(stamp, max(lead-c.CrashLead(), leastRaise)), max(lead-ceilingAhead, c.slowLeadLeft())}
+}
+
+// lead is how far ahead of the time a ceiling is to be set.
+func (c *Clock) lead() time.Duration {
+	return min(max(c.syncTime.Of(leadSyncs), ceilingAhead), longestLead)
+}
+
+// slowLeadLeft is the SlowLead of the last start for as long as the stamps are still ahead by it, and then 0.
+func (c *Clock) slowLeadLeft() time.Duration {
+	if c.StartsIn() > 0 {
+		return c.oldSlowLead
+	}
+	return 0
 }
 
 func stampAfter(stamp uint64, d time.Duration) uint64 {
@@ -308,18 +365,19 @@ func stampAfter(stamp uint64, d time.Duration) uint64 {
 func (c *Clock) Close() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
-	return c.saveLocked(c.Last())
+	return c.saveLocked(Ceiling{c.Last(), c.slowLeadLeft()})
 }
 
 // saveLocked makes a ceiling durable and then lets stamps use it. saving is held.
-func (c *Clock) saveLocked(ceiling uint64) error {
-	reached := min(c.Last(), ceiling) // not the ceiling itself, which Close lowers
+func (c *Clock) saveLocked(ceiling Ceiling) error {
+	reached := min(c.Last(), ceiling.Stamp) // not the ceiling itself, which Close lowers
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)
 	}
 	c.reached.Store(max(reached, c.reached.Load()))
+	c.lastAtSave.Store(c.Last())
 	c.used.Store(false)
-	c.ceiling = ceiling
-	c.stamps.SetCeiling(ceiling)
+	c.ceiling = ceiling.Stamp
+	c.stamps.SetCeiling(ceiling.Stamp)
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/vclock"
 )
@@ -14,11 +15,11 @@ import (
 var noon = time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
 
 // open starts a clock whose wall clock stands still, and whose ceiling is kept in *ceiling.
-func open(t *testing.T, wall time.Time, ceiling *uint64) *Clock {
+func open(t *testing.T, wall time.Time, ceiling *Ceiling) *Clock {
 	life := run.NewLife(run.Settings{Clock: func() time.Time { return wall }, MaxClockOffset: time.Second})
 	t.Cleanup(life.Stop)
 	c := &Clock{}
-	c.Open(life, *ceiling, func(next uint64) error {
+	c.Open(life, *ceiling, new(pace.SyncTime), func(next Ceiling) error {
 		*ceiling = next
 		return nil
 	})
@@ -26,27 +27,53 @@ func open(t *testing.T, wall time.Time, ceiling *uint64) *Clock {
 }
 
 func TestStampsRiseOverACrash(t *testing.T) {
-	var ceiling, last uint64
+	var ceiling Ceiling
+	var last uint64
 	for _, wall := range []time.Time{noon, noon.Add(-time.Hour), noon} {
 		stamp, err := open(t, wall, &ceiling).Next(t.Context(), 0, run.Now().Add(time.Minute))
 		require.NoError(t, err)
 		require.Greater(t, stamp, last)
-		require.LessOrEqual(t, stamp, ceiling)
+		require.LessOrEqual(t, stamp, ceiling.Stamp)
 		last = stamp
 	}
 }
 
+func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
+	var ceiling Ceiling
+	c := open(t, noon, &ceiling)
+	for range 3 {
+		c.syncTime.Note(time.Minute)
+	}
+	_, err := c.Next(t.Context(), 0, run.Now().Add(time.Minute))
+	require.NoError(t, err)
+
+	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
+		c = open(t, noon.Add(passed), &ceiling)
+		require.InDelta(t, longestLead-passed, c.StartsIn(), float64(leastRaise))
+		position, _ := c.Position(false)
+		require.LessOrEqual(t, position, vclock.NewStamp(noon.Add(passed)), "the lead does not become the shared time")
+		require.NoError(t, c.CoverLast())
+	}
+}
+
+func TestAClockThatWasPutBackIsNotWaitedFor(t *testing.T) {
+	var ceiling Ceiling
+	_, err := open(t, noon, &ceiling).Next(t.Context(), 0, run.Now().Add(time.Minute))
+	require.NoError(t, err)
+	require.Zero(t, open(t, noon.Add(-5*time.Second), &ceiling).StartsIn())
+}
+
 func TestCoverLastReadsNoTime(t *testing.T) {
-	var ceiling uint64
+	var ceiling Ceiling
 	c := open(t, noon.Add(time.Hour), &ceiling)
 	c.Inherit(vclock.NewStamp(noon))
 	require.NoError(t, c.CoverLast())
-	require.Greater(t, ceiling, vclock.NewStamp(noon))
-	require.WithinDuration(t, noon, vclock.StampTime(ceiling), time.Second)
+	require.Greater(t, ceiling.Stamp, vclock.NewStamp(noon))
+	require.WithinDuration(t, noon, vclock.StampTime(ceiling.Stamp), time.Second)
 }
 
 func TestAStampFarAheadIsRefused(t *testing.T) {
-	c := open(t, noon, new(uint64))
+	c := open(t, noon, new(Ceiling))
 	require.ErrorIs(t, c.Observe(vclock.NewStamp(noon.Add(time.Minute))), errs.ClockSkew)
 	near := vclock.NewStamp(noon.Add(time.Second / 2))
 	require.NoError(t, c.Observe(near))
@@ -55,7 +82,7 @@ func TestAStampFarAheadIsRefused(t *testing.T) {
 
 func TestLeadsDoNotAddUp(t *testing.T) {
 	const lead = 50 * time.Millisecond
-	c := open(t, noon, new(uint64))
+	c := open(t, noon, new(Ceiling))
 	c.Adopt(c.Ahead(lead))
 	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.Ahead(lead))
 
@@ -74,14 +101,14 @@ func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 			return c.Refresh()
 		},
 	} {
-		var ceiling uint64
+		var ceiling Ceiling
 		for i := range 5 {
 			wall := noon.Add(time.Duration(i) * 300 * time.Millisecond)
 			c := open(t, wall, &ceiling)
 			position, _ := c.Position(false)
 			require.LessOrEqual(t, position, vclock.NewStamp(wall), "a node that %s", name)
 			require.NoError(t, use(c))
-			require.Equal(t, vclock.NewStamp(wall.Add(ceilingAhead)), ceiling, "a node that %s", name)
+			require.Equal(t, vclock.NewStamp(wall.Add(ceilingAhead)), ceiling.Stamp, "a node that %s", name)
 		}
 	}
 }

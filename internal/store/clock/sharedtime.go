@@ -64,7 +64,7 @@ func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 	case c.resumed == 0:
 		return c.inherited.Load(), false
 	}
-	return stampAfter(c.resumed, -ceilingAhead), false
+	return stampAfter(c.resumed, -ceilingAhead-c.oldSlowLead), false
 }
 
 // Time is the time that stamps follow.

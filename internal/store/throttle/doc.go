@@ -4,4 +4,5 @@
 //
 //	what callers do, and how long their writes take  throttle.go
 //	what the jobs ask                                jobs.go
+//	callers' reads that wait for a swamped disk      reads.go
 package throttle

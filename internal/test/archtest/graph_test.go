@@ -100,7 +100,7 @@ var graph = map[string]edges{
 	"internal/repair/hints":    {imports: part("internal/base/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},
 	"internal/repair":          {imports: part("internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/repair/move", "internal/store", "internal/store/sums", "lsm", "merkle"), tests: wholeNodes},
 	"internal/coord":           {imports: part("internal/coord/session", "internal/coord/siblings", "crdt", "internal/cluster", "internal/repair/hints", "internal/coord/keylock", "internal/coord/owner", "internal/store", "lsm"), tests: wholeNodes},
-	"internal/store/clock":     {imports: part()},
+	"internal/store/clock":     {imports: part("internal/base/pace")},
 	"internal/store/throttle":  {imports: part("internal/base/pace", "lsm")},
 	"internal/coord/session":   {imports: part()},
 	"internal/coord/siblings":  {imports: part("crdt")},

@@ -53,6 +53,9 @@ const (
 	MaxReaders    = store.MaxReaders
 )
 
+// Seals is how many seals a node has sent.
+func Seals(db *kvstore.DB) uint64 { return coordOf(db).Counts.Seals.Load() }
+
 // UID is that of a node's directory.
 func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
 

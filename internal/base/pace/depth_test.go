@@ -1,0 +1,51 @@
+package pace
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// depths gives the limits of half a minute in which 1,000 callers read without a pause, behind its first five seconds.
+func depths(took func(atOnce int) time.Duration) (mean float64, most int) {
+	const callers = 1000
+	var d Depth
+	began, turns := time.Unix(1e9, 0), 0
+	for now := began; now.Sub(began) < 30*time.Second; {
+		atOnce := callers
+		if limit := d.Limit(now); limit > 0 {
+			atOnce = min(limit, callers)
+		}
+		if now.Sub(began) > 5*time.Second {
+			mean, most, turns = mean+float64(atOnce), max(most, atOnce), turns+1
+		}
+		now = now.Add(took(atOnce))
+		for i := range atOnce {
+			beside := atOnce - 1 // Each read takes the place of one that has ended.
+			if turns == 0 && d.Limit(now) == 0 {
+				beside = max(i, LeastDepth)
+			}
+			d.Read(now, took(atOnce), beside, atOnce < callers)
+		}
+	}
+	return mean / float64(turns), most
+}
+
+func TestDepthKeepsTheQueueOfAThrottledDiskShort(t *testing.T) {
+	_, most := depths(func(atOnce int) time.Duration { return time.Duration(atOnce) * time.Second / 200 })
+	require.LessOrEqual(t, most, 64)
+}
+
+func TestDepthUsesADiskThatIsSlowButParallel(t *testing.T) {
+	mean, _ := depths(func(int) time.Duration { return 150 * time.Millisecond })
+	require.Greater(t, mean, 100.0)
+}
+
+func TestDepthEndsWithItsCause(t *testing.T) {
+	var d Depth
+	now := time.Unix(1e9, 0)
+	d.Read(now, time.Second, 100, false)
+	require.Equal(t, 50, d.Limit(now))
+	require.Zero(t, d.Limit(now.Add(depthFor+1)))
+}

@@ -1,0 +1,55 @@
+package pace
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// usualSync is the longest sync that fixed waits allow for.
+	usualSync = 250 * time.Millisecond
+	// One write counts for at most firstSlowSync, or four times the ones before it. So a disk that has
+	// hung once is not taken for a slow one.
+	firstSlowSync = 2 * time.Second
+	// longestSync bounds what any write counts for.
+	longestSync = 10 * time.Second
+)
+
+// A SyncTime is how long a synced write has lately taken, with its wait for the log. It follows a slower disk within
+// three writes, and a quicker one by a quarter with each. The zero SyncTime has seen no write. It is safe for concurrent use.
+type SyncTime struct{ recent atomic.Int64 }
+
+// Note takes in the time of one write. Of two concurrent calls one may be lost.
+func (s *SyncTime) Note(took time.Duration) {
+	recent := s.Of(1)
+	took = min(took, max(firstSlowSync, 4*recent), longestSync)
+	s.recent.Store(int64(max(took, recent-recent/4)))
+}
+
+// Of is the time that so many writes take, one after the other.
+func (s *SyncTime) Of(writes int) time.Duration {
+	return time.Duration(int64(writes) * s.recent.Load())
+}
+
+// Stretch lengthens a wait for some syncs by as much as the disk is slower than usual.
+func (s *SyncTime) Stretch(wait time.Duration) time.Duration {
+	return time.Duration(float64(wait) * s.slowness())
+}
+
+func (s *SyncTime) slowness() float64 { return max(float64(s.Of(1))/float64(usualSync), 1) }
+
+// A DiskClock stretches all waits of a state machine as SyncTime.Stretch does, by running that much slower. While the
+// disk has never been slow it shows the time itself. The zero DiskClock is ready. It is not safe for concurrent use.
+type DiskClock struct {
+	read   time.Time
+	behind time.Duration
+}
+
+// At gives what the clock shows at the time now.
+func (c *DiskClock) At(now time.Time, syncs *SyncTime) time.Time {
+	if !c.read.IsZero() {
+		c.behind += time.Duration(float64(now.Sub(c.read)) * (1 - 1/syncs.slowness()))
+	}
+	c.read = now
+	return now.Add(-c.behind)
+}

@@ -1,0 +1,57 @@
+package coord
+
+import (
+	"errors"
+	"slices"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// Volumes never fill at the same instant, so the last owner with room may take writes that then fail. A read that finds
+// such a record cannot write it back. It asks a quorum without that owner, which is as good as any other. If there
+// is none it takes a ballot, whose seal a full volume accepts. That comes second, since it uses the room that is kept
+// for deletes (rule: refused-write-back).
+
+// loneCopies is what a read knows of records that the other owners have refused.
+type loneCopies struct {
+	holders dispute // by UID; the next attempt leaves them out
+	needed  bool    // an attempt without them has failed
+}
+
+// avoid notes the owners that hold a refused record, and reports whether another attempt can do without them.
+func (l *loneCopies) avoid(targets []cluster.Target, need replica.Need, holders uint64) bool {
+	known := among(targets, l.holders)
+	l.holders = uidsOf(targets, known|holders)
+	someAreNew := holders&^known != 0
+	if someAreNew && !l.needed && l.holders.shunned(targets, need) != nil {
+		return true
+	}
+	l.holders = nil
+	return false
+}
+
+// isRefusal reports whether a write-back has failed because owners take no values.
+func isRefusal(err error, f *Failure) bool {
+	refuses := func(r ReplicaError) bool { return errs.Is(r.Err, errs.NoSpace, errs.ReadOnly) }
+	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
+}
+
+// sealIfFull ends a read whose write-back was refused with a ballot, if that can help. Otherwise it gives the refusal.
+func (c *Coordinator) sealIfFull(f *Failure, out *readResult, refusal error) (readStep, error) {
+	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
+	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
+		return stepFail, refusal
+	}
+	// A level above a majority has promised what any one owner holds, which the ballot's majority may lack.
+	out.mustBeSealed = f.Level != Quorum && f.Level != Strong
+	return stepBallot, nil
+}
+
+// includes reports whether a record adds nothing to a set.
+func includes(set vclock.Set, record replica.Record) bool {
+	other, err := record.Set()
+	return err == nil && vclock.Join(set, other).Equal(set)
+}
