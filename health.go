@@ -386,7 +386,7 @@ func (s Status) warnings() (all []string) {
 	}
 	for _, m := range s.Members {
 		if m.RefusesWrites {
-			all = append(all, m.ID+" takes no writes; make room on its volume, or check its disk and restart it")
+			all = append(all, m.ID+" takes no writes; make room on its volume, which may also lack inodes or quota, or check its disk and restart it")
 		}
 	}
 	return all

@@ -30,6 +30,7 @@ const (
 	flagStrips                // it compares and purges stripped values: see expiredBefore
 	flagFormat4               // it reads those too, and knows standbys
 	flagFull                  // its volume is too full for values
+	flagSlowSyncs             // see pace.SyncTime; unlike flagDegraded it needs no writes of callers
 )
 
 func (b meta) has(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
@@ -52,9 +53,7 @@ func (m *members) ownMeta() meta {
 	if m.logSpeed.degraded {
 		flags |= flagDegraded
 	}
-	if m.full {
-		flags |= flagFull
-	}
+	flags |= m.volumeFlags
 	return append(words(epoch, m.store.Self.UID), flags)
 }
 
@@ -74,10 +73,10 @@ func (m *members) gossips() bool {
 }
 
 func (m *members) tickGossip(now time.Time) {
-	wasFull := m.full
-	m.full = m.store.Engine().Full() != nil
+	before := m.volumeFlags
+	m.volumeFlags = m.judgeVolume()
 	speedChanged := m.logSpeed.sample(m.store.Throttle.Delay())
-	if speedChanged || m.full != wasFull {
+	if speedChanged || m.volumeFlags != before {
 		m.publish()
 	}
 	m.advertise()
@@ -86,6 +85,17 @@ func (m *members) tickGossip(now time.Time) {
 	}
 	m.sendGossip(m.gossip.Tick(now))
 	m.snapshotGossip()
+}
+
+// judgeVolume gives flagFull and flagSlowSyncs, as far as they hold now.
+func (m *members) judgeVolume() (flags byte) {
+	if m.store.Engine().Full() != nil {
+		flags |= flagFull
+	}
+	if m.store.Keys.SyncTime.IsSlow() {
+		flags |= flagSlowSyncs
+	}
+	return flags
 }
 
 func (m *members) sendGossip(msgs []gossip.Message) {

@@ -39,29 +39,29 @@ type members struct {
 	seeds *seeds
 
 	// Owned by loop.
-	gossip     *gossip.Gossip // nil without a listener
-	agent      *topology.Agent
-	agentClock pace.DiskClock     // see agentTime
-	pending    []topology.Effects // what the agent asked for and the disk has not taken
-	unfence    bool               // the agent wants the fence lowered
-	learned    time.Time          // when the last epoch was learned, or the node started
-	first      *topology.Epoch    // of the cluster that this node may form: see found
-	foundAt    time.Time          // when it stops waiting for silent seeds
-	askUntil   time.Time          // see mayHaveGrown; zero if there is nobody to ask
-	askedGrown bool
-	wasLeaving bool // an earlier process of this node was on its way out
-	trustedAt  time.Time
-	desertedAt time.Time // since when it has seemed to be deserted, or zero
-	seedTurn   int       // see askSeedForEpoch
-	meeting    meeting
-	claim      error                // see standingClaim
-	lastUse    map[string]time.Time // of connections, by address
-	greeted    []string             // addresses: see greet
-	sentMeta   meta
-	logSpeed   logSpeed
-	full       bool // see flagFull
-	reported   reported
-	elapsed    elapsed
+	gossip      *gossip.Gossip // nil without a listener
+	agent       *topology.Agent
+	agentClock  pace.DiskClock     // see agentTime
+	pending     []topology.Effects // what the agent asked for and the disk has not taken
+	unfence     bool               // the agent wants the fence lowered
+	learned     time.Time          // when the last epoch was learned, or the node started
+	first       *topology.Epoch    // of the cluster that this node may form: see found
+	foundAt     time.Time          // when it stops waiting for silent seeds
+	askUntil    time.Time          // see mayHaveGrown; zero if there is nobody to ask
+	askedGrown  bool
+	wasLeaving  bool // an earlier process of this node was on its way out
+	trustedAt   time.Time
+	desertedAt  time.Time // since when it has seemed to be deserted, or zero
+	seedTurn    int       // see askSeedForEpoch
+	meeting     meeting
+	claim       error                // see standingClaim
+	lastUse     map[string]time.Time // of connections, by address
+	greeted     []string             // addresses: see greet
+	sentMeta    meta
+	logSpeed    logSpeed
+	volumeFlags byte // see judgeVolume
+	reported    reported
+	elapsed     elapsed
 
 	// Read by any goroutine.
 	reach     reach

@@ -20,8 +20,9 @@ type View struct {
 	*store.Place
 	// Nodes are the members, in the order of Ring.Nodes.
 	Nodes []Node
-	// AnyFull says that one of them is Full.
-	AnyFull bool
+	// AnyFull says that one of them is Full, and FullSince since when there has always been one.
+	AnyFull   bool
+	FullSince time.Time
 	// Groups are this node's partitions, grouped by their owners. They are worked out once
 	// an epoch and must not be modified.
 	Groups func() []Group
@@ -42,6 +43,7 @@ type Node struct {
 	OffLimits bool            // it is far, and this node is confined
 	Degraded  bool            // its log is slow, by its own word
 	Full      bool            // its volume takes no values, by its own word
+	SlowSyncs bool            // by its own word, even if nobody writes to it
 	Health    *Health         // the same in all views
 }
 
@@ -202,7 +204,7 @@ func (m *members) publish() {
 		}
 		if g, ok := states[n.ID]; ok && meta(g.Meta).isOf(n.UID) {
 			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, meta(g.Meta).has(flagDegraded)
-			n.Full = meta(g.Meta).has(flagFull)
+			n.Full, n.SlowSyncs = meta(g.Meta).has(flagFull), meta(g.Meta).has(flagSlowSyncs)
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
 		n.OffLimits = !n.Near && m.Confined()
@@ -211,6 +213,12 @@ func (m *members) publish() {
 		}
 		v.Nodes = append(v.Nodes, n)
 		v.AnyFull = v.AnyFull || n.Full
+	}
+	if v.AnyFull {
+		v.FullSince = run.Now()
+		if old != nil && old.AnyFull {
+			v.FullSince = old.FullSince
+		}
 	}
 	if m.view.Store(v); old != nil {
 		close(old.replaced)

@@ -60,6 +60,7 @@ type Coordinator struct {
 	reads    *run.Pool[readCall]
 	watchdog watchdog
 	backlog  backlog
+	sealRoom sealRoom
 	// forwarded has workers of its own, so that calls which wait for other nodes do not use
 	// up those that reads need.
 	forwarded *run.Workers

@@ -3,6 +3,8 @@ package coord
 import (
 	"errors"
 	"slices"
+	"sync"
+	"time"
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
@@ -45,9 +47,44 @@ func (c *Coordinator) sealIfFull(f *Failure, out *readResult, refusal error) (re
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
 		return stepFail, refusal
 	}
+	limit := leastSealBytes + min(int64(c.store.Engine().Metrics().HotBytes)/sealShare, mostSealBytes)
+	allowed := c.sealRoom.take(c.cluster.View().FullSince, int64(len(f.Key)+len(out.Value)+sealOverhead), limit)
+	if !allowed {
+		return stepFail, refusal
+	}
 	// A level above a majority has promised what any one owner holds, which the ballot's majority may lack.
 	out.mustBeSealed = f.Level != Quorum && f.Level != Strong
 	return stepBallot, nil
+}
+
+const (
+	// While volumes are full, one node's reads seal leastSealBytes, and one part in sealShare of what it stores, up to
+	// mostSealBytes. An engine keeps about a twentieth of its tables free for deletes.
+	leastSealBytes, sealShare, mostSealBytes = 128 << 10, 256, 32 << 20
+	// sealOverhead is about what a seal takes beside its key and value.
+	sealOverhead = 100
+)
+
+// A sealRoom counts the seals that reads have put on full volumes. If an owner is down and a full one has missed
+// much, reads would otherwise copy all of that to it, until it could not log the deletes that make room.
+type sealRoom struct {
+	sync.Mutex
+	fullSince time.Time // see cluster.View
+	bytes     int64
+}
+
+// take counts a seal, unless the limit has been reached since the volumes became full.
+func (r *sealRoom) take(fullSince time.Time, bytes, limit int64) bool {
+	r.Lock()
+	defer r.Unlock()
+	if fullSince.IsZero() || !fullSince.Equal(r.fullSince) {
+		r.fullSince, r.bytes = fullSince, 0
+	}
+	if r.bytes >= limit {
+		return false
+	}
+	r.bytes += bytes
+	return true
 }
 
 // includes reports whether a record adds nothing to a set.

@@ -152,8 +152,9 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 		}
 		ownCopySuffices := f.Required == 1 && targets[0].Local() && level != Strong
 		if ownCopySuffices {
+			// A read on the caller's goroutine is cheaper, but no deadline ends it.
 			var diskUntil *time.Time
-			if len(targets) == 1 && ctx.Done() == nil {
+			if len(targets) == 1 && ctx.Done() == nil && c.store.ReadsQuickly(start) {
 				diskUntil = &r.deadline
 			}
 			if got, ok := c.getLocal(ctx, key, diskUntil); ok {

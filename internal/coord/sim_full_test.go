@@ -129,3 +129,30 @@ func TestSimReadsOnFullVolumes(t *testing.T) {
 		must.NoError(db.Delete(ctx, "get"))
 	})
 }
+
+// TestSimReadsLeaveRoomForDeletes reads far more than a full owner has room for, while only one other owner has it.
+func TestSimReadsLeaveRoomForDeletes(t *testing.T) {
+	sim.Run(t, 1, &kvtest.Options{Stall: time.Hour}, func(c *kvtest.Cluster) {
+		c.Settle()
+		putBallast(c)
+		fillVolume(c, 0)
+		ctx, db, must := c.T.Context(), c.Node(2).DB(), require.New(c.T)
+		const keys = 400
+		random, value := rand.NewChaCha8([32]byte{}), make([]byte, 10_000)
+		for i := range keys {
+			_, _ = random.Read(value)
+			_, err := db.Put(ctx, fmt.Sprint(i), value)
+			must.NoError(err)
+		}
+		c.Stop(1)
+		time.Sleep(20 * time.Second)
+		for i := range keys {
+			if _, err := db.Get(ctx, fmt.Sprint(i)); err != nil {
+				must.ErrorIs(err, kvstore.ErrNoSpace)
+			}
+		}
+		for i := range keys {
+			must.NoError(db.Delete(ctx, fmt.Sprint(i)))
+		}
+	})
+}

@@ -65,7 +65,8 @@ func (c *Condition) serves(p int) bool {
 func (in *Inspector) StalledAfter() time.Duration { return in.life.MaxRequest / 2 }
 
 func (in *Inspector) ownCondition(v *cluster.View, key []byte) []byte {
-	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: in.store.Engine().Refuses() || in.store.Throttle.Delay() > in.StalledAfter()}
+	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.Delay() > in.StalledAfter()
+	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: refuses}
 	p.Keys, p.Counted = in.store.Engine().EstimatedKeys(), true
 	incomplete, needed := v.Held, v.Held.Intersect(in.repair.Needs().Union(in.store.Moves.Pending(v.Place)))
 	if in.cluster.TrustedHere() {
@@ -245,7 +246,7 @@ func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
 	}
 	slow := 0
 	for _, n := range others {
-		if n.Degraded || in.cluster.Hangs(ctx, n) {
+		if n.Degraded || n.SlowSyncs || in.cluster.Hangs(ctx, n) {
 			slow++
 		}
 	}

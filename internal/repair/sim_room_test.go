@@ -3,6 +3,7 @@ package repair_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lsm/vfs"
 )
 
 // putRandom puts values of 10 kB that do not compress under the keys of a name.
@@ -123,5 +125,67 @@ func TestSimCatchUpBesideFullNode(t *testing.T) {
 		c.Restart(1)
 		time.Sleep(2 * time.Minute)
 		require.NoError(c.T, c.Node(1).DB().Health(ctx))
+	})
+}
+
+// TestSimFullNodeShowsWhatItLacks lets rounds pass, which make hints too old. Nor may hints fill the other volumes.
+func TestSimFullNodeShowsWhatItLacks(t *testing.T) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		putRandom(c, "old", 0, 100)
+		runFull(c, 2)
+		putRandom(c, "new", 0, 20)
+		time.Sleep(time.Second)
+		require.Zero(c.T, c.Node(0).DB().Metrics().HintsKept)
+		time.Sleep(2 * time.Minute)
+		require.NotZero(c.T, sim.Status(c, 0).Members[2].Lacking)
+		c.Node(2).Disk().SetCapacity(1 << 30)
+		time.Sleep(time.Minute)
+		require.Zero(c.T, sim.Status(c, 0).Members[2].Lacking)
+	})
+}
+
+// TestSimStatusTellsOfVolumeWithoutInodes has a volume refuse new files beside free bytes.
+func TestSimStatusTellsOfVolumeWithoutInodes(t *testing.T) {
+	var noInodes atomic.Bool
+	set := func(_ int, o *kvstore.Options) {
+		o.MemoryBytes = 2 << 20
+		o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
+			if op.Kind == vfs.OpCreate && noInodes.Load() {
+				return vfs.ErrNoSpace
+			}
+			return nil
+		})
+	}
+	sim.Run(t, 1, &kvtest.Options{Nodes: 1, Configure: set}, func(c *kvtest.Cluster) {
+		c.Settle()
+		noInodes.Store(true)
+		var err error
+		for i := 0; err == nil && i < 1000; i++ {
+			_, err = c.Node(0).DB().Put(ctx, fmt.Sprint(i), make([]byte, 10_000))
+		}
+		require.ErrorIs(c.T, err, kvstore.ErrNoSpace)
+		require.Contains(c.T, sim.Status(c, 0).Advice, "inodes")
+		noInodes.Store(false)
+		time.Sleep(15 * time.Second)
+		require.Empty(c.T, sim.Status(c, 0).Advice)
+	})
+}
+
+// TestSimStatusTellsOfReplacementThatIsTooSmall loses a disk, and gives the node a volume on which its data does not fit.
+func TestSimStatusTellsOfReplacementThatIsTooSmall(t *testing.T) {
+	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		putRandom(c, "old", 0, 300)
+		time.Sleep(sim.TwoRounds)
+		c.Crash(2)
+		c.LoseDisk(2)
+		c.Node(2).Disk().SetCapacity(5 << 19)
+		c.Restart(2)
+		time.Sleep(40 * time.Second)
+		require.Contains(c.T, sim.Status(c, 0).Advice, "n2 takes no writes; make room")
+		c.Node(2).Disk().SetCapacity(1 << 30)
+		time.Sleep(30 * time.Second)
+		require.Zero(c.T, sim.Status(c, 0).Members[2].Lacking)
 	})
 }

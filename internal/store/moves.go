@@ -265,10 +265,14 @@ func (m *Moves) Ingest(place *Place, fill func(*Intake) error) error {
 	defer m.tables.Unlock()
 	filled := m.store.Place().Owned.Intersect(m.store.Damage.Incomplete())
 	in := &Intake{store: m.store, place: place, allowed: place.Gains().Union(filled).Without(m.Leftover())}
-	return errs.FromEngine(m.store.tree.Import(func(engine *lsm.Intake) error {
+	err := m.store.tree.Import(func(engine *lsm.Intake) error {
 		in.engine = engine
 		return fill(in)
-	}))
+	})
+	if filled.Len() > 0 { // A move reports its own trouble.
+		m.store.noteRefusal(err)
+	}
+	return errs.FromEngine(err)
 }
 
 // Add takes one record.

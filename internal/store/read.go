@@ -114,6 +114,9 @@ func (s *Store) ReadForCall(key []byte, deadline time.Time) (Copy, error) {
 	return c, err
 }
 
+// ReadsQuickly reports whether ReadForCall can be expected to return soon.
+func (s *Store) ReadsQuickly(now time.Time) bool { return s.readQueue.IsQuick(now) }
+
 // ReadWhole gives the record of a key that ScanAbove has found, with the siblings that this may have left out.
 func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
 	whole, exists, err := s.tree.ReadToken(found.Token, found.Key)

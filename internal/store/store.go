@@ -76,10 +76,11 @@ type Store struct {
 	sealChecks  *run.Workers
 	tap         func(lsm.Record) // see Tap
 
-	place         atomic.Pointer[Place] // nil before the first epoch is known
-	logAnswered   atomic.Int64          // see logAnsweredBefore; Unix nanoseconds
-	expiredBefore atomic.Int64          // see SetExpiredBefore
-	entering      atomic.Bool           // a new epoch is coming into force
+	place         atomic.Pointer[Place]     // nil before the first epoch is known
+	lackedSpace   atomic.Pointer[time.Time] // see LacksSpace
+	logAnswered   atomic.Int64              // see logAnsweredBefore; Unix nanoseconds
+	expiredBefore atomic.Int64              // see SetExpiredBefore
+	entering      atomic.Bool               // a new epoch is coming into force
 	// barrier counts the writes that were checked and are not in the log yet. Whoever changes what they
 	// were checked against drains it.
 	barrier run.Passage

@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -403,6 +404,7 @@ func (w *Write) finish(err error) {
 	}
 	if err != nil {
 		w.InGroup = false // The log may refuse a write on any goroutine.
+		w.store.noteRefusal(err)
 	}
 	if w.InGroup && client && w.store.Damage.lazy {
 		w.store.logAnswered.Store(w.Began.UnixNano())
@@ -446,6 +448,22 @@ func (w *Write) finish(err error) {
 	clear(w.batch)
 	w.store, w.Began = nil, time.Time{}
 	w.Done(errs.FromEngine(err))
+}
+
+// lackLasts is for how long a write that the file system has refused counts for LacksSpace.
+const lackLasts = 10 * time.Second
+
+func (s *Store) noteRefusal(err error) {
+	if errors.Is(err, lsm.ErrNoSpace) && !s.tree.Refuses() {
+		s.lackedSpace.Store(new(run.Now()))
+	}
+}
+
+// LacksSpace reports whether the file system has just refused a write although it shows free bytes. It does so
+// without inodes, beyond a quota, or when the tables of a fill do not fit and are deleted again.
+func (s *Store) LacksSpace() bool {
+	at := s.lackedSpace.Load()
+	return at != nil && run.Since(*at) < lackLasts
 }
 
 // End ends a write that Take has not handled, with one status for all its records.

@@ -36,6 +36,9 @@ func (s *SyncTime) Stretch(wait time.Duration) time.Duration {
 	return time.Duration(float64(wait) * s.slowness())
 }
 
+// IsSlow reports whether Stretch lengthens waits.
+func (s *SyncTime) IsSlow() bool { return s.Of(1) > usualSync }
+
 func (s *SyncTime) slowness() float64 { return max(float64(s.Of(1))/float64(usualSync), 1) }
 
 // A DiskClock stretches all waits of a state machine as SyncTime.Stretch does, by running that much slower. While the

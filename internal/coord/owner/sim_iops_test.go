@@ -77,3 +77,30 @@ func TestSimServiceReturnsAfterDipInIOPS(t *testing.T) {
 		require.Zero(c.T, after.Load())
 	})
 }
+
+// TestSimGetOfSingleNodeEndsOnSlowDisk has no context that would end the calls.
+func TestSimGetOfSingleNodeEndsOnSlowDisk(t *testing.T) {
+	var readTime atomic.Int64
+	o := &kvtest.Options{Nodes: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readTime) }}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		_, err := c.Node(0).DB().Put(c.T.Context(), "key", []byte("value"))
+		require.NoError(c.T, err)
+		sim.Flush(c, 0)
+		c.Stop(0)
+		c.Restart(0)
+		c.Settle()
+		get := func() error {
+			_, err := c.Node(0).DB().Get(context.Background(), "key")
+			return err
+		}
+		readTime.Store(int64(time.Minute))
+		var first sync.WaitGroup
+		first.Go(func() { _ = get() }) // It finds the disk unmeasured.
+		time.Sleep(time.Second)
+		require.ErrorIs(c.T, get(), kvstore.ErrTimeout)
+		readTime.Store(0)
+		first.Wait()
+		require.NoError(c.T, get())
+	})
+}

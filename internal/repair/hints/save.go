@@ -58,6 +58,8 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 			case busy && !w.counted:
 				h.Counts.Yielded.Add(1)
 				status = replica.Overloaded
+			case !w.counted && !w.Tombstone && h.isFull(uid):
+				status = replica.NoSpace
 			case w.counted && !place.Staying(place.Self):
 				status = replica.NotReady
 			default:
@@ -94,6 +96,13 @@ func (h *Hints) logIsBusy() bool {
 		return false
 	}
 	return !h.store.Engine().Spare() || h.store.Throttle.Delay() > h.life.MaxRequest/delayShare
+}
+
+// isFull reports whether an owner has said that it takes no values. Hints for it would only fill this volume too, until
+// a round made them too old. A mark lasts, and tells the owner what it lacks.
+func (h *Hints) isFull(owner uint64) bool {
+	n := h.cluster.View().Node(owner)
+	return n != nil && n.Full
 }
 
 // add puts a hint into the group, or says why it cannot.

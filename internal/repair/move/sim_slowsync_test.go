@@ -82,3 +82,24 @@ func TestSimPutsUnderLoadOnSlowDisks(t *testing.T) {
 		})
 	}
 }
+
+// TestSimIdleNodesOnSlowDisksAreHealthy makes no calls, as a load balancer sends none while no node is healthy.
+func TestSimIdleNodesOnSlowDisksAreHealthy(t *testing.T) {
+	sim.Run(t, 1, &kvtest.Options{Stall: time.Hour}, func(c *kvtest.Cluster) {
+		c.Settle()
+		for i := range 3 {
+			c.SlowDisk(i, 2*time.Second+time.Duration(11*i))
+		}
+		for round := range 5 {
+			for _, n := range c.Running() {
+				if err := n.DB().Health(c.T.Context()); round >= 2 {
+					require.NoError(c.T, err, n.ID())
+				}
+			}
+			time.Sleep(5 * time.Second)
+		}
+		for i := range 3 {
+			c.SlowDisk(i, 0)
+		}
+	})
+}

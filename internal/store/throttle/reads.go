@@ -15,6 +15,9 @@ type ReadQueue struct {
 	atDisk atomic.Int32
 	// limited says that there may be a limit. Until then a read takes no lock.
 	limited atomic.Bool
+	// moved is when a read last ended, or began at an idle disk, in Unix nanoseconds. slow says that the last one took long.
+	moved atomic.Int64
+	slow  atomic.Bool
 
 	mu struct {
 		sync.Mutex
@@ -25,8 +28,8 @@ type ReadQueue struct {
 
 // A Turn is the stay of one read at the disk.
 type Turn struct {
-	began  time.Time // zero if the read is not timed
-	beside int       // reads that were there when it began
+	began  time.Time
+	beside int // reads that were there when it began
 }
 
 // A waiter has no timer, so it learns of its deadline only when another read begins or ends.
@@ -38,11 +41,7 @@ type waiter struct {
 // Enter waits for a turn, and reports false if the deadline has passed before that. Otherwise Leave must follow.
 func (q *ReadQueue) Enter(deadline time.Time) (Turn, bool) {
 	if !q.limited.Load() {
-		t := Turn{beside: int(q.atDisk.Add(1)) - 1}
-		if t.beside >= pace.LeastDepth { // Fewer reads make no queue, and are spared the clock.
-			t.began = run.Now()
-		}
-		return t, true
+		return q.begin(run.Now()), true
 	}
 	w := waiter{deadline, make(chan Turn, 1)}
 	q.mu.Lock()
@@ -53,23 +52,35 @@ func (q *ReadQueue) Enter(deadline time.Time) (Turn, bool) {
 	return t, ok
 }
 
+func (q *ReadQueue) begin(now time.Time) Turn {
+	t := Turn{began: now, beside: int(q.atDisk.Add(1)) - 1}
+	if t.beside == 0 {
+		q.moved.Store(now.UnixNano())
+	}
+	return t
+}
+
 // Leave ends a turn.
 func (q *ReadQueue) Leave(t Turn) {
 	q.atDisk.Add(-1)
-	var took time.Duration
-	if !t.began.IsZero() {
-		took = run.Since(t.began)
-	}
-	if !q.limited.Load() && !pace.IsSlow(took) {
+	took := run.Since(t.began)
+	now, slow := t.began.Add(took), pace.IsSlow(took)
+	q.moved.Store(now.UnixNano())
+	q.slow.Store(slow)
+	hasQueued := slow && t.beside >= pace.LeastDepth
+	if !q.limited.Load() && !hasQueued {
 		return
 	}
-	now := run.Now()
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !t.began.IsZero() {
-		q.mu.depth.Read(now, took, t.beside, len(q.mu.waiting) > 0)
-	}
+	q.mu.depth.Read(now, took, t.beside, len(q.mu.waiting) > 0)
 	q.admitLocked(now)
+}
+
+// IsQuick reports whether a read that begins now can be expected to end soon.
+func (q *ReadQueue) IsQuick(now time.Time) bool {
+	standsStill := q.atDisk.Load() > 0 && pace.IsSlow(now.Sub(time.Unix(0, q.moved.Load())))
+	return !q.limited.Load() && !q.slow.Load() && !standsStill
 }
 
 // admitLocked gives as many turns as the limit allows, and sends away the oldest reads if they are too late.
@@ -87,7 +98,7 @@ func (q *ReadQueue) admitLocked(now time.Time) {
 		if now.After(newest.deadline) {
 			close(newest.turn)
 		} else {
-			newest.turn <- Turn{began: now, beside: int(q.atDisk.Add(1)) - 1}
+			newest.turn <- q.begin(now)
 		}
 	}
 	q.mu.waiting = waiting
