@@ -63,7 +63,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	call.prepare, call.asksAll = &prepare, b.asksAll
 	promises := b.need
 	if b.waitsForAll {
-		promises = replica.Need{Count: len(b.targets) - len(downReplicas(b.targets))}
+		promises = withAllThatAreUp(b.need, b.targets)
 	}
 	out := call.read(ctx, b.view, b.targets, promises, false, f, run.Now(), deadline)
 	set, err := out.Set()

@@ -130,6 +130,9 @@ func (p *phase) nextBatch() (calls []*strongCall) {
 		if (c.settles == nil) != (first.settles == nil) { // See strongCall.settles.
 			continue
 		}
+		if c.waitsForAll != first.waitsForAll { // An owner that hangs must not hold up calls that need only a majority.
+			continue
+		}
 		// A call with a longer lease has a slow function, which would keep the others waiting.
 		slow := c != first && c.lease != firstLease
 		if slow || len(calls) == paxos.MaxBatch {

@@ -118,7 +118,8 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (result, error) {
 	f, p := w.failure(), v.Partition(bytesOf(w.Key))
 	targets, need, err := choose(v, p, &f, nil)
-	if err == nil && v.AnyFull && w.Op != OpDelete {
+	addsValue := w.Op != OpDelete && w.Mutation == nil // A mutation may leave only a tombstone.
+	if err == nil && v.AnyFull && addsValue {
 		err = c.checkRoom(targets, need, &f)
 	}
 	if err != nil {

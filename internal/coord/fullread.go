@@ -2,6 +2,7 @@ package coord
 
 import (
 	"errors"
+	"math/bits"
 	"slices"
 	"sync"
 	"time"
@@ -77,7 +78,7 @@ type sealRoom struct {
 func (r *sealRoom) take(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()
-	if fullSince.IsZero() || !fullSince.Equal(r.fullSince) {
+	if !fullSince.Equal(r.fullSince) {
 		r.fullSince, r.bytes = fullSince, 0
 	}
 	if r.bytes >= limit {
@@ -85,6 +86,22 @@ func (r *sealRoom) take(fullSince time.Time, bytes, limit int64) bool {
 	}
 	r.bytes += bytes
 	return true
+}
+
+// withAllThatAreUp gives a need that takes the answer of each target that is up, beside what need takes.
+func withAllThatAreUp(need replica.Need, targets []cluster.Target) replica.Need {
+	var all, up uint64
+	for i, t := range targets {
+		all |= 1 << i
+		if !t.Down {
+			up |= 1 << i
+		}
+	}
+	groups := slices.Clone(need.Groups)
+	if len(groups) == 0 {
+		groups = append(groups, replica.Group{Of: all, Count: need.Count})
+	}
+	return replica.Need{Groups: append(groups, replica.Group{Of: up, Count: bits.OnesCount64(up)})}
 }
 
 // includes reports whether a record adds nothing to a set.

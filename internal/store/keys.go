@@ -191,7 +191,7 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 	if err := k.tree.ApplySync(batch); err != nil {
 		return err
 	}
-	k.SyncTime.Note(run.Since(began))
+	k.SyncTime.Note(began, run.Now())
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for i, x := range settings {

@@ -1,6 +1,7 @@
 package pace
 
 import (
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -8,22 +9,33 @@ import (
 const (
 	// usualSync is the longest sync that fixed waits allow for.
 	usualSync = 250 * time.Millisecond
-	// One write counts for at most firstSlowSync, or four times the ones before it. So a disk that has
-	// hung once is not taken for a slow one.
-	firstSlowSync = 2 * time.Second
-	// longestSync bounds what any write counts for.
+	// longestSync bounds what one write counts for.
 	longestSync = 10 * time.Second
 )
 
-// A SyncTime is how long a synced write has lately taken, with its wait for the log. It follows a slower disk within
-// three writes, and a quicker one by a quarter with each. The zero SyncTime has seen no write. It is safe for concurrent use.
-type SyncTime struct{ recent atomic.Int64 }
+// A SyncTime is how long a synced write has lately taken, with its wait for the log. It follows a slower disk from the
+// second slow write in a row, so that one stall does not count, and a quicker one by a quarter with each write. The zero
+// SyncTime has seen no write. It is safe for concurrent use.
+type SyncTime struct {
+	recent atomic.Int64
+	mu     struct {
+		sync.Mutex
+		// These are of the last write that has counted.
+		ended time.Time
+		took  time.Duration
+	}
+}
 
-// Note takes in the time of one write. Of two concurrent calls one may be lost.
-func (s *SyncTime) Note(took time.Duration) {
-	recent := s.Of(1)
-	took = min(took, max(firstSlowSync, 4*recent), longestSync)
-	s.recent.Store(int64(max(took, recent-recent/4)))
+// Note takes in one write. Of writes that overlap only the first to end counts, since one stall holds them all up.
+func (s *SyncTime) Note(began, ended time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if began.Before(s.mu.ended) {
+		return
+	}
+	took, recent := ended.Sub(began), s.Of(1)
+	s.recent.Store(int64(max(min(took, 4*s.mu.took, longestSync), recent-recent/4)))
+	s.mu.ended, s.mu.took = ended, took
 }
 
 // Of is the time that so many writes take, one after the other.

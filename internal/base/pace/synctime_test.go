@@ -7,18 +7,33 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSyncTimeFollowsASlowDiskButNotOneStall(t *testing.T) {
+// noteWrites has writes follow each other.
+func noteWrites(s *SyncTime, times ...time.Duration) {
+	for _, took := range times {
+		s.Note(s.mu.ended, s.mu.ended.Add(took))
+	}
+}
+
+func TestSyncTimeFollowsASlowDisk(t *testing.T) {
 	var s SyncTime
-	s.Note(time.Millisecond)
-	require.Equal(t, time.Second, s.Stretch(time.Second))
-	s.Note(time.Hour)
-	require.Equal(t, firstSlowSync, s.Of(1))
-	s.Note(4 * time.Second)
+	noteWrites(&s, time.Millisecond, 4*time.Second, 4*time.Second)
 	require.Equal(t, 16*time.Second, s.Stretch(time.Second))
-	s.Note(time.Millisecond)
+	noteWrites(&s, time.Millisecond)
 	require.Equal(t, 6*time.Second, s.Of(2))
-	s.Note(time.Hour)
+	noteWrites(&s, time.Hour, time.Hour)
 	require.Equal(t, longestSync, s.Of(1))
+}
+
+func TestSyncTimeIgnoresOneStall(t *testing.T) {
+	var s SyncTime
+	noteWrites(&s, time.Millisecond)
+	began := s.mu.ended
+	for range 3 {
+		s.Note(began, began.Add(10*time.Second))
+	}
+	noteWrites(&s, time.Millisecond)
+	require.False(t, s.IsSlow())
+	require.Equal(t, time.Second, s.Stretch(time.Second))
 }
 
 func TestDiskClockRunsSlowerOnlyOnASlowDisk(t *testing.T) {
@@ -26,9 +41,9 @@ func TestDiskClockRunsSlowerOnlyOnASlowDisk(t *testing.T) {
 	var c DiskClock
 	start := time.Unix(1e9, 0)
 	after := func(d time.Duration) time.Duration { return c.At(start.Add(d), &s).Sub(start) }
-	s.Note(usualSync)
+	noteWrites(&s, usualSync, usualSync)
 	require.Zero(t, after(0))
 	require.Equal(t, time.Minute, after(time.Minute))
-	s.Note(4 * usualSync)
+	noteWrites(&s, 4*usualSync)
 	require.Equal(t, 2*time.Minute, after(5*time.Minute))
 }

@@ -28,9 +28,11 @@ func TestSimSlowSyncs(t *testing.T) {
 				for i, d := range syncs {
 					c.SlowDisk(i, d)
 				}
+				slowSince := time.Now()
 				for i := range 20 {
+					measured := time.Since(slowSince) > 3*syncs[0] // Two syncs measure the disk, and a third saves the ceiling.
 					_, err := c.Node(0).DB().Put(c.T.Context(), fmt.Sprint("slow", i), []byte("v"))
-					if i > 0 { // The first one finds the disk unmeasured.
+					if measured {
 						require.NoError(c.T, err, "put %d", i)
 					}
 					time.Sleep(time.Second)
@@ -92,7 +94,7 @@ func TestSimIdleNodesOnSlowDisksAreHealthy(t *testing.T) {
 		}
 		for round := range 5 {
 			for _, n := range c.Running() {
-				if err := n.DB().Health(c.T.Context()); round >= 2 {
+				if err := n.DB().Health(c.T.Context()); round >= 3 {
 					require.NoError(c.T, err, n.ID())
 				}
 			}

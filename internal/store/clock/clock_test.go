@@ -41,9 +41,8 @@ func TestStampsRiseOverACrash(t *testing.T) {
 func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 	var ceiling Ceiling
 	c := open(t, noon, &ceiling)
-	for range 3 {
-		c.syncTime.Note(time.Minute)
-	}
+	c.syncTime.Note(noon.Add(-2*time.Minute), noon.Add(-time.Minute))
+	c.syncTime.Note(noon.Add(-time.Minute), noon)
 	_, err := c.Next(t.Context(), 0, run.Now().Add(time.Minute))
 	require.NoError(t, err)
 
