@@ -21,6 +21,8 @@ type Instance struct {
 	Missed Absences
 	// HeldBack says that it is new, and tells its platform that it is not ready since an owner is missing.
 	HeldBack bool `json:",omitempty"`
+	// Patient says that it is shutting down, and has the time to see whether all others do so too.
+	Patient bool `json:",omitempty"`
 }
 
 // A Member is what one survey has found out about a member. Its Instance is zero unless it has Answered.

@@ -73,3 +73,26 @@ func (s *steering) isCalm(centre []int) bool {
 		return s.owns(i) && (!s.members[i].Answered || s.next[i].Stop != 0 || s.next[i].Leaving)
 	})
 }
+
+// AwaitsFullStop reports whether next would end a handover to higher ordinals too soon. A StatefulSet stops low ordinals
+// together mostly when it stops all, and then the standbys may only be slower to say so. If it comes back with fewer pods,
+// they are missing. So the data is copied at once, but does not change hands while all stopping owners are Patient.
+func AwaitsFullStop(e, next *topology.Epoch, members []Member) bool {
+	if !e.Policy.Persistent {
+		return false
+	}
+	var relieved, successors []int
+	for i, m := range e.Members {
+		after, _ := next.Member(m.ID)
+		switch {
+		case handsOver(e, i) && !members[i].Patient:
+			return false
+		case handsOver(e, i) && after.Weight == 0:
+			relieved = append(relieved, i)
+		case m.Weight == 0 && after.Weight > 0:
+			successors = append(successors, i)
+		}
+	}
+	byOrdinal := func(a, b int) int { return compareOrdinals(e, a, b) }
+	return len(relieved) > 0 && len(successors) > 0 && byOrdinal(slices.MaxFunc(successors, byOrdinal), slices.MinFunc(relieved, byOrdinal)) > 0
+}

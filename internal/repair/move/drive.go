@@ -82,6 +82,9 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 	}
 	// No round has a horizon above this stamp, and no write that is under way lies below it.
 	next, _ := v.Advance(s.reports, m.store.Clock.In(-m.life.MaxRequest))
+	if next != nil && s.awaitsFullStop(next) {
+		next = nil
+	}
 	switch {
 	case next == nil && m.queue.BeginsAgain(run.Now(), v.Epoch, m.cfg.StopWithin):
 		return v.Replan(s.reports)

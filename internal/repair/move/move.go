@@ -49,9 +49,10 @@ type Mover struct {
 	queue         fleet.Queue   // owned by driveLoop
 	pulling       pace.Debt
 	started       time.Time
-	stop          atomic.Uint64         // names this process once it is shutting down
-	heldBack      atomic.Bool           // see fleet.Instance
-	optionsFault  atomic.Pointer[error] // why new options have not become goals so far
+	stop          atomic.Uint64             // names this process once it is shutting down
+	patientUntil  atomic.Pointer[time.Time] // see fleet.Instance; nil until it is shutting down
+	heldBack      atomic.Bool               // see fleet.Instance
+	optionsFault  atomic.Pointer[error]     // why new options have not become goals so far
 
 	mu struct {
 		sync.Mutex

@@ -90,7 +90,7 @@ func (m *Mover) ownInstance(v *cluster.View) string {
 	}
 	b, _ := json.Marshal(fleet.Instance{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stop.Load(), Ready: m.cluster.Ready(),
 		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.missed(),
-		HeldBack: m.heldBack.Load()})
+		HeldBack: m.heldBack.Load(), Patient: m.isPatient()})
 	return string(b)
 }
 
@@ -110,16 +110,31 @@ func (m *Mover) rolesInDoubt(v *cluster.View) bool {
 	return v.Policy != m.cfg.Policy || membersChange || fleet.Displaced(v.Epoch)
 }
 
-// steer is fleet.Steer of what the members have said.
-func (s *survey) steer() (next *topology.Epoch, waiting, err error) {
+// instances is what the members have said, for package fleet.
+func (s *survey) instances() ([]fleet.Member, error) {
 	members := make([]fleet.Member, len(s.reports))
 	for i, r := range s.reports {
 		members[i] = fleet.Member{Report: r, Silent: s.epochs[i] == 0}
 		if err := json.Unmarshal([]byte(cmp.Or(s.told[i].Instance, "{}")), &members[i].Instance); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 	}
+	return members, nil
+}
+
+// steer is fleet.Steer of what the members have said.
+func (s *survey) steer() (next *topology.Epoch, waiting, err error) {
+	members, err := s.instances()
+	if err != nil {
+		return nil, nil, err
+	}
 	return fleet.Steer(s.Epoch, members, func(ids []string) bool { return s.unsure(s.Ring, ids).Len() == 0 })
+}
+
+// awaitsFullStop is fleet.AwaitsFullStop of what the members have said.
+func (s *survey) awaitsFullStop(next *topology.Epoch) bool {
+	members, err := s.instances()
+	return err == nil && fleet.AwaitsFullStop(s.Epoch, next, members)
 }
 
 // adviseRoles tells why an owner that is away or stopping still has its place, or is nil.
@@ -150,10 +165,26 @@ const tellAfter, tellEvery = 2 * time.Second, 10 * time.Second
 // Stopping reports whether PrepareStop was called.
 func (m *Mover) Stopping() bool { return m.stop.Load() != 0 }
 
+// patience is how long a stop that has to end with ctx lets its handover wait for a full stop. A handover that waits has
+// taken less than that, so the other two thirds are enough to end it, or even to begin it again.
+func (m *Mover) patience(ctx context.Context) time.Duration {
+	within := m.cfg.StopWithin
+	if deadline, bounded := ctx.Deadline(); bounded {
+		within = min(within, deadline.Sub(run.Now()))
+	}
+	return within / 3
+}
+
+func (m *Mover) isPatient() bool {
+	until := m.patientUntil.Load()
+	return until != nil && run.Now().Before(*until)
+}
+
 // PrepareStop returns no error when this node may close: see kvstore.DB.Shutdown. If ctx ends first it tells what
 // it was waiting for. The view, which may be nil, is the one that it has judged last. checkSafe is
 // kvstore.Status.CheckSafeToStop of this node.
 func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
+	m.patientUntil.Store(new(run.Now().Add(m.patience(ctx))))
 	m.stop.Store(m.store.Self.Actor | 1)
 	var waiting error
 	tellAt := run.Now().Add(tellAfter)

@@ -123,6 +123,36 @@ func TestSimOwnersReturnToLowOrdinals(t *testing.T) {
 	}}.once(t)
 }
 
+// The pods of a StatefulSet that is scaled to zero call Shutdown when their requests have ended, and so seconds apart.
+func TestSimAFullStopLeavesTheDataOnLowOrdinals(t *testing.T) {
+	for _, seconds := range [][]int{{0, 0, 0, 5, 5}, {0, 0, 5, 5, 5}, {0, 1, 2, 7, 7, 7}} {
+		t.Run(fmt.Sprint(seconds), scenario{instances: len(seconds), persistent: true, play: func(s *service) {
+			s.awaitRest()
+			require.Empty(s.T, s.stopAt(seconds...))
+			for i := 3; i < len(seconds); i++ {
+				s.destroy(s.Cluster, i)
+			}
+			s.start(0, 1, 2)
+			require.Equal(s.T, []int{0, 1, 2}, s.owners())
+		}}.once)
+	}
+}
+
+// An eviction of the owners begins like a full stop. A long drain may have left them little of StopWithin.
+func TestSimLowOrdinalsHandOverToStandbysThatStay(t *testing.T) {
+	for _, c := range []struct {
+		left    time.Duration // for Shutdown
+		seconds []int
+	}{{25 * time.Second, []int{0, 0, 6}}, {9 * time.Second, []int{0, 0, 2}}, {4 * time.Second, []int{0, 0, 0}}} {
+		t.Run(fmt.Sprint(c.left, c.seconds), scenario{instances: 6, persistent: true, play: func(s *service) {
+			s.awaitRest()
+			s.grace = c.left
+			require.Empty(s.T, s.stopAt(c.seconds...))
+			require.Subset(s.T, s.owners(), []int{3, 4}, "only the last owner may have taken a turn instead")
+		}}.once)
+	}
+}
+
 // A platform deletes a pod that has crashed without any Shutdown, as soon as a new one is ready.
 func TestSimRollbackWaitsForMissingOwners(t *testing.T) {
 	for name, zones := range map[string]int{"in one zone": 1, "with successors in other zones": 6} {
