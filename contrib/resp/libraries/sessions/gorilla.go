@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/gob"
 	"errors"
+	"io"
 	"net/http"
 	"time"
 
@@ -38,12 +39,20 @@ func (s *gorillaStore) New(r *http.Request, name string) (*sessions.Session, err
 		return session, err
 	}
 	session.ID, session.IsNew = cookie.Value, false
-	return session, gob.NewDecoder(bytes.NewReader(it.Value)).Decode(&session.Values)
+	decoder := gob.NewDecoder(bytes.NewReader(it.Value))
+	if err := decoder.Decode(&session.Values); err != nil {
+		return session, err
+	}
+	if err := decoder.Decode(&session.Options.MaxAge); err != io.EOF { // Without one, the store's holds.
+		return session, err
+	}
+	return session, nil
 }
 
 func (s *gorillaStore) Save(r *http.Request, w http.ResponseWriter, session *sessions.Session) error {
 	var data bytes.Buffer
-	if err := gob.NewEncoder(&data).Encode(session.Values); err != nil {
+	encoder := gob.NewEncoder(&data)
+	if err := errors.Join(encoder.Encode(session.Values), encoder.Encode(session.Options.MaxAge)); err != nil {
 		return err
 	}
 	token := cmp.Or(session.ID, rand.Text())

@@ -3,10 +3,24 @@ package sessions
 import (
 	"context"
 	"errors"
+	"net/http"
 	"time"
+
+	"github.com/alexedwards/scs/v2"
 
 	"example.com/kvstore"
 )
+
+func useWithScs(manager *scs.SessionManager, db kvstore.KV) {
+	manager.Store = scsStore{db, manager.Lifetime}
+	fail := manager.ErrorFunc
+	manager.ErrorFunc = func(w http.ResponseWriter, r *http.Request, err error) {
+		// A request that a logout or login has overtaken gets its response, but not its old cookie.
+		if !errors.Is(err, errLoggedOut) {
+			fail(w, r, err)
+		}
+	}
+}
 
 type scsStore struct {
 	db       kvstore.KV
@@ -35,4 +49,9 @@ func (s scsStore) Commit(token string, data []byte, expiry time.Time) error {
 func (s scsStore) Delete(token string) error {
 	_, err := s.db.Put(context.Background(), sessionKey(token), nil, kvstore.Strong, kvstore.TTL(s.lifetime))
 	return err
+}
+
+// All has the manager's Iterate fail. It would panic without this method.
+func (s scsStore) All() (map[string][]byte, error) {
+	return nil, errors.New("sessions cannot be listed, since only hashes of their tokens are stored")
 }

@@ -1,7 +1,9 @@
 package sessions
 
 import (
+	"bytes"
 	"context"
+	"encoding/gob"
 	"net/http"
 	"net/http/httptest"
 	"sync"
@@ -35,7 +37,7 @@ var scsDefaults = scs.New()
 func visitByScs(db kvstore.KV, token string) (visit, error) {
 	m := *scsDefaults
 	m.Lifetime = lifetime
-	m.Store = scsStore{db, m.Lifetime}
+	useWithScs(&m, db)
 	ctx, err := m.Load(context.Background(), token)
 	if err != nil {
 		return visit{}, err
@@ -158,10 +160,78 @@ func TestASaveDoesNotUndoALogout(t *testing.T) {
 	})
 }
 
-func TestGorillaRenewsAToken(t *testing.T) {
+func open(t *testing.T) *kvstore.DB {
 	db, err := kvstore.Open("", nil)
 	require.NoError(t, err)
-	defer db.Close()
+	t.Cleanup(func() { db.Close() })
+	return db
+}
+
+func requestWith(token string) *http.Request {
+	r := httptest.NewRequest("GET", "/", nil)
+	r.AddCookie(&http.Cookie{Name: "session", Value: token})
+	return r
+}
+
+// With IdleTimeout, scs saves the session of a request that only reads.
+func TestScsAnswersARequestThatALoginOvertakes(t *testing.T) {
+	db, m := open(t), *scsDefaults
+	m.IdleTimeout = time.Minute
+	useWithScs(&m, db)
+	serve := func(token string, handle func(context.Context)) *http.Response {
+		w := httptest.NewRecorder()
+		m.LoadAndSave(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			handle(r.Context())
+			w.WriteHeader(http.StatusAccepted)
+		})).ServeHTTP(w, requestWith(token))
+		return w.Result()
+	}
+	token := serve("", func(ctx context.Context) { m.Put(ctx, "cart", "tea") }).Cookies()[0].Value
+
+	overtaken := serve(token, func(context.Context) {
+		serve(token, func(ctx context.Context) { require.NoError(t, m.RenewToken(ctx)) })
+	})
+	require.Equal(t, http.StatusAccepted, overtaken.StatusCode)
+	require.Empty(t, overtaken.Cookies(), "the old token would replace that of the login")
+
+	require.NoError(t, db.Close())
+	require.Equal(t, http.StatusInternalServerError, serve(token, func(context.Context) {}).StatusCode)
+}
+
+func TestScsCannotIterate(t *testing.T) {
+	m := *scsDefaults
+	useWithScs(&m, open(t))
+	require.ErrorContains(t, m.Iterate(t.Context(), nil), "cannot be listed")
+}
+
+func TestGorillaKeepsTheMaxAgeOfASession(t *testing.T) {
+	db := open(t)
+	store := &gorillaStore{db, sessions.Options{MaxAge: 3600}}
+	for _, maxAge := range []int{30 * 24 * 3600, 0} {
+		session, err := store.New(requestWith(""), "session")
+		require.NoError(t, err)
+		session.Options.MaxAge = maxAge
+		require.NoError(t, store.Save(requestWith(""), httptest.NewRecorder(), session))
+
+		w, r := httptest.NewRecorder(), requestWith(session.ID)
+		session, err = store.New(r, "session")
+		require.NoError(t, err)
+		require.NoError(t, store.Save(r, w, session))
+		require.Equal(t, maxAge, w.Result().Cookies()[0].MaxAge)
+	}
+
+	var onlyValues bytes.Buffer
+	require.NoError(t, gob.NewEncoder(&onlyValues).Encode(map[any]any{"user": "Ada"}))
+	_, err := db.Put(t.Context(), sessionKey("session=old"), onlyValues.Bytes())
+	require.NoError(t, err)
+	session, err := store.New(requestWith("old"), "session")
+	require.NoError(t, err)
+	require.Equal(t, "Ada", session.Values["user"])
+	require.Equal(t, 3600, session.Options.MaxAge)
+}
+
+func TestGorillaRenewsAToken(t *testing.T) {
+	db := open(t)
 	store := &gorillaStore{db: db}
 	w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
 	session, err := store.Get(r, "session")
