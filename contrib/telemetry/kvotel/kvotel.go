@@ -7,12 +7,13 @@
 // of a scan lasts as long as its loop, and that of a watch until the watch has first caught up.
 //
 // A span has no value, and no key unless WithKeys is given. Since the text of an error may quote either,
-// a span tells only which kind of error it was. A key that is not found and a condition that does not hold
-// are answers, and no errors.
+// a span tells only which kind of error it was. A key that is not found, a condition that does not hold and
+// an error by which the function of an Update declines are answers, and no errors. A panic in an Update is one.
 package kvotel
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"time"
 
@@ -93,8 +94,22 @@ func (s *store) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOp
 
 func (s *store) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (it kvstore.Item, err error) {
 	ctx, span := s.tracer.start(ctx, opUpdate, key)
-	defer end(span, &err)
-	return s.inner.Update(ctx, key, fn, opts...)
+	if span == nil || fn == nil {
+		defer end(span, &err)
+		return s.inner.Update(ctx, key, fn, opts...)
+	}
+	failure := errPanic // until the call returns
+	defer end(span, &failure)
+	var declined error
+	it, err = s.inner.Update(ctx, key, func(it kvstore.Item) (value []byte, _ error) {
+		value, declined = fn(it)
+		return value, declined
+	}, opts...)
+	failure = err
+	if declined != nil && errors.Is(err, declined) {
+		failure = nil
+	}
+	return it, err
 }
 
 func (s *store) Touch(ctx context.Context, key string, ttl time.Duration) (err error) {

@@ -136,6 +136,25 @@ func TestWithKeys(t *testing.T) {
 	}, queries)
 }
 
+func TestWithKeysNamesAGroup(t *testing.T) {
+	s, spans := wrap(open(t, nil), kvotel.WithKeys())
+	carts := kvstore.Group("carts")
+	_, err := s.Put(t.Context(), carts.Key("ann"), nil)
+	require.NoError(t, err)
+	for _, err := range s.Scan(t.Context(), carts) {
+		require.NoError(t, err)
+	}
+	for _, err := range s.Watch(t.Context(), carts) {
+		require.NoError(t, err)
+		break
+	}
+	require.Equal(t, []string{
+		`put db.query.text=put "ann" of group "carts"`,
+		`scan db.query.text=scan group "carts"`,
+		`watch db.query.text=watch group "carts"`,
+	}, told(t, spans))
+}
+
 func TestErrorsAreToldByTheirKind(t *testing.T) {
 	ctx, db := t.Context(), open(t, nil)
 	_, err := db.Put(ctx, "secret", []byte("secret"))
@@ -155,6 +174,8 @@ func TestErrorsAreToldByTheirKind(t *testing.T) {
 	require.ErrorIs(t, s.Delete(none, "secret"), kvstore.ErrInvalid)
 
 	require.NoError(t, db.Close())
+	_, err = s.Update(ctx, "secret", func(kvstore.Item) ([]byte, error) { return nil, own })
+	require.ErrorIs(t, err, kvstore.ErrClosed)
 	for _, err := range s.Scan(ctx) {
 		require.ErrorIs(t, err, kvstore.ErrClosed)
 	}
@@ -165,8 +186,9 @@ func TestErrorsAreToldByTheirKind(t *testing.T) {
 		"get",
 		"put",
 		"mutate error.type=wrong_type failed(" + kvstore.ErrWrongType.Error() + ")",
-		"update error.type=_OTHER failed()",
 		"update",
+		"update error.type=panic failed(the call has panicked)",
+		"update error.type=closed failed(" + kvstore.ErrClosed.Error() + ")",
 		"scan error.type=closed failed(" + kvstore.ErrClosed.Error() + ")",
 		"watch error.type=closed failed(" + kvstore.ErrClosed.Error() + ")",
 	}, told(t, spans))

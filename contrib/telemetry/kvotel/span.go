@@ -128,11 +128,14 @@ func isFailure(err error) bool {
 	return err != nil && !errors.Is(err, kvstore.ErrNotFound)
 }
 
+var errPanic = errors.New("the call has panicked")
+
 // errorTypes are the values of the attribute error.type. The first that matches counts.
 var errorTypes = []struct {
 	name string
 	kind error
 }{
+	{"panic", errPanic},
 	{"canceled", context.Canceled},
 	{"timeout", context.DeadlineExceeded},
 	{"unavailable", kvstore.ErrUnavailable},
@@ -157,7 +160,7 @@ var errorTypes = []struct {
 	{"invalid", kvstore.ErrInvalid},
 }
 
-// classify describes an error in constant words. One of an Update's function is of no known kind.
+// classify describes an error in constant words.
 func classify(err error) (name, description string) {
 	for _, t := range errorTypes {
 		if errors.Is(err, t.kind) {

@@ -80,8 +80,12 @@ func Tokens(prefix string) (lo, hi uint64) {
 	return 0, math.MaxUint64
 }
 
-// Quote words any key for a message: `"cart"`, or `"phone" of group "sessions/ann"`.
+// Quote words any key for a message: `"cart"`, or `"phone" of group "sessions/ann"`. The Prefix of a group
+// gives `group "sessions/ann"`.
 func Quote(key string) string {
+	if group, ok := OfPrefix(key); ok {
+		return fmt.Sprintf("group %q", group)
+	}
 	if group, name, ok := Split(key); ok {
 		return fmt.Sprintf("%q of group %q", name, group)
 	}
