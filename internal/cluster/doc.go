@@ -3,6 +3,7 @@
 //
 //	New, Config    starting, listening and closing             cluster.go, config.go
 //	View, Node     the epoch and how to reach its members      view.go, health.go, targets.go
+//	Traffic        the bytes to each member and zone           traffic.go
 //	Ask, Send      a request to another node                   ask.go
 //	Multicast      one write for the owners in another centre  relay.go
 //	Handle         a request from another node                 request.go

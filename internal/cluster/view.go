@@ -29,6 +29,8 @@ type View struct {
 
 	shared   func() map[uint64]ring.Set // by UID, once an epoch
 	replaced chan struct{}              // closed when there is a newer view
+
+	formerTraffic map[Site]Traffic // with the members that a site no longer has
 }
 
 // A Node is one member of a view.
@@ -45,6 +47,8 @@ type Node struct {
 	Full      bool            // its volume takes no values, by its own word
 	SlowSyncs bool            // by its own word, even if nobody writes to it
 	Health    *Health         // the same in all views
+
+	trafficOffset Traffic // to the counts of Peer
 }
 
 // A Group is partitions that have the same owners.
@@ -219,6 +223,9 @@ func (m *members) publish() {
 		if old != nil && old.AnyFull {
 			v.FullSince = old.FullSince
 		}
+	}
+	if old != nil {
+		v.carryTraffic(old)
 	}
 	if m.view.Store(v); old != nil {
 		close(old.replaced)

@@ -32,8 +32,8 @@ type Link struct {
 func ownLinks(v *cluster.View) (links []Link) {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; !n.Local() {
-			sent, received := n.Peer.Bytes()
-			links = append(links, Link{i, n.Up(), n.RoundTrip(), sent, received})
+			traffic := n.Traffic()
+			links = append(links, Link{i, n.Up(), n.RoundTrip(), traffic.Sent, traffic.Received})
 		}
 	}
 	return links

@@ -16,6 +16,8 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/internal/cluster"
 )
 
 // prefix begins the names of a node's own metrics.
@@ -52,6 +54,7 @@ func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) erro
 	if err == nil {
 		all = append(all, nodeInfo(&s))
 		all = append(all, OfCluster(&s)...)
+		all = append(all, OfTraffic(db)...)
 	}
 	m := db.Metrics()
 	return append(all, OfNode(&m)...), m.Latencies
@@ -62,7 +65,7 @@ func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) erro
 func Kinds() []Sample {
 	s := &kvstore.Status{Members: make([]kvstore.MemberStatus, 1)}
 	m := &kvstore.Metrics{Limits: make([]kvstore.Limit, 1)}
-	return slices.Concat([]Sample{readiness(nil), nodeInfo(s)}, OfCluster(s), OfNode(m))
+	return slices.Concat([]Sample{readiness(nil), nodeInfo(s)}, OfCluster(s), ofTraffic(map[cluster.Site]cluster.Traffic{{}: {}}), OfNode(m))
 }
 
 func readiness(trouble error) Sample {
@@ -127,26 +130,50 @@ var buildInfo = sync.OnceValue(func() Sample {
 // ofLinks adds up this node's links by the zone that they lead to. A series for each member would make
 // their number squared.
 func ofLinks(s *kvstore.Status) (all []Sample) {
-	type site struct{ centre, zone string }
-	type total struct{ down, trip, sent, received float64 }
-	siteOf, totals := map[string]site{}, map[site]*total{}
+	type total struct{ down, trip float64 }
+	siteOf, totals := map[string]cluster.Site{}, map[cluster.Site]*total{}
 	for _, m := range s.Members {
-		siteOf[m.ID] = site{m.DataCenter, m.Zone}
+		siteOf[m.ID] = cluster.Site{Centre: m.DataCenter, Zone: m.Zone}
 		totals[siteOf[m.ID]] = new(total)
 	}
 	for _, l := range s.Links {
 		if t := totals[siteOf[l.To]]; l.From == s.NodeID {
-			*t = total{t.down + number(!l.Up), max(t.trip, l.RoundTrip.Seconds()), t.sent + float64(l.SentBytes), t.received + float64(l.ReceivedBytes)}
+			*t = total{t.down + number(!l.Up), max(t.trip, l.RoundTrip.Seconds())}
 		}
 	}
 	for to, t := range totals {
-		labels := map[string]string{"to_data_center": to.centre, "to_zone": to.zone}
+		labels := labelsOf(to)
 		all = append(all,
 			Sample{prefix + "links_down", "Members that this node does not reach, by their zone.", labels, t.down},
-			Sample{prefix + "link_round_trip_seconds", "The longest round trip to a member, by its zone.", labels, t.trip},
-			Sample{prefix + "link_sent_bytes_total", "Requests of this node to the members of a zone.", labels, t.sent},
-			Sample{prefix + "link_received_bytes_total", "Replies to this node from the members of a zone.", labels, t.received})
+			Sample{prefix + "link_round_trip_seconds", "The longest round trip to a member, by its zone.", labels, t.trip})
 	}
+	return sorted(all)
+}
+
+// OfTraffic gives the bytes by the zone that they went to. A status cannot tell them, since it lacks former members.
+func OfTraffic(db *kvstore.DB) []Sample {
+	v := bridge.NodeOf[kvstore.Item, kvstore.Consistency](db).View()
+	if v == nil {
+		return nil
+	}
+	return ofTraffic(v.Traffic())
+}
+
+func ofTraffic(sites map[cluster.Site]cluster.Traffic) (all []Sample) {
+	for to, t := range sites {
+		labels := labelsOf(to)
+		all = append(all,
+			Sample{prefix + "link_sent_bytes_total", "Requests of this node to the members of a zone.", labels, float64(t.Sent)},
+			Sample{prefix + "link_received_bytes_total", "Replies to this node from the members of a zone.", labels, float64(t.Received)})
+	}
+	return sorted(all)
+}
+
+func labelsOf(to cluster.Site) map[string]string {
+	return map[string]string{"to_data_center": to.Centre, "to_zone": to.Zone}
+}
+
+func sorted(all []Sample) []Sample {
 	slices.SortFunc(all, func(a, b Sample) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(fmt.Sprint(a.Labels), fmt.Sprint(b.Labels)))
 	})
