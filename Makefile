@@ -40,7 +40,7 @@ bench-engine:
 	cd bench/engine && go run -tags peers . $(ENGINE)
 
 # The long forms of the tests: all crash points, many seeds, large clusters, real
-# processes. Takes hours; prints what it did, and says what it could not run on this machine.
+# processes, power cuts. Takes hours; prints what it did, and says what it could not run on this machine.
 # First what CI abridges: builds for other platforms, the demo, the long tests under the detector.
 torture:
 	DEMO_FILES=0 bash .ci/run crossbuild demo
@@ -48,7 +48,7 @@ torture:
 	go test -race -short -tags=invariants -count=1 -timeout 2h -run . ./...
 	go test -C cmd/kvctl -race -count=1 ./...
 	go test -C contrib/resp -race -short -tags=invariants -count=1 ./...
-	KVSTORE_TORTURE=1 bash .ci/run deploy
+	KVSTORE_TORTURE=1 bash .ci/run deploy power
 	KVSTORE_TORTURE=1 go test -C cmd/kvctl -count=1 -timeout 1h -v -run TestPlatform . -handover 1000
 	KVSTORE_TORTURE=1 go test -C bench -tags peers,dragonboat -count=1 -p 1 ./...
 	go test -C contrib/resp -count=1 -timeout 2h -v -run TestGeneratedScripts . -scripts 100000

@@ -74,6 +74,24 @@ step_deploy() {
 		go test ${KVSTORE_TORTURE:+-v} -vet=off -count=1 -parallel 10 -timeout 30m ./deploy/test
 }
 
+# Power cuts under ext4, XFS and btrfs. That takes root, /dev/fuse and loop devices. A test that lacks
+# anything says so and is skipped, so the step goes on without root and after an installation has failed.
+step_power() {
+	local sudo= path=$PATH:/usr/sbin:/sbin timeout=10m
+	if ((EUID != 0)) && sudo -n true 2>/dev/null; then
+		sudo=sudo
+	fi
+	if ! PATH=$path command -v mkfs.ext4 mkfs.xfs mkfs.btrfs | awk 'END {exit NR != 3}'; then
+		show $sudo apt-get update -qq || true
+		show $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends e2fsprogs xfsprogs btrfs-progs || true
+	fi
+	[[ -z "${KVSTORE_TORTURE-}" ]] || timeout=4h
+	make_work
+	show go test -c -vet=off -o "$work/power.test" ./internal/test/power
+	[[ -e $work/power.test ]] || return 0 # There are no tests but on Linux.
+	show $sudo env PATH="$path" KVSTORE_POWER=1 KVSTORE_TORTURE="${KVSTORE_TORTURE-}" "$work/power.test" -test.v -test.timeout="$timeout"
+}
+
 # The demo kills a process under load and exits non-zero when a write was lost.
 step_demo() {
 	show go run ./examples/cluster -headless -files "$DEMO_FILES"
