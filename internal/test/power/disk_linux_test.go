@@ -117,6 +117,9 @@ func (d *disk) cut() {
 }
 
 // boot makes the disk what the cut has left. Of the cache that is nothing, all, some writes or some sectors.
+//
+// Metadata is not torn, since it is not the file system that is under test. XFS may refuse to mount
+// with a torn block of a directory, and a superblock's checksum covers several sectors.
 func (d *disk) boot() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -128,10 +131,10 @@ func (d *disk) boot() {
 	for _, w := range d.cache[:d.beforeCut] {
 		switch {
 		case kept == nothing:
-		case kept == all, kept == someWrites && d.random.IntN(2) == 0:
-			copy(d.image[w.off:], w.new)
-		case kept == someSectors:
+		case kept == someSectors && !d.isMetadataLocked(w.off, w.new):
 			copy(d.image[w.off:], d.tornLocked(w.off, w.new))
+		case kept == all || d.random.IntN(2) == 0:
+			copy(d.image[w.off:], w.new)
 		}
 	}
 	d.cache, d.draining, d.failed = nil, false, false
@@ -181,8 +184,8 @@ func (d *disk) write(off int, p []byte) syscall.Errno {
 	if !hasRoom {
 		return syscall.ENOSPC
 	}
-	// A failure in the journal ends the mount, which tests little.
-	fails := d.failLocked(!d.isJournalLocked(p))
+	// A failure in the metadata ends the mount, which tests little.
+	fails := d.failLocked(!d.isMetadataLocked(off, p))
 	if fails {
 		if d.random.IntN(2) == 0 {
 			d.cacheLocked(off, d.tornLocked(off, p))
@@ -275,15 +278,19 @@ func (d *disk) mapLocked(off, n int) bool {
 	return true
 }
 
-// isJournalLocked guesses whether p belongs to the journal of ext4 or XFS, or to the metadata of btrfs.
-func (d *disk) isJournalLocked(p []byte) bool {
-	const ext4Magic, xfsMagic, btrfsMagic = "\xc0\x3b\x39\x98", "\xfe\xed\xba\xbe", "_BHRfS_M"
-	if bytes.HasPrefix(p, []byte(ext4Magic)) || bytes.HasPrefix(p, []byte(xfsMagic)) {
-		return true
+// isMetadataLocked guesses whether a write has a file system's superblock, journal or other blocks of its own.
+func (d *disk) isMetadataLocked(off int, p []byte) bool {
+	const ext4JournalMagic, xfsMagic, btrfsMagic = "\xc0\x3b\x39\x98", "XFSB", "_BHRfS_M"
+	// XFS and btrfs put the volume's UUID into each such block. Both superblocks have it at the same offset.
+	uuid := func(superblock []byte) []byte { return superblock[32:48] }
+	xfs, btrfs := d.image, d.image[64<<10:]
+	switch {
+	case bytes.HasPrefix(xfs, []byte(xfsMagic)):
+		return bytes.Contains(p, uuid(xfs))
+	case bytes.HasPrefix(btrfs[64:], []byte(btrfsMagic)):
+		return bytes.Contains(p, uuid(btrfs))
 	}
-	// Each block of btrfs's metadata has the volume's identity at the same place as the superblock.
-	super := d.image[64<<10:]
-	return string(super[64:72]) == btrfsMagic && len(p) >= 48 && bytes.Equal(p[32:48], super[32:48])
+	return off < blockBytes || bytes.HasPrefix(p, []byte(ext4JournalMagic))
 }
 
 func (d *disk) strikeLocked() {
