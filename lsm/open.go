@@ -353,7 +353,7 @@ func (r *recovery) replay(extent wal.Extent) error {
 	case damaged:
 		return r.salvage(found.Damaged, logs)
 	case found.Unbegun:
-		return r.passOver(from)
+		return r.passOver(from, found)
 	case r.outgrown(found.Tail):
 		return r.beginAnew()
 	}
@@ -422,7 +422,7 @@ func (r *recovery) salvage(damaged uint64, logs []uint64) error {
 
 // passOver goes on without the log's first segment, which never got a group. A disk that loses
 // synced writes could have left the same, so a tree that has replicas is compared with them.
-func (r *recovery) passOver(segment uint64) error {
+func (r *recovery) passOver(segment uint64, found wal.Recovered) error {
 	t := r.t
 	t.o.Logger.Warn("lsm: the first segment of the log is empty, and the log goes on in the next. "+
 		"If a sync has failed in this directory before, nothing is lost. If none has, the disk has lost writes: check it, and restore a backup",
@@ -430,7 +430,18 @@ func (r *recovery) passOver(segment uint64) error {
 	if t.o.Isolate {
 		r.doubtLog(segment)
 	}
-	return r.beginAnew()
+	if !t.o.full {
+		return r.beginAnew()
+	}
+	// There is no room for tables, so the empty segment stays the first until a flush. The doubt must
+	// not wait for that, since no later Open would find a reason for it.
+	if t.o.Isolate {
+		if err := r.edit(r.loss); err != nil {
+			return err
+		}
+		r.loss = manifest.Edit{}
+	}
+	return r.renew(segment, found)
 }
 
 // doubtLog notes that any record may have been lost with a segment.

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -131,6 +132,40 @@ func TestEmptyFirstSegment(t *testing.T) {
 		tree := open(t, small(cut.disk))
 		c.exactly(t, cut.at, tree)
 		require.NoError(t, tree.Close())
+	}
+}
+
+// TestEmptyFirstSegmentOnFullVolume opens such a disk where no file can be made, twice, and goes on when there is room.
+func TestEmptyFirstSegmentOnFullVolume(t *testing.T) {
+	for _, options := range []func(vfs.FS) *Options{small, isolating} {
+		synctest.Test(t, func(t *testing.T) {
+			disk, c, _ := nameEmptySegment(t)
+			var full atomic.Bool
+			full.Store(true)
+			o := options(vfs.Faulty(disk, func(op vfs.Op) error {
+				if full.Load() && (op.Kind == vfs.OpCreate || op.Kind == vfs.OpRename) {
+					return vfs.ErrNoSpace
+				}
+				return nil
+			}))
+			require.NoError(t, open(t, o).Close())
+			tree := open(t, o)
+			defer tree.Close()
+			require.Equal(t, o.Isolate, len(tree.Damaged()) > 0)
+			require.NoError(t, tree.Healed(tree.Damaged()...))
+			c.exactly(t, "on the full volume", tree)
+
+			full.Store(false)
+			time.Sleep(2 * retryAfter)
+			c = c.plus(fill(t, tree, 2000, 10))
+			require.NoError(t, tree.Flush())
+			report, err := CheckFS(disk.Strict(), "db")
+			require.NoError(t, err)
+			require.Empty(t, report.Problems)
+			rebooted := open(t, small(disk.Strict()))
+			defer rebooted.Close()
+			c.exactly(t, "with room", rebooted)
+		})
 	}
 }
 

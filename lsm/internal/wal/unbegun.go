@@ -18,6 +18,10 @@ import (
 //
 // A disk that has lost every write to the segment, although it confirmed their syncs, may leave the same
 // bytes. Replay therefore tells its caller, who must not keep quiet about it.
+//
+// On a full volume that Open began no segment, and the flush could come first. A reboot before the next
+// flush then left no later segment, or none that a table is newer than. That is refused as damage, because
+// it is just what any log looks like whose only segment has lost its writes.
 
 // An unbegun segment is the log's first, and has no valid group.
 type unbegun struct {
