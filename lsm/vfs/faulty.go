@@ -195,6 +195,13 @@ func (f *faultyFile) Uncache(off, n int64) {
 	}
 }
 
+// KeepInPlace is no operation of its own: it changes nothing that the file holds.
+func (f *faultyFile) KeepInPlace() {
+	if copied, ok := f.file.(interface{ KeepInPlace() }); ok {
+		copied.KeepInPlace()
+	}
+}
+
 // ReadAhead is no operation of its own: it changes nothing.
 func (f *faultyFile) ReadAhead(off, n int64) { f.file.ReadAhead(off, n) }
 

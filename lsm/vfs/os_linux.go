@@ -70,6 +70,25 @@ func (f *osFile) Uncache(off, n int64) {
 	})
 }
 
+// noCopyOnWrite is FS_NOCOW_FL, the attribute of "chattr +C".
+const noCopyOnWrite = 0x00800000
+
+// KeepInPlace has btrfs overwrite the blocks of an empty file in place from now on, as ext4 and XFS always
+// do. Otherwise a write needs free space, even where the file has its own. The log looks for this method.
+// If it fails, the file is as good as any other.
+func (f *osFile) KeepInPlace() {
+	_ = f.raw.Control(func(fd uintptr) {
+		var volume unix.Statfs_t
+		if unix.Fstatfs(int(fd), &volume) != nil || uint32(volume.Type) != unix.BTRFS_SUPER_MAGIC {
+			return
+		}
+		flags, err := unix.IoctlGetUint32(int(fd), unix.FS_IOC_GETFLAGS)
+		if err == nil {
+			_ = unix.IoctlSetPointerInt(int(fd), unix.FS_IOC_SETFLAGS, int(flags|noCopyOnWrite))
+		}
+	})
+}
+
 // freeIn gives the free bytes of a volume. They are counted in fragments; Bsize is the
 // size that is best for reading, which on network file systems is much larger.
 func freeIn(s *unix.Statfs_t) int64 {

@@ -16,6 +16,7 @@
 // where one of these is lacking, and unless KVSTORE_POWER is set. "bash .ci/run power" runs them.
 //
 //	power       the tests, and the faults that they draw
+//	full        deletes on a volume that another program has filled
 //	world       the machines of one test, and the loop that hears their nodes
 //	machine     a disk, its mount and its node
 //	history     what a read may give

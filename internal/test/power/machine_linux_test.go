@@ -76,8 +76,10 @@ func (m *machine) start() {
 	w.lives++
 	p := plan{
 		Dir: m.dir(), Scratch: filepath.Join(w.dir, fmt.Sprint("scratch", m.index)),
-		Index: m.index, Nodes: w.nodes, Seed: w.seed, Life: w.lives, SyncNever: w.syncNever,
-		MemoryBytes: pick[int64](w.random, 0, 0, 2<<20, 4<<20, 16<<20),
+		Index: m.index, Nodes: w.nodes, Seed: w.seed, Life: w.lives, SyncNever: w.syncNever, FillVolume: w.fillVolume,
+	}
+	if !w.fillVolume { // A small log has no room for so many deletes.
+		p.MemoryBytes = pick[int64](w.random, 0, 0, 2<<20, 4<<20, 16<<20)
 	}
 	if m.unchecked {
 		p.Restore = m.backup

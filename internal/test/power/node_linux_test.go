@@ -23,9 +23,10 @@ import (
 const nodeVariable = "KVSTORE_POWER_NODE"
 
 const (
-	keys    = 3000 // of each node; no other node writes them
-	writers = 4    // at most; each has its own keys
-	markKey = -1   // is written before each backup
+	keys     = 3000 // of each node; no other node writes them
+	writers  = 4    // at most; each has its own keys
+	pageKeys = 100  // that are read at once
+	markKey  = -1   // is written before each backup
 	// retryEvery is how often a member of a cluster calls again while too many of the others are down.
 	retryEvery = 50 * time.Millisecond
 )
@@ -38,6 +39,7 @@ type plan struct {
 	Life         uint64 // counts the processes, so that no version is used twice
 	MemoryBytes  int64
 	SyncNever    bool
+	FillVolume   bool    // see deleteOnFullVolume
 	Restore      *backup // is to be checked first
 }
 
@@ -111,16 +113,11 @@ func (n *node) round(ctx context.Context, random *rand.Rand) error {
 	}
 
 	n.begin(writing)
-	var running sync.WaitGroup
-	calls := 3 << random.IntN(7)
-	for writer := range pick(random, 1, writers) {
-		own := rand.New(rand.NewPCG(random.Uint64(), 0))
-		running.Go(func() { n.write(ctx, own, writer, calls) })
+	if !n.FillVolume {
+		n.work(ctx, random)
+	} else if err := n.deleteOnFullVolume(ctx); err != nil {
+		return err
 	}
-	if random.IntN(3) == 0 {
-		n.backUp(ctx, random)
-	}
-	running.Wait()
 
 	n.begin(closing)
 	if err := n.db.Close(); err != nil {
@@ -208,7 +205,6 @@ func (n *node) versionOf(k int, item kvstore.Item) version {
 }
 
 func (n *node) readAll(ctx context.Context) error {
-	const pageKeys = 100
 	var seen []version
 	for len(seen) < keys {
 		var names []string
@@ -230,6 +226,20 @@ func (n *node) readAll(ctx context.Context) error {
 	}
 	n.report(report{Read: seen})
 	return nil
+}
+
+// work runs one writer or several, and sometimes a backup beside them.
+func (n *node) work(ctx context.Context, random *rand.Rand) {
+	var running sync.WaitGroup
+	calls := 3 << random.IntN(7)
+	for writer := range pick(random, 1, writers) {
+		own := rand.New(rand.NewPCG(random.Uint64(), 0))
+		running.Go(func() { n.write(ctx, own, writer, calls) })
+	}
+	if random.IntN(3) == 0 {
+		n.backUp(ctx, random)
+	}
+	running.Wait()
 }
 
 // write is one of the writers.
@@ -267,17 +277,22 @@ func (n *node) call(ctx context.Context, random *rand.Rand, writer int) (tried m
 		for range random.IntN(40) {
 			tried[n.drawKey(random, writer)] = v
 		}
-		var batch kvstore.Batch
-		for k := range tried {
-			batch.Put(n.key(k), value(k, v))
-		}
-		n.report(report{Trying: tried})
-		err = n.db.Apply(ctx, &batch)
+		err = n.apply(ctx, tried)
 	default:
 		n.report(report{Trying: tried})
 		_, err = n.db.Put(ctx, n.key(k), value(k, v))
 	}
 	return tried, err
+}
+
+// apply puts several keys in one batch.
+func (n *node) apply(ctx context.Context, versions map[int]version) error {
+	var batch kvstore.Batch
+	for k, v := range versions {
+		batch.Put(n.key(k), value(k, v))
+	}
+	n.report(report{Trying: versions})
+	return n.db.Apply(ctx, &batch)
 }
 
 // drawKey draws one of a writer's keys, and low ones more often. The writers change keys with each process.

@@ -65,9 +65,7 @@ func TestLoneNode(t *testing.T) {
 
 // TestThreeNodes cuts the power under one, two or all members of a cluster at once.
 func TestThreeNodes(t *testing.T) {
-	if !effort.Torture() {
-		t.Skip("a long test; runs with KVSTORE_TORTURE=1")
-	}
+	requireTorture(t)
 	for _, fs := range fileSystems {
 		t.Run(fs.name, func(t *testing.T) {
 			newWorld(t, setup{fileSystem: fs, nodes: 3}).torment((*cuts+3)/4, []fault{powerCut, powerCut, powerCut, kill})
@@ -86,6 +84,12 @@ func TestLossIsNoticed(t *testing.T) {
 	require.NotZero(t, w.lost, "no write was missed after power cuts with SyncNever")
 	w.counts["lost writes"] = w.lost
 	w.shutDown()
+}
+
+func requireTorture(t *testing.T) {
+	if !effort.Torture() {
+		t.Skip("a long test; runs with KVSTORE_POWER=1 and KVSTORE_TORTURE=1")
+	}
 }
 
 // torment causes faults until the power was cut so often.

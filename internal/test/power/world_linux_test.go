@@ -39,6 +39,7 @@ type setup struct {
 	fileSystem fileSystem
 	nodes      int
 	syncNever  bool // Lost writes are then counted, and do not fail the test.
+	fillVolume bool // see deleteOnFullVolume
 }
 
 // A world is the machines of one test. The test's goroutine owns it, and hears the nodes whenever it waits.
@@ -120,9 +121,9 @@ func (w *world) explain() {
 	}
 }
 
-// note adds a line to the story.
+// note adds a line to the story, unless it repeats the last.
 func (w *world) note(format string, args ...any) {
-	w.story = append(w.story, fmt.Sprintf("%.400s", fmt.Sprintf(format, args...)))
+	w.story = slices.Compact(append(w.story, fmt.Sprintf("%.400s", fmt.Sprintf(format, args...))))
 	w.story = w.story[max(len(w.story)-storyLines, 0):]
 }
 

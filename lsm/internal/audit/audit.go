@@ -204,6 +204,13 @@ func (f *file) Uncache(off, n int64) {
 	}
 }
 
+// KeepInPlace passes on the log's request, if the file takes it.
+func (f *file) KeepInPlace() {
+	if copied, ok := f.File.(interface{ KeepInPlace() }); ok {
+		copied.KeepInPlace()
+	}
+}
+
 func (f *file) Sync() error     { return f.noteSync(f.File.Sync()) }
 func (f *file) SyncData() error { return f.noteSync(f.File.SyncData()) }
 

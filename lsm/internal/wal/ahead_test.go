@@ -119,3 +119,39 @@ func TestGroupsOnARealDisk(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 }
+
+// inPlaceFS notes the size of each file when it is asked to be kept in place.
+type inPlaceFS struct {
+	vfs.FS
+	sizes *[]int64
+}
+
+type inPlaceFile struct {
+	vfs.File
+	sizes *[]int64
+}
+
+func (fs inPlaceFS) Create(name string) (vfs.File, error) {
+	f, err := fs.FS.Create(name)
+	return inPlaceFile{f, fs.sizes}, err
+}
+
+func (f inPlaceFile) KeepInPlace() {
+	size, _ := f.Size()
+	*f.sizes = append(*f.sizes, size)
+}
+
+// TestSegmentsAreKeptInPlace requires that each new segment asks while it is empty, since btrfs ignores it later.
+func TestSegmentsAreKeptInPlace(t *testing.T) {
+	var sizes []int64
+	var next uint64
+	disk := vfs.NewMem(1)
+	require.NoError(t, disk.MkdirAll("log"))
+	wrapped := vfs.Faulty(inPlaceFS{disk, &sizes}, func(vfs.Op) error { return nil })
+	w := NewWriter(writerOptions(wrapped, &next), Position{}, nil, nil)
+	require.NoError(t, w.Rotate(group1("records")))
+	require.NoError(t, w.Prepare())
+	require.NoError(t, w.DropNext())
+	require.NoError(t, w.Close())
+	require.Equal(t, []int64{0, 0}, sizes)
+}

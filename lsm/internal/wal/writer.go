@@ -278,6 +278,7 @@ func (w *Writer) create(capacity int64, allocate bool) (*segment, error) {
 	err := w.recycle(s, name, allocate)
 	if err == nil && s.file == nil {
 		if s.file, err = w.o.FS.Create(name); err == nil {
+			keepInPlace(s.file)
 			err = w.prepare(s.file, s, allocate)
 		}
 	}
@@ -296,6 +297,14 @@ func (w *Writer) create(capacity int64, allocate bool) (*segment, error) {
 	w.free.largest = max(w.free.largest, s.capacity)
 	w.free.Unlock()
 	return s, nil
+}
+
+// keepInPlace asks that a new file's blocks be overwritten in place, where that is not the rule. Only so does
+// a segment's space last for its groups when the volume is full.
+func keepInPlace(f vfs.File) {
+	if copied, ok := f.(interface{ KeepInPlace() }); ok {
+		copied.KeepInPlace()
+	}
 }
 
 // prepare gives the file of a segment its head and, with allocate, its capacity.
