@@ -1,7 +1,7 @@
 // Package limits notices that a node nears a limit of its memory, descriptors or disk.
 //
 //	Monitor  looks now and then, and logs what changes    monitor.go
-//	Gauges   what is measured, and what helps             gauges.go
+//	Gauges   what is measured, and what helps             gauges.go, memory.go
 //
 // Rules:
 //   - It only reads, and nothing decides by what it finds.

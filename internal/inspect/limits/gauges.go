@@ -2,9 +2,7 @@ package limits
 
 import (
 	"errors"
-	"fmt"
 	"math"
-	"strings"
 
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
@@ -60,9 +58,8 @@ func (g Gauges) read() (all []Reading) {
 	if g.System == nil {
 		return all
 	}
-	if used, known := privateMemory(g.System); known {
-		add("memory", used, g.System.Memory(), memoryAdvice)
-	}
+	used, memory := nearestMemory(g.System)
+	add("memory", used, memory, memoryAdvice)
 	most := int64(g.MaxFiles())
 	switch open, err := g.System.List("/proc/self/fd"); {
 	case err == nil:
@@ -100,18 +97,4 @@ func (g Gauges) volume(dir string, tables int64) int64 {
 		return 0
 	}
 	return max(tables+free, 1)
-}
-
-// privateMemory is what the process has in memory that the system cannot write back to a file.
-func privateMemory(system vfs.FS) (bytes int64, known bool) {
-	f, err := system.Open("/proc/self/status")
-	if err != nil {
-		return 0, false
-	}
-	defer f.Close()
-	text := make([]byte, 4096)
-	n, _ := f.ReadAt(text, 0) // it is shorter
-	_, rest, _ := strings.Cut(string(text[:n]), "\nRssAnon:")
-	_, err = fmt.Sscan(rest, &bytes)
-	return bytes << 10, err == nil
 }

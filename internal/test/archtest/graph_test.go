@@ -49,7 +49,7 @@ var graph = map[string]edges{
 	"crdt":   {imports: []string{"vclock"}},
 
 	// The storage engine.
-	"lsm/vfs":                 {imports: []string{"internal/base/run"}, modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
+	"lsm/vfs":                 {imports: []string{"internal/base/cgroup", "internal/base/run"}, modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
 	"lsm/vfs/vfstest":         {imports: []string{"lsm/vfs"}, modules: []string{testify}},
 	"lsm/internal/base":       {imports: []string{"vclock", "lsm/internal/defences"}, modules: []string{xxhash}},
 	"lsm/internal/audit":      {imports: []string{"lsm/vfs"}},
@@ -72,6 +72,7 @@ var graph = map[string]edges{
 
 	// Between nodes.
 	"internal/base/group":      {imports: []string{"ring"}, modules: []string{xxhash}},
+	"internal/base/cgroup":     {},
 	"internal/base/names":      {},
 	"internal/base/older":      {imports: []string{"internal/bridge"}},
 	"internal/base/outlet":     {},
@@ -110,7 +111,7 @@ var graph = map[string]edges{
 	"internal/bridge":          {imports: part("internal/base/settings", "internal/base/access", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
 	"internal/inspect":         {imports: part("internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: wholeNodes},
-	"internal/inspect/limits":  {imports: part("lsm", "lsm/vfs")},
+	"internal/inspect/limits":  {imports: part("internal/base/cgroup", "lsm", "lsm/vfs")},
 	"internal/base/settings":   {imports: []string{"lsm", "lsm/vfs"}},
 	"internal/cluster/fleet":   {imports: []string{"topology"}, tests: []string{"ring"}},
 	"internal/store/series":    {imports: part("lsm/vfs")},

@@ -1,0 +1,100 @@
+// Package cgroup reads what Linux's control groups, of either version, say about the memory of this process.
+// A container is such a group. What cannot be read or understood is no limit and no use.
+package cgroup
+
+import (
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// A Reader gives the text of a file by its absolute name, or nothing if it cannot be read.
+type Reader func(name string) string
+
+// A Limit bounds the memory of a group that this process is in.
+type Limit struct {
+	Bytes int64
+	dir   string
+	kind  *version
+}
+
+// A version has the names that differ between the two versions of control groups.
+type version struct {
+	root   string
+	limits []string // files
+	// held are the lines of memory.stat that count towards the limit, and that the system cannot free
+	// by writing or dropping cached files. They include the groups below.
+	held []string
+}
+
+var (
+	version1 = version{
+		root:   "/sys/fs/cgroup/memory",
+		limits: []string{"memory.limit_in_bytes"},
+		held:   []string{"total_rss", "total_shmem"}, // Sockets have a limit of their own.
+	}
+	version2 = version{
+		root:   "/sys/fs/cgroup",
+		limits: []string{"memory.max", "memory.high"}, // Beyond the latter the process hardly runs.
+		held:   []string{"anon", "shmem", "sock", "kernel_stack", "pagetables", "slab_unreclaimable"},
+	}
+)
+
+// Limits returns those of the process's groups, and of all groups above them.
+//
+// Seen from within a container, the container's own group is the topmost one, whatever path
+// the kernel names.
+func Limits(read Reader) []Limit {
+	all := slices.Concat(version2.limitsOf(read, "/"), version1.limitsOf(read, "/"))
+	for line := range strings.Lines(read("/proc/self/cgroup")) {
+		// A line has a number, the controllers (none in version 2), and the path.
+		parts := strings.SplitN(strings.TrimSpace(line), ":", 3)
+		switch {
+		case len(parts) < 3:
+		case parts[1] == "":
+			all = append(all, version2.limitsBelowTop(read, parts[2])...)
+		case slices.Contains(strings.Split(parts[1], ","), "memory"):
+			all = append(all, version1.limitsBelowTop(read, parts[2])...)
+		}
+	}
+	return all
+}
+
+// Held is what all processes of the group have in memory that only swapping could free.
+func (l Limit) Held(read Reader) (bytes int64) {
+	for line := range strings.Lines(read(path.Join(l.dir, "memory.stat"))) {
+		name, number, _ := strings.Cut(line, " ")
+		if slices.Contains(l.kind.held, name) {
+			bytes += parse(number)
+		}
+	}
+	return bytes
+}
+
+// limitsBelowTop gives the limits of a group and of those above it, but for the topmost.
+func (v *version) limitsBelowTop(read Reader, group string) (all []Limit) {
+	for group = path.Join("/", group); group != "/"; group = path.Dir(group) {
+		all = append(all, v.limitsOf(read, group)...)
+	}
+	return all
+}
+
+func (v *version) limitsOf(read Reader, group string) (all []Limit) {
+	dir := path.Join(v.root, group)
+	for _, name := range v.limits {
+		if bytes := parse(read(path.Join(dir, name))); bytes > 0 {
+			all = append(all, Limit{Bytes: bytes, dir: dir, kind: v})
+		}
+	}
+	return all
+}
+
+// parse gives 0 for what is no number, such as "max".
+func parse(text string) int64 {
+	n, err := strconv.ParseInt(strings.TrimSpace(text), 10, 64)
+	if err != nil {
+		return 0
+	}
+	return n
+}
