@@ -62,7 +62,7 @@ func (t *Tree) checkpoint(ctx context.Context, dir string, bring bring) error {
 	defer t.letGo()
 	dir = vfs.Abs(t.givenFS(), dir)
 	if err := t.Flush(); err != nil {
-		return err
+		return fmt.Errorf("lsm: flushing %s before it is copied: %w", t.dir, err)
 	}
 	lock, err := t.claim(dir)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
@@ -97,6 +98,10 @@ func copyError(ctx context.Context, err error) error {
 		return errs.FromEngine(err)
 	case errors.Is(err, lsm.ErrLocked):
 		return fmt.Errorf("%w: %w", errs.Locked, err)
+	case errors.Is(err, lsm.ErrNoSpace):
+		// A copy writes to the node's volume and to its own. What the system has said names the file, and so the volume.
+		_, cause, _ := strings.Cut(err.Error(), lsm.ErrNoSpace.Error())
+		return fmt.Errorf("kvstore: checkpoint: %w%s", errs.FromEngine(err), cause)
 	default:
 		return fmt.Errorf("kvstore: checkpoint: %w", errs.FromEngine(err))
 	}

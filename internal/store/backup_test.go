@@ -2,9 +2,13 @@ package store
 
 import (
 	"errors"
+	"io/fs"
 	"log/slog"
 	"path"
+	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -108,5 +112,31 @@ func TestDirectoryOneLevelOffIsNoNewNode(t *testing.T) {
 		require.Regexp(t, `/service/data( does)?; open that directory`, refusal.Error())
 		after, errAfter := cfg.FS.List(DataDir(path.Clean(dir)))
 		require.Equal(t, []any{before, err}, []any{after, errAfter}, "nothing is written")
+	}
+}
+
+// A copy writes to two volumes, so its error must tell which one is full.
+func TestCopyNamesTheFullVolume(t *testing.T) {
+	for full, other := range map[string]string{"/copy": "/node", "/node": "/copy"} {
+		var armed atomic.Bool
+		life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+		defer life.Stop()
+		cfg := open(t).cfg
+		cfg.Dir = "/node"
+		cfg.FS = vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
+			if armed.Load() && op.Kind == vfs.OpCreate && strings.HasPrefix(op.Name, full) && !strings.HasSuffix(op.Name, noteName) {
+				return &fs.PathError{Op: "open", Path: op.Name, Err: syscall.ENOSPC}
+			}
+			return nil
+		})
+		s, err := Open(life, cfg)
+		require.NoError(t, err)
+		defer s.Close()
+		armed.Store(true)
+		err = s.Checkpoint(t.Context(), "/copy", false, Note{})
+		require.ErrorIs(t, err, errs.NoSpace)
+		require.ErrorContains(t, err, full)
+		require.NotContains(t, err.Error(), other)
+		t.Log(err)
 	}
 }
