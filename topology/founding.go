@@ -17,6 +17,8 @@ const (
 	// absentDelay takes its place while some seed does not answer: that one may be starting,
 	// or be a member of a cluster.
 	absentDelay = 5 * time.Second
+	// mostDoublings bounds foundingPatience.
+	mostDoublings = 6
 )
 
 // Terms are what nodes must have in common to found a cluster together.
@@ -139,6 +141,16 @@ func (a *Agent) stepFounding(m *message) {
 	case m.kind == kindReject:
 		a.giveUp()
 	}
+	if m.kind == kindPrepare || m.kind == kindAccept || m.kind == kindReject { // Another voter's attempt needs time to finish.
+		a.after = later(a.after, a.now.Add(a.foundingPatience(a.backoff(2))))
+	}
+}
+
+// foundingPatience doubles a wait with every second round that has been tried. A founding may need every voter, and
+// one with a slow disk answers nothing while it syncs. With fixed waits the quick ones would outbid each other, or
+// take it for absent, each time before it has voted.
+func (a *Agent) foundingPatience(wait time.Duration) time.Duration {
+	return wait << min(a.round/2, mostDoublings)
 }
 
 // proposeFirst starts phase 1. A quorum of q is the majority of 2q−1, and electorate has

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	callEvery  = 250 * time.Millisecond // between two roll calls
-	presentFor = 3 * time.Second        // an answer counts for so long
+	callEvery   = 250 * time.Millisecond // between two roll calls
+	presentFor  = 3 * time.Second        // an answer counts for so long
+	presentMost = 30 * time.Second       // or up to so long after attempts that have failed
 )
 
 // A roll says who answers at which address before there is a cluster. An answer repeats
@@ -42,8 +43,9 @@ func (a *Agent) callRoll() {
 	}
 	r.next, r.survey = a.now.Add(callEvery), a.cfg.Survey()
 	a.cfg.Terms.Source = r.survey.Source
-	maps.DeleteFunc(r.told, func(_ string, at time.Time) bool { return a.now.Sub(at) > presentFor })
-	maps.DeleteFunc(r.answers, func(_ string, p presence) bool { return a.now.Sub(p.at) > presentFor })
+	countsFor := min(a.foundingPatience(presentFor), presentMost)
+	maps.DeleteFunc(r.told, func(_ string, at time.Time) bool { return a.now.Sub(at) > countsFor })
+	maps.DeleteFunc(r.answers, func(_ string, p presence) bool { return a.now.Sub(p.at) > countsFor })
 	r.answers[a.cfg.Self.Addr] = presence{Member: a.cfg.Self, terms: a.cfg.Terms, at: a.now, format: a.reads()}
 	addrs := slices.AppendSeq(slices.Clone(r.survey.Addrs), maps.Keys(r.told))
 	slices.Sort(addrs)

@@ -73,6 +73,20 @@ func TestSimExpectCrash(t *testing.T) {
 	})
 }
 
+// TestSimExpectSlowFounder: the quick founders must neither outbid each other nor give the slow one up before it has voted.
+func TestSimExpectSlowFounder(t *testing.T) {
+	for _, sync := range []time.Duration{1700 * time.Millisecond, 5 * time.Second} {
+		sim.Run(t, 1, template(3, 3), func(c *kvtest.Cluster) {
+			c.SlowDisk(1, sync)
+			defer c.SlowDisk(1, 0)
+			for _, i := range []int{1, 0, 2} {
+				c.Restart(i)
+			}
+			sim.Until(c, 5*time.Minute, "a cluster", func() bool { return len(sim.Status(c, 0).Members) == 3 })
+		})
+	}
+}
+
 // TestSimExpectNoSeed: a node that is no seed does not count, but is in the first epoch.
 func TestSimExpectNoSeed(t *testing.T) {
 	sim.Run(t, 1, template(4, 3), func(c *kvtest.Cluster) {
