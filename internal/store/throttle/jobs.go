@@ -57,9 +57,12 @@ func (t *Throttle) Charge(job pace.Job, n int) time.Duration {
 }
 
 // LogStep is how much of a message of the size full a job may bring to the log at once. Callers' writes queue
-// behind it, so it shrinks with the job's rate.
+// behind it, so it shrinks with the job's rate. But each step waits for the log, so a job reaches its rate only with
+// steps that hold what the rate allows in that time.
 func (t *Throttle) LogStep(job pace.Job, full int) int {
-	return int(int64(full) * min(t.Grant(job).LogRate, backgroundRate) / backgroundRate)
+	rate := min(t.Grant(job).LogRate, backgroundRate)
+	duringOneWrite := int64(float64(rate) * t.Delay().Seconds())
+	return int(min(max(int64(full)*rate/backgroundRate, duringOneWrite), int64(full)))
 }
 
 // Credit charges a job's batch of n bytes that took a core for worked, and gives what its sender

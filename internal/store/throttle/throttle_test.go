@@ -66,3 +66,26 @@ func TestThrottleReads(t *testing.T) {
 		}
 	})
 }
+
+// TestStepsReachTheirRateOnASlowLog: a job that has yielded to callers still gets its lowest rate, although each
+// of its steps waits for seconds.
+func TestStepsReachTheirRateOnASlowLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const full, slowWrite = 256 << 10, 2 * time.Second
+		var th Throttle
+		th.Init(nil)
+		write := func(times int, takes time.Duration) {
+			for range times {
+				began := time.Now()
+				th.Began(began, nil)
+				require.NoError(t, run.Pause(t.Context(), takes))
+				th.Ended(began, nil, nil)
+			}
+		}
+		write(100, time.Millisecond)
+		write(15, slowWrite)
+		rate := th.Grant(pace.CatchUp).LogRate
+		require.Less(t, rate, int64(full/2), "the job has yielded")
+		require.GreaterOrEqual(t, int64(th.LogStep(pace.CatchUp, full)), rate)
+	})
+}
