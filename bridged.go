@@ -53,7 +53,7 @@ var _ bridge.Options = bridgedOptions{}
 
 func (b bridgedOptions) GiveDoubts(d *settings.Doubts) { b.o.doubts = d }
 
-func (b bridgedOptions) BeforeFormat3() { b.o.beforeFormat3 = true }
+func (b bridgedOptions) UpToFormat(format int) { b.o.upToFormat = format }
 
 // bridged is a DB as package bridge gives it.
 type bridged struct{ db *DB }

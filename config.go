@@ -167,7 +167,7 @@ func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config 
 		ClientToken: o.ClientToken, AdminToken: o.AdminToken, ClientCAs: o.ClientCAs, GetClientCAs: o.GetClientCAs,
 		SecondClientToken: o.SecondClientToken, SecondAdminToken: o.SecondAdminToken,
 
-		BeforeFormat3: o.beforeFormat3, CheckOptions: check,
+		UpToFormat: o.upToFormat, CheckOptions: check,
 		MemberChanged: func(id, addr, before, state string) {
 			emit(o.Events.MemberChanged, MemberInfo{id, addr, before, state})
 		},

@@ -164,7 +164,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	db.watches = watch.New(life, db.store, db.cluster, ow, db.coord, o.WatchBytes)
-	if !o.beforeFormat3 {
+	if db.cluster.Reads(3) {
 		db.watches.Serve()
 	}
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.gauges(), db.access.Sum)

@@ -292,7 +292,7 @@ type Options struct {
 	// Seed makes the node's random choices repeatable; 0 draws one.
 	Seed uint64
 
-	beforeFormat3    bool     // for this module's tests: see package older
+	upToFormat       int      // for this module's tests: see package older
 	deserted         bool     // the start before this one has ended with cluster.ErrDeserted
 	unknownVariables []string // a sentence for each variable that FromEnv did not know, or could not apply
 	missingArchive   string   // a sentence, if FromEnv has found signs of an archive but no URL

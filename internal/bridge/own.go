@@ -27,8 +27,8 @@ func MemberOf(db any) Member { return Wrap(db).(interface{ Member() Member }).Me
 type Options interface {
 	// GiveDoubts has the nodes that are opened with the options tell these doubts.
 	GiveDoubts(*settings.Doubts)
-	// BeforeFormat3 is documented in package older.
-	BeforeFormat3()
+	// UpToFormat is documented in package older.
+	UpToFormat(format int)
 }
 
 // OptionsOf gives the Options of a *kvstore.Options.

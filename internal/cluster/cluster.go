@@ -56,8 +56,8 @@ type Config struct {
 	ComesBack bool
 	// LocalLevels says that the default levels of reads and writes need only this data centre.
 	LocalLevels bool
-	// BeforeFormat3 is for tests: see package older.
-	BeforeFormat3 bool
+	// UpToFormat is 0 except in tests: see package older.
+	UpToFormat int
 	// CheckOptions fails if the options contradict how the cluster was formed.
 	CheckOptions func(*View) error
 	// MemberChanged and EpochLearned are events. They must not block.
@@ -157,6 +157,9 @@ func (c *Cluster) openMux() (err error) {
 	})
 	return err
 }
+
+// Reads reports whether this node says that it reads a format.
+func (c *Cluster) Reads(format int) bool { return c.cfg.UpToFormat == 0 || format <= c.cfg.UpToFormat }
 
 // seed is for the random choices of the protocols in this start.
 func (c *Cluster) seed() uint64 { return c.store.Self.Rand(c.store.Self.Starts).Uint64() }

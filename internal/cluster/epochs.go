@@ -24,11 +24,17 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 		Self: self, Name: m.cfg.Cluster, State: state, Chain: chain, Seed: m.seed(),
 		Seeds: m.answering, Outside: m.outside, TakenFor: 2 * m.cfg.deadAfter(),
 		Fence: m.store.JoinFence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.store.JoinFence.Awaited,
-		Address: m.address, Gone: m.gone, Whole: m.whole, Upgraded: m.announces(flagFormat2),
+		Address: m.address, Gone: m.gone, Whole: m.whole,
 		Terms: m.terms(), Survey: m.survey,
 	}
-	if !m.cfg.BeforeFormat3 {
-		config.ReadsBallots, config.ReadsRoles = m.announces(flagFormat3), m.announces(flagFormat4)
+	if m.Reads(2) {
+		config.Upgraded = m.announces(flagFormat2)
+	}
+	if m.Reads(3) {
+		config.ReadsBallots = m.announces(flagFormat3)
+	}
+	if m.Reads(4) {
+		config.ReadsRoles = m.announces(flagFormat4)
 	}
 	m.agent, err = topology.NewAgent(config)
 	if m.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) { // the state is of a lost epoch

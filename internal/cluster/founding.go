@@ -42,7 +42,7 @@ func (m *members) prepareFounding(self topology.Member) ([]*topology.Epoch, erro
 	if err != nil {
 		return nil, errs.Invalidf("%w", err)
 	}
-	first.Ballots, first.Roles = !m.cfg.BeforeFormat3, !m.cfg.BeforeFormat3
+	first.Ballots, first.Roles = m.Reads(3), m.Reads(4)
 	first.Policy = m.cfg.Policy
 	if m.seeds.others() {
 		m.first = first

@@ -43,9 +43,15 @@ func (m *members) ownMeta() meta {
 	if place := m.store.Place(); place != nil {
 		epoch = place.Number
 	}
-	flags := byte(flagFormat2)
-	if !m.cfg.BeforeFormat3 {
-		flags |= flagFormat3 | flagStrips | flagFormat4
+	var flags byte
+	if m.Reads(2) {
+		flags |= flagFormat2
+	}
+	if m.Reads(3) {
+		flags |= flagFormat3 | flagStrips
+	}
+	if m.Reads(4) {
+		flags |= flagFormat4
 	}
 	if m.store.Damage.Replacing() {
 		flags |= flagReplacing

@@ -69,9 +69,11 @@ type Mover struct {
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
 	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, started: run.Now(), reading: run.NewSemaphore(maxReading)}
-	cl.HandleQueued(replica.OpPull, m.servePull)
-	cl.HandleAll(replica.OpReport, m.ownReport)
-	cl.HandleAll(replica.OpSizes, m.ownSizes)
+	if cl.Reads(2) {
+		cl.HandleQueued(replica.OpPull, m.servePull)
+		cl.HandleAll(replica.OpReport, m.ownReport)
+		cl.HandleAll(replica.OpSizes, m.ownSizes)
+	}
 	return m
 }
 
