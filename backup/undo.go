@@ -223,7 +223,7 @@ func (u *undo) flush(ctx context.Context) (err error) {
 func (u *undo) revert(ctx context.Context, before, after kvstore.Item) (_ Action, why string, err error) {
 	const changedSince = "it has changed since"
 	if isMergeable(before) || isMergeable(after) {
-		return Skipped, "it is a counter, set or map", nil
+		return Skipped, "it is a counter, a set or a map", nil
 	}
 	now, err := u.kv.Get(ctx, after.Key, kvstore.Quorum)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {

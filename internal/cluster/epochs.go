@@ -63,7 +63,7 @@ func (m *members) apply(effects ...topology.Effects) error {
 		if err := m.carryOut(m.pending[0]); cannotWrite(err) {
 			return nil
 		} else if err != nil {
-			return fmt.Errorf("kvstore: keep the cluster's state: %w", err)
+			return fmt.Errorf("kvstore: saving the cluster's state: %w", err)
 		}
 	}
 	m.pending = nil

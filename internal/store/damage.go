@@ -382,7 +382,7 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 	everything := func(r lsm.Range) bool { return r.Lo == 0 && r.Hi >= LastToken && r.File != 0 }
 	if !slices.ContainsFunc(s.tree.Damaged(), everything) {
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
-			return nil, fmt.Errorf("take the place of another directory: %w", errs.FromEngine(err))
+			return nil, fmt.Errorf("taking the place of another directory: %w", errs.FromEngine(err))
 		}
 	}
 	s.JoinFence.HasData()
