@@ -85,15 +85,6 @@ func (w *world) objects(part string) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(w.bucket.Objects())), func(name string) bool { return !strings.Contains(name, part) })
 }
 
-// timeAfter gives the time that follows some words in a message.
-func (w *world) timeAfter(words string) time.Time {
-	found := regexp.MustCompile(regexp.QuoteMeta(words) + ` (\S+Z)`).FindStringSubmatch(w.said(words))
-	w.NotNil(found, "no time follows %q", words)
-	at, err := time.Parse(time.RFC3339, found[1])
-	w.NoError(err)
-	return at
-}
-
 func takeArchiveAway(w *world) {
 	w.formArchived(0)
 	w.settings[0].Archive = nil
@@ -120,6 +111,7 @@ var archiveRows = []row{
 		},
 		says:   []string{"its credentials and its free space"},
 		remedy: func(w *world) { w.bucket.SetFaults(kvtest.BucketFaults{}) },
+		forAll: true,
 	},
 	{
 		name: "the archive's volume is not there",
@@ -143,7 +135,7 @@ var archiveRows = []row{
 		says: []string{"it keeps no archive; give all members"},
 		remedy: func(w *world) {
 			w.archiveTo(w.bucket)
-			w.roll(2)
+			w.roll(w.culprit("%s: it keeps no archive"))
 		},
 	},
 	{
@@ -156,7 +148,10 @@ var archiveRows = []row{
 		says: []string{"has archived cannot be read here"},
 		remedy: func(w *world) {
 			w.archiveTo(w.bucket)
-			w.roll(2)
+			// Both sides complain, and each names the other.
+			pair := []int{w.culprit("%s: what "), w.culprit("what %s has archived")}
+			w.Contains(pair, 2)
+			w.roll(pair...)
 		},
 	},
 	{
@@ -265,6 +260,7 @@ var archiveRows = []row{
 		},
 		says:   []string{"which its archive cannot follow"},
 		remedy: func(w *world) { w.moveArchive(0) },
+		forAll: true,
 	},
 	{
 		name:  "a second cluster has restored the archive, and is stopped",
@@ -272,7 +268,7 @@ var archiveRows = []row{
 		says:  []string{"also if you stop the other"},
 		remedy: func(w *world) {
 			w.stop(1)
-			w.moveArchive(0)
+			w.moveArchive(w.culprit("%s: another cluster"))
 			w.writeThrough(0)
 		},
 	},
@@ -295,6 +291,7 @@ var archiveRows = []row{
 			}))
 			w.moveArchive(0)
 		},
+		forAll: true,
 	},
 	{
 		name: "the archive lacks a write",
@@ -331,6 +328,7 @@ var archiveRows = []row{
 			w.NoError(w.compare(w.bucket))
 			w.NoError(w.planUndo(w.bucket, w.moment))
 		},
+		forAll: true,
 	},
 	{
 		name: "an archive is read with a wrong key or address",

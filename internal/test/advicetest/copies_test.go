@@ -105,7 +105,7 @@ var directoryRows = []row{
 			w.openWithOddSettings(2, func(o *kvstore.Options) { o.Seeds = nil })
 		},
 		says:   []string{"to get it from them"},
-		remedy: func(w *world) { w.start(2) },
+		remedy: func(w *world) { w.start(w.culprit("says that node \"%s\" of 3")) },
 	},
 	{
 		name: "the data of a member is gone while the others are down",
@@ -115,8 +115,11 @@ var directoryRows = []row{
 			w.stop(0, 1)
 			w.start(2)
 		},
-		says:   []string{"belongs to a cluster and forms no other"},
-		remedy: func(w *world) { w.start(0, 1) },
+		says: []string{"belongs to a cluster and forms no other"},
+		remedy: func(w *world) {
+			w.Equal(2, w.speaker("belongs to a cluster and forms no other"))
+			w.start(0, 1)
+		},
 	},
 }
 
@@ -152,7 +155,11 @@ var copyRows = []row{
 		},
 		says: []string{"to restore what there is", "or leave out --strict"},
 		remedy: func(w *world) {
-			w.NoError(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, "/n0", "/n1", "/n2", "/n3", "/n4"))
+			sources := []string{"/n0", "/n1", "/n2"}
+			for _, i := range w.named("there is no copy of %s;") {
+				sources = append(sources, fmt.Sprint("/n", i))
+			}
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, sources...))
 			w.start(5)
 		},
 	},
@@ -169,6 +176,7 @@ var copyRows = []row{
 			w.settings[5].RestoreFrom.Backups = []string{"/joined"}
 			w.start(5)
 		},
+		forAll: true,
 	},
 	{
 		name: "copies of two clusters are restored together",
@@ -184,6 +192,7 @@ var copyRows = []row{
 			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2"))
 			w.start(5)
 		},
+		forAll: true,
 	},
 	{
 		name: "the directory of a running node is checked",
@@ -220,6 +229,7 @@ var copyRows = []row{
 		},
 		says: []string{"leave it out, or use another copy"},
 		remedy: func(w *world) {
+			w.Equal(0, w.culprit("source /%s is damaged"))
 			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n1", "/n2", "/n3", "/n4"))
 			w.start(5)
 		},

@@ -5,6 +5,7 @@
 // A message with a new remedy needs a row, or TestEveryPieceOfAdviceHasARow fails.
 //
 //	table_test.go     what a row is, and what must hold after its remedy
+//	messages_test.go  what the nodes have said, and which machines it names
 //	members_test.go   rows: members that are away, lost or out of place
 //	machines_test.go  rows: links, clocks and volumes
 //	owners_test.go    rows: clusters with Options.Owners

@@ -61,26 +61,30 @@ var foundingRows = []row{
 			w.expect(3)
 			w.start(0, 1)
 		},
-		says:   []string{"expected nodes answer"},
-		remedy: func(w *world) { w.start(2) },
+		says:   []string{"expected nodes answer", "2 of the 3 expected"},
+		remedy: func(w *world) { w.start(w.named("2 of the 3 expected nodes answer; start those at %s, or")...) },
 	},
 	{
 		name:   "a founder has no Expect",
 		cause:  beginWithOddSeed(func(o *kvstore.Options) { o.Expect = 0 }),
 		says:   []string{"set --expect at all seeds"},
-		remedy: func(w *world) { w.restart(2) },
+		remedy: func(w *world) { w.restart(w.culprit("the seed %s has no --expect")) },
 	},
 	{
 		name:   "a founder has other partitions",
 		cause:  beginWithOddSeed(func(o *kvstore.Options) { o.Partitions = 4 }),
 		says:   []string{"and this node "},
-		remedy: func(w *world) { w.restart(2) },
+		remedy: func(w *world) { w.restart(w.namedBy(0, "the seed %s has {")...) },
 	},
 	{
-		name:   "two founders have one name",
-		cause:  beginWithOddSeed(func(o *kvstore.Options) { o.NodeID = "n1" }),
-		says:   []string{"give each its own node id and directory"},
-		remedy: func(w *world) { w.startEmpty(2) },
+		name:  "two founders have one name",
+		cause: beginWithOddSeed(func(o *kvstore.Options) { o.NodeID = "n1" }),
+		says:  []string{"give each its own node id and directory"},
+		remedy: func(w *world) {
+			twins := w.named("the nodes at %s are both")
+			w.ElementsMatch([]int{1, 2}, twins)
+			w.startEmpty(twins...)
+		},
 	},
 	{
 		name: "all founders are proxies",
@@ -114,8 +118,11 @@ var foundingRows = []row{
 			w.expect(3)
 			w.start(3)
 		},
-		says:   []string{"there is a cluster already"},
-		remedy: func(w *world) { w.start(1, 2) },
+		says: []string{"there is a cluster already"},
+		remedy: func(w *world) {
+			w.Equal(3, w.speaker("there is a cluster already"))
+			w.start(1, 2)
+		},
 	},
 	{
 		name: "a founder has met a member of an earlier cluster",
@@ -132,7 +139,7 @@ var foundingRows = []row{
 		says: []string{"has met a member of a cluster"},
 		remedy: func(w *world) {
 			w.mayLose(time.Time{}, time.Now())
-			w.restart(3)
+			w.restart(w.culprit("the seed %s has met"))
 			w.writeThrough(3, 4)
 		},
 	},
@@ -146,8 +153,9 @@ var foundingRows = []row{
 		},
 		says: []string{"so this node joins none"},
 		remedy: func(w *world) {
-			w.settings[4].Seeds = addresses(0)
-			w.restart(4)
+			i := w.speaker("so this node joins none")
+			w.settings[i].Seeds = addresses(0)
+			w.restart(i)
 			w.stop(3)
 		},
 	},
@@ -155,13 +163,13 @@ var foundingRows = []row{
 		name:   "a node has another cluster key",
 		cause:  joinWithOddSettings(func(o *kvstore.Options) { o.ClusterKey = []byte("the key of a stranger") }),
 		says:   []string{"the cluster keys differ"},
-		remedy: func(w *world) { w.restart(3) },
+		remedy: func(w *world) { w.restart(w.speaker("no seed answers")) },
 	},
 	{
 		name:   "a node has joined with other partitions",
 		cause:  joinWithOddSettings(func(o *kvstore.Options) { o.Partitions = 4 }),
 		says:   []string{"will not start again with its options"},
-		remedy: func(w *world) { w.restart(3) },
+		remedy: func(w *world) { w.restart(w.speaker("will not start again")) },
 	},
 	{
 		name: "a node has other grants",
@@ -169,7 +177,7 @@ var foundingRows = []row{
 			o.Grants = []kvstore.Grant{{Name: "reader", Tokens: []string{"a token that is long enough"}}}
 		}),
 		says:   []string{"differ from those of"},
-		remedy: func(w *world) { w.restart(3) },
+		remedy: func(w *world) { w.restart(w.namedBy(0, "the grants of %s differ")...) },
 	},
 }
 

@@ -17,10 +17,13 @@ func formWithColdTables(w *world) {
 
 var machineRows = []row{
 	{
-		name:   "a link is cut",
-		cause:  func(w *world) { w.form(0, 1, 2); w.Cut(0, 1); w.Cut(1, 0) },
-		says:   []string{"check the routes and firewalls"},
-		remedy: func(w *world) { w.Heal() },
+		name:  "a link is cut",
+		cause: func(w *world) { w.form(0, 1, 2); w.Cut(0, 1); w.Cut(1, 0) },
+		says:  []string{"check the routes and firewalls"},
+		remedy: func(w *world) {
+			w.ElementsMatch([]int{0, 1}, []int{w.culprit("%s does not reach"), w.culprit("does not reach %s")})
+			w.Heal()
+		},
 	},
 	{
 		name: "a data centre is cut off",
@@ -31,8 +34,11 @@ var machineRows = []row{
 			w.form(0, 1, 2, 3)
 			w.Partition([]int{3})
 		},
-		says:   []string{"so check the link first"},
-		remedy: func(w *world) { w.Heal() },
+		says: []string{"so check the link first"},
+		remedy: func(w *world) {
+			w.Equal([]int{3}, w.namedBy(0, "no answer from %s"))
+			w.Heal()
+		},
 	},
 	{
 		name: "a clock is wrong",
@@ -43,9 +49,10 @@ var machineRows = []row{
 			w.stop(0, 1)
 			w.fails(w.briefly(func(ctx context.Context) error { return w.db().Delete(ctx, "absent", kvstore.One) }))
 			w.start(0, 1)
+			time.Sleep(5 * time.Second) // While only two nodes run, neither can tell whose clock is wrong.
 		},
 		says:   []string{"the clock of this node is far from", "this node's wall clock is more than"},
-		remedy: func(w *world) { w.Skew(2, 0) },
+		remedy: func(w *world) { w.Skew(w.speaker("the clock of this node is far from"), 0) },
 	},
 	{
 		name: "a volume is full",
@@ -53,8 +60,12 @@ var machineRows = []row{
 			w.form(0, 1, 2)
 			w.Node(2).Disk().SetCapacity(w.Node(2).Disk().Used())
 		},
-		says:   []string{"make room on its volume", "puts are refused when the volume is full"},
-		remedy: func(w *world) { w.Node(2).Disk().SetCapacity(1 << 30) },
+		says: []string{"make room on its volume", "puts are refused when the volume is full"},
+		remedy: func(w *world) {
+			i := w.culprit("%s takes no writes")
+			w.Equal(i, w.culprit("%s is near a limit"))
+			w.Node(i).Disk().SetCapacity(1 << 30)
+		},
 	},
 	{
 		name: "a member with a full volume misses a change",
@@ -67,7 +78,7 @@ var machineRows = []row{
 			w.start(2)
 		},
 		says:   []string{"has yet to fetch and store"},
-		remedy: func(w *world) { w.Node(2).Disk().SetCapacity(1 << 30) },
+		remedy: func(w *world) { w.Node(w.speaker("has yet to fetch and store")).Disk().SetCapacity(1 << 30) },
 	},
 	{
 		name: "the cold volume is full",

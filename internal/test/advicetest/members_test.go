@@ -3,11 +3,9 @@ package advicetest
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"example.com/kvstore"
-	"example.com/kvstore/kvtest"
 	"example.com/kvstore/ring"
 )
 
@@ -16,7 +14,7 @@ var memberRows = []row{
 		name:   "a member is down",
 		cause:  func(w *world) { w.form(0, 1, 2); w.Crash(2) },
 		says:   []string{"no answer from"},
-		remedy: func(w *world) { w.start(2) },
+		remedy: func(w *world) { w.start(w.named("no answer from %s: start")...) },
 	},
 	{
 		name:   "a member is gone for good",
@@ -25,10 +23,13 @@ var memberRows = []row{
 		remedy: func(w *world) { w.obey("no answer from") },
 	},
 	{
-		name:   "a member has started with an empty directory",
-		cause:  func(w *world) { w.form(0, 1, 2); w.startEmpty(2) },
-		says:   []string{"such a node takes its old place", "if that directory is lost, wait"},
-		remedy: wait,
+		name:  "a member has started with an empty directory",
+		cause: func(w *world) { w.form(0, 1, 2); w.startEmpty(2) },
+		says:  []string{"such a node takes its old place", "if that directory is lost, wait"},
+		remedy: func(w *world) {
+			w.Equal(2, w.culprit("wait for %s, started with"))
+			w.Equal(2, w.speaker("if that directory is lost, wait"))
+		},
 	},
 	{
 		name: "most members are down",
@@ -38,7 +39,7 @@ var memberRows = []row{
 			w.start(3)
 		},
 		says:   []string{"start each with its own directory", "is asked; it lets a new node in"},
-		remedy: func(w *world) { w.start(1, 2) },
+		remedy: func(w *world) { w.start(w.named("cannot do without %s: start")...) },
 	},
 	{
 		name: "most members are gone for good",
@@ -61,7 +62,7 @@ var memberRows = []row{
 		cause: loseTwoOfFive,
 		says:  []string{"if one of the old directories is still there"},
 		remedy: func(w *world) {
-			outside := slices.IndexFunc(w.Running(), func(n *kvtest.Node) bool { return w.status(n).Epoch == 0 })
+			outside := w.speaker("if one of the old directories is still there")
 			w.putBack(outside)
 			w.start(outside)
 		},
@@ -95,8 +96,9 @@ var memberRows = []row{
 		},
 		says: []string{"or has left; call another one", "which sets its old data aside"},
 		remedy: func(w *world) {
-			w.settings[3].Rejoin = true
-			w.restart(3)
+			i := w.speaker("which sets its old data aside")
+			w.settings[i].Rejoin = true
+			w.restart(i)
 		},
 	},
 	{
@@ -110,8 +112,9 @@ var memberRows = []row{
 		},
 		says: []string{"it has taken this one's place"},
 		remedy: func(w *world) {
-			w.settings[2].Rejoin = true
-			w.restart(2)
+			i := w.speaker("it has taken this one's place")
+			w.settings[i].Rejoin = true
+			w.restart(i)
 		},
 	},
 	{
@@ -123,8 +126,9 @@ var memberRows = []row{
 		},
 		says: []string{"choose another --node-id and an empty directory", "else choose another --node-id and a new directory"},
 		remedy: func(w *world) {
-			w.settings[3].NodeID = "n3"
-			w.startEmpty(3)
+			i := w.speaker("else choose another")
+			w.settings[i].NodeID = "n3"
+			w.startEmpty(i)
 		},
 	},
 	{
@@ -135,8 +139,11 @@ var memberRows = []row{
 			w.settings[3].NodeID = "n1"
 			w.start(3)
 		},
-		says:   []string{"the members know a running node of this name"},
-		remedy: func(w *world) { w.stop(3) },
+		says: []string{"the members know a running node of this name"},
+		remedy: func(w *world) {
+			w.Equal(1, w.culprit("a running node of this name at %s"))
+			w.stop(w.speaker("a running node of this name"))
+		},
 	},
 	{
 		name: "a copy of a single node is its seed",
@@ -148,8 +155,9 @@ var memberRows = []row{
 		},
 		says: []string{"a seed runs under this node's name"},
 		remedy: func(w *world) {
-			w.settings[1].NodeID = "n1"
-			w.startEmpty(1)
+			i := w.speaker("a seed runs under this node's name")
+			w.settings[i].NodeID = "n1"
+			w.startEmpty(i)
 		},
 	},
 	{
@@ -160,7 +168,7 @@ var memberRows = []row{
 			w.restart(3)
 		},
 		says:   []string{"a seed belongs to another cluster than this directory does"},
-		remedy: func(w *world) { w.startEmpty(3) },
+		remedy: func(w *world) { w.startEmpty(w.speaker("a seed belongs to another cluster")) },
 	},
 	{
 		name: "a member is started empty and without seeds",
@@ -169,8 +177,14 @@ var memberRows = []row{
 			w.lose(2)
 			w.alone(2)
 		},
-		says:   []string{"has formed a second cluster", "at a member's address answers a node of another cluster"},
-		remedy: func(w *world) { w.startEmpty(2) },
+		says: []string{"has formed a second cluster", "at a member's address answers a node of another cluster"},
+		remedy: func(w *world) {
+			i := w.speaker("has formed a second cluster")
+			w.Equal(i, w.culprit("%s: at a member's address answers"))
+			w.Equal(i, w.culprit("--node-id %s and"))
+			w.settings[i].Seeds = addresses(w.named("and --seeds %s.")...)
+			w.startEmpty(i)
+		},
 	},
 	{
 		name: "a join waits for a member",
@@ -180,7 +194,7 @@ var memberRows = []row{
 			w.start(3)
 		},
 		says:   []string{"start it, or remove it if it is gone for good"},
-		remedy: func(w *world) { w.start(2) },
+		remedy: func(w *world) { w.start(w.culprit("%s does not answer: start it")) },
 	},
 	{
 		name: "a change waits for a new node",
@@ -192,7 +206,7 @@ var memberRows = []row{
 			}()
 		},
 		says:   []string{"has not asked to join yet"},
-		remedy: func(w *world) { w.start(3) },
+		remedy: func(w *world) { w.start(w.culprit("%s has not asked to join yet")) },
 	},
 	{
 		name: "a recovery is to be aborted",
@@ -226,16 +240,17 @@ var memberRows = []row{
 		},
 		says: []string{"add a new node in the other one"},
 		remedy: func(w *world) {
-			w.settings[2].DataCenter, w.settings[3].DataCenter = "west", "east"
-			w.start(2, 3)
+			i := w.culprit(`"%s" is in data centre "west"`)
+			w.settings[i].DataCenter, w.settings[3].DataCenter = "west", "east"
+			w.start(i, 3)
 		},
 	},
-	wrongCentre("forgotten", "", "if that was forgotten, have it leave"),
-	wrongCentre("misspelt", "West", "if that is misspelt, have it leave"),
+	wrongCentre("forgotten", "", "%s has no --data-center", "if that was forgotten, have it leave"),
+	wrongCentre("misspelt", "West", `%s is in the data centre "West"`, "if that is misspelt, have it leave"),
 }
 
 // wrongCentre is the row of a member that should be in the data centre of the others.
-func wrongCentre(how, centre, says string) row {
+func wrongCentre(how, centre, names, says string) row {
 	return row{
 		name: "a member's data centre is " + how,
 		cause: func(w *world) {
@@ -245,10 +260,11 @@ func wrongCentre(how, centre, says string) row {
 		},
 		says: []string{says},
 		remedy: func(w *world) {
-			w.NoError(w.Node(3).DB().Leave(w.ctx))
-			w.settings[3].DataCenter = "west"
-			w.lose(3)
-			w.join(3)
+			i := w.culprit(names)
+			w.NoError(w.Node(i).DB().Leave(w.ctx))
+			w.settings[i].DataCenter = "west"
+			w.lose(i)
+			w.join(i)
 			w.Zero(w.status(w.Node(0)).MissingReplicas)
 		},
 	}

@@ -88,7 +88,7 @@ func (op *operator) serves() bool {
 			return true
 		}
 		s := op.status(n)
-		return s.NoQuorum > 0 || s.Change != nil || s.Advice != "" || len(s.Members) != len(nodes)
+		return s.NoQuorum > 0 || s.Change != nil || s.Advice != "" || len(s.Limits) > 0 || len(s.Members) != len(nodes)
 	})
 }
 

@@ -42,7 +42,7 @@ var ownerRows = []row{
 			w.lose(2)
 		},
 		says:   []string{"a standby takes its place once"},
-		remedy: wait,
+		remedy: func(w *world) { w.Equal(2, w.culprit("%s does not answer; a standby")) },
 	},
 	{
 		name: "an owner stops without a standby",
@@ -52,8 +52,11 @@ var ownerRows = []row{
 			w.fails(w.briefly(w.Node(2).DB().Shutdown))
 			w.lose(2)
 		},
-		says:   []string{"start another instance, with room for"},
-		remedy: func(w *world) { w.start(3) },
+		says: []string{"start another instance, with room for"},
+		remedy: func(w *world) {
+			w.Equal(2, w.culprit("can take the place of %s;"))
+			w.start(3)
+		},
 	},
 	{
 		name: "an owner leaves without a standby",
@@ -69,16 +72,19 @@ var ownerRows = []row{
 		},
 	},
 	{
-		name:   "a zone is silent, and gets an instance",
-		cause:  loseZone,
-		says:   []string{"start an instance there, or if"},
-		remedy: func(w *world) { w.start(5) },
+		name:  "a zone is silent, and gets an instance",
+		cause: loseZone,
+		says:  []string{"start an instance there, or if"},
+		remedy: func(w *world) {
+			w.settings[4].Zone = w.settings[w.culprit(`%s is not replaced while nobody in its zone "zone2"`)].Zone
+			w.start(4)
+		},
 	},
 	{
 		name:   "a zone is gone for good",
 		cause:  loseZone,
 		says:   []string{"start an instance there, or if"},
-		remedy: func(w *world) { w.NoError(w.db().Remove(w.ctx, "n2")) },
+		remedy: func(w *world) { w.NoError(w.db().Remove(w.ctx, w.Node(w.culprit("%s is not replaced")).ID())) },
 	},
 	{
 		name: "the only owner of a data centre is dead",
@@ -92,7 +98,7 @@ var ownerRows = []row{
 		},
 		says: []string{`nobody in its data centre "centre2" answers`},
 		remedy: func(w *world) {
-			w.settings[3].DataCenter = "centre2"
+			w.settings[3].DataCenter = w.settings[w.culprit("%s is not replaced")].DataCenter
 			w.start(3)
 		},
 	},
@@ -100,13 +106,16 @@ var ownerRows = []row{
 		name:   "a deploy changes the data centre",
 		cause:  startInNewCentre,
 		says:   []string{"roll it back"},
-		remedy: func(w *world) { w.lose(3) },
+		remedy: func(w *world) { w.lose(w.speaker("roll it back")) },
 	},
 	{
-		name:   "a data centre is added",
-		cause:  startInNewCentre,
-		says:   []string{"to add that centre, start"},
-		remedy: func(w *world) { w.start(4, 5) },
+		name:  "a data centre is added",
+		cause: startInNewCentre,
+		says:  []string{"to add that centre, start"},
+		remedy: func(w *world) {
+			w.Equal(3, w.speaker("start 3 instances there"))
+			w.start(4, 5)
+		},
 	},
 	{
 		name: "one member has Owners",
@@ -115,8 +124,11 @@ var ownerRows = []row{
 			w.setAll(withOwners)
 			w.roll(0)
 		},
-		says:   []string{"are not in force"},
-		remedy: func(w *world) { w.roll(1, 2) },
+		says: []string{"are not in force"},
+		remedy: func(w *world) {
+			w.Equal(0, w.speaker("are not in force"))
+			w.roll(1, 2)
+		},
 	},
 	{
 		name: "a deploy without Owners gives new names",
@@ -132,6 +144,7 @@ var ownerRows = []row{
 			w.setAll(withOwners)
 			w.roll(0, 1, 3)
 		},
+		forAll: true,
 	},
 	{
 		name: "an owner has too much to hand over",
@@ -144,6 +157,7 @@ var ownerRows = []row{
 			w.setAll(func(o *kvstore.Options) { o.Persistent = true })
 			w.roll(0, 1, 2)
 		},
+		forAll: true,
 	},
 	{
 		name: "a service comes back without Expect",
@@ -168,6 +182,7 @@ var ownerRows = []row{
 		},
 		says: []string{"take them out of the seeds"},
 		remedy: func(w *world) {
+			w.Equal([]int{2}, w.namedBy(5, "the seeds at %s do not answer"))
 			w.seeds(3, 4, 5)
 			w.restart(3, 4, 5)
 		},

@@ -69,6 +69,7 @@ var restoreRows = []row{
 			w.end(0, 1, 2)
 			w.restoreLatest(true, 4, 5, 6)
 		},
+		forAll: true,
 	},
 	{
 		name:  "two of five are lost, and the nearest time is restored",
@@ -84,6 +85,7 @@ var restoreRows = []row{
 			w.Ready()
 			w.forgetRestore(4, 5, 6)
 		},
+		forAll: true,
 	},
 	{
 		name: "the last member starts alone",
@@ -101,6 +103,7 @@ var restoreRows = []row{
 			w.end(0)
 			w.restoreLatest(true, 3, 4, 5)
 		},
+		forAll: true,
 	},
 	{
 		name: "most members are lost while the bucket is away",
@@ -213,6 +216,7 @@ var restoreRows = []row{
 		},
 		says: []string{"or none if this is a rehearsal"},
 		remedy: func(w *world) {
+			w.Equal(0, w.culprit("a cluster that answers at %s"))
 			for i := 1; i < 4; i++ {
 				w.settings[i].Archive = nil
 			}
@@ -233,8 +237,9 @@ var restoreRows = []row{
 		},
 		says: []string{"does not restore the same as this node"},
 		remedy: func(w *world) {
-			w.settings[3].RestoreFrom, w.settings[3].Archive = w.settings[1].RestoreFrom, w.settings[1].Archive
-			w.restart(3)
+			i := w.namedBy(1, "the seed %s does not restore")[0]
+			w.settings[i].RestoreFrom, w.settings[i].Archive = w.settings[1].RestoreFrom, w.settings[1].Archive
+			w.restart(i)
 		},
 	},
 	{

@@ -2,11 +2,6 @@ package advicetest
 
 // unstaged has a part of each piece that has no row, under the reason. Nothing proves that their remedies work.
 var unstaged = map[string][]string{
-	"it is no advice, and only reads like it": {
-		"it is a counter, set or map",
-		"keep the cluster's state",
-		"take the place of another directory",
-	},
 	"it refuses an argument or an option": {
 		"a node with TLS needs a certificate",
 		"is only white space",

@@ -30,7 +30,10 @@ type world struct {
 
 	ledger      ledger
 	stopWriting func()
-	heard       []string
+
+	started   map[int]bool // the machines that have run
+	heard     []message
+	tookNames bool // from a message
 
 	// A cause leaves these for its remedy.
 	kept   map[int]*vfs.Mem  // disks, by machine
@@ -39,7 +42,7 @@ type world struct {
 }
 
 func inWorld(t *testing.T, play func(*world)) {
-	w := &world{bucket: new(kvtest.Bucket), kept: map[int]*vfs.Mem{}, ledger: ledger{entries: map[string]entry{}}}
+	w := &world{bucket: new(kvtest.Bucket), started: map[int]bool{}, kept: map[int]*vfs.Mem{}, ledger: ledger{entries: map[string]entry{}}}
 	for i := range w.settings {
 		w.settings[i] = kvstore.Options{NodeID: fmt.Sprint("n", i), Listen: addresses(i)[0], MemoryBytes: 8 << 20, Partitions: 8}
 	}
@@ -58,6 +61,7 @@ func inWorld(t *testing.T, play func(*world)) {
 }
 
 func (w *world) configure(i int, o *kvstore.Options) {
+	w.started[i] = true
 	machine := *o
 	*o = w.settings[i]
 	o.Transport, o.Clock, o.FS, o.Seed = machine.Transport, machine.Clock, machine.FS, machine.Seed

@@ -1,0 +1,165 @@
+package advicetest
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// A message is a text that the operator has read.
+type message struct {
+	speaker int // the machine whose status has it, or aCall
+	text    string
+}
+
+// aCall is the speaker of an error, whose caller knows which machine was asked.
+const aCall = -1
+
+// hear listens until all the parts have been said.
+func (w *world) hear(parts ...string) {
+	w.T.Helper()
+	w.await(strings.Join(parts, " | "), func() bool {
+		w.listen()
+		return !slices.ContainsFunc(parts, func(part string) bool { return w.said(part) == "" })
+	})
+}
+
+// listen reads the status of each node that runs.
+func (w *world) listen() {
+	for _, n := range w.Running() {
+		s := w.status(n)
+		w.noteFrom(n.Index, s.Advice)
+		if s.Change != nil {
+			w.noteFrom(n.Index, s.Change.Waiting)
+		}
+		for _, l := range s.Limits {
+			w.noteFrom(n.Index, l.Advice)
+		}
+	}
+}
+
+func (w *world) noteFrom(speaker int, text string) {
+	if m := (message{speaker, text}); text != "" {
+		w.heard = append(slices.DeleteFunc(w.heard, func(earlier message) bool { return earlier == m }), m)
+	}
+}
+
+// note takes what a call has said.
+func (w *world) note(text string) { w.noteFrom(aCall, text) }
+
+// fails notes the error of a call that must not succeed.
+func (w *world) fails(err error) {
+	w.T.Helper()
+	w.Error(err)
+	w.note(err.Error())
+}
+
+// said gives the latest message that has a part, or "".
+func (w *world) said(part string) string {
+	for _, m := range slices.Backward(w.heard) {
+		if strings.Contains(m.text, part) {
+			return m.text
+		}
+	}
+	return ""
+}
+
+// obey runs the first command that a message names, with the arguments that it has there.
+func (w *world) obey(part string) {
+	w.T.Helper()
+	w.tookNames = true
+	w.True(w.follow(w.Running()[0], w.said(part), 0), "the message names no command")
+}
+
+// speaker gives the machine that a message calls "this node". No other may have said the same.
+func (w *world) speaker(part string) int {
+	w.T.Helper()
+	w.tookNames = true
+	var all []int
+	for _, m := range w.heard {
+		if strings.Contains(m.text, part) && m.speaker != aCall && !slices.Contains(all, m.speaker) {
+			all = append(all, m.speaker)
+		}
+	}
+	w.Len(all, 1, "one machine must say %q", part)
+	return all[0]
+}
+
+// named gives the machines that the latest message with some words names in the place of their %s, by id or address.
+func (w *world) named(words string) []int {
+	w.T.Helper()
+	w.tookNames = true
+	found := namesIn(w.heard, words)
+	w.NotEmpty(found, "no message has %q:\n%s", words, w.transcript())
+	return found
+}
+
+// namedBy is named for nodes that each blame the other. It asks one machine, once all have had time to start.
+func (w *world) namedBy(speaker int, words string) (found []int) {
+	w.T.Helper()
+	w.tookNames = true
+	time.Sleep(5 * time.Second)
+	w.await(words, func() bool {
+		w.listen()
+		found = namesIn(slices.DeleteFunc(slices.Clone(w.heard), func(m message) bool { return m.speaker != speaker }), words)
+		return found != nil
+	})
+	return found
+}
+
+// culprit is named where there must be one.
+func (w *world) culprit(words string) int {
+	w.T.Helper()
+	found := w.named(words)
+	w.Len(found, 1, "%q must name one machine", words)
+	return found[0]
+}
+
+func namesIn(messages []message, words string) (machines []int) {
+	const list = `((?:n\d(?::1)?(?:, ?| and )?)+)`
+	pattern := regexp.MustCompile(strings.Replace(regexp.QuoteMeta(words), "%s", list, 1))
+	for _, m := range slices.Backward(messages) {
+		if found := pattern.FindStringSubmatch(m.text); found != nil {
+			for _, id := range nodeID.FindAllString(found[1], -1) {
+				machines = append(machines, int(id[1]-'0'))
+			}
+			return machines
+		}
+	}
+	return nil
+}
+
+// pointsAtMachine reports whether a finding with one of the parts names a machine, or speaks of "this node".
+func (w *world) pointsAtMachine(parts []string) bool {
+	for _, m := range w.heard {
+		for finding := range strings.SplitSeq(m.text, ". Also, ") {
+			hasPart := slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(finding, part) })
+			ofItself := m.speaker != aCall && strings.Contains(finding, "this node")
+			if hasPart && (ofItself || nodeID.MatchString(finding)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// timeAfter gives the time that follows some words in a message.
+func (w *world) timeAfter(words string) time.Time {
+	found := regexp.MustCompile(regexp.QuoteMeta(words) + ` (\S+Z)`).FindStringSubmatch(w.said(words))
+	w.NotNil(found, "no time follows %q", words)
+	at, err := time.Parse(time.RFC3339, found[1])
+	w.NoError(err)
+	return at
+}
+
+func (w *world) transcript() (all string) {
+	for _, m := range w.heard {
+		speaker := "a call"
+		if m.speaker != aCall {
+			speaker = w.Node(m.speaker).ID()
+		}
+		all += speaker + ": " + m.text + "\n"
+	}
+	return all
+}
