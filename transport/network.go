@@ -299,12 +299,12 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 	} else if _, err = mine.Version(theirs); err == nil && secret.Bare(string(e.cfg.ClusterKey)) != secret.Bare(string(dialer.ClusterKey)) {
 		err = ErrBadKey
 	}
-	if err != nil {
-		refuse(err)
-		return
+	if err == nil && (e.cfg.TLS == nil) != (from.e.cfg.TLS == nil) {
+		err = wording.Errorf("%w: "+tlsAtAll, ErrTLS)
 	}
-	if (e.cfg.TLS == nil) != (from.e.cfg.TLS == nil) {
-		refuse(wording.Errorf("%w: "+tlsAtAll, ErrTLS))
+	if err != nil {
+		e.tellRefused(from.e, err)
+		refuse(err)
 		return
 	}
 	c := e.n.newConn(e, e.cfg.Accept())
@@ -324,6 +324,17 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 		}
 		from.opened(mine)
 	}, nil)
+}
+
+// tellRefused calls Config.Refused. The name of the dialer stands for its host.
+func (e *memEndpoint) tellRefused(dialer *memEndpoint, err error) {
+	if e.cfg.Refused == nil {
+		return
+	}
+	if dialer.cfg.AsClient && errors.Is(err, ErrTLS) {
+		err = noNodeError{err}
+	}
+	e.cfg.Refused(dialer.name+":0", err)
 }
 
 // Chances draws the fates of a Network's messages. A fate is a hash of the seed,

@@ -1,6 +1,8 @@
 package transport
 
 import (
+	"crypto/tls"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -156,6 +158,41 @@ func TestNetworkSchedule(t *testing.T) {
 	require.Empty(t, there.got)
 	drain(time.Unix(1003, 0))
 	require.Len(t, there.got, 1)
+}
+
+func TestNetworkTellsWhomItRefuses(t *testing.T) {
+	for name, c := range map[string]struct {
+		dialer Config
+		want   error
+		noNode bool
+	}{
+		"a node with a key": {Config{ClusterKey: []byte("a key")}, ErrBadKey, false},
+		"a node with TLS":   {Config{TLS: new(tls.Config)}, ErrTLS, false},
+		"a client with TLS": {Config{TLS: new(tls.Config), AsClient: true}, ErrTLS, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var remote string
+				var refused error
+				n := NewNetwork(nil)
+				acceptor, err := n.Transport("a").Open(Config{Listen: "a", Identity: identity("a"), Accept: func() Handler { return new(listener) },
+					Clients: Clients{Open: true}, Refused: func(r string, err error) { remote, refused = r, err }})
+				require.NoError(t, err)
+				defer acceptor.Close()
+				c.dialer.Identity = identity("b")
+				dialer, err := n.Transport("b").Open(c.dialer)
+				require.NoError(t, err)
+				defer dialer.Close()
+
+				dialer.Dial("a", new(listener))
+				time.Sleep(time.Second)
+				synctest.Wait()
+				require.ErrorIs(t, refused, c.want)
+				require.Equal(t, "b:0", remote)
+				require.Equal(t, c.noNode, errors.As(refused, new(interface{ NoNode() })))
+			})
+		})
+	}
 }
 
 func TestNetworkAddressInUse(t *testing.T) {
