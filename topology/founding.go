@@ -199,9 +199,6 @@ func (a *Agent) firstEpoch() (_ []byte, err error) {
 		e.Members = f.voters
 	}
 	e.Ballots, e.Roles = f.allRead(e.Members, 3), f.allRead(e.Members, 4)
-	if f.survey.Origin != "" && !e.Roles {
-		return nil, errors.New("topology: a restore needs format 4, which some of the nodes cannot read; upgrade them")
-	}
 	e.Origin = f.survey.Origin
 	if e.Roles {
 		e.Policy, e.Members = terms.Policy, terms.Policy.firstOwners(e.Members)

@@ -109,6 +109,8 @@ func (a *Agent) electorate() (voters []Member, err error) {
 		case !r.present(addr):
 		case p.terms.Expect == 0:
 			return nil, wording.Errorf("topology: the seed %s has no {Expect|--expect}, or was a member and has lost its data; set {Expect|--expect} at all seeds, or start the other members", addr)
+		case r.survey.Origin != "" && p.format < 4:
+			return nil, fmt.Errorf("topology: the seed %s cannot read format 4, which a restore needs; upgrade it", addr)
 		case p.terms.Source != terms.Source:
 			return nil, wording.Errorf("topology: the seed %s does not restore the same as this node, so far; if that lasts, see its log, and give all nodes the same {RestoreFrom and Archive|--restore-from, --at and --archive}", addr)
 		case p.terms != terms:
