@@ -3,6 +3,7 @@ package move
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -65,7 +66,12 @@ func (s *survey) adviseRecovery() error {
 		return nil
 	}
 	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, which may lose acknowledged writes", strings.Join(gone, " "))
+	_, _, refused := s.Expel(gone...) // It fails if only proxies or standbys are left.
 	switch {
+	case refused != nil && s.archives:
+		recovery = errUseArchive
+	case refused != nil:
+		recovery = fmt.Errorf("no recovery is possible: %w", refused)
 	case s.archiveInDoubt:
 		recovery = wording.Errorf("%w; otherwise %w", errCheckArchive, recovery)
 	case s.archives:
