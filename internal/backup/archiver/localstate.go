@@ -157,7 +157,8 @@ func (t *tails) compareBucket(listing *archive.Catalog, cluster string) {
 	switch {
 	case listing.HasCluster(cluster) || !known.Stored && t.left.Stream == 0:
 	case dir != "" && dir == known.Directory:
-		t.note(finding, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; see that its volume is mounted, and restart this node", dir))
+		t.note(finding, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; "+
+			"if its volume is not mounted, stop this node, move the new files onto the volume, mount it, and start the node; if it is lost, restart this node", dir))
 	default:
 		t.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; unless that is meant, check its address and volume")
 	}

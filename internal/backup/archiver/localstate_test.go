@@ -183,7 +183,7 @@ func TestNoRestoreFromABucketThatTheClusterHasLeft(t *testing.T) {
 }
 
 func TestAVolumeThatIsNotMountedIsTold(t *testing.T) {
-	for dir, want := range map[string]string{"mnt/archive": "is its volume mounted?", "mnt": "see that its volume is mounted"} {
+	for dir, want := range map[string]string{"mnt/archive": "is its volume mounted?", "mnt": "if its volume is not mounted"} {
 		root := t.TempDir()
 		mount, dir := filepath.Join(root, "mnt"), filepath.Join(root, dir)
 		open := func(dir string) *kvstore.DB {
