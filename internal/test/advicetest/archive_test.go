@@ -1,7 +1,10 @@
 package advicetest
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
+	"hash/crc32"
 	"maps"
 	"os"
 	"path/filepath"
@@ -36,8 +39,7 @@ func (w *world) formArchived(nodes ...int) {
 
 // end stops a cluster in good order, so that its archive has all writes, and takes its disks away.
 func (w *world) end(nodes ...int) {
-	w.writeThrough()
-	time.Sleep(writeEvery)
+	w.pauseWriting()
 	w.stop(nodes...)
 	w.lose(nodes...)
 }
@@ -103,6 +105,27 @@ func fork(w *world) {
 }
 
 var archiveRows = []row{
+	{
+		name: "the archive is of a later version",
+		cause: func(w *world) {
+			w.archiveTo(laterVersion{w.bucket})
+			w.form(0)
+			w.end(0)
+			w.fails(w.check(w.bucket, keys))
+			w.archiveTo(w.bucket)
+			w.restoreFrom(kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, IfArchived: true})
+			w.moved, w.heard = w.bucket.Objects(), nil
+			w.begin(1, 2, 3)
+		},
+		says: []string{"is of a newer format"},
+		remedy: func(w *world) {
+			w.stop(1, 2, 3)
+			w.Equal(w.moved, w.bucket.Objects(), "this version leaves alone what it cannot read")
+			w.archiveTo(laterVersion{w.bucket})
+			w.restoreFrom(kvstore.RestoreFrom{Bucket: laterVersion{w.bucket}, Keys: keys, IfArchived: true})
+			w.start(1, 2, 3)
+		},
+	},
 	{
 		name: "the bucket is away",
 		cause: func(w *world) {
@@ -370,4 +393,26 @@ func (b *leakyBucket) Put(ctx context.Context, name string, data []byte) error {
 		return nil
 	}
 	return b.Bucket.Put(ctx, name, data)
+}
+
+// A laterVersion makes the node that uses it one of a version to come, whose objects begin with another magic number.
+type laterVersion struct{ kvstore.Bucket }
+
+func (b laterVersion) Put(ctx context.Context, name string, data []byte) error {
+	return b.Bucket.Put(ctx, name, withMagic(data, "kva1", "kva9"))
+}
+
+func (b laterVersion) Get(ctx context.Context, name string, offset int64, length int) ([]byte, error) {
+	data, err := b.Bucket.Get(ctx, name, offset, length)
+	return withMagic(data, "kva9", "kva1"), err
+}
+
+// withMagic changes the magic number of an object's preamble, and its checksum to match.
+func withMagic(object []byte, from, to string) []byte {
+	if !bytes.HasPrefix(object, []byte(from)) {
+		return object
+	}
+	object = append([]byte(to), object[len(from):]...)
+	binary.LittleEndian.PutUint32(object[12:], crc32.Checksum(object[:12], crc32.MakeTable(crc32.Castagnoli)))
+	return object
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"syscall"
+	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
@@ -37,6 +39,22 @@ func (w *world) openWithOddSettings(i int, odd func(*kvstore.Options)) {
 }
 
 var directoryRows = []row{
+	{
+		name: "a node that has left cannot set its data aside",
+		cause: func(w *world) {
+			w.form(0, 1, 2, 3)
+			w.NoError(w.Node(3).DB().Leave(w.ctx))
+			w.stop(3)
+			w.settings[3].Rejoin = true
+			w.refuse(3, vfs.OpRename, "/node/data", syscall.EBUSY) // as if it were a mount point
+			w.doesNotOpen(3)
+		},
+		says: []string{"setting the old data aside"},
+		remedy: func(w *world) {
+			w.diskFaults[3].Store(nil)
+			w.startEmpty(3)
+		},
+	},
 	{
 		name: "a directory is opened under other names",
 		cause: func(w *world) {
@@ -145,7 +163,63 @@ func (w *world) checkCopy(dir string) error {
 	return err
 }
 
+// interruptRestore cuts the power of the machine 5 while it restores three copies.
+func interruptRestore(w *world) {
+	collect(w)
+	var halfDone *vfs.Mem
+	disk := w.Node(5).Disk()
+	watched := vfs.Faulty(disk, func(op vfs.Op) error {
+		if op.Kind == vfs.OpRename && op.To == "/node/data" {
+			halfDone = disk.CrashSynced()
+		}
+		return nil
+	})
+	w.NoError(kvstore.Restore("/node", []string{"/n0", "/n1", "/n2"}, &kvstore.RestoreOptions{FS: watched}))
+	w.PutDisk(5, halfDone)
+	w.doesNotOpen(5)
+}
+
+// restoreFromTwoBackups gives two founders backups of different moments. The later one has all writes.
+func restoreFromTwoBackups(w *world) {
+	w.form(0)
+	w.NoError(w.db().Backup(w.ctx, "/earlier"))
+	w.moment = time.Now()
+	time.Sleep(5 * time.Second)
+	w.pauseWriting()
+	w.NoError(w.db().Backup(w.ctx, "/later"))
+	w.end(0)
+	for i, own := range map[int]string{1: "/earlier", 2: "/later"} {
+		w.copyDir(w.kept[0], "/earlier", w.Node(i).Disk(), "/earlier")
+		w.copyDir(w.kept[0], "/later", w.Node(i).Disk(), "/later")
+		w.settings[i].RestoreFrom = &kvstore.RestoreFrom{Backups: []string{own}}
+	}
+	w.begin(1, 2)
+}
+
 var copyRows = []row{
+	{
+		name:  "a restore is interrupted",
+		cause: interruptRestore,
+		says:  []string{"has not finished; run"},
+		remedy: func(w *world) {
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{}, "/n0", "/n1", "/n2"))
+			w.start(5)
+		},
+	},
+	{
+		name:  "two founders restore different backups",
+		cause: restoreFromTwoBackups,
+		says:  []string{"these are other backups than the restore began with"},
+		remedy: func(w *world) {
+			odd := w.speaker("these are other backups")
+			began := w.settings[3-odd].RestoreFrom
+			if began.Backups[0] == "/earlier" {
+				w.mayLose(w.moment, time.Now())
+			}
+			w.settings[odd].RestoreFrom = began
+			w.restart(odd)
+		},
+	},
 	{
 		name: "too few copies are restored, and the others are added",
 		cause: func(w *world) {

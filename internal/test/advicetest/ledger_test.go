@@ -35,19 +35,27 @@ func (w *world) keepWriting(ctx context.Context) {
 	}
 }
 
-// write puts a new key through the next caller. Every fourth time it deletes an older one instead.
+// write makes the next write through the next caller.
 func (w *world) write() {
-	l := &w.ledger
-	l.mu.Lock()
-	l.written++
-	n, callers := l.written, l.callers
-	l.mu.Unlock()
-	if len(callers) == 0 {
-		return
+	if n, callers := w.ledger.next(); len(callers) > 0 {
+		w.writeTo(w.Node(callers[n%len(callers)]), n)
 	}
+}
+
+// next numbers a write.
+func (l *ledger) next() (n int, callers []int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.written++
+	return l.written, l.callers
+}
+
+// writeTo puts a new key. Every fourth write deletes an older one instead.
+func (w *world) writeTo(node kvstore.KV, n int) {
+	l := &w.ledger
 	ctx, cancel := context.WithTimeout(w.ctx, writeEvery)
 	defer cancel()
-	node, key, deletes := w.Node(callers[n%len(callers)]), fmt.Sprint("key", n), n%4 == 0
+	key, deletes := fmt.Sprint("key", n), n%4 == 0
 	var err error
 	if deletes {
 		key = fmt.Sprint("key", n/2-1)
@@ -68,6 +76,12 @@ func (w *world) writeThrough(callers ...int) {
 	w.ledger.mu.Lock()
 	defer w.ledger.mu.Unlock()
 	w.ledger.callers = callers
+}
+
+// pauseWriting sends no more writes, and waits for the one that is under way.
+func (w *world) pauseWriting() {
+	w.writeThrough()
+	time.Sleep(writeEvery)
 }
 
 // spare sends a machine no more writes, since it may come back as another cluster.

@@ -79,7 +79,7 @@ var memberRows = []row{
 	{
 		name:  "all owners of some keys are older copies",
 		cause: putBackThreeOfFive,
-		says:  []string{"'kvctl restore --dir NEW DIR...'", "'kvctl restore', from the stopped members"},
+		says:  []string{"'kvctl restore --dir NEW DIR...'", "'kvctl restore', from the stopped members", "no owner has all of them"},
 		remedy: func(w *world) {
 			w.mayLose(w.moment, time.Now())
 			w.obey("'kvctl restore --dir NEW DIR...'")
@@ -297,5 +297,9 @@ func putBackThreeOfFive(w *world) {
 			}
 		}
 		return false
+	})
+	w.await("a warning in the log", func() bool {
+		w.readLog()
+		return w.said("no owner has all of them") != ""
 	})
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"example.com/kvstore/internal/bridge"
 )
 
 // A message is a text that the operator has read.
@@ -35,6 +37,19 @@ func (w *world) listen() {
 		}
 		for _, l := range s.Limits {
 			w.noteFrom(n.Index, l.Advice)
+		}
+	}
+}
+
+// readLog takes the errors that the nodes have lately logged.
+func (w *world) readLog() {
+	for _, n := range w.Running() {
+		for _, record := range bridge.MemberOf(n.DB()).RecentLog() {
+			for attr := range record.Attrs {
+				if attr.Key == "err" {
+					w.noteFrom(n.Index, attr.Value.String())
+				}
+			}
 		}
 	}
 }
@@ -142,6 +157,12 @@ func (w *world) pointsAtMachine(parts []string) bool {
 		}
 	}
 	return false
+}
+
+// wordBefore gives the word that precedes some others in a message, such as the name of a file.
+func (w *world) wordBefore(words string) string {
+	before, _, _ := strings.Cut(w.said(words), " "+words)
+	return before[strings.LastIndex(before, " ")+1:]
 }
 
 // timeAfter gives the time that follows some words in a message.

@@ -206,7 +206,7 @@ func (op *operator) restore() {
 	}
 }
 
-func (op *operator) copyDir(from *vfs.Mem, dir string, to *vfs.Mem, target string) {
+func (op *operator) copyDir(from vfs.FS, dir string, to vfs.FS, target string) {
 	names, err := from.List(dir)
 	require.NoError(op.T, err)
 	require.NoError(op.T, to.MkdirAll(target))

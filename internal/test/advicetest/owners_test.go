@@ -35,6 +35,24 @@ func startInNewCentre(w *world) {
 
 var ownerRows = []row{
 	{
+		name: "an owner stops while two of five are down",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.Owners, o.ReplaceAfter = 5, 10*time.Second })
+			w.form(0, 1, 2, 3, 4)
+			w.join(5)
+			w.Crash(3)
+			w.Crash(4)
+			w.spare(2)
+			w.fails(w.briefly(w.Node(2).DB().Shutdown))
+			w.stop(2)
+		},
+		says: []string{"while other owners of its keys are away"},
+		remedy: func(w *world) {
+			w.Contains([]int{3, 4}, w.culprit("%s is not replaced while"))
+			w.start(2, 3, 4)
+		},
+	},
+	{
 		name: "an owner is dead",
 		cause: func(w *world) {
 			formWithOwners(w)

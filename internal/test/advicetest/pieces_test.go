@@ -32,7 +32,7 @@ var imperative = regexp.MustCompile(`(?i)(^|[;:,.] )((or|and|else|then|otherwise
 // A piece is a constant text of the source that names a remedy, in kvctl's words.
 type piece struct{ file, text string }
 
-// Each piece of advice has a row that hears it, or a reason for having none.
+// Each piece of advice has a row that hears it.
 func TestEveryPieceOfAdviceHasARow(t *testing.T) {
 	pieces := findPieces(t)
 	matching := func(part string) []piece {
@@ -49,19 +49,8 @@ func TestEveryPieceOfAdviceHasARow(t *testing.T) {
 			}
 		}
 	}
-	isExcused := map[piece]bool{}
-	for reason, parts := range unstaged {
-		for _, part := range parts {
-			found := matching(part)
-			assert.Len(t, found, 1, "%q must be in one piece", part)
-			for _, p := range found {
-				assert.False(t, hasRow[p], "%q has a row, and is listed under %q", part, reason)
-				isExcused[p] = true
-			}
-		}
-	}
 	for _, p := range pieces {
-		if !hasRow[p] && !isExcused[p] {
+		if !hasRow[p] {
 			t.Errorf("%s names a remedy that no row follows: %q", p.file, p.text)
 		}
 	}

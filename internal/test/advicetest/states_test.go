@@ -20,6 +20,7 @@ import (
 
 func TestMain(m *testing.M) {
 	wording.SetOwn(wording.Kvctl) // whose advice is in the form of commands
+	simulateDNS()
 	os.Exit(m.Run())
 }
 

@@ -21,7 +21,13 @@ type row struct {
 	forAll bool
 }
 
-var table = slices.Concat(memberRows, machineRows, ownerRows, foundingRows, settingRows, archiveRows, restoreRows, directoryRows, copyRows)
+var table = slices.Concat(
+	memberRows, changeRows, ownerRows, versionRows,
+	foundingRows, voteRows, networkRows, settingRows, argumentRows,
+	machineRows, limitRows,
+	archiveRows, volumeRows, restoreRows,
+	directoryRows, copyRows, seriesRows,
+)
 
 // After each remedy, all nodes that run are the healthy members of one cluster, and have no advice. That cluster, and
 // its archive if it keeps one, have every acknowledged write that the message has not given up.

@@ -1,10 +1,13 @@
 package advicetest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,9 +27,13 @@ type world struct {
 	*require.Assertions
 	ctx    context.Context
 	bucket *kvtest.Bucket
+	host   *host // nil unless the row simulates one
 
 	settings       [machines]kvstore.Options // for the next start
 	readsVariables bool
+	rewire         [machines]func(*kvstore.Options) // changes what a machine plugs in, such as its transport; may be nil
+	diskFaults     [machines]atomic.Pointer[vfs.Hook]
+	networks       [machines]transport.Transport // of the latest starts
 
 	ledger      ledger
 	stopWriting func()
@@ -61,14 +68,38 @@ func inWorld(t *testing.T, play func(*world)) {
 }
 
 func (w *world) configure(i int, o *kvstore.Options) {
-	w.started[i] = true
+	w.started[i], w.networks[i] = true, o.Transport
+	w.NoError(w.applySettings(i, o))
+}
+
+// applySettings gives options the settings of a machine. They keep their disk, network, clock and seed.
+func (w *world) applySettings(i int, o *kvstore.Options) (err error) {
 	machine := *o
 	*o = w.settings[i]
-	o.Transport, o.Clock, o.FS, o.Seed = machine.Transport, machine.Clock, machine.FS, machine.Seed
-	if w.readsVariables {
-		_, err := o.FromEnv()
-		w.NoError(err)
+	o.Transport, o.Clock, o.Seed = machine.Transport, machine.Clock, machine.Seed
+	o.FS = vfs.Faulty(machine.FS, func(op vfs.Op) error {
+		if fault := w.diskFaults[i].Load(); fault != nil {
+			return (*fault)(op)
+		}
+		return nil
+	})
+	if w.rewire[i] != nil {
+		w.rewire[i](o)
 	}
+	if w.readsVariables {
+		_, err = o.FromEnv()
+	}
+	return err
+}
+
+// refuse has the disk of a machine refuse its node one kind of operation, on the names that have a part.
+func (w *world) refuse(i int, kind vfs.Kind, part string, err error) {
+	w.diskFaults[i].Store(new(func(op vfs.Op) error {
+		if op.Kind == kind && strings.Contains(op.Name, part) {
+			return err
+		}
+		return nil
+	}))
 }
 
 func addresses(nodes ...int) (all []string) {
@@ -182,10 +213,13 @@ func (w *world) putBack(nodes ...int) {
 	}
 }
 
-// doesNotOpen notes why Open refuses the directory of a machine.
+// doesNotOpen notes why the settings or the directory of a machine are refused.
 func (w *world) doesNotOpen(i int) {
-	o := w.settings[i]
-	o.FS, o.Transport = w.Node(i).Disk(), transport.NewNetwork(nil).Transport(o.NodeID)
+	o := kvstore.Options{FS: w.Node(i).Disk(), Transport: cmp.Or(w.networks[i], transport.NewNetwork(nil).Transport(w.Node(i).ID()))}
+	if err := w.applySettings(i, &o); err != nil {
+		w.fails(err)
+		return
+	}
 	db, err := kvstore.Open("/node", &o)
 	if err == nil {
 		w.NoError(db.Close())

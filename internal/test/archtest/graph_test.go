@@ -148,7 +148,7 @@ var graph = map[string]edges{
 	"internal/check":               {imports: []string{"vclock", "crdt", "internal/base/group"}, modules: []string{porcupine}},
 	"internal/test/archtest":       {},
 	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/bridge", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
-	"internal/test/advicetest":     {tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/wording", "kvtest", "lsm/vfs", "ring", "transport"}},
+	"internal/test/advicetest":     {tests: []string{".", "backup", "internal/base/older", "internal/bridge", "internal/store", "internal/test/nodetest/probe", "internal/wording", "kvtest", "lsm/vfs", "ring", "topology", "transport"}},
 	"internal/test/power":          {tests: []string{".", "internal/test/launch", xsys}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},

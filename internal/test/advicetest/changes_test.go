@@ -1,0 +1,153 @@
+package advicetest
+
+import (
+	"fmt"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/ring"
+)
+
+// change carries a change of the members out, at the first node that runs.
+func (w *world) change(c kvstore.Change) (err error) {
+	for _, err = range w.db().Change(w.ctx, c) {
+	}
+	return err
+}
+
+// newNodes names nodes from n3 on. With centres, each three of them have a data centre of their own.
+func newNodes(count int, centres bool) (all []ring.Node) {
+	for i := range count {
+		n := ring.Node{ID: fmt.Sprint("n", 3+i), Weight: 1}
+		if centres {
+			n.DataCenter = fmt.Sprint("centre", i/3)
+		}
+		all = append(all, n)
+	}
+	return all
+}
+
+// add has a change wait for some nodes, and starts them.
+func (w *world) add(nodes []ring.Node) {
+	added := make(chan error, 1)
+	go func() { added <- w.change(kvstore.Change{Add: nodes}) }()
+	w.hear("n3 has not asked to join yet")
+	for i, n := range nodes {
+		w.settings[3+i].DataCenter = n.DataCenter
+		w.start(3 + i)
+	}
+	w.NoError(<-added)
+}
+
+// loseDataDuringRemoval has the machine 2 lose keys while the data of the machine 3, which is down, is slowly moved.
+func loseDataDuringRemoval(w *world) {
+	w.setAll(func(o *kvstore.Options) { o.MoveBytesPerSecond = 60 })
+	w.form(0, 1, 2, 3)
+	w.moment = time.Now()
+	w.stop(3)
+	go w.db().Remove(w.ctx, "n3")
+	w.await("the removal", func() bool { return w.status(w.Node(0)).Change != nil })
+	for k := range 20 {
+		w.NoError(probe.Erase(w.Node(2).DB(), fmt.Sprint("key", k)))
+	}
+}
+
+var changeRows = []row{
+	{
+		name: "all members with data are gone, and a proxy is left",
+		cause: func(w *world) {
+			w.settings[3].Proxy = true
+			w.form(0, 1, 2, 3)
+			w.pauseWriting()
+			for i := range 3 {
+				w.NoError(w.Node(i).DB().Backup(w.ctx, "/backup"))
+				w.copyDir(w.Node(i).Disk(), "/backup", w.Node(5).Disk(), fmt.Sprint("/n", i))
+			}
+			w.lose(0, 1, 2)
+			w.hear("cannot do without n0, n1, n2", "restore from backups")
+			w.NotContains(w.said("cannot do without"), "kvctl recover", "that command is refused")
+			_, err := w.db().ForceRecoverWithDataLoss(w.ctx, "n0", "n1", "n2")
+			w.fails(err)
+		},
+		says: []string{"no member that can hold data would be left"},
+		remedy: func(w *world) {
+			var sources []string
+			for _, i := range w.named("cannot do without %s:") {
+				sources = append(sources, fmt.Sprint("/n", i))
+			}
+			w.stop(3)
+			w.NoError(w.restoreCopies(kvstore.RestoreOptions{Strict: true}, sources...))
+			w.settings[5].Seeds = nil
+			w.start(5)
+		},
+	},
+	{
+		name: "all owners are gone, and a standby and the archive are left",
+		cause: func(w *world) {
+			w.archiveTo(w.bucket)
+			formWithOwners(w)
+			w.join(3)
+			w.pauseWriting()
+			w.awaitArchive()
+			w.lose(0, 1, 2)
+			w.hear("cannot do without n0, n1, n2")
+			w.NotContains(w.said("cannot do without"), "kvctl recover", "that command is refused")
+		},
+		says: []string{"stop all members and restore the archive"},
+		remedy: func(w *world) {
+			w.lose(3)
+			w.restoreLatest(true, 4, 5, 6)
+		},
+		forAll: true,
+	},
+	{
+		name:  "an owner loses data that only a removed member has, and that is started",
+		cause: loseDataDuringRemoval,
+		says:  []string{"start each with its own directory"},
+		remedy: func(w *world) {
+			w.start(w.named("cannot do without %s: start")...)
+			w.await("the end of the removal", func() bool { return w.status(w.Node(0)).Change == nil })
+			w.stop(3)
+		},
+	},
+	{
+		name: "an owner loses data that only a removed member has, and another one crashes",
+		cause: func(w *world) {
+			loseDataDuringRemoval(w)
+			w.Crash(1)
+		},
+		says: []string{"stop what is left of them and name them"},
+		remedy: func(w *world) {
+			w.mayLose(time.Time{}, w.moment)
+			w.start(1)
+			w.Ready()
+			_, err := w.db().ForceRecoverWithDataLoss(w.ctx, "n3")
+			w.NoError(err)
+		},
+	},
+	{
+		name: "two changes wait for too many nodes",
+		cause: func(w *world) {
+			w.form(0, 1, 2)
+			go w.change(kvstore.Change{Add: newNodes(1025, false)[2:]})
+			w.hear("has not asked to join yet")
+			w.fails(w.change(kvstore.Change{Add: newNodes(2, false)}))
+		},
+		says: []string{"add fewer at a time"},
+		remedy: func(w *world) {
+			w.NoError(w.db().AbortChange(w.ctx))
+			w.add(newNodes(2, false))
+		},
+	},
+	{
+		name: "a change gives a partition too many owners",
+		cause: func(w *world) {
+			w.setAll(func(o *kvstore.Options) { o.DataCenter = "west" })
+			w.form(0, 1, 2)
+			w.fails(w.change(kvstore.Change{Add: newNodes(63, true), Remove: []string{"n0", "n1", "n2"}}))
+		},
+		says:   []string{"change fewer members at a time"},
+		remedy: func(w *world) { w.add(newNodes(3, true)) },
+	},
+}
