@@ -10,6 +10,9 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
+// limitsLook is a time in which a node looks at its limits at least once.
+const limitsLook = 11 * time.Second
+
 // A host stands in for the operating system of the machine 0: its disk, its memory and its /proc.
 type host struct {
 	vfs.FS
@@ -133,6 +136,17 @@ func (w *world) watch(prefix string) (ended <-chan error) {
 	return last
 }
 
+// restartWithMemory gives the machine 0 another budget, has gets load its indexes, and waits for a look at the limits.
+func (w *world) restartWithMemory(bytes int64) {
+	w.settings[0].MemoryBytes = bytes
+	w.restart(0)
+	for k := range 100 {
+		_, err := w.db().Get(w.ctx, fmt.Sprintf("key-%012d", k))
+		w.NoError(err)
+	}
+	time.Sleep(limitsLook)
+}
+
 var limitRows = []row{
 	{
 		name: "the budget is more than the container has",
@@ -182,26 +196,23 @@ var limitRows = []row{
 			w.settings[0].WatchBytes *= 2
 			w.restart(0)
 			ended := w.watch("large")
-			time.Sleep(15 * time.Second) // A node looks at its limits every 10 s.
+			time.Sleep(limitsLook)
 			w.Empty(ended)
 		},
 	},
 	{
 		name: "the indexes do not fit",
 		cause: func(w *world) {
-			w.settings[0].MemoryBytes = 1 << 20
+			w.settings[0].MemoryBytes = 64 << 20 // That saves the compactions of many small tables.
 			w.form(0)
-			w.NoError(probe.Fill(w.db(), time.Now(), 150_000, 0, func(_ int, stamp uint64) uint64 { return stamp }))
+			w.NoError(probe.Fill(w.db(), time.Now(), 245_000, 0, func(_ int, stamp uint64) uint64 { return stamp }))
+			w.NoError(probe.Flush(w.db()))
+			w.restartWithMemory(1 << 20)
 		},
 		says: []string{"when indexes and filters do not fit"},
 		remedy: func(w *world) {
-			w.settings[0].MemoryBytes = 3 * w.status(w.Node(0)).Limits[0].Used
-			w.restart(0)
-			for k := range 100 { // Gets load the indexes.
-				_, err := w.db().Get(w.ctx, fmt.Sprintf("key-%012d", k))
-				w.NoError(err)
-			}
-			time.Sleep(15 * time.Second)
+			factor := map[string]int64{"three": 3, "four": 4}[w.wordBefore("times what they need")]
+			w.restartWithMemory(factor * w.status(w.Node(0)).Limits[0].Used)
 		},
 	},
 }

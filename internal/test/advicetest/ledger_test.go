@@ -123,7 +123,9 @@ func (w *world) holdsLedger(kv kvstore.KV) {
 	w.T.Helper()
 	found := map[string]string{}
 	for it, err := range kv.Scan(w.ctx) {
-		w.NoError(err)
+		if err != nil { // An assertion for each item would take longer than the scan.
+			w.T.Fatal(err)
+		}
 		found[it.Key] = string(it.Value)
 	}
 	w.ledger.mu.Lock()
