@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -135,6 +136,19 @@ var archiveRows = []row{
 		says:   []string{"its credentials and its free space"},
 		remedy: func(w *world) { w.bucket.SetFaults(kvtest.BucketFaults{}) },
 		forAll: true,
+	},
+	{
+		name: "the link to the bucket is thin",
+		cause: func(w *world) {
+			w.formArchived(0)
+			w.bucket.SetFaults(kvtest.BucketFaults{BytesPerSecond: 1000})
+			noise := make([]byte, 500<<10)
+			_, _ = rand.NewChaCha8([32]byte{}).Read(noise)
+			_, err := w.db().Put(w.ctx, "large", noise)
+			w.NoError(err)
+		},
+		says:   []string{"check the link's bandwidth"},
+		remedy: func(w *world) { w.bucket.SetFaults(kvtest.BucketFaults{}) },
 	},
 	{
 		name: "the archive's volume is not there",

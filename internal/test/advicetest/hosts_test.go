@@ -22,8 +22,8 @@ type host struct {
 
 // simulateHost makes a host vfs.OS until the row ends. Only a node without a seed looks at it.
 func (w *world) simulateHost() *host {
-	real := vfs.OS
-	w.T.Cleanup(func() { vfs.OS = real })
+	system := vfs.OS
+	w.T.Cleanup(func() { vfs.OS = system })
 	w.host = &host{FS: w.Node(0).Disk()}
 	vfs.OS = w.host
 	w.rewire[0] = func(o *kvstore.Options) { o.Seed = 0 }

@@ -75,15 +75,16 @@ var seriesRows = []row{
 	{
 		name: "an unfinished backup is another user's",
 		cause: func(w *world) {
-			w.copyDir(w.Node(0).Disk(), w.beginSeries(), w.Node(0).Disk(), "/series/.unfinished")
+			w.beginSeries()
+			const foreign = "/series/.unfinished/foreign"
+			disk := w.Node(0).Disk()
+			w.NoError(disk.MkdirAll(foreign))
 			w.diskFaults[0].Store(new(func(op vfs.Op) error {
-				_, err := w.Node(0).Disk().Stat("/series/.unfinished/foreign")
-				if op.Kind == vfs.OpRename && op.Name == "/series/.unfinished" && err == nil {
+				if _, err := disk.Stat(foreign); err == nil && op.Kind == vfs.OpRename && op.Name == path.Dir(foreign) {
 					return syscall.EPERM
 				}
 				return nil
 			}))
-			w.NoError(w.Node(0).Disk().MkdirAll("/series/.unfinished/foreign"))
 			_, err := w.db().BackupIncremental(w.ctx, "/series", 1)
 			w.fails(err)
 		},
