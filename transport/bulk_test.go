@@ -40,7 +40,41 @@ func TestBulkLifetime(t *testing.T) {
 		require.NoError(t, main.Close())
 		time.Sleep(time.Second)
 		require.False(t, second.Up(), "it ends with the first connection")
-		call(open())
+		require.NotSame(t, b, b.Bulk(), "and is dialed again with the next one")
+		call(b.Bulk())
+	})
+}
+
+// TestBulkOutlastsCallsThatExpireBehindALongOne gets no answer for a minute, as while a large message is on a thin link.
+func TestBulkOutlastsCallsThatExpireBehindALongOne(t *testing.T) {
+	const slowOp, lostOp = 2, 3
+	synctest.Test(t, func(t *testing.T) {
+		_, b := pair(t, NewNetwork(nil), func(r *Request) {
+			if responder := r.Responder; r.Op == slowOp {
+				time.AfterFunc(time.Minute, func() { responder.Reply(nil, nil) })
+			}
+		})
+		b.Dial()
+		for b.Bulk() == b {
+			time.Sleep(time.Second)
+		}
+		second := b.Bulk()
+		call := func(op uint8, within time.Duration) results {
+			done := make(results, 1)
+			require.NoError(t, second.Call(op, time.Now().Add(within), nil, nil, done, 0))
+			return done
+		}
+		long := call(slowOp, 80*time.Second)
+		require.ErrorIs(t, (<-call(lostOp, 10*time.Second)).err, ErrDeadline)
+		require.NoError(t, (<-long).err)
+
+		time.Sleep(time.Second)
+		first := call(lostOp, 10*time.Second)
+		time.Sleep(5 * time.Second)
+		later := call(lostOp, 10*time.Second)
+		require.ErrorIs(t, (<-first).err, ErrDeadline)
+		time.Sleep(time.Second)
+		require.ErrorIs(t, (<-later).err, ErrClosed, "usual calls still end a silent connection")
 	})
 }
 

@@ -340,7 +340,7 @@ func (r *reader) large(size int) error {
 func (r *reader) readRest(rest []byte) error {
 	partBytes := len(rest)
 	if r.c.Remote().Role == RoleNode {
-		partBytes = writePart
+		partBytes = nodePart
 	}
 	for part := range slices.Chunk(rest, partBytes) {
 		if err := r.nc.SetReadDeadline(now().Add(r.c.e.cfg.Limits.frameTimeout())); err != nil {

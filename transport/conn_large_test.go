@@ -3,6 +3,8 @@ package transport
 import (
 	"net"
 	"os"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -28,6 +30,29 @@ func TestLargeFrameOnThinLink(t *testing.T) {
 			err := r.readRest(make([]byte, 1<<20))
 			near.Close()
 			<-sent
+			require.ErrorIs(t, err, want)
+		})
+	}
+}
+
+// TestLargeWriteOnThinLink has a peer take 16 KiB a second, which is a small share of 1 Mbit/s.
+func TestLargeWriteOnThinLink(t *testing.T) {
+	for role, want := range map[Role]error{RoleNode: nil, RoleClient: os.ErrDeadlineExceeded} {
+		synctest.Test(t, func(t *testing.T) {
+			near, far := net.Pipe()
+			var reading sync.WaitGroup
+			reading.Go(func() {
+				for err := error(nil); err == nil; _, err = far.Read(make([]byte, 16<<10)) {
+					time.Sleep(time.Second + 1)
+				}
+			})
+			o := &out{limits: new(Limits), count: new(traffic), nc: near, cur: make([]byte, 1<<20)}
+			if role == RoleClient {
+				o.shared = new(atomic.Int64)
+			}
+			err := o.finish()
+			near.Close()
+			reading.Wait()
 			require.ErrorIs(t, err, want)
 		})
 	}

@@ -61,8 +61,11 @@ type out struct {
 const (
 	// keepBuffer is the largest buffer that is kept for the next frames.
 	keepBuffer = 1 << 20
-	// writePart is what a peer must take within WriteTimeout.
+	// writePart is the most that is written at once, and what a client must take within WriteTimeout.
 	writePart = 256 << 10
+	// nodePart is what a node must take within WriteTimeout, and send within FrameTimeout. It is small because
+	// several connections share a thin link, over which nodes must still get all their data.
+	nodePart = readBuffer
 )
 
 func newOut(l *Limits, count *traffic, g *gather, broken func(error)) *out {
@@ -309,8 +312,12 @@ func (o *out) finish() error {
 			return err
 		}
 	}
+	partBytes := nodePart
+	if o.shared != nil {
+		partBytes = writePart
+	}
 	for o.off < len(o.cur) {
-		part := o.cur[o.off:min(len(o.cur), o.off+writePart)]
+		part := o.cur[o.off:min(len(o.cur), o.off+partBytes)]
 		if err := o.nc.SetWriteDeadline(now().Add(o.limits.writeTimeout())); err != nil {
 			return err
 		}

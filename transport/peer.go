@@ -18,6 +18,9 @@ type Peer struct {
 	second bool                 // it is the Bulk of another one
 	link   atomic.Pointer[link] // nil while there is no connection
 	down   atomic.Bool          // the last connection failed, and no other is open yet
+	// hadBulk says that the last open connection had a bulk one when it ended. The next one then dials that at
+	// once. Otherwise a message that is too large for the first connection would go there each time, and end it again.
+	hadBulk atomic.Bool
 
 	mu struct {
 		sync.Mutex
@@ -98,6 +101,9 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	}
 	if len(head)+len(body) > readBuffer {
 		l.noteLarge(len(head) + len(body))
+	}
+	if p.second {
+		l.noteBulkCall(remaining)
 	}
 	s := newScratch()
 	s.b = append(appendCall(s.b, op, remaining, id), head...)
@@ -227,12 +233,18 @@ type link struct {
 
 	silence   silence
 	sentLarge atomic.Pointer[largeMessage]
+	// longestCall is the most time that a bulk call has got since none was pending, in nanoseconds.
+	longestCall atomic.Int64
 }
 
 func (l *link) Opened(Conn) {
 	l.open.Store(true)
 	l.heard.Store(true)
 	p := l.p
+	needsBulk := p.hadBulk.Swap(false)
+	if needsBulk {
+		l.bulk.use(p)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l.attempts, l.opened, p.mu.attempt = p.mu.attempt, now(), 0
@@ -321,7 +333,10 @@ func (l *link) Closed(_ Conn, err error) {
 	p.mu.Unlock()
 
 	p.calls.fail(err)
-	l.bulk.end()
+	wasInUse := l.bulk.end()
+	if wasInUse {
+		p.hadBulk.Store(true)
+	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -395,11 +410,12 @@ func (b *bulk) closeIfIdle() {
 }
 
 // end closes the connection for good. Whatever has ended the first one has probably hit this one too.
-func (b *bulk) end() {
+func (b *bulk) end() (wasInUse bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.mu.ended = true
+	b.mu.ended, wasInUse = true, b.mu.peer != nil
 	b.closeLocked()
+	return wasInUse
 }
 
 func (b *bulk) closeLocked() {

@@ -34,6 +34,9 @@ type silence struct {
 // calls expire on it and nothing has arrived for StallTimeout.
 func (l *link) watch(expired int, remain bool) {
 	heard := l.heard.Swap(false)
+	if !remain {
+		l.longestCall.Store(0)
+	}
 	switch {
 	case heard:
 		l.silence = silence{}
@@ -45,10 +48,28 @@ func (l *link) watch(expired int, remain bool) {
 	s.length += sweepInterval
 	trips := silentTrips * l.p.RoundTrip()
 	switch {
-	case expired > 0 && s.length >= cfg.Limits.stallTimeout():
+	case expired > 0 && s.length >= l.stallsAfter():
 		l.c.Close()
 	case cfg.Pings && !l.p.second && s.length >= suspectAfter+trips+time.Duration(s.pings)*(suspectStep+trips):
 		l.suspect()
+	}
+}
+
+// stallsAfter is the silence after which a call that expires ends the connection. A silence is counted in whole
+// sweeps, and so may seem shorter than the call that has waited through it.
+func (l *link) stallsAfter() time.Duration {
+	return max(l.p.m.cfg.Limits.stallTimeout(), time.Duration(l.longestCall.Load())-2*sweepInterval)
+}
+
+// noteBulkCall notes the time that a call on a bulk connection has. Its message may need all of that on a thin
+// link, so the calls that expire behind it must not end the connection.
+func (l *link) noteBulkCall(remaining time.Duration) {
+	for {
+		longest := l.longestCall.Load()
+		noted := l.longestCall.CompareAndSwap(longest, max(longest, int64(remaining)))
+		if noted {
+			return
+		}
 	}
 }
 

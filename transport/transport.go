@@ -149,13 +149,14 @@ type Limits struct {
 	// HandshakeTimeout bounds dialing, and then the handshake. Default 5 s.
 	HandshakeTimeout time.Duration
 	// FrameTimeout bounds the time from the first to the last byte of a
-	// message, or of each 256 KiB of one from a node. Default 10 s.
+	// message, or of each 64 KiB of one from a node. Default 10 s.
 	FrameTimeout time.Duration
 	// WriteTimeout is how long a peer may leave a write unread before the
 	// connection is closed. Default 5 s.
 	WriteTimeout time.Duration
 	// StallTimeout is how long a Mux keeps a connection on which calls expire
-	// and nothing arrives. Default 5 s.
+	// and nothing arrives. That of Peer.Bulk is also kept for as long as its
+	// pending calls were given. Default 5 s.
 	StallTimeout time.Duration
 }
 
