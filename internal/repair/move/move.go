@@ -48,6 +48,7 @@ type Mover struct {
 	filling       pass          // of Fill
 	queue         fleet.Queue   // owned by driveLoop
 	pulling       pace.Debt
+	surveys       pace.Allowance
 	started       time.Time
 	stop          atomic.Uint64             // names this process once it is shutting down
 	patientUntil  atomic.Pointer[time.Time] // see fleet.Instance; nil until it is shutting down

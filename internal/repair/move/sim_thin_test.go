@@ -2,12 +2,14 @@ package move_test
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -39,4 +41,22 @@ func TestSimJoinOverThinLink(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestSimSurveyOfAMemberBehindALongQueue has the requests to node 2 take longer than a survey usually waits.
+func TestSimSurveyOfAMemberBehindALongQueue(t *testing.T) {
+	var queued atomic.Bool
+	o := &kvtest.Options{Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 4 }}
+	o.Link = func(from, to int) kvtest.Link {
+		if from != 0 || to != 2 || !queued.Load() {
+			return kvtest.Link{}
+		}
+		return kvtest.Link{Delay: 2500 * time.Millisecond}
+	}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		queued.Store(true)
+		mover := probe.Mover(c.Node(0).DB())
+		sim.Until(c, time.Minute, "an answer", func() bool { return len(mover.Unanswered(c.T.Context(), "n2")) == 0 })
+	})
 }

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// surveyWait is how long members may take to answer, and askAgain the pause before a caller
+	// surveyWait is how long members usually may take to answer, and askAgain the pause before a caller
 	// asks those once more that did not.
 	surveyWait, askAgain = 2 * time.Second, 500 * time.Millisecond
 	// overdueAfter is how long a move waits for a joiner that is away, if nothing else waits.
@@ -93,9 +93,15 @@ func (m *Mover) unready() string {
 func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
 	n, own := len(v.Nodes), make(chan cluster.Answer, 1)
 	s := &survey{View: v, reports: make([]topology.Report, n), told: make([]replica.Report, n), epochs: make([]uint64, n), archives: m.cluster.Archives()}
-	wait := m.cluster.AskAll(v, replica.OpReport, []byte{'*'}, own, run.Now().Add(surveyWait))
+	step, began := m.surveys.Next(), run.Now()
+	within := min(step.Time(surveyWait), max(m.life.MaxRequest, surveyWait))
+	wait := m.cluster.AskAll(v, replica.OpReport, []byte{'*'}, own, began.Add(within))
 	own <- cluster.Answer{Body: m.ownReport(v, nil), Epoch: v.Number}
 	answers, heardOf := wait(ctx), m.cluster.Gossip()
+	took, hadItsTime := run.Since(began), ctx.Err() == nil
+	if hadItsTime {
+		m.surveys.Answered(step, took, surveyWait)
+	}
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -109,6 +115,10 @@ func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
 			since := cmp.Or(m.mu.silent[node.UID], run.Now())
 			if node.Replacement(a) {
 				s.replaced = append(s.replaced, node.ID)
+			}
+			// A member that hangs would be dead by now, so this one is only slow to reach.
+			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.DeadAfter() {
+				m.surveys.TimedOut(step)
 			}
 			_, known := heardOf[node.ID]
 			neverHeardOf := !known && run.Since(since) > m.cluster.DeadAfter()

@@ -156,7 +156,7 @@ var graph = map[string]edges{
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
 	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
 	"internal/test/nodetest":       {tests: wholeNodes},
-	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/coord/owner", "internal/check", "internal/cluster", "internal/coord", "internal/repair/hints", "internal/base/pace", "internal/repair", "internal/store", "lsm", "merkle", "topology")},
+	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/coord/owner", "internal/check", "internal/cluster", "internal/coord", "internal/repair/hints", "internal/base/pace", "internal/repair", "internal/repair/move", "internal/store", "lsm", "merkle", "topology")},
 }
 
 // everywhere are the packages that all may import, since each has messages and rules.

@@ -14,6 +14,7 @@ import (
 	"example.com/kvstore/internal/coord/keylock"
 	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/repair"
+	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -38,6 +39,9 @@ func Cluster(db *kvstore.DB) *cluster.Cluster { return *field[*cluster.Cluster](
 
 // Owner is that of a node.
 func Owner(db *kvstore.DB) *owner.Owner { return coordOf(db).Owner() }
+
+// Mover is the part of a node that changes the members.
+func Mover(db *kvstore.DB) *move.Mover { return *field[*move.Mover](db, "move") }
 
 func lifeOf(db *kvstore.DB) *run.Life           { return *field[*run.Life](db, "life") }
 func repairOf(db *kvstore.DB) *repair.Repair    { return *field[*repair.Repair](db, "repair") }
