@@ -6,19 +6,19 @@ import (
 	"strings"
 )
 
-// Verify reads every page of an upload, and calls rest after each.
-func (r *Remote) Verify(ctx context.Context, u *Upload, rest func() error) error {
+// verify reads every page of an upload from a part on, the head being the last. After each page it calls read with
+// the number of that page's part.
+func (r *Remote) verify(ctx context.Context, u *Upload, firstPart int, read func(part int) error) error {
 	f := r.newFetchers(ctx)
 	defer f.Close()
-	for c := f.open(u, everything, partBytes); !c.done; {
-		if err := c.next(0); err != nil {
+	for c := f.openAt(u, firstPart, everything, partBytes); ; {
+		if err := c.next(0); err != nil || c.done {
 			return err
 		}
-		if err := rest(); err != nil {
+		if err := read(c.window.part); err != nil {
 			return err
 		}
 	}
-	return nil
 }
 
 // Check reads every object. It gives what they cover, their number and size, and an error unless all are intact and
@@ -36,7 +36,7 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 		}
 		if err == nil {
 			objects, bytes = objects+1+len(u.Parts), bytes+u.Bytes+int64(preambleBytes+n.N)
-			err = r.Verify(ctx, u, ctx.Err)
+			err = r.verify(ctx, u, 0, func(int) error { return ctx.Err() })
 		}
 		if flaw, ok := errors.AsType[*Flaw](err); ok {
 			flaws[n.part(0)] = flaw

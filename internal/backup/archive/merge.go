@@ -25,9 +25,14 @@ func (r *Remote) newFetchers(ctx context.Context) *fetchers {
 
 // open begins to fetch an upload. The cursor holds two windows, and stands before its first record.
 func (f *fetchers) open(u *Upload, wanted Wanted, windowBytes int) *cursor {
+	return f.openAt(u, 0, wanted, windowBytes)
+}
+
+// openAt is open that leaves out the parts before firstPart.
+func (f *fetchers) openAt(u *Upload, firstPart int, wanted Wanted, windowBytes int) *cursor {
 	ctx, cancel := context.WithCancel(f.ctx)
 	c := &cursor{pages: pages{ctx: ctx, upload: u, windows: make(chan window)}, close: cancel}
-	f.running.Go(func() { f.remote.fetch(ctx, u, wanted, windowBytes, c.windows) })
+	f.running.Go(func() { f.remote.fetch(ctx, u, firstPart, wanted, windowBytes, c.windows) })
 	return c
 }
 

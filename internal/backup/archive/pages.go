@@ -31,10 +31,10 @@ type window struct {
 	late func() ([]byte, error)
 }
 
-// fetch sends the wanted pages of an upload in windows of about size bytes, until ctx ends.
-func (r *Remote) fetch(ctx context.Context, u *Upload, wanted Wanted, size int, windows chan<- window) {
+// fetch sends the wanted pages of an upload from a part on, in windows of about size bytes, until ctx ends.
+func (r *Remote) fetch(ctx context.Context, u *Upload, firstPart int, wanted Wanted, size int, windows chan<- window) {
 	defer close(windows)
-	for i := range len(u.Parts) + 1 {
+	for i := firstPart; i <= len(u.Parts); i++ {
 		if i < len(u.Parts) && !wanted(u.Parts[i].Lo, u.Parts[i].Hi) {
 			continue
 		}

@@ -27,7 +27,8 @@ import (
 //   - A time since KeepFrom that was covered stays covered, and so does the latest covered time, however old it is.
 //     That holds beside another pruner too, as far as the comment on Pruner says.
 //   - No tail or patch goes that may have a record above the base that a reader takes for such a time.
-//   - Nothing goes before its replacement has been read, within the last Grace.
+//   - Nothing goes before its replacement has been read, within the last Grace. The time that it took to read the
+//     replacements does not count, whether in one call or in several that were interrupted.
 //   - Pruning leaves nothing that a check would take for a lost object.
 //
 // invariants.go checks all four before the first delete.
@@ -42,14 +43,23 @@ type Pruner struct {
 	// first is the time that the first call was given, and firstAt that moment by the monotonic clock.
 	first   int64
 	firstAt time.Time
-	// verified tells when each replacement was read.
+	// verified tells when each replacement was read, and begun how far the reading of others has come.
 	verified map[Name]int64
+	begun    map[Name]verification
+	// readFor is how long the calls since the last one that came to its end have spent on reading replacements.
+	readFor time.Duration
 	// orphans tells since when each was seen without a head.
 	orphans map[string]int64
 	// placementCopies has the keys of the copies that stay, so that each is read only once.
 	placementCopies map[Name]key
 	// deleted are the heads that the last call has deleted.
 	deleted map[Name]bool
+}
+
+// A verification says that the first parts of an upload have been read, from a time on.
+type verification struct {
+	since int64
+	parts int
 }
 
 // Prune deletes what is not needed at the time now, on behalf of a cluster. If a replacement is damaged, it deletes
@@ -93,6 +103,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 			return err
 		}
 	}
+	p.readFor = 0
 	return nil
 }
 
@@ -178,24 +189,59 @@ func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k key, isIn
 	return u.key, true, nil
 }
 
-// verify reads the header and all pages of each upload that it has not read within the last Grace.
+// verify reads the header and all pages of each upload that it has not read lately. It goes on where an interrupted
+// call has stopped, or replacements that take longer to read than the time between two interruptions would replace nothing.
 func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
 	if p.verified == nil {
-		p.verified = map[Name]int64{}
+		p.verified, p.begun = map[Name]int64{}, map[Name]verification{}
 	}
-	maps.DeleteFunc(p.verified, func(_ Name, at int64) bool { return now-at > Grace(p.Keep).Milliseconds() })
+	oldest := now - (Grace(p.Keep) + p.readFor).Milliseconds()
+	maps.DeleteFunc(p.verified, func(_ Name, at int64) bool { return at < oldest })
+	maps.DeleteFunc(p.begun, func(_ Name, v verification) bool { return v.since < oldest })
 	for _, u := range uploads {
 		if p.verified[u.Name] != 0 {
 			continue
 		}
-		if _, err := c.remote.Head(ctx, u.Name); err != nil { // The catalog may have had the header for a long time.
+		err := p.verifyRest(ctx, c, u, now)
+		if _, flawed := errors.AsType[*Flaw](err); flawed {
+			delete(p.begun, u.Name)
+		}
+		if err != nil {
 			return err
 		}
-		if err := c.remote.Verify(ctx, u, p.Rest); err != nil {
-			return err
-		}
-		p.verified[u.Name] = now
 	}
+	return nil
+}
+
+// verifyRest reads the header of an upload, and the parts that earlier calls have not read. Only the time up to
+// the end of a part is added to readFor, so that tries which come no further prolong nothing.
+func (p *Pruner) verifyRest(ctx context.Context, c *Catalog, u *Upload, now int64) error {
+	v, isBegun := p.begun[u.Name]
+	if !isBegun {
+		v.since = now
+	}
+	advancedAt := run.Now()
+	advanceTo := func(parts int) {
+		v.parts = parts
+		p.begun[u.Name] = v
+		p.readFor += run.Since(advancedAt)
+		advancedAt = run.Now()
+	}
+	if _, err := c.remote.Head(ctx, u.Name); err != nil { // The catalog may have had the header for a long time.
+		return err
+	}
+	err := c.remote.verify(ctx, u, v.parts, func(part int) error {
+		if part > v.parts {
+			advanceTo(part)
+		}
+		return p.Rest()
+	})
+	if err != nil {
+		return err
+	}
+	p.readFor += run.Since(advancedAt)
+	p.verified[u.Name] = v.since
+	delete(p.begun, u.Name)
 	return nil
 }
 

@@ -71,6 +71,79 @@ func TestNothingGoesBeforeItsReplacementWasRead(t *testing.T) {
 	}
 }
 
+// withLargeBase gives an archive whose first tail a base of three parts and a head replaces, with one page in each.
+func withLargeBase(t *testing.T) (r trio, tail, base *Upload) {
+	value := make([]byte, partBytes/2+1)
+	rand.NewChaCha8([32]byte{}).Read(value)
+	r = newTrio(t)
+	r.tail(ownerB, 10, 100)
+	tail = r.tail(ownerA, 10, 20)
+	r.tail(ownerA, 20, 100)
+	w := r.beginAt(ownerA, Base, 40, 40)
+	w.Epoch = r.epoch.Number
+	w.Extend(0, dotAt(35).Stamp, false)
+	for range 4 {
+		w.Add(new(plain("k", 12, value)))
+		require.NoError(t, w.EndPage(lsm.Blocks{}))
+	}
+	base = r.finish(w)
+	require.Len(t, base.Parts, 3)
+	return r, tail, base
+}
+
+// pruneForTwoPages has each page take a Grace, and interrupts the pruner at the second.
+func (l *lone) pruneForTwoPages(p *Pruner, began time.Time) error {
+	pages := 0
+	p.Rest = func() error {
+		time.Sleep(Grace(testKeep))
+		pages++
+		if pages == 2 {
+			return errs.Stale
+		}
+		return nil
+	}
+	return p.Prune(l.t.Context(), l.catalog(), ClusterOf(l.epoch), whenKeeping(50)+time.Since(began).Milliseconds())
+}
+
+func TestVerificationGoesOnAfterAnInterruption(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, tail, _ := withLargeBase(t)
+		p, began := newPruner(), time.Now()
+		for tries := 0; slices.Contains(r.objects(), tail.String()); tries++ {
+			require.Less(t, tries, 10)
+			_ = r.pruneForTwoPages(p, began) // The objects are judged.
+		}
+	})
+}
+
+func TestInterruptedVerificationMissesNoDamage(t *testing.T) {
+	for name, c := range map[string]struct {
+		part  int
+		pause time.Duration
+	}{
+		"in the part at which it stopped": {1, 0},
+		"in a part that it read long ago": {0, 2 * Grace(testKeep)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r, _, base := withLargeBase(t)
+				p, began := newPruner(), time.Now()
+				require.ErrorIs(t, r.pruneForTwoPages(p, began), errs.Stale)
+				time.Sleep(c.pause)
+
+				name := base.part(c.part).String()
+				object, err := r.bucket.Get(t.Context(), name, 0, partBytes)
+				require.NoError(t, err)
+				object[0] ^= 1
+				require.NoError(t, r.put(t.Context(), name, object))
+				before := r.objects()
+				require.ErrorIs(t, r.pruneForTwoPages(p, began), errs.Corrupt)
+				require.Equal(t, before, r.objects())
+			})
+		})
+	}
+}
+
 func TestTailsStayFromTheHorizonOfABase(t *testing.T) {
 	r := newTrio(t)
 	r.tail(ownerA, 10, 100)
