@@ -3,6 +3,7 @@ package archiver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -149,17 +150,32 @@ type loader struct {
 // A readFunc gives an intake the records from the token lo to hi, and tells their size.
 type readFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
-// inShares divides the pending partitions into ranges, and loads these side by side. The first error ends them all.
+// inShares divides the pending partitions into ranges, and loads these side by side.
 func (l *loader) inShares(ctx context.Context, load func(context.Context, ring.Set) error) error {
 	pending := l.Store.Loading.Pending().List()
 	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.loaders+1))
+	return sideBySide(ctx, shares, func(ctx context.Context, share []uint32) error {
+		return load(ctx, l.place.Ring.NewSet(share...))
+	})
+}
+
+// sideBySide loads all shares at once. The first error ends them all, unless it is only a request that has failed:
+// on a thin link the others may have spent minutes on their partitions.
+func sideBySide(ctx context.Context, shares [][]uint32, load func(context.Context, []uint32) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+	var failedRequest atomic.Pointer[archive.BucketError]
 	run.Each(len(shares), shares, func(share []uint32) {
-		if err := load(ctx, l.place.Ring.NewSet(share...)); err != nil {
+		err := load(ctx, share)
+		if request, ok := errors.AsType[*archive.BucketError](err); ok {
+			failedRequest.Store(request)
+		} else if err != nil {
 			fail(err)
 		}
 	})
+	if request := failedRequest.Load(); request != nil {
+		fail(request)
+	}
 	return context.Cause(ctx)
 }
 
