@@ -204,7 +204,7 @@ func (s *audit) isChosen(p int, excused []uint64) bool {
 type task struct {
 	kind       archive.Kind
 	job        pace.Job
-	gap        *store.HoldPoint // that a patch is to bridge
+	gap, held  *store.HoldPoint // that a patch is to bridge, and the hold at or before that
 	partitions ring.Set
 }
 
@@ -327,10 +327,10 @@ func (c *conditions) catchUp(s *audit, have *partitionState, patched bool) actio
 
 // tasks decides what to upload, most urgent first, and reports whether this node's tails count for all that it owns.
 func (u *maintenance) tasks(s *audit) (_ []task, allCount bool) {
-	bridge := task{archive.Patch, pace.Archive, s.gap, s.Ring.NewSet()}
-	patch := task{archive.Patch, pace.Archive, nil, s.Ring.NewSet()}
-	base := task{archive.Base, pace.Archive, nil, s.Ring.NewSet()}
-	renewal := task{archive.Base, pace.Routine, nil, s.Ring.NewSet()}
+	bridge := task{kind: archive.Patch, job: pace.Archive, held: s.gap, partitions: s.Ring.NewSet()}
+	patch := task{kind: archive.Patch, job: pace.Archive, partitions: s.Ring.NewSet()}
+	base := task{kind: archive.Base, job: pace.Archive, partitions: s.Ring.NewSet()}
+	renewal := task{kind: archive.Base, job: pace.Routine, partitions: s.Ring.NewSet()}
 	needOf := u.catalog.Needs(s.history, u.collector.now(), u.Keep)
 	incomplete := u.store.Damage.Incomplete()
 	c := u.conditions(s)
@@ -381,6 +381,7 @@ func (u *maintenance) tasks(s *audit) (_ []task, allCount bool) {
 	if bridge.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
 		u.tails.bridged.Store(u.audited.stream)
 	}
+	bridge.gap, bridge.partitions = u.bridges.oldest(s, bridge.partitions)
 	return []task{bridge, patch, base, renewal}, allCount
 }
 

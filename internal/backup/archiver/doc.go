@@ -2,7 +2,7 @@
 //
 //	Archiver    what the node logs, on its way to tails      archiver.go, collector.go, tails.go
 //	            audits, folds and pruning                    maintenance.go
-//	            bases and patches: which, and how            backfill.go, scan.go
+//	            bases and patches: which, and how            backfill.go, bridges.go, scan.go
 //	LocalState  whether directory and archive still match    localstate.go
 //	Status      until when the members have archived         status.go
 //	Restorer    what a new cluster begins with, and loading  restorer.go, load.go

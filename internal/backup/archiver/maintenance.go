@@ -50,6 +50,9 @@ type maintenance struct {
 	patched        ring.Set          // the partitions of which it has made a patch within the scope of that audit
 	own            []*archive.Upload // the tails of that stream
 
+	bridges bridges
+	uploads pace.Allowance // for the size of bases and patches
+
 	madeBase bool      // since the last audit that has left nothing to do
 	toNotify []uint64  // the members that may not know yet that their tails do not count for it
 	remindAt time.Time // or zero

@@ -4,9 +4,12 @@ import (
 	"context"
 	"iter"
 	"math"
+	"time"
 
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/ring"
@@ -14,7 +17,8 @@ import (
 
 const (
 	// uploadBytes is the size from which a base or patch takes no further partition, so that an error costs little.
-	uploadBytes = 256 << 20
+	// It shrinks while uploads are interrupted, and grows again while they take a small part of uploadTime.
+	uploadBytes, uploadTime = 256 << 20, 10 * time.Second
 	// basePageBytes is the size of a base's pages. The blocks at both ends of a page are stored twice, so
 	// partitions of less than leastBlockBytes go as records.
 	basePageBytes, leastBlockBytes = 512 << 10, 48 << 10
@@ -34,6 +38,36 @@ type scanner struct {
 func (u *maintenance) scan(ctx context.Context, place *store.Place, c task) (ring.Set, error) {
 	s := scanner{Writer: u.Remote.NewWriter(ctx, u.name(c.kind, u.audited.stream, u.collector.now())), store: u.store}
 	defer s.Abandon()
+	step, began, end := u.uploads.Next(), run.Now(), u.tails.end.Load()
+	done, err := u.upload(ctx, &s, place, c, uploadLimit(step))
+	if err != nil {
+		u.shrinkUploads(s.Bytes)
+		return nil, err
+	}
+	if s.Bytes >= uploadLimit(step) {
+		u.uploads.Answered(step, run.Since(began), uploadTime)
+	}
+	if c.gap != nil && end.stream == u.audited.stream {
+		u.bridges.note(c.held, done, bridge{from: c.gap, into: end, through: s.Through})
+	}
+	return done, nil
+}
+
+func uploadLimit(step pace.Step) int64 {
+	_, size := step.Shape(1, uploadBytes, 0)
+	return int64(size)
+}
+
+// shrinkUploads has the next uploads end at half the size at which one has failed. Otherwise none would ever end
+// that takes longer than the time between two bursts, or two outages.
+func (u *maintenance) shrinkUploads(failedAt int64) {
+	for step := u.uploads.Next(); failedAt > 0 && uploadLimit(step) > failedAt/2 && !step.IsLast(); step = u.uploads.Next() {
+		u.uploads.TimedOut(step)
+	}
+}
+
+// upload fills and finishes the upload of s. It takes no further partition once it has so many bytes.
+func (u *maintenance) upload(ctx context.Context, s *scanner, place *store.Place, c task, limit int64) (ring.Set, error) {
 	s.Epoch, s.Rest, s.ReadBack = place.Number, u.rest(ctx, c.job), true
 	if u.store.Engine().Metrics().TableBytes >= uint64(leastBlockBytes*place.Held.Len()) {
 		s.blockBytes = basePageBytes
@@ -43,7 +77,7 @@ func (u *maintenance) scan(ctx context.Context, place *store.Place, c task) (rin
 	}
 	done, began := place.Ring.NewSet(), u.store.Moment(0)
 	for p := range c.partitions.All() {
-		if s.Bytes >= uploadBytes {
+		if s.Bytes >= limit {
 			break
 		}
 		if err := s.partition(place, p, c.gap); err != nil {
@@ -51,7 +85,7 @@ func (u *maintenance) scan(ctx context.Context, place *store.Place, c task) (rin
 		}
 		done.Add(p)
 	}
-	if u.store.Moment(0) != began || done.Overlaps(u.store.Damage.Incomplete()) || c.gap != nil && u.store.Hold.Point() != c.gap {
+	if u.store.Moment(0) != began || done.Overlaps(u.store.Damage.Incomplete()) || c.gap != nil && u.store.Hold.Point() != c.held {
 		return nil, errInterrupted
 	}
 	s.Through, s.Clock = u.collector.now(), u.store.Clock.Last()

@@ -42,6 +42,8 @@ type tails struct {
 	bridged atomic.Uint64 // the stream before which no gap is left to bridge
 	// overflowed is the stream that has begun after records were dropped, until the archive has made up for them.
 	overflowed atomic.Uint64
+	// end is that of the present stream.
+	end atomic.Pointer[streamEnd]
 	// connected says that the bucket has admitted this node, and has the placement called placed.
 	connected atomic.Bool
 
@@ -168,6 +170,7 @@ func (t *tails) beginStream(b *batch) {
 		t.stream, b.marks[0].Time = t.left, t.left.Through
 	}
 	t.left = store.HoldTail{}
+	t.end.Store(&streamEnd{stream: t.stream.Stream})
 }
 
 func (t *tails) send(ctx context.Context, closed bool) error {
@@ -240,6 +243,8 @@ func (t *tails) moveHold(to *store.HoldPoint) {
 		return
 	case old == nil:
 	case old.Stream != t.stream.Stream && t.bridged.Load() != t.stream.Stream:
+		to.Stream, to.Began, to.Through = t.stream.Stream, t.stream.Began, t.stream.Through
+		t.end.Load().point.Store(to)
 		return
 	case old.Stream == t.stream.Stream && old.Epoch == to.Epoch && slices.Equal(old.Horizons, to.Horizons) && !t.stream.Closed:
 		return

@@ -2,6 +2,7 @@ package archiver_test
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -74,5 +75,30 @@ func TestRestoreOverThinLink(t *testing.T) {
 		}
 		w.Settle()
 		w.holds(w.db(), w.model)
+	})
+}
+
+// TestPatchesCatchUpBetweenBursts has a backlog that takes longer to upload than the time between two bursts, each of
+// which overflows the buffer.
+func TestPatchesCatchUpBetweenBursts(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.configure = func(_ int, o *kvstore.Options) { o.MemoryBytes = 16 << 20 }
+		w.found(0)
+		w.put("old", 50, 10)
+		w.archived(3 * time.Second)
+		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
+		w.put("backlog", 600, 50_000)
+		w.bucket.SetFaults(kvtest.BucketFaults{BytesPerSecond: 150_000})
+		began := time.Now()
+		for burst := 0; !w.status().RestorableUntil.After(began); burst++ {
+			w.Less(burst, 10, "%v", w.status())
+			w.put(fmt.Sprint("burst", burst, "-"), 30, 100_000)
+			w.delete(fmt.Sprint("old", burst))
+			w.delete(fmt.Sprint("backlog", burst))
+			w.purge()
+			time.Sleep(90 * time.Second)
+		}
+		w.archived(time.Minute)
+		w.covers()
 	})
 }
