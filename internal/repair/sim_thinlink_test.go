@@ -14,21 +14,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// TestSimRecordThatOutlastsARequest has node 2 behind a link on which one record takes 2.5 times MaxRequest.
+// TestSimRecordThatOutlastsARequest has node 2 behind a link on which one record takes 1.5 times MaxRequest.
 func TestSimRecordThatOutlastsARequest(t *testing.T) {
-	const size = 1_000_000
+	const size = 600_000
 	o := &kvtest.Options{Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest, o.Partitions = time.Second, 4 }}
 	o.Link = func(from, to int) kvtest.Link {
 		if to != 2 {
 			return kvtest.Link{}
 		}
 		return kvtest.Link{Name: string(rune('a' + from)), BytesPerSecond: 400_000, Delay: time.Millisecond}
-	}
-	fillOthers := func(c *kvtest.Cluster) {
-		now := time.Now()
-		for i := range 2 {
-			require.NoError(c.T, probe.Fill(c.Node(i).DB(), now, 1, size, func(_ int, stamp uint64) uint64 { return stamp }))
-		}
 	}
 	t.Run("a hint", func(t *testing.T) {
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
@@ -42,13 +36,18 @@ func TestSimRecordThatOutlastsARequest(t *testing.T) {
 	t.Run("an exchange", func(t *testing.T) {
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			c.Settle()
-			fillOthers(c)
-			time.Sleep(3 * time.Second)
-			for tries := 1; len(sim.Holds(c, 2)) == 0; tries++ {
-				require.Less(c.T, tries, 8)
-				_, _ = probe.Exchange(c.Node(2).DB()) // The copy is judged.
-				time.Sleep(3 * time.Second)
+			now := time.Now()
+			for i := range 2 {
+				require.NoError(c.T, probe.Fill(c.Node(i).DB(), now, 1, size, func(_ int, stamp uint64) uint64 { return stamp }))
 			}
+			// Both tries end before the others begin exchanges of their own, which would bring the record.
+			db := c.Node(2).DB()
+			_, err := probe.Exchange(db)
+			require.ErrorIs(c.T, err, kvstore.ErrTimeout)
+			time.Sleep(time.Second)
+			_, err = probe.Exchange(db)
+			require.NoError(c.T, err)
+			require.EqualValues(c.T, 1, db.Metrics().ExchangedReceived)
 		})
 	})
 	t.Run("a page", func(t *testing.T) {
