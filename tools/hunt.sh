@@ -40,7 +40,7 @@ turn_of() {
 	case $1 in
 	TestSimDefaults) echo $((others > 0 ? others : 60)) ;; # as long as all others have taken since its last turn
 	TestSimEverything) echo 60 ;;
-	TestSimArchive | TestSimPlatform | TestSimDeployment) echo 15 ;;
+	TestSimArchive | TestSimPlatform | TestSimDeployment | TestSimMachines) echo 15 ;;
 	*) echo 1 ;;
 	esac
 }

@@ -151,7 +151,7 @@ var graph = map[string]edges{
 	"internal/test/advicetest":     {tests: []string{".", "backup", "internal/base/older", "internal/bridge", "internal/store", "internal/test/nodetest/probe", "internal/wording", "kvtest", "lsm/vfs", "ring", "topology", "transport"}},
 	"internal/test/power":          {tests: []string{".", "internal/test/launch", xsys}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
-	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/test/nodetest/probe", "kvtest", "lock", "ring", "vclock"}},
+	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/check", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
 	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},

@@ -1,0 +1,83 @@
+package simulation
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// A rush is a load that takes a good part of the volumes' IOPS, from callers with little patience. For a while the
+// machines dip below what it needs. The retries of that time must not keep the cluster overloaded afterwards.
+type rush struct {
+	demand
+	iops  int // of every volume, before and after the dip
+	dip   []limits
+	lasts time.Duration
+}
+
+// Most reads of a rush miss the cache, since its nodes have less memory than its values take.
+const rushValues, rushMemory = 400, 1 << 20
+
+func drawRush(d dice, machines int) *rush {
+	r := &rush{iops: oneOf(d, 60, 100), lasts: 3*time.Second + d.upTo(12*time.Second)}
+	r.demand = demand{rate: r.iops * (35 + d.IntN(20)) / 100, patience: oneOf[time.Duration](d, 1, 1, 2) * time.Second, tries: oneOf(d, 3, 3, 5), mix: mostlyGets}
+	r.dip = drawLimits(d, machines, someOf(d, []shortage{fewIOPS, slowSyncs, thinLink}))
+	for i := range r.dip {
+		r.dip[i].iops = min(cmp.Or(r.dip[i].iops, r.iops), r.iops)
+	}
+	return r
+}
+
+func (r *rush) String() string {
+	if r == nil {
+		return "none"
+	}
+	return fmt.Sprintf("of %d requests a second, with %d tries of %v, on %d IOPS that dip for %v to %v", r.rate, r.tries, r.patience, r.iops, r.lasts.Round(time.Millisecond), r.dip)
+}
+
+// playRush judges recovery: a load that was served before a dip is served again soon after it.
+func (d *day) playRush() {
+	const judgedFor, recoversIn = 5 * time.Second, 30 * time.Second
+	r := d.rush
+	r.keys, d.memory = rushValues, rushMemory
+	for _, n := range d.Running() {
+		d.Stop(n.Index)
+		d.Restart(n.Index)
+	}
+	d.Settle()
+	usual := slices.Repeat([]limits{{iops: r.iops}}, len(d.hardware))
+	d.limit(usual)
+	defer d.limit(nil)
+	load := d.beginDemand(r.demand)
+	defer load.stop()
+	// lately gives the latest requests that have all had the time to end.
+	lately := func() (all, failed []served) {
+		to := d.Now() - time.Duration(r.tries)*r.patience
+		all = load.between(to-judgedFor, to)
+		return all, failures(all)
+	}
+	observedIn := judgedFor + time.Duration(r.tries)*r.patience
+
+	time.Sleep(observedIn)
+	if all, failed := lately(); len(failed) > len(all)/10 {
+		return // The load is too much beside the merges that are due, so there is no service that could return.
+	}
+	dipped := d.Now()
+	d.limit(r.dip)
+	time.Sleep(r.lasts)
+	d.limit(usual)
+	ended := d.Now()
+	for time.Sleep(observedIn); ; time.Sleep(time.Second) {
+		all, failed := lately()
+		if len(failed) <= len(all)/10 {
+			break
+		}
+		if d.Now()-ended > recoversIn+observedIn {
+			d.broken("recovery", "%d of %d requests fail %v after the dip: %v", len(failed), len(all), recoversIn, failed[0].err)
+		}
+	}
+	if len(failures(load.between(dipped, ended))) > 0 {
+		d.done[overloaded]++
+	}
+}
