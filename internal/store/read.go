@@ -105,13 +105,19 @@ func (s *Store) Read(key []byte) (Copy, error) {
 // ReadForCall is Read for a caller who waits until the deadline. While the disk is swamped it waits for its turn, and
 // fails with Overloaded if that comes too late.
 func (s *Store) ReadForCall(key []byte, deadline time.Time) (Copy, error) {
-	turn, inTime := s.readQueue.Enter(deadline)
-	if !inTime {
-		return Copy{}, errs.Overloaded
-	}
-	c, err := s.Read(key)
-	s.readQueue.Leave(turn)
+	c, _, err := s.ReadForCallAt(key, run.Now(), deadline)
 	return c, err
+}
+
+// ReadForCallAt is ReadForCall for a caller that has just read the clock. It gives the time at which it has ended,
+// which spares the next read of a batch the clock.
+func (s *Store) ReadForCallAt(key []byte, now, deadline time.Time) (c Copy, ended time.Time, err error) {
+	turn, inTime := s.readQueue.Enter(now, deadline)
+	if !inTime {
+		return Copy{}, run.Now(), errs.Overloaded
+	}
+	c, err = s.Read(key)
+	return c, s.readQueue.Leave(turn), err
 }
 
 // ReadsQuickly reports whether ReadForCall can be expected to return soon.

@@ -137,17 +137,18 @@ func (o *Owner) ReadMany(q *replica.ManyRequest, deadline time.Time) replica.Man
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
 	place := o.store.Place()
 	var size, large int
-	full := false
+	full, now := false, run.Now()
 	answers := make([]replica.ManyAnswer, len(q.Records))
 	for i := range q.Records {
 		key, a := q.Records[i].Key, &answers[i]
 		a.Status = place.Admit(q.Epoch, place.Partition(key))
 		switch {
 		case a.Status != replica.OK:
-		case full || large >= mostLargeBytes || size > replica.ManyBytes || run.Now().After(deadline):
+		case full || large >= mostLargeBytes || size > replica.ManyBytes || now.After(deadline):
 			a.Status = replica.Overloaded
 		default:
-			c, err := o.store.ReadForCall(key, deadline)
+			c, ended, err := o.store.ReadForCallAt(key, now, deadline)
+			now = ended
 			full = !claim.Take(len(c.Value))
 			if full {
 				a.Status = replica.Overloaded

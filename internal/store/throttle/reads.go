@@ -39,9 +39,9 @@ type waiter struct {
 }
 
 // Enter waits for a turn, and reports false if the deadline has passed before that. Otherwise Leave must follow.
-func (q *ReadQueue) Enter(deadline time.Time) (Turn, bool) {
+func (q *ReadQueue) Enter(now, deadline time.Time) (Turn, bool) {
 	if !q.limited.Load() {
-		return q.begin(run.Now()), true
+		return q.begin(now), true
 	}
 	w := waiter{deadline, make(chan Turn, 1)}
 	q.mu.Lock()
@@ -60,8 +60,8 @@ func (q *ReadQueue) begin(now time.Time) Turn {
 	return t
 }
 
-// Leave ends a turn.
-func (q *ReadQueue) Leave(t Turn) {
+// Leave ends a turn, and gives the time.
+func (q *ReadQueue) Leave(t Turn) time.Time {
 	q.atDisk.Add(-1)
 	took := run.Since(t.began)
 	now, slow := t.began.Add(took), pace.IsSlow(took)
@@ -69,12 +69,13 @@ func (q *ReadQueue) Leave(t Turn) {
 	q.slow.Store(slow)
 	hasQueued := slow && t.beside >= pace.LeastDepth
 	if !q.limited.Load() && !hasQueued {
-		return
+		return now
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.mu.depth.Read(now, took, t.beside, len(q.mu.waiting) > 0)
 	q.admitLocked(now)
+	return now
 }
 
 // IsQuick reports whether a read that begins now can be expected to end soon.
