@@ -2,7 +2,10 @@ package kvstore
 
 import (
 	"cmp"
+	"crypto/hmac"
+	"crypto/sha256"
 	"crypto/tls"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -20,8 +23,10 @@ import (
 	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/inspect"
 	"example.com/kvstore/internal/repair"
 	"example.com/kvstore/internal/repair/move"
+	"example.com/kvstore/internal/secret"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/vfs"
@@ -197,6 +202,60 @@ func (o *Options) moveConfig(dir string, given *Options) move.Config {
 	}
 }
 
+// sharedOptions are what all members need alike. Their names travel between nodes, and so are fixed.
+var sharedOptions = []struct {
+	name, wording string
+	values        func(*Options) []string // nil if it does not matter at this node
+}{
+	{"MaxRequest", "{Options.MaxRequest|--max-request}", func(o *Options) []string { return []string{o.MaxRequest.String()} }},
+	{"MaxClockOffset", "{Options.MaxClockOffset|--max-clock-offset}", func(o *Options) []string { return []string{o.MaxClockOffset.String()} }},
+	// A merge function changes only what its own node's callers read, and kvctl cannot have one.
+	{"Conflicts", "{Options.Conflicts|--conflicts}", func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.causal())} }},
+	{"AdminToken", "{Options.AdminToken|the admin token}", (*Options).adminTokenDigests},
+	{"ArchiveKeys", "{Archive.Keys|the archive's key}", (*Options).archiveKeyDigests},
+}
+
+func (o *Options) sharedSettings() inspect.Settings {
+	all := inspect.Settings{}
+	for _, s := range sharedOptions {
+		if values := s.values(o); values != nil {
+			all[s.name] = values
+		}
+	}
+	return all
+}
+
+// adminTokenDigests is nil where any process can pose as a member, since that could test its guesses with a digest.
+func (o *Options) adminTokenDigests() []string {
+	if len(o.ClusterKey) == 0 && o.TLS == nil {
+		return nil
+	}
+	return o.digests([]byte(o.AdminToken), []byte(o.SecondAdminToken))
+}
+
+// archiveKeyDigests need no such care, since the keys are long and random. A proxy never uploads.
+func (o *Options) archiveKeyDigests() []string {
+	if o.Proxy {
+		return nil
+	}
+	return o.digests(cmp.Or(o.Archive, &Archive{}).Keys...)
+}
+
+// digests stand for secrets among the members. They are keyed, so they tell nothing to those who lack the cluster key.
+func (o *Options) digests(secrets ...[]byte) (all []string) {
+	for _, s := range secrets {
+		if len(s) > 0 {
+			mac := hmac.New(sha256.New, []byte(secret.Bare(string(o.ClusterKey))))
+			mac.Write([]byte("kvstore setting " + secret.Bare(string(s))))
+			all = append(all, hex.EncodeToString(mac.Sum(nil)[:8]))
+		}
+	}
+	if all == nil {
+		return []string{"none"}
+	}
+	return all
+}
+
 // FromEnv fills the fields that are zero from the variables that 'kvctl serve' reads, such as
 // KVSTORE_SEEDS, KVSTORE_CLUSTER_KEY_FILE and KVSTORE_TLS_CERT. It returns the directory for Open:
 // KVSTORE_DIR, or else "data". Renewed certificates are taken up without a restart. If the seeds are
@@ -207,13 +266,13 @@ func (o *Options) moveConfig(dir string, given *Options) move.Config {
 // RestoreFrom.Bucket to what contrib/s3 makes of KVSTORE_ARCHIVE and KVSTORE_RESTORE_FROM.
 //
 // A variable that begins with KVSTORE_ and is no setting is no error, but the node's log and Status.Advice name it.
-// They also name a variable whose field has another value already, an empty KVSTORE_ARCHIVE, and an archive's settings
-// without that variable.
+// They also name a variable that only kvctl reads, one whose field has another value already, an empty KVSTORE_ARCHIVE,
+// and an archive's settings without that variable.
 func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
-	o.unknownVariables = slices.Concat(settings.Unknown(), settings.Twins(), o.overriddenVariables())
+	o.unknownVariables = slices.Concat(settings.Unknown(), settings.ServeOnly(), settings.Twins(), o.overriddenVariables())
 	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
 	case err != nil:

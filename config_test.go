@@ -1,11 +1,14 @@
 package kvstore
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/settings"
 )
 
 func TestFromEnv(t *testing.T) {
@@ -103,6 +106,37 @@ func TestFromEnvNamesWhatIsOverridden(t *testing.T) {
 		"KVSTORE_SEEDS is ignored, since the program sets Options.Seeds to another value; leave one of them out",
 		"KVSTORE_PERSISTENT is ignored, since the program sets Options.Persistent to another value; leave one of them out",
 	}, o.ignoredVariables())
+}
+
+// Each variable of 'kvctl serve' has an effect on FromEnv, or is named as having none.
+func TestFromEnvIgnoresNoVariableInSilence(t *testing.T) {
+	for _, name := range settings.Names {
+		if name == "http" || name == "log-level" { // The program may read these itself.
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			read := func() string {
+				o := Options{RestoreFrom: &RestoreFrom{Bucket: DirBucket("old")}}
+				dir, err := o.FromEnv()
+				restore := *o.RestoreFrom
+				o.RestoreFrom = nil
+				return fmt.Sprintf("%v %v %#v %#v", dir, err, o, restore)
+			}
+			without := read()
+			t.Setenv(settings.VariableOf(name), "1")
+			require.NotEqual(t, without, read())
+		})
+	}
+}
+
+func TestFromEnvNamesWhatOnlyKvctlReads(t *testing.T) {
+	t.Setenv("KVSTORE_DRAIN", "5s")
+	t.Setenv("KVSTORE_REDIS", "off")
+	var o Options
+	_, err := o.FromEnv()
+	require.NoError(t, err)
+	require.Len(t, o.ignoredVariables(), 1)
+	require.Contains(t, o.ignoredVariables()[0], "KVSTORE_DRAIN is ignored, since only 'kvctl serve' reads it")
 }
 
 func TestFromEnvMissesTheArchive(t *testing.T) {

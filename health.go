@@ -336,15 +336,27 @@ func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
 // also stands between two findings.
 const also = ". Also, "
 
-// advise gives the Advice of s, whose other fields are set. The present trouble comes first, and may be nil.
-func (db *DB) advise(ctx context.Context, s *Status, trouble error) string {
+// advise gives the Advice of s, whose other fields are set. The present troubles come first, and may be nil.
+func (db *DB) advise(ctx context.Context, s *Status, troubles ...error) string {
 	var all []string
-	for _, fault := range slices.Concat([]error{trouble, db.checkCentre(db.cluster.View()), db.restorer.Fault(), db.archiveDoubt}, db.cluster.Faults(), db.move.Faults(), db.limits.Faults()) {
+	for _, fault := range slices.Concat(troubles, []error{db.checkCentre(db.cluster.View()), db.restorer.Fault(), db.archiveDoubt}, db.cluster.Faults(), db.move.Faults(), db.limits.Faults()) {
 		if fault != nil {
 			all = append(all, adviceFor(ctx, fault))
 		}
 	}
 	return strings.Join(slices.Concat(all, db.opts.ignoredVariables(), db.opts.doubts.All(), s.findingsInFields()), also)
+}
+
+// compareSettings has an error for each setting in which other members differ from this node.
+func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []error) {
+	others := db.inspect.OtherSettings(ctx, v)
+	for _, s := range sharedOptions {
+		if ids := others[s.name]; ids != nil {
+			faults = append(faults, wording.Errorf(s.wording+" is not the same at %s as at %s; restart those where it is wrong, one at a time, with the right one",
+				strings.Join(ids, ", "), db.store.Self.ID))
+		}
+	}
+	return faults
 }
 
 func adviceFor(ctx context.Context, err error) string {

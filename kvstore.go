@@ -168,6 +168,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 		db.watches.Serve()
 	}
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.gauges(), db.access.Sum)
+	db.inspect.AnnounceSettings(o.sharedSettings())
 	db.clients = serve.New(life, db.cluster, served{db}, db.access)
 	return db.cluster.Listen()
 }

@@ -175,6 +175,8 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		asking.Go(func() { s.Change = new(progressOf(db.move.Progress(ctx, v))) })
 	}
 	asking.Go(func() { s.Archive = db.archiveStatus(ctx, v) })
+	var otherSettings []error
+	asking.Go(func() { otherSettings = db.compareSettings(ctx, v) })
 	conditions, atRisk, noQuorum := db.inspect.Conditions(ctx, v)
 	asking.Wait()
 	s.AtRisk, s.NoQuorum, s.EstimatedKeys = atRisk, noQuorum, db.inspect.Keys(v, conditions)
@@ -209,7 +211,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
 		trouble = cmp.Or(move.WithOwnersHint(v, db.move.Advice(ctx, v, seen, archiveInDoubt)), trouble)
 	}
-	s.Advice = db.advise(ctx, &s, trouble)
+	s.Advice = db.advise(ctx, &s, append([]error{trouble}, otherSettings...)...)
 	return s, nil
 }
 

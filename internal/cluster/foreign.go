@@ -501,6 +501,10 @@ func (c *Cluster) Faults() (faults []error) {
 	}
 	if c.Ready() { // Otherwise NotReady has these.
 		faults = append(faults, c.members.seeds.notFound()...)
+		if c.members.reported.seedsGone.Load() {
+			faults = append(faults, wording.Errorf("no seed of this node leads to a member (%s), so a new node with these seeds cannot join; "+
+				"set {Options.Seeds|--seeds} to addresses of present members", strings.Join(c.members.seeds.fixed, ", ")))
+		}
 		if err := c.members.rejected.lately(); err != nil {
 			faults = append(faults, wording.Errorf("%w; give all nodes the same {ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err))
 		}

@@ -391,6 +391,8 @@ type reported struct {
 	next, notReady time.Time
 	misfits        atomic.Pointer[map[string]sighting] // by address; any goroutine reads it
 	clock          bool                                // that the own clock is wrong
+	seedExisted    time.Time                           // when a fixed seed last did
+	seedsGone      atomic.Bool                         // any goroutine reads it
 }
 
 // report logs trouble that no call would show to somebody who can mend it.
@@ -420,6 +422,7 @@ func (m *members) report(t time.Time) {
 		return
 	}
 	m.findMisfits(v, t)
+	m.checkFixedSeeds(v, t)
 	for _, addr := range m.seeds.addrs() {
 		if p := m.mux.Peer(addr); v.Alone() && t.Sub(m.learned) < foundAfter && p.Remote().Node != "" && m.outside(addr) {
 			p.Close() // it may have formed a cluster too: the next connection tells

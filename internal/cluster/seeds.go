@@ -177,6 +177,38 @@ func (s *seeds) notFound() (all []error) {
 	return all
 }
 
+// RollPause is how long a rolling restart is taken to pause between two nodes. What such a restart may be about to mend
+// gets no advice for so long.
+const RollPause = 5 * time.Minute
+
+// checkFixedSeeds notes whether all seeds are addresses that have led to no member for RollPause. The members then find
+// each other only by the addresses that they remember, and a new node with the same seeds finds nobody. It follows findMisfits.
+func (m *members) checkFixedSeeds(v *View, now time.Time) {
+	r := &m.reported
+	exists := func(addr string) bool {
+		if addr == m.seeds.own || slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }) {
+			return true
+		}
+		hasOtherAdvice := (*r.misfits.Load())[addr].misfit != 0
+		return hasOtherAdvice || v.Ring.Index(m.mux.Peer(addr).Remote().Node) >= 0
+	}
+	needsFixed := len(m.seeds.fixed) > 0 && len(m.seeds.names) == 0 && !v.Alone()
+	if r.seedExisted.IsZero() || !needsFixed || slices.ContainsFunc(m.seeds.fixed, exists) {
+		r.seedExisted = now
+	}
+	silence := now.Sub(r.seedExisted)
+	r.seedsGone.Store(silence > RollPause)
+	if silence < RollPause/2 {
+		return
+	}
+	// A seed may be another name of a member, which nothing else has a reason to dial. One that is down is redialed anyway.
+	for _, addr := range m.seeds.fixed {
+		if p := m.mux.Peer(addr); p.Up() {
+			p.Dial()
+		}
+	}
+}
+
 // A seedName is a seed whose addresses the DNS has.
 type seedName struct {
 	seed string

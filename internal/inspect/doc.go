@@ -5,6 +5,7 @@
 //	who keeps what of a key                                 explain.go
 //	how busy each member is                                 load.go
 //	how the members reach each other                        links.go
+//	which settings differ between the members               settings.go
 //	what a change of members would endanger                 risks.go
 //
 // Rules:

@@ -100,6 +100,21 @@ var Names = strings.Fields(`
 	second-token-file seeds sloppy-quorum stop-within suspect-after sync tls-ca tls-cert tls-key token
 	token-file watch-bytes weight write zone zstd`)
 
+// serveOnly are the Names for the process around a node, which have no option. http and log-level are left out: every
+// service has a port and a log, and may well read those two itself.
+var serveOnly = strings.Fields("autoscale drain max-connections redis redis-advertise")
+
+// ServeOnly has a sentence for each variable that asks for what only 'kvctl serve' does.
+func ServeOnly() (doubts []string) {
+	for _, name := range serveOnly {
+		variable := VariableOf(name)
+		if value := os.Getenv(variable); value != "" && value != "off" {
+			doubts = append(doubts, fmt.Sprintf("%s is ignored, since only 'kvctl serve' reads it; leave it out, or give it another name if the program reads it", variable))
+		}
+	}
+	return doubts
+}
+
 // otherNames are the library's options whose flags have another name.
 var otherNames = map[string]string{"n": "replicas", "clienttoken": "token", "secondclienttoken": "secondtoken", "clientcas": "clientca", "tls": "tlscert"}
 

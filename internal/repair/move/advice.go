@@ -44,9 +44,9 @@ func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, ar
 	case advice != nil:
 		return s.withSilentCentre(advice)
 	case v.Policy.Owners > 0:
-		return cmp.Or(s.withSilentCentre(m.adviseRoles(ctx, v)), s.adviseCentreName(), s.adviseCentreSpelling())
+		return cmp.Or(s.withSilentCentre(m.adviseRoles(ctx, v)), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
 	}
-	return cmp.Or(s.withSilentCentre(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(), s.adviseCentreSpelling())
+	return cmp.Or(s.withSilentCentre(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
 }
 
 // missing are the members that do not answer and that the others still count on.
@@ -208,4 +208,20 @@ func (s *survey) adviseCentreSpelling() error {
 		}
 	}
 	return nil
+}
+
+// adviseZones is for three or more data centres of which none has all its replicas. Those are mostly meant as zones.
+func (s *survey) adviseZones() error {
+	owners := map[string]int{}
+	for i, n := range s.Nodes {
+		if s.Standing(i).Goal.Weight > 0 {
+			owners[n.Centre]++
+		}
+	}
+	if len(owners) < 3 || !s.Settled() || slices.Max(slices.Collect(maps.Values(owners))) >= s.Ring.N() {
+		return nil
+	}
+	return wording.Errorf("none of the %d data centres has the %d owners that each needs; start more nodes in each, or if they are meant as zones, "+
+		"have the members outside %q leave one at a time, and start each with that {Options.DataCenter|--data-center}, a {Zone|--zone} and an empty directory",
+		len(owners), s.Ring.N(), slices.Min(slices.Collect(maps.Keys(owners))))
 }

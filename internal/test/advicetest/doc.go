@@ -16,6 +16,7 @@
 //	arguments_test.go  rows: settings and arguments that are refused
 //	machines_test.go   rows: links, clocks and volumes
 //	hosts_test.go      rows: limits, and archives in the host's directories
+//	setups_test.go     rows: set-ups that serve, and are wrong all the same
 //	archive_test.go    rows: the archive
 //	restore_test.go    rows: restores from it
 //	copies_test.go     rows: directories and their copies

@@ -109,7 +109,7 @@ var ownerRows = []row{
 		cause: func(w *world) {
 			w.setAll(withOwners)
 			for i := range 3 {
-				w.settings[i].DataCenter = fmt.Sprint("centre", i)
+				w.settings[i].DataCenter = []string{"centre0", "centre0", "centre2"}[i]
 			}
 			w.form(0, 1, 2)
 			w.Crash(2)

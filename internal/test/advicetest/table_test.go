@@ -23,7 +23,7 @@ type row struct {
 
 var table = slices.Concat(
 	memberRows, changeRows, ownerRows, versionRows,
-	foundingRows, voteRows, networkRows, settingRows, argumentRows,
+	foundingRows, voteRows, networkRows, settingRows, setupRows, argumentRows,
 	machineRows, limitRows,
 	archiveRows, volumeRows, restoreRows,
 	directoryRows, copyRows, seriesRows,

@@ -124,7 +124,7 @@ var graph = map[string]edges{
 
 	// The root wires the above.
 	".": {imports: part("internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
-		"internal/repair", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport"), tests: []string{"internal/test/launch"}},
+		"internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport"), tests: []string{"internal/test/launch"}},
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
