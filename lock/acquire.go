@@ -20,6 +20,8 @@ const MinTTL = 10 * time.Millisecond
 // error also has a kvstore.ConflictError, with the lock's item.
 var ErrHeld = errors.New("lock: held by another")
 
+var errNoLock = fmt.Errorf("%w: the key has a value that never expires; use another name, or delete the key", kvstore.ErrWrongType)
+
 // repeats is how often a write that may have taken the lock is repeated at once to find out.
 const repeats = 3
 
@@ -38,7 +40,13 @@ const repeats = 3
 // A KV that ignores conditions is kvstore.ErrInvalid. A key with a value that is no lock and never
 // expires is kvstore.ErrWrongType.
 func Acquire(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*Lock, error) {
-	c, err := newClaim(ctx, kv, name, ttl)
+	return AcquireWithNote(ctx, kv, name, ttl, nil)
+}
+
+// AcquireWithNote is Acquire, and stores a note in one step with the lock, such as the holder's address.
+// Holder gives it to anybody who may read the lock's key. A note of more than 1 KiB is kvstore.ErrInvalid.
+func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*Lock, error) {
+	c, err := newClaim(ctx, kv, name, ttl, note)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +76,12 @@ func Acquire(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration)
 
 // Try is Acquire, but does not wait. If another has the lock or waits for it, the error is ErrHeld.
 func Try(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*Lock, error) {
-	c, err := newClaim(ctx, kv, name, ttl)
+	return TryWithNote(ctx, kv, name, ttl, nil)
+}
+
+// TryWithNote is AcquireWithNote, but does not wait, as Try does not.
+func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*Lock, error) {
+	c, err := newClaim(ctx, kv, name, ttl, note)
 	if err != nil {
 		return nil, err
 	}
@@ -92,17 +105,29 @@ type claim struct {
 	stray   bool // a write was cancelled on its way to a node, which may begin it until its deadline
 }
 
-func newClaim(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*claim, error) {
+func newClaim(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*claim, error) {
+	if err := checkArguments(ctx, kv, name); err != nil {
+		return nil, err
+	}
 	switch {
-	case ctx == nil || kv == nil:
-		return nil, errs.Invalidf("a lock needs a context and a KV")
-	case name == "":
-		return nil, errs.Invalidf("a lock needs a name")
 	case ttl < MinTTL:
 		return nil, errs.Invalidf("the TTL of a lock is %v; use at least %v, and better some seconds", ttl, MinTTL)
+	case len(note) > maxNoteBytes:
+		return nil, errs.Invalidf("the note of a lock has %d bytes; use at most %d, and keep the rest in a key of its own", len(note), maxNoteBytes)
 	}
-	k := newKey(kv, name, ttl)
+	k := newKey(kv, name, ttl, note)
 	return &claim{key: k, queue: newQueue(k)}, nil
+}
+
+// checkArguments checks what every call about a lock has.
+func checkArguments(ctx context.Context, kv kvstore.KV, name string) error {
+	switch {
+	case ctx == nil || kv == nil:
+		return errs.Invalidf("a lock needs a context and a KV")
+	case name == "":
+		return errs.Invalidf("a lock needs a name")
+	}
+	return nil
 }
 
 // errAwaited is ErrHeld for a contender that has found waiters, and has not looked at the lock itself.
@@ -151,7 +176,7 @@ func (c *claim) take(ctx context.Context) (*Lock, error) {
 		case refused && !found.Found(): // its own write has expired
 			condition = kvstore.IfAbsent
 		case refused && found.Expires.IsZero():
-			return nil, fmt.Errorf("%w: the key has a value that never expires; use another name, or delete the key", kvstore.ErrWrongType)
+			return nil, errNoLock
 		case refused:
 			return nil, heldError{err}
 		case kvstore.OutcomeOf(err) == kvstore.NotApplied:

@@ -20,34 +20,58 @@ const (
 	grace = time.Second
 	// maxBackoff bounds the pause between two attempts.
 	maxBackoff = 250 * time.Millisecond
+	// maxNoteBytes bounds a note, which every renewal writes again.
+	maxNoteBytes = 1 << 10
 )
 
 // A key is a lock's key as one contender writes it. Each write has a value of its own:
 //
 //	lock CONTENDER TOKEN NUMBER
+//	NOTE
 //
 // The token is 0 in those that take the lock, since it is made of their version. A contender that has
-// missed an answer knows its write by the value.
+// missed an answer knows its write by the value. Without a note the value ends before the line break.
+// Versions up to 0.5.0 compare only how a value begins, so they pass over a note.
 type key struct {
 	kv        kvstore.KV
 	name      string
 	ttl       time.Duration
 	contender string // the first two words
+	note      string
 	writes    atomic.Uint64
 }
 
-func newKey(kv kvstore.KV, name string, ttl time.Duration) *key {
+func newKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *key {
 	r := run.Rand(0, "", 0)
-	return &key{kv: kv, name: name, ttl: ttl, contender: fmt.Sprintf("lock %016x%016x ", r.Uint64(), r.Uint64())}
+	return &key{kv: kv, name: name, ttl: ttl, note: string(note), contender: fmt.Sprintf("lock %016x%016x ", r.Uint64(), r.Uint64())}
 }
 
-func (k *key) value(token uint64) []byte {
+// nextLine gives the first line of a value, which no other write has.
+func (k *key) nextLine(token uint64) []byte {
 	return fmt.Appendf(nil, "%s%d %d", k.contender, token, k.writes.Add(1))
 }
 
 func (k *key) put(ctx context.Context, token uint64, condition kvstore.PutOption) (kvstore.Version, error) {
-	return k.kv.Put(ctx, k.name, k.value(token), condition, kvstore.TTL(k.ttl))
+	value := k.nextLine(token)
+	if k.note != "" {
+		value = append(append(value, '\n'), k.note...)
+	}
+	return k.kv.Put(ctx, k.name, value, condition, kvstore.TTL(k.ttl))
 }
+
+// decodeValue is the reverse of put. A value that no contender has written has no note, and the token 0.
+func decodeValue(value []byte) (note []byte, token uint64) {
+	line, note, _ := bytes.Cut(value, []byte("\n"))
+	var contender string
+	var number uint64
+	if _, err := fmt.Sscanf(string(line), "lock %s %d %d", &contender, &token, &number); err != nil {
+		return nil, 0
+	}
+	return note, token
+}
+
+// tokenOf gives the token of the holder whose write of this version has taken the lock.
+func tokenOf(version kvstore.Version) uint64 { return version.Clock().Max().Stamp }
 
 // owns reports whether the item is one of this contender's writes.
 func (k *key) owns(it kvstore.Item) bool { return bytes.HasPrefix(it.Value, []byte(k.contender)) }
@@ -98,7 +122,7 @@ func (k *key) checkConditions(ctx context.Context) error {
 		return nil
 	}
 	probe, never := k.beside(".lock-probe"), kvstore.IfUnchanged(kvstore.NewVersion(1))
-	_, put := k.kv.Put(ctx, probe, k.value(0), never, kvstore.TTL(k.ttl))
+	_, put := k.kv.Put(ctx, probe, k.nextLine(0), never, kvstore.TTL(k.ttl))
 	deleted := put
 	if put == nil || errors.Is(put, kvstore.ErrConflict) {
 		deleted = k.kv.Delete(ctx, probe, never)

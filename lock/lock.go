@@ -42,7 +42,7 @@ type Lock struct {
 
 // hold begins to renew a lock that a write has taken.
 func hold(ctx context.Context, k *key, version kvstore.Version, sent moment) *Lock {
-	l := &Lock{key: k, token: version.Clock().Max().Stamp, version: version, sent: sent, releasing: run.NewSemaphore(1)}
+	l := &Lock{key: k, token: tokenOf(version), version: version, sent: sent, releasing: run.NewSemaphore(1)}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -189,7 +189,7 @@ func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item
 
 // encode gives a value that no other write has, since its header names the writer and numbers the write.
 func (q *queue) encode(entries []entry) []byte {
-	value := append([]byte(queueHeader), q.lock.value(0)...)
+	value := append([]byte(queueHeader), q.lock.nextLine(0)...)
 	for _, e := range entries {
 		value = fmt.Appendf(value, "\n%d %s", e.ticket, e.contender)
 	}

@@ -22,21 +22,28 @@ import (
 	"example.com/kvstore/lock"
 )
 
-// buildReleasedContender builds testdata/contender with the source of version 0.3.0.
-func buildReleasedContender(t *testing.T) string {
-	dir := launch.Released(t, "0.3.0")
+// buildReleasedContender builds testdata/contender with the source of a version.
+func buildReleasedContender(t *testing.T, version string) string {
+	dir := launch.Released(t, version)
 	require.NoError(t, os.CopyFS(filepath.Join(dir, "contender"), os.DirFS("testdata/contender")))
 	launch.Go(t, dir, "build", "-trimpath", "-o", "contend", "./contender")
 	return filepath.Join(dir, "contend")
 }
 
-// Contenders of version 0.3.0 know nothing of the queue, and share a lock with contenders that do.
+// Contenders of version 0.3.0 know nothing of the queue, and those up to 0.5.0 nothing of notes. They share a
+// lock with contenders that have both.
 func TestOneHolderBesideReleasedContenders(t *testing.T) {
 	effort.Long(t)
 	if testing.Short() {
 		t.Skip("it builds a released version")
 	}
-	program := buildReleasedContender(t)
+	for _, version := range []string{"0.3.0", "0.5.0"} {
+		t.Run(version, func(t *testing.T) { contendWith(t, buildReleasedContender(t, version)) })
+	}
+}
+
+// contendWith takes turns at a lock with two processes of the program.
+func contendWith(t *testing.T, program string) {
 	db, err := kvstore.Open("", &kvstore.Options{Listen: "127.0.0.1:0", MemoryBytes: 32 << 20})
 	require.NoError(t, err)
 	defer db.Close()
@@ -48,15 +55,20 @@ func TestOneHolderBesideReleasedContenders(t *testing.T) {
 		contenders sync.WaitGroup
 	)
 	limit := within(t, 2*time.Minute)
-	work := func(token uint64) {
+	note := []byte("a note\nof two lines")
+	work := func(token uint64, note []byte) {
 		assert.EqualValues(t, 1, holders.Add(1))
 		assert.Greater(t, token, last.Swap(token))
 		_, err := lock.Try(limit, db, name, time.Minute)
 		assert.ErrorIs(t, err, lock.ErrHeld)
+		toldNote, toldToken, err := lock.Holder(limit, db, name)
+		assert.NoError(t, err)
+		assert.Equal(t, note, toldNote)
+		assert.Equal(t, token, toldToken)
 		holders.Add(-1)
 	}
 	// All begin behind one holder, so that the turns of both versions mix.
-	first, err := lock.Acquire(limit, db, name, time.Minute)
+	first, err := lock.AcquireWithNote(limit, db, name, time.Minute, note)
 	require.NoError(t, err)
 	var started sync.WaitGroup
 	for range 2 {
@@ -73,18 +85,18 @@ func TestOneHolderBesideReleasedContenders(t *testing.T) {
 				var token uint64
 				fmt.Fprintln(in)
 				_, err = fmt.Fscanln(out, &token)
-				work(token)
+				work(token, nil)
 				fmt.Fprintln(in)
 			}
 			assert.NoError(t, errors.Join(err, in.Close(), old.Wait()))
 		})
 		contenders.Go(func() {
 			for range turns {
-				l, err := lock.Acquire(limit, db, name, time.Minute)
+				l, err := lock.AcquireWithNote(limit, db, name, time.Minute, note)
 				if !assert.NoError(t, err) {
 					return
 				}
-				work(l.Token())
+				work(l.Token(), note)
 				assert.NoError(t, l.Release(ctx))
 			}
 		})

@@ -1,5 +1,5 @@
-// Package leader elects one of several instances of a service, and keeps a leader that was deposed
-// without noticing from doing harm.
+// Package leader elects one of several instances of a service, tells the others where it is, and keeps a
+// leader that was deposed without noticing from doing harm.
 package leader
 
 import (
@@ -16,11 +16,18 @@ import (
 // TTL is how long the service is without a leader after one has died.
 const TTL = 10 * time.Second
 
+const lockName = "leader"
+
 // Run calls lead whenever this instance is the leader, until ctx ends or lead returns by itself. The
 // context of lead ends when the leadership does.
 func Run(ctx context.Context, kv kvstore.KV, lead func(ctx context.Context, token uint64) error) error {
+	return RunAt(ctx, kv, "", lead)
+}
+
+// RunAt is Run for an instance that the others have to reach. Find gives them its address while it leads.
+func RunAt(ctx context.Context, kv kvstore.KV, addr string, lead func(ctx context.Context, token uint64) error) error {
 	for {
-		l, err := lock.Acquire(ctx, kv, "leader", TTL)
+		l, err := lock.AcquireWithNote(ctx, kv, lockName, TTL, []byte(addr))
 		if err != nil {
 			return err
 		}
@@ -33,6 +40,13 @@ func Run(ctx context.Context, kv kvstore.KV, lead func(ctx context.Context, toke
 			return errors.Join(err, released)
 		}
 	}
+}
+
+// Find gives the leader's address, or kvstore.ErrNotFound between two leaders. A follower can keep the
+// address until a request to it fails, and then ask again.
+func Find(ctx context.Context, kv kvstore.KV) (addr string, err error) {
+	note, _, err := lock.Holder(ctx, kv, lockName)
+	return string(note), err
 }
 
 // ErrDeposed is what a Ledger answers to a leader who has had a successor.

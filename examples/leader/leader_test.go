@@ -22,7 +22,7 @@ func TestTokenRefusesALeaderThatWasFrozen(t *testing.T) {
 		const pause = 3 * leader.TTL
 
 		go func() {
-			ended <- leader.Run(ctx, c.Node(0), func(_ context.Context, token uint64) error {
+			ended <- leader.RunAt(ctx, c.Node(0), "ann:80", func(_ context.Context, token uint64) error {
 				if err := ledger.Append(token, "Ann leads"); err != nil {
 					return err
 				}
@@ -32,11 +32,17 @@ func TestTokenRefusesALeaderThatWasFrozen(t *testing.T) {
 				return nil
 			})
 		}()
+		requireLeader := func(want string) {
+			addr, err := leader.Find(ctx, c.Node(2))
+			require.NoError(c.T, err)
+			require.Equal(c.T, want, addr)
+		}
 		<-annLeads
+		requireLeader("ann:80")
 		c.Freeze(0, pause)
 
 		go func() {
-			ended <- leader.Run(ctx, c.Node(1), func(term context.Context, token uint64) error {
+			ended <- leader.RunAt(ctx, c.Node(1), "bob:80", func(term context.Context, token uint64) error {
 				if err := ledger.Append(token, "Bob leads"); err != nil {
 					return err
 				}
@@ -47,6 +53,7 @@ func TestTokenRefusesALeaderThatWasFrozen(t *testing.T) {
 		}()
 		require.ErrorIs(c.T, <-annWrote, leader.ErrDeposed)
 		require.Equal(c.T, []string{"Ann leads", "Bob leads"}, ledger.Lines())
+		requireLeader("bob:80")
 
 		stop()
 		require.ErrorIs(c.T, <-ended, context.Canceled)

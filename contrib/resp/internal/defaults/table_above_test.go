@@ -87,10 +87,38 @@ func (o *op) mirror(s store, read func(*typed.Mirror[content]) content) {
 var lockCalls = through(onEither, "lock", []storeCall{
 	{"Try Lock.Release", strongWrite, absent, anyKey, nil, func(o *op, _ store) { o.hold(o.ctx, lock.Try) }},
 	{"Acquire Lock.Release", strongWrite, absent, anyKey, nil, func(o *op, _ store) { o.hold(o.watching(), lock.Acquire) }},
+	{"TryWithNote Lock.Release", strongWrite, absent, anyKey, nil, func(o *op, _ store) { o.hold(o.ctx, withNote(lock.TryWithNote)) }},
+	{"AcquireWithNote Lock.Release", strongWrite, absent, anyKey, nil, func(o *op, _ store) {
+		o.hold(o.watching(), withNote(lock.AcquireWithNote))
+	}},
+	{"Holder", strongRead, plain, anyKey, look, func(o *op, s store) {
+		_, _, _ = lock.Holder(o.ctx, judgedGet{s, o}, o.key) // The key seldom holds a lock, so the model judges the read.
+	}},
 })
 
+// A taker is lock.Acquire or lock.Try.
+type taker func(context.Context, kvstore.KV, string, time.Duration) (*lock.Lock, error)
+
+func withNote(take func(context.Context, kvstore.KV, string, time.Duration, []byte) (*lock.Lock, error)) taker {
+	return func(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*lock.Lock, error) {
+		return take(ctx, kv, name, ttl, []byte("note"))
+	}
+}
+
+// A judgedGet is a store whose Get gives its result to an op.
+type judgedGet struct {
+	store
+	op *op
+}
+
+func (j judgedGet) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
+	it, err := j.store.Get(ctx, key, opts...)
+	j.op.got(it, err)
+	return it, err
+}
+
 // hold takes a lock, keeps it for about one renewal, and releases it.
-func (o *op) hold(ctx context.Context, take func(context.Context, kvstore.KV, string, time.Duration) (*lock.Lock, error)) {
+func (o *op) hold(ctx context.Context, take taker) {
 	ttl := max(lock.MinTTL, 24*o.pace).Truncate(time.Millisecond)
 	l, err := take(ctx, o.inParts(), o.key, ttl)
 	if err != nil {
