@@ -37,6 +37,8 @@ func inside(value any) any {
 			rec.Value = bytes.Clone(rec.Value)
 			return LastWriterWins.item(string(v.Key), rec, func() time.Time { return at })
 		}
+	case *ScanOption:
+		return statesOnly
 	case *Counter:
 		return &v.at.by
 	case *Set:

@@ -25,9 +25,10 @@ type Call struct {
 	IfAbsent    bool
 	IfUnchanged *Version
 	KeepTTL     bool
-	// Prefix and Cursor are those of a Scan. A Group is given as the prefix that just its keys have.
-	Prefix string
-	Cursor Cursor
+	// Prefix, Cursor and KeysOnly are those of a Scan. A Group is given as the prefix that just its keys have.
+	Prefix   string
+	Cursor   Cursor
+	KeysOnly bool
 	// Key, WatchCursor and Heartbeat are those of a Watch, which may have a Prefix instead of a Key.
 	Key         string
 	WatchCursor WatchCursor
@@ -60,6 +61,8 @@ func CallOf[Option any](opts []Option) (Call, error) {
 			ofGroup = group.Prefix(string(o))
 		case Cursor:
 			c.Cursor = o
+		case detailOption:
+			c.KeysOnly = o == KeysOnly
 		case keyOption:
 			c.Key = string(o)
 			if o == "" {
@@ -72,6 +75,9 @@ func CallOf[Option any](opts []Option) (Call, error) {
 		case repairWith:
 			c.RepairWith = append(c.RepairWith, string(o))
 		}
+	}
+	if _, ofWatch := any(opts).([]WatchOption); ofWatch && c.KeysOnly {
+		err = errs.Invalidf("a watch always tells values; leave KeysOnly out")
 	}
 	if ofGroup != "" && c.Prefix != "" {
 		err = errs.Invalidf("give a group or a prefix, not both")

@@ -8,6 +8,8 @@ import (
 
 	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/replica"
 )
 
 // A Cursor is a place in the order of a Scan: that of the item it was taken from.
@@ -30,6 +32,28 @@ func (prefixOption) scanOption() {}
 // every key of the cluster, since the order is that of hashes. Keys that are to be listed belong in a Group.
 func Prefix(p string) ScanOption { return prefixOption(p) }
 
+// KeysOnly lets a Scan leave the values out, which the owners then do not send. It gives the same items
+// otherwise, with version and expiry. Their Value is nil, and so is that of their siblings.
+const KeysOnly detailOption = detailOption(owner.Keys)
+
+// statesOnly is for package bridge, which documents it.
+const statesOnly = detailOption(owner.States)
+
+type detailOption owner.Detail
+
+func (detailOption) scanOption() {}
+
+// queryOf gives what the options of a scan ask for. call is their CallOf.
+func queryOf(call *Call, opts []ScanOption) coord.Query {
+	q := coord.Query{Prefix: call.Prefix, After: string(call.Cursor)}
+	for _, o := range opts {
+		if detail, ok := o.(detailOption); ok {
+			q.Detail = owner.Detail(detail)
+		}
+	}
+	return q
+}
+
 // Scan gives every key that has a value, or those of a Group, once, in the order of tokens, which
 // is no order that the keys show. A key that is there from the beginning of the scan to its
 // end is among them; one that comes or goes meanwhile may be. What is read meets the
@@ -43,13 +67,14 @@ func Prefix(p string) ScanOption { return prefixOption(p) }
 // read, or the rest of them. A caller that goes on gets those behind them.
 func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, error] {
 	call, bad := CallOf(opts)
+	query := queryOf(&call, opts)
 	return func(yield func(Item, error) bool) {
 		level, err := belowStrong("scans", call.Level, db.opts.Read)
 		if err = cmp.Or(bad, err); err != nil {
 			yield(Item{}, err)
 			return
 		}
-		for scan := db.newScan(coord.Level(level), call.Prefix, string(call.Cursor)); ; {
+		for scan := db.coord.NewScan(coord.Level(level), query); ; {
 			watch := db.timed(callScan, level)
 			items, more, err := db.page(ctx, scan)
 			watch.stop()
@@ -75,7 +100,7 @@ func (db *DB) page(ctx context.Context, scan *coord.Scan) (items []Item, more bo
 	records, more, err := scan.Page(ctx)
 	items = slices.Grow(items, len(records))
 	for _, r := range records {
-		if it, err := db.item(string(r.Key), r.Record); err != nil {
+		if it, err := db.scannedItem(r, scan.Detail()); err != nil {
 			return nil, false, err
 		} else if it.found {
 			items = append(items, it)
@@ -84,8 +109,20 @@ func (db *DB) page(ctx context.Context, scan *coord.Scan) (items []Item, more bo
 	return items, more, db.outward(err)
 }
 
-func (db *DB) newScan(level coord.Level, prefix, after string) *coord.Scan {
-	return db.coord.NewScan(level, prefix, after)
+// scannedItem makes the item of a record that may be abridged.
+func (db *DB) scannedItem(r replica.KeyRecord, detail owner.Detail) (Item, error) {
+	resolver := db.opts.Conflicts
+	if detail != owner.Values && resolver.merge != nil {
+		resolver.merge = func(newest, _ []byte) []byte { return newest } // The user's function needs whole values.
+	}
+	it, err := resolver.item(string(r.Key), r.Record, db.cluster.Time)
+	if detail == owner.Keys {
+		it.Value = nil
+		for i := range it.siblings {
+			it.siblings[i].Value = nil
+		}
+	}
+	return it, err
 }
 
 // A Page is one step of a scan. Its work is bounded, however few of the keys have the prefix or a
@@ -105,12 +142,13 @@ type Page struct {
 // that comes with an error has no items.
 func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.Seq2[Page, error] {
 	call, bad := CallOf(opts)
+	query := queryOf(&call, opts)
 	return func(yield func(Page, error) bool) {
 		if bad != nil {
 			yield(Page{Last: true}, bad)
 			return
 		}
-		scan := db.newScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), call.Prefix, string(call.Cursor))
+		scan := db.coord.NewScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), query)
 		scan.Resume(from)
 		for {
 			before, _ := scan.Position()

@@ -18,6 +18,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/wire"
 )
 
@@ -127,7 +128,11 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	if err != nil {
 		return replyOf(Item{}, err)
 	}
-	scan := s.db.newScan(coord.Level(level), q.Caller.Narrow(string(q.Value)), q.Key)
+	query := coord.Query{Prefix: q.Caller.Narrow(string(q.Value)), After: q.Key}
+	if q.KeysOnly {
+		query.Detail = owner.Keys
+	}
+	scan := s.db.coord.NewScan(coord.Level(level), query)
 	scan.Resume(q.Number)
 	watch := s.db.timed(callScan, level)
 	items, from, more, err := s.visiblePage(ctx, scan, q.Caller)

@@ -44,6 +44,7 @@ func (Consistency) watchOption()     {}
 func (Group) watchOption()           {}
 func (prefixOption) watchOption()    {}
 func (Cursor) watchOption()          {} // as it is a ScanOption; Watch refuses it
+func (detailOption) watchOption()    {} // likewise
 
 // An EventKind says what an Event tells.
 type EventKind uint8

@@ -129,6 +129,12 @@ func (s *Snapshot) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Se
 			return
 		}
 		for it, err := range s.under(ctx, call) {
+			if call.KeysOnly {
+				it.Value = nil
+				for i := range it.Siblings() {
+					it.Siblings()[i].Value = nil
+				}
+			}
 			if (err != nil || it.Found()) && !yield(it, err) {
 				return
 			}

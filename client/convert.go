@@ -76,6 +76,15 @@ func itemOf(key string, w *wire.Item) kvstore.Item {
 	return it
 }
 
+// withoutValues takes the values out of an item and its siblings.
+func withoutValues(it kvstore.Item) kvstore.Item {
+	it.Value = nil
+	for i := range it.Siblings() {
+		it.Siblings()[i].Value = nil
+	}
+	return it
+}
+
 func timeOf(millis int64) time.Time {
 	if millis == 0 {
 		return time.Time{}

@@ -186,16 +186,22 @@ func (b *batch) fail(share []int, err error) {
 func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	call, bad := kvstore.CallOf(opts)
 	start := wire.Entry{Key: string(call.Cursor), Value: []byte(call.Prefix), Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, belowStrong(c.opts.Read)))}}
+	wishes := wire.Wishes{KeysOnly: call.KeysOnly}
 	return func(yield func(kvstore.Item, error) bool) {
 		if bad != nil {
 			yield(kvstore.Item{}, bad)
 			return
 		}
-		for q := (wire.Request{Op: wire.Scan, Entry: start}); ; {
+		for q := (wire.Request{Op: wire.Scan, Entry: start, Wishes: wishes}); ; {
 			var p wire.Reply
 			err := c.do(ctx, coord.OpScan, &q, &p)
 			for i := range p.Results {
-				if it := &p.Results[i].Item; !yield(itemOf(it.Key, it), nil) {
+				sent := &p.Results[i].Item
+				it := itemOf(sent.Key, sent)
+				if call.KeysOnly {
+					it = withoutValues(it)
+				}
+				if !yield(it, nil) {
 					return
 				}
 			}

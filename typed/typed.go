@@ -100,12 +100,14 @@ func (v *Values[T]) Update(ctx context.Context, key string, fn func(*T) error, o
 }
 
 // Scan gives the items of a kvstore.Group, or others: see [kvstore.DB.Scan]. One that does not decode,
-// or has a conflict, comes with its error and its key, and the scan goes on if the caller does.
+// or has a conflict, comes with its error and its key, and the scan goes on if the caller does. With
+// kvstore.KeysOnly nothing is decoded, and each Value is the zero T.
 func (v *Values[T]) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[Item[T], error] {
+	call, _ := kvstore.CallOf(opts) // the store refuses bad options itself
 	return func(yield func(Item[T], error) bool) {
 		for raw, err := range v.kv.Scan(ctx, opts...) {
 			it := Item[T]{Item: raw}
-			if err == nil {
+			if err == nil && !call.KeysOnly {
 				it, err = v.decode(raw)
 			}
 			if !yield(it, err) {

@@ -60,7 +60,7 @@ func (g *groupFlag) orPrefix(prefix string) (string, error) {
 // hasGroups looks for a key that is in a group. All of those begin with the byte 0xff. A failure is
 // left for the scan that follows to report.
 func hasGroups(ctx context.Context, kv kvstore.KV, level kvstore.Consistency) bool {
-	for it, err := range kv.Scan(ctx, level, kvstore.Prefix("\xff")) {
+	for it, err := range kv.Scan(ctx, level, kvstore.Prefix("\xff"), kvstore.KeysOnly) {
 		if _, _, ok := kvstore.SplitKey(it.Key); ok || err != nil && !errors.Is(err, kvstore.ErrDataLoss) {
 			return ok
 		}

@@ -190,9 +190,13 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 		if !f.Changed("from") {
 			r.noteHidden(ctx, out, selected, group)
 		}
+		var opts []kvstore.ScanOption
+		if *keysOnly {
+			opts = append(opts, kvstore.KeysOnly)
+		}
 		w, n := bufio.NewWriter(out.stdout), uint(0)
 		defer func() { err = cmp.Or(err, w.Flush()) }()
-		for it, err := range r.retrier(out).scan(ctx, kv, *level, selected, afterGroup.key(*after)) {
+		for it, err := range r.retrier(out).scan(ctx, kv, *level, selected, afterGroup.key(*after), opts...) {
 			if err != nil {
 				return err
 			}

@@ -36,11 +36,12 @@ func (r *retrier) again(ctx context.Context, err error) bool {
 }
 
 // scan goes on behind the last item after a failure.
-func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consistency, prefix, after string) iter.Seq2[kvstore.Item, error] {
+func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consistency, prefix, after string, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		for more := true; more; {
 			more = false
-			for it, err := range kv.Scan(ctx, level, kvstore.Prefix(prefix), kvstore.Cursor(after)) {
+			all := append([]kvstore.ScanOption{level, kvstore.Prefix(prefix), kvstore.Cursor(after)}, opts...)
+			for it, err := range kv.Scan(ctx, all...) {
 				if more = r.again(ctx, err); more || !yield(it, suggestOne(err, level)) {
 					break
 				}

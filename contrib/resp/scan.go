@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/ring"
 )
 
@@ -85,7 +86,8 @@ func (r *request) walk(q query, mark byte, visit func(kvstore.Page) (enough bool
 	}
 	r.looked = time.Now()
 	reached := from
-	for page, err := range r.db.Pages(claim, from, r.opts.Read, kvstore.Prefix(prefix)) {
+	withoutStrings := bridge.StatesOnly[kvstore.ScanOption]() // A set has to be seen, since an empty one is no key.
+	for page, err := range r.db.Pages(claim, from, r.opts.Read, kvstore.Prefix(prefix), withoutStrings) {
 		if err := cmp.Or(r.authorize(), caller.Conceal(err)); err != nil { // a long walk may outlast its grant
 			return err
 		}

@@ -112,3 +112,17 @@ func TestClientThatHasOnlyStoppedSendingIsAnswered(t *testing.T) {
 	w.Conn.(*net.TCPConn).CloseWrite()
 	require.Equal(t, []string{"+PONG", ":5000", "*1 $k4999", ":1", "closed"}, []string{w.reply(), w.reply(), w.reply(), w.reply(), w.reply()})
 }
+
+func TestScanLeavesStringsAtTheOwners(t *testing.T) {
+	s := single(t, nil)
+	s.db.MeasureLatencies()
+	for _, key := range numbered("k%d", 8) {
+		_, err := s.db.Put(t.Context(), key, make([]byte, 1<<20))
+		require.NoError(t, err)
+	}
+	w := dial(t, s.Addr())
+	require.Equal(t, []string{":1", ":1", ":1"}, w.pipe("SADD full a", "SADD emptied a", "SREM emptied a"))
+	require.Equal(t, "*2 $0 *1 $full", w.do("SCAN 0 TYPE set COUNT 100"))
+	require.Less(t, scanned(s.db), uint64(4), "each string would fill a page")
+	require.Equal(t, ":9", w.do("DBSIZE"))
+}

@@ -93,6 +93,10 @@ func Intercept[Handle, Mutator any](handle Handle, via func(Mutator) Mutator) Ha
 	return handle
 }
 
+// StatesOnly gives a kvstore.ScanOption for the scans of a *kvstore.DB. It is like kvstore.KeysOnly, but counters,
+// sets and maps keep their values. Of any other value only the first byte is left.
+func StatesOnly[ScanOption any]() ScanOption { return Wrap(new(ScanOption)).(ScanOption) }
+
 // These errors and functions are documented where they are defined.
 var (
 	ErrNoBallot = coord.ErrNoBallot

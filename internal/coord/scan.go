@@ -38,6 +38,7 @@ type Scan struct {
 	*Coordinator
 
 	level  Level
+	detail owner.Detail
 	prefix string
 	after  string // all keys up to this one have been given
 	lo     uint64 // where the next page begins
@@ -46,19 +47,34 @@ type Scan struct {
 	wait   time.Duration
 	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
 	strikes map[uint64]int
+	// older has the UIDs of the owners that do not know owner.OpScanKeys.
+	older map[uint64]bool
 }
 
-// NewScan begins a scan of the keys with a prefix, behind the key after unless that is "".
-// With the prefix of a group it looks at the group's tokens only.
-func (c *Coordinator) NewScan(level Level, prefix, after string) *Scan {
-	s := &Scan{Coordinator: c, level: level, prefix: prefix, after: after, span: maxSpan, wait: firstPageWait, strikes: map[uint64]int{}}
-	s.lo, s.end = group.Tokens(prefix)
+// A Query says what a scan gives.
+type Query struct {
+	// Prefix is what the keys begin with. With that of a group the scan looks at the group's tokens only.
+	Prefix string
+	// After is the key behind which the scan begins, unless it is "".
+	After string
+	// Detail says how the records are abridged.
+	Detail owner.Detail
+}
+
+// NewScan begins a scan.
+func (c *Coordinator) NewScan(level Level, q Query) *Scan {
+	s := &Scan{Coordinator: c, level: level, detail: q.Detail, prefix: q.Prefix, after: q.After, span: maxSpan, wait: firstPageWait}
+	s.strikes, s.older = map[uint64]int{}, map[uint64]bool{}
+	s.lo, s.end = group.Tokens(q.Prefix)
 	s.end = min(s.end, store.LastToken)
-	if after != "" {
-		s.lo = max(s.lo, ring.Token(after))
+	if q.After != "" {
+		s.lo = max(s.lo, ring.Token(q.After))
 	}
 	return s
 }
+
+// Detail is that of the scan's Query.
+func (s *Scan) Detail() owner.Detail { return s.detail }
 
 // Page reads the next records, tombstones among them, and reports whether there are more. That
 // may be so after DataLoss too, which skips a partition. The values are the caller's own, and
@@ -157,13 +173,17 @@ func (s *Scan) advance(hi uint64, last []byte) {
 	}
 }
 
-// blame notes who gave no page: those that failed are not asked for it again.
+// blame notes who gave no page: those that failed are not asked for it again, unless they only have to be
+// asked for whole values.
 func (s *Scan) blame(chosen []cluster.Target, answers []Answer, failed map[uint64]error) {
 	waited := false
 	for i, a := range answers {
 		if !a.Done {
 			waited = true
 			chosen[i].NoteListing(run.Now(), s.wait)
+		} else if a.Err == errs.Older {
+			s.older[chosen[i].UID] = true
+			continue
 		} else if a.Err != nil {
 			failed[chosen[i].UID] = a.Err
 		} else {

@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
@@ -48,10 +49,6 @@ type pageReply struct {
 // ask asks the owners of each range for its page. If budget is not nil, answers are dropped once they
 // have used up its bytes.
 func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int64, deadline time.Time) {
-	op := replica.OpScan
-	if s.Stranded(s.level) {
-		op = replica.OpScanStranded
-	}
 	spent := func() bool { return budget != nil && budget.Load() <= 0 }
 	var local []func(refused bool)
 	for _, tr := range stretches {
@@ -72,14 +69,14 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 				tr.replies <- pageReply{i, p, err}
 			}
 			if !t.Local() {
-				s.send(t.Node, op, &q, deadline, done)
+				s.send(t.Node, &q, deadline, done)
 				continue
 			}
 			local = append(local, func(refused bool) {
 				if refused || spent() {
 					done(replica.ScanReply{}, errs.Overloaded)
 				} else {
-					done(s.owner.Page(&q, deadline))
+					done(s.owner.Page(&q, s.detail, deadline))
 				}
 			})
 		}
@@ -100,17 +97,34 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 
 // send asks another node for a page. Somebody waits for the listing of a group as for any call, so only
 // a scan of all keys counts as bulk.
-func (s *Scan) send(to *cluster.Node, op replica.Op, q *replica.ScanRequest, deadline time.Time, done func(replica.ScanReply, error)) {
-	answered := func(a cluster.Answer) { done(cluster.Decode(a, replica.DecodeScanReply)) }
+func (s *Scan) send(to *cluster.Node, q *replica.ScanRequest, deadline time.Time, done func(replica.ScanReply, error)) {
+	op, msg := s.request(to, q)
+	answered := func(a cluster.Answer) {
+		if op == owner.OpScanKeys && a.Err == errs.Invalid && a.Body == nil { // it has no handler
+			a.Err = errs.Older
+		}
+		done(cluster.Decode(a, replica.DecodeScanReply))
+	}
 	var err error
 	if s.end == store.LastToken {
-		err = s.cluster.SendBulk(to, op, q.Append(nil), deadline, answered)
+		err = s.cluster.SendBulk(to, op, msg, deadline, answered)
 	} else {
-		err = s.cluster.Send(to, op, q.Append(nil), nil, deadline, answered)
+		err = s.cluster.Send(to, op, msg, nil, deadline, answered)
 	}
 	if err != nil {
 		done(replica.ScanReply{}, err)
 	}
+}
+
+// request gives the message that asks a node for a page. Stranded and older nodes send whole values.
+func (s *Scan) request(to *cluster.Node, q *replica.ScanRequest) (replica.Op, []byte) {
+	switch {
+	case s.Stranded(s.level):
+		return replica.OpScanStranded, q.Append(nil)
+	case s.detail == owner.Values || s.older[to.UID]:
+		return replica.OpScan, q.Append(nil)
+	}
+	return owner.OpScanKeys, q.Append([]byte{byte(s.detail)})
 }
 
 // await waits for the owners until the given time. It gives the pages that came, and what each owner did.
@@ -137,7 +151,8 @@ func advances(q *replica.ScanRequest, last []byte) bool {
 }
 
 // merge joins the owners' pages up to the key last, where the shortest one ends; nil if all are
-// whole. A key on which the owners differ is read again, which repairs it.
+// whole. A key on which the owners differ is read again, which repairs it. The records of pages may be
+// abridged, so nothing is ever repaired from them.
 func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRecord, last []byte, err error) {
 	var horizon uint64 // new owners may lack what lies behind it: see holdersNeeded
 	for _, p := range pages {
@@ -162,7 +177,7 @@ func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRe
 		r.Reset(replica.Need{Count: len(pages)}, len(pages))
 		for i := range pages {
 			if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {
-				r.Answer(i, p.Records[0].Record)
+				r.Answer(i, s.detail.Abridge(p.Records[0].Record)) // not every owner has done that
 				p.Records = p.Records[1:]
 			} else {
 				r.Absent(i, p.Dot.Stamp) // it agrees with a delete behind its horizon, and with no value
@@ -205,6 +220,9 @@ func (s *Scan) readAgain(ctx context.Context, records []replica.KeyRecord, some 
 			return
 		}
 		got, err := s.get(ctx, string(records[i].Key), s.level)
+		if s.detail != owner.Values {
+			got = found(s.detail.Abridge(got.Record), 0) // a copy, which does not keep the whole value in memory
+		}
 		records[i].Record = got.Record
 		if err != nil {
 			failed.CompareAndSwap(nil, &err)

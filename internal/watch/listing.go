@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
@@ -251,7 +252,7 @@ func (h *Hub) ownPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	if !h.cluster.TrustedHere() || h.store.JoinFence.Raised() {
 		return replica.ScanReply{}, errs.NotReady
 	}
-	return h.owner.Page(&q, run.Now().Add(h.life.MaxRequest))
+	return h.owner.Page(&q, owner.Values, run.Now().Add(h.life.MaxRequest))
 }
 
 // missLocked is that of the feed, for a listing of this owner alone.

@@ -17,7 +17,7 @@ const maxOwn = 1 << 18
 
 // A Request has the same form for all operations, each of which uses some of the fields.
 //
-//	entry | number | count | entries | session | deadline
+//	entry | number | count | entries | session | deadline | wishes, if a scan has any
 type Request struct {
 	Op Op // the transport carries it
 	Entry
@@ -25,8 +25,16 @@ type Request struct {
 	Entries  []Entry
 	Session  *session.Excerpt
 	Deadline Deadline
-	Reader   wording.Reader // the handshake tells it
-	Caller   *access.Caller // and this too
+	Wishes
+	Reader wording.Reader // the handshake tells it
+	Caller *access.Caller // and this too
+}
+
+// Wishes are what a scan can do without. Nodes up to version 0.5.0 ignore them, so the client leaves that out too.
+//
+//	flags 1
+type Wishes struct {
+	KeysOnly bool
 }
 
 // A Deadline is the reading of a node's clock from which on a write must not begin.
@@ -105,6 +113,9 @@ func (q *Request) Append(b []byte) []byte {
 	if b = appendNumber(appendSession(b, q.Session), q.Deadline.Clock); q.Deadline.Clock != 0 {
 		b = appendNumber(b, q.Deadline.At)
 	}
+	if q.Wishes != (Wishes{}) {
+		b = appendFlags(b, q.KeysOnly)
+	}
 	return b
 }
 
@@ -118,6 +129,9 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 	q.Session = r.session()
 	if q.Deadline.Clock = r.number(); q.Deadline.Clock != 0 {
 		q.Deadline.At = time.Duration(r.number())
+	}
+	if op == Scan && len(r.b) > 0 {
+		r.flags(&q.KeysOnly)
 	}
 	return q, r.err
 }

@@ -45,6 +45,7 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transpor
 	cl.Handle(replica.OpReadMany, func(r cluster.Request) { r.ReadLater(o.serveReadMany) })
 	cl.HandleQueued(OpList, o.serveScan)
 	cl.HandleQueued(replica.OpScan, o.serveScan)
+	cl.HandleQueued(OpScanKeys, o.serveScan)
 	cl.Handle(replica.OpReadStranded, o.serveRead)
 	cl.HandleQueued(replica.OpScanStranded, o.serveScan)
 	return o

@@ -95,7 +95,7 @@ var graph = map[string]edges{
 	"internal/room":            {imports: []string{"internal/base/errs", "internal/base/run"}},
 	"internal/store":           {imports: part("internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology"), tests: wholeNodes},
 	"internal/cluster":         {imports: part("internal/base/pace", "internal/cluster/fleet", "internal/store/clock", "gossip", "internal/base/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport"), tests: wholeNodes},
-	"internal/coord/owner":     {imports: part("internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
+	"internal/coord/owner":     {imports: part("crdt", "internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
 	"internal/base/pace":       {},
 	"internal/store/sums":      {imports: []string{"internal/base/prefetch", "replica"}, tests: []string{"vclock"}},
 	"internal/repair/hints":    {imports: part("internal/base/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},

@@ -105,14 +105,19 @@ func testFirstState(t *testing.T, before, after build) {
 	}
 }
 
-// checkGroupIsListed wants the one key of a group, whatever the versions of coordinator and owners.
+// checkGroupIsListed wants the one key of a group from each kind of scan, whatever the versions of coordinator and owners.
 func checkGroupIsListed(ctx context.Context, t *testing.T, kv kvstore.KV, g kvstore.Group) {
 	var names []string
 	for it, err := range kv.Scan(ctx, g) {
 		require.NoError(t, err)
 		names = append(names, it.Name())
 	}
-	require.Equal(t, []string{"limit"}, names)
+	for it, err := range kv.Scan(ctx, g, kvstore.KeysOnly) {
+		require.NoError(t, err)
+		require.Nil(t, it.Value)
+		names = append(names, it.Name())
+	}
+	require.Equal(t, []string{"limit", "limit"}, names)
 }
 
 // checkNoTTLIsDropped counts with a TTL at keys of which most have an old first owner. Through an

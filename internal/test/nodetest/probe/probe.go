@@ -37,6 +37,11 @@ func Store(db *kvstore.DB) *store.Store { return *field[*store.Store](db, "store
 // Cluster is that of a node.
 func Cluster(db *kvstore.DB) *cluster.Cluster { return *field[*cluster.Cluster](db, "cluster") }
 
+// ForgetOperation has a node refuse an operation between nodes, as a version does that is too old to know it.
+func ForgetOperation(db *kvstore.DB, op replica.Op) {
+	field[[256]func(cluster.Request)](Cluster(db), "handlers")[op] = nil
+}
+
 // Owner is that of a node.
 func Owner(db *kvstore.DB) *owner.Owner { return coordOf(db).Owner() }
 
