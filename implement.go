@@ -1,7 +1,6 @@
 package kvstore
 
 import (
-	"cmp"
 	"iter"
 	"time"
 
@@ -29,6 +28,9 @@ type Call struct {
 	Prefix   string
 	Cursor   Cursor
 	KeysOnly bool
+	// NamePrefix is a Prefix that was given beside a Group. The field Prefix is then the group's, followed by this.
+	// Padding follows the name in a key, so a key with that Prefix counts only if its name begins with NamePrefix.
+	NamePrefix string
 	// Key, WatchCursor and Heartbeat are those of a Watch, which may have a Prefix instead of a Key.
 	Key         string
 	WatchCursor WatchCursor
@@ -76,13 +78,15 @@ func CallOf[Option any](opts []Option) (Call, error) {
 			c.RepairWith = append(c.RepairWith, string(o))
 		}
 	}
-	if _, ofWatch := any(opts).([]WatchOption); ofWatch && c.KeysOnly {
+	if ofGroup != "" {
+		c.Prefix, c.NamePrefix = ofGroup+c.Prefix, c.Prefix
+	}
+	switch _, ofWatch := any(opts).([]WatchOption); {
+	case ofWatch && c.KeysOnly:
 		err = errs.Invalidf("a watch always tells values; leave KeysOnly out")
+	case ofWatch && c.NamePrefix != "":
+		err = errs.Invalidf("watch a group or a prefix, not both")
 	}
-	if ofGroup != "" && c.Prefix != "" {
-		err = errs.Invalidf("give a group or a prefix, not both")
-	}
-	c.Prefix = cmp.Or(ofGroup, c.Prefix)
 	return c, err
 }
 

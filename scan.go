@@ -5,6 +5,7 @@ import (
 	"context"
 	"iter"
 	"slices"
+	"strings"
 
 	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/coord"
@@ -30,6 +31,9 @@ func (prefixOption) scanOption() {}
 
 // Prefix lets a Scan give the keys that begin with p only. The scan still reads
 // every key of the cluster, since the order is that of hashes. Keys that are to be listed belong in a Group.
+//
+// Beside a Group it gives the keys of the group whose names begin with p. The owners then read that group, and
+// send only those keys.
 func Prefix(p string) ScanOption { return prefixOption(p) }
 
 // KeysOnly lets a Scan leave the values out, which the owners then do not send. It gives the same items
@@ -45,7 +49,7 @@ func (detailOption) scanOption() {}
 
 // queryOf gives what the options of a scan ask for. call is their CallOf.
 func queryOf(call *Call, opts []ScanOption) coord.Query {
-	q := coord.Query{Prefix: call.Prefix, After: string(call.Cursor)}
+	q := coord.Query{Prefix: strings.TrimSuffix(call.Prefix, call.NamePrefix), NamePrefix: call.NamePrefix, After: string(call.Cursor)}
 	for _, o := range opts {
 		if detail, ok := o.(detailOption); ok {
 			q.Detail = owner.Detail(detail)

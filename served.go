@@ -128,7 +128,7 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	if err != nil {
 		return replyOf(Item{}, err)
 	}
-	query := coord.Query{Prefix: q.Caller.Narrow(string(q.Value)), After: q.Key}
+	query := coord.Query{Prefix: q.Caller.Narrow(string(q.Value)), NamePrefix: q.NamePrefix, After: q.Key}
 	if q.KeysOnly {
 		query.Detail = owner.Keys
 	}

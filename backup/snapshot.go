@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -85,12 +86,13 @@ func (s *Snapshot) items(ctx context.Context, lo, hi uint64, matches func(key []
 // under is items for the keys with a prefix, behind a cursor.
 func (s *Snapshot) under(ctx context.Context, call kvstore.Call) iter.Seq2[kvstore.Item, error] {
 	prefix, after := []byte(call.Prefix), []byte(call.Cursor)
-	lo, hi := group.Tokens(call.Prefix)
+	lo, hi := group.Tokens(strings.TrimSuffix(call.Prefix, call.NamePrefix))
 	if call.Cursor != "" {
 		lo = max(lo, ring.Token(string(call.Cursor)))
 	}
 	return s.items(ctx, lo, hi, func(key []byte) bool {
-		return bytes.HasPrefix(key, prefix) && (len(after) == 0 || store.CompareKeys(after, key) < 0)
+		selected := bytes.HasPrefix(key, prefix) && group.NameHasPrefix(string(key), call.NamePrefix)
+		return selected && (len(after) == 0 || store.CompareKeys(after, key) < 0)
 	})
 }
 

@@ -174,6 +174,24 @@ func TestScansOfAPrefixOrGroupFetchNoHiddenValues(t *testing.T) {
 	})
 }
 
+func TestANodeLeavesOutWhatAScanOfAGrantedGroupDoesNotWant(t *testing.T) {
+	granting(t, kvstore.Options{}, func(t *testing.T, db *kvstore.DB, as func(string) *client.Client) {
+		granted, hidden := kvstore.Group("cart/g"), kvstore.Group("car")
+		for i := range 4 {
+			put(t, db, granted.Key(fmt.Sprint("photos/", i)), strings.Repeat("v", 1<<20))
+		}
+		put(t, db, granted.Key("notes/1"), "v")
+		put(t, db, hidden.Key("t/1"), "v")
+		cl := as("shop-token")
+		for option, keys := range map[kvstore.ScanOption]int{kvstore.Prefix("notes/"): 1, kvstore.KeysOnly: 5} {
+			before := db.Metrics().ServedReads
+			require.Len(t, collect(t, cl.Scan(ctx, granted, option)), keys)
+			require.EqualValues(t, 1, db.Metrics().ServedReads-before, "each photo would fill a page")
+		}
+		require.ErrorIs(t, firstError(cl.Scan(ctx, hidden, kvstore.Prefix("t/"))), client.ErrDenied)
+	})
+}
+
 type replyBox chan []byte
 
 func (b replyBox) Complete(_ uint64, reply []byte, _ error) { b <- bytes.Clone(reply) }

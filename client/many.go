@@ -5,9 +5,11 @@ import (
 	"context"
 	"iter"
 	"slices"
+	"strings"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/wire"
@@ -185,8 +187,9 @@ func (b *batch) fail(share []int, err error) {
 // so a scan outlasts restarts.
 func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	call, bad := kvstore.CallOf(opts)
-	start := wire.Entry{Key: string(call.Cursor), Value: []byte(call.Prefix), Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, belowStrong(c.opts.Read)))}}
-	wishes := wire.Wishes{KeysOnly: call.KeysOnly}
+	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix) // Nodes know a group by its bare prefix.
+	start := wire.Entry{Key: string(call.Cursor), Value: []byte(prefix), Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, belowStrong(c.opts.Read)))}}
+	wishes := wire.Wishes{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
 	return func(yield func(kvstore.Item, error) bool) {
 		if bad != nil {
 			yield(kvstore.Item{}, bad)
@@ -197,6 +200,9 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 			err := c.do(ctx, coord.OpScan, &q, &p)
 			for i := range p.Results {
 				sent := &p.Results[i].Item
+				if !group.NameHasPrefix(sent.Key, call.NamePrefix) {
+					continue // An older node sends the whole group.
+				}
 				it := itemOf(sent.Key, sent)
 				if call.KeysOnly {
 					it = withoutValues(it)

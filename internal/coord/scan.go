@@ -39,7 +39,8 @@ type Scan struct {
 
 	level  Level
 	detail owner.Detail
-	prefix string
+	prefix string // of the keys, for the owners
+	name   string // the prefix of the names, which is the end of prefix
 	after  string // all keys up to this one have been given
 	lo     uint64 // where the next page begins
 	end    uint64 // the last token that may have the prefix
@@ -55,6 +56,8 @@ type Scan struct {
 type Query struct {
 	// Prefix is what the keys begin with. With that of a group the scan looks at the group's tokens only.
 	Prefix string
+	// NamePrefix is what the names in that group begin with.
+	NamePrefix string
 	// After is the key behind which the scan begins, unless it is "".
 	After string
 	// Detail says how the records are abridged.
@@ -63,7 +66,8 @@ type Query struct {
 
 // NewScan begins a scan.
 func (c *Coordinator) NewScan(level Level, q Query) *Scan {
-	s := &Scan{Coordinator: c, level: level, detail: q.Detail, prefix: q.Prefix, after: q.After, span: maxSpan, wait: firstPageWait}
+	s := &Scan{Coordinator: c, level: level, detail: q.Detail, after: q.After, span: maxSpan, wait: firstPageWait}
+	s.prefix, s.name = q.Prefix+q.NamePrefix, q.NamePrefix
 	s.strikes, s.older = map[uint64]int{}, map[uint64]bool{}
 	s.lo, s.end = group.Tokens(q.Prefix)
 	s.end = min(s.end, store.LastToken)
@@ -92,6 +96,9 @@ func (s *Scan) Page(ctx context.Context) (records []replica.KeyRecord, more bool
 		return nil, false, nil
 	}
 	records, more, err = s.page(ctx, f, deadline)
+	if s.name != "" {
+		records = slices.DeleteFunc(records, func(r replica.KeyRecord) bool { return !group.NameHasPrefix(string(r.Key), s.name) })
+	}
 	size := 0
 	for i := range records {
 		size += len(records[i].Key) + RoomFor(&records[i].Record)

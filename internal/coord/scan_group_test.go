@@ -2,12 +2,14 @@ package coord_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
 
@@ -48,11 +50,7 @@ func TestSimListing(t *testing.T) {
 			}
 			require.Len(t, list(t, kv, kvstore.Prefix("\xff")), 254, "a prefix that only looks like a group's")
 			require.Len(t, list(t, kv, kvstore.Prefix(g.Key("name0"))), 2)
-			var refusal error
-			for _, refusal = range kv.Scan(ctx, g, kvstore.Prefix("name")) {
-				break
-			}
-			require.ErrorIs(t, refusal, kvstore.ErrInvalid)
+			require.Equal(t, all, list(t, kv, g, kvstore.Prefix("name")))
 		}
 		pages := 0
 		for page, err := range db.Pages(ctx, 0, g) {
@@ -65,6 +63,34 @@ func TestSimListing(t *testing.T) {
 		require.NoError(t, g.DeleteAll(ctx, c.Client(nil)))
 		require.Empty(t, list(t, db, g))
 		require.Len(t, list(t, db, kvstore.Group("a/b")), 3)
+	})
+}
+
+func TestSimListingByPrefix(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		db, g := c.Node(0).DB(), kvstore.Group("a")
+		fill(t, db, g, 120)
+		fill(t, db, "aname11", 3)
+		_, err := db.Put(ctx, g.Key("other"), bulkyValue, kvstore.All)
+		require.NoError(t, err)
+		call, err := kvstore.CallOf([]kvstore.ScanOption{g, kvstore.Prefix("name7")})
+		require.NoError(t, err)
+		padded := "name7" + g.Key("name7")[len(call.Prefix):][:1]
+
+		for _, kv := range []kvstore.KV{db, c.Node(1), c.Client(nil)} {
+			folder := list(t, kv, g, kvstore.Prefix("name11"))
+			require.ElementsMatch(t, strings.Fields("name11 name110 name111 name112 name113 name114 name115 name116 name117 name118 name119"), folder)
+			require.Equal(t, folder[4:], list(t, kv, kvstore.Prefix("name11"), g, kvstore.KeysOnly, kvstore.Cursor(g.Key(folder[3]))))
+			require.Empty(t, list(t, kv, g, kvstore.Prefix(padded)), "padding is no part of a name")
+		}
+		received := receivedDuring(db, func() { list(t, db, g, kvstore.Prefix("name11"), kvstore.All) })
+		require.Less(t, received, uint64(len(bulkyValue)), "the owners filter")
+
+		var refusal error
+		for _, refusal = range db.Watch(ctx, g, kvstore.Prefix("name")) {
+			break
+		}
+		require.ErrorIs(t, refusal, kvstore.ErrInvalid)
 	})
 }
 

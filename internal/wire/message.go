@@ -30,11 +30,13 @@ type Request struct {
 	Caller *access.Caller // and this too
 }
 
-// Wishes are what a scan can do without. Nodes up to version 0.5.0 ignore them, so the client leaves that out too.
+// Wishes say what a scan may leave out. Nodes up to version 0.5.0 ignore them, so the client has to leave it out too.
 //
-//	flags 1
+//	flags 1 | name prefix
 type Wishes struct {
 	KeysOnly bool
+	// NamePrefix is what the names begin with, if the scan is of a group.
+	NamePrefix string
 }
 
 // A Deadline is the reading of a node's clock from which on a write must not begin.
@@ -114,7 +116,7 @@ func (q *Request) Append(b []byte) []byte {
 		b = appendNumber(b, q.Deadline.At)
 	}
 	if q.Wishes != (Wishes{}) {
-		b = appendFlags(b, q.KeysOnly)
+		b = appendBytes(appendFlags(b, q.KeysOnly), q.NamePrefix)
 	}
 	return b
 }
@@ -132,6 +134,7 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 	}
 	if op == Scan && len(r.b) > 0 {
 		r.flags(&q.KeysOnly)
+		q.NamePrefix = r.string()
 	}
 	return q, r.err
 }

@@ -19,6 +19,7 @@ import (
 	"math"
 	"math/bits"
 	"strconv"
+	"strings"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -60,6 +61,16 @@ func Split(key string) (group, name string, ok bool) {
 
 // Prefix is what all keys of a group begin with, and those of no other group.
 func Prefix(group string) string { return string(appendPrefix(nil, group)) }
+
+// NameHasPrefix reports whether a key is of a group, and has a name that begins with prefix. Every key has the
+// empty prefix. The key's first bytes alone do not tell, since the padding of a shorter name may look like more of it.
+func NameHasPrefix(key, prefix string) bool {
+	if prefix == "" {
+		return true
+	}
+	_, name, ok := Split(key)
+	return ok && strings.HasPrefix(name, prefix)
+}
 
 // OfPrefix is the reverse of Prefix. It is not ok for a prefix that Prefix does not make.
 func OfPrefix(prefix string) (group string, ok bool) {

@@ -112,9 +112,13 @@ func checkGroupIsListed(ctx context.Context, t *testing.T, kv kvstore.KV, g kvst
 		require.NoError(t, err)
 		names = append(names, it.Name())
 	}
-	for it, err := range kv.Scan(ctx, g, kvstore.KeysOnly) {
+	for it, err := range kv.Scan(ctx, g, kvstore.Prefix("lim"), kvstore.KeysOnly) {
 		require.NoError(t, err)
 		require.Nil(t, it.Value)
+		names = append(names, it.Name())
+	}
+	for it, err := range kv.Scan(ctx, g, kvstore.Prefix("other")) {
+		require.NoError(t, err)
 		names = append(names, it.Name())
 	}
 	require.Equal(t, []string{"limit", "limit"}, names)

@@ -44,6 +44,10 @@ var readCalls = []storeCall{
 	}},
 	{"Scan Prefix", scan, plain, ordinaryKey, look, func(o *op, s store) { o.scanned(s.Scan(o.ctx, kvstore.Prefix(o.key))) }},
 	{"Scan Group", scan, plain, groupKey, look, func(o *op, s store) { o.scanned(s.Scan(o.ctx, o.group)) }},
+	{"Scan Group Prefix", scan, plain, groupKey, look, func(o *op, s store) {
+		_, name, _ := kvstore.SplitKey(o.key)
+		o.scanned(s.Scan(o.ctx, o.group, kvstore.Prefix(name)))
+	}},
 	{"Scan Group KeysOnly", scan, plain, groupKey, look, func(o *op, s store) {
 		o.scanned(s.Scan(o.ctx, o.group, kvstore.KeysOnly))
 		o.saw.content, o.saw.siblings = nil, nil // It tells only the expiry.
