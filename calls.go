@@ -119,7 +119,7 @@ func (ttlOption) putOption() {}
 
 // TTL makes the value expire d after the coordinator stamped it. d is at least
 // one millisecond; finer parts are dropped. With a change of a counter, set or map it is for
-// the whole value at the key.
+// the whole value at the key. TTL(0) is ErrInvalid: for a value that never expires, give no TTL.
 func TTL(d time.Duration) PutOption { return ttlOption(d) }
 
 type expiresOption int64 // in Unix milliseconds, or 0
@@ -191,7 +191,7 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 		case ttlOption:
 			w.TTL, w.Expires = time.Duration(o), 0
 			if w.TTL < time.Millisecond {
-				return errs.Invalidf("TTL is %v; use at least 1ms", w.TTL)
+				return errs.Invalidf("TTL is %v; use at least 1ms, or no TTL for a value that never expires", w.TTL)
 			}
 		case expiresOption:
 			w.TTL, w.Expires = 0, int64(o)

@@ -18,7 +18,8 @@ import (
 type Item struct {
 	Key   string
 	Value []byte
-	// Version is what was read: to compare with another, and as an HTTP ETag.
+	// Version is what was read: for IfUnchanged and Replaces, and as an HTTP ETag. It is no number,
+	// and two that differ may stand for the same value.
 	Version Version
 	// Modified is when the coordinator of the write stamped it, to the
 	// millisecond.
