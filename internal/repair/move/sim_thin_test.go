@@ -1,6 +1,7 @@
 package move_test
 
 import (
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -9,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
-	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -43,12 +43,13 @@ func TestSimJoinOverThinLink(t *testing.T) {
 	}
 }
 
-// TestSimSurveyOfAMemberBehindALongQueue has the requests to node 2 take longer than a survey usually waits.
-func TestSimSurveyOfAMemberBehindALongQueue(t *testing.T) {
+// TestSimSurveyOfMembersBehindALongQueue has the requests of node 0 take longer than a survey usually waits. AbortChange
+// begins with a survey, and is ErrUnavailable unless a majority answers that.
+func TestSimSurveyOfMembersBehindALongQueue(t *testing.T) {
 	var queued atomic.Bool
 	o := &kvtest.Options{Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 4 }}
 	o.Link = func(from, to int) kvtest.Link {
-		if from != 0 || to != 2 || !queued.Load() {
+		if from != 0 || !queued.Load() {
 			return kvtest.Link{}
 		}
 		return kvtest.Link{Delay: 2500 * time.Millisecond}
@@ -56,7 +57,9 @@ func TestSimSurveyOfAMemberBehindALongQueue(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
 		queued.Store(true)
-		mover := probe.Mover(c.Node(0).DB())
-		sim.Until(c, time.Minute, "an answer", func() bool { return len(mover.Unanswered(c.T.Context(), "n2")) == 0 })
+		sim.Until(c, time.Minute, "the answers of a majority", func() bool {
+			err := c.Node(0).DB().AbortChange(c.T.Context())
+			return !errors.Is(err, kvstore.ErrUnavailable)
+		})
 	})
 }
