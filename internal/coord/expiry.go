@@ -55,13 +55,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 		call.above = read.Dot.Stamp
 		call.reads = !read.Causal // The delete of a plain value can take a low ballot, but a causal one is a write.
 		call.blind = true         // The caller learns nothing of the expired value, so a later write may overtake the delete.
-		call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
-			d := withoutWrite(f.Set, now, nil)
-			if d.expire && !f.IsPlain() { // A causal delete leaves the siblings and changes that the ballot has not found.
-				d = decision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}
-			}
-			return d, nil
-		}
+		call.decide = func(f *paxos.Found, now time.Time) (decision, error) { return deleteIfExpired(f, now), nil }
 		return call
 	})
 	if err != nil {
@@ -70,4 +64,15 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	}
 	session.NoteRecord(ctx, key, got.Record)
 	return got, nil
+}
+
+// deleteIfExpired is withoutWrite, but deletes a causal value by a causal write, which leaves the siblings and changes
+// that the ballot has not found. It does not if the value hides siblings that it has taken in. Those would stay beside
+// the tombstone until that is chosen, and count again (rule: replace-when-chosen).
+func deleteIfExpired(f *paxos.Found, now time.Time) decision {
+	d := withoutWrite(f.Set, now, nil)
+	if d.expire && !f.IsPlain() && !siblings.HidesSome(f.Set) {
+		return decision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}
+	}
+	return d
 }

@@ -76,8 +76,11 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		})
 		// An expired value has to be superseded, or a node with a slower clock could still build on it.
 		removesNothing := next.Tombstone && !siblings.AllExpired(f.Set, now)
-		if err != nil || removesNothing {
+		switch {
+		case err != nil, removesNothing:
 			return decision{answer: err}, nil
+		case next.Tombstone && siblings.HidesSome(f.Set):
+			return deleteIfExpired(f, now), nil
 		}
 		next.Dot = vclock.Dot{}
 		return decision{write: &paxos.Value{Sibling: next, Causal: true}}, nil

@@ -75,6 +75,12 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
 }
 
+// HidesSome reports whether the value of a ballot has siblings beside it that it has taken in.
+func HidesSome(set vclock.Set) bool {
+	set = paxos.WithoutLate(set)
+	return slices.ContainsFunc(set.Siblings, mergerOf(set).hasTakenIn)
+}
+
 // A merger is the counter, set or map of a ballot. The siblings that it has taken in stand beside it until it is
 // chosen, and must not lend it their expiry meanwhile (rule: replace-when-chosen). The zero merger has taken in nothing.
 type merger struct {
