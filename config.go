@@ -241,7 +241,7 @@ func (o *Options) archiveKeyDigests() []string {
 	return o.digests(cmp.Or(o.Archive, &Archive{}).Keys...)
 }
 
-// digests stand for secrets among the members. They are keyed, so they tell nothing to those who lack the cluster key.
+// digests stand for secrets among the members, and reach no client. If there is a cluster key, they tell nothing without it.
 func (o *Options) digests(secrets ...[]byte) (all []string) {
 	for _, s := range secrets {
 		if len(s) > 0 {
