@@ -153,6 +153,9 @@ func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
 			var c config
 			require.NoError(t, fromEnvironment(c.flags()))
 			require.NoError(t, c.archive.apply(&c.node))
+			if settings.ServeOnly() != nil { // The library warns of such a variable, so it must set no option here either.
+				t.Setenv(variableOf(f), "")
+			}
 			var o kvstore.Options
 			_, err := o.FromEnv()
 			require.NoError(t, err)
