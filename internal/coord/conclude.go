@@ -44,6 +44,7 @@ func (p *phase) endBatch(b *batch) error {
 
 // sendRecord has the record of a batch chosen. Its error and f are those of accept.
 func (p *phase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
+	sent := run.Now()
 	err := p.accept(p.ctx, &b.ballot, b.toSend(record), f, p.deadline)
 	switch err {
 	case nil:
@@ -51,6 +52,7 @@ func (p *phase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
 	case errOutbid: // The lease may have been too short.
 		p.noteOutbid(b)
 		p.queue.lengthenLease(b)
+		p.queue.noteLostAccept(run.Since(sent))
 	}
 	return err
 }

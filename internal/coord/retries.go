@@ -25,6 +25,8 @@ const (
 	// maxLowBallots is how many low ballots a queue tries before it takes one of the present time. Each
 	// refusal names a higher stamp: the closed timestamp, or the promise of one of the owners.
 	maxLowBallots = 6
+	// slowAccept is the time from which an accept may outlast even the longest lease of a rival's ballot.
+	slowAccept = paxos.MaxLease / 2
 )
 
 // retries are what a queue knows of its ballots since the last one that was chosen. They decide the stamp and the lease
@@ -41,6 +43,9 @@ type retries struct {
 	// (TestSimDistantProposerGetsItsTurn).
 	oneWay time.Duration
 
+	slowLosses int           // the accepts that took longer than slowAccept, and were outbid
+	yield      time.Duration // the next ballot waits for so long: see noteLostAccept
+
 	voided bool // a batch was given up for a call that had left, or was late
 
 	onlySeals bool   // the last batch had nothing to write
@@ -53,6 +58,10 @@ type retries struct {
 
 // backOff pauses a queue whose ballots keep failing. It fails if the call has no time for another one.
 func (p *phase) backOff() error {
+	if yield := p.queue.yield; yield > 0 {
+		p.queue.yield = 0
+		_ = run.Pause(p.ctx, min(yield, p.deadline.Sub(run.Now()))) // the context is judged below
+	}
 	if failed := p.queue.failed; failed >= 3 {
 		longest := min(time.Millisecond<<min(failed-3, 16), maxPause)
 		_ = run.Pause(p.ctx, time.Duration(p.draw()%uint64(longest))) // the context is judged below
@@ -185,6 +194,22 @@ func (r *retries) noteStep(b *batch, step paxos.BatchStep) {
 
 // lengthenLease has the next ballot ask for twice the lease of b.
 func (r *retries) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
+
+// noteLostAccept takes the time of an accept that was outbid. If syncs take longer than a lease, two proposers outbid each
+// other for ever. So a queue that loses a slow accept again leaves its rival the time for one. TestSimReadBesideASlowTouch stages this:
+//
+//  1. The owners sync the record of ballot 10. Meanwhile its lease ends, and they promise ballot 20.
+//  2. The proposer of ballot 10 learns that it has lost, and prepares ballot 30 at once.
+//  3. The owners are still syncing the record of ballot 20, whose lease ends likewise.
+func (r *retries) noteLostAccept(took time.Duration) {
+	if took <= slowAccept {
+		return
+	}
+	r.slowLosses++
+	if r.slowLosses > 1 {
+		r.yield = took
+	}
+}
 
 // noteOutbid counts a ballot that has failed. A low one is expected to.
 func (p *phase) noteOutbid(b *batch) {
