@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/check"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
@@ -218,7 +219,11 @@ func (s *stage) change(change kvstore.Change) {
 func (s *stage) rounds() (tombstonesLeft int) {
 	time.Sleep(2 * time.Second) // MaxRequest and MaxClockOffset
 	for _, n := range s.Running() {
-		probe.DriveRounds(n.DB())
+		failed := probe.DriveRounds(n.DB())
+		if errors.Is(errors.Join(failed...), errs.Stale) { // An epoch ends a round, and the node's own loop would repeat it.
+			time.Sleep(2 * time.Second)
+			probe.DriveRounds(n.DB())
+		}
 	}
 	return sim.Tombstones(s.Cluster)
 }
