@@ -2,6 +2,7 @@ package coord
 
 import (
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -139,8 +140,11 @@ func unchanged(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 	}
 	newest := paxos.Shown(set.Siblings[0])
 	mayNameSeal := len(v.Past.V) > 0 && v.Max().Strong()
+	endOfTime := time.UnixMilli(math.MaxInt64)
 	switch {
 	case len(alive) == 0 && !newest.Tombstone:
+		return false
+	case len(alive) == 0 && siblings.AllExpired(set, endOfTime): // A value has expired beside a delete that had not seen it.
 		return false
 	case set.IsPlain() && !mayNameSeal:
 		return v.Max() == newest.Dot

@@ -32,3 +32,13 @@ func TestDeleteOfExpiredCounterShowsNoOlderValue(t *testing.T) {
 	stored := vclock.Join(untrimmed, second.Beside(record))
 	require.Empty(t, siblings.Alive(stored, time.UnixMilli(1)), "not even a slow clock finds the counter or the number")
 }
+
+// TestExpiryBesideADeleteChangesTheKey: a version that has shown a value no longer holds when that has expired, also
+// if the newest write of the key is a delete that had not seen the value.
+func TestExpiryBesideADeleteChangesTheKey(t *testing.T) {
+	set, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("v"), Deadline: 1000})
+	set, _ = set.Replace(vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 2, Actor: 3}, Tombstone: true})
+	seen := vclock.Version{Past: set.History}
+	require.True(t, unchanged(seen, set, siblings.Alive(set, time.UnixMilli(999))))
+	require.False(t, unchanged(seen, set, siblings.Alive(set, time.UnixMilli(1000))))
+}
