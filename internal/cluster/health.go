@@ -36,7 +36,7 @@ const (
 type Health struct {
 	// Allowances are those of the jobs that move records to or from the member. Each job has its own, or the
 	// small messages of one would take away the time that another needs.
-	Allowances struct{ Hints, Listings pace.Allowance }
+	Allowances struct{ Hints, Listings, Pages, Rounds pace.Allowance }
 
 	// latency is a mean over time of what single reads take beyond the round trip, in nanoseconds: an answer weighs as much
 	// as the time since the one before. It is 0 before the first.

@@ -137,6 +137,7 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 		s.ask(v, []*tokenRange{tr}, nil, deadline)
 		pages, answers := tr.await(ctx, until)
 		if len(pages) < len(chosen) {
+			tr.shorten(answers)
 			f.Received, f.Replicas = len(pages), ReplicaErrors(chosen, answers, start)
 			if !hasTime(ctx, deadline) {
 				return nil, false, f.Because(WaitError(ctx, replica.Pending))
@@ -155,7 +156,7 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 			return nil, false, tooFew
 		}
 		filled := s.shareOf(pages)
-		records, last, err := s.merge(ctx, pages)
+		records, last, err := s.merge(ctx, tr, pages)
 		if errors.Is(err, errs.DataLoss) {
 			continue // it was found just now, and the next pages will end before it
 		} else if err != nil {
@@ -205,7 +206,7 @@ func (s *Scan) blame(chosen []cluster.Target, answers []Answer, failed map[uint6
 }
 
 // choose gives the owners of partition p to ask: no more than the level needs, those with the
-// fewest strikes and stalls, in an order that is the same for partitions with the same owners. spare says
+// fewest strikes and stalls and with room, in an order that is the same for partitions with the same owners. spare says
 // that there are others. If too few are left and all the rest are damaged it gives those that
 // are left along with the error, since it matters whether any of them has a good copy.
 func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
@@ -236,7 +237,7 @@ func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failur
 	slices.SortFunc(order, func(i, j int) int {
 		a, b := &targets[i], &targets[j]
 		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(JointRank(a), JointRank(b)),
-			cmp.Compare(a.Rank(), b.Rank()), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
+			cmp.Compare(scanRank(a), scanRank(b)), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {
 		if out>>i&1 == 0 && need.Possible(out|1<<i, len(targets)) {
@@ -250,6 +251,16 @@ func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failur
 		}
 	}
 	return chosen, spare, err
+}
+
+// scanRank is Target.Rank, in which an owner with a full volume follows the near ones. It may lack many values, each of
+// which would be read again.
+func scanRank(t *cluster.Target) int {
+	const near = 1
+	if t.Full && t.Rank() <= near {
+		return 2*near + 1
+	}
+	return 2 * t.Rank()
 }
 
 // rangeAt gives the run of partitions for which the same owners are chosen, from the token lo and before
@@ -313,7 +324,7 @@ func (s *Scan) readAhead(ctx context.Context, records []replica.KeyRecord, first
 				return records
 			}
 			filled += s.shareOf(pages)
-			got, last, err := s.merge(ctx, pages)
+			got, last, err := s.merge(ctx, tr, pages)
 			if err != nil {
 				return records
 			}
@@ -347,7 +358,7 @@ func (s *Scan) planAhead(v *cluster.View, end int, reach float64) (wave []*token
 // shareOf is the share of a page that the owners' answers for one range fill.
 func (s *Scan) shareOf(pages []page) (share float64) {
 	for _, p := range pages {
-		share = max(share, float64(p.bytes())/owner.PageBytes, float64(len(p.Records))/owner.PageRecords)
+		share = max(share, float64(p.bytes())/float64(p.most), float64(len(p.Records))/owner.PageRecords)
 		if s.prefix != "" && len(p.Last) > 0 {
 			share = max(share, prefixedShare)
 		}

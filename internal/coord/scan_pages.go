@@ -3,10 +3,12 @@ package coord
 import (
 	"bytes"
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/owner"
@@ -22,6 +24,7 @@ const smallPageBytes = 64 << 10
 type page struct {
 	replica.ScanReply
 	incoming bool // see cluster.Target
+	most     int  // the bytes that were asked for
 }
 
 // bytes is the size of the page's keys and values.
@@ -36,6 +39,7 @@ func (p *page) bytes() (n int) {
 type tokenRange struct {
 	lo, hi  uint64
 	owners  []cluster.Target
+	step    pace.Step // for which the page is short enough at all owners
 	asked   time.Time
 	replies chan pageReply // has room for all owners; never closed
 }
@@ -53,10 +57,14 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 	var local []func(refused bool)
 	for _, tr := range stretches {
 		tr.asked, tr.replies = run.Now(), make(chan pageReply, len(tr.owners))
+		for _, t := range tr.owners {
+			tr.step = max(tr.step, t.Health.Allowances.Pages.Next())
+		}
+		form := owner.Form{Detail: s.detail, Step: tr.step}
 		for i, t := range tr.owners {
 			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
 			done := func(got replica.ScanReply, err error) {
-				p := page{got, t.Incoming}
+				p := page{got, t.Incoming, form.Bytes()}
 				if err == nil && p.bytes() <= smallPageBytes {
 					t.NoteListing(run.Now(), run.Since(tr.asked))
 				}
@@ -69,14 +77,14 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 				tr.replies <- pageReply{i, p, err}
 			}
 			if !t.Local() {
-				s.send(t.Node, &q, deadline, done)
+				s.send(t.Node, &q, form, deadline, done)
 				continue
 			}
 			local = append(local, func(refused bool) {
 				if refused || spent() {
 					done(replica.ScanReply{}, errs.Overloaded)
 				} else {
-					done(s.owner.Page(&q, s.detail, deadline))
+					done(s.owner.Page(&q, form, deadline))
 				}
 			})
 		}
@@ -97,8 +105,8 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 
 // send asks another node for a page. Somebody waits for the listing of a group as for any call, so only
 // a scan of all keys counts as bulk.
-func (s *Scan) send(to *cluster.Node, q *replica.ScanRequest, deadline time.Time, done func(replica.ScanReply, error)) {
-	op, msg := s.request(to, q)
+func (s *Scan) send(to *cluster.Node, q *replica.ScanRequest, form owner.Form, deadline time.Time, done func(replica.ScanReply, error)) {
+	op, msg := s.request(to, q, form)
 	answered := func(a cluster.Answer) {
 		if op == owner.OpScanKeys && a.Err == errs.Invalid && a.Body == nil { // it has no handler
 			a.Err = errs.Older
@@ -116,15 +124,15 @@ func (s *Scan) send(to *cluster.Node, q *replica.ScanRequest, deadline time.Time
 	}
 }
 
-// request gives the message that asks a node for a page. Stranded and older nodes send whole values.
-func (s *Scan) request(to *cluster.Node, q *replica.ScanRequest) (replica.Op, []byte) {
+// request gives the message that asks a node for a page. Stranded and older nodes send full pages of whole values.
+func (s *Scan) request(to *cluster.Node, q *replica.ScanRequest, form owner.Form) (replica.Op, []byte) {
 	switch {
 	case s.Stranded(s.level):
 		return replica.OpScanStranded, q.Append(nil)
-	case s.detail == owner.Values || s.older[to.UID]:
+	case form == owner.Form{} || s.older[to.UID]:
 		return replica.OpScan, q.Append(nil)
 	}
-	return owner.OpScanKeys, q.Append([]byte{byte(s.detail)})
+	return owner.OpScanKeys, q.Append(form.Append(nil))
 }
 
 // await waits for the owners until the given time. It gives the pages that came, and what each owner did.
@@ -143,6 +151,27 @@ func (tr *tokenRange) await(ctx context.Context, until time.Time) (pages []page,
 	return pages, answers
 }
 
+// shorten has the next pages of the other owners be shorter, in later scans too. A link may be too thin to carry a full
+// page in the time of a call, or a disk too slow to repair it. With answers, only the owners that are late are meant.
+func (tr *tokenRange) shorten(answers []Answer) {
+	if run.Since(tr.asked) < firstPageWait {
+		return
+	}
+	for i, t := range tr.owners {
+		late := answers == nil || !answers[i].Done || errs.Is(answers[i].Err, errs.Timeout, errs.Disconnected)
+		if late && !t.Local() {
+			t.Health.Allowances.Pages.TimedOut(tr.step)
+		}
+	}
+}
+
+// noteFull lets pages grow again, if this one was full and has been quick.
+func (tr *tokenRange) noteFull() {
+	for _, t := range tr.owners {
+		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), firstPageWait)
+	}
+}
+
 // advances reports whether a page that ends with the key last has gone on from where q
 // begins, and not beyond its end.
 func advances(q *replica.ScanRequest, last []byte) bool {
@@ -152,8 +181,8 @@ func advances(q *replica.ScanRequest, last []byte) bool {
 
 // merge joins the owners' pages up to the key last, where the shortest one ends; nil if all are
 // whole. A key on which the owners differ is read again, which repairs it. The records of pages may be
-// abridged, so nothing is ever repaired from them.
-func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRecord, last []byte, err error) {
+// abridged, so nothing is ever repaired from them. The result ends before a key whose read has run out of time.
+func (s *Scan) merge(ctx context.Context, tr *tokenRange, pages []page) (records []replica.KeyRecord, last []byte, err error) {
 	var horizon uint64 // new owners may lack what lies behind it: see holdersNeeded
 	for _, p := range pages {
 		if !p.incoming {
@@ -169,10 +198,7 @@ func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRe
 	for {
 		key := firstKey(pages)
 		if key == nil || (last != nil && store.CompareKeys(key, last) > 0) {
-			if err := s.readAgain(ctx, records, differ); err != nil {
-				return nil, nil, err
-			}
-			return records, last, nil
+			break
 		}
 		r.Reset(replica.Need{Count: len(pages)}, len(pages))
 		for i := range pages {
@@ -194,6 +220,20 @@ func (s *Scan) merge(ctx context.Context, pages []page) (records []replica.KeyRe
 		}
 		records = append(records, replica.KeyRecord{Key: key, Record: got.Record})
 	}
+	good, err := s.readAgain(ctx, records, differ)
+	switch {
+	case errors.Is(err, errs.Timeout):
+		tr.shorten(nil)
+		if good > 0 {
+			return records[:good], records[good-1].Key, nil
+		}
+	case err == nil && last != nil:
+		tr.noteFull()
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	return records, last, nil
 }
 
 // firstKey gives the key that comes first in any of the pages, or nil if they are all used up.
@@ -211,10 +251,14 @@ func firstKey(pages []page) (first []byte) {
 	return first
 }
 
-// readAgain replaces some of the records by what a read gives. The reads run side by side, so
-// that their repairs share syncs.
-func (s *Scan) readAgain(ctx context.Context, records []replica.KeyRecord, some []int) error {
+// readAgain replaces some of the records by what a read gives. The reads run side by side, so that their repairs share
+// syncs. It gives the error of the first that has failed, and how many records precede the first that was not replaced.
+func (s *Scan) readAgain(ctx context.Context, records []replica.KeyRecord, some []int) (good int, err error) {
+	if len(some) == 0 {
+		return len(records), nil
+	}
 	var failed atomic.Pointer[error]
+	replaced := make([]bool, len(records))
 	run.Each(OneByOne, some, func(i int) {
 		if failed.Load() != nil {
 			return
@@ -223,13 +267,15 @@ func (s *Scan) readAgain(ctx context.Context, records []replica.KeyRecord, some 
 		if s.detail != owner.Values {
 			got = found(s.detail.Abridge(got.Record), 0) // a copy, which does not keep the whole value in memory
 		}
-		records[i].Record = got.Record
+		records[i].Record, replaced[i] = got.Record, err == nil
 		if err != nil {
 			failed.CompareAndSwap(nil, &err)
 		}
 	})
-	if err := failed.Load(); err != nil {
-		return *err
+	for _, i := range some {
+		if !replaced[i] {
+			return i, *failed.Load()
+		}
 	}
-	return nil
+	return len(records), nil
 }

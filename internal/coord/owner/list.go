@@ -25,7 +25,7 @@ type Listed struct {
 // List is Page, and judges the records as a read would.
 func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
 	drops := o.store.Ballots.Drops()
-	p, err := o.Page(q, Values, deadline)
+	p, err := o.Page(q, Form{}, deadline)
 	var c store.Copy
 	inDoubt := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
@@ -36,12 +36,12 @@ func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error)
 }
 
 // answerScan gives the reply to a scan or to OpList. A scan is spared the judging.
-func (o *Owner) answerScan(op replica.Op, q *replica.ScanRequest, detail Detail, deadline time.Time) ([]byte, error) {
+func (o *Owner) answerScan(op replica.Op, q *replica.ScanRequest, form Form, deadline time.Time) ([]byte, error) {
 	if op == OpList {
 		p, err := o.List(q, deadline)
 		return p.Append(nil), err
 	}
-	p, err := o.Page(q, detail, deadline)
+	p, err := o.Page(q, form, deadline)
 	return p.Append(nil), err
 }
 

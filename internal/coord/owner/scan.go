@@ -29,7 +29,7 @@ const pageWork = 250 * time.Millisecond
 const firstRecords, chunkBytes = 64, 4 << 10
 
 func (o *Owner) serveScan(r cluster.Request) {
-	q, detail, err := decodeScan(r.Op, r.Body)
+	q, form, err := decodeScan(r.Op, r.Body)
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.readable(r) {
 		return
 	}
@@ -39,7 +39,7 @@ func (o *Owner) serveScan(r cluster.Request) {
 		r.Answer(replica.Overloaded)
 		return
 	}
-	page, err := o.answerScan(r.Op, &q, detail, r.Deadline)
+	page, err := o.answerScan(r.Op, &q, form, r.Deadline)
 	if err != nil {
 		r.Answer(errs.Status(err))
 		return
@@ -54,7 +54,7 @@ func (o *Owner) serveScan(r cluster.Request) {
 // The page leaves out what the engine may purge at any moment: deletes and expired values behind the
 // horizon. It tells the lowest horizon of its range, by which the coordinator knows that an owner which
 // still has such a record agrees (rule: covered), and that one which has a value does not.
-func (o *Owner) Page(q *replica.ScanRequest, detail Detail, deadline time.Time) (replica.ScanReply, error) {
+func (o *Owner) Page(q *replica.ScanRequest, form Form, deadline time.Time) (replica.ScanReply, error) {
 	end, place := o.store.BeginScan(q.Lo, q.Hi), o.store.Place()
 	p := replica.ScanReply{Reply: o.store.Head(replica.OK)}
 	for i := place.Ring.Partition(q.Lo); i <= place.Ring.Partition(q.Hi); i++ {
@@ -68,6 +68,7 @@ func (o *Owner) Page(q *replica.ScanRequest, detail Detail, deadline time.Time) 
 	var kept chunk
 	p.Records = make([]replica.KeyRecord, 0, firstRecords)
 	var looks, size, wholeSize int
+	most := form.Bytes()
 	began := run.Now()
 	until := began.Add(deadline.Sub(began) / 2) // so that a short page arrives in time
 	now := vclock.NewStamp(o.cluster.Time())    // a horizon may be ahead of the time, by which values expire
@@ -78,7 +79,7 @@ func (o *Owner) Page(q *replica.ScanRequest, detail Detail, deadline time.Time) 
 		if err == nil && len(q.After) > 0 && store.CompareKeys(rec.Key, q.After) <= 0 {
 			continue
 		}
-		full := looks == pageLooks || len(p.Records) == PageRecords || size >= PageBytes || wholeSize >= wholeBytes
+		full := looks == pageLooks || len(p.Records) == PageRecords || size >= most || wholeSize >= wholeBytes
 		late := looks > 0 && run.Since(until) > 0
 		if err != nil || full || late {
 			p.More = true
@@ -92,7 +93,7 @@ func (o *Owner) Page(q *replica.ScanRequest, detail Detail, deadline time.Time) 
 		horizon := min(o.store.Horizons.Dot(place.Ring.Partition(rec.Token)).Stamp, now)
 		if bytes.HasPrefix(rec.Key, q.Prefix) && !store.Record(rec).Gone(horizon) {
 			wholeSize += len(rec.Value)
-			rec.Value = kept.clone(detail.Abridge(store.Record(rec)).Value)
+			rec.Value = kept.clone(form.Detail.Abridge(store.Record(rec)).Value)
 			size += len(rec.Key) + len(rec.Value)
 			p.Records = append(p.Records, replica.KeyRecord{Key: kept.clone(rec.Key), Record: store.Record(rec)})
 		}

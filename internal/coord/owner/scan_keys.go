@@ -2,15 +2,32 @@ package owner
 
 import (
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
-// OpScanKeys is a scan whose records are abridged. Versions up to 0.5.0 have no handler for it.
+// OpScanKeys is a scan whose records are abridged, or whose page is short. Versions up to 0.5.0 have no handler for it.
 //
-//	detail 1 | replica.ScanRequest
+//	detail 1 | step 1 | replica.ScanRequest
 const OpScanKeys replica.Op = 37
+
+// A Form says what a page of a scan is to be like. The zero Form is a full page of whole values.
+type Form struct {
+	Detail Detail
+	// Step shortens the page, after longer ones have not come in time.
+	Step pace.Step
+}
+
+// Bytes is how many bytes of keys and values the page may have before its last record.
+func (f Form) Bytes() int {
+	_, size := f.Step.Shape(1, PageBytes, 1)
+	return size
+}
+
+// Append encodes the beginning of an OpScanKeys.
+func (f Form) Append(dst []byte) []byte { return append(dst, byte(f.Detail), byte(f.Step)) }
 
 // A Detail says how much of the values a scan needs. The numbers are those of OpScanKeys.
 type Detail uint8
@@ -61,14 +78,14 @@ func abridgedValue(s vclock.Sibling, keepStates bool) []byte {
 }
 
 // decodeScan decodes the request of any operation that reads a page.
-func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, Detail, error) {
-	detail := Values
+func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, Form, error) {
+	var form Form
 	if op == OpScanKeys {
-		if len(b) == 0 || Detail(b[0]) > Keys {
-			return replica.ScanRequest{}, Values, replica.ErrMalformed
+		if len(b) < 2 || Detail(b[0]) > Keys {
+			return replica.ScanRequest{}, form, replica.ErrMalformed
 		}
-		detail, b = Detail(b[0]), b[1:]
+		form, b = Form{Detail(b[0]), pace.Step(b[1])}, b[2:]
 	}
 	q, err := replica.DecodeScan(b)
-	return q, detail, err
+	return q, form, err
 }
