@@ -270,9 +270,24 @@ func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, e
 		reply := r.doStep(&m, r.deadline())
 		return reply, errs.FromStatus(reply.Status)
 	}
-	a := r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.deadline())
+	a := r.sendStep(uid, &m)
 	reply, err := replica.DecodeRoundReply(a.Body) // Even a refusal is decoded, since it may tell what is lost.
 	return reply, cmp.Or(a.Err, err)
+}
+
+// sendStep asks another member for a step, which gets more time whenever a slow disk has needed that. A merge is
+// answered in time whatever the disk does.
+func (r *Repair) sendStep(uid uint64, m *replica.RoundStep) cluster.Answer {
+	to := r.cluster.View().Node(uid)
+	if to == nil || m.Step == replica.RoundMerge {
+		return r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.deadline())
+	}
+	allowance, began := &to.Health.Allowances.Rounds, run.Now()
+	step := allowance.Next()
+	a := r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), began.Add(step.Time(r.life.MaxRequest)))
+	a.Took = run.Since(began)
+	r.cluster.NoteStep(allowance, step, a)
+	return a
 }
 
 // To raise a horizon every owner writes to its disk. So the rounds of an idle cluster repeat

@@ -1,6 +1,7 @@
 package repair_test
 
 import (
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -106,5 +107,36 @@ func TestSimHealGoesOnWhereItWas(t *testing.T) {
 		slow.Store(false)
 		require.Greater(c.T, outages, 2)
 		sim.RequireSame(c, 0, 2)
+	})
+}
+
+// TestSimHealWithSourcesThatOutlastARequest has busy sources whose syncs take longer than MaxRequest.
+func TestSimHealWithSourcesThatOutlastARequest(t *testing.T) {
+	o := &kvtest.Options{Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest, o.Partitions = time.Second, 4 }}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		sim.PutNoise(c, 10, 100, kvstore.All)
+		var healed atomic.Bool
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		defer healed.Store(true)
+		for i := range 2 {
+			c.SlowDisk(i, 1500*time.Millisecond)
+			defer c.SlowDisk(i, 0)
+			db := c.Node(i).DB()
+			for range 2 { // One of them always waits for the next sync.
+				writers.Go(func() {
+					for !healed.Load() {
+						_ = probe.Take(db, "busy", nil, probe.Store(db).Clock.Now())
+						time.Sleep(time.Millisecond)
+					}
+				})
+				time.Sleep(100 * time.Millisecond)
+			}
+		}
+		sim.LoseDisk(c, 2)
+		sim.Until(c, 3*time.Minute, "the replacement", func() bool { return probe.Replacing(c.Node(2).DB()) })
+		sim.AwaitComplete(c, 3*time.Minute)
+		require.GreaterOrEqual(c.T, len(sim.Holds(c, 2)), 10)
 	})
 }
