@@ -68,6 +68,11 @@ func TestBulkOutlastsCallsThatExpireBehindALongOne(t *testing.T) {
 		require.ErrorIs(t, (<-call(lostOp, 10*time.Second)).err, ErrDeadline)
 		require.NoError(t, (<-long).err)
 
+		long, onFirst := call(slowOp, 80*time.Second), make(results, 1)
+		require.NoError(t, b.Call(lostOp, time.Now().Add(10*time.Second), nil, nil, onFirst, 0))
+		require.ErrorIs(t, (<-onFirst).err, ErrDeadline)
+		require.NoError(t, (<-long).err, "a call that expires on the first connection does not end both")
+
 		time.Sleep(time.Second)
 		first := call(lostOp, 10*time.Second)
 		time.Sleep(5 * time.Second)

@@ -398,6 +398,16 @@ func (b *bulk) use(main *Peer) *Peer {
 	return b.mu.peer
 }
 
+// link gives the connection, or nil if there is none.
+func (b *bulk) link() *link {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.mu.peer == nil {
+		return nil
+	}
+	return b.mu.peer.link.Load()
+}
+
 func (b *bulk) closeIfIdle() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

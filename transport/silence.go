@@ -57,8 +57,14 @@ func (l *link) watch(expired int, remain bool) {
 
 // stallsAfter is the silence after which a call that expires ends the connection. A silence is counted in whole
 // sweeps, and so may seem shorter than the call that has waited through it.
+//
+// A bulk call counts for the first connection too. Its message may hold that one up, whose end would end both.
 func (l *link) stallsAfter() time.Duration {
-	return max(l.p.m.cfg.Limits.stallTimeout(), time.Duration(l.longestCall.Load())-2*sweepInterval)
+	longest := l.longestCall.Load()
+	if second := l.bulk.link(); second != nil {
+		longest = max(longest, second.longestCall.Load())
+	}
+	return max(l.p.m.cfg.Limits.stallTimeout(), time.Duration(longest)-2*sweepInterval)
 }
 
 // noteBulkCall notes the time that a call on a bulk connection has. Its message may need all of that on a thin

@@ -155,8 +155,8 @@ type Limits struct {
 	// connection is closed. Default 5 s.
 	WriteTimeout time.Duration
 	// StallTimeout is how long a Mux keeps a connection on which calls expire
-	// and nothing arrives. That of Peer.Bulk is also kept for as long as its
-	// pending calls were given. Default 5 s.
+	// and nothing arrives. Both connections to a peer are also kept for as
+	// long as the pending calls of Peer.Bulk were given. Default 5 s.
 	StallTimeout time.Duration
 }
 
