@@ -196,10 +196,9 @@ func (f *faultyFile) Uncache(off, n int64) {
 }
 
 // KeepInPlace is no operation of its own: it changes nothing that the file holds.
-func (f *faultyFile) KeepInPlace() {
-	if copied, ok := f.file.(interface{ KeepInPlace() }); ok {
-		copied.KeepInPlace()
-	}
+func (f *faultyFile) KeepInPlace() (inTime bool) {
+	copied, ok := f.file.(interface{ KeepInPlace() bool })
+	return !ok || copied.KeepInPlace()
 }
 
 // ReadAhead is no operation of its own: it changes nothing.

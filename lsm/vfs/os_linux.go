@@ -75,18 +75,26 @@ const noCopyOnWrite = 0x00800000
 
 // KeepInPlace has btrfs overwrite the blocks of an empty file in place from now on, as ext4 and XFS always
 // do. Otherwise a write needs free space, even where the file has its own. The log looks for this method.
-// If it fails, the file is as good as any other.
-func (f *osFile) KeepInPlace() {
+// It reports false if that is too late, since the file has data. If it fails, the file is as good as any other.
+func (f *osFile) KeepInPlace() (inTime bool) {
+	inTime = true
 	_ = f.raw.Control(func(fd uintptr) {
 		var volume unix.Statfs_t
 		if unix.Fstatfs(int(fd), &volume) != nil || uint32(volume.Type) != unix.BTRFS_SUPER_MAGIC {
 			return
 		}
 		flags, err := unix.IoctlGetUint32(int(fd), unix.FS_IOC_GETFLAGS)
-		if err == nil {
-			_ = unix.IoctlSetPointerInt(int(fd), unix.FS_IOC_SETFLAGS, int(flags|noCopyOnWrite))
+		if err != nil || flags&noCopyOnWrite != 0 {
+			return
 		}
+		var file unix.Stat_t
+		if unix.Fstat(int(fd), &file) == nil && file.Size > 0 {
+			inTime = false
+			return
+		}
+		_ = unix.IoctlSetPointerInt(int(fd), unix.FS_IOC_SETFLAGS, int(flags|noCopyOnWrite))
 	})
+	return inTime
 }
 
 // freeIn gives the free bytes of a volume. They are counted in fragments; Bsize is the

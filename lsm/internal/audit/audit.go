@@ -205,10 +205,9 @@ func (f *file) Uncache(off, n int64) {
 }
 
 // KeepInPlace passes on the log's request, if the file takes it.
-func (f *file) KeepInPlace() {
-	if copied, ok := f.File.(interface{ KeepInPlace() }); ok {
-		copied.KeepInPlace()
-	}
+func (f *file) KeepInPlace() (inTime bool) {
+	copied, ok := f.File.(interface{ KeepInPlace() bool })
+	return !ok || copied.KeepInPlace()
 }
 
 func (f *file) Sync() error     { return f.noteSync(f.File.Sync()) }

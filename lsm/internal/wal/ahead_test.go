@@ -136,9 +136,16 @@ func (fs inPlaceFS) Create(name string) (vfs.File, error) {
 	return inPlaceFile{f, fs.sizes}, err
 }
 
-func (f inPlaceFile) KeepInPlace() {
+func (fs inPlaceFS) OpenReadWrite(name string) (vfs.File, error) {
+	f, err := fs.FS.OpenReadWrite(name)
+	return inPlaceFile{f, fs.sizes}, err
+}
+
+// KeepInPlace takes every file that has data for one of an older version.
+func (f inPlaceFile) KeepInPlace() bool {
 	size, _ := f.Size()
 	*f.sizes = append(*f.sizes, size)
+	return size == 0
 }
 
 // TestSegmentsAreKeptInPlace requires that each new segment asks while it is empty, since btrfs ignores it later.
@@ -154,4 +161,25 @@ func TestSegmentsAreKeptInPlace(t *testing.T) {
 	require.NoError(t, w.DropNext())
 	require.NoError(t, w.Close())
 	require.Equal(t, []int64{0, 0}, sizes)
+}
+
+// TestCopiedSegmentIsNotRecycled requires a new file in the place of one that the file system copies on each write.
+func TestCopiedSegmentIsNotRecycled(t *testing.T) {
+	var sizes []int64
+	var next uint64
+	disk := vfs.NewMem(1)
+	require.NoError(t, disk.MkdirAll("log"))
+	w := NewWriter(writerOptions(inPlaceFS{disk, &sizes}, &next), Position{}, nil, nil)
+	require.NoError(t, w.Rotate(group1("first")))
+	require.NoError(t, w.Rotate(group1("second")))
+	w.Release(w.Segment())
+	require.NoError(t, w.Rotate(group1("third")))
+	require.NoError(t, w.Close())
+
+	require.Len(t, sizes, 4)
+	require.Positive(t, sizes[2], "the released segment")
+	require.Zero(t, sizes[3], "the file that takes its place")
+	names, err := disk.List("log")
+	require.NoError(t, err)
+	require.Len(t, names, 2)
 }

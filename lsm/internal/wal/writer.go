@@ -300,11 +300,10 @@ func (w *Writer) create(capacity int64, allocate bool) (*segment, error) {
 }
 
 // keepInPlace asks that a new file's blocks be overwritten in place, where that is not the rule. Only so does
-// a segment's space last for its groups when the volume is full.
-func keepInPlace(f vfs.File) {
-	if copied, ok := f.(interface{ KeepInPlace() }); ok {
-		copied.KeepInPlace()
-	}
+// a segment's space last for its groups when the volume is full. It reports false if the file is too old for that.
+func keepInPlace(f vfs.File) (inTime bool) {
+	copied, ok := f.(interface{ KeepInPlace() bool })
+	return !ok || copied.KeepInPlace()
 }
 
 // prepare gives the file of a segment its head and, with allocate, its capacity.
@@ -366,6 +365,12 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 		return err
 	}
 	if err != nil {
+		w.forgo(s, old)
+		return nil
+	}
+	inPlace := keepInPlace(f)
+	if !inPlace { // Versions up to 0.5.0 have not asked for that.
+		f.Close()
 		w.forgo(s, old)
 		return nil
 	}
