@@ -276,6 +276,10 @@ func (t *Tree) number() uint64 { return t.nextFile.Add(1) - 1 }
 // maxTableBytes is the size at which a table of a run ends and the next begins.
 const maxTableBytes = 128 << 20
 
+// A table that takes longer than slowFinish to sync is not waited for, until mostFinishing are. A flush would
+// otherwise take one sync for each slice, during which writers wait for its memory.
+const slowFinish, mostFinishing = 250 * time.Millisecond, defaultSlices
+
 // An output writes records, in order, to one run for each slice. A run goes on in
 // another table when one is large, but never within a token. While a table is written,
 // the one before it is finished and synced on another goroutine: disk and processor
@@ -287,10 +291,10 @@ type output struct {
 	intake bool   // the tables may become a bottom, whatever their level is now: see place
 	bytes  uint64 // of the run of one slice, as far as is known; 0: unknown
 	slice  int
-	run    uint64    // the number of its first table
-	last   uint64    // token
-	now    *building // the table being written; nil between tables
-	before *building // the table being finished; nil for none
+	run    uint64      // the number of its first table
+	last   uint64      // token
+	now    *building   // the table being written; nil between tables
+	before []*building // the tables being finished, oldest first
 	tables []*tableFile
 	spread time.Duration // that spread has held it back
 }
@@ -520,29 +524,35 @@ func (o *output) dir() string {
 
 func (o *output) name(id uint64) string { return path.Join(o.dir(), base.TableName(id)) }
 
-// end has the table that is being written finished, after the one before it.
+// end has the table that is being written finished: after those before it, or beside them on a slow disk.
 func (o *output) end() error {
-	if err := o.wait(); err != nil {
+	var slow <-chan time.Time
+	if n := len(o.before); n > 0 && n < mostFinishing && o.before[n-1].Slice != o.now.Slice {
+		slow = time.After(slowFinish)
+	}
+	if err := o.wait(slow); err != nil {
 		return err
 	}
-	o.before, o.now = o.now, nil
-	go o.before.finish(o.t)
+	go o.now.finish(o.t)
+	o.before, o.now = append(o.before, o.now), nil
 	return nil
 }
 
-// wait waits for the table that is being finished.
-func (o *output) wait() error {
-	b := o.before
-	if b == nil {
-		return nil
+// wait waits for the tables that are being finished, up to the first that fails. It gives up at until, which may be nil.
+func (o *output) wait(until <-chan time.Time) error {
+	for len(o.before) > 0 {
+		b := o.before[0]
+		select {
+		case <-b.done:
+		case <-until:
+			return nil
+		}
+		if b.err != nil {
+			return b.err
+		}
+		b.table.adopt(b.file, 0)
+		o.tables, o.before = append(o.tables, b.table), o.before[1:]
 	}
-	<-b.done
-	if b.err != nil {
-		return b.err
-	}
-	b.table.adopt(b.file, 0)
-	o.tables = append(o.tables, b.table)
-	o.before = nil
 	return nil
 }
 
@@ -553,7 +563,7 @@ func (o *output) finish() ([]*tableFile, error) {
 			return nil, o.failed(err)
 		}
 	}
-	if err := o.wait(); err != nil {
+	if err := o.wait(nil); err != nil {
 		return nil, o.failed(err)
 	}
 	if len(o.tables) > 0 && defences.TableDirSync {
@@ -568,9 +578,12 @@ func (o *output) finish() ([]*tableFile, error) {
 // it leaves everything to the next Open, because an edit that failed may be in the
 // manifest all the same.
 func (o *output) abandon(err error) error {
-	o.wait() // a table that could not be finished goes like the one being written
+	unfinished := []*building{o.now}
+	for o.wait(nil) != nil { // A table that could not be finished goes like the one being written.
+		unfinished, o.before = append(unfinished, o.before[0]), o.before[1:]
+	}
 	remove := o.t.failure() == nil
-	for _, b := range []*building{o.before, o.now} {
+	for _, b := range unfinished {
 		if b == nil {
 			continue
 		}
