@@ -210,11 +210,18 @@ func (t *Tree) persist(g wal.Group) error {
 	return t.syncLog()
 }
 
-// writeGroup writes a group that has records. On a full volume it borrows from the headroom of merges.
+// writeGroup writes a group that has records. On a full volume it borrows from the headroom of merges, and then
+// from the reserve.
 func (t *Tree) writeGroup(g wal.Group) error {
 	err := t.append(g.Bytes)
 	if errors.Is(err, ErrNoSpace) {
 		lent := t.lendHeadroom()
+		if lent {
+			err = t.append(g.Bytes)
+		}
+	}
+	if errors.Is(err, ErrNoSpace) && !storesUserValue(&g) {
+		lent := t.lendReserve(int64(len(g.Bytes)))
 		if lent {
 			err = t.append(g.Bytes)
 		}

@@ -204,3 +204,53 @@ func TestRoomFileIsMadeAgain(t *testing.T) {
 		})
 	}
 }
+
+// TestDeletedSystemRecordsMakeRoom fills a volume with records such as hints, which all have the same few tokens.
+func TestDeletedSystemRecordsMakeRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		disk.SetCapacity(32 << 20)
+		tree := open(t, &Options{FS: disk, MemtableBytes: 1 << 20, Slices: 2})
+		defer tree.Close()
+		const hints = 100
+		hint := func(i int, kind Kind, value []byte) []Record {
+			dot := vclock.Dot{Stamp: 1, Actor: 1}
+			if kind == Tombstone {
+				dot.Stamp++
+			}
+			return []Record{{Token: FirstSystemToken, Key: key(i), Kind: kind, Min: dot, Max: dot, Value: value}}
+		}
+		for i := range hints {
+			require.NoError(t, tree.Apply(hint(i, Value, incompressible(i, 40_000))))
+		}
+		n := fillUntilRefused(t, tree, noise)
+		for i := range hints {
+			require.NoError(t, tree.Apply(hint(i, Tombstone, nil)))
+		}
+		time.Sleep(time.Minute)
+		require.NoError(t, tree.Put(key(n), noise(n)))
+	})
+}
+
+// TestLogBorrowsFromTheReserve deletes on a volume on which nothing is free but what the reserve holds.
+func TestLogBorrowsFromTheReserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		tree := open(t, &Options{FS: disk, MemtableBytes: 1 << 20})
+		defer tree.Close()
+		require.NoError(t, tree.Put(key(0), nil))
+		synctest.Wait()
+		require.NoError(t, tree.log.DropNext())
+		tree.reserve.spent.Store(true) // The next segment gets no space of its own.
+		require.NoError(t, tree.Flush())
+		synctest.Wait()
+		require.NoError(t, tree.log.Shrink())
+		disk.SetCapacity(disk.Used())
+		time.Sleep(2 * headroomEvery)
+		long := make([]byte, 1000)
+		for i := range 200 {
+			require.NoError(t, tree.Delete(append(key(i), long...)), "delete %d", i)
+		}
+		require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largest())
+	})
+}

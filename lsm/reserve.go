@@ -189,6 +189,20 @@ func (t *Tree) dropReserve() bool {
 	return t.o.FS.Remove(t.reserveName()) == nil
 }
 
+// lendReserve releases half of what the reserve has beyond the needs of the memtables and one more group, and reports
+// whether it did. A reserve that was made anew may have taken all that was free, and left the log no room for a delete.
+func (t *Tree) lendReserve(group int64) bool {
+	r := &t.reserve
+	r.turn <- struct{}{}
+	defer func() { <-r.turn }()
+	surplus := r.covers.Load() - t.needs(t.largest()+group)
+	if r.file == nil || surplus < 2*group {
+		return false
+	}
+	covers := r.covers.Add(-surplus / 2)
+	return r.file.Truncate(reserveBytes(covers)) == nil
+}
+
 // shrinkReserve gives back what the reserve had grown by for memtables that are flushed.
 func (t *Tree) shrinkReserve() error {
 	r := &t.reserve

@@ -297,15 +297,23 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 	}
 	most := min(max(least, sampleRecords*bytes/max(records, 1)), maxSampleBytes)
 	lo, hi, scale := t.sampleRange(s, float64(most)/float64(max(bytes, 1)))
-	runs := func() (cursors []cursor) {
-		for _, r := range v.slices[s] {
-			cursors = append(cursors, &runCursor{v: v, files: r.between(lo, hi), lo: lo, hi: hi})
-		}
-		return cursors
+	all, tables, err = t.sampleTokens(v, s, lo, hi, scale, calm)
+	missedSystem := s == len(v.slices)-1 && hi < FirstSystemToken
+	if err == nil && missedSystem && t.space.tight.Load() {
+		err = t.addSystem(v, &all, &tables)
+	}
+	return all, tables, err
+}
+
+// sampleTokens is sample for the tokens from lo to hi, of which the slice has scale times as many.
+func (t *Tree) sampleTokens(v *version, s int, lo, hi uint64, scale float64, calm bool) (all, tables measure, err error) {
+	var bytes uint64
+	for _, r := range v.slices[s] {
+		bytes += r.bytes
 	}
 	tables = measure{read: float64(bytes), written: float64(bytes)}
 	if !v.tidy(v.slices[s]) {
-		tables, err = t.measure(v, runs(), scale, func(r *Record) bool { return t.purgeable(r, v.slices[s], calm) })
+		tables, err = t.measure(v, v.runCursors(s, lo, hi), scale, func(r *Record) bool { return t.purgeable(r, v.slices[s], calm) })
 		if err != nil {
 			return all, tables, err
 		}
@@ -322,24 +330,51 @@ func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err er
 	if !calm {
 		return tables, tables, nil
 	}
-	var views []cursor
-	for _, m := range v.mems {
-		if view := m.View(lo, hi); view.Len() > 0 {
-			views = append(views, &viewCursor{view: view})
-		} else {
-			view.Close()
-		}
-	}
+	views := v.memCursors(lo, hi)
 	if len(views) == 0 {
 		return tables, tables, nil
 	}
-	all, err = t.measure(v, append(views, runs()...), scale, t.dead)
+	all, err = t.measure(v, append(views, v.runCursors(s, lo, hi)...), scale, t.dead)
 	below := float64(all.stored) // of a tidy run each is a key
 	if tables.records > 0 {
 		below = float64(tables.alive)
 	}
 	all.added = scale * (float64(all.alive) - below)
 	return all, tables, err
+}
+
+// addSystem adds the records of system tokens to the measures of the last slice. These tokens are no hashes, so a
+// sample misses them, although delivered hints may be most of the garbage.
+func (t *Tree) addSystem(v *version, all, tables *measure) error {
+	s, lo, hi := len(v.slices)-1, uint64(FirstSystemToken), uint64(math.MaxUint64)
+	stored, err := t.measure(v, v.runCursors(s, lo, hi), 1, func(r *Record) bool { return t.purgeable(r, v.slices[s], true) })
+	if err != nil {
+		return err
+	}
+	joined, err := t.measure(v, append(v.memCursors(lo, hi), v.runCursors(s, lo, hi)...), 1, t.dead)
+	tables.read, tables.written = tables.read+stored.read, tables.written+stored.written
+	all.read, all.written = all.read+joined.read, all.written+joined.written
+	return err
+}
+
+// runCursors gives a cursor over some tokens for each run of a slice.
+func (v *version) runCursors(s int, lo, hi uint64) (cursors []cursor) {
+	for _, r := range v.slices[s] {
+		cursors = append(cursors, &runCursor{v: v, files: r.between(lo, hi), lo: lo, hi: hi})
+	}
+	return cursors
+}
+
+// memCursors gives a cursor for each memtable that has some of the tokens.
+func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
+	for _, m := range v.mems {
+		if view := m.View(lo, hi); view.Len() > 0 {
+			cursors = append(cursors, &viewCursor{view: view})
+		} else {
+			view.Close()
+		}
+	}
+	return cursors
 }
 
 // tidy reports whether there is nothing in the runs of a slice that a merge would drop.
