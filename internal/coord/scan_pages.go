@@ -57,9 +57,7 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 	var local []func(refused bool)
 	for _, tr := range stretches {
 		tr.asked, tr.replies = run.Now(), make(chan pageReply, len(tr.owners))
-		for _, t := range tr.owners {
-			tr.step = max(tr.step, t.Health.Allowances.Pages.Next())
-		}
+		tr.step = s.stepFor(tr.owners)
 		form := owner.Form{Detail: s.detail, Step: tr.step}
 		for i, t := range tr.owners {
 			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
@@ -101,6 +99,18 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 	if !started {
 		readAll(true)
 	}
+}
+
+// stepFor gives the step at which a page is short enough for all owners. If one of them can only send full pages, all
+// do, since the shortest page decides how much of the others is used.
+func (s *Scan) stepFor(owners []cluster.Target) (step pace.Step) {
+	for _, t := range owners {
+		if s.older[t.UID] || s.Stranded(s.level) {
+			return 0
+		}
+		step = max(step, t.Health.Allowances.Pages.Next())
+	}
+	return step
 }
 
 // send asks another node for a page. Somebody waits for the listing of a group as for any call, so only
@@ -165,10 +175,11 @@ func (tr *tokenRange) shorten(answers []Answer) {
 	}
 }
 
-// noteFull lets pages grow again, if this one was full and has been quick.
+// noteFull lets pages grow again, if this one was full and twice its size would come well within firstPageWait.
 func (tr *tokenRange) noteFull() {
+	usual := 2 * firstPageWait >> tr.step // An allowance doubles the time with each step, but that wait stays.
 	for _, t := range tr.owners {
-		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), firstPageWait)
+		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
 	}
 }
 

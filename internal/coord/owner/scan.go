@@ -68,7 +68,7 @@ func (o *Owner) Page(q *replica.ScanRequest, form Form, deadline time.Time) (rep
 	var kept chunk
 	p.Records = make([]replica.KeyRecord, 0, firstRecords)
 	var looks, size, wholeSize int
-	most := form.Bytes()
+	most, mostWhole := form.Bytes(), form.shortened(wholeBytes)
 	began := run.Now()
 	until := began.Add(deadline.Sub(began) / 2) // so that a short page arrives in time
 	now := vclock.NewStamp(o.cluster.Time())    // a horizon may be ahead of the time, by which values expire
@@ -79,7 +79,7 @@ func (o *Owner) Page(q *replica.ScanRequest, form Form, deadline time.Time) (rep
 		if err == nil && len(q.After) > 0 && store.CompareKeys(rec.Key, q.After) <= 0 {
 			continue
 		}
-		full := looks == pageLooks || len(p.Records) == PageRecords || size >= most || wholeSize >= wholeBytes
+		full := looks == pageLooks || len(p.Records) == PageRecords || size >= most || wholeSize >= mostWhole
 		late := looks > 0 && run.Since(until) > 0
 		if err != nil || full || late {
 			p.More = true

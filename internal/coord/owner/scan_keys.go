@@ -21,8 +21,10 @@ type Form struct {
 }
 
 // Bytes is how many bytes of keys and values the page may have before its last record.
-func (f Form) Bytes() int {
-	_, size := f.Step.Shape(1, PageBytes, 1)
+func (f Form) Bytes() int { return f.shortened(PageBytes) }
+
+func (f Form) shortened(full int) int {
+	_, size := f.Step.Shape(1, full, 1)
 	return size
 }
 
