@@ -220,7 +220,8 @@ func (t *Tree) writeGroup(g wal.Group) error {
 			err = t.append(g.Bytes)
 		}
 	}
-	if errors.Is(err, ErrNoSpace) && !storesUserValue(&g) {
+	// Values are refused instead, unless a lazy policy has acknowledged them.
+	if errors.Is(err, ErrNoSpace) && (t.o.Sync.lazy || !storesUserValue(&g)) {
 		lent := t.lendReserve(int64(len(g.Bytes)))
 		if lent {
 			err = t.append(g.Bytes)

@@ -283,7 +283,7 @@ const slowFinish, mostFinishing = 250 * time.Millisecond, defaultSlices
 // An output writes records, in order, to one run for each slice. A run goes on in
 // another table when one is large, but never within a token. While a table is written,
 // the one before it is finished and synced on another goroutine: disk and processor
-// would else wait for each other at the end of each.
+// would else wait for each other at the end of each. On a slow disk several are: see slowFinish.
 type output struct {
 	t      *Tree
 	level  uint8
