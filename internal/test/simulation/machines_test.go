@@ -206,7 +206,7 @@ func (d *day) await(promise, what string, within time.Duration, met func() bool)
 // broken ends the seed, and tells how the nodes are.
 func (d *day) broken(promise, format string, a ...any) {
 	for _, n := range d.Running() {
-		d.T.Log(simtest.Status(d.Cluster, n.Index))
+		d.T.Log(simtest.Status(d.Cluster, n.Index), n.DB().Metrics())
 	}
 	d.T.Fatalf("BROKEN %s at %v: %s", promise, d.Now(), fmt.Sprintf(format, a...))
 }
