@@ -61,3 +61,10 @@ cover:
 
 ci:
 	bash .ci/run
+
+# Three real nodes under a steady load, for two hours or as in SOAK=8h. Fails unless memory,
+# disk, bucket, goroutines and descriptors are level in the second half.
+.PHONY: soak
+soak: SOAK ?= 2h
+soak:
+	go test -count=1 -timeout 0 -v -run 'TestSoak$$' ./internal/test/soak -soak $(SOAK)

@@ -150,6 +150,7 @@ var graph = map[string]edges{
 	"internal/test/upgrade":        {tests: []string{".", "backup", "crdt", "client", "internal/bridge", "internal/test/nodetest/probe", "internal/base/older", "internal/store", "internal/test/launch", "kvtest", "lsm/vfs", "typed"}},
 	"internal/test/advicetest":     {tests: []string{".", "backup", "internal/base/older", "internal/bridge", "internal/store", "internal/test/nodetest/probe", "internal/wording", "kvtest", "lsm/vfs", "ring", "topology", "transport"}},
 	"internal/test/power":          {tests: []string{".", "internal/test/launch", xsys}},
+	"internal/test/soak":           {tests: []string{".", "internal/test/launch", "lock"}},
 	"internal/test/scaletest":      {tests: []string{"gossip", "replica", "ring", "topology", "vclock"}},
 	"internal/test/simulation":     {tests: []string{".", "backup", "crdt", "internal/base/defences", "internal/base/worst", "internal/bridge", "internal/check", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock", "ring", "vclock"}},
 	"internal/test/effort":         {},
@@ -171,7 +172,7 @@ func part(imports ...string) []string {
 var wholeNodes = part(".", "internal/bridge", "backup", "client", "crdt", "internal/check", "internal/base/older", "internal/test/launch", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lsm/vfs", "topology", "transport")
 
 // aboveRoot are the only packages that may import the root package.
-var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/web/itemjson", "internal/web/metrics", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/power", "internal/test/simulation", "internal/test/upgrade"}
+var aboveRoot = []string{"client", "gateway", "admin", "autoscale", "backup", "kvtest", "lock", "typed", "cmd/...", "examples/...", "bench/...", "contrib/...", "internal/web/itemjson", "internal/web/metrics", "internal/test/launch", "internal/test/sim", "internal/test/nodetest", "internal/test/nodetest/probe", "internal/test/advicetest", "internal/test/power", "internal/test/simulation", "internal/test/soak", "internal/test/upgrade"}
 
 // withoutIO are state machines and pure values: what they know of the world is
 // handed to them, so they have no use for these.

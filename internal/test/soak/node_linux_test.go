@@ -1,0 +1,106 @@
+package soak
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"runtime"
+	"runtime/metrics"
+	"testing"
+	"time"
+
+	"example.com/kvstore"
+)
+
+// nodeVariable in the environment makes the test's binary a node. It holds settings as JSON.
+const nodeVariable = "KVSTORE_TEST_NODE"
+
+// archiveKeep is short, so that the bucket reaches its level in the first half hour.
+const archiveKeep = 5 * time.Minute
+
+type settings struct {
+	ID, Dir, Addr, BucketDir string
+	Seeds                    []string
+}
+
+// A report is a node's answer to each line of its input.
+type report struct {
+	HeapMB, ResidentMB      float64
+	Goroutines, Descriptors int
+	// Memtables and the cache lie outside the Go heap, and explain most of the resident memory.
+	MemtablesMB, CacheMB float64
+	tally
+}
+
+func TestMain(m *testing.M) {
+	encoded := os.Getenv(nodeVariable)
+	if encoded == "" {
+		os.Exit(m.Run())
+	}
+	if err := serve(encoded); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+// serve runs a node and its load until the input ends, so also when the test dies.
+func serve(encoded string) (err error) {
+	var s settings
+	if err := json.Unmarshal([]byte(encoded), &s); err != nil {
+		return err
+	}
+	db, err := kvstore.Open(s.Dir, &kvstore.Options{
+		NodeID: s.ID, Listen: s.Addr, Seeds: s.Seeds, Expect: len(s.Seeds),
+		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Archive: &kvstore.Archive{
+			Bucket: kvstore.DirBucket(s.BucketDir), Keep: archiveKeep,
+			Keys: [][]byte{[]byte("q3Zk8vN1xR7tB5mW0cJ4hL9sD2fG6yPaUe")},
+		},
+	})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	defer cancel()
+	if err := db.Ready(ctx); err != nil {
+		return err
+	}
+
+	l := startLoad(db, s.ID)
+	defer l.stop()
+	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
+		rep, err := measureProcess(db)
+		if err != nil {
+			return err
+		}
+		rep.tally = l.takeTally()
+		if err := json.NewEncoder(os.Stdout).Encode(rep); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// measureProcess takes the heap as the last collection left it. Forcing one would change the resident memory.
+func measureProcess(db *kvstore.DB) (report, error) {
+	liveHeap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(liveHeap)
+	open, openErr := os.ReadDir("/proc/self/fd")
+	statm, statmErr := os.ReadFile("/proc/self/statm")
+	var mappedPages, residentPages float64
+	_, scanErr := fmt.Sscan(string(statm), &mappedPages, &residentPages)
+	engine := db.Metrics().Engine
+	return report{
+		HeapMB:      float64(liveHeap[0].Value.Uint64()) / 1e6,
+		ResidentMB:  residentPages * float64(os.Getpagesize()) / 1e6,
+		Goroutines:  runtime.NumGoroutine(),
+		Descriptors: len(open),
+		MemtablesMB: float64(engine.MemtableBytes+engine.IdleMemoryBytes) / 1e6,
+		CacheMB:     float64(engine.CacheBytes) / 1e6,
+	}, errors.Join(openErr, statmErr, scanErr)
+}
