@@ -156,7 +156,10 @@ func (db *DB) follow(ctx context.Context, call *Call, yield func(Event, error) b
 	}
 	defer w.Close()
 	tell := func(e watch.Event[watch.Read]) bool {
-		event := Event{Kind: EventKind(e.Kind), AsOf: e.AsOf, Cause: db.outward(e.Cause), Position: WatchCursor(e.Cursor)}
+		event := Event{Kind: EventKind(e.Kind), AsOf: e.AsOf, Position: WatchCursor(e.Cursor)}
+		if e.Cause != nil {
+			event.Cause = db.outward(e.Cause)
+		}
 		if e.State != nil {
 			event.Item = db.watched(e.State.Key, e.State.Value)
 		}

@@ -20,8 +20,9 @@ const (
 	// yieldFactor is how many times larger a feed must be than another one to end for its sake.
 	yieldFactor = 2
 	// After a change a feed leaves its watchers alone for restEach for each of them, if that comes
-	// to leastRest, and for a tick at most. Waking them would else cost more than the writes.
-	restEach, leastRest = 250 * time.Microsecond, 2 * time.Millisecond
+	// to leastRest, and for a tick at most. restEach is about what it costs to tell a watcher over
+	// the network, so even those of a hot key take no more than one processor.
+	restEach, leastRest = 25 * time.Microsecond, 5 * time.Millisecond
 )
 
 // A feed is this node's copy of the keys that match a filter. Hub.mu guards it.

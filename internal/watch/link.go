@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// linkRest is the pause after a reply that stood for more changes than it had reports.
-	linkRest = 20 * time.Millisecond
+	// A link rests between its requests for firstRest to longestRest, so that one reply stands for many changes.
+	firstRest, longestRest = time.Millisecond, 20 * time.Millisecond
 	// firstRetry is the pause after a failure. It doubles, up to a tick.
 	firstRetry = 10 * time.Millisecond
 )
@@ -30,6 +30,7 @@ type link struct {
 	id            wire.LinkID
 	number, after uint64 // as in wire.LinkRequest
 	sources       map[uint64]*source
+	remoteFeeds   int                 // how many of the sources' feeds have keys that this node does not store
 	changes       []wire.FilterChange // which the owner has yet to confirm
 	hurried       bool                // the next request must not wait
 	proven        instant             // the owner has reported all that it stored before
@@ -67,6 +68,9 @@ func (l *link) closeLocked() {
 
 func (l *link) addLocked(s *source) {
 	l.sources[s.feed.id] = s
+	if !s.feed.plan.local {
+		l.remoteFeeds++
+	}
 	l.changes = append(l.changes, wire.FilterChange{Feed: s.feed.id, Filter: s.feed.Filter})
 	l.news.Set()
 	s.listIfDueLocked(l.hub.now())
@@ -74,6 +78,9 @@ func (l *link) addLocked(s *source) {
 
 func (l *link) removeLocked(f *feed) {
 	delete(l.sources, f.id)
+	if !f.plan.local {
+		l.remoteFeeds--
+	}
 	l.changes = append(l.changes, wire.FilterChange{Feed: f.id, End: true})
 	if len(l.changes) > 2*len(l.sources)+wire.LinkEntries && l.failure != nil {
 		l.restartLocked() // watches come and go while the owner is away
@@ -99,7 +106,8 @@ func (l *link) restartLocked() {
 
 func (l *link) run() {
 	h := l.hub
-	for retry := time.Duration(0); ; {
+	var retry, rest time.Duration
+	for {
 		q, ok := l.request()
 		if !ok {
 			return
@@ -115,11 +123,32 @@ func (l *link) run() {
 			retry = min(max(2*retry, firstRetry), tick)
 			continue
 		}
-		retry = 0
-		if out.Skipped && !out.More {
-			h.life.Pause(linkRest)
+		retry, rest = 0, l.restAfter(&out.LinkReply, rest)
+		if rest > 0 {
+			_, _ = run.Wait(h.life.Context(), run.Now().Add(rest), l.news) // A new watcher does not wait for the rest.
 		}
 	}
+}
+
+// restAfter gives the pause that follows a reply. last is the one that preceded it.
+func (l *link) restAfter(p *wire.LinkReply, last time.Duration) time.Duration {
+	switch {
+	case len(p.Reports) == 0 || p.More:
+		return 0
+	case l.isSpare():
+		return longestRest
+	case p.Skipped: // A key changes faster than it is reported. That happens once to many keys, but goes on for few.
+		return min(max(2*last, firstRest), longestRest)
+	}
+	return 0
+}
+
+// isSpare reports whether the link is to another node, and this node stores all keys that it is about. The link is
+// then needed for proofs and for writes that this node has missed, but the others are reported without a message.
+func (l *link) isSpare() bool {
+	l.hub.mu.Lock()
+	defer l.hub.mu.Unlock()
+	return l.uid != l.hub.store.Self.UID && l.remoteFeeds == 0
 }
 
 // request makes the next request. It is not ok when the link is over.

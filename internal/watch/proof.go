@@ -28,6 +28,7 @@ type plan struct {
 	scope
 	owners  []uint64 // UIDs
 	quorums []quorum // one for each set of owners that some of the partitions have
+	local   bool     // this node is an owner of all the partitions
 	err     error    // the level cannot be met
 }
 
@@ -47,12 +48,13 @@ func (f *feed) tokens() (lo, hi uint64) {
 }
 
 func makePlan(v *cluster.View, s scope) *plan {
-	pl, known := &plan{scope: s}, map[string]bool{}
+	pl, known := &plan{scope: s, local: true}, map[string]bool{}
 	for p := s.first; p <= s.last; p++ {
 		targets, need, err := coord.ReadNeed(v, p, s.level)
 		if err != nil {
 			return &plan{scope: s, err: err}
 		}
+		pl.local = pl.local && slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Local() })
 		q := quorum{need: need}
 		for _, t := range targets {
 			if !slices.Contains(pl.owners, t.UID) {

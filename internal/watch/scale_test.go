@@ -112,10 +112,10 @@ func TestMoreChangesThanAnOwnerKeeps(t *testing.T) {
 	})
 }
 
-// TestHotKey: a thousand watchers are woken four times a second, and all get the last value.
+// TestHotKey: a thousand watchers are woken forty times a second, and all get the last value.
 func TestHotKey(t *testing.T) {
 	alone(t, func(c *kvtest.Cluster, w kvstore.Watcher, closeIt func() error) {
-		const watchers, puts = 1000, 400
+		const watchers, puts = 1000, 60
 		db := c.Node(0).DB()
 		putOther := func() float64 { return testing.AllocsPerRun(50, func() { put(c, db, "other", "v") }) }
 		unwatched := putOther()
@@ -141,7 +141,7 @@ func TestHotKey(t *testing.T) {
 			time.Sleep(5 * time.Millisecond)
 		}
 		within(c, time.Second, "all have the last value", func() bool { return done.Load() == watchers })
-		require.Less(c.T, told.Load(), int64(watchers*(4+4*time.Since(began).Seconds())))
+		require.Less(c.T, told.Load(), int64(watchers*(4+40*time.Since(began).Seconds())))
 	})
 }
 
