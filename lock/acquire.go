@@ -55,10 +55,7 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 		l, err := attempt(ctx)
 		switch {
 		case err == nil:
-			// The limit keeps a queue that hangs from using up the time of the lock.
-			leaving, cancel := context.WithTimeout(l.ctx, min(grace, ttl/4))
-			c.queue.leave(leaving)
-			cancel()
+			l.leftQueue = c.queue.leaveInBackground(ctx)
 			return l, nil
 		case ctx.Err() == nil && !errors.Is(err, ErrHeld) && !kvstore.Retryable(err):
 			return nil, c.giveUp(ctx, err)

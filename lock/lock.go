@@ -26,6 +26,8 @@ type Lock struct {
 	token uint64
 	ctx   context.Context // ends with the lock
 	end   context.CancelCauseFunc
+	// leftQueue is closed when the holder is no longer among the waiters. It is nil if the holder never was.
+	leftQueue <-chan struct{}
 
 	mu       sync.Mutex
 	version  kvstore.Version // of the last write that is known to have taken effect
@@ -170,6 +172,9 @@ func (l *Lock) Release(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := l.remove(ctx, version)
+	if l.leftQueue != nil { // The caller may end its process next, or try for the lock and find its own entry in the way.
+		_, _ = run.Wait(ctx, run.Forever, l.leftQueue)
+	}
 	if lost {
 		return context.Cause(l.ctx)
 	}

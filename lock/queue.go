@@ -162,6 +162,22 @@ func (q *queue) leave(ctx context.Context) {
 	})
 }
 
+// leaveInBackground is leave for a waiter that has got the lock, and need not wait for that. It gives a channel that is
+// closed when the waiter has left or has given that up, or nil if it has never entered.
+func (q *queue) leaveInBackground(ctx context.Context) <-chan struct{} {
+	if !q.inDoubt {
+		return nil
+	}
+	left := make(chan struct{})
+	go func() {
+		defer close(left)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
+		defer cancel()
+		q.leave(ctx)
+	}()
+	return left
+}
+
 // update replaces the entries. Unless it is to renew the queue, it keeps the expiry. It repeats a write
 // whose outcome is unknown, so a change must do no harm if it is made twice.
 func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item) ([]entry, error)) error {

@@ -26,6 +26,9 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 			q.enter(ctx)
 		case q.ahead > 0:
 			c.awaitMove(ctx)
+			if q.ahead == 0 && q.listed { // A brief holder is done by the time that it has left the queue.
+				return nil
+			}
 		default:
 			switch c.watchHolder(ctx, q.untilRenewal()) {
 			case ended:
@@ -38,10 +41,14 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 	return run.Ended(ctx)
 }
 
-// pause waits a little longer each time.
+// pause waits a little longer each time. The first time it does not wait, since the lock has often become
+// free just after the attempt.
 func (c *claim) pause(ctx context.Context) error {
 	c.pauses++
-	return run.Pause(ctx, c.backoff(c.pauses-1))
+	if c.pauses == 1 {
+		return run.Ended(ctx)
+	}
+	return run.Pause(ctx, c.backoff(c.pauses-2))
 }
 
 // awaitMove waits until the waiter is the first or has to enter the queue. Without a watch it looks once.
