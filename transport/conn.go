@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/s2"
+
+	"example.com/kvstore/internal/base/socket"
 )
 
 // streamConn is a connection over a byte stream. One goroutine connects it and
@@ -194,7 +196,7 @@ type reader struct {
 }
 
 func (r *reader) run() error {
-	stream := newSocketReader(r.nc)
+	stream := socket.NewReader(r.nc)
 	for {
 		n, err := stream.Read(r.buf[r.n:])
 		r.n += n

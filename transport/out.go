@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/base/prefetch"
+	"example.com/kvstore/internal/base/socket"
 )
 
 // out is the writing half of a connection: a double buffer that senders append
@@ -52,9 +53,9 @@ type out struct {
 
 	// Owned by whoever set writing.
 	nc     net.Conn
-	direct *directWriter // nil: this stream knows only blocking writes
-	cur    []byte        // being written
-	off    int           // how far
+	direct *socket.Writer // nil: this stream knows only blocking writes
+	cur    []byte         // being written
+	off    int            // how far
 
 }
 
@@ -82,7 +83,7 @@ func (o *out) serveClient(l *Limits, shared *atomic.Int64) {
 // start lets the frames go that were sent before the connection was open. The
 // caller then runs the writer. It reports false if the connection is closed.
 func (o *out) start(nc net.Conn) bool {
-	o.nc, o.direct = nc, newDirectWriter(nc)
+	o.nc, o.direct = nc, socket.NewWriter(nc)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.mu.closed {
@@ -300,7 +301,7 @@ func (o *out) retireLocked() {
 // writeDirect writes what the stream takes at once.
 func (o *out) writeDirect() error {
 	o.count.writes.Add(1)
-	n, err := o.direct.write(o.cur[o.off:])
+	n, err := o.direct.TryWrite(o.cur[o.off:])
 	o.off += n
 	return err
 }

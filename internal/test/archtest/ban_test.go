@@ -88,8 +88,6 @@ var permits = map[string]permit{
 	"lsm/vfs/read_linux.go":        {[]string{xsys}, "the real file system: reads that ask the page cache first"},
 	"transport/real.go":            {[]string{"time", "crypto/rand"}, "the real clock and nonces of the handshake"},
 	"transport/listen_unix.go":     {[]string{"syscall"}, "a port that is free at once"},
-	"transport/socket_linux.go":    {[]string{"syscall"}, "reads and writes that the runtime is not told of"},
-	"transport/socket_unix.go":     {[]string{"syscall"}, "a write to a socket that never waits"},
 	"transport/tcp.go":             {[]string{"net", "math/rand/v2"}, "the real network"},
 	"gateway/server.go":            {[]string{"net", "net/http"}, "the port that Listen is asked for"},
 	"internal/web/guard.go":        {[]string{"net/http"}, "it reads the TLS settings of the user's server"},
@@ -102,6 +100,9 @@ var permits = map[string]permit{
 	"internal/base/run/cores.go":       {[]string{"os"}, "how many cores the process may use"},
 	"internal/base/run/cpu_unix.go":    {[]string{"syscall"}, "the CPU time of the process"},
 	"internal/base/run/cpu_windows.go": {[]string{"syscall"}, "the CPU time of the process"},
+
+	"internal/base/socket/socket_linux.go": {[]string{"syscall"}, "reads and writes that the runtime is not told of"},
+	"internal/base/socket/socket_unix.go":  {[]string{"syscall"}, "a write to a socket that never waits"},
 
 	"internal/base/settings/environment.go": {[]string{"os"}, "the variables of Options.FromEnv, and the files that they name"},
 

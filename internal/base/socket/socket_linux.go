@@ -1,6 +1,6 @@
 //go:build !race
 
-package transport
+package socket
 
 import (
 	"fmt"
@@ -10,9 +10,8 @@ import (
 	"unsafe"
 )
 
-// Reads and writes of a socket never wait, so the runtime is not told of them. Told, it wakes
-// its monitor thread, which then polls every 20 us and hands the processor to another thread
-// whenever the kernel runs the receiver first.
+// writePart is the most that one system call writes, since nothing can preempt it.
+const writePart = 256 << 10
 
 // writeSocket writes as much of b as fits now.
 func writeSocket(fd uintptr, b []byte) (int, error) {
@@ -23,8 +22,8 @@ func writeSocket(fd uintptr, b []byte) (int, error) {
 	return int(n), nil
 }
 
-// A socketReader reads a TCP connection, and heeds its deadline.
-type socketReader struct {
+// A reader reads a TCP connection, and heeds its deadline.
+type reader struct {
 	raw   syscall.RawConn
 	do    func(fd uintptr) bool // bound once, so that a read allocates nothing
 	b     []byte
@@ -32,8 +31,8 @@ type socketReader struct {
 	errno syscall.Errno
 }
 
-// newSocketReader gives the cheapest way to read nc.
-func newSocketReader(nc net.Conn) io.Reader {
+// NewReader gives the cheapest way to read nc.
+func NewReader(nc net.Conn) io.Reader {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {
 		return nc
@@ -42,13 +41,13 @@ func newSocketReader(nc net.Conn) io.Reader {
 	if err != nil {
 		return nc
 	}
-	d := &socketReader{raw: raw}
+	d := &reader{raw: raw}
 	d.do = d.readFrom
 	return d
 }
 
 // Read needs room in b.
-func (d *socketReader) Read(b []byte) (int, error) {
+func (d *reader) Read(b []byte) (int, error) {
 	d.b = b
 	switch err := d.raw.Read(d.do); {
 	case err != nil:
@@ -61,7 +60,7 @@ func (d *socketReader) Read(b []byte) (int, error) {
 	return int(d.n), nil
 }
 
-func (d *socketReader) readFrom(fd uintptr) (done bool) {
+func (d *reader) readFrom(fd uintptr) (done bool) {
 	for {
 		d.n, _, d.errno = syscall.RawSyscall(syscall.SYS_READ, fd, uintptr(unsafe.Pointer(unsafe.SliceData(d.b))), uintptr(len(d.b)))
 		if d.errno != syscall.EINTR {

@@ -1,15 +1,15 @@
 //go:build unix
 
-package transport
+package socket
 
 import (
 	"net"
 	"syscall"
 )
 
-// directWriter writes to a socket without ever waiting for it. The runtime has
+// A Writer writes to a socket without ever waiting for it. The runtime has
 // made the socket non-blocking, so a plain write system call says how much fits.
-type directWriter struct {
+type Writer struct {
 	raw syscall.RawConn
 	do  func(fd uintptr) // bound once, so that a write allocates nothing
 	b   []byte
@@ -17,8 +17,8 @@ type directWriter struct {
 	err error
 }
 
-// newDirectWriter gives nil if nc is not a socket: TLS, or a stream in memory.
-func newDirectWriter(nc net.Conn) *directWriter {
+// NewWriter gives nil if nc is not a socket: TLS, or a stream in memory.
+func NewWriter(nc net.Conn) *Writer {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
 		return nil
@@ -27,14 +27,14 @@ func newDirectWriter(nc net.Conn) *directWriter {
 	if err != nil {
 		return nil
 	}
-	d := &directWriter{raw: raw}
+	d := &Writer{raw: raw}
 	d.do = d.writeTo
 	return d
 }
 
-// write writes as much of b as fits now. Control, unlike RawConn.Write, takes no
-// lock and looks at no deadline; the owner of out.writing is alone here.
-func (d *directWriter) write(b []byte) (int, error) {
+// TryWrite writes as much of b as fits now. It takes no lock and looks at no deadline, so its
+// caller must be the only one that writes to the socket.
+func (d *Writer) TryWrite(b []byte) (int, error) {
 	d.b, d.n, d.err = b, 0, nil
 	err := d.raw.Control(d.do)
 	d.b = nil
@@ -44,7 +44,7 @@ func (d *directWriter) write(b []byte) (int, error) {
 	return d.n, d.err
 }
 
-func (d *directWriter) writeTo(fd uintptr) {
+func (d *Writer) writeTo(fd uintptr) {
 	for d.n < len(d.b) {
 		n, err := writeSocket(fd, d.b[d.n:])
 		if n > 0 {
