@@ -70,6 +70,10 @@ func (b bridged) Judge() *access.Judge { return b.db.access }
 
 func (b bridged) View() *cluster.View { return b.db.cluster.View() }
 
+func (b bridged) Hold() { b.db.cluster.Hold() }
+
+func (b bridged) Release() { b.db.cluster.Release() }
+
 func (b bridged) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
 	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, fn)
 	return err

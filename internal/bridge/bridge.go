@@ -9,6 +9,8 @@ import (
 
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/socket"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/pause"
@@ -29,6 +31,9 @@ type Node[Item, Level any] interface {
 	ReadBase(ctx context.Context, key string, level Level) (Item, error)
 	// Mutate is DB.MutateAndGet, but an empty value that a put has stored is of the wrong type.
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (Item, error)
+	// Hold keeps the node's messages back until Release, so that they share writes: see transport.Mux.Hold.
+	Hold()
+	Release()
 }
 
 // Wrap gives what only the root package can make of a value, such as the Node of a *kvstore.DB, or else
@@ -40,15 +45,17 @@ func NodeOf[Item, Level any](db any) Node[Item, Level] { return Wrap(db).(Node[I
 
 // These types are documented where they are defined.
 type (
-	View       = cluster.View
-	Step       = coord.Step
-	Budget     = room.Budget
-	Claim      = room.Claim
-	PauseWatch = pause.Watch
-	Judge      = access.Judge
-	Caller     = access.Caller
-	Origin     = access.Origin
-	Class      = access.Class
+	View         = cluster.View
+	Step         = coord.Step
+	Budget       = room.Budget
+	Claim        = room.Claim
+	PauseWatch   = pause.Watch
+	Judge        = access.Judge
+	Caller       = access.Caller
+	Origin       = access.Origin
+	Class        = access.Class
+	Courtesy     = run.Courtesy
+	SocketWriter = socket.Writer
 )
 
 // The classes of operations are documented in package access.
@@ -104,11 +111,13 @@ var (
 	ErrLate     = pause.ErrLate
 	ErrDenied   = access.ErrDenied
 
-	NewBudget     = room.NewBudget
-	NewPauseWatch = pause.NewWatch
-	Late          = pause.Late
-	SecretMatches = secret.Matches
-	PlainVersion  = coord.PlainVersion
-	HorizonDot    = store.HorizonDot
-	WordingOf     = wording.Of
+	NewBudget       = room.NewBudget
+	NewPauseWatch   = pause.NewWatch
+	NewSocketReader = socket.NewReader
+	NewSocketWriter = socket.NewWriter
+	Late            = pause.Late
+	SecretMatches   = secret.Matches
+	PlainVersion    = coord.PlainVersion
+	HorizonDot      = store.HorizonDot
+	WordingOf       = wording.Of
 )
