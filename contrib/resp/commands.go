@@ -56,6 +56,7 @@ func (r *request) keys() (keys [][]byte) {
 	case r.cmd.has(scripted):
 		keys, _ = r.scriptKeys()
 	case r.cmd.has(pairKeys):
+		keys = make([][]byte, 0, len(r.args)/2)
 		for i := 1; i < len(r.args); i += 2 {
 			keys = append(keys, r.args[i])
 		}

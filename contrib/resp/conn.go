@@ -31,10 +31,10 @@ const (
 // readAhead while it writes.
 type conn struct {
 	*Server
-	ctx    context.Context // ends when the server gives up its commands
 	id     int64
 	socket net.Conn
-	stream net.Conn // the socket, or TLS over it
+	stream net.Conn             // the socket, or TLS over it
+	direct *bridge.SocketWriter // of the stream, or nil
 	opened time.Time
 	caller atomic.Pointer[bridge.Caller] // never nil
 
@@ -57,6 +57,9 @@ type conn struct {
 
 func newConn(s *Server, socket net.Conn) *conn {
 	c := &conn{Server: s, id: s.accepted.Add(1), socket: socket, stream: socket, opened: time.Now(), ahead: make(chan struct{}, 2)}
+	if s.opts.TLS == nil {
+		c.direct = directWriter(socket)
+	}
 	c.caller.Store(&stranger)
 	c.share.cut = c.cut
 	c.stall = time.AfterFunc(time.Hour, c.readAhead)
@@ -70,16 +73,15 @@ func (c *conn) cut() { _ = c.socket.Close() }
 func (c *conn) serve() {
 	defer c.cut()
 	defer c.budget.set(&c.share, 0)
-	ctx, cancel := context.WithCancel(c.Server.ctx) // its own, so that deadlines share no lock
-	defer cancel()
-	c.ctx = ctx
 	if c.opts.TLS == nil {
 		c.trustWithoutPassword(nil)
 	} else if !c.handshake() {
 		return
 	}
 	for !c.ended && c.read() {
+		c.gather.enter(c.node)
 		c.answerInput()
+		c.gather.leave()
 	}
 }
 
@@ -229,7 +231,7 @@ func (c *conn) flush() {
 	c.withdrawInvitations()
 	c.budget.set(&c.share, c.held())
 	c.budget.mark(&c.share, true)
-	for rest := c.out; len(rest) > 0 && !c.ended; {
+	for rest := c.writeAtOnce(c.out); len(rest) > 0 && !c.ended; {
 		c.written.Store(false)
 		c.stall.Reset(stallAfter)
 		n, err := c.stream.Write(rest[:min(len(rest), writeBytes)])
@@ -247,6 +249,17 @@ func (c *conn) flush() {
 	}
 	c.budget.set(&c.share, c.held())
 	c.budget.mark(&c.share, false)
+}
+
+// writeAtOnce sends what the socket takes without blocking, and gives the rest. That is mostly nothing, so most
+// replies need no timer.
+func (c *conn) writeAtOnce(b []byte) (rest []byte) {
+	if c.direct == nil || c.ended {
+		return b
+	}
+	n, err := c.direct.TryWrite(b)
+	c.ended = err != nil
+	return b[n:]
 }
 
 // readAhead runs while a write is blocked. Most clients send a whole pipeline before they read the

@@ -42,7 +42,7 @@ func (r *request) begin() error {
 		return nil
 	}
 	// The deadline comes first: it ends the command if the process stands still after the check.
-	r.ctx, r.cancel = context.WithTimeout(r.conn.ctx, r.timeout)
+	r.ctx = r.commandContext()
 	switch {
 	case r.cmd.has(writes) && bridge.Late(r.socket):
 		return bridge.ErrLate
@@ -58,13 +58,9 @@ func (r *request) begin() error {
 // since their timeouts would add up.
 func (r *request) end(failed bool) {
 	r.releaseValues()
-	if r.cancel == nil {
-		return
-	}
-	if deadline, _ := r.ctx.Deadline(); failed && !time.Now().Before(deadline) {
+	if deadline, limited := r.ctx.Deadline(); failed && limited && !time.Now().Before(deadline) {
 		r.overdue.Store(true)
 	}
-	r.cancel()
 }
 
 // invitations are the TRYAGAIN replies in a connection's output. One is sent only if repeating its

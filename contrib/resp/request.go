@@ -41,9 +41,8 @@ type request struct {
 	parts     [][]byte
 	partBytes int
 
-	ctx    context.Context // from begin to end
-	cancel context.CancelFunc
-	claim  *bridge.Claim // for the values that it has read, or nil
+	ctx   context.Context // from begin to end
+	claim *bridge.Claim   // for the values that it has read, or nil
 	// kept bytes are counted for the reply, and wanted ones found no room.
 	kept, wanted int
 	looked       time.Time // when the client was last known to be there

@@ -41,13 +41,15 @@ type Server struct {
 	started  time.Time
 	members  members
 	turns    turns
+	gather   gather
 	budget   budget
 	reading  *bridge.Budget
 	pauses   *bridge.PauseWatch
 	scripts  script.Cache
 	// interpreters has a token for each script that runs, and so bounds their memory.
 	interpreters chan struct{}
-	timeout      time.Duration // of one command
+	timeout      time.Duration                  // of one command
+	deadline     atomic.Pointer[sharedDeadline] // the latest, or nil
 
 	ctx                 context.Context // of all calls of the node
 	cancel              context.CancelFunc
@@ -92,7 +94,7 @@ func serve(listener net.Listener, db *kvstore.DB, o Options) *Server {
 	o.TLS, o.MaxConnections = o.TLS.Clone(), o.maxConnections()
 	s := &Server{db: db, judge: bridge.JudgeOf(db), opts: o, started: time.Now(), pauses: bridge.NewPauseWatch(), timeout: timeoutFor(db.Settings())}
 	s.node = bridge.NodeOf[kvstore.Item, kvstore.Consistency](db)
-	s.listener = s.pauses.Listener(listener)
+	s.listener = s.pauses.Listener(directListener{listener})
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.interpreters = make(chan struct{}, min(runtime.GOMAXPROCS(0), maxInterpreters))
 	s.mu.conns = map[*conn]struct{}{}

@@ -238,8 +238,8 @@ func mset(r *request) error {
 	if len(r.args)%2 == 0 {
 		return r.wrongArity()
 	}
-	var keys []string
-	last, bytes := map[string][]byte{}, 0
+	n, bytes := len(r.args)/2, 0
+	keys, last := make([]string, 0, n), make(map[string][]byte, n)
 	for pair := range slices.Chunk(r.args[1:], 2) {
 		key, data := string(pair[0]), pair[1]
 		if err := checkString(data); err != nil {

@@ -12,6 +12,9 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
+// maxLoaded bounds the keys that a command for many reads in one round trip. It reads fewer if their values are large.
+const maxLoaded = 256
+
 // A value is what a key holds, as a Redis client sees it.
 type value struct {
 	kvstore.Item
@@ -116,7 +119,7 @@ func (r *request) loadEach(keys []string, mark byte, each func(value) error) err
 	claim := r.reading.Claim(r.conn.ctx)
 	defer claim.Release()
 	r.looked = time.Now()
-	for some := range claim.Windows(keys, maxFetched) {
+	for some := range claim.Windows(keys, maxLoaded) {
 		if err := r.checkClient(mark); err != nil {
 			return err
 		}
