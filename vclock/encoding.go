@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/bits"
+	"slices"
 )
 
 // The encodings. Integers are big-endian unless they are uvarints, which are of
@@ -22,6 +24,7 @@ const (
 	flagDeadline  = 2
 
 	dotBytes        = 16
+	deadlineBytes   = 8
 	minSiblingBytes = dotBytes + 1 + 1
 )
 
@@ -44,7 +47,7 @@ var (
 
 // AppendHistory appends the encoding of h to dst.
 func AppendHistory(dst []byte, h History) []byte {
-	dst = append(dst, format)
+	dst = append(slices.Grow(dst, historyBytes(h)), format)
 	dst = binary.AppendUvarint(dst, uint64(len(h.V)))
 	dst = appendDot(dst, h.Floor)
 	for _, d := range h.V {
@@ -53,9 +56,19 @@ func AppendHistory(dst []byte, h History) []byte {
 	return dst
 }
 
+// historyBytes is the size of a history's encoding.
+func historyBytes(h History) int { return 1 + uvarintBytes(len(h.V)) + dotBytes*(1+len(h.V)) }
+
+func uvarintBytes(n int) int { return (bits.Len(uint(n)|1) + 6) / 7 }
+
 // AppendSet appends the encoding of s to dst. Equal sets have equal bytes.
 func AppendSet(dst []byte, s Set) []byte {
-	dst = AppendHistory(dst, s.History)
+	size := historyBytes(s.History) + uvarintBytes(len(s.Siblings))
+	for i := range s.Siblings {
+		n := len(s.Siblings[i].Value)
+		size += dotBytes + 1 + deadlineBytes + uvarintBytes(n) + n
+	}
+	dst = AppendHistory(slices.Grow(dst, size), s.History)
 	dst = binary.AppendUvarint(dst, uint64(len(s.Siblings)))
 	for i := range s.Siblings {
 		dst = appendSibling(dst, &s.Siblings[i])
@@ -78,6 +91,19 @@ func DecodeHistory(b []byte) (History, error) {
 // DecodeSet decodes what AppendSet made, and nothing else. The values of the
 // result are slices of b.
 func DecodeSet(b []byte) (Set, error) {
+	// This function is inlined, so the memory stays on the stack of a caller that does not keep the set.
+	return decodeSet(b, new(single))
+}
+
+func decodeSet(b []byte, one *single) (Set, error) {
+	if one.decode(b) {
+		return Set{History{one.floor, one.entry[:]}, one.sibling[:]}, nil
+	}
+	return readSet(b)
+}
+
+// readSet decodes any set.
+func readSet(b []byte) (Set, error) {
 	r := reader{b: b}
 	s := Set{History: r.history()}
 	if n := r.count(MaxSiblings, minSiblingBytes); n > 0 {
@@ -99,8 +125,17 @@ func DecodeSet(b []byte) (Set, error) {
 }
 
 // JoinEncoded joins two encoded sets. It reads a and b only; the result may be
-// one of them. Two plain sets are joined without any allocation.
+// one of them. Two plain sets are joined without any allocation, and so are two
+// that each hold one write of the same actor.
 func JoinEncoded(a, b []byte) ([]byte, error) {
+	if x, y := new(single), new(single); x.decode(a) && y.decode(b) {
+		switch {
+		case x.supersedes(y):
+			return a, nil
+		case y.supersedes(x):
+			return b, nil
+		}
+	}
 	if x, ok := decodePlain(a); ok {
 		if y, ok := decodePlain(b); ok {
 			if x.compare(&y) < 0 {
@@ -121,13 +156,16 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 	if len(j.V) > MaxActors || len(j.Siblings) > MaxSiblings {
 		return nil, fmt.Errorf("%w: %d actors, %d siblings", ErrLimit, len(j.V), len(j.Siblings))
 	}
-	return AppendSet(make([]byte, 0, len(a)+len(b)), j), nil
+	return AppendSet(nil, j), nil
 }
 
 // EncodedDots returns the bounds of an encoded set without decoding it whole:
 // Min and Max of the Set. It does not check that the history contains the
 // siblings, as DecodeSet does, and does not allocate.
 func EncodedDots(b []byte) (lo, hi Dot, err error) {
+	if one := new(single); one.decode(b) {
+		return one.entry[0], one.entry[0], nil
+	}
 	r := reader{b: b}
 	n, floor := r.header()
 	hi = floor

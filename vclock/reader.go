@@ -64,7 +64,7 @@ func (r *reader) sibling(newer Dot) Sibling {
 		flags = f[0]
 	}
 	if flags&flagDeadline != 0 {
-		if b := r.take(8); b != nil {
+		if b := r.take(deadlineBytes); b != nil {
 			s.Deadline = int64(binary.BigEndian.Uint64(b))
 		}
 	}
@@ -90,7 +90,7 @@ func (r *reader) dot() Dot {
 	if b == nil {
 		return Dot{}
 	}
-	return Dot{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])}
+	return dotAt(b)
 }
 
 // count reads the number of items to follow, each of at least size bytes.

@@ -1,0 +1,51 @@
+package vclock
+
+import "encoding/binary"
+
+// A single is the memory of a set with one actor and one sibling. Ballots make such sets, and so does a key with one
+// writer. They are decoded many times on the way of each write, so they are read without a reader.
+type single struct {
+	floor   Dot
+	entry   [1]Dot
+	sibling [1]Sibling
+}
+
+// decode reports whether b is the valid encoding of such a set, whose sibling has the entry's dot. Anything else is
+// left to a reader, which also tells what is wrong with it.
+func (s *single) decode(b []byte) bool {
+	const (
+		floorAt   = 2
+		entryAt   = floorAt + dotBytes
+		countAt   = entryAt + dotBytes
+		siblingAt = countAt + 1
+		flagsAt   = siblingAt + dotBytes
+	)
+	if len(b) < siblingAt+minSiblingBytes || b[0] != format || b[1] != 1 || b[countAt] != 1 {
+		return false
+	}
+	s.floor, s.entry[0] = dotAt(b[floorAt:]), dotAt(b[entryAt:])
+	sibling := Sibling{Dot: dotAt(b[siblingAt:])}
+	flags, rest := b[flagsAt], b[flagsAt+1:]
+	if flags == flagDeadline && len(rest) > 8 {
+		sibling.Deadline, rest = int64(binary.BigEndian.Uint64(rest)), rest[8:]
+	}
+	if flags != 0 && sibling.Deadline == 0 {
+		return false
+	}
+	length, n := binary.Uvarint(rest)
+	minimal := n == 1 || n > 1 && rest[n-1] != 0
+	if !minimal || length != uint64(len(rest)-n) {
+		return false
+	}
+	sibling.Value = rest[n:len(rest):len(rest)]
+	s.sibling[0] = sibling
+	return sibling.Dot == s.entry[0] && s.floor.Less(sibling.Dot)
+}
+
+func dotAt(b []byte) Dot { return Dot{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])} }
+
+// supersedes reports whether the join of s and t is s because its write is a later one of the same actor.
+func (s *single) supersedes(t *single) bool {
+	d, e := s.entry[0], t.entry[0]
+	return d.Actor == e.Actor && d.Stamp > e.Stamp && !s.floor.Less(t.floor)
+}
