@@ -79,30 +79,35 @@ func joinCounters(a counter, seenA seen, b counter, seenB seen) counter {
 }
 
 // value is the count.
-func (c *counter) value() int128 {
+func (c *counter) value() int128 { return c.valueLess(c.repeats()) }
+
+// valueLess is value for a caller that has the counter's repeats.
+func (c *counter) valueLess(repeats []repeat) int128 {
 	var sum int128
 	for _, t := range c.totals {
 		sum.add(t.n)
 	}
-	c.eachRepeat(func(_, again int) { sum.sub(c.requests[again].delta) })
+	for _, r := range repeats {
+		sum.sub(c.requests[r.again].delta)
+	}
 	return sum
 }
 
-// repeated says of each request whether an earlier one has its id.
-func (c *counter) repeated() []bool {
-	out := make([]bool, len(c.requests))
-	c.eachRepeat(func(_, again int) { out[again] = true })
-	return out
+// A repeat is the place of a request whose id an earlier one has, and the place of the first with that id.
+type repeat struct{ first, again int }
+
+// repeats gives them in the order of the requests. Only changes that were made apart leave any.
+func (c *counter) repeats() []repeat {
+	if len(c.requests) < 2 { // The search has a large frame, which would make the stack grow.
+		return nil
+	}
+	return c.searchRepeats()
 }
 
 var idSeed = maphash.MakeSeed()
 
-// eachRepeat visits the place of each request whose id an earlier one has, with the place of the first. Each change
-// asks for that three times, so it uses a table with linear probing on the stack instead of a map.
-func (c *counter) eachRepeat(visit func(first, again int)) {
-	if len(c.requests) < 2 {
-		return
-	}
+// searchRepeats is part of each change, so it uses a table with linear probing on the stack instead of a map.
+func (c *counter) searchRepeats() (found []repeat) {
 	var usual [4 * MaxRequests]int32
 	table := usual[:] // It holds places plus one, and is at most half full.
 	if 2*len(c.requests) > len(table) {
@@ -117,9 +122,10 @@ func (c *counter) eachRepeat(visit func(first, again int)) {
 		if table[slot] == 0 {
 			table[slot] = int32(i + 1)
 		} else {
-			visit(int(table[slot]-1), i)
+			found = append(found, repeat{int(table[slot] - 1), i})
 		}
 	}
+	return found
 }
 
 // add counts delta under dot d, unless the request was counted before; "" is none.
@@ -135,21 +141,23 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 			totals = append(totals, t)
 		}
 	}
-	known := false
-	requests := make([]request, 0, len(c.requests))
-	for i, again := range c.repeated() {
-		r := c.requests[i]
-		known = known || id != "" && r.id == id
-		if again && (r.dot.Actor == d.Actor || ended != nil && ended(r.dot) && !hasTotal(totals, r.dot.Actor)) {
+	known := id != "" && slices.ContainsFunc(c.requests, func(r request) bool { return r.id == id })
+	requests := c.requests
+	repeats := c.repeats()
+	if id != "" || len(repeats) > 0 {
+		requests = append(make([]request, 0, len(requests)+1), requests...)
+	}
+	for _, at := range slices.Backward(repeats) {
+		r := requests[at.again]
+		if r.dot.Actor == d.Actor || ended != nil && ended(r.dot) && !hasTotal(totals, r.dot.Actor) {
 			own.sub(r.delta) // it is in this actor's count, so nobody else does
-			continue
+			requests = slices.Delete(requests, at.again, at.again+1)
 		}
-		requests = append(requests, r)
 	}
 	if !known {
 		own.add(delta)
 		if id != "" {
-			requests = insert(requests, request{d, id, delta})
+			requests = slices.Insert(requests, placeOf(requests, d), request{d, id, delta})
 		}
 	}
 	n, err := own.int64()
@@ -162,11 +170,14 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 	case err != nil:
 		next = c.spill(d, delta, id)
 	}
-	sum := next.value()
+	if len(repeats) > 0 { // Otherwise there are still none, since a known id is not added.
+		repeats = next.repeats()
+	}
+	sum := next.valueLess(repeats)
 	if _, err := sum.int64(); err != nil && !known && sum.negative() == (delta < 0) {
 		return counter{}, err
 	}
-	return next.forget(), nil
+	return next.forget(repeats), nil
 }
 
 // spill counts delta for an actor whose count is beyond an int64, as it can be while others count
@@ -195,13 +206,19 @@ func hasTotal(totals []total, actor uint64) bool {
 }
 
 // forget drops the oldest requests beyond MaxRequests that were counted once.
-func (c counter) forget() counter {
+func (c counter) forget(repeats []repeat) counter {
 	over := len(c.requests) - MaxRequests
 	if over <= 0 {
 		return c
 	}
+	if len(repeats) == 0 {
+		c.requests = c.requests[over:]
+		return c
+	}
 	countedTwice := make([]bool, len(c.requests))
-	c.eachRepeat(func(first, again int) { countedTwice[first], countedTwice[again] = true, true })
+	for _, r := range repeats {
+		countedTwice[r.first], countedTwice[r.again] = true, true
+	}
 	kept := make([]request, 0, len(c.requests))
 	for i, r := range c.requests {
 		if over > 0 && !countedTwice[i] {

@@ -3,7 +3,6 @@ package crdt
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"slices"
 	"time"
 
@@ -58,20 +57,11 @@ func Encoded(b []byte) bool { return len(b) > len(magic) && string(b[:len(magic)
 // 10 and its bytes for each value, 2 and its name for each field. A state that was never
 // changed has no encoding.
 func (s State) Append(dst []byte) []byte {
-	context := vclock.AppendHistory(nil, s.context)
-	var w writer
+	w := writer{b: dst}
 	w.survey(&s.store)
 	slices.Sort(w.actors)
 	w.actors = slices.Compact(w.actors)
-
-	const headBytes = len(magic) + 2 + 2*countBytes
-	dst = slices.Grow(dst, headBytes+len(context)+8*len(w.actors)+w.size)
-	dst = append(append(dst, magic...), format, byte(s.kind))
-	w.b = append(binary.AppendUvarint(dst, uint64(len(context))), context...)
-	w.count(len(w.actors))
-	for _, a := range w.actors {
-		w.b = binary.BigEndian.AppendUint64(w.b, a)
-	}
+	w.head(s.kind, s.context)
 	w.store(s.kind, &s.store)
 	return w.b
 }
@@ -118,12 +108,37 @@ func (w *writer) noteDot(d vclock.Dot) {
 	}
 }
 
+// head writes all that comes before the store, and makes room for that.
+func (w *writer) head(k Kind, h vclock.History) {
+	const headBytes = len(magic) + 2 + 2*countBytes
+	var room [128]byte
+	context := vclock.AppendHistory(room[:0], h)
+	b := slices.Grow(w.b, headBytes+len(context)+8*len(w.actors)+w.size)
+	b = append(append(b, magic...), format, byte(k))
+	b = append(binary.AppendUvarint(b, uint64(len(context))), context...)
+	b = binary.AppendUvarint(b, uint64(len(w.actors)))
+	for _, a := range w.actors {
+		b = binary.BigEndian.AppendUint64(b, a)
+	}
+	w.b = b
+}
+
 func (w *writer) count(n int) { w.b = binary.AppendUvarint(w.b, uint64(n)) }
 
 func (w *writer) dot(d vclock.Dot) {
-	i, _ := slices.BinarySearch(w.actors, d.Actor)
-	w.count(i)
-	w.b = binary.BigEndian.AppendUint64(w.b, d.Stamp)
+	i := 0
+	if len(w.actors) > 1 {
+		i, _ = slices.BinarySearch(w.actors, d.Actor)
+	}
+	w.b = binary.BigEndian.AppendUint64(binary.AppendUvarint(w.b, uint64(i)), d.Stamp)
+}
+
+func (w *writer) element(e element) {
+	w.text(e.name)
+	w.count(len(e.dots))
+	for _, d := range e.dots {
+		w.dot(vclock.Dot(d))
+	}
 }
 
 func (w *writer) text(s string) {
@@ -148,11 +163,7 @@ func (w *writer) store(k Kind, s *store) {
 	case SetKind:
 		w.count(len(s.set))
 		for _, e := range s.set {
-			w.text(e.name)
-			w.count(len(e.dots))
-			for _, d := range e.dots {
-				w.dot(vclock.Dot(d))
-			}
+			w.element(e)
 		}
 	case RegisterKind:
 		w.count(len(s.register))
@@ -173,31 +184,11 @@ func (w *writer) store(k Kind, s *store) {
 // Decode decodes what Append made, and nothing else. The result does not refer to
 // b, and takes at most some 15 times its size.
 func Decode(b []byte) (State, error) {
-	if !Encoded(b) {
-		return State{}, fmt.Errorf("%w: it does not begin as one", ErrMalformed)
-	}
-	r := reader{b: b, off: len(magic)}
-	if f := r.byte(); f != format {
-		r.fail("unknown format")
-	}
-	s := State{kind: Kind(r.byte())}
-	if s.kind != CounterKind && s.kind != SetKind && s.kind != MapKind {
-		r.fail("unknown kind")
-	}
-	var err error
-	if context := r.take(r.count(1)); r.err == nil {
-		if s.context, err = vclock.DecodeHistory(context); err != nil {
-			r.fail(err.Error())
-		}
-	}
-	r.context = s.context
-	r.readActors()
+	r := reader{b: b}
+	var s State
+	s.kind, s.context = r.head()
 	s.store = r.store(s.kind)
-	for _, used := range r.used {
-		if !used {
-			r.fail("an actor without a dot")
-		}
-	}
+	r.checkActors(s.context)
 	if err := r.end(); err != nil {
 		return State{}, err
 	}

@@ -87,14 +87,8 @@ func (s State) Apply(m Mutation, d vclock.Dot) (State, error) { return s.TakeOve
 // Counts stay exact only if s includes all mutations of the ended actors, and takeovers
 // are sequential: each must have seen the previous one.
 func (s State) TakeOver(m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (State, error) {
-	if err := m.Check(); err != nil {
+	if err := checkApply(s.kind, s.context, &m, d); err != nil {
 		return State{}, err
-	}
-	if s.context.Contains(d) {
-		panic(fmt.Sprintf("crdt: dot %v of a mutation is in %v", d, s.context))
-	}
-	if s.kind != 0 && s.kind != m.Kind {
-		return State{}, fmt.Errorf("%w: a %v, not a %v", ErrKind, s.kind, m.Kind)
 	}
 	next := State{m.Kind, s.context.Add(d), s.store}
 	var err error
@@ -115,6 +109,20 @@ func (s State) TakeOver(m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (
 	}
 	next.store.fields = setField(s.store.fields, f)
 	return next, nil
+}
+
+// checkApply fails or panics as Apply says, for a state of a kind and a context.
+func checkApply(kind Kind, context vclock.History, m *Mutation, d vclock.Dot) error {
+	if err := m.Check(); err != nil {
+		return err
+	}
+	if context.Contains(d) {
+		panic(fmt.Sprintf("crdt: dot %v of a mutation is in %v", d, context))
+	}
+	if kind != 0 && kind != m.Kind {
+		return fmt.Errorf("%w: a %v, not a %v", ErrKind, kind, m.Kind)
+	}
+	return nil
 }
 
 // apply changes what m has for its target.

@@ -14,13 +14,59 @@ import (
 // Invariant: off <= len(b), and no count is returned that the bytes left could not
 // hold (I9).
 type reader struct {
-	b       []byte
-	off     int
-	err     error
-	context vclock.History
-	actors  []uint64
-	used    []bool
-	copied  string // a copy of b, made for the first text, which all texts share
+	b      []byte
+	off    int
+	err    error
+	actors []actor
+	copied string // a copy of b, made for the first text, which all texts share
+}
+
+// An actor is an entry of a state's list of actors, with what has been read of its dots.
+type actor struct {
+	id     uint64
+	dots   int
+	newest uint64 // the highest of their stamps
+}
+
+func (a *actor) note(stamp uint64) {
+	a.dots++
+	a.newest = max(a.newest, stamp)
+}
+
+// head reads all of a state that comes before its store.
+func (r *reader) head() (kind Kind, context vclock.History) {
+	if !Encoded(r.b) {
+		r.err = fmt.Errorf("%w: it does not begin as one", ErrMalformed)
+		return 0, context
+	}
+	r.off = len(magic)
+	if f := r.byte(); f != format {
+		r.fail("unknown format")
+	}
+	kind = Kind(r.byte())
+	if kind != CounterKind && kind != SetKind && kind != MapKind {
+		r.fail("unknown kind")
+	}
+	if b := r.bytes(); r.err == nil {
+		var err error
+		if context, err = vclock.DecodeHistory(b); err != nil {
+			r.fail(err.Error())
+		}
+	}
+	r.readActors()
+	return kind, context
+}
+
+// checkActors must follow the store. A context that contains an actor's newest dot contains all of them.
+func (r *reader) checkActors(context vclock.History) {
+	for _, a := range r.actors {
+		switch {
+		case a.dots == 0:
+			r.fail("an actor without a dot")
+		case !context.Contains(vclock.Dot{Stamp: a.newest, Actor: a.id}):
+			r.fail("a dot that the context does not contain")
+		}
+	}
 }
 
 func (r *reader) store(k Kind) (s store) {
@@ -48,7 +94,7 @@ func (r *reader) store(k Kind) (s store) {
 		n := r.count(minDotBytes + 1)
 		s.register = make(register, 0, n)
 		for range n {
-			s.register = append(s.register, assigned{r.dot(), bytes.Clone(r.take(r.count(1)))})
+			s.register = append(s.register, assigned{r.dot(), bytes.Clone(r.bytes())})
 		}
 		ascending(r, s.register)
 	case MapKind:
@@ -65,23 +111,68 @@ func (r *reader) store(k Kind) (s store) {
 }
 
 func (r *reader) set() set {
-	n := r.count(1 + 1 + minDotBytes)
-	s := make(set, 0, n)
-	firstDots := make([]mark, n) // Most elements have one dot, and need no slice of their own.
-	for i := range n {
-		e := element{name: r.name()}
-		dots := r.count(minDotBytes)
-		e.dots = firstDots[i : i : i+1]
-		for range dots {
-			e.dots = append(e.dots, mark(r.dot()))
+	starts := r.elements()
+	if r.err != nil {
+		return nil
+	}
+	s := make(set, len(starts)-1)
+	firstDots := make([]mark, len(s)) // Most elements have one dot, and need no slice of their own.
+	r.off = starts[0]
+	for i := range s {
+		s[i] = element{r.text(), firstDots[i : i : i+1]}
+		for range r.uvarint() {
+			s[i].dots = append(s[i].dots, mark(r.dot()))
 		}
-		ascending(r, e.dots)
-		if dots == 0 || len(s) > 0 && e.name <= s[len(s)-1].name {
-			r.fail("elements out of order, or without a dot")
-		}
-		s = append(s, e)
 	}
 	return s
+}
+
+// elements checks the elements of a set. It gives where each begins, and then where the last one ends.
+func (r *reader) elements() (starts []int) {
+	n := r.count(1 + 1 + minDotBytes)
+	starts = make([]int, n+1)
+	var previous []byte
+	for i := range n {
+		starts[i] = r.off
+		name := r.element()
+		if i > 0 && bytes.Compare(name, previous) <= 0 {
+			r.fail("elements out of order")
+			break
+		}
+		previous = name
+	}
+	starts[n] = r.off
+	return starts
+}
+
+// element checks one element, and gives its name.
+func (r *reader) element() (name []byte) {
+	// The usual element has one dot, and numbers of one byte. Large sets spend their time here.
+	if b := r.b[r.off:]; len(b) > 0 && b[0] < 0x80 && len(b) >= 1+int(b[0])+1+minDotBytes {
+		name, rest := b[1:1+b[0]], b[1+b[0]:]
+		if dots, actor := rest[0], int(rest[1]); dots == 1 && actor < min(len(r.actors), 0x80) {
+			r.actors[actor].note(binary.BigEndian.Uint64(rest[2:]))
+			r.off += 1 + len(name) + 1 + minDotBytes
+			return name
+		}
+	}
+	name = r.bytes()
+	if len(name) > MaxNameBytes {
+		r.fail("a name that is too long")
+	}
+	dots := r.count(minDotBytes)
+	if dots == 0 {
+		r.fail("an element without a dot")
+	}
+	var previous vclock.Dot
+	for i := range dots {
+		d := r.dot()
+		if i > 0 && !previous.Less(d) {
+			r.fail("dots out of order")
+		}
+		previous = d
+	}
+	return name
 }
 
 func (r *reader) field() field {
@@ -105,38 +196,34 @@ func ascending[T item[T]](r *reader, items []T) {
 }
 
 func (r *reader) readActors() {
-	n := r.count(8)
-	r.actors, r.used = make([]uint64, n), make([]bool, n)
+	r.actors = make([]actor, r.count(8))
 	for i := range r.actors {
-		b := r.take(8)
-		if r.err != nil {
-			return
-		}
-		if r.actors[i] = binary.BigEndian.Uint64(b); i > 0 && r.actors[i] <= r.actors[i-1] {
+		r.actors[i].id = binary.BigEndian.Uint64(r.take(8)) // count has seen that they are there.
+		if i > 0 && r.actors[i].id <= r.actors[i-1].id {
 			r.fail("actors out of order")
+			return
 		}
 	}
 }
 
 func (r *reader) dot() vclock.Dot {
 	i := r.uvarint()
-	b := r.take(8)
+	switch {
+	case len(r.b)-r.off < 8:
+		r.fail("truncated")
+	case i >= uint64(len(r.actors)):
+		r.fail("an unknown actor")
+	}
 	if r.err != nil {
 		return vclock.Dot{}
 	}
-	if i >= uint64(len(r.actors)) {
-		r.fail("an unknown actor")
-		return vclock.Dot{}
-	}
-	r.used[i] = true
-	d := vclock.Dot{Stamp: binary.BigEndian.Uint64(b), Actor: r.actors[i]}
-	if !r.context.Contains(d) {
-		r.fail("a dot that the context does not contain")
-	}
-	return d
+	stamp := binary.BigEndian.Uint64(r.b[r.off:])
+	r.off += 8
+	r.actors[i].note(stamp)
+	return vclock.Dot{Stamp: stamp, Actor: r.actors[i].id}
 }
 
-// name reads the name of an element or a field.
+// name reads the name of a field.
 func (r *reader) name() string {
 	s := r.text()
 	if len(s) > MaxNameBytes {
@@ -145,8 +232,20 @@ func (r *reader) name() string {
 	return s
 }
 
+// bytes reads a text, and does not copy it.
+func (r *reader) bytes() []byte {
+	n := r.uvarint()
+	if n > uint64(len(r.b)-r.off) {
+		r.fail("truncated")
+		return nil
+	}
+	start := r.off
+	r.off += int(n)
+	return r.b[start:r.off:r.off]
+}
+
 func (r *reader) text() string {
-	n := len(r.take(r.count(1)))
+	n := len(r.bytes())
 	if n == 0 {
 		return ""
 	}

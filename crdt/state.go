@@ -208,10 +208,16 @@ func insertAll[T item[T]](items, more []T) []T {
 
 // insert returns items with i at its place.
 func insert[T item[T]](items []T, i T) []T {
-	n := len(items)
-	for n > 0 && i.at().Less(items[n-1].at()) {
-		n--
-	}
+	n := placeOf(items, i.at())
 	out := make([]T, 0, len(items)+1)
 	return append(append(append(out, items[:n]...), i), items[n:]...)
+}
+
+// placeOf gives the place for an item with the dot d, which is mostly the last.
+func placeOf[T item[T]](items []T, d vclock.Dot) int {
+	n := len(items)
+	for n > 0 && d.Less(items[n-1].at()) {
+		n--
+	}
+	return n
 }
