@@ -1,6 +1,10 @@
 package replica
 
-import "math/bits"
+import (
+	"math/bits"
+
+	"example.com/kvstore/vclock"
+)
 
 func count(set uint64) int { return bits.OnesCount64(set) }
 
@@ -59,7 +63,7 @@ func (r *Read) Answer(i int, rec Record) {
 		r.answered |= bit
 		return
 	}
-	joined, err := Join(r.joined, rec)
+	joined, err := r.joinedWith(rec)
 	if err != nil {
 		r.Damaged(i)
 		return
@@ -76,6 +80,15 @@ func (r *Read) Answer(i int, rec Record) {
 	if joined.Same(rec) {
 		r.holders |= bit
 	}
+}
+
+// joinedWith is the join of an answer with those before it. Owners mostly agree, and then nothing is copied.
+func (r *Read) joinedWith(rec Record) (Record, error) {
+	if rec.Causal && rec.Same(r.joined) {
+		_, err := vclock.DecodeSet(rec.Value)
+		return r.joined, err
+	}
+	return Join(r.joined, rec)
 }
 
 // Absent notes that owner i holds nothing, and the horizon that it has recorded:
@@ -177,19 +190,24 @@ func (r *Read) Settle() bool {
 	if r.digests == r.answered {
 		return false
 	}
-	sum := r.joined.AsDigest()
+	sum := r.joined.AsSkeletonDigest()
 	for n := range count(r.digests) {
 		d := &r.digested[n]
 		switch {
 		case sum.strippedOf(d.Record):
 			return false
-		case d.Same(sum):
+		case d.Same(sum), d.isWholeDigestOf(r.joined):
 			r.holders |= 1 << d.owner
 		case d.Causal || sum.Causal || sum.Dot.Less(d.Dot):
 			return false
 		}
 	}
 	return true
+}
+
+// isWholeDigestOf reports whether r is what AsDigest makes of the causal record s, as owners up to version 0.5.0 answer.
+func (r Record) isWholeDigestOf(s Record) bool {
+	return s.Causal && r.Dot == s.Dot && r.Same(s.AsDigest())
 }
 
 // Joined is the join of all full answers.

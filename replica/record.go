@@ -22,7 +22,7 @@ type Record struct {
 	// negative if the value has been stripped: see vclock.Expiry.
 	Deadline int64
 	Value    []byte
-	// Digest says that the value was left out: Value is the DigestSum of what a
+	// Digest says that the value was left out: Value is a hash of what a
 	// causal record holds, and empty for a plain one, whose dot says it all. Only an
 	// answer to a read that asked for it is a digest.
 	Digest bool
@@ -37,6 +37,18 @@ func (r Record) AsDigest() Record {
 	if r.Causal {
 		sum := sha256.Sum256(r.Value)
 		d.Value = sum[:DigestBytes]
+	}
+	return d
+}
+
+// AsSkeletonDigest is AsDigest at a cost that does not grow with the values: see vclock.AppendSkeleton. A Read
+// takes either kind. One of a version up to 0.5.0 takes this kind for the digest of another record.
+func (r Record) AsSkeletonDigest() Record {
+	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
+	if r.Causal {
+		var room [128]byte // The first byte stays zero, as that of no encoded set is.
+		sum := sha256.Sum256(vclock.AppendSkeleton(room[:1], r.Value))
+		d.Value = bytes.Clone(sum[:DigestBytes])
 	}
 	return d
 }

@@ -165,6 +165,8 @@ func loopback(addr string) bool {
 
 // A node tells where it is in the optional features of its handshake, since a connection may be older than any epoch.
 const (
+	// featureSkeletons says that its reads take the digest of a causal record's skeleton.
+	featureSkeletons = 1 << 6
 	// featureLinks says that it reads compressed messages, takes part in relays, and sends pages of
 	// what it has gained in a move.
 	featureLinks = 1 << 7
@@ -173,7 +175,7 @@ const (
 )
 
 func (c *Config) features() uint64 {
-	return featureLinks | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
+	return featureSkeletons | featureLinks | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
 }
 
 // compresses reports whether the connection with another node leaves the zone, so that its bytes cost money.

@@ -23,6 +23,8 @@ type Request struct {
 	Deadline time.Time
 	From     string // the sender's address
 	Op       replica.Op
+	// TakesSkeletons says that the sender's version knows replica.Record.AsSkeletonDigest.
+	TakesSkeletons bool
 
 	sender   string // its id
 	onWorker bool
@@ -67,6 +69,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 		r.Fail(uint8(replica.Duplicate), holder)
 	case serve != nil:
 		q := Request{Responder: r.Responder, Body: r.Body, Arrived: r.Arrived, Deadline: r.Deadline, From: r.From.Addr, Op: r.Op, sender: r.From.Node, cluster: c}
+		q.TakesSkeletons = r.From.Features&featureSkeletons != 0
 		if limit := r.Arrived.Add(c.life.MaxRequest); limit.Before(q.Deadline) {
 			q.Deadline = limit
 		}

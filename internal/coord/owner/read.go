@@ -108,10 +108,18 @@ func (o *Owner) readReply(r cluster.Request, c store.Copy, q *replica.Request) r
 	p.Open = c.OpenTo(q)
 	large := len(c.Value) > digestAbove || (worst.Digests && len(c.Value) > 0)
 	if q.Digest && large {
-		p.Record = c.AsDigest()
+		p.Record = digestFor(r, c.Record)
 		o.Counts.Digests.Add(1)
 	}
 	return p
+}
+
+// digestFor gives the cheapest digest that the sender of a read can compare.
+func digestFor(r cluster.Request, rec replica.Record) replica.Record {
+	if r.TakesSkeletons {
+		return rec.AsSkeletonDigest()
+	}
+	return rec.AsDigest()
 }
 
 func (o *Owner) serveReadMany(r cluster.Request) {

@@ -12,6 +12,7 @@ import (
 
 	"example.com/kvstore/internal/base/prefetch"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
 )
 
 // Bytes is the size of an encoded Sum.
@@ -31,12 +32,13 @@ func NewKey(secret [16]byte) Key {
 }
 
 // Sum is the sum of one record: its CBC-MAC, in which the lengths come before what they count. A dot names one
-// write, so the value of a plain record is left out. The caller lends the state, since it escapes to the heap.
+// write, so values are left out, also those of a causal record.
+// The caller lends the state, since it escapes to the heap.
 func (k Key) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
 	var set []byte
 	if r.Causal {
-		digest := sha256.Sum256(r.Value)
-		set = digest[:]
+		var room [128]byte
+		set = vclock.AppendSkeleton(room[:0], r.Value)
 	}
 	Sum{r.Dot.Stamp, r.Dot.Actor}.Append(state[:0])
 	k.block.Encrypt(state[:], state[:])

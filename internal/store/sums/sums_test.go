@@ -38,17 +38,23 @@ func sumOfWrite(stamp uint64) sums.Sum {
 	return sumOf(&r, [16]byte{})
 }
 
-// TestSum: it tells writes apart, and one write from two copies of it. A plain value plays no part.
+// TestSum: it tells writes apart, and one write from two copies of it. Values play no part.
 func TestSum(t *testing.T) {
 	record := func(key string, stamp, actor uint64, causal bool, value string) *replica.KeyRecord {
 		return &replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: actor}, Causal: causal, Value: []byte(value)}}
 	}
+	withSibling := func(stamp uint64, value string) *replica.KeyRecord {
+		sibling := vclock.Sibling{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: []byte(value)}
+		set := vclock.Set{History: vclock.History{V: []vclock.Dot{{Stamp: 2, Actor: 1}}}, Siblings: []vclock.Sibling{sibling}}
+		return &replica.KeyRecord{Key: []byte("a"), Record: replica.FromSet(set)}
+	}
 	var secret [16]byte
+	require.Equal(t, sumOf(withSibling(1, "x"), secret), sumOf(withSibling(1, "y"), secret))
 	one := sumOf(record("a", 1, 1, false, "x"), secret)
 	require.Equal(t, one, sumOf(record("a", 1, 1, false, ""), secret))
 	all := []sums.Sum{{}, one, one.Plus(one), sumOf(record("a", 1, 1, false, "x"), [16]byte{1}),
 		sumOf(record("a\x00", 1, 1, false, "x"), secret), sumOf(record("b", 1, 1, false, "x"), secret), sumOf(record("a", 2, 1, false, "x"), secret), sumOf(record("a", 1, 2, false, "x"), secret),
-		sumOf(record("a", 1, 1, true, "x"), secret), sumOf(record("a", 1, 1, true, "y"), secret)}
+		sumOf(withSibling(1, "x"), secret), sumOf(withSibling(2, "x"), secret)}
 	for i, s := range all {
 		require.NotContains(t, all[:i], s, "sum %d", i)
 	}

@@ -186,6 +186,14 @@ func do(db *kvstore.DB, q question) (a answer, err error) {
 			a.Values = append(a.Values, it.Key)
 		}
 		slices.Sort(a.Values)
+	case "horizon":
+		var e kvstore.Explanation
+		e, err = db.Explain(ctx, q.Key)
+		a.Count = e.Horizon.UnixMilli()
+	case "digests":
+		a.Count = int64(db.Metrics().ServedDigests)
+	case "digest misses":
+		a.Count = int64(db.Metrics().DigestMisses)
 	case "checkpoint":
 		err = db.Checkpoint(ctx, q.Value)
 	case "repair":
