@@ -236,13 +236,14 @@ func (e *entry) shows(r *replica.Record, horizon uint64) bool {
 }
 
 // asShown tells one answer from another. Without a record that is the horizon: under a higher one a
-// delete may have come and gone. Causal records with one dot can differ, so their bytes count too.
+// delete may have come and gone. Causal records with one dot can differ, so their skeletons count too.
 func asShown(r *replica.Record, horizon uint64) vclock.Dot {
 	switch {
 	case !r.Found() && defences.ShownHorizon:
 		return vclock.Dot{Stamp: horizon}
 	case r.Causal:
-		return vclock.Dot{Stamp: r.Dot.Stamp, Actor: xxhash.Sum64(r.Value)}
+		var room [128]byte
+		return vclock.Dot{Stamp: r.Dot.Stamp, Actor: xxhash.Sum64(vclock.AppendSkeleton(room[:0], r.Value))}
 	}
 	return r.Dot
 }
@@ -267,7 +268,7 @@ func obsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 	switch {
 	case ballot <= horizon:
 		return true
-	case !r.Causal:
+	case !r.Causal, r.Dot.Strong(): // A history whose highest dot is a ballot's contains all lower ballots.
 		return !r.Dot.Less(Dot(ballot))
 	}
 	set, err := r.Set()

@@ -89,15 +89,23 @@ func dotAt(b []byte) vclock.Dot {
 
 // headerOf decodes the header of a sibling. One without is its own version, and has no receipts.
 func headerOf(s *vclock.Sibling) Header {
-	n := headerLen(s)
-	if n == 0 {
-		return Header{Version: s.Dot, Since: s.Dot}
+	h, n := headerWithoutReceipts(s), headerLen(s)
+	if n <= headerBytes {
+		return h
 	}
-	h := Header{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: dotAt(s.Value[1:]), Since: dotAt(s.Value[17:])}
+	h.Receipts = make([]Receipt, 0, (n-headerBytes)/receiptBytes+1) // A write adds one.
 	for b := s.Value[headerBytes:n]; len(b) > 0; b = b[receiptBytes:] {
 		h.Receipts = append(h.Receipts, Receipt{Node: binary.LittleEndian.Uint64(b), Ballot: binary.LittleEndian.Uint64(b[8:])})
 	}
 	return h
+}
+
+// headerWithoutReceipts is the part of headerOf that allocates nothing.
+func headerWithoutReceipts(s *vclock.Sibling) Header {
+	if headerLen(s) == 0 {
+		return Header{Version: s.Dot, Since: s.Dot}
+	}
+	return Header{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: dotAt(s.Value[1:]), Since: dotAt(s.Value[17:])}
 }
 
 // Shown is a sibling as callers see it: a strong one without its header, under its version, and as a
@@ -125,7 +133,7 @@ func distinct(siblings []vclock.Sibling) (once []vclock.Sibling) {
 }
 
 // IsExpiry reports whether a sibling is the delete of a value that had expired.
-func IsExpiry(s vclock.Sibling) bool { return headerOf(&s).Expiry }
+func IsExpiry(s vclock.Sibling) bool { return headerWithoutReceipts(&s).Expiry }
 
 // ShownRecord is Shown for a record that is not causal. A key that was sealed while it had no record
 // has none again.
@@ -168,11 +176,20 @@ func hasHeader(set vclock.Set) bool {
 // Proposed reports whether a record holds a value that was sent under a ballot, and so may be one
 // that has lost.
 func Proposed(r *replica.Record) bool {
+	_, found := strongSiblingOf(r)
+	return found
+}
+
+// strongSiblingOf gives the first sibling with a strong dot in a record, if it has one and is not damaged.
+func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	if !r.Causal {
-		return r.Dot.Strong()
+		return vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value}, r.Dot.Strong()
 	}
-	set, err := r.Set()
-	return err == nil && strongSibling(set) >= 0
+	set, _ := vclock.DecodeSet(r.Value)
+	if i := strongSibling(set); i >= 0 {
+		return set.Siblings[i], true
+	}
+	return vclock.Sibling{}, false
 }
 
 // AddsNothing reports whether all that the record of a ballot holds are deletes, seals, and the older siblings that stay

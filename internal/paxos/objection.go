@@ -136,20 +136,17 @@ func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
 
 // BaseOf gives the plain write with which a record under a ballot began, or zero.
 func BaseOf(r *replica.Record) vclock.Dot {
-	set, err := r.Set()
-	if i := strongSibling(set); err == nil && i >= 0 {
-		if h := headerOf(&set.Siblings[i]); h.SincePlain {
-			return h.Since
-		}
+	s, found := strongSiblingOf(r)
+	if h := headerWithoutReceipts(&s); found && h.SincePlain {
+		return h.Since
 	}
 	return vclock.Dot{}
 }
 
 // CarriedBy gives the dot of the ballot whose value a causal write carries as a sibling, or zero.
 func CarriedBy(r *replica.Record) vclock.Dot {
-	set, err := r.Set()
-	if i := strongSibling(set); err == nil && i >= 0 {
-		return set.Siblings[i].Dot
+	if s, found := strongSiblingOf(r); found {
+		return s.Dot
 	}
 	return vclock.Dot{}
 }

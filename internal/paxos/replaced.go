@@ -38,7 +38,7 @@ func HasSeal(r *replica.Record) bool {
 	if !r.Causal {
 		return isSealOfValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value})
 	}
-	set, err := r.Set()
+	set, err := vclock.DecodeSet(r.Value)
 	return err == nil && slices.ContainsFunc(set.Siblings, isSealOfValue)
 }
 
