@@ -104,7 +104,8 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (mad
 	if err := m.Check(); err != nil {
 		return made, errs.Invalidf("%v", err)
 	}
-	if n := len(m.Append(nil)); n > db.opts.MaxValueBytes {
+	var room [128]byte
+	if n := len(m.Append(room[:0])); n > db.opts.MaxValueBytes {
 		return made, wording.Errorf("%w: a change of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
 	}
 	if level, err = belowStrong("counters, sets and maps", level, db.opts.Write); err != nil {
@@ -258,9 +259,18 @@ func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) 
 	return state.Elements(), err
 }
 
-// Contains reports whether an element is in the set. It reads all of it.
+// Contains reports whether an element is in the set. It fetches the whole set.
 func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
-	state, err := s.at.read(ctx, opts)
+	it, err := s.at.get(ctx, opts)
+	if err != nil {
+		return false, err
+	}
+	if it.found && it.siblings == nil && s.at.kind == crdt.SetKind {
+		if set, err := crdt.ParseSet(it.Value); err == nil {
+			return set.Contains(element), nil
+		}
+	}
+	state, err := s.at.in(it)
 	return state.Contains(element), err
 }
 
@@ -357,11 +367,20 @@ func changeAt[Option any](ctx context.Context, p place, m crdt.Mutation, opts []
 
 // read gives the state at a place, which is empty if there is no value.
 func (p place) read(ctx context.Context, opts []GetOption) (crdt.State, error) {
-	it, err := p.by.Get(ctx, p.key, opts...)
-	if err != nil && !errors.Is(err, ErrNotFound) {
+	it, err := p.get(ctx, opts)
+	if err != nil {
 		return crdt.State{}, err
 	}
 	return p.in(it)
+}
+
+// get reads the key, which need not have a value.
+func (p place) get(ctx context.Context, opts []GetOption) (Item, error) {
+	it, err := p.by.Get(ctx, p.key, opts...)
+	if errors.Is(err, ErrNotFound) {
+		return it, nil
+	}
+	return it, err
 }
 
 // in gives the state that the item of the key has at the place.

@@ -21,7 +21,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Mutate changes the counter, set or map at a key, and gives the record as the change left it.
+// Mutate changes the counter, set or map at a key. With w.Reports it gives the record as the change left it.
 func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record, err error) {
 	c.Counts.Updates.Add(1)
 	deadline, err := c.life.Deadline(ctx)
@@ -58,9 +58,7 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 	case !proposes:
 		return c.MutateCausal(ctx, *w, w.base)
 	}
-	made, err = c.mutateStrong(ctx, w, deadline)
-	session.NoteRecord(ctx, w.Key, made)
-	return made, err
+	return c.mutateStrong(ctx, w, deadline)
 }
 
 // mutateStrong makes a change as one step in the key's order. The value stays causal, so that changes at
@@ -94,7 +92,11 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		return replica.Record{}, err
 	}
 	if out.wrote == nil {
-		return foundAt(out.held, 0).Record, nil
+		return noteShown(ctx, w.Key, out.held), nil
+	}
+	session.Of(ctx).Note(w.Key, vclock.Version{Past: out.wrote.History})
+	if !w.Reports {
+		return replica.Record{}, nil
 	}
 	return replica.FromSet(*out.wrote), nil
 }
@@ -214,38 +216,69 @@ func renewed(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibl
 // mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
 // without a value gives a tombstone, since an empty value would never expire.
 func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibling, error) {
-	key, m := w.Key, w.Mutation
-	alive := siblings.Alive(set, now)
-	before, err := siblings.MergeStates(alive)
 	if w.StrictType && isEmptyPut(set, now) {
-		err = crdt.ErrMalformed
+		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
-	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDT(key, err)
+	m, alive := w.Mutation, siblings.Alive(set, now)
+	next, err := applyMutation(w, alive, set.History, issue)
+	if err != nil || next.Tombstone {
+		return next, err
 	}
-	dot, ended, err := issue(max(set.Max().Stamp, before.Context().Max().Stamp))
-	if err != nil {
-		return vclock.Sibling{}, err
-	}
-	after, err := before.See(set.History).TakeOver(*m, dot, ended)
-	if err != nil {
-		return vclock.Sibling{}, errs.FromCRDT(key, err)
-	}
-	if len(alive) == 0 && isEmptyCollection(after) {
-		return vclock.Sibling{Dot: dot, Tombstone: true}, nil
-	}
-	value := after.Append(nil)
 	// What two sides have made too large together may still be made smaller.
-	n := len(value)
-	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > len(before.Append(nil))
+	n := len(next.Value)
+	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedBytes(alive)
 	if growsBeyondLimit || n > store.MaxValueBytes {
-		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", errs.ValueTooLarge, after.Kind(), n, c.cfg.MaxValueBytes)
+		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", errs.ValueTooLarge, m.Kind, n, c.cfg.MaxValueBytes)
 	}
-	next := vclock.Sibling{Dot: dot, Value: value, Deadline: siblings.LastDeadline(alive)}
+	next.Deadline = siblings.LastDeadline(alive)
 	if m.TTL != 0 && (!m.IfNone || next.Deadline == 0) {
 		next.Deadline = now.Add(m.TTL).UnixMilli()
 	}
 	return next, nil
+}
+
+// applyMutation is mutated without the limits and the deadline. seen is the history of the key.
+func applyMutation(w *Write, alive []vclock.Sibling, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+	if len(alive) == 1 && w.Mutation.Kind == crdt.SetKind {
+		if before, err := crdt.ParseSet(alive[0].Value); err == nil {
+			return applyToEncodedSet(w, before, seen, issue)
+		}
+	}
+	before, err := siblings.MergeStates(alive)
+	if err != nil {
+		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+	}
+	dot, ended, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
+	if err != nil {
+		return vclock.Sibling{}, err
+	}
+	after, err := before.See(seen).TakeOver(*w.Mutation, dot, ended)
+	if err != nil {
+		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+	}
+	if len(alive) == 0 && isEmptyCollection(after) {
+		return vclock.Sibling{Dot: dot, Tombstone: true}, nil
+	}
+	return vclock.Sibling{Dot: dot, Value: after.Append(nil)}, nil
+}
+
+// applyToEncodedSet is applyMutation for a set that has nothing to merge with, and so need not be decoded.
+func applyToEncodedSet(w *Write, before crdt.EncodedSet, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+	dot, _, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
+	if err != nil {
+		return vclock.Sibling{}, err
+	}
+	value, err := before.See(seen).Apply(*w.Mutation, dot)
+	if err != nil {
+		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+	}
+	return vclock.Sibling{Dot: dot, Value: value}, nil
+}
+
+// mergedBytes is the size of the merge of values, which must be of one kind.
+func mergedBytes(values []vclock.Sibling) int {
+	state, _ := siblings.MergeStates(values)
+	return len(state.Append(nil))
 }
 
 // isEmptyCollection reports whether s is a set without elements or a map without fields.

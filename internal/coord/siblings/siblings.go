@@ -70,6 +70,9 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 			alive = append(alive, paxos.Shown(s))
 		}
 	}
+	if len(alive) < 2 {
+		return alive
+	}
 	// A seal makes no value newer. It has the value beside it until it is chosen, and counts in its place.
 	slices.SortStableFunc(alive, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
