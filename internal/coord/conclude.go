@@ -190,8 +190,8 @@ func (b *batch) noteNotChosenLocked(q *queue, mayBeStored bool) {
 	}
 }
 
-// endCallsLocked ends the calls of a batch that is chosen. The active call, if any, leaves last, and so hands the turn to
-// a call that is still waiting.
+// endCallsLocked ends the calls of a batch that is chosen. Each leaves the queue when it wakes up, and the next batch
+// begins after the last has: see queue.nextLocked.
 func (b *batch) endCallsLocked(q *queue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {
@@ -211,7 +211,6 @@ func (b *batch) endCallsLocked(q *queue, record vclock.Set) {
 		call.ended = true
 		call.out.chosen = record
 		if call != active {
-			call.leaveLocked()
 			call.turn.Set()
 		}
 	}

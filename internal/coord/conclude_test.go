@@ -1,10 +1,12 @@
 package coord
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/vclock"
 )
@@ -64,5 +66,28 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 		b.noteNotChosenLocked(q, true)
 		require.Equal(t, c.want, fateOf(q.calls[0], put), name)
 		require.True(t, q.calls[0].failure.Unknown, name)
+	}
+}
+
+// TestNextBatchAwaitsEndedCalls: a call that has missed a batch gets the turn when the last call of that batch has left,
+// in whichever order they wake up. The first ones may have come back by then.
+func TestNextBatchAwaitsEndedCalls(t *testing.T) {
+	for _, order := range [][]int{{0, 1}, {1, 0}} {
+		coordinator, q, b := new(Coordinator), queueOf(3), new(batch)
+		for _, c := range q.calls {
+			c.Coordinator, c.turn = coordinator, run.NewSignal()
+		}
+		waiting := q.calls[0]
+		b.calls = slices.Clone(q.calls[1:])
+		for _, c := range b.calls {
+			c.decided = b
+		}
+		b.endCallsLocked(q, vclock.Set{})
+		(&phase{Coordinator: coordinator, queue: q}).handBack(b, nil)
+		for _, i := range order {
+			require.True(t, q.active.ended)
+			b.calls[i].leave()
+		}
+		require.Same(t, waiting, q.active)
 	}
 }

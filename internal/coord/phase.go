@@ -51,7 +51,7 @@ func (c *strongCall) runPhase(b *batch, work func(*phase, *batch) error) error {
 	return nil
 }
 
-// handBack gives the turn to the oldest call. If the phase has failed, that call ends with its error, and
+// handBack gives the turn to the next call. If the phase has failed, that call ends with its error, and
 // the others try again. Time is not up for a call that is still there.
 func (p *phase) handBack(b *batch, err error) {
 	q := p.queue
@@ -60,7 +60,7 @@ func (p *phase) handBack(b *batch, err error) {
 	abandoned := q.batch
 	if len(q.calls) > 0 {
 		abandoned = nil
-		first := q.calls[0]
+		first := q.nextLocked()
 		if slices.Contains(b.calls, first) && !errs.Is(err, errs.Timeout) {
 			first.fault = err
 		}

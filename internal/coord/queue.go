@@ -84,6 +84,17 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	return false, c.failure.Because(err)
 }
 
+// nextLocked gives the call that is to have the turn between two steps: the oldest, unless calls that have ended
+// are yet to wake up and leave. The queue must not be empty.
+//
+// So no batch begins beside such calls. Their callers often come back at once, and can then share the next ballot.
+// Otherwise they would just miss its prepare, and two halves of the callers would take turns
+// (TestNextBatchAwaitsEndedCalls).
+func (q *queue) nextLocked() *strongCall {
+	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
+	return q.calls[max(ended, 0)]
+}
+
 // handOverLocked gives the turn to another call of the queue.
 func (q *queue) handOverLocked(to *strongCall) {
 	q.active = to
@@ -131,7 +142,7 @@ func (c *strongCall) leaveLocked() (abandoned *batch) {
 	c.proposal.Interrupt()
 	if len(q.calls) > 0 {
 		if q.active == c {
-			q.handOverLocked(q.calls[0])
+			q.handOverLocked(q.nextLocked())
 		}
 		return nil
 	}
