@@ -98,7 +98,7 @@ var graph = map[string]edges{
 	"internal/cluster":         {imports: part("internal/base/pace", "internal/cluster/fleet", "internal/store/clock", "gossip", "internal/base/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport"), tests: wholeNodes},
 	"internal/coord/owner":     {imports: part("crdt", "internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
 	"internal/base/pace":       {},
-	"internal/store/sums":      {imports: []string{"internal/base/prefetch", "replica"}, tests: []string{"vclock"}},
+	"internal/store/sums":      {imports: []string{"internal/base/prefetch", "replica", "vclock"}},
 	"internal/repair/hints":    {imports: part("internal/base/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},
 	"internal/repair":          {imports: part("internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/repair/move", "internal/store", "internal/store/sums", "lsm", "merkle"), tests: wholeNodes},
 	"internal/coord":           {imports: part("internal/coord/session", "internal/coord/siblings", "crdt", "internal/cluster", "internal/repair/hints", "internal/coord/keylock", "internal/coord/owner", "internal/store", "lsm"), tests: wholeNodes},
