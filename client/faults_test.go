@@ -213,6 +213,29 @@ func TestUpdateSlowerThanItsNodeWaits(t *testing.T) {
 			_, err := kv.Update(ctx, "k", func(kvstore.Item) ([]byte, error) { runs++; time.Sleep(2 * time.Second); return nil, nil })
 			assert.Equal(t, 1, runs)
 			requireFailure(t, err, kvstore.ErrTimeout, kvstore.NotApplied)
+			assert.ErrorContains(t, err, "its function took 2s (runs: 1)")
+			assert.NotContains(t, err.Error(), "answer")
+		}
+	})
+}
+
+// TestUpdateThatWritesItsOwnKey: each run waits for the key, which its own Update holds twice as long as before.
+func TestUpdateThatWritesItsOwnKey(t *testing.T) {
+	const maxRequest = 2 * time.Second
+	inMemory(t, func(t *testing.T, network *transport.Network) {
+		via := network.Transport("all")
+		db := open(t, kvstore.Options{Listen: "n:1", Transport: via, MaxRequest: maxRequest})
+		for _, kv := range []kvstore.KV{db, dial(t, db.Addr(), &client.Options{Transport: via, Timeout: time.Minute})} {
+			for _, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.LocalOne} {
+				began := time.Now()
+				_, err := kv.Update(ctx, "k", func(kvstore.Item) ([]byte, error) {
+					_, err := kv.Update(ctx, "k", func(kvstore.Item) ([]byte, error) { return []byte("inner"), nil }, level)
+					time.Sleep(time.Millisecond) // The network takes no time, so the last run would end just at the deadline.
+					return []byte("outer"), err
+				}, level)
+				assert.ErrorContains(t, err, "do not let it write its own key", "%T at %v", kv, level)
+				assert.Less(t, time.Since(began), maxRequest*11/10, "%T at %v", kv, level)
+			}
 		}
 	})
 }

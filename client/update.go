@@ -21,7 +21,7 @@ func (c *Client) Update(ctx context.Context, key string, fn func(kvstore.Item) (
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}
-	u := update{fn: fn}
+	u := update{fn: fn, watch: coord.StartStopwatch()}
 	var err error
 	if u.first, err = requestOf(wire.Update, key, nil, opts, c.opts.Write); err == nil && fn == nil {
 		err = errs.Invalidf("Update's function is nil")
@@ -34,7 +34,7 @@ func (c *Client) Update(ctx context.Context, key string, fn func(kvstore.Item) (
 		err = u.try(u.attempt)
 	}
 	if err != nil {
-		return kvstore.Item{Key: key}, err
+		return kvstore.Item{Key: key}, u.explain(err)
 	}
 	return u.item, u.aborted
 }
@@ -45,6 +45,22 @@ type update struct {
 	fn      func(kvstore.Item) ([]byte, error)
 	item    kvstore.Item // what was written, or else what fn saw last
 	aborted error        // by fn, which is no reason for a retry whatever it says
+	watch   coord.Stopwatch
+}
+
+// explain has a failure point at fn, if that has taken the time. The failure need not be a timeout, since
+// the node gives the call up a little before the deadline.
+func (u *update) explain(err error) error {
+	q, ok := err.(*kvstore.QuorumError)
+	slow := u.watch.Blame(u.deadline)
+	if !ok || slow == nil {
+		return err
+	}
+	told := *q
+	if errors.Is(q, errs.Timeout) { // The missing answer would point at the node.
+		told = kvstore.QuorumError{Op: q.Op, Key: q.Key, Level: q.Level}
+	}
+	return kvstore.NewQuorumError(told, q.Unwrap(), slow, kvstore.OutcomeOf(q))
 }
 
 // attempt has the conversation with one node.
@@ -68,7 +84,9 @@ func (u *update) attempt(r *route) error {
 	// Once the node has had a value, only its last reply can say that nothing was stored.
 	for hadValue := false; err == nil && p.More; {
 		u.item = itemOf(u.key, &p.Item)
+		began := run.Now()
 		value, declined := u.fn(u.item)
+		u.watch.Ran(began)
 		deletes := errors.Is(declined, kvstore.DeleteKey)
 		if deletes {
 			value, declined = nil, nil

@@ -8,7 +8,7 @@
 //	                fullwrite.go holds back a value that too few owners have room for
 //	plain writes    plain.go, writecall.go, tally.go; ../paxos/write.go has their states
 //	causal writes   causal.go, update_causal.go
-//	strong calls    conditions.go, update.go; mutate.go for counters, sets and maps
+//	strong calls    conditions.go, update.go; mutate.go for counters, sets and maps; stopwatch.go times an Update's function
 //	ballots         propose.go is one call, and queue.go the calls that wait for one key
 //	                batch.go lets those that share a ballot decide, and conclude.go has their result chosen
 //	                retries.go picks each ballot and its lease, phase.go who waits for the owners,

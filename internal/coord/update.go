@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
@@ -44,10 +45,21 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrot
 	c.Counts.Updates.Add(1)
 	ctx, cancel := context.WithTimeout(ctx, c.life.MaxRequest)
 	defer cancel()
+	watch := StartStopwatch()
+	timed := func(held vclock.Set, now time.Time) (Write, error) {
+		defer watch.Ran(run.Now())
+		return change(held, now)
+	}
 	if path == ballotPath {
-		wrote, err = c.updateStrong(ctx, w, change)
+		wrote, err = c.updateStrong(ctx, w, timed)
 	} else {
-		wrote, err = c.updateCausal(ctx, w.Key, w.Options, change)
+		wrote, err = c.updateCausal(ctx, w.Key, w.Options, timed)
+	}
+	if f, ok := err.(*Failure); ok && f.Kind == errs.Timeout {
+		deadline, _ := ctx.Deadline()
+		if slow := watch.Blame(deadline); slow != nil { // The count of answers would point at the owners.
+			err = &Failure{Op: f.Op, Key: f.Key, Level: f.Level, Kind: f.Kind, Cause: slow, Unknown: f.Unknown}
+		}
 	}
 	if _, declined := err.(Abort); err != nil && !declined {
 		c.Counts.FailedWrites.Add(1)

@@ -75,7 +75,7 @@ func (u *causalUpdate) run(ctx context.Context, change Change) (*Updated, error)
 		if err != nil {
 			return nil, err
 		}
-		w, err := u.runChange(change, shown)
+		w, err := u.runChange(ctx, change, shown)
 		if err != nil {
 			return nil, Abort{err, !u.stored.IsZero()}
 		}
@@ -119,8 +119,11 @@ func (u *causalUpdate) giveUpTurn() {
 }
 
 // runChange runs the caller's function. If that is slow the turn goes to the next Update, since it may hang.
-func (u *causalUpdate) runChange(change Change, shown vclock.Set) (Write, error) {
-	began, timer := run.Now(), time.AfterFunc(u.patience, u.unlock)
+// It does so at the call's deadline at the latest.
+func (u *causalUpdate) runChange(ctx context.Context, change Change, shown vclock.Set) (Write, error) {
+	began := run.Now()
+	deadline, _ := ctx.Deadline()
+	timer := time.AfterFunc(min(u.patience, deadline.Sub(began)), u.unlock)
 	defer func() { // also if the function panics
 		if !timer.Stop() {
 			u.unlock = nil
