@@ -115,7 +115,7 @@ func (c *Config) validateAdvertised() error {
 // validateAddr refuses what is not host:port.
 func validateAddr(addr string) error {
 	_, port, err := net.SplitHostPort(addr)
-	if err == nil && port != "" {
+	if err == nil && port != "" && !strings.Contains(addr, "/") { // unix:///path would pass as a host and a port's name
 		n, bad := strconv.Atoi(port)
 		if bad != nil || n >= 0 && n <= 65535 { // ports have names, too
 			return nil
