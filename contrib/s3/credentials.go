@@ -30,7 +30,7 @@ func findCredentials(settings aws.Config, tokenService func(*sts.Options)) (*cre
 	case id != "" || secret != "":
 		return nil, invalidf("the bucket needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither")
 	case token != "":
-		if _, err := token.GetIdentityToken(); err != nil {
+		if _, err := os.ReadFile(string(token)); err != nil { // The platform may yet fill a file that is empty.
 			return nil, invalidf("AWS_WEB_IDENTITY_TOKEN_FILE: %v", err)
 		}
 		role := stscreds.NewWebIdentityRoleProvider(sts.NewFromConfig(settings, tokenService), variable("AWS_ROLE_ARN"), token,
@@ -57,8 +57,12 @@ func findCredentials(settings aws.Config, tokenService func(*sts.Options)) (*cre
 type tokenFile string
 
 func (f tokenFile) GetIdentityToken() ([]byte, error) {
-	token, err := os.ReadFile(string(f))
-	return bytes.TrimSpace(token), err
+	text, err := os.ReadFile(string(f))
+	token := bytes.TrimSpace(text)
+	if err == nil && len(token) == 0 {
+		return nil, fmt.Errorf("the token file %s is empty; have the platform write the web identity token to it", f)
+	}
+	return token, err
 }
 
 var errNoSource = errors.New("there is no key or role in the profile, and an instance's metadata service is never asked")

@@ -135,6 +135,18 @@ func TestARoleIsAssumedAndRenewed(t *testing.T) {
 	})
 }
 
+func TestAnEmptyTokenIsNotSent(t *testing.T) {
+	isolated(t, func(m *mock) {
+		file := m.write("AWS_WEB_IDENTITY_TOKEN_FILE", "\n")
+		b := open(t, m.url())
+		require.ErrorContains(t, b.Delete(t.Context(), "object"), file+" is empty")
+		require.Zero(t, m.assumed)
+
+		m.write("AWS_WEB_IDENTITY_TOKEN_FILE", "first")
+		require.Equal(t, "first session", m.signerOf(b))
+	})
+}
+
 func TestATokenThatTheBucketCallsExpiredIsRenewed(t *testing.T) {
 	isolated(t, func(m *mock) {
 		m.write("AWS_WEB_IDENTITY_TOKEN_FILE", "first")
