@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"fmt"
+	"path"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -252,5 +253,28 @@ func TestLogBorrowsFromTheReserve(t *testing.T) {
 			require.NoError(t, tree.Delete(append(key(i), long...)), "delete %d", i)
 		}
 		require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largest())
+	})
+}
+
+// TestOpenLeavesRoomToFlush restarts without a reserve, on a volume that has room for a segment or a flush, but not both.
+func TestOpenLeavesRoomToFlush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		tree := open(t, &Options{FS: disk, MemtableBytes: 1 << 20})
+		for i := range 70 {
+			require.NoError(t, tree.Put(key(i), noise(i)))
+		}
+		synctest.Wait()
+		require.NoError(t, tree.log.DropNext())
+		require.NoError(t, disk.SyncDir("db"))
+		crashed := disk.Strict()
+		require.NoError(t, tree.Close())
+		_ = crashed.Remove(path.Join("db", base.ReserveName)) // It need not survive a crash.
+		crashed.SetCapacity(crashed.Used() + 1300<<10)
+
+		tree = open(t, &Options{FS: crashed, MemtableBytes: 1 << 20})
+		defer tree.Close()
+		time.Sleep(time.Minute)
+		require.NoError(t, tree.Flush())
 	})
 }

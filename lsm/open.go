@@ -381,7 +381,7 @@ func (r *recovery) renew(from uint64, found wal.Recovered) error {
 	if short {
 		first = r.mems[0].appendTo(first[:wal.GroupHeaderBytes])
 	}
-	if err := t.log.Rotate(first); err != nil {
+	if err := r.beginSegment(first); err != nil {
 		return r.wait(from, found, err)
 	}
 	last := r.mems[len(r.mems)-1]

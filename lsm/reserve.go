@@ -160,6 +160,20 @@ func (t *Tree) beginSegment(group []byte) error {
 	return t.log.Rotate(group)
 }
 
+// beginSegment is Tree.beginSegment for a recovery. If the last process has left too small a reserve, or none,
+// then what is free may be needed to flush the replayed memtables.
+func (r *recovery) beginSegment(group []byte) error {
+	var replayed int64
+	for _, m := range r.mems {
+		replayed = max(replayed, m.size())
+	}
+	left, _ := r.t.o.FS.Stat(r.t.reserveName()) // After an error it has no size.
+	if replayed > coverStep && left.Size < replayed {
+		return r.t.log.RotateSparing(group)
+	}
+	return r.t.log.Rotate(group)
+}
+
 // reserveDue reports whether the reserve was given up for a flush, and flushLoop has yet to try to make
 // it again. Whatever took its space meanwhile would keep it from coming back.
 func (t *Tree) reserveDue() bool { return t.reserve.spent.Load() && !t.full.Load() }
