@@ -23,9 +23,10 @@ func (s *Stopwatch) Ran(since time.Time) {
 	s.runs++
 }
 
-// Blame gives the cause of a failure if the function has had most of the time until the deadline, and else nil.
+// Blame gives the cause of a failure if the function has had nearly all the time until the deadline, and else nil.
+// With more time left, it is the owners that have failed.
 func (s *Stopwatch) Blame(deadline time.Time) error {
-	if s.runs == 0 || s.ran <= deadline.Sub(s.began)/2 {
+	if s.runs == 0 || s.ran <= deadline.Sub(s.began)*4/5 {
 		return nil
 	}
 	return fmt.Errorf("its function took %v (runs: %d); keep it short, and do not let it write its own key", s.ran.Round(time.Millisecond), s.runs)
