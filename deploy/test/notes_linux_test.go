@@ -28,6 +28,8 @@ func testNotes(t *testing.T, c *controlPlane) {
 	n := writeNotes(k)
 	n.awaitMore(20)
 
+	requireGrantOfPrometheus(k)
+
 	archived := n.written.Load()
 	n.awaitMore(30) // The archive is about a second behind.
 	rehearse := commandsFrom(t, backup, "kubectl apply -f rehearsal.yaml")
@@ -80,6 +82,12 @@ func deployNotes(k *cluster, b *bucket, production string) {
 	}
 	k.follow(rollout)
 	k.awaitPods(3)
+}
+
+// requireGrantOfPrometheus requires that the page's token for Prometheus opens the metrics.
+func requireGrantOfPrometheus(k *cluster) {
+	url := "http://" + k.pod("notes-0").addr + ":8080/metrics"
+	succeed(k.t, k.command(`curl -fsS -H "Authorization: Bearer $(cat secrets/metrics-token)" `+url), patience)
 }
 
 // commandsFrom gives the indented block of a page that begins with a command.
