@@ -237,10 +237,17 @@ func (t *Tree) writeGroup(g wal.Group) error {
 }
 
 // append writes a group to the log. The first segments are small, so a group may not fit. It then
-// begins a larger segment, and the memtable goes on.
+// begins a larger segment, and the memtable goes on. It also begins the next segment if the present one
+// was made without space and cannot grow, while the next one has space.
 func (t *Tree) append(group []byte) error {
-	if t.log.Segment() == 0 || t.log.Fits(len(group)) {
+	if t.log.Segment() == 0 {
 		return t.log.Write(group)
+	}
+	if t.log.Fits(len(group)) {
+		err := t.log.Write(group)
+		if !errors.Is(err, ErrNoSpace) || !t.log.NextHasSpace(len(group)) {
+			return err
+		}
 	}
 	before := t.log.Bytes()
 	if err := t.rotateLog(group); err != nil {

@@ -207,6 +207,9 @@ func (t *Tree) keepHeadroom(merge, slack int64) {
 	if t.reserve.spent.Load() && held > available {
 		nearlyRight = false // The file has space that flushes need, and they have no other.
 	}
+	if t.space.lent.Load() && want == min(merge, available) && want != held {
+		nearlyRight = false // A loan can be settled now. Until then the file gives no other one.
+	}
 	if want < leastSlack || nearlyRight {
 		return
 	}

@@ -278,3 +278,61 @@ func TestOpenLeavesRoomToFlush(t *testing.T) {
 		require.NoError(t, tree.Flush())
 	})
 }
+
+// beginBareSegment has the log go on in a segment without space of its own, as it does when too little is free for one.
+func beginBareSegment(t *testing.T, tree *Tree) {
+	t.Helper()
+	synctest.Wait()
+	require.NoError(t, tree.log.Shrink())
+	tree.reserve.spent.Store(true)
+	require.NoError(t, tree.flushAll(&rotation{force: true}))
+	tree.reserve.spent.Store(false)
+	synctest.Wait()
+}
+
+func systemRecord(i int) []Record {
+	dot := vclock.Dot{Stamp: 1}
+	return []Record{{Token: SystemToken, Key: key(i), Kind: Value, Min: dot, Max: dot, Value: incompressible(i, 50_000)}}
+}
+
+// TestLogGoesOnInThePreparedSegment fills the volume while all the space of the log is in its next segment.
+func TestLogGoesOnInThePreparedSegment(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		options := &Options{FS: disk, Sync: SyncNever, MemtableBytes: 1 << 20}
+		tree := open(t, options)
+		defer tree.Close()
+		beginBareSegment(t, tree)
+		disk.SetCapacity(disk.Used() + 70_000) // The second record is cut off in the bare segment.
+		const records = 10
+		for i := range records {
+			require.NoError(t, tree.ApplySync(systemRecord(i)), "record %d", i)
+		}
+
+		options.FS = disk.CrashSynced()
+		reopened := open(t, options)
+		defer reopened.Close()
+		require.EqualValues(t, records, reopened.Metrics().MemtableRecords+reopened.Metrics().Records)
+	})
+}
+
+// TestRoomFileLendsAgain fills the volume long after a loan, which has left the room file nearly as large as it should be.
+func TestRoomFileLendsAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		disk.SetCapacity(16 << 20)
+		tree := open(t, &Options{FS: disk, Sync: SyncNever, MemtableBytes: 1 << 20})
+		defer tree.Close()
+		fillUntilRefused(t, tree, noise)
+		beginBareSegment(t, tree)
+		require.NoError(t, tree.log.Shrink())
+		time.Sleep(time.Minute) // The merges end.
+		tree.useHeadroom()
+		time.Sleep(2 * headroomEvery) // The file is made anew, at just the size that is wanted.
+
+		require.True(t, tree.lendHeadroom())
+		time.Sleep(2 * headroomEvery)
+		disk.SetCapacity(disk.Used())
+		require.NoError(t, tree.ApplySync(systemRecord(0)))
+	})
+}

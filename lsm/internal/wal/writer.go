@@ -441,6 +441,13 @@ func (w *Writer) Fits(n int) bool {
 	return w.off+int64(n) <= w.capacity || w.capacity >= w.o.SegmentBytes
 }
 
+// NextHasSpace reports whether a segment was made ahead that needs no further space for a group of n bytes.
+func (w *Writer) NextHasSpace(n int) bool {
+	w.making <- struct{}{}
+	defer func() { <-w.making }()
+	return w.next != nil && w.next.size >= headBytes+int64(n)
+}
+
 // Outgrow gives the segment more capacity, since there is no other one now.
 func (w *Writer) Outgrow() { w.capacity = max(w.capacity, w.off) + FirstCapacity }
 
