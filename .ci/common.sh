@@ -16,7 +16,7 @@ tool_gc=400
 # The large libraries that only tests and benchmarks use take longer to optimise than they ever run here.
 if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
 	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=$tool_gc'"
-	for library in github.com/{redis,cockroachdb,nats-io,lni} go.etcd.io; do
+	for library in github.com/{redis,cockroachdb,nats-io,lni,jackc} go.etcd.io; do
 		GOFLAGS+=" '-gcflags=$library/...=-N -l -dwarf=false'"
 	done
 	export GOFLAGS

@@ -25,6 +25,7 @@ type cluster struct {
 	system system
 	nodes  []*process // first the leader, if there is one; last those of the callers, if they have their own
 	filled bool
+	begun  string // the workload of the suites calls and redis whose callers it has
 }
 
 // A process is one node, seen from the parent.
@@ -48,7 +49,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 		return err
 	}
 	config := nodeConfig{System: name, Seeds: addrs[:n], Fronts: addrs[n:], Callers: o.callers, Deadline: o.deadline,
-		Level: w.Level, Keys: cmp.Or(w.keys, o.keys), ValueBytes: cmp.Or(w.valueBytes, o.valueBytes)}
+		Level: w.Level, Keys: cmp.Or(w.keys, o.keys), ValueBytes: cmp.Or(w.valueBytes, o.valueBytes), SideBySide: suites[o.suite].sideBySide}
 	if c.system.released {
 		config.Program = o.released
 	}

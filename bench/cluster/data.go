@@ -13,7 +13,7 @@ import (
 
 const (
 	valueOffsets = 1 << 18
-	fillBatch    = 128 // the most that a transaction of etcd takes
+	fillBatch    = 128 // the most that a transaction of etcd takes by default
 	fillers      = 8
 )
 

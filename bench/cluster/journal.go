@@ -23,6 +23,7 @@ type cell struct {
 type result struct {
 	cell
 	outcome
+	Suite   string `json:"suite,omitzero"`
 	Failure string `json:"failure,omitzero"`
 }
 

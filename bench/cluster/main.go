@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, strong, strong-failure, released, busy"
+const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, strong, strong-failure, released, busy, calls, redis"
 
 // options are the settings of a whole measurement.
 type options struct {
@@ -63,12 +63,12 @@ func parse(args []string) (o options) {
 	f.StringVar(&o.released, "released", "", "this benchmark built against an earlier version: the `program` for the nodes of the system released")
 	f.IntVar(&o.nodes, "nodes", 3, "nodes, one process each")
 	f.IntVar(&o.callers, "callers", 64, "callers in all, spread over the nodes")
-	f.IntVar(&o.keys, "keys", 100_000, "keys; each has 16 bytes")
+	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls and redis")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
-	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 1s for seconds, 2s for busy, 3m for lasting and held, 3s for phases")
-	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held and light")
-	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases")
+	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, 1s for seconds and redis, 2s for busy, 3m for lasting and held, 3s for phases")
+	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, 250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held and light")
+	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, 10s for calls and redis")
 	f.DurationVar(&o.patience, "patience", 0, "a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
 	f.DurationVar(&o.every, "every", time.Second, "sync interval of the unsynced workload")
 	f.StringVar(&o.profiles, "profiles", "", "directory for CPU profiles of each process in the measured time")
@@ -92,6 +92,9 @@ func parse(args []string) (o options) {
 	f.Visit(func(f *flag.Flag) { given[f.Name] = true })
 	if !given["warm"] {
 		o.warm = s.warm
+	}
+	if !given["keys"] {
+		o.keys = cmp.Or(s.keys, 100_000)
 	}
 	if !given["deadline"] {
 		o.deadline = s.deadline

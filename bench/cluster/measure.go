@@ -4,22 +4,35 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 )
 
 // measure runs the cells of all rounds that the journal does not have yet. A cell that fails is
-// recorded as that, and is no error here.
+// recorded as that, and is no error here. Neither processes nor data are left behind.
 func measure(ctx context.Context, o options, groups [][]turn, j *journal) error {
+	stages := stages{}
+	defer stages.clear()
+	if !suites[o.suite].sideBySide {
+		return measureRounds(ctx, o, groups, j, stages)
+	}
+	for i := range groups {
+		if err := measureRounds(ctx, o, groups[i:i+1], j, stages); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func measureRounds(ctx context.Context, o options, groups [][]turn, j *journal, stages stages) error {
 	for o.round = 1; o.round <= o.rounds; o.round++ {
 		for _, turns := range groups {
 			for i := range turns {
 				t := turns[(i+o.round-1)%len(turns)] // another one is first in each round
-				t.workloads = slices.DeleteFunc(slices.Clone(t.workloads), func(w workload) bool { return j.has(t.cell(o, w)) })
-				for len(t.workloads) > 0 {
-					if err := t.take(ctx, o, j); err != nil {
-						return err
-					}
+				if err := t.take(ctx, o, j, stages); err != nil {
+					return err
+				}
+				if !suites[o.suite].sideBySide {
+					stages.clear()
 				}
 			}
 		}
@@ -27,60 +40,96 @@ func measure(ctx context.Context, o options, groups [][]turn, j *journal) error 
 	return nil
 }
 
-func (t *turn) cell(o options, w workload) cell {
+func (t turn) cell(o options, w workload) cell {
 	return cell{Setting: o.setting(), Round: o.round, Workload: w.name, System: t.system}
 }
 
-// take runs workloads on a new cluster and removes them from the turn, until one fails. Neither
-// processes nor data are left behind.
-func (t *turn) take(whole context.Context, o options, j *journal) error {
-	dir, err := os.MkdirTemp(o.dir, "kvstore-bench-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	c := &cluster{}
-	defer c.kill()
-	ctx, cancel := context.WithCancel(whole) // kills the processes, which ends every wait for them
-	defer cancel()
-	run := func(w workload) (outcome, error) {
-		if t.command != "" {
-			return runProgram(ctx, t.command, dir)
+// take runs the workloads that the journal lacks. After one has failed, the next gets a new cluster.
+func (t turn) take(ctx context.Context, o options, j *journal, stages stages) error {
+	for _, w := range t.workloads {
+		r := result{cell: t.cell(o, w), Suite: o.suite}
+		if j.has(r.cell) {
+			continue
 		}
-		if c.nodes == nil {
-			if err := c.start(ctx, o, t.system, w, dir); err != nil {
-				return outcome{}, fmt.Errorf("starting: %w", err)
-			}
+		s, err := stages.of(ctx, o, t.system)
+		if err != nil {
+			return err
 		}
-		if w.Gets > 0 {
-			if err := c.fill(w); err != nil {
-				return outcome{}, fmt.Errorf("filling: %w", err)
-			}
-		}
-		if w.measure != nil {
-			return w.measure(c, ctx, o, w)
-		}
-		return suites[o.suite].measure(c, ctx, o, w)
-	}
-	for err == nil && len(t.workloads) > 0 {
-		w := t.workloads[0]
-		t.workloads = t.workloads[1:]
-		r := result{cell: t.cell(o, w)}
 		began, limit := time.Now(), o.warm+8*o.time+o.patience
-		timer := time.AfterFunc(limit, cancel)
-		if r.outcome, err = run(w); !timer.Stop() {
+		timer := time.AfterFunc(limit, s.cancel)
+		if r.outcome, err = s.run(o, t, w); !timer.Stop() {
 			err = fmt.Errorf("not done after %v: %v", limit, err)
 		}
-		if whole.Err() != nil {
-			return context.Cause(whole)
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
 		}
 		if err != nil {
 			r.outcome, r.Failure = outcome{}, err.Error()
+			stages.remove(t.system)
 		}
-		fmt.Fprintf(os.Stderr, "round %d %-20s %-12s %9.0f ops/s (%.1f s) %s\n", r.Round, r.Workload, r.System, r.OpsPerSecond, time.Since(began).Seconds(), r.Failure)
+		fmt.Fprintf(os.Stderr, "round %d %-20s %-14s %9.0f ops/s (%.1f s) %s\n", r.Round, r.Workload, r.System, r.OpsPerSecond, time.Since(began).Seconds(), r.Failure)
 		if err := j.add(r); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// A stage is the directory of one system, and its cluster once a workload has started that.
+type stage struct {
+	cluster cluster
+	dir     string
+	ctx     context.Context
+	cancel  context.CancelFunc // kills the processes, which ends every wait for them
+}
+
+// stages are those that exist at one time, by the name of the system.
+type stages map[string]*stage
+
+// of gives the stage of a system, and makes it if there is none.
+func (ss stages) of(ctx context.Context, o options, system string) (*stage, error) {
+	if ss[system] == nil {
+		dir, err := os.MkdirTemp(o.dir, "kvstore-bench-")
+		if err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithCancel(ctx)
+		ss[system] = &stage{dir: dir, ctx: ctx, cancel: cancel}
+	}
+	return ss[system], nil
+}
+
+func (ss stages) remove(system string) {
+	s := ss[system]
+	s.cancel()
+	s.cluster.kill()
+	_ = os.RemoveAll(s.dir) // What is left harms no figure.
+	delete(ss, system)
+}
+
+func (ss stages) clear() {
+	for system := range ss {
+		ss.remove(system)
+	}
+}
+
+func (s *stage) run(o options, t turn, w workload) (outcome, error) {
+	if t.command != "" {
+		return runProgram(s.ctx, t.command, s.dir)
+	}
+	c := &s.cluster
+	if c.nodes == nil {
+		if err := c.start(s.ctx, o, t.system, w, s.dir); err != nil {
+			return outcome{}, fmt.Errorf("starting: %w", err)
+		}
+	}
+	if w.Gets > 0 {
+		if err := c.fill(w); err != nil {
+			return outcome{}, fmt.Errorf("filling: %w", err)
+		}
+	}
+	if w.measure != nil {
+		return w.measure(c, s.ctx, o, w)
+	}
+	return suites[o.suite].measure(c, s.ctx, o, w)
 }

@@ -33,6 +33,7 @@ type nodeConfig struct {
 	Keys            int
 	ValueBytes      int
 	Joins           bool // the cluster of Seeds, which has formed
+	SideBySide      bool // other clusters take the CPU for seconds, which must not bring about an election
 }
 
 func (c nodeConfig) index() int    { return slices.Index(c.Seeds, c.Listen) }
@@ -43,19 +44,21 @@ func (c nodeConfig) front() string { return c.Fronts[c.index()] }
 type command struct {
 	Do          string
 	Callers     int
-	From, Until time.Time // what is counted
-	Mix         mix       // run
-	Rate        float64   // arrive, run: calls a second of all callers; run takes 0 for no limit
-	ValueBytes  int       // run: of values from now on; 0 leaves them as they are
-	Profile     string    // run, endure: a file for a CPU profile
-	Share       share     // endure: the keys of this process
-	Fault       time.Time // endure: when another node fails
+	From, Until time.Time     // what is counted
+	Time        time.Duration // begin, burst: how long the callers call
+	Mix         mix           // run; prepare, begin: Call names the workload
+	Rate        float64       // arrive, run: calls a second of all callers; run takes 0 for no limit
+	ValueBytes  int           // run: of values from now on; 0 leaves them as they are
+	Profile     string        // run, endure, burst: a file for a CPU profile
+	Share       share         // endure: the keys of this process
+	Fault       time.Time     // endure: when another node fails
 }
 
 // An answer is what a node measured between From and Until.
 type answer struct {
 	Error    string
 	Tally    tally
+	Took     time.Duration // of a burst
 	Before   counters
 	After    counters
 	Peak     int64 // resident bytes of a node, warm-up included
@@ -104,6 +107,9 @@ type child struct {
 	acked  [][]int       // from "endure" for "verify"
 
 	arrivals *arrivals // from "arrive" to "cease"
+
+	prepared []string // the prefixes of the datasets that it has stored
+	crew     crew     // from "begin" for "burst"
 }
 
 // serve opens a node or a client and does what it is told until its input ends, which it
@@ -113,9 +119,9 @@ func serve(config nodeConfig, in io.Reader, out io.Writer) error {
 	if err := c.open(config); err != nil {
 		return json.NewEncoder(out).Encode(answer{Error: err.Error()})
 	}
-	if n, ok := c.node.(*redisNode); ok {
-		c.holder = meter.Process(n.server.Process.Pid)
-		defer n.server.Process.Kill()
+	if n, ok := c.node.(interface{ process() *os.Process }); ok {
+		c.holder = meter.Process(n.process().Pid)
+		defer n.process().Kill()
 	}
 	for commands := json.NewDecoder(in); ; {
 		if err := commands.Decode(&c.command); err == io.EOF {
@@ -179,6 +185,18 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 		go func() { observed <- c.observe(ctx, c.From, a) }()
 		a.Tally, err = c.run()
 		return errors.Join(err, <-observed)
+	case "prepare":
+		return c.prepare(ctx)
+	case "begin":
+		return c.begin(ctx)
+	case "burst":
+		if c.Profile != "" {
+			err = startProfile(c.Profile)
+			defer pprof.StopCPUProfile()
+		}
+		a.Tally, a.Took = c.crew.burst(c.Time, c.deadline)
+	case "count":
+		return c.count(ctx, &a.After)
 	case "endure":
 		observed := make(chan error, 1)
 		go func() { observed <- c.observe(ctx, c.Fault, a) }()
@@ -216,7 +234,7 @@ func (c *child) count(ctx context.Context, to *counters) (err error) {
 		m := n.db.Metrics()
 		to.SocketWrites, to.LogWrites, to.LogSyncs = m.Transport.Writes, m.Engine.Groups, m.Engine.Syncs
 		to.Hints = m.HintsKept + m.HintsYielded
-	case *redisNode:
+	case keeper:
 		to.CPU, err = n.cpuTime(ctx)
 	}
 	return err

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"errors"
-	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/lock"
@@ -30,8 +29,6 @@ func (s kvStore) increment(ctx context.Context, key string) error {
 
 // getAndSwap is increment, since Update does both steps.
 func (s kvStore) getAndSwap(ctx context.Context, key string) error { return s.increment(ctx, key) }
-
-func (n kvNode) touch(ctx context.Context, key string) error { return n.db.Touch(ctx, key, time.Hour) }
 
 var getStrong = []kvstore.GetOption{kvstore.Strong}
 

@@ -35,20 +35,28 @@ func brief(t *testing.T, out string, args ...string) ([]result, error) {
 	return results, err
 }
 
+// needServer skips a system whose server is another program, unless that is there and the test may take long.
+func needServer(t *testing.T, system string) {
+	program := map[string]string{"redis": "redis-server", "valkey": "valkey-server", "valkey-primary": "valkey-server", "postgres": "postgres"}[system]
+	if program == "" {
+		return
+	}
+	long(t) // Their clusters take seconds to form.
+	if _, err := exec.LookPath(program); err != nil {
+		t.Skip(err)
+	}
+	require.NoError(t, os.Chmod(filepath.Dir(t.TempDir()), 0o711)) // Postgres may run as another user.
+}
+
 // A benchmark that does not run measures nothing. With the tag "peers" this covers them too.
 func TestSystems(t *testing.T) {
 	t.Parallel()
 	for name := range systems {
-		if slices.Contains([]string{"clients", "client-1", "client-4", "client-8", "apart-unbundled", "dragonboat-spread", "redis-nowait", releasedSystem}, name) {
+		if slices.Contains([]string{"clients", "client-1", "client-4", "client-8", "apart-unbundled", "dragonboat-spread", "redis-nowait", "redis-primary", "resp-any", releasedSystem}, name) {
 			continue // they differ from another in one option
 		}
 		t.Run(name, func(t *testing.T) {
-			if name == "redis" || name == "valkey" {
-				long(t) // Their clusters take seconds to form.
-				if _, err := exec.LookPath(name + "-server"); err != nil {
-					t.Skip(err)
-				}
-			}
+			needServer(t, name)
 			t.Parallel()
 			results, err := brief(t, t.TempDir(), "-systems", name, "-workloads", "get-one,mixed-50")
 			require.NoError(t, err)

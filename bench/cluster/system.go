@@ -56,6 +56,11 @@ type node interface {
 	fill(ctx context.Context, keys []string, values [][]byte) error
 }
 
+// A keeper is a node that only looks after a server, which is another program.
+type keeper interface {
+	cpuTime(context.Context) (time.Duration, error)
+}
+
 var errMissing = errors.New("the key has no value")
 
 // missingIf replaces a system's own error for a key without a value.

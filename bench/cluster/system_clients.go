@@ -27,6 +27,7 @@ func init() {
 		cell{Workload: syncedPuts.name, System: "apart-unbundled"}, cell{Workload: syncedPuts.name, System: "apart"}, rateOf})
 	systems["http"] = system{open: openKV(listenHTTP), dial: dialHTTP, ours: true}
 	systems["resp"] = system{open: openKV(listenRESP), dial: dialRESP, ours: true, fixedLevel: true}
+	systems["resp-any"] = system{open: openKV(listenRESP), dial: dialAnyRESP, ours: true, fixedLevel: true}
 }
 
 func dialClient(o client.Options) func(context.Context, nodeConfig) (store, error) {
@@ -76,6 +77,12 @@ func dialRESP(ctx context.Context, c nodeConfig) (store, error) {
 		}
 	}
 	return dialRedis(false)(ctx, c)
+}
+
+// dialAnyRESP connects callers that send each command to any node, as a load balancer would.
+func dialAnyRESP(ctx context.Context, c nodeConfig) (store, error) {
+	s := newPlainRedis(c, c.Fronts, false)
+	return s, s.loadScripts(ctx)
 }
 
 func listenHTTP(c nodeConfig, db *kvstore.DB) error {

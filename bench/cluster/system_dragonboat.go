@@ -37,8 +37,14 @@ func openDragonboat(c nodeConfig) (node, error) {
 	for _, name := range []string{"config", "dragonboat", "logdb", "raft", "raftpb", "registry", "rsm", "settings", "tan", "transport"} {
 		logger.GetLogger(name).SetLevel(logger.CRITICAL)
 	}
-	host, err := dragonboat.NewNodeHost(config.NodeHostConfig{NodeHostDir: c.Dir, RaftAddress: c.Listen, RTTMillisecond: 50,
-		Expert: config.ExpertConfig{LogDBFactory: tan.Factory}})
+	hostOptions := config.NodeHostConfig{NodeHostDir: c.Dir, RaftAddress: c.Listen, RTTMillisecond: 50, Expert: config.ExpertConfig{LogDBFactory: tan.Factory}}
+	options := config.Config{ShardID: dragonboatShard, ReplicaID: uint64(c.index() + 1), ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true}
+	if c.SideBySide {
+		hostOptions.RTTMillisecond, options.ElectionRTT, options.CheckQuorum = 100, 20, false
+		// One group needs only one worker of each kind. The others would tick during the cells of other systems.
+		hostOptions.Expert.Engine = config.EngineConfig{ExecShards: 1, CommitShards: 1, ApplyShards: 1, SnapshotShards: 1, CloseShards: 1}
+	}
+	host, err := dragonboat.NewNodeHost(hostOptions)
 	if err != nil {
 		return nil, err
 	}
@@ -46,10 +52,11 @@ func openDragonboat(c nodeConfig) (node, error) {
 	for i, addr := range c.Seeds {
 		members[uint64(i+1)] = addr
 	}
-	n := &dragonboatNode{host, host.GetNoOPSession(dragonboatShard), uint64(c.index() + 1)}
-	newState := func(_, _ uint64) statemachine.IStateMachine { return dragonboatState{} }
-	return n, host.StartReplica(members, false, newState,
-		config.Config{ShardID: dragonboatShard, ReplicaID: n.replica, ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true})
+	n := &dragonboatNode{host, host.GetNoOPSession(dragonboatShard), options.ReplicaID}
+	newState := func(_, _ uint64) statemachine.IStateMachine {
+		return &dragonboatState{map[string][]byte{}, map[string]uint64{}, map[string]map[string][]byte{}}
+	}
+	return n, host.StartReplica(members, false, newState, options)
 }
 
 func (n *dragonboatNode) ready(ctx context.Context) error {
@@ -88,21 +95,34 @@ func (n *dragonboatNode) get(ctx context.Context, key string, l level) (_ []byte
 }
 
 // dragonboatState is a statemachine.IStateMachine, which Dragonboat guards with a lock of its own.
-type dragonboatState map[string][]byte
+type dragonboatState struct {
+	Values  map[string][]byte
+	Numbers map[string]uint64 // counts, expiries, and the requests that were counted
+	Groups  map[string]map[string][]byte
+}
 
-func (s dragonboatState) Update(e statemachine.Entry) (statemachine.Result, error) {
-	applyEntry(s, slices.Clone(e.Cmd)) // The interface forbids keeping Cmd.
+func (s *dragonboatState) Update(e statemachine.Entry) (statemachine.Result, error) {
+	if e.Cmd[0] == 0 {
+		return statemachine.Result{Value: s.apply(e.Cmd, e.Index)}, nil
+	}
+	applyEntry(s.Values, slices.Clone(e.Cmd)) // The interface forbids keeping Cmd.
 	return statemachine.Result{}, nil
 }
 
-func (s dragonboatState) Lookup(key any) (any, error) { return s[key.(string)], nil }
+// Lookup takes a key, or the query of a fetch.
+func (s *dragonboatState) Lookup(query any) (any, error) {
+	if key, ok := query.(string); ok {
+		return s.Values[key], nil
+	}
+	return query.(func(*dragonboatState) [][]byte)(s), nil
+}
 
-func (s dragonboatState) SaveSnapshot(w io.Writer, _ statemachine.ISnapshotFileCollection, _ <-chan struct{}) error {
+func (s *dragonboatState) SaveSnapshot(w io.Writer, _ statemachine.ISnapshotFileCollection, _ <-chan struct{}) error {
 	return gob.NewEncoder(w).Encode(s)
 }
 
-func (s dragonboatState) RecoverFromSnapshot(r io.Reader, _ []statemachine.SnapshotFile, _ <-chan struct{}) error {
-	return gob.NewDecoder(r).Decode(&s)
+func (s *dragonboatState) RecoverFromSnapshot(r io.Reader, _ []statemachine.SnapshotFile, _ <-chan struct{}) error {
+	return gob.NewDecoder(r).Decode(s)
 }
 
-func (dragonboatState) Close() error { return nil }
+func (*dragonboatState) Close() error { return nil }

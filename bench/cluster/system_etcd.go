@@ -65,6 +65,10 @@ func openEtcd(c nodeConfig) (node, error) {
 	// etcd advises a port for gRPC alone in production.
 	o.ListenClientHttpUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
 	o.QuotaBackendBytes = 8 << 30
+	o.MaxTxnOps = 4096
+	if c.SideBySide {
+		o.ElectionMs = 5000
+	}
 	o.LogLevel = "panic"
 	etcd, err := embed.StartEtcd(o)
 	return &etcdNode{etcd: etcd}, err

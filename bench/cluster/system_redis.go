@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -72,33 +73,54 @@ func (s redisStore) get(ctx context.Context, key string, _ level) ([]byte, error
 	return value, missingIf(err, redis.Nil)
 }
 
-// A redisNode looks after one redis-server. The first nodes are masters, the rest their replicas.
-type redisNode struct {
-	redisStore
-	config nodeConfig
-	server *exec.Cmd
-	own    *redis.Client
+// A redisServer is a process of Redis or of Valkey, which take the same options.
+type redisServer struct {
+	cmd *exec.Cmd
+	own *redis.Client
 }
 
-// openRedis gives the function that opens a node of Redis or of Valkey, which take the same options.
-func openRedis(program string) func(nodeConfig) (node, error) {
-	return func(c nodeConfig) (node, error) { return startRedis(program, c) }
-}
-
-func startRedis(program string, c nodeConfig) (node, error) {
+func startRedis(program string, c nodeConfig, options ...string) (redisServer, error) {
 	fsync := map[time.Duration]string{0: "always", time.Second: "everysec"}[c.Every]
 	if fsync == "" {
-		return nil, errors.New(program + " has no other sync interval than -every 1s")
+		return redisServer{}, errors.New(program + " has no other sync interval than -every 1s")
 	}
-	host, port, bus := redisAddress(c, c.index())
-	server := exec.Command(program, "--bind", host, "--port", port, "--dir", c.Dir,
-		"--appendonly", "yes", "--appendfsync", fsync, "--save", "", "--repl-diskless-sync-delay", "0",
-		"--cluster-enabled", "yes", "--cluster-port", bus, "--cluster-node-timeout", "5000", "--cluster-require-full-coverage", "no")
-	dieWithParent(server)
-	if err := server.Start(); err != nil {
-		return nil, fmt.Errorf("%w; install version 7 or later", err)
+	host, port, _ := redisAddress(c, c.index())
+	cmd := exec.Command(program, "--bind", host, "--port", port, "--dir", c.Dir,
+		"--appendonly", "yes", "--appendfsync", fsync, "--save", "", "--repl-diskless-sync-delay", "0")
+	cmd.Args = append(cmd.Args, options...)
+	dieWithParent(cmd)
+	if err := cmd.Start(); err != nil {
+		return redisServer{}, fmt.Errorf("%w; install version 7 or later", err)
 	}
-	return &redisNode{redisStore{cluster: redis.NewClusterClient(redisOptions(c))}, c, server, redis.NewClient(&redis.Options{Addr: c.front()})}, nil
+	return redisServer{cmd, redis.NewClient(&redis.Options{Addr: c.front()})}, nil
+}
+
+func (s redisServer) process() *os.Process { return s.cmd.Process }
+
+// cpuTime is that of the server and of the children that rewrite its log.
+func (s redisServer) cpuTime(ctx context.Context) (sum time.Duration, err error) {
+	info, err := s.own.InfoMap(ctx, "cpu").Result()
+	for _, name := range []string{"sys", "user", "sys_children", "user_children"} {
+		seconds, errParse := strconv.ParseFloat(info["CPU"]["used_cpu_"+name], 64)
+		sum, err = sum+time.Duration(seconds*1e9), errors.Join(err, errParse)
+	}
+	return sum, err
+}
+
+// A redisNode looks after one server of a cluster. The first nodes are masters, the rest their replicas.
+type redisNode struct {
+	redisStore
+	redisServer
+	config nodeConfig
+}
+
+func openRedis(program string) func(nodeConfig) (node, error) {
+	return func(c nodeConfig) (node, error) {
+		_, _, bus := redisAddress(c, c.index())
+		server, err := startRedis(program, c,
+			"--cluster-enabled", "yes", "--cluster-port", bus, "--cluster-node-timeout", "5000", "--cluster-require-full-coverage", "no")
+		return &redisNode{redisStore{cluster: redis.NewClusterClient(redisOptions(c))}, server, c}, err
+	}
 }
 
 func redisAddress(c nodeConfig, i int) (host, port, bus string) {
@@ -157,14 +179,4 @@ func (n *redisNode) fill(ctx context.Context, keys []string, values [][]byte) er
 	}
 	_, err := p.Exec(ctx)
 	return err
-}
-
-// cpuTime is that of the server and of the children that rewrite its log.
-func (n *redisNode) cpuTime(ctx context.Context) (sum time.Duration, err error) {
-	info, err := n.own.InfoMap(ctx, "cpu").Result()
-	for _, name := range []string{"sys", "user", "sys_children", "user_children"} {
-		seconds, errParse := strconv.ParseFloat(info["CPU"]["used_cpu_"+name], 64)
-		sum, err = sum+time.Duration(seconds*1e9), errors.Join(err, errParse)
-	}
-	return sum, err
 }

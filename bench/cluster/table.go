@@ -65,7 +65,8 @@ func tabulate(results rounds) string {
 				}
 				steady.addCosts(rs)
 				for _, peer := range cells {
-					if systems[rs[0].System].ours && !systems[peer[0].System].ours {
+					compared := suites[rs[0].Suite].compares(pair{rs[0].Workload, rs[0].System, peer[0].System})
+					if systems[rs[0].System].ours && !systems[peer[0].System].ours && compared {
 						ratios.addRatio(rs, peer)
 					}
 					if systems[rs[0].System].ours && systems[peer[0].System].released {

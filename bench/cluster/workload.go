@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"os/exec"
+	"slices"
 	"time"
 )
 
@@ -64,7 +65,19 @@ type suite struct {
 	pairs                          []pair
 	systems                        []string
 	warm, time, deadline, patience time.Duration // defaults of the flags
+	keys                           int           // the same
 	measure                        func(*cluster, context.Context, options, workload) (outcome, error)
+
+	// sideBySide says that the clusters of all systems last for the whole run, and that a workload has all its rounds
+	// before the next one begins. The cells of a ratio are then only moments apart, so they may be short.
+	sideBySide bool
+}
+
+// compares tells whether the tables have a ratio for the pair. Side by side, callers in the nodes and clients run the
+// same workloads, and a peer is compared only with its own kind.
+func (s suite) compares(p pair) bool {
+	isPaired := slices.ContainsFunc(s.pairs, func(q pair) bool { return q.peer == p.peer })
+	return !s.sideBySide || !isPaired || slices.Contains(s.pairs, p)
 }
 
 var suites = map[string]suite{

@@ -1,0 +1,199 @@
+//go:build dragonboat
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"maps"
+	"slices"
+)
+
+// With Dragonboat each call is a command of the state machine, as its users would write it. Only an update needs
+// a read and a compare-and-set.
+var _ service = (*dragonboatNode)(nil)
+
+// A dragonboatCommand is a zero, which no entry of encodeEntry begins with, one of the letters below, and
+// words, each behind its length. The first word is a key.
+type dragonboatCommand []byte
+
+const (
+	commandPut    = 'p' // and the value, and further pairs
+	commandSwap   = 's' // and the old and the new value; an empty one is none
+	commandCount  = 'c' // and the request, which may be empty
+	commandTouch  = 't'
+	commandAdd    = 'a' // and a value, and the names that get it in the group
+	commandRemove = 'r' // and a name of the group
+)
+
+// newCommand leaves room for so many more bytes.
+func newCommand(letter byte, key string, room int) dragonboatCommand {
+	const lengths = 3 * binary.MaxVarintLen32
+	return withWord(append(make([]byte, 0, 2+lengths+len(key)+room), 0, letter), key)
+}
+
+func withWord[W string | []byte](c dragonboatCommand, word W) dragonboatCommand {
+	return append(binary.AppendUvarint(c, uint64(len(word))), word...)
+}
+
+// apply gives 0 if the command is refused.
+func (s *dragonboatState) apply(c dragonboatCommand, index uint64) (result uint64) {
+	rest := c[2:]
+	next := func() (word []byte) {
+		length, n := binary.Uvarint(rest)
+		word, rest = rest[n:][:length], rest[n:][length:]
+		return word
+	}
+	switch key := string(next()); c[1] {
+	case commandPut:
+		s.Values[key] = bytes.Clone(next())
+		for len(rest) > 0 {
+			key = string(next())
+			s.Values[key] = bytes.Clone(next())
+		}
+	case commandSwap:
+		switch old, value := next(), next(); {
+		case !bytes.Equal(s.Values[key], old):
+			return 0
+		case len(value) == 0:
+			delete(s.Values, key)
+		default:
+			s.Values[key] = bytes.Clone(value)
+		}
+	case commandCount:
+		if request := string(next()); request == "" || s.Numbers[request] == 0 {
+			s.Numbers[key]++
+			s.Numbers[request] = 1
+		}
+		return s.Numbers[key]
+	case commandTouch:
+		s.Numbers[key] = index
+	case commandAdd:
+		if s.Groups[key] == nil {
+			s.Groups[key] = map[string][]byte{}
+		}
+		for value := next(); len(rest) > 0; {
+			s.Groups[key][string(next())] = bytes.Clone(value)
+		}
+	case commandRemove:
+		delete(s.Groups[key], string(next()))
+	}
+	return 1
+}
+
+func (n *dragonboatNode) propose(ctx context.Context, c dragonboatCommand) error {
+	r, err := n.host.SyncPropose(ctx, n.session, c)
+	if err == nil && r.Value == 0 {
+		return errRefused
+	}
+	return err
+}
+
+// fetch tells how many values a query has found. Those are the state's own, without a copy, which is in Dragonboat's favour.
+func (n *dragonboatNode) fetch(ctx context.Context, query func(*dragonboatState) [][]byte) (int, error) {
+	found, err := n.host.SyncRead(ctx, dragonboatShard, query)
+	values, _ := found.([][]byte)
+	return len(values), err
+}
+
+func (n *dragonboatNode) replace(ctx context.Context, key string, old, value []byte) error {
+	return n.propose(ctx, withWord(withWord(newCommand(commandSwap, key, len(old)+len(value)), old), value))
+}
+
+func (n *dragonboatNode) create(ctx context.Context, key string, value []byte) error {
+	return n.replace(ctx, key, nil, value)
+}
+
+func (n *dragonboatNode) update(ctx context.Context, key string, _ bool) error {
+	for {
+		old, err := n.get(ctx, key, quorum)
+		if err == nil {
+			err = n.replace(ctx, key, old, incremented(old))
+		}
+		if err != errRefused {
+			return err
+		}
+	}
+}
+
+func (n *dragonboatNode) touch(ctx context.Context, key string) error {
+	return n.propose(ctx, newCommand(commandTouch, key, 0))
+}
+
+func (n *dragonboatNode) locker(name string) (func(context.Context) error, error) {
+	take := func(ctx context.Context, holder string) error { return n.replace(ctx, name, nil, []byte(holder)) }
+	release := func(ctx context.Context, holder string) error { return n.replace(ctx, name, []byte(holder), nil) }
+	return pollingLocker(take, release), nil
+}
+
+func (n *dragonboatNode) count(ctx context.Context, key string) error {
+	return n.countOnce(ctx, key, "")
+}
+
+func (n *dragonboatNode) countOnce(ctx context.Context, key, request string) error {
+	return n.propose(ctx, withWord(newCommand(commandCount, key, len(request)), request))
+}
+
+func (n *dragonboatNode) add(ctx context.Context, set string, elements ...string) error {
+	return n.putGroup(ctx, set, elements, nil)
+}
+
+func (n *dragonboatNode) remove(ctx context.Context, set, element string) error {
+	return n.propose(ctx, withWord(newCommand(commandRemove, set, len(element)), element))
+}
+
+func (n *dragonboatNode) contains(ctx context.Context, set, element string) (bool, error) {
+	found, err := n.fetch(ctx, func(s *dragonboatState) [][]byte {
+		if value, ok := s.Groups[set][element]; ok {
+			return [][]byte{value}
+		}
+		return nil
+	})
+	return found > 0, err
+}
+
+func (n *dragonboatNode) putMany(ctx context.Context, keys []string, value []byte) error {
+	c := withWord(newCommand(commandPut, keys[0], len(keys)*(len(keys[0])+len(value)+4)), value)
+	for _, key := range keys[1:] {
+		c = withWord(withWord(c, key), value)
+	}
+	return n.propose(ctx, c)
+}
+
+func (n *dragonboatNode) putGroup(ctx context.Context, group string, names []string, value []byte) error {
+	c := withWord(newCommand(commandAdd, group, len(value)+len(names)*(len(names[0])+1)), value)
+	for _, name := range names {
+		c = withWord(c, name)
+	}
+	return n.propose(ctx, c)
+}
+
+func (n *dragonboatNode) getMany(ctx context.Context, keys []string) (int, error) {
+	return n.fetch(ctx, func(s *dragonboatState) [][]byte {
+		values := make([][]byte, 0, len(keys))
+		for _, key := range keys {
+			if value, ok := s.Values[key]; ok {
+				values = append(values, value)
+			}
+		}
+		return values
+	})
+}
+
+func (n *dragonboatNode) list(ctx context.Context, group string) (int, error) {
+	return n.fetch(ctx, func(s *dragonboatState) [][]byte { return valuesOf(s.Groups[group]) })
+}
+
+func (n *dragonboatNode) scan(ctx context.Context) (int, error) {
+	return n.fetch(ctx, func(s *dragonboatState) [][]byte { return valuesOf(s.Values) })
+}
+
+func valuesOf(m map[string][]byte) [][]byte {
+	return slices.AppendSeq(make([][]byte, 0, len(m)), maps.Values(m))
+}
+
+func (*dragonboatNode) watch(context.Context, string, func(), func([]byte)) error {
+	return errors.ErrUnsupported
+}

@@ -1,0 +1,124 @@
+//go:build peers
+
+package main
+
+import (
+	"context"
+	"errors"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// In etcd a set or a group is the keys with a prefix, and a counter is a value that is updated.
+var _ service = etcdStore{}
+
+func (s etcdStore) create(ctx context.Context, key string, value []byte) error {
+	_, _, err := s.putIf(ctx, key, value, 0)
+	return err
+}
+
+// update takes the value for each further attempt from the answer to the one before.
+func (s etcdStore) update(ctx context.Context, key string, _ bool) error {
+	r, err := s.kv.Get(ctx, key)
+	if err != nil {
+		return err
+	}
+	var value []byte
+	var revision int64
+	if len(r.Kvs) > 0 {
+		value, revision = r.Kvs[0].Value, r.Kvs[0].ModRevision
+	}
+	for err = errRefused; err == errRefused; {
+		value, revision, err = s.putIf(ctx, key, incremented(value), revision)
+	}
+	return err
+}
+
+func (etcdStore) touch(context.Context, string) error { return errors.ErrUnsupported }
+
+func (s etcdStore) count(ctx context.Context, key string) error { return s.update(ctx, key, false) }
+
+func (etcdStore) countOnce(context.Context, string, string) error { return errors.ErrUnsupported }
+
+func (s etcdStore) add(ctx context.Context, set string, elements ...string) error {
+	return s.putGroup(ctx, set, elements, nil)
+}
+
+func (s etcdStore) remove(ctx context.Context, set, element string) error {
+	_, err := s.kv.Delete(ctx, set+"/"+element)
+	return err
+}
+
+func (s etcdStore) contains(ctx context.Context, set, element string) (bool, error) {
+	found, err := s.fetch(ctx, set+"/"+element)
+	return found > 0, err
+}
+
+func (s etcdStore) putMany(ctx context.Context, keys []string, value []byte) error {
+	return s.putAll(ctx, "", keys, value)
+}
+
+func (s etcdStore) putGroup(ctx context.Context, group string, names []string, value []byte) error {
+	return s.putAll(ctx, group+"/", names, value)
+}
+
+func (s etcdStore) putAll(ctx context.Context, prefix string, names []string, value []byte) error {
+	var puts []clientv3.Op
+	for _, name := range names {
+		puts = append(puts, clientv3.OpPut(prefix+name, string(value)))
+	}
+	_, err := s.kv.Txn(ctx).Then(puts...).Commit()
+	return err
+}
+
+func (s etcdStore) getMany(ctx context.Context, keys []string) (found int, _ error) {
+	var gets []clientv3.Op
+	for _, key := range keys {
+		gets = append(gets, clientv3.OpGet(key))
+	}
+	r, err := s.kv.Txn(ctx).Then(gets...).Commit()
+	if err != nil {
+		return 0, err
+	}
+	for _, response := range r.Responses {
+		found += len(response.GetResponseRange().Kvs)
+	}
+	return found, nil
+}
+
+func (s etcdStore) list(ctx context.Context, group string) (int, error) {
+	return s.fetch(ctx, group+"/", clientv3.WithPrefix())
+}
+
+func (s etcdStore) scan(ctx context.Context) (int, error) {
+	return s.fetch(ctx, plainPrefix, clientv3.WithPrefix())
+}
+
+// fetch tells how many values a get has brought.
+func (s etcdStore) fetch(ctx context.Context, key string, opts ...clientv3.OpOption) (int, error) {
+	r, err := s.kv.Get(ctx, key, opts...)
+	if err != nil {
+		return 0, err
+	}
+	return len(r.Kvs), nil
+}
+
+// watch leaves etcd's watch open, since the client within a server may hang when many end at once. Its key is
+// never written again.
+func (s etcdStore) watch(ctx context.Context, key string, begun func(), seen func([]byte)) error {
+	responses := s.kv.(*clientv3.Client).Watch(context.WithoutCancel(ctx), key, clientv3.WithCreatedNotify())
+	for {
+		select {
+		case r, open := <-responses:
+			if err := r.Err(); err != nil || !open {
+				return err
+			}
+			begun()
+			for _, e := range r.Events {
+				seen(e.Kv.Value)
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}

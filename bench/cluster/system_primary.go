@@ -1,0 +1,48 @@
+package main
+
+import "context"
+
+// Redis and Valkey without a cluster: one primary and two replicas, so that there are three copies.
+func init() {
+	systems["redis-primary"] = system{open: openPrimary("redis-server"), dial: dialPrimary, nodes: 3, alwaysSyncs: true}
+	systems["valkey-primary"] = system{open: openPrimary("valkey-server"), dial: dialPrimary, nodes: 3, alwaysSyncs: true}
+}
+
+func dialPrimary(ctx context.Context, c nodeConfig) (store, error) {
+	s := newPlainRedis(c, c.Fronts[:1], true)
+	return s, s.loadScripts(ctx)
+}
+
+// A primaryNode looks after the primary, if it is the first node, or else a replica. It calls the primary.
+type primaryNode struct {
+	plainRedis
+	redisServer
+	config nodeConfig
+}
+
+func openPrimary(program string) func(nodeConfig) (node, error) {
+	return func(c nodeConfig) (node, error) {
+		options := []string{"--auto-aof-rewrite-percentage", "0"}
+		if c.index() > 0 {
+			host, port, _ := redisAddress(c, 0)
+			options = append(options, "--replicaof", host, port)
+		}
+		server, err := startRedis(program, c, options...)
+		return &primaryNode{newPlainRedis(c, c.Fronts[:1], true), server, c}, err
+	}
+}
+
+func (n *primaryNode) ready(ctx context.Context) error {
+	_, err := askRedis(ctx, n.config.Fronts[0], "state=online", len(n.config.Fronts)-1, "INFO", "replication")
+	return err
+}
+
+func (n *primaryNode) leads() bool { return n.config.index() == 0 }
+
+func (n *primaryNode) fill(ctx context.Context, keys []string, values [][]byte) error {
+	args := []any{"MSET"}
+	for i, key := range keys {
+		args = append(args, key, values[i])
+	}
+	return n.write(ctx, args...).Err()
+}
