@@ -55,8 +55,13 @@ func TestAllocations(t *testing.T) {
 					t.Fatal(found, certain)
 				}
 			}), "ReadMemory")
+			visited := 0
+			visit := func(r Record, _ bool) { visited += len(r.Value) }
+			require.Zero(t, testing.AllocsPerRun(99, func() { tree.VisitMemory(token, k, visit) }), "VisitMemory")
 			require.NoError(t, tree.Compact(context.Background()))
 			get()
+			require.Zero(t, testing.AllocsPerRun(99, func() { _ = tree.Visit(token, k, visit) }), "Visit")
+			require.Equal(t, 200*len(value), visited)
 			where := "a table"
 			if o.CacheBytes >= 0 {
 				where = "the cache"

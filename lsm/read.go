@@ -213,24 +213,35 @@ func (t *Tree) expired(deadline int64) bool {
 func (t *Tree) Read(key []byte) (Record, bool, error) { return t.ReadToken(base.Token(key), key) }
 
 // ReadToken is Read for a key with the given token.
-func (t *Tree) ReadToken(token uint64, key []byte) (Record, bool, error) {
+func (t *Tree) ReadToken(token uint64, key []byte) (r Record, found bool, err error) {
+	err = t.Visit(token, key, func(own Record, ok bool) {
+		r, found = own, ok
+		if ok {
+			r.Key, r.Value = bytes.Clone(key), bytes.Clone(own.Value)
+		}
+	})
+	return r, found, err
+}
+
+// Visit is ReadToken without a copy of the value. Unless it fails it calls visit with the record, or with the zero
+// Record if there is none. The record is the tree's, and valid until visit returns, which must not block.
+func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool)) error {
 	ticket := t.beginRead(token)
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	v := t.acquire(l.slot)
 	if v == nil {
-		return Record{}, false, ErrClosed
+		return ErrClosed
 	}
 	defer t.release(v, l.slot)
 	l.keepPlaces(true)
 	defer l.keepPlaces(false)
-	if err := l.full(t, v, ticket, token, key); err != nil || !l.found {
-		return Record{}, false, err
+	err := l.full(t, v, ticket, token, key)
+	if err == nil {
+		visit(l.r, l.found)
 	}
-	r := l.r
-	r.Key, r.Value = bytes.Clone(key), bytes.Clone(l.r.Value)
 	l.r = Record{}
-	return r, true, nil
+	return err
 }
 
 // complete reports, from memory, whether there is no more of the key than was found: not in
@@ -261,8 +272,7 @@ func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certa
 		return Record{}, false, false
 	}
 	defer t.release(v, l.slot)
-	l.begin(t, v, token, key)
-	certain = !worst.Caches && (l.cached(t, v, token, key) || l.complete(t, v, token, nil))
+	certain = l.inMemory(t, v, token, key)
 	r, found = l.r, l.found
 	if found {
 		n := len(dst)
@@ -270,6 +280,29 @@ func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certa
 	}
 	l.r = Record{}
 	return r, found, certain
+}
+
+// VisitMemory is Visit from memory alone, as ReadMemory reads. It calls visit only if memory is certain.
+func (t *Tree) VisitMemory(token uint64, key []byte, visit func(r Record, found bool)) (certain bool) {
+	l := t.lookups.Get().(*lookup)
+	defer t.lookups.Put(l)
+	v := t.acquire(l.slot)
+	if v == nil {
+		return false
+	}
+	defer t.release(v, l.slot)
+	certain = l.inMemory(t, v, token, key)
+	if certain {
+		visit(l.r, l.found)
+	}
+	l.r = Record{}
+	return certain
+}
+
+// inMemory looks into the memtables and the cache, and reports whether no table can add to what it has found.
+func (l *lookup) inMemory(t *Tree, v *version, token uint64, key []byte) bool {
+	l.begin(t, v, token, key)
+	return !worst.Caches && (l.cached(t, v, token, key) || l.complete(t, v, token, nil))
 }
 
 // Overwritten reports, from memory, whether what was written last of a token are plain

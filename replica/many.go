@@ -46,7 +46,11 @@ func (q *ManyRequest) appendHead(dst []byte) []byte {
 
 // AppendRead encodes a request to read.
 func (q *ManyRequest) AppendRead(dst []byte) []byte {
-	dst = q.appendHead(dst)
+	size := manyHead
+	for i := range q.Records {
+		size += 2 + len(q.Records[i].Key)
+	}
+	dst = q.appendHead(slices.Grow(dst, size))
 	for i := range q.Records {
 		dst = binary.LittleEndian.AppendUint16(dst, uint16(len(q.Records[i].Key)))
 		dst = append(dst, q.Records[i].Key...)
@@ -56,7 +60,7 @@ func (q *ManyRequest) AppendRead(dst []byte) []byte {
 
 // AppendWrite encodes a request to write.
 func (q *ManyRequest) AppendWrite(dst []byte) []byte {
-	dst = q.appendHead(dst)
+	dst = q.appendHead(slices.Grow(dst, manyHead+sizeOf(q.Records)))
 	for i := range q.Records {
 		dst = appendKeyRecord(dst, &q.Records[i])
 	}
@@ -137,20 +141,23 @@ const manyAnswerHead = 1 + 8 + 8 + 4
 
 // Append encodes the reply.
 func (p *ManyReply) Append(dst []byte) []byte {
-	dst = p.AppendHead(dst)
+	dst = p.AppendHead(slices.Grow(dst, replyHead+len(p.Answers)*manyAnswerHead))
 	for i := range p.Answers {
-		a := &p.Answers[i]
-		dst = append(dst, byte(a.Status))
-		dst = binary.LittleEndian.AppendUint64(dst, a.Dot.Stamp)
-		dst = binary.LittleEndian.AppendUint64(dst, a.Dot.Actor)
-		if !a.Record.Found() {
-			dst = binary.LittleEndian.AppendUint32(dst, 0)
-			continue
-		}
-		dst = binary.LittleEndian.AppendUint32(dst, uint32(recordHead+len(a.Record.Value)))
-		dst = append(appendRecordHead(dst, a.Record), a.Record.Value...)
+		dst = p.Answers[i].Append(dst)
 	}
 	return dst
+}
+
+// Append encodes one answer, for an owner that makes its reply key by key. The answers follow Reply.AppendHead.
+func (a *ManyAnswer) Append(dst []byte) []byte {
+	dst = append(dst, byte(a.Status))
+	dst = binary.LittleEndian.AppendUint64(dst, a.Dot.Stamp)
+	dst = binary.LittleEndian.AppendUint64(dst, a.Dot.Actor)
+	if !a.Record.Found() {
+		return binary.LittleEndian.AppendUint32(dst, 0)
+	}
+	dst = binary.LittleEndian.AppendUint32(dst, uint32(recordHead+len(a.Record.Value)))
+	return append(appendRecordHead(dst, a.Record), a.Record.Value...)
 }
 
 // DecodeManyReply decodes the reply to a request of n keys. Values alias b.
@@ -236,11 +243,7 @@ type ScanReply struct {
 
 // Append encodes the page.
 func (p *ScanReply) Append(dst []byte) []byte {
-	size := replyHead + 5 + len(p.Last)
-	for i := range p.Records {
-		size += p.Records[i].Size()
-	}
-	dst = p.AppendHead(slices.Grow(dst, size))
+	dst = p.AppendHead(slices.Grow(dst, replyHead+5+len(p.Last)+sizeOf(p.Records)))
 	more := byte(0)
 	if p.More {
 		more = 1

@@ -36,7 +36,7 @@ func found(rec replica.Record, horizon uint64) Found {
 	if !rec.Found() {
 		return Found{horizon: horizon}
 	}
-	rec.Value = append(make([]byte, 0, len(rec.Value)), rec.Value...)
+	rec.Value = store.CloneValue(rec.Value)
 	return Found{Record: rec, horizon: horizon}
 }
 
@@ -399,10 +399,8 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.
 	if inMemory || diskUntil == nil {
 		return got, ok
 	}
-	if own, err := c.store.ReadForCall(bytesOf(key), *diskUntil); err == nil {
-		take(own)
-	}
-	return got, ok
+	err := c.store.VisitForCall(bytesOf(key), *diskUntil, take)
+	return got, ok && err == nil
 }
 
 // levelIn is the level at which a call for the key must be made: the one asked for, or Quorum if

@@ -16,7 +16,7 @@ import (
 // If ctx has a room.Claim that becomes Short, nothing of the result may be used.
 func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, failed []error) []Found {
 	c.Counts.Gets.Add(uint64(len(keys)))
-	var todo []int
+	todo := make([]int, 0, len(keys))
 	for i := range keys {
 		if failed[i] == nil {
 			todo = append(todo, i)
@@ -42,30 +42,86 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, f
 	return got
 }
 
-// A keyRead is one key among those that are read together.
-type keyRead struct {
-	replica.Read
-	index   int // in the call
-	key     string
-	targets []cluster.Target
-	asked   int          // targets[:asked] were
-	holders replica.Need // see holdersNeeded
+// A readPlan says which owners are asked for a key, and which must answer. Keys with the same owners can share one.
+type readPlan struct {
+	partition     int
+	targets       []cluster.Target
+	first         int          // targets[:first] are asked at the start
+	need, holders replica.Need // see holdersNeeded
+	space         [3]cluster.Target
 }
 
-func (k *keyRead) pending() bool { return k.Verdict() == replica.Pending }
+// planRead gives nil if the keys of partition p must be read one by one.
+func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
+	plan := &readPlan{partition: p}
+	targets, need, err := choose(v, p, &Failure{Op: OpGet, Level: level}, plan.space[:0])
+	countsByCentre := len(need.Groups) > 0 && !v.Moving(p)
+	if err != nil || countsByCentre {
+		return nil
+	}
+	plan.first = askedAtFirst(targets, need, v.Moving(p), now)
+	plan.targets, plan.need, plan.holders = targets, need, holdersNeeded(targets, level, need, false)
+	return plan
+}
+
+// A keyRead is one key among those that are read together. It only finds out whether the answers are all the same,
+// which takes a small part of the memory of a replica.Read.
+type keyRead struct {
+	*readPlan
+	index int // in the call
+	asked int // targets[:asked] were
+	// answered and failed have a bit for each target.
+	answered, failed uint64
+	record           *replica.Record // one of the answers
+	own              bool            // that is this node's, whose value is a copy already
+	differ           bool
+}
+
+// answer notes what target i holds. A stripped copy has another deadline than a whole one of the same write.
+func (k *keyRead) answer(i int, rec *replica.Record) {
+	k.answered |= 1 << i
+	if k.record != nil && (!rec.Same(*k.record) || rec.Deadline != k.record.Deadline) {
+		k.differ = true
+	}
+	if !k.own {
+		k.record, k.own = rec, k.targets[i].Local()
+	}
+}
+
+func (k *keyRead) pending() bool {
+	return !k.need.Met(k.answered) && k.need.Possible(k.failed, len(k.targets))
+}
 
 // needsNoRepair reports whether enough owners have given the same answer, and hold its record if it has one.
 func (k *keyRead) needsNoRepair() bool {
-	if k.Verdict() != replica.Done || !k.Agreed() {
+	if k.differ || !k.need.Met(k.answered) {
 		return false
 	}
-	return !k.Joined().Found() || k.holders.Met(k.HolderSet())
+	return !k.record.Found() || k.holders.Met(k.answered)
 }
 
-// askNext adds the key, the n-th of its call, to the share of its next owner if that has room.
-func (k *keyRead) askNext(n int, all *shares) {
-	if s := all.of(k.targets[k.asked].Node, 0); s.keyBytes+len(k.key) <= replica.ManyBytes {
-		s.add(slot{n, k.asked}, k.key, replica.Record{})
+// found gives the answer of a read that needsNoRepair.
+func (k *keyRead) found() Found {
+	if k.own {
+		return Found{Record: *k.record}
+	}
+	return found(*k.record, 0)
+}
+
+// A readGroup is keys that are read together.
+type readGroup struct {
+	*Coordinator
+	view  *cluster.View
+	keys  []string // of the call
+	reads []keyRead
+}
+
+// askNext adds the n-th read to the share of its next owner if that has room. A new share expects so many keys.
+func (g *readGroup) askNext(n int, all *shares, expected int) {
+	k := &g.reads[n]
+	if s, key := all.of(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
+		s.expect(expected)
+		s.add(slot{n, k.asked}, key, replica.Record{})
 	}
 	k.asked++
 }
@@ -78,31 +134,31 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 	if ended != nil || err != nil {
 		return todo
 	}
-	var reads []*keyRead
+	g := readGroup{Coordinator: c, view: v, keys: keys, reads: make([]keyRead, 0, len(todo))}
 	var first shares
 	start := run.Now()
+	expected := len(todo) * len(v.Holders(0)) / len(v.Nodes)
+	var plan *readPlan
 	for _, i := range todo {
-		p := v.Partition(bytesOf(keys[i]))
-		targets, need, err := choose(v, p, &Failure{Op: OpGet, Level: level}, nil)
-		countsByCentre := len(need.Groups) > 0 && !v.Moving(p)
-		if err != nil || countsByCentre {
+		if p := v.Partition(bytesOf(keys[i])); plan == nil || !sameOwners(v, plan.partition, p) {
+			plan = planRead(v, p, level, start)
+		}
+		if plan == nil {
 			left = append(left, i)
 			continue
 		}
-		asked := askedAtFirst(targets, need, v.Moving(p), start)
-		k := &keyRead{Read: replica.NewRead(need, len(targets)), index: i, key: keys[i], targets: targets, holders: holdersNeeded(targets, level, need, false)}
-		for range asked {
-			k.askNext(len(reads), &first)
+		g.reads = append(g.reads, keyRead{readPlan: plan, index: i})
+		for range plan.first {
+			g.askNext(len(g.reads)-1, &first, expected)
 		}
-		reads = append(reads, k)
 	}
-	if lacksRoom := c.collectReads(ctx, v, first, reads, deadline); lacksRoom > 0 {
+	if lacksRoom := g.collect(ctx, first, deadline); lacksRoom > 0 {
 		_ = room.Of(ctx).Wait(ctx, deadline, lacksRoom) // the reads that follow tell of a failure
 		return todo
 	}
-	for _, k := range reads {
-		if k.needsNoRepair() {
-			got[k.index] = found(k.Joined(), 0)
+	for n := range g.reads {
+		if k := &g.reads[n]; k.needsNoRepair() {
+			got[k.index] = k.found()
 		} else {
 			left = append(left, k.index)
 		}
@@ -110,23 +166,33 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 	return left
 }
 
+// pending reports whether any read waits for an answer.
+func (g *readGroup) pending() bool {
+	for n := range g.reads {
+		if g.reads[n].pending() {
+			return true
+		}
+	}
+	return false
+}
+
 // leftOut reports whether an owner had no room for a value. A caller who counts its room does better
 // to ask for fewer keys than to have them all read one by one.
 func leftOut(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded }
 
-// collectReads sends the shares and counts what comes back in time. After each SpareAfter it
+// collect sends the shares and counts what comes back in time. After each SpareAfter it
 // asks one more owner of every key that is still open, and counts the time against the first owners that are
 // silent, as a single read does. It ends at an answer that the caller has no room for, and gives its size.
-func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first shares, reads []*keyRead, deadline time.Time) (lacksRoom int) {
-	answered := make(chan *share, (1+replica.MaxOwners)*len(v.Nodes)) // all that may be asked
-	c.sendShares(v, replica.OpReadMany, first, answered, deadline)
+func (g *readGroup) collect(ctx context.Context, first shares, deadline time.Time) (lacksRoom int) {
+	answered := make(chan *share, (1+replica.MaxOwners)*len(g.view.Nodes)) // all that may be asked
+	g.sendShares(g.view, replica.OpReadMany, first, answered, deadline)
 	spareAt, silent := run.Now().Add(first.patience()), slices.Clone(first)
-	for outstanding := len(first); outstanding > 0 && slices.ContainsFunc(reads, (*keyRead).pending); {
+	for outstanding := len(first); outstanding > 0 && g.pending(); {
 		s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered)
 		if err == nil {
 			outstanding--
 			silent = slices.DeleteFunc(silent, func(other *share) bool { return other == s })
-			lacksRoom = c.countShare(ctx, s, reads)
+			lacksRoom = g.countShare(ctx, s)
 			if lacksRoom > 0 {
 				return lacksRoom
 			}
@@ -139,13 +205,13 @@ func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first s
 			s.to.NoteRead(run.Now(), run.Since(s.sent))
 		}
 		var spares shares
-		for n, k := range reads {
-			if k.pending() && k.asked < len(k.targets) {
-				k.askNext(n, &spares)
+		for n := range g.reads {
+			if k := &g.reads[n]; k.pending() && k.asked < len(k.targets) {
+				g.askNext(n, &spares, 0)
 			}
 		}
-		c.Counts.SpareReads.Add(uint64(len(spares)))
-		c.sendShares(v, replica.OpReadMany, spares, answered, deadline)
+		g.Counts.SpareReads.Add(uint64(len(spares)))
+		g.sendShares(g.view, replica.OpReadMany, spares, answered, deadline)
 		outstanding, spareAt = outstanding+len(spares), run.Now().Add(spares.patience())
 	}
 	return 0
@@ -153,18 +219,19 @@ func (c *Coordinator) collectReads(ctx context.Context, v *cluster.View, first s
 
 // countShare counts an owner's answer for each key of its share. If the caller has no room for the values it
 // counts nothing, and gives their size.
-func (c *Coordinator) countShare(ctx context.Context, s *share, reads []*keyRead) (lacksRoom int) {
+func (g *readGroup) countShare(ctx context.Context, s *share) (lacksRoom int) {
 	size := s.room()
 	fits := room.Take(ctx, size)
 	if !fits || (slices.ContainsFunc(s.reply.Answers, leftOut) && room.Of(ctx).Hurried()) {
 		return max(size, 1)
 	}
 	for n, at := range s.slots {
+		k := &g.reads[at.key]
 		answered := s.failed.err == nil && s.reply.Answers[n].Status == replica.OK
-		if answered && c.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) == nil {
-			reads[at.key].Answer(at.target, s.reply.Answers[n].Record)
+		if answered && g.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) == nil {
+			k.answer(at.target, &s.reply.Answers[n].Record)
 		} else {
-			reads[at.key].Fail(at.target)
+			k.failed |= 1 << at.target
 		}
 	}
 	return 0

@@ -171,7 +171,11 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		horizon = max(horizon, c.horizon)
 	}
 	c.mu.Unlock()
-	out.Found = found(joined, horizon)
+	if len(joined.Value) > keepValueBytes { // dropLarge gives this memory up, so the caller can have it.
+		out.Found = Found{Record: joined, horizon: horizon}
+	} else {
+		out.Found = found(joined, horizon)
+	}
 	return out
 }
 
@@ -282,8 +286,10 @@ func (c *readCall) readLocally(i int) {
 		return
 	}
 	started := c.store.Go(func() {
-		own, err := c.store.ReadForCall(c.key, c.until)
-		c.note(i, own, c.store.Place().Number, err)
+		err := c.store.VisitForCall(c.key, c.until, func(own store.Copy) { c.note(i, own, c.store.Place().Number, nil) })
+		if err != nil {
+			c.note(i, store.Copy{}, c.store.Place().Number, err)
+		}
 	})
 	if !started {
 		c.note(i, store.Copy{}, 0, errs.Overloaded)

@@ -51,6 +51,21 @@ func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster
 	return targets, need, nil
 }
 
+// sameOwners reports whether two partitions have the same owners, in any order, and neither is moving. What choose
+// gives for one then serves for the other.
+func sameOwners(v *cluster.View, p, q int) bool {
+	these, those := v.Holders(p), v.Holders(q)
+	if len(these) != len(those) || v.Moving(p) || v.Moving(q) {
+		return false
+	}
+	for _, i := range these {
+		if !slices.Contains(those, i) {
+			return false
+		}
+	}
+	return true
+}
+
 // askedAtFirst gives how many targets a read asks at its start. That is one more than it needs if it is time to
 // try a slow owner again. That one is moved up; the read does not wait for it.
 func askedAtFirst(targets []cluster.Target, need replica.Need, moving bool, now time.Time) int {

@@ -1,8 +1,9 @@
 package store
 
 import (
+	"bytes"
+	"cmp"
 	"iter"
-	"sync"
 	"time"
 
 	"example.com/kvstore/internal/base/defences"
@@ -45,34 +46,31 @@ func (c *Copy) OpenTo(q *replica.Request) bool {
 	return (c.Contested || c.Swept) && paxos.Proposed(&c.Record)
 }
 
-// scratch is memory for the value of one read; larger values are allocated.
-var scratch = sync.Pool{New: func() any { return new([8 << 10]byte) }}
-
-// Peek calls use with the copy of a key if memory alone can tell it, and reports whether
-// it did. It never blocks. The value is valid until use returns.
-func (s *Store) Peek(key []byte, use func(Copy)) bool {
-	buf := scratch.Get().(*[8 << 10]byte)
-	defer scratch.Put(buf)
+// Peek calls use with the copy of a key if memory alone can tell it, and reports whether it did. It never
+// blocks, and nor must use. The value is the engine's own memory, which may be unmapped once use returns.
+func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 	token := lsm.Token(key)
 	// These three are taken before the record, so that a drop, a sweep or a purge during the read shows.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.Drops()
 	horizon := s.Horizons.covering(token)
 	check := s.beginReadCheck(token)
-	rec, found, certain := s.tree.ReadMemory(token, key, buf[:0])
-	c := Copy{Horizon: HorizonDot(horizon)}
-	if found {
-		c.Record = Record(rec)
-	}
-	if !certain || s.Moves.checkRead(moves, token, token) != nil {
-		return false
-	}
-	c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
-	if invariants.Enabled {
-		check.end(&c)
-	}
-	use(c)
-	return true
+	s.tree.VisitMemory(token, key, func(rec lsm.Record, found bool) {
+		if s.Moves.checkRead(moves, token, token) != nil {
+			return
+		}
+		c := Copy{Horizon: HorizonDot(horizon)}
+		if found {
+			c.Record = Record(rec)
+		}
+		c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		if invariants.Enabled {
+			check.end(&c)
+		}
+		use(c)
+		used = true
+	})
+	return used
 }
 
 // Prefetch makes reads and writes of the tokens cheaper that follow within microseconds.
@@ -82,42 +80,61 @@ func (s *Store) Prefetch(tokens ...uint64) { s.tree.Prefetch(tokens...) }
 func (s *Store) Lazy() bool { return s.Damage.lazy }
 
 // Read reads the copy of a key, from the disk if need be. The value is the caller's.
-func (s *Store) Read(key []byte) (Copy, error) {
-	token := lsm.Token(key)
-	moves := s.Moves.state.Load() // The order is that of Peek.
-	drops := s.Ballots.Drops()
-	c := Copy{Horizon: HorizonDot(s.Horizons.covering(token))}
-	check := s.beginReadCheck(token)
-	rec, found, err := s.tree.ReadToken(token, key)
-	if err := s.Moves.checkRead(moves, token, token); err != nil {
-		return Copy{}, err
-	}
-	if found && err == nil {
-		c.Record = Record(rec)
-	}
-	c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
-	if invariants.Enabled && err == nil {
-		check.end(&c)
-	}
-	return c, errs.FromEngine(err)
-}
-
-// ReadForCall is Read for a caller who waits until the deadline. While the disk is swamped it waits for its turn, and
-// fails with Overloaded if that comes too late.
-func (s *Store) ReadForCall(key []byte, deadline time.Time) (Copy, error) {
-	c, _, err := s.ReadForCallAt(key, run.Now(), deadline)
+func (s *Store) Read(key []byte) (c Copy, err error) {
+	err = s.visit(key, c.keep)
 	return c, err
 }
 
-// ReadForCallAt is ReadForCall for a caller that has just read the clock. It gives the time at which it has ended,
-// which spares the next read of a batch the clock.
-func (s *Store) ReadForCallAt(key []byte, now, deadline time.Time) (c Copy, ended time.Time, err error) {
-	turn, inTime := s.readQueue.Enter(now, deadline)
-	if !inTime {
-		return Copy{}, run.Now(), errs.Overloaded
+// keep makes c a copy of lent that has its own value.
+func (c *Copy) keep(lent Copy) {
+	*c = lent
+	c.Value = bytes.Clone(lent.Value)
+}
+
+// visit is Peek that goes to the disk if need be. It calls use unless it fails.
+func (s *Store) visit(key []byte, use func(Copy)) error {
+	token := lsm.Token(key)
+	moves := s.Moves.state.Load() // The order is that of Peek.
+	drops := s.Ballots.Drops()
+	horizon := s.Horizons.covering(token)
+	check := s.beginReadCheck(token)
+	var moved error
+	err := s.tree.Visit(token, key, func(rec lsm.Record, found bool) {
+		moved = s.Moves.checkRead(moves, token, token)
+		if moved != nil {
+			return
+		}
+		c := Copy{Horizon: HorizonDot(horizon)}
+		if found {
+			c.Record = Record(rec)
+		}
+		c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		if invariants.Enabled {
+			check.end(&c)
+		}
+		use(c)
+	})
+	if err != nil {
+		return cmp.Or(s.Moves.checkRead(moves, token, token), errs.FromEngine(err))
 	}
-	c, err = s.Read(key)
-	return c, s.readQueue.Leave(turn), err
+	return moved
+}
+
+// VisitForCall is Peek that goes to the disk if need be, for a caller who waits until the deadline. It calls use unless
+// it fails. While the disk is swamped it waits for its turn, and fails with Overloaded if that comes too late.
+func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(Copy)) error {
+	turn, inTime := s.readQueue.Enter(run.Now(), deadline)
+	if !inTime {
+		return errs.Overloaded
+	}
+	defer s.readQueue.Leave(turn)
+	return s.visit(key, use)
+}
+
+// ReadForCall is VisitForCall whose value is the caller's.
+func (s *Store) ReadForCall(key []byte, deadline time.Time) (c Copy, err error) {
+	err = s.VisitForCall(key, deadline, c.keep)
+	return c, err
 }
 
 // ReadsQuickly reports whether ReadForCall can be expected to return soon.

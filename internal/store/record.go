@@ -30,6 +30,13 @@ func Record(rec lsm.Record) replica.Record {
 	return replica.Record{Dot: rec.Max, Causal: rec.Kind == lsm.Causal, Tombstone: rec.Kind == lsm.Tombstone, Deadline: rec.Deadline, Value: rec.Value}
 }
 
+// CloneValue copies a value into memory of just its size. The copy is never nil.
+func CloneValue(value []byte) []byte {
+	clone := make([]byte, len(value)) // The compiler does not zero memory that is copied to at once.
+	copy(clone, value)
+	return clone
+}
+
 // LowestStamp is the stamp of the oldest sibling in r. It fails if r does not decode.
 func LowestStamp(r *replica.KeyRecord) (uint64, error) {
 	rec, err := engineRecord(r)

@@ -488,7 +488,7 @@ func (w *Write) Detach() (size int) {
 func (w *Write) reset() {
 	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
 	clear(w.Answers)
-	w.batch, w.notes = w.batch[:0], w.notes[:0]
+	w.batch, w.notes = slices.Grow(w.batch[:0], len(w.Records)), slices.Grow(w.notes[:0], len(w.Records))
 	w.Stored, w.InGroup = 0, false
 	w.tally.terms = w.tally.terms[:0]
 }

@@ -16,10 +16,6 @@ import (
 // digestAbove is the size of a value that is worth a digest.
 const digestAbove = 512
 
-// An answer for many keys ends when it has mostLargeBytes in values above room.FreeBytes. Those are
-// read as well one by one, and its coordinator may have no room for more.
-const mostLargeBytes = 1 << 20
-
 // offerEvery is how often an answer is offered to a full queue.
 const offerEvery = time.Millisecond
 
@@ -67,12 +63,15 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	claim.Begin(o.life.Context(), o.answering)
 	defer claim.Release()
 	for {
-		c, err := o.store.ReadForCall(q.Key, r.Deadline)
+		var p replica.Reply
+		err := o.store.VisitForCall(q.Key, r.Deadline, func(c store.Copy) {
+			p = o.readReply(r, c, &q)
+			p.Record.Value = store.CloneValue(p.Record.Value) // Of a digest that is next to nothing.
+		})
 		if err != nil {
 			r.Answer(errs.Status(err))
 			return
 		}
-		p := o.readReply(r, c, &q)
 		size := len(p.Record.Value)
 		if claim.Take(size) {
 			var head [128]byte
@@ -120,58 +119,4 @@ func digestFor(r cluster.Request, rec replica.Record) replica.Record {
 		return rec.AsSkeletonDigest()
 	}
 	return rec.AsDigest()
-}
-
-func (o *Owner) serveReadMany(r cluster.Request) {
-	q, err := replica.DecodeReadMany(r.Body)
-	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil && o.readable(r) {
-		claim := o.answering.Claim(o.life.Context())
-		defer claim.Release()
-		p := o.readMany(claim, &q, r.Deadline)
-		o.Counts.Batches.Add(1)
-		o.Counts.Reads.Add(uint64(len(q.Records)))
-		o.insist(r, nil, p.Append(nil))
-	}
-}
-
-// ReadMany reads several keys, as far as they fit into one message and there is room for them.
-// It may wait for the disk.
-func (o *Owner) ReadMany(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
-	claim := o.answering.Claim(o.life.Context())
-	defer claim.Release()
-	return o.readMany(claim, q, deadline)
-}
-
-func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
-	place := o.store.Place()
-	var size, large int
-	full, now := false, run.Now()
-	answers := make([]replica.ManyAnswer, len(q.Records))
-	for i := range q.Records {
-		key, a := q.Records[i].Key, &answers[i]
-		a.Status = place.Admit(q.Epoch, place.Partition(key))
-		switch {
-		case a.Status != replica.OK:
-		case full || large >= mostLargeBytes || size > replica.ManyBytes || now.After(deadline):
-			a.Status = replica.Overloaded
-		default:
-			c, ended, err := o.store.ReadForCallAt(key, now, deadline)
-			now = ended
-			full = !claim.Take(len(c.Value))
-			if full {
-				a.Status = replica.Overloaded
-				continue
-			}
-			if c.NotFirm() { // this reply cannot tell that, so the key is read alone
-				a.Status = replica.Superseded
-				continue
-			}
-			a.Record, a.Status = c.Record, errs.Status(err)
-			size += len(c.Value)
-			if len(c.Value) > room.FreeBytes {
-				large += len(c.Value)
-			}
-		}
-	}
-	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: answers}
 }

@@ -60,8 +60,8 @@ func (q *ReadQueue) begin(now time.Time) Turn {
 	return t
 }
 
-// Leave ends a turn, and gives the time.
-func (q *ReadQueue) Leave(t Turn) time.Time {
+// Leave ends a turn.
+func (q *ReadQueue) Leave(t Turn) {
 	q.atDisk.Add(-1)
 	took := run.Since(t.began)
 	now, slow := t.began.Add(took), pace.IsSlow(took)
@@ -69,13 +69,12 @@ func (q *ReadQueue) Leave(t Turn) time.Time {
 	q.slow.Store(slow)
 	hasQueued := slow && t.beside >= pace.LeastDepth
 	if !q.limited.Load() && !hasQueued {
-		return now
+		return
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.mu.depth.Read(now, took, t.beside, len(q.mu.waiting) > 0)
 	q.admitLocked(now)
-	return now
 }
 
 // IsQuick reports whether a read that begins now can be expected to end soon.

@@ -1,0 +1,108 @@
+package owner
+
+import (
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/room"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// An answer for many keys ends when it has mostLargeBytes in values above room.FreeBytes. Those are
+// read as well one by one, and its coordinator may have no room for more.
+const mostLargeBytes = 1 << 20
+
+func (o *Owner) serveReadMany(r cluster.Request) {
+	q, err := replica.DecodeReadMany(r.Body)
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.readable(r) {
+		return
+	}
+	claim := o.answering.Claim(o.life.Context())
+	defer claim.Release()
+	answers := newMessage()
+	defer answers.free()
+	o.readMany(claim, &q, r.Deadline, func(a replica.ManyAnswer) { answers.bytes = a.Append(answers.bytes) })
+	o.Counts.Batches.Add(1)
+	o.Counts.Reads.Add(uint64(len(q.Records)))
+	var head [64]byte
+	p := o.store.Head(replica.OK)
+	o.insist(r, p.AppendHead(head[:0]), answers.bytes)
+}
+
+// ReadMany reads several keys, as far as they fit into one message and there is room for them.
+// It may wait for the disk. Each value has memory of its own, which is the caller's.
+func (o *Owner) ReadMany(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
+	claim := o.answering.Claim(o.life.Context())
+	defer claim.Release()
+	answers := make([]replica.ManyAnswer, 0, len(q.Records))
+	o.readMany(claim, q, deadline, func(a replica.ManyAnswer) {
+		a.Record.Value = store.CloneValue(a.Record.Value)
+		answers = append(answers, a)
+	})
+	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: answers}
+}
+
+// readMany calls answer for each key in turn. That must not block, and must not keep the value: see store.Peek.
+func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
+	place, limits := o.store.Place(), manyLimits{claim: claim}
+	use := func(c store.Copy) { answer(limits.answerOf(&c)) }
+	late := run.Now().After(deadline)
+	for some := range slices.Chunk(q.Records, lsm.PrefetchTokens) {
+		tokens := make([]uint64, 0, lsm.PrefetchTokens)
+		for i := range some {
+			tokens = append(tokens, lsm.Token(some[i].Key))
+		}
+		o.store.Prefetch(tokens...)
+		for i, token := range tokens {
+			status := place.Admit(q.Epoch, place.Ring.Partition(token))
+			if status == replica.OK && (late || limits.reached()) {
+				status = replica.Overloaded
+			}
+			if status != replica.OK {
+				answer(replica.ManyAnswer{Status: status})
+				continue
+			}
+			inMemory := o.store.Peek(some[i].Key, use)
+			if inMemory {
+				continue
+			}
+			err := o.store.VisitForCall(some[i].Key, deadline, use)
+			if err != nil {
+				answer(replica.ManyAnswer{Status: errs.Status(err)})
+			}
+			late = run.Now().After(deadline)
+		}
+	}
+}
+
+// manyLimits counts the values of one answer for many keys.
+type manyLimits struct {
+	claim       *room.Claim
+	size, large int
+	full        bool // the claim has refused a value
+}
+
+func (l *manyLimits) reached() bool {
+	return l.full || l.large >= mostLargeBytes || l.size > replica.ManyBytes
+}
+
+// answerOf gives the answer for a copy, and counts its value.
+func (l *manyLimits) answerOf(c *store.Copy) replica.ManyAnswer {
+	l.full = !l.claim.Take(len(c.Value))
+	if l.full {
+		return replica.ManyAnswer{Status: replica.Overloaded}
+	}
+	if c.NotFirm() { // this reply cannot tell that, so the key is read alone
+		return replica.ManyAnswer{Status: replica.Superseded}
+	}
+	l.size += len(c.Value)
+	if len(c.Value) > room.FreeBytes {
+		l.large += len(c.Value)
+	}
+	return replica.ManyAnswer{Record: c.Record}
+}
