@@ -80,14 +80,17 @@ type batchOp struct {
 
 // Put adds a Put. value is copied.
 func (b *Batch) Put(key string, value []byte, opts ...PutOption) {
-	b.ops = append(b.ops, batchOp{op: coord.OpPut, key: key, value: append([]byte{}, value...), put: opts})
-	b.bytes += len(key) + len(value)
+	b.add(batchOp{op: coord.OpPut, key: key, value: append([]byte{}, value...), put: opts})
 }
 
 // Delete adds a Delete.
 func (b *Batch) Delete(key string, opts ...DeleteOption) {
-	b.ops = append(b.ops, batchOp{op: coord.OpDelete, key: key, delete: opts})
-	b.bytes += len(key)
+	b.add(batchOp{op: coord.OpDelete, key: key, delete: opts})
+}
+
+func (b *Batch) add(o batchOp) {
+	b.ops = append(b.ops, o)
+	b.bytes += len(o.key) + len(o.value)
 }
 
 // Len is the number of operations.

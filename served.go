@@ -111,13 +111,15 @@ func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 }
 
 func (s served) apply(ctx context.Context, q *wire.Request) wire.Reply {
-	var b Batch
+	b, options := Batch{ops: make([]batchOp, 0, len(q.Entries))}, make([]PutOption, len(q.Entries))
 	for i := range q.Entries {
-		if e := &q.Entries[i]; e.Delete {
+		e := &q.Entries[i]
+		if e.Delete {
 			b.Delete(e.Key, allOptions{&e.Options})
-		} else {
-			b.Put(e.Key, e.Value, allOptions{&e.Options})
+			continue
 		}
+		options[i] = allOptions{&e.Options}
+		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]}) // The value is a copy already.
 	}
 	return wire.Reply{Results: resultsOf(b.Len(), s.db.Apply(ctx, &b, Consistency(q.Level)))}
 }
@@ -137,13 +139,16 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	watch := s.db.timed(callScan, level)
 	items, from, more, err := s.visiblePage(ctx, scan, q.Caller)
 	watch.stop()
-	var page wire.Page
+	results := make([]wire.Result, len(items))
 	for i := range items {
-		r := wire.Result{Item: items[i].sent()}
-		if r.Item.Key = items[i].Key; !page.Add(r) {
-			page.More, page.Body = true, []byte(items[i-1].Key)
-			return page.Reply
-		}
+		results[i].Item = items[i].sent()
+		results[i].Item.Key = items[i].Key
+	}
+	var page wire.Page
+	added := page.Add(results)
+	if added < len(items) {
+		page.More, page.Body = true, []byte(items[added-1].Key)
+		return page.Reply
 	}
 	after, token := scan.Position()
 	if after != q.Key && !q.Caller.Sees(after) {
@@ -185,7 +190,7 @@ func resultsOf(n int, err error) []wire.Result {
 		}
 		return results
 	}
-	for i := range results {
+	for i := 0; i < n && err != nil; i++ {
 		results[i].Err = sentError(err)
 	}
 	return results

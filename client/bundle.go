@@ -2,10 +2,13 @@ package client
 
 import (
 	"cmp"
+	"context"
+	"slices"
 	"sync/atomic"
 
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/ring"
 )
@@ -18,6 +21,9 @@ const (
 	bundleFrom = 8
 	// bundleWrites fill a bundle. More gain little, and a node that hangs would hold them all.
 	bundleWrites = 32
+	// bundleKeys is the size up to which a batch goes to as few owners as can be. A larger one gains more from
+	// several nodes that work on it than their messages cost.
+	bundleKeys = 128
 	// spreadWithin is the time in which a write below a quorum is taken to reach the other owners.
 	spreadWithin = silentAfter
 )
@@ -58,13 +64,45 @@ func (b *bundling) allowed() bool {
 	return !b.weakReads.Load() && (resumes == 0 || clock() > resumes)
 }
 
-// anyOwner reports whether all owners are equally good for a request. Conditions take turns at the
+// anyOwner reports whether all owners are equally good for an entry outside a session. Conditions take turns at the
 // first owner. Below a quorum, only a common coordinator orders the writes of a key.
-func anyOwner(q *wire.Request) bool {
-	if q.Op != wire.Write || q.HasMore() || q.Replaces || q.Sloppy || q.Session != nil {
+func anyOwner(e *wire.Entry) bool {
+	if e.HasMore() || e.Replaces || e.Sloppy {
 		return false
 	}
-	return q.Level == coord.Default || q.Level == coord.Quorum
+	return e.Level == coord.Default || e.Level == coord.Quorum
+}
+
+// bundlesNow reports whether the client's other calls let it turn from the first owners.
+func (c *Client) bundlesNow() bool { return !weak(coord.Level(c.opts.Read)) && c.bundling.allowed() }
+
+// mayBundle reports whether the entries of a batch may go to any of their owners.
+func (c *Client) mayBundle(ctx context.Context, entries []wire.Entry) bool {
+	if len(entries) > bundleKeys || session.In(ctx) || !c.bundlesNow() {
+		return false
+	}
+	for i := range entries {
+		if !anyOwner(&entries[i]) {
+			return false
+		}
+	}
+	return true
+}
+
+// A bundledShare is a share of a batch that takes all keys of which its node is an owner.
+type bundledShare struct {
+	share  int
+	member int32 // the node's index in the ring
+}
+
+// shareAtOwner gives the first of the shares whose node is an owner of the token.
+func (t *table) shareAtOwner(bundles []bundledShare, token uint64) (share int, ok bool) {
+	for _, b := range bundles {
+		if slices.Contains(t.ring.Owners(t.ring.Partition(token)), b.member) {
+			return b.share, true
+		}
+	}
+	return 0, false
 }
 
 // bundle gives the route to the owner whose bundle a write joins, or nil if all are full.
@@ -85,7 +123,7 @@ func bundle(routes []*route, owners []int32, fit func(owner int32) bool) (best *
 func (t *task) doBundled(q *wire.Request, p *wire.Reply) error {
 	underWay := t.bundling.writes.Add(1)
 	defer t.bundling.writes.Add(-1)
-	t.bundled = underWay >= bundleFrom && !weak(coord.Level(t.opts.Read)) && t.bundling.allowed()
+	t.bundled = underWay >= bundleFrom && t.bundlesNow()
 	return t.try(func(r *route) error {
 		r.health.writes.Add(1)
 		defer r.health.writes.Add(-1)

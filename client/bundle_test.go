@@ -81,3 +81,85 @@ func TestNoBundles(t *testing.T) {
 		})
 	}
 }
+
+// batchTogether writes and reads the first n keys with one call each. It tells how many puts and how many gets each
+// node has coordinated.
+func batchTogether(c *kvtest.Cluster, cl *client.Client, n int, level kvstore.Consistency) (puts, gets []int) {
+	puts, gets = make([]int, len(c.Nodes())), make([]int, len(c.Nodes()))
+	count := func(sign int) {
+		for _, node := range c.Running() {
+			m := node.DB().Metrics()
+			puts[node.Index] += sign * int(m.Puts)
+			gets[node.Index] += sign * int(m.Gets)
+		}
+	}
+	var b kvstore.Batch
+	var keys []string
+	for i := range n {
+		keys = append(keys, key(i))
+		b.Put(key(i), []byte(key(i)))
+	}
+	count(-1)
+	require.NoError(c.T, cl.Apply(ctx, &b, level))
+	time.Sleep(100 * time.Millisecond) // for the owners that the level does not wait for
+	items, err := cl.GetMany(ctx, keys, level)
+	require.NoError(c.T, err)
+	count(1)
+	for i, it := range items {
+		require.Equal(c.T, keys[i], string(it.Value))
+	}
+	return puts, gets
+}
+
+func TestBatchesAreBundled(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+		cl := c.Client(nil)
+		atFirstOwners := func(n int) []int {
+			counts := make([]int, 3)
+			for i := range n {
+				counts[owners(cl.Ring(), key(i))[0]]++
+			}
+			return counts
+		}
+		atOneNode := make([]int, 3)
+		atOneNode[owners(cl.Ring(), key(0))[0]] = 128
+		for _, step := range []struct {
+			name  string
+			keys  int
+			level kvstore.Consistency
+			want  []int
+		}{
+			{"a small batch", 128, kvstore.Quorum, atOneNode},
+			{"a large one", 129, kvstore.Quorum, atFirstOwners(129)},
+			{"below a quorum", 128, kvstore.One, atFirstOwners(128)},
+			{"in a client that reads at One", 128, kvstore.Quorum, atFirstOwners(128)},
+		} {
+			puts, gets := batchTogether(c, cl, step.keys, step.level)
+			require.Equal(t, step.want, puts, step.name)
+			require.Equal(t, step.want, gets, step.name)
+		}
+	})
+}
+
+// Bundles go to owners only, and keep the order of the writes to a key.
+func TestBundledBatchAmongManyNodes(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{Nodes: 6}, func(t *testing.T, c *kvtest.Cluster) {
+		cl := c.Client(nil)
+		var b kvstore.Batch
+		var keys []string
+		for i := range 60 {
+			keys = append(keys, key(i))
+			b.Put(key(i), []byte("first"))
+		}
+		for _, k := range slices.Backward(keys) {
+			b.Put(k, []byte("last"))
+		}
+		require.NoError(t, cl.Apply(ctx, &b))
+		require.LessOrEqual(t, cl.Metrics().Calls, uint64(4), "any 4 of 6 nodes include one of 3 owners")
+		items, err := cl.GetMany(ctx, keys)
+		require.NoError(t, err)
+		for _, it := range items {
+			require.Equal(t, "last", string(it.Value), it.Key)
+		}
+	})
+}

@@ -61,17 +61,18 @@ func requestOf[Option any](op wire.Op, key string, value []byte, opts []Option, 
 	return q, err
 }
 
-func itemOf(key string, w *wire.Item) kvstore.Item {
-	it := kvstore.Item{Key: key}
+func itemOf(key string, w *wire.Item) (it kvstore.Item) {
 	if w.Found {
 		var siblings []kvstore.Item
 		for i := range w.Siblings {
 			siblings = append(siblings, itemOf(key, &w.Siblings[i]))
 		}
-		if it = kvstore.NewItem(key, w.Value, siblings...); !w.Conflicted {
-			it = it.Resolved()
-		}
+		it = kvstore.NewItem(key, w.Value, siblings...)
 	}
+	if len(w.Siblings) > 0 && !w.Conflicted {
+		it = it.Resolved()
+	}
+	it.Key = key
 	it.Version, it.Modified, it.Expires = kvstore.VersionOf(w.Version), timeOf(w.Modified), timeOf(w.Expires)
 	return it
 }

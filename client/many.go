@@ -19,8 +19,7 @@ import (
 // sharesAtOnce bounds the nodes that one batch waits for at a time.
 const sharesAtOnce = 32
 
-// GetMany reads several keys, with one request to each node that is first for some of them: see
-// [kvstore.DB.GetMany].
+// GetMany reads several keys, with at most one request to each of their owners: see [kvstore.DB.GetMany].
 func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.GetMany(ctx, slices.Clone(keys), slices.Clone(opts)...)
@@ -29,7 +28,8 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), kvstore.MaxBatch)
 	}
 	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
-	b := batch{op: wire.GetMany, items: make([]kvstore.Item, len(keys))}
+	b := newBatch(wire.GetMany, len(keys))
+	b.items = make([]kvstore.Item, len(keys))
 	for i, key := range keys {
 		b.items[i].Key = key
 		b.add(entryOf(key, nil, &call, c.opts.Read))
@@ -40,7 +40,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 	return b.items, kvstore.NewBatchError(keys, b.failed, true)
 }
 
-// Apply carries out a batch, with one request to each node that is first for some of its keys. It
+// Apply carries out a batch, with at most one request to each owner of its keys. It
 // is not atomic: see [kvstore.DB.Apply].
 func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvstore.BatchOption) error {
 	if r, _ := c.recorders(ctx); r != nil {
@@ -57,8 +57,8 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes", writes.Len(), size, kvstore.MaxBatch, kvstore.MaxBatchBytes)
 	}
 	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
-	b, level := batch{op: wire.Apply}, cmp.Or(call.Level, belowStrong(c.opts.Write))
-	var keys []string
+	b, level := newBatch(wire.Apply, writes.Len()), cmp.Or(call.Level, belowStrong(c.opts.Write))
+	keys := make([]string, 0, writes.Len())
 	for w, bad := range writes.Writes() {
 		e, err := entryOf(w.Key, w.Value, &w.Call, level)
 		e.Delete, keys = w.Value == nil, append(keys, w.Key)
@@ -78,6 +78,11 @@ type batch struct {
 	items   []kvstore.Item // of a GetMany
 }
 
+// newBatch has room for n entries.
+func newBatch(op wire.Op, n int) *batch {
+	return &batch{op: op, entries: make([]wire.Entry, 0, n), failed: make([]error, 0, n)}
+}
+
 func (b *batch) add(e wire.Entry, err error) {
 	b.entries, b.failed = append(b.entries, e), append(b.failed, err)
 }
@@ -91,7 +96,7 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 		return errs.Closed
 	}
 	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocal(e.Level) })
-	run.Each(sharesAtOnce, b.split(c.members.table.Load(), whole.local), func(share []int) {
+	run.Each(sharesAtOnce, b.split(c.members.table.Load(), whole.local, c.mayBundle(ctx, b.entries)), func(share []int) {
 		t, err := whole, ended
 		t.key = b.entries[share[0]].Key
 		t.token, t.keyed = ring.Token(t.key), true
@@ -109,22 +114,32 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 	return nil
 }
 
-// split makes a share for each node. All entries of one key are in the same.
-func (b *batch) split(t *table, local bool) (shares [][]int) {
+// split makes a share for each node. All entries of one key are in the same. If the batch is bundled, a key joins the
+// first share whose node is one of its owners.
+func (b *batch) split(t *table, local, bundled bool) (shares [][]int) {
+	var bundles []bundledShare
 	byKey, byNode, now := map[string]int{}, map[string]int{}, clock()
 	for i := range b.entries {
 		if b.failed[i] != nil {
 			continue
 		}
 		key := b.entries[i].Key
+		w := wish{token: ring.Token(key), local: local}
 		n, known := byKey[key]
 		if !known {
+			n, known = t.shareAtOwner(bundles, w.token)
+		}
+		if !known {
+			r, cost := t.choose(&w, now)
 			node := ""
-			if r, _ := t.choose(&wish{token: ring.Token(key), local: local}, now); r != nil {
+			if r != nil {
 				node = r.Node
 			}
 			if n, known = byNode[node]; !known {
 				n, shares = len(shares), append(shares, nil)
+			}
+			if !known && bundled && cost == 0 && r.Bundles {
+				bundles = append(bundles, bundledShare{share: n, member: int32(t.ring.Index(node))})
 			}
 			byKey[key], byNode[node] = n, n
 		}
@@ -136,13 +151,8 @@ func (b *batch) split(t *table, local bool) (shares [][]int) {
 // attempt sends a share to a node. It gives what of it may be sent again, and one error of that.
 func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error) {
 	for rest, most := share, len(share); len(rest) > 0; {
-		q, size := wire.Request{Op: b.op, Entry: wire.Entry{Options: coord.Options{Level: t.level}}}, 0
-		for _, i := range rest[:min(most, len(rest))] {
-			if size += len(b.entries[i].Key); size > wire.PageBytes {
-				break
-			}
-			q.Entries = append(q.Entries, b.entries[i])
-		}
+		q := wire.Request{Op: b.op, Entry: wire.Entry{Options: coord.Options{Level: t.level}}}
+		q.Entries = b.entriesOf(rest[:min(most, len(rest))])
 		t.addSession(&q)
 		var p wire.Reply
 		if err = t.exchange(r, &q, &p); err == nil && (len(p.Results) == 0 || len(p.Results) > len(q.Entries)) {
@@ -160,6 +170,9 @@ func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error)
 		}
 		rest, most = rest[len(p.Results):], 2*len(p.Results) // large values fill a reply early
 	}
+	if !slices.ContainsFunc(share, func(i int) bool { return b.failed[i] != nil }) {
+		return nil, err
+	}
 	settled := map[string]bool{} // a write must not come after a later one of its key
 	for _, i := range slices.Backward(share) {
 		if key := b.entries[i].Key; repeatable(b.failed[i]) && !settled[key] {
@@ -170,6 +183,25 @@ func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error)
 	}
 	slices.Reverse(again)
 	return again, err
+}
+
+// entriesOf gives the first entries of a share, as far as their keys fit into one request.
+func (b *batch) entriesOf(share []int) []wire.Entry {
+	n, size := 0, 0
+	for ; n < len(share); n++ {
+		size += len(b.entries[share[n]].Key)
+		if size > wire.PageBytes {
+			break
+		}
+	}
+	if first, last := share[0], share[n-1]; last-first == n-1 {
+		return b.entries[first : last+1]
+	}
+	entries := make([]wire.Entry, n)
+	for at, i := range share[:n] {
+		entries[at] = b.entries[i]
+	}
+	return entries
 }
 
 // fail gives all of a share one error, each under its own key.

@@ -70,7 +70,7 @@ func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.R
 	if t.timed = q.Op == wire.Get; t.keyed && name != "" {
 		t.addSession(q)
 	}
-	if anyOwner(q) {
+	if q.Op == wire.Write && q.Session == nil && anyOwner(&q.Entry) {
 		return t.doBundled(q, p)
 	}
 	return t.try(func(r *route) error { return t.exchange(r, q, p) })

@@ -113,11 +113,14 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 		} else if alone {
 			continue
 		}
-		largest, fits := 0, true
-		for _, r := range results {
-			largest, fits, kept = max(largest, r.Item.Size()), fits && page.Add(r), kept+r.Item.Size()
+		largest := 0
+		for i := range results {
+			size := results[i].Item.Size()
+			largest, kept = max(largest, size), kept+size
 		}
-		if c.conn.saw(largest); !fits {
+		c.conn.saw(largest)
+		added := page.Add(results)
+		if added < len(results) {
 			break
 		}
 		rest, alone = rest[n:], n == 1 && largest > room.FreeBytes

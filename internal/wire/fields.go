@@ -72,6 +72,9 @@ func (r *reader) flags(flags ...*bool) {
 }
 
 func (r *reader) number() uint64 {
+	if len(r.b) > 0 && r.b[0] < 0x80 { // Most numbers are lengths and counts of one byte.
+		return uint64(r.byte())
+	}
 	n, size := binary.Uvarint(r.b)
 	if size <= 0 {
 		r.fail()

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"bytes"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/access"
@@ -14,6 +15,9 @@ import (
 
 // maxOwn bounds the single dots of a session in one message.
 const maxOwn = 1 << 18
+
+// The shortest encodings bound how many entries and results a message can have, whatever it claims.
+const leastEntryBytes, leastResultBytes = 5, 10
 
 // A Request has the same form for all operations, each of which uses some of the fields.
 //
@@ -96,7 +100,7 @@ type Item struct {
 
 // Keys are those that the request is about.
 func (q *Request) Keys() []string {
-	var keys []string
+	keys := slices.Grow([]string(nil), len(q.Entries))
 	if q.Key != "" {
 		keys = append(keys, q.Key)
 	}
@@ -108,6 +112,11 @@ func (q *Request) Keys() []string {
 
 // Append appends the encoding of q.
 func (q *Request) Append(b []byte) []byte {
+	size := 0
+	for i := range q.Entries {
+		size += 2*leastEntryBytes + len(q.Entries[i].Key) + len(q.Entries[i].Value)
+	}
+	b = slices.Grow(b, size)
 	b = appendNumber(appendNumber(q.Entry.append(b), q.Number), len(q.Entries))
 	for i := range q.Entries {
 		b = q.Entries[i].append(b)
@@ -124,9 +133,14 @@ func (q *Request) Append(b []byte) []byte {
 // DecodeRequest is the reverse of Append.
 func DecodeRequest(op Op, b []byte) (Request, error) {
 	r := reader{b: b}
-	q := Request{Op: op, Entry: r.entry(), Number: r.number()}
-	for n := r.count(replica.ManyKeys); n > 0 && r.err == nil; n-- {
-		q.Entries = append(q.Entries, r.entry())
+	q := Request{Op: op}
+	r.entry(&q.Entry)
+	q.Number = r.number()
+	if n := r.count(min(replica.ManyKeys, len(b)/leastEntryBytes)); n > 0 {
+		q.Entries = make([]Entry, n)
+	}
+	for i := 0; i < len(q.Entries) && r.err == nil; i++ {
+		r.entry(&q.Entries[i])
 	}
 	q.Session = r.session()
 	if q.Deadline.Clock = r.number(); q.Deadline.Clock != 0 {
@@ -151,7 +165,8 @@ func (e *Entry) append(b []byte) []byte {
 	return b
 }
 
-func (r *reader) entry() (e Entry) {
+// entry fills in an entry that is zero.
+func (r *reader) entry(e *Entry) {
 	var more bool
 	r.flags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
 	e.Level, e.TTL, e.Key, e.Value = coord.Level(r.byte()), time.Duration(r.number()), r.string(), r.bytes()
@@ -161,11 +176,15 @@ func (r *reader) entry() (e Entry) {
 	if more && e.DecodeMore(r.view()) != nil {
 		r.fail()
 	}
-	return e
 }
 
 // Append appends the encoding of p.
 func (p *Reply) Append(b []byte) []byte {
+	size := 0
+	for i := range p.Results {
+		size += p.Results[i].Item.Size()
+	}
+	b = slices.Grow(b, size)
 	b = appendFlags(p.Result.append(b, p.reader), p.More)
 	b = appendNumber(appendBytes(appendNumber(b, p.Number), p.Body), len(p.Results))
 	for i := range p.Results {
@@ -177,11 +196,14 @@ func (p *Reply) Append(b []byte) []byte {
 // DecodeReply is the reverse of Append.
 func DecodeReply(b []byte) (p Reply, err error) {
 	r := reader{b: b}
-	p.Result = r.result()
+	r.result(&p.Result)
 	r.flags(&p.More)
 	p.Number, p.Body = r.number(), r.bytes()
-	for n := r.count(len(b)); n > 0 && r.err == nil; n-- {
-		p.Results = append(p.Results, r.result())
+	if n := r.count(len(b) / leastResultBytes); n > 0 {
+		p.Results = make([]Result, n)
+	}
+	for i := 0; i < len(p.Results) && r.err == nil; i++ {
+		r.result(&p.Results[i])
 	}
 	p.Session, p.Reading = r.session(), time.Duration(r.number())
 	return p, r.err
@@ -191,7 +213,7 @@ func (s *Result) append(b []byte, to wording.Reader) []byte {
 	return s.Item.append(appendError(b, s.Err, to))
 }
 
-func (r *reader) result() Result { return Result{r.error(), r.item(vclock.MaxSiblings)} }
+func (r *reader) result(s *Result) { s.Err, s.Item = r.error(), r.item(vclock.MaxSiblings) }
 
 // A Page is a reply that is being filled.
 type Page struct {
@@ -199,13 +221,21 @@ type Page struct {
 	bytes int
 }
 
-// Add adds a result if it is the first, or fits.
-func (p *Page) Add(r Result) bool {
-	if p.bytes += r.Item.Size(); p.bytes > PageBytes && len(p.Results) > 0 {
-		return false
+// Add adds as many of the results as fit, and gives their number. The first of a page always fits. The page
+// may keep the slice.
+func (p *Page) Add(results []Result) (added int) {
+	for ; added < len(results); added++ {
+		p.bytes += results[added].Item.Size()
+		if p.bytes > PageBytes && len(p.Results)+added > 0 {
+			break
+		}
 	}
-	p.Results = append(p.Results, r)
-	return true
+	if p.Results == nil {
+		p.Results = results[:added]
+	} else {
+		p.Results = append(p.Results, results[:added]...)
+	}
+	return added
 }
 
 // Size is about the length of the item's encoding.
