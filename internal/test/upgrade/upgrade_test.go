@@ -83,6 +83,7 @@ var releases = []struct {
 		{"hashes", testHashes, false},
 		{"busy key", testBusyKey, false},
 		{"conditions and locks", testExclusion, false},
+		{"keys only, and a prefix in a group", testScanWishes, false},
 	}},
 }
 
