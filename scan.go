@@ -10,7 +10,6 @@ import (
 	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/owner"
-	"example.com/kvstore/replica"
 )
 
 // A Cursor is a place in the order of a Scan: that of the item it was taken from.
@@ -78,15 +77,18 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 			yield(Item{}, err)
 			return
 		}
+		var spare []Item // the memory of the last page
 		for scan := db.coord.NewScan(coord.Level(level), query); ; {
 			watch := db.timed(callScan, level)
-			items, more, err := db.page(ctx, scan)
+			items, more, err := appendPage(ctx, db, scan, spare, itself)
 			watch.stop()
-			for _, it := range items {
-				if !yield(it, nil) {
+			for i := range items {
+				if !yield(items[i], nil) {
 					return
 				}
 			}
+			clear(items)
+			spare = items[:0]
 			if err != nil && !yield(Item{}, err) || !more {
 				return
 			}
@@ -94,32 +96,34 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 	}
 }
 
-// page gives the items of a scan's next page. It is the call that Close waits for, not the
-// caller's loop.
-func (db *DB) page(ctx context.Context, scan *coord.Scan) (items []Item, more bool, err error) {
+// appendPage appends what convert makes of the items of a scan's next page. It is the call that Close waits for,
+// not the caller's loop.
+func appendPage[T any](ctx context.Context, db *DB, scan *coord.Scan, dst []T, convert func(Item) T) (_ []T, more bool, err error) {
 	if err := db.enter(ctx); err != nil {
 		return nil, false, err
 	}
 	defer db.life.Calls.Leave()
 	records, more, err := scan.Page(ctx)
-	items = slices.Grow(items, len(records))
-	for _, r := range records {
-		if it, err := db.scannedItem(r, scan.Detail()); err != nil {
+	dst = slices.Grow(dst, len(records))
+	for i := range records {
+		if it, err := db.scannedItem(&records[i], scan.Detail()); err != nil {
 			return nil, false, err
 		} else if it.found {
-			items = append(items, it)
+			dst = append(dst, convert(it))
 		}
 	}
-	return items, more, db.outward(err)
+	return dst, more, db.outward(err)
 }
 
+func itself(it Item) Item { return it }
+
 // scannedItem makes the item of a record that may be abridged.
-func (db *DB) scannedItem(r replica.KeyRecord, detail owner.Detail) (Item, error) {
+func (db *DB) scannedItem(r *coord.Scanned, detail owner.Detail) (it Item, err error) {
 	resolver := db.opts.Conflicts
 	if detail != owner.Values && resolver.merge != nil {
 		resolver.merge = func(newest, _ []byte) []byte { return newest } // The user's function needs whole values.
 	}
-	it, err := resolver.item(string(r.Key), r.Record, db.cluster.Time)
+	it, err = resolver.item(r.Key, r.Record, db.cluster.Time)
 	if detail == owner.Keys {
 		it.Value = nil
 		for i := range it.siblings {
@@ -157,7 +161,7 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 		for {
 			before, _ := scan.Position()
 			watch := db.timed(callScan, call.Level)
-			items, more, err := db.page(ctx, scan)
+			items, more, err := appendPage(ctx, db, scan, nil, itself)
 			watch.stop()
 			after, next := scan.Position()
 			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) || !more {

@@ -137,25 +137,20 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	scan := s.db.coord.NewScan(coord.Level(level), query)
 	scan.Resume(q.Number)
 	watch := s.db.timed(callScan, level)
-	items, from, more, err := s.visiblePage(ctx, scan, q.Caller)
+	results, from, more, err := s.visiblePage(ctx, scan, q.Caller)
 	watch.stop()
-	results := make([]wire.Result, len(items))
-	for i := range items {
-		results[i].Item = items[i].sent()
-		results[i].Item.Key = items[i].Key
-	}
 	var page wire.Page
 	added := page.Add(results)
-	if added < len(items) {
-		page.More, page.Body = true, []byte(items[added-1].Key)
+	if added < len(results) {
+		page.More, page.Body = true, []byte(results[added-1].Item.Key)
 		return page.Reply
 	}
 	after, token := scan.Position()
 	if after != q.Key && !q.Caller.Sees(after) {
 		// The client must not learn that key, so its next page begins a little earlier and passes over it again.
 		after, token = q.Key, q.Caller.Blur(from, token)
-		if len(items) > 0 {
-			after = items[len(items)-1].Key
+		if len(results) > 0 {
+			after = results[len(results)-1].Item.Key
 		}
 	}
 	page.Err, page.More, page.Body, page.Number = q.Caller.Conceal(sentError(err)), more, []byte(after), token
@@ -165,16 +160,23 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 // visiblePage gives the items of the next page that the caller may see, and the token at which that page
 // began. It passes over a first page that has only other keys, since a blurred cursor may lead to the page
 // on which the last call has ended.
-func (s served) visiblePage(ctx context.Context, scan *coord.Scan, caller *access.Caller) (items []Item, from uint64, more bool, err error) {
+func (s served) visiblePage(ctx context.Context, scan *coord.Scan, caller *access.Caller) (results []wire.Result, from uint64, more bool, err error) {
 	for first := true; ; first = false {
 		_, from = scan.Position()
-		items, more, err = s.db.page(ctx, scan)
-		items = slices.DeleteFunc(items, func(it Item) bool { return !caller.Sees(it.Key) })
+		results, more, err = appendPage(ctx, s.db, scan, nil, scannedResult)
+		results = slices.DeleteFunc(results, func(r wire.Result) bool { return !caller.Sees(r.Item.Key) })
 		after, token := scan.Position()
-		if len(items) > 0 || !more || err != nil || caller.Sees(after) || !first && token > from {
-			return items, from, more, err
+		if len(results) > 0 || !more || err != nil || caller.Sees(after) || !first && token > from {
+			return results, from, more, err
 		}
 	}
+}
+
+// scannedResult is an item of a scan, which goes to the client with its key.
+func scannedResult(it Item) (r wire.Result) {
+	r.Item = it.sent()
+	r.Item.Key = it.Key
+	return r
 }
 
 func replyOf(it Item, err error) wire.Reply {

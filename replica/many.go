@@ -259,7 +259,10 @@ func (p *ScanReply) Append(dst []byte) []byte {
 }
 
 // DecodeScanReply decodes a page. Its slices alias b.
-func DecodeScanReply(b []byte) (ScanReply, error) {
+func DecodeScanReply(b []byte) (ScanReply, error) { return DecodeScanReplyInto(nil, b) }
+
+// DecodeScanReplyInto is DecodeScanReply that uses the memory of records if they fit.
+func DecodeScanReplyInto(records []KeyRecord, b []byte) (ScanReply, error) {
 	if len(b) < replyHead {
 		return ScanReply{}, ErrMalformed
 	}
@@ -276,7 +279,7 @@ func DecodeScanReply(b []byte) (ScanReply, error) {
 		return ScanReply{}, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint16(b))
-	if p.Records, b, err = decodeKeyRecords(b[2:], n); err != nil || len(b) != 0 {
+	if p.Records, b, err = decodeKeyRecordsInto(records, b[2:], n); err != nil || len(b) != 0 {
 		return ScanReply{}, ErrMalformed
 	}
 	return p, nil

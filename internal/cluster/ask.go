@@ -40,16 +40,16 @@ func (f completion) Complete(_ uint64, body []byte, err error) { f(body, err) }
 // Send sends head and body to another node. Unless it fails, in which case nothing was
 // sent, done is called once, soon after the deadline at the latest. done must not block.
 func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
-	return c.sendInto(nil, to, to.Peer, op, head, body, deadline, done)
+	return c.SendInto(nil, to, to.Peer, op, head, body, deadline, done)
 }
 
 // SendBulk is Send on the connection for large messages, so that calls do not queue behind this one.
 func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Time, done func(Answer)) error {
-	return c.sendInto(nil, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
+	return c.SendInto(nil, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
 }
 
-// sendInto is Send that appends the answer's body to buf.
-func (c *Cluster) sendInto(buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
+// SendInto is Send that appends the answer's body to buf. via is to.Peer or its Bulk.
+func (c *Cluster) SendInto(buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
 	err := via.Call(op, deadline, head, body, completion(func(body []byte, err error) { done(c.AnswerOf(buf, to, body, err)) }), 0)
 	if err != nil {
 		return errs.FromSend(err)
@@ -118,7 +118,7 @@ func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadl
 // an error buf must not be used again, since the answer may still come.
 func (c *Cluster) AskBulk(buf []byte, uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
 	return c.whileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
-		return c.sendInto(buf, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
+		return c.SendInto(buf, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
 	})
 }
 

@@ -13,7 +13,7 @@
 //	                batch.go lets those that share a ballot decide, and conclude.go has their result chosen
 //	                retries.go picks each ballot and its lease, phase.go who waits for the owners,
 //	                and ballot.go has the messages; ../paxos/batch.go has the states
-//	many keys       getmany.go, putmany.go, shares.go, scan.go, scan_pages.go
+//	many keys       getmany.go, putmany.go, shares.go, scan.go, scan_pages.go, scan_join.go
 //	by another node forward.go
 //	who is enough   level.go, targets.go
 //	errors          failure.go

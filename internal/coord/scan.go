@@ -83,7 +83,7 @@ func (s *Scan) Detail() owner.Detail { return s.detail }
 // Page reads the next records, tombstones among them, and reports whether there are more. That
 // may be so after DataLoss too, which skips a partition. The values are the caller's own, and
 // take the place of the last page in the room.Claim of ctx, if there is one.
-func (s *Scan) Page(ctx context.Context) (records []replica.KeyRecord, more bool, err error) {
+func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err error) {
 	f, claim := Failure{Op: OpScan, Key: s.after, Level: s.level}, room.Of(ctx)
 	deadline, err := s.life.Deadline(ctx)
 	if err == nil {
@@ -97,7 +97,7 @@ func (s *Scan) Page(ctx context.Context) (records []replica.KeyRecord, more bool
 	}
 	records, more, err = s.page(ctx, f, deadline)
 	if s.name != "" {
-		records = slices.DeleteFunc(records, func(r replica.KeyRecord) bool { return !group.NameHasPrefix(string(r.Key), s.name) })
+		records = slices.DeleteFunc(records, func(r Scanned) bool { return !group.NameHasPrefix(r.Key, s.name) })
 	}
 	size := 0
 	for i := range records {
@@ -107,7 +107,7 @@ func (s *Scan) Page(ctx context.Context) (records []replica.KeyRecord, more bool
 	return records, more, err
 }
 
-func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records []replica.KeyRecord, more bool, err error) {
+func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records []Scanned, more bool, err error) {
 	failed := map[uint64]error{} // by UID: these are not asked for this page again
 	for range MaxAttempts + 2*replica.MaxOwners {
 		v, err := s.Readable(ctx, s.level, deadline)
@@ -266,17 +266,18 @@ func scanRank(t *cluster.Target) int {
 // rangeAt gives the run of partitions for which the same owners are chosen, from the token lo and before
 // the partition end.
 func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
-	p := v.Ring.Partition(lo)
-	_, hi := v.Ring.Range(p)
-	end = min(end, v.Ring.Partition(s.end)+1)
-	for p++; p < end; p++ {
+	first := v.Ring.Partition(lo)
+	hasSameChoice := func(p int) bool {
 		f := Failure{Op: OpScan, Level: s.level}
 		other, _, err := s.choose(v, p, failed, &f)
-		if err != nil || !slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool { return a.UID == b.UID && a.Incoming == b.Incoming }) {
-			break
-		}
-		_, hi = v.Ring.Range(p)
+		return err == nil && slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool { return a.UID == b.UID && a.Incoming == b.Incoming })
 	}
+	end = min(end, v.Ring.Partition(s.end)+1)
+	next := first + 1
+	for next < end && (sameOwners(v, first, next) || hasSameChoice(next)) {
+		next++
+	}
+	_, hi := v.Ring.Range(next - 1)
 	return &tokenRange{lo: lo, hi: min(hi, s.end), owners: chosen}
 }
 
@@ -304,7 +305,7 @@ const (
 
 // readAhead adds further ranges to the records of a page, whose first range had the tokens from first
 // up to s.lo and filled a share of it. It stops at the first trouble, which the next page then deals with.
-func (s *Scan) readAhead(ctx context.Context, records []replica.KeyRecord, first uint64, filled float64, began, deadline time.Time) []replica.KeyRecord {
+func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, filled float64, began, deadline time.Time) []Scanned {
 	// The first range has shown how long owners take. The page has to arrive well before its deadline.
 	wait, end := max(s.wait, pageWaitFactor*run.Since(began)), began.Add(deadline.Sub(began)/2)
 	for s.lo <= s.end && filled < aheadFill && run.Now().Before(end) {

@@ -23,8 +23,9 @@ const smallPageBytes = 64 << 10
 // A page is one owner's answer to a scan.
 type page struct {
 	replica.ScanReply
-	incoming bool // see cluster.Target
-	most     int  // the bytes that were asked for
+	memory   *owner.Memory // of the records; merge frees it
+	incoming bool          // see cluster.Target
+	most     int           // the bytes that were asked for
 }
 
 // bytes is the size of the page's keys and values.
@@ -61,8 +62,9 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 		form := owner.Form{Detail: s.detail, Step: tr.step}
 		for i, t := range tr.owners {
 			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
+			memory := pageMemory(len(stretches))
 			done := func(got replica.ScanReply, err error) {
-				p := page{got, t.Incoming, form.Bytes()}
+				p := page{got, memory, t.Incoming, form.Bytes()}
 				if err == nil && p.bytes() <= smallPageBytes {
 					t.NoteListing(run.Now(), run.Since(tr.asked))
 				}
@@ -75,14 +77,14 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 				tr.replies <- pageReply{i, p, err}
 			}
 			if !t.Local() {
-				s.send(t.Node, &q, form, deadline, done)
+				s.send(memory, t.Node, &q, form, deadline, done)
 				continue
 			}
 			local = append(local, func(refused bool) {
 				if refused || spent() {
 					done(replica.ScanReply{}, errs.Overloaded)
 				} else {
-					done(s.owner.Page(&q, form, deadline))
+					done(s.owner.Page(memory, &q, form, deadline))
 				}
 			})
 		}
@@ -101,6 +103,15 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 	}
 }
 
+// pageMemory gives the memory for a page that is asked for among so many ranges. Hundreds of short pages would
+// otherwise keep as many memories alive, each as large as the longest page that it has ever held.
+func pageMemory(ranges int) *owner.Memory {
+	if ranges > 1 {
+		return new(owner.Memory)
+	}
+	return owner.NewMemory()
+}
+
 // stepFor gives the step at which a page is short enough for all owners. If one of them can only send full pages, all
 // do, since the shortest page decides how much of the others is used.
 func (s *Scan) stepFor(owners []cluster.Target) (step pace.Step) {
@@ -113,22 +124,23 @@ func (s *Scan) stepFor(owners []cluster.Target) (step pace.Step) {
 	return step
 }
 
-// send asks another node for a page. Somebody waits for the listing of a group as for any call, so only
-// a scan of all keys counts as bulk.
-func (s *Scan) send(to *cluster.Node, q *replica.ScanRequest, form owner.Form, deadline time.Time, done func(replica.ScanReply, error)) {
+// send asks another node for a page, which it puts into m. Somebody waits for the listing of a group as for any call, so
+// only a scan of all keys counts as bulk.
+func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, form owner.Form, deadline time.Time, done func(replica.ScanReply, error)) {
 	op, msg := s.request(to, q, form)
 	answered := func(a cluster.Answer) {
 		if op == owner.OpScanKeys && a.Err == errs.Invalid && a.Body == nil { // it has no handler
 			a.Err = errs.Older
 		}
-		done(cluster.Decode(a, replica.DecodeScanReply))
+		got, err := cluster.Decode(a, func(b []byte) (replica.ScanReply, error) { return replica.DecodeScanReplyInto(m.Records, b) })
+		m.Message, m.Records = a.Body, got.Records
+		done(got, err)
 	}
-	var err error
+	via := to.Peer
 	if s.end == store.LastToken {
-		err = s.cluster.SendBulk(to, op, msg, deadline, answered)
-	} else {
-		err = s.cluster.Send(to, op, msg, nil, deadline, answered)
+		via = via.Bulk()
 	}
+	err := s.cluster.SendInto(m.Message, to, via, op, msg, nil, deadline, answered)
 	if err != nil {
 		done(replica.ScanReply{}, err)
 	}
@@ -193,50 +205,22 @@ func advances(q *replica.ScanRequest, last []byte) bool {
 // merge joins the owners' pages up to the key last, where the shortest one ends; nil if all are
 // whole. A key on which the owners differ is read again, which repairs it. The records of pages may be
 // abridged, so nothing is ever repaired from them. The result ends before a key whose read has run out of time.
-func (s *Scan) merge(ctx context.Context, tr *tokenRange, pages []page) (records []replica.KeyRecord, last []byte, err error) {
-	var horizon uint64 // new owners may lack what lies behind it: see holdersNeeded
+func (s *Scan) merge(ctx context.Context, tr *tokenRange, pages []page) (records []Scanned, last []byte, err error) {
 	for _, p := range pages {
-		if !p.incoming {
-			horizon = max(horizon, p.Dot.Stamp)
-		}
 		if p.More && (last == nil || store.CompareKeys(p.Last, last) < 0) {
-			last = p.Last
+			last = bytes.Clone(p.Last)
 		}
 	}
-	var differ []int // among records
-	var r replica.Read
-	records = make([]replica.KeyRecord, 0, len(pages[0].Records))
-	for {
-		key := firstKey(pages)
-		if key == nil || (last != nil && store.CompareKeys(key, last) > 0) {
-			break
-		}
-		r.Reset(replica.Need{Count: len(pages)}, len(pages))
-		for i := range pages {
-			if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {
-				r.Answer(i, s.detail.Abridge(p.Records[0].Record)) // not every owner has done that
-				p.Records = p.Records[1:]
-			} else {
-				r.Absent(i, p.Dot.Stamp) // it agrees with a delete behind its horizon, and with no value
-			}
-		}
-		got := found(r.Joined(), 0)
-		agreed := true
-		for i := range pages {
-			willPullIt := pages[i].incoming && got.Dot.Stamp <= horizon
-			agreed = agreed && (r.Holds(i) || willPullIt)
-		}
-		if r.Verdict() != replica.Done || !agreed || s.store.Clock.ObserveRecord(&got.Record) != nil {
-			differ = append(differ, len(records))
-		}
-		records = append(records, replica.KeyRecord{Key: key, Record: got.Record})
+	records, differ := s.join(pages, last)
+	for _, p := range pages {
+		p.memory.Free()
 	}
 	good, err := s.readAgain(ctx, records, differ)
 	switch {
 	case errors.Is(err, errs.Timeout):
 		tr.shorten(nil)
 		if good > 0 {
-			return records[:good], records[good-1].Key, nil
+			return records[:good], []byte(records[good-1].Key), nil
 		}
 	case err == nil && last != nil:
 		tr.noteFull()
@@ -247,24 +231,9 @@ func (s *Scan) merge(ctx context.Context, tr *tokenRange, pages []page) (records
 	return records, last, nil
 }
 
-// firstKey gives the key that comes first in any of the pages, or nil if they are all used up.
-func firstKey(pages []page) (first []byte) {
-	for i := range pages {
-		if len(pages[i].Records) == 0 {
-			continue
-		}
-		key := pages[i].Records[0].Key
-		// Most keys are equal, and telling that is cheaper than hashing them for their order.
-		if first == nil || (!bytes.Equal(key, first) && store.CompareKeys(key, first) < 0) {
-			first = key
-		}
-	}
-	return first
-}
-
 // readAgain replaces some of the records by what a read gives. The reads run side by side, so that their repairs share
 // syncs. It gives the error of the first that has failed, and how many records precede the first that was not replaced.
-func (s *Scan) readAgain(ctx context.Context, records []replica.KeyRecord, some []int) (good int, err error) {
+func (s *Scan) readAgain(ctx context.Context, records []Scanned, some []int) (good int, err error) {
 	if len(some) == 0 {
 		return len(records), nil
 	}
@@ -274,7 +243,7 @@ func (s *Scan) readAgain(ctx context.Context, records []replica.KeyRecord, some 
 		if failed.Load() != nil {
 			return
 		}
-		got, err := s.get(ctx, string(records[i].Key), s.level)
+		got, err := s.get(ctx, records[i].Key, s.level)
 		if s.detail != owner.Values {
 			got = found(s.detail.Abridge(got.Record), 0) // a copy, which does not keep the whole value in memory
 		}

@@ -252,7 +252,7 @@ func (h *Hub) ownPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	if !h.cluster.TrustedHere() || h.store.JoinFence.Raised() {
 		return replica.ScanReply{}, errs.NotReady
 	}
-	return h.owner.Page(&q, owner.Form{}, run.Now().Add(h.life.MaxRequest))
+	return h.owner.Page(new(owner.Memory), &q, owner.Form{}, run.Now().Add(h.life.MaxRequest))
 }
 
 // missLocked is that of the feed, for a listing of this owner alone.

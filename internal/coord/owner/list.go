@@ -24,8 +24,12 @@ type Listed struct {
 
 // List is Page, and judges the records as a read would.
 func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
+	return o.list(new(Memory), q, deadline)
+}
+
+func (o *Owner) list(m *Memory, q *replica.ScanRequest, deadline time.Time) (Listed, error) {
 	drops := o.store.Ballots.Drops()
-	p, err := o.Page(q, Form{}, deadline)
+	p, err := o.Page(m, q, Form{}, deadline)
 	var c store.Copy
 	inDoubt := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
@@ -35,14 +39,16 @@ func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error)
 	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, inDoubt)}, err
 }
 
-// answerScan gives the reply to a scan or to OpList. A scan is spared the judging.
-func (o *Owner) answerScan(op replica.Op, q *replica.ScanRequest, form Form, deadline time.Time) ([]byte, error) {
+// answerScan puts the reply to a scan or to OpList into m.Message. A scan is spared the judging.
+func (o *Owner) answerScan(m *Memory, op replica.Op, q *replica.ScanRequest, form Form, deadline time.Time) error {
 	if op == OpList {
-		p, err := o.List(q, deadline)
-		return p.Append(nil), err
+		p, err := o.list(m, q, deadline)
+		m.Message = p.Append(m.Message)
+		return err
 	}
-	p, err := o.Page(q, form, deadline)
-	return p.Append(nil), err
+	p, err := o.Page(m, q, form, deadline)
+	m.Message = p.Append(m.Message)
+	return err
 }
 
 // Append appends the encoding of p.

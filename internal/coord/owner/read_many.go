@@ -24,14 +24,14 @@ func (o *Owner) serveReadMany(r cluster.Request) {
 	}
 	claim := o.answering.Claim(o.life.Context())
 	defer claim.Release()
-	answers := newMessage()
-	defer answers.free()
-	o.readMany(claim, &q, r.Deadline, func(a replica.ManyAnswer) { answers.bytes = a.Append(answers.bytes) })
+	m := NewMemory()
+	defer m.Free()
+	o.readMany(claim, &q, r.Deadline, func(a replica.ManyAnswer) { m.Message = a.Append(m.Message) })
 	o.Counts.Batches.Add(1)
 	o.Counts.Reads.Add(uint64(len(q.Records)))
 	var head [64]byte
 	p := o.store.Head(replica.OK)
-	o.insist(r, p.AppendHead(head[:0]), answers.bytes)
+	o.insist(r, p.AppendHead(head[:0]), m.Message)
 }
 
 // ReadMany reads several keys, as far as they fit into one message and there is room for them.

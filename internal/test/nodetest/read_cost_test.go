@@ -49,7 +49,14 @@ func TestReadsAllocateLittle(t *testing.T) {
 	assert.Less(t, allocatedBy(func() {
 		_, err := db.GetMany(ctx, keys[:100])
 		require.NoError(t, err)
-	}), 100*1700, "GetMany of 100")
+	}), 100*1500, "GetMany of 100")
+	assert.Less(t, allocatedBy(func() {
+		for _, err := range db.Scan(ctx) {
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	}), len(keys)*700, "a scan")
 
 	large := bytes.Repeat([]byte("large"), 40_000)
 	_, err := db.Put(ctx, "large", large, kvstore.All)

@@ -1,0 +1,57 @@
+package owner
+
+import (
+	"bytes"
+	"sync"
+
+	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/replica"
+)
+
+const (
+	// keepMemoryBytes is the largest Memory that is used again. It holds a full page of small values, and its message.
+	keepMemoryBytes = 4 * PageBytes
+	// Keys and values up to smallBytes share chunks, of which the first has firstChunkBytes.
+	smallBytes, firstChunkBytes = 512, 4 << 10
+)
+
+// A Memory holds one reply with many records, at the owner or at the coordinator. It is used again, since the garbage
+// of such replies would cost as much as reading them. The zero Memory is ready, for a reply that is to be kept.
+type Memory struct {
+	// Message is for the encoded reply, and Records for the records of a page. Both are empty at first.
+	Message []byte
+	Records []replica.KeyRecord
+
+	chunk []byte
+}
+
+var memories = sync.Pool{New: func() any { return new(Memory) }}
+
+// NewMemory gives an empty Memory. It is left to the collector unless Free follows.
+func NewMemory() *Memory { return memories.Get().(*Memory) }
+
+// Free ends the use of m, and of all keys and values that lie in it.
+func (m *Memory) Free() {
+	if invariants.Enabled { // so that a later use shows
+		clear(m.Message)
+		clear(m.chunk)
+	}
+	clear(m.Records)
+	m.Message, m.Records, m.chunk = m.Message[:0], m.Records[:0], m.chunk[:0]
+	if cap(m.Message)+cap(m.chunk) <= keepMemoryBytes {
+		memories.Put(m)
+	}
+}
+
+// clone is bytes.Clone that puts what is small into m.
+func (m *Memory) clone(b []byte) []byte {
+	if len(b) == 0 || len(b) > smallBytes {
+		return bytes.Clone(b)
+	}
+	if cap(m.chunk)-len(m.chunk) < len(b) {
+		m.chunk = make([]byte, 0, max(2*cap(m.chunk), firstChunkBytes))
+	}
+	from := len(m.chunk)
+	m.chunk = append(m.chunk, b...)
+	return m.chunk[from:len(m.chunk):len(m.chunk)]
+}
