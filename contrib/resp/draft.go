@@ -80,24 +80,27 @@ func (d *draft) mutate(m crdt.Mutation) error {
 		}
 		changes = []crdt.Mutation{start, m}
 	}
-	return d.apply(state, changes...)
+	data, err := d.applied(state, changes...)
+	if err == nil {
+		d.put(data, d.expiry())
+	}
+	return err
 }
 
-// apply puts what some mutations make of a state. The node replaces their dots by that of its ballot.
-func (d *draft) apply(state crdt.State, changes ...crdt.Mutation) error {
+// applied encodes what some mutations make of a state. The node replaces their dots by that of its ballot.
+func (d *draft) applied(state crdt.State, changes ...crdt.Mutation) ([]byte, error) {
 	state = state.See(d.seen)
 	for _, m := range changes {
 		if err := m.Check(); err != nil {
-			return errorf("%v", err)
+			return nil, errorf("%v", err)
 		}
 		var err error
 		dot := vclock.Dot{Actor: vclock.StrongActor, Stamp: state.Context().Max().Stamp + 1}
 		if state, err = state.Apply(m, dot); err != nil { // its kind and its names are right
-			return errOverflow
+			return nil, errOverflow
 		}
 	}
-	d.put(state.Append(nil), d.expiry())
-	return nil
+	return state.Append(nil), nil
 }
 
 // bytesFor gives what to hold for a new string. A counter that is set to a number counts the difference, so that an
@@ -124,10 +127,14 @@ func (d *draft) bytesFor(data []byte) []byte {
 
 // stored gives the bytes to write when the step is over.
 func (d *draft) stored() []byte {
-	if d.edits != nil {
-		_ = d.apply(d.state, d.edits.mutation()) // each was checked, and a set cannot overflow
+	if d.edits == nil {
+		return d.Value
 	}
-	return d.Value
+	data, err := d.applied(d.state, d.edits.mutation())
+	if err != nil { // It cannot fail, since each edit was checked and a set cannot overflow.
+		return d.Value
+	}
+	return data
 }
 
 // step lets edit change the key as one step in its order, at a level. edit may run more than once, and

@@ -137,16 +137,49 @@ func onSet(answer func(*request, value) error) func(*request) error {
 	}
 }
 
-func smembers(r *request, set value) error  { return r.answer(elements(set.elements())) }
-func scard(r *request, set value) error     { return r.answer(set.size()) }
-func sismember(r *request, set value) error { return r.answer(set.contains(string(r.args[2]))) }
+func smembers(r *request, set value) error { return r.answer(elements(set.elements())) }
+func scard(r *request, set value) error    { return r.answer(set.size()) }
 
-func smismember(r *request, set value) error {
+func sismember(r *request) error {
+	contains, err := r.loadMembership()
+	if err != nil {
+		return err
+	}
+	return r.answer(contains(string(r.args[2])))
+}
+
+func smismember(r *request) error {
+	contains, err := r.loadMembership()
+	if err != nil {
+		return err
+	}
 	var found []any
 	for _, e := range r.texts(2) {
-		found = append(found, set.contains(e))
+		found = append(found, contains(e))
 	}
 	return r.answer(found)
+}
+
+// loadMembership reads a set in order to search it. A set without siblings is not decoded for that.
+func (r *request) loadMembership() (contains func(string) bool, err error) {
+	if r.draft != nil {
+		return membershipOf(r.draft.value)
+	}
+	it, err := r.loadItem(r.key, r.readLevel())
+	if err != nil {
+		return nil, err
+	}
+	if it.Found() && it.Siblings() == nil {
+		if set, err := crdt.ParseSet(it.Value); err == nil {
+			return set.Contains, nil
+		}
+	}
+	return membershipOf(valueOf(it))
+}
+
+func membershipOf(v value) (contains func(string) bool, err error) {
+	_, err = asSet(v)
+	return v.contains, err
 }
 
 // sscan gives the whole set in one page, since it is read as a whole.

@@ -2,6 +2,7 @@ package resp
 
 import (
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -155,5 +156,31 @@ func TestSetThatAMergeHasMadeTooLargeShrinks(t *testing.T) {
 		c.Heal()
 		time.Sleep(2 * time.Minute) // for the owners to compare
 		require.Equal(t, []string{":1", ":2"}, at[0].pipe("SREM s small", "SCARD s"))
+	})
+}
+
+func TestSearchDoesNotDecodeASet(t *testing.T) {
+	inVirtualTime(t, Options{}, func(t *testing.T, s *Server, connect func() *wire) {
+		const elements, runs = 5000, 20
+		w := connect()
+		w.do("SADD s " + strings.Join(numbered("e%d", elements), " "))
+		allocatedBytes := func(run func()) uint64 {
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			for range runs {
+				run()
+			}
+			runtime.ReadMemStats(&after)
+			return (after.TotalAlloc - before.TotalAlloc) / runs
+		}
+		reading := allocatedBytes(func() {
+			_, err := s.db.Get(t.Context(), "s")
+			require.NoError(t, err)
+		})
+		// A search takes 8 bytes for each element, and decoding more than 50.
+		for line, want := range map[string]string{"SISMEMBER s e7": ":1", "SMISMEMBER s e7 none": "*2 :1 :0"} {
+			searching := allocatedBytes(func() { require.Equal(t, want, w.do(line)) })
+			require.Less(t, searching, reading+32*elements, line)
+		}
 	})
 }

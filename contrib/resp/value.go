@@ -85,11 +85,17 @@ func (r *request) load(key string, level kvstore.Consistency) (value, error) {
 	if r.draft != nil {
 		return r.draft.value, nil
 	}
+	it, err := r.loadItem(key, level)
+	return valueOf(it), err
+}
+
+// loadItem is the read of load at the node. It decodes nothing.
+func (r *request) loadItem(key string, level kvstore.Consistency) (kvstore.Item, error) {
 	it, err := r.db.Get(r.claimValues(), key, level)
 	if errors.Is(err, kvstore.ErrNotFound) {
 		err = nil
 	}
-	return valueOf(it), err
+	return it, err
 }
 
 // loadBase is load for a command that goes on to write the key, and so must work wherever its write does.
