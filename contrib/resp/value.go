@@ -12,9 +12,6 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// maxLoaded bounds the keys that a command for many reads in one round trip. It reads fewer if their values are large.
-const maxLoaded = 256
-
 // A value is what a key holds, as a Redis client sees it.
 type value struct {
 	kvstore.Item
@@ -125,7 +122,7 @@ func (r *request) loadEach(keys []string, mark byte, each func(value) error) err
 	claim := r.reading.Claim(r.conn.ctx)
 	defer claim.Release()
 	r.looked = time.Now()
-	for some := range claim.Windows(keys, maxLoaded) {
+	for some := range claim.Windows(keys, maxFetched) {
 		if err := r.checkClient(mark); err != nil {
 			return err
 		}
