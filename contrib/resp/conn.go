@@ -79,9 +79,7 @@ func (c *conn) serve() {
 		return
 	}
 	for !c.ended && c.read() {
-		c.gather.enter(c.node)
 		c.answerInput()
-		c.gather.leave()
 	}
 }
 

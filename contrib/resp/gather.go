@@ -12,7 +12,7 @@ import (
 // The node holds its messages back for the callers that it has woken itself. It knows nothing of those that the
 // network poller wakes, and would spend a write, a packet and a wake-up of the other member on each of their commands.
 type gather struct {
-	busy     atomic.Int32 // connections that are answering their input
+	busy     atomic.Int32 // connections that are carrying out commands for keys
 	yielding atomic.Bool  // one of them holds the messages back
 	courtesy bridge.Courtesy
 }
@@ -23,15 +23,15 @@ type sender interface {
 	Release()
 }
 
-// enter is called by a connection whose input has arrived, and leave must follow. The first of several lets the others
-// begin their commands while the messages are held. A connection that is busy alone loses no time on that.
+// enter is called before commands are carried out, and leave before their replies are sent. A connection that is busy
+// alone goes on at once. One that finds another busy holds the messages back and yields, so that the rest add theirs.
 func (g *gather) enter(node sender) {
 	alone := g.busy.Add(1) == 1
 	if alone {
 		return
 	}
-	first := g.yielding.CompareAndSwap(false, true)
-	if !first {
+	chosen := g.yielding.CompareAndSwap(false, true)
+	if !chosen {
 		return
 	}
 	g.courtesy.Offer(func() {

@@ -45,6 +45,9 @@ func TestMessagesAreHeldOnlyBesideABusyConnection(t *testing.T) {
 		}
 		require.Equal(t, 0, holdsAfterGet())
 
+		connect().Write(encode("GET unread"))
+		require.Equal(t, 0, holdsAfterGet(), "a connection that waits for its client is not busy")
+
 		other.Write(encode("INCR n"))
 		require.Equal(t, 1, holdsAfterGet())
 		require.Equal(t, 2, holdsAfterGet())

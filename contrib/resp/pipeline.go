@@ -61,12 +61,21 @@ func (c *conn) take(r *request) {
 		return
 	}
 	if c.drain(); r.err == nil && !c.ended {
-		r.carryOut((*request).runInRoom)
+		c.runAlone(r)
 	}
 	c.tx.noteOutcome(r)
 	if c.finish(r); c.quitting {
 		c.hangUp()
 	}
+}
+
+// runAlone carries out a command that does not wait in the pipeline.
+func (c *conn) runAlone(r *request) {
+	if r.cmd.keyed() {
+		c.gather.enter(c.node)
+		defer c.gather.leave()
+	}
+	r.carryOut((*request).runInRoom)
 }
 
 // hasOneKey reports whether a command may wait in the pipeline.
@@ -119,9 +128,11 @@ func (r *request) findCommand() error {
 // drain carries out the queue.
 func (c *conn) drain() {
 	queue := c.queue
-	switch {
-	case len(queue) == 0:
+	if len(queue) == 0 {
 		return
+	}
+	c.gather.enter(c.node)
+	switch {
 	case len(queue) == 1:
 		runInOrder(queue)
 	case queue[0].cmd.batch != nil && alike(queue) == len(queue) && runBatch(queue):
@@ -129,6 +140,7 @@ func (c *conn) drain() {
 		lanes := byKey(queue)
 		inParallel(len(lanes), func(i int) { runInOrder(lanes[i]) })
 	}
+	c.gather.leave()
 	if c.fetches > 0 {
 		bytes := 0
 		for _, r := range queue {
