@@ -21,7 +21,7 @@ const (
 	yieldFactor = 2
 	// After a change a feed leaves its watchers alone for restEach for each of them, if that comes
 	// to leastRest, and for a tick at most. restEach is about what it costs to tell a watcher over
-	// the network, so even those of a hot key take no more than one processor.
+	// the network, so the watchers of a feed that rests take about one processor at most.
 	restEach, leastRest = 25 * time.Microsecond, 5 * time.Millisecond
 )
 
