@@ -97,6 +97,7 @@ type claim struct {
 	*key
 	queue   *queue
 	pauses  int  // how often it has paused, which makes the next pause longer
+	hurried bool // it has once tried again without a pause, although no watch had shown the lock's end
 	checked bool // the KV keeps conditions
 	inDoubt bool // a write has taken the lock, or may have
 	stray   bool // a write was cancelled on its way to a node, which may begin it until its deadline

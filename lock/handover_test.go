@@ -64,7 +64,7 @@ func TestHolderLeavesTheQueueBetweenAcquireAndRelease(t *testing.T) {
 		require.NoError(t, err)
 		require.Less(t, time.Since(began), held+sluggishness/2, "Acquire has waited for the queue")
 
-		require.NoError(t, l.Release(ctx))
+		require.NoError(t, l.Release(within(t, sluggishness/3)))
 		_, err = c.Node(0).Get(ctx, queueName, kvstore.Strong)
 		require.ErrorIs(t, err, kvstore.ErrNotFound)
 	})
@@ -97,5 +97,19 @@ func TestLockThatIsFreedBeforeTheWatchIsTakenAtOnce(t *testing.T) {
 			return err
 		}}, watches})
 		require.Equal(t, watches.ended, tried)
+	})
+}
+
+func TestOverloadedNodeIsNotAskedAgainAtOnce(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		var tried []time.Time
+		once(t, &line{KV: c.Node(0), put: func(send func() error) error {
+			tried = append(tried, time.Now())
+			if len(tried) == 1 {
+				return kvstore.ErrOverloaded
+			}
+			return send()
+		}})
+		require.GreaterOrEqual(t, tried[1].Sub(tried[0]), time.Millisecond)
 	})
 }

@@ -153,7 +153,8 @@ func (l *Lock) learn(version kvstore.Version) {
 // The error is ErrLost if the lock had ended before, so that the work may not have been alone. Any other
 // says that the lock may stay taken until its TTL is over; Release may be called again then. It tries
 // until ctx ends, for ten seconds at most. For a lock that is lost, or with a context that has already
-// ended, as in a deferred call, it tries for one.
+// ended, as in a deferred call, it tries for one. Whatever ctx says, it lets the holder leave the queue of
+// waiters, which is over a second after Acquire at the latest.
 func (l *Lock) Release(ctx context.Context) error {
 	l.mu.Lock()
 	l.held()
@@ -172,8 +173,10 @@ func (l *Lock) Release(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := l.remove(ctx, version)
-	if l.leftQueue != nil { // The caller may end its process next, or try for the lock and find its own entry in the way.
-		_, _ = run.Wait(ctx, run.Forever, l.leftQueue)
+	// The caller may end its process next, or try for the lock and find its own entry in the way. So this wait does
+	// not end with ctx, but at most grace after Acquire.
+	if l.leftQueue != nil {
+		<-l.leftQueue
 	}
 	if lost {
 		return context.Cause(l.ctx)

@@ -34,6 +34,10 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 			case ended:
 				return nil
 			case unsure:
+				if !c.hurried { // The lock has often become free between the attempt and the watch.
+					c.hurried = true
+					return nil
+				}
 				return c.pause(ctx)
 			}
 		}
@@ -41,14 +45,10 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 	return run.Ended(ctx)
 }
 
-// pause waits a little longer each time. The first time it does not wait, since the lock has often become
-// free just after the attempt.
+// pause waits a little longer each time.
 func (c *claim) pause(ctx context.Context) error {
 	c.pauses++
-	if c.pauses == 1 {
-		return run.Ended(ctx)
-	}
-	return run.Pause(ctx, c.backoff(c.pauses-2))
+	return run.Pause(ctx, c.backoff(c.pauses-1))
 }
 
 // awaitMove waits until the waiter is the first or has to enter the queue. Without a watch it looks once.
