@@ -50,8 +50,12 @@ func weak(l coord.Level) bool {
 
 // note is told of every request.
 func (b *bundling) note(q *wire.Request) {
+	isWeak := weak(q.Level)
+	for i := range q.Entries {
+		isWeak = isWeak || weak(q.Entries[i].Level)
+	}
 	switch {
-	case !weak(q.Level) || b.weakReads.Load():
+	case !isWeak || b.weakReads.Load():
 	case q.Op.Reads():
 		b.weakReads.Store(true)
 	default:

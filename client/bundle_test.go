@@ -50,6 +50,10 @@ func TestBundles(t *testing.T) {
 		require.Equal(t, []int{96, 0, 0}, putTogether(c, cl, 96), "behind writes at One")
 		time.Sleep(time.Second)
 		require.Equal(t, []int{32, 32, 32}, putTogether(c, cl, 96))
+		var b kvstore.Batch
+		b.Put(key(0), nil, kvstore.One)
+		require.NoError(t, cl.Apply(ctx, &b))
+		require.Equal(t, []int{96, 0, 0}, putTogether(c, cl, 96), "behind an entry at One")
 		get(t, cl, keyAt(cl.Ring(), 0), kvstore.One)
 		time.Sleep(time.Minute)
 		require.Equal(t, []int{96, 0, 0}, putTogether(c, cl, 96), "it reads at One")
