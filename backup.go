@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore/internal/backup/archiver"
 	"example.com/kvstore/internal/backup/restore"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/internal/base/outlet"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
@@ -213,6 +214,7 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	if o.Strict && o.AllowPartial {
 		return errs.Invalidf("{RestoreOptions.Strict and AllowPartial|--strict and --allow-partial} exclude each other")
 	}
+	dir, from = filename.Portable(dir), filename.AllPortable(from)
 	opts := (&Options{NodeID: o.NodeID, Cluster: o.Cluster, Logger: o.Logger, FS: o.FS}).withDefaults(dir)
 	if err := opts.validate(); err != nil {
 		return err
@@ -220,7 +222,7 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	opts.Logger = outlet.Guard(opts.Logger)
 	life := run.NewLife(run.Settings{Clock: opts.Clock, Logger: opts.Logger})
 	defer life.Stop()
-	err := restore.Run(life, opts.storeConfig(dir, nil), from, restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: o.ColdDir, Before: o.Before})
+	err := restore.Run(life, opts.storeConfig(dir, nil), from, restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: filename.Portable(o.ColdDir), Before: o.Before})
 	return errs.Public(err)
 }
 

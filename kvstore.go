@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -76,7 +76,7 @@ func Open(dir string, o *Options) (*DB, error) {
 	full, o := withFullNames(dir, o)
 	db, err := openAt(full, o)
 	if err != nil && full != dir {
-		return nil, &renamedError{err, full, path.Clean(dir)}
+		return nil, &renamedError{err, full, filepath.Clean(dir)}
 	}
 	return db, err
 }

@@ -17,6 +17,7 @@ import (
 
 	"example.com/kvstore/internal/backup/restore"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/store/series"
@@ -84,7 +85,7 @@ func Check(dirs []string, o *Options) (Set, error) {
 	if fsys == nil {
 		fsys = vfs.OS
 	}
-	dirs, err := series.Choose(fsys, dirs, o.Before)
+	dirs, err := series.Choose(fsys, filename.AllPortable(dirs), o.Before)
 	if err != nil {
 		return Set{}, err
 	}
@@ -96,7 +97,7 @@ func Check(dirs []string, o *Options) (Set, error) {
 		failed []error
 	)
 	for _, dir := range restore.Distinct(dirs) {
-		c, files, err := store.Inspect(life, fsys, dir, o.ColdDir)
+		c, files, err := store.Inspect(life, fsys, dir, filename.Portable(o.ColdDir))
 		if err != nil {
 			set.Copies, failed = append(set.Copies, Copy{Dir: dir, Err: err, Files: files}), append(failed, err)
 			continue

@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
@@ -56,6 +57,7 @@ func Check(dir string) (Report, error) { return CheckFS(vfs.OS, dir) }
 // which is Options.ColdDir. Without the one that the tree needs it fails with
 // ErrInvalid.
 func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
+	dir, cold = filename.Portable(dir), filename.AllPortable(cold)
 	lock, err := fsys.Lock(path.Join(dir, base.LockName))
 	if err != nil {
 		return Report{}, fmt.Errorf("lsm: locking %s: %w", dir, err)

@@ -140,7 +140,7 @@ func backupsAt(source string) []string {
 		return nil
 	}
 	dirs := expandSets([]string{dir})
-	if isURL(source) && dirs[0] == dir && !series.Holds(vfs.OS, dir) && !series.IsEngine(vfs.OS, filepath.Join(dir, "data")) {
+	if isURL(source) && dirs[0] == dir && !holdsSeries(dir) && !series.IsEngine(vfs.OS, filepath.Join(dir, "data")) {
 		return nil
 	}
 	return dirs

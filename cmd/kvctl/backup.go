@@ -19,6 +19,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/base/filename"
 )
 
 // A copier has a node write a copy of one kind into a directory.
@@ -121,6 +122,7 @@ restored by itself.`,
 			if dir, err = filepath.Abs(dir); err != nil { // the node has another working directory
 				return err
 			}
+			warnOfWindowsName(out, r.addrs, args[0], dir)
 		}
 		write := plainCopier(client.Node.Checkpoint)
 		switch incremental := cmd.Flags().Changed("keep"); {
@@ -215,7 +217,7 @@ func copyAll(ctx context.Context, out *output, r *remote, write copier, dir stri
 	var copying sync.WaitGroup
 	for i, m := range before.Members {
 		copying.Go(func() {
-			w, s, err := copyNode(ctx, r.Node(m.ID), write, path.Join(dir, dirName(m.ID)), r.options.Timeout)
+			w, s, err := copyNode(ctx, r.Node(m.ID), write, memberDir(dir, m.ID), r.options.Timeout)
 			made[i] = w
 			switch lack := lackOf(s); {
 			case w.Dir == "":
@@ -263,6 +265,25 @@ func sameOwners(ctx context.Context, r *remote, before kvstore.Status) error {
 		return exitf(exitRetry, "the members changed meanwhile")
 	}
 	return err
+}
+
+// memberDir is where a member writes its copy. Two slashes in front stay, since to a node on Windows they
+// begin the name of a network share.
+func memberDir(dir, id string) string {
+	joined := path.Join(dir, dirName(id))
+	if strings.HasPrefix(dir, "//") {
+		return "/" + joined
+	}
+	return joined
+}
+
+// warnOfWindowsName warns if kvctl has put its own drive before a name for nodes on other machines. A node
+// that does not run on Windows takes the result for a relative name.
+func warnOfWindowsName(out *output, addrs []string, given, full string) {
+	isRemote := slices.ContainsFunc(addrs, func(addr string) bool { return !isLoopback(addr) })
+	if isRemote && filename.Windows.Volume(given) == "" && filename.Windows.Volume(full) != "" {
+		out.notef("warning: %s stands for %s; for a node that does not run on Windows, give a name that begins with /", given, full)
+	}
 }
 
 // dirName makes the name of a visible directory of a node's id, which may be any text.

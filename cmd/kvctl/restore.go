@@ -17,6 +17,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/internal/store/series"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -74,13 +75,16 @@ func parseBefore(s string) (time.Time, error) {
 	return at, nil
 }
 
+// holdsSeries reports whether a directory, as the user has named it, has incremental backups.
+func holdsSeries(dir string) bool { return series.Holds(vfs.OS, filename.Portable(dir)) }
+
 // expandSets puts the copies in the place of a directory that 'backup --all' has filled.
 func expandSets(dirs []string) (expanded []string) {
 	isCopy := func(dir string) bool {
 		_, err := os.Stat(filepath.Join(dir, "data"))
 		return err == nil
 	}
-	isMember := func(dir string) bool { return isCopy(dir) || series.Holds(vfs.OS, dir) }
+	isMember := func(dir string) bool { return isCopy(dir) || holdsSeries(dir) }
 	for _, dir := range dirs {
 		var inside []string
 		entries, _ := os.ReadDir(dir) // whoever reads the copy tells why it cannot
@@ -94,7 +98,7 @@ func expandSets(dirs []string) (expanded []string) {
 		}
 		data := filepath.Join(dir, "data")
 		ofNodeNamedData := isMember(data) && !series.IsEngine(vfs.OS, data)
-		if series.Holds(vfs.OS, dir) || isCopy(dir) && !ofNodeNamedData || !slices.ContainsFunc(inside, isMember) {
+		if holdsSeries(dir) || isCopy(dir) && !ofNodeNamedData || !slices.ContainsFunc(inside, isMember) {
 			inside = []string{dir}
 		}
 		expanded = append(expanded, inside...)

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -77,7 +76,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 // checkOutside refuses a target among the files of a node or of a copy. It would be taken for those
 // files, or be deleted with them. It goes by what the directories hold, so a link does not hide them.
 func checkOutside(fsys vfs.FS, target string) error {
-	target = path.Clean(filepath.ToSlash(target))
+	target = path.Clean(target)
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
 		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
 		if mayBeEngine && series.IsEngine(fsys, dir) {
@@ -220,7 +219,7 @@ func (s *Store) checkNoSet() error {
 // checkLevel refuses a directory that is one level off that of a node. It would open as a new node,
 // and might take the place of the one that was meant.
 func checkLevel(fsys vfs.FS, dir string) error {
-	above, below := path.Join(filepath.ToSlash(dir), ".."), DataDir(dir)
+	above, below := path.Join(dir, ".."), DataDir(dir)
 	switch {
 	case hasEngine(fsys, dir):
 		return nil

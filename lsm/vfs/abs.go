@@ -4,20 +4,25 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"example.com/kvstore/internal/base/filename"
 )
 
 // Abs gives a name that goes on meaning what name means now when the process changes its working
 // directory. Only names of OS depend on that, also behind Faulty and Windows. Those of other file
-// systems are given as they are, and so are "" and a name whose full path the process may not follow.
+// systems stay relative, and so do "" and a name whose full path the process may not follow.
+//
+// On Windows the result is also spelled for FS and package path: with slashes, but for a network share,
+// as in N:/kv/data and \\server\share/kv/data.
 func Abs(fsys FS, name string) string {
 	if name == "" || filepath.IsAbs(name) || !isOS(fsys) {
-		return name
+		return filename.Portable(name)
 	}
 	full, err := fullName(name)
 	if err != nil {
-		return name
+		return filename.Portable(name)
 	}
-	return filepath.ToSlash(full)
+	return filename.Portable(full)
 }
 
 func fullName(name string) (string, error) {

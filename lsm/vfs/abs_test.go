@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/filename"
 )
 
 func TestAbs(t *testing.T) {
@@ -16,11 +18,14 @@ func TestAbs(t *testing.T) {
 	if err := os.Symlink(target, link); err != nil {
 		t.Skip(err)
 	}
+	if _, err := os.Lstat(link); err != nil {
+		t.Skip("Wine only pretends to make a symbolic link:", err)
+	}
 	t.Chdir(link)
 	for _, fsys := range []FS{OS, Windows(Faulty(OS, nil))} {
-		require.Equal(t, filepath.ToSlash(filepath.Join(target, "data")), Abs(fsys, "data"))
-		require.Equal(t, filepath.ToSlash(filepath.Join(top, "releases", "data")), Abs(fsys, "../data"))
-		require.Equal(t, link, Abs(fsys, link))
+		require.Equal(t, filename.Portable(filepath.Join(target, "data")), Abs(fsys, "data"))
+		require.Equal(t, filename.Portable(filepath.Join(top, "releases", "data")), Abs(fsys, "../data"))
+		require.Equal(t, filename.Portable(link), Abs(fsys, link))
 		require.Empty(t, Abs(fsys, ""))
 	}
 	require.Equal(t, "data", Abs(Faulty(NewMem(1), nil), "data"))

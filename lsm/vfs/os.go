@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"example.com/kvstore/internal/base/filename"
 )
 
 // OS is the real file system. Files are created with mode 0600 and directories
@@ -33,10 +35,10 @@ func (osFS) Open(name string) (File, error) { return openOS(name, os.O_RDONLY) }
 
 func (osFS) OpenReadWrite(name string) (File, error) { return openOS(name, os.O_RDWR) }
 
-func (osFS) Remove(name string) error { return osError(os.Remove(local(name))) }
+func (osFS) Remove(name string) error { return osError(removeFile(local(name))) }
 
 func (osFS) Rename(oldname, newname string) error {
-	return osError(os.Rename(local(oldname), local(newname)))
+	return osError(renameFile(local(oldname), local(newname)))
 }
 
 func (osFS) Link(oldname, newname string) error {
@@ -204,11 +206,16 @@ func (f *osFile) Allocate(off, n int64) error {
 
 func (f *osFile) Size() (int64, error) {
 	fi, err := f.file.Stat()
+	if err != nil && f.isClosed() { // Windows tells only of a bad handle.
+		return 0, &os.PathError{Op: "stat", Path: f.file.Name(), Err: fs.ErrClosed}
+	}
 	if err != nil {
 		return 0, err
 	}
 	return fi.Size(), nil
 }
+
+func (f *osFile) isClosed() bool { return f.raw.Control(func(uintptr) {}) != nil }
 
 // A process may have no descriptor left for a moment, since its connections took them all.
 const (
@@ -261,7 +268,7 @@ func local(name string) string {
 	if name == "" {
 		return "."
 	}
-	return filepath.FromSlash(name)
+	return filename.Here().Native(name)
 }
 
 var zeros [256 << 10]byte

@@ -2,10 +2,6 @@
 
 package vfs
 
-import "os"
-
-func openFile(name string, flag int) (*os.File, error) { return os.OpenFile(name, flag, fileMode) }
-
 // syncData is a whole sync where there is no cheaper one that is as safe.
 func (f *osFile) syncData() error { return f.file.Sync() }
 
@@ -14,8 +10,6 @@ func (f *osFile) writeBack(int64, int64) {}
 
 // readAhead leaves it to the system what to read.
 func (f *osFile) readAhead(int64, int64) {}
-
-func memoryBytes() int64 { return 0 }
 
 func (f *osFile) allocate(off, n int64) error { return f.writeZeros(off + n) }
 

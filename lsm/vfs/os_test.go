@@ -17,6 +17,9 @@ import (
 )
 
 func TestOSFullVolume(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows has no /dev/full")
+	}
 	f, err := vfs.OS.OpenReadWrite("/dev/full")
 	if err != nil {
 		t.Skip("no full volume here:", err)
@@ -77,7 +80,7 @@ func TestOSLockIsOfTheFile(t *testing.T) {
 
 func TestOSKeepsFilesPrivate(t *testing.T) {
 	if runtime.GOOS == "windows" {
-		t.Skip("no modes")
+		t.Skip("files of Windows have no modes")
 	}
 	dir := filepath.Join(t.TempDir(), "d")
 	require.NoError(t, vfs.OS.MkdirAll(dir))

@@ -3,17 +3,19 @@ package vfs
 import (
 	"errors"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/windows"
 )
 
+// isNoSpace counts ENOSPC as well, which Windows never gives, but Mem and injected faults do.
 func isNoSpace(err error) bool {
 	return errors.Is(err, windows.ERROR_DISK_FULL) || errors.Is(err, windows.ERROR_HANDLE_DISK_FULL) ||
-		errors.Is(err, windows.ERROR_DISK_QUOTA_EXCEEDED)
+		errors.Is(err, windows.ERROR_DISK_QUOTA_EXCEEDED) || errors.Is(err, syscall.ENOSPC)
 }
 
 // syncDir does nothing: Windows has no sync of a directory, NTFS logs its
-// changes in order.
+// changes in order, and a rename is written through.
 func syncDir(dir string) error {
 	_, err := os.Stat(dir)
 	return err

@@ -13,9 +13,9 @@ import (
 	"syscall"
 )
 
-// FS is a file system. Names are slash-separated paths. Implementations are
-// safe for concurrent use. Errors satisfy errors.Is with fs.ErrNotExist,
-// fs.ErrExist and, for a full volume, ErrNoSpace.
+// FS is a file system. Names are slash-separated paths; Abs makes one of a name
+// of Windows. Implementations are safe for concurrent use. Errors satisfy
+// errors.Is with fs.ErrNotExist, fs.ErrExist and, for a full volume, ErrNoSpace.
 type FS interface {
 	// Create opens a file for reading and writing, truncating an existing one.
 	// The directory entry is durable only after SyncDir.

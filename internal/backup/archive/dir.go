@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/lsm/vfs"
 )
 
@@ -117,7 +118,8 @@ func (d *Dir) exists() (bool, error) {
 	dir := strings.TrimRight(d.Path, "/")
 	beside, err := d.FS.List(path.Dir(dir))
 	isDeadLink := slices.Contains(beside, path.Base(dir))
-	if err != nil || isDeadLink || dir == "" || d.seen.Load() {
+	isRoot := dir == "" || filename.Here().IsVolume(dir)
+	if err != nil || isDeadLink || isRoot || d.seen.Load() {
 		return false, dirError{fmt.Errorf("the directory %q is not there (is its volume mounted?); to begin a new archive there, create it", d.Path)}
 	}
 	return false, nil

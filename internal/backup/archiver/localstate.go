@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/internal/wording"
 )
@@ -50,6 +51,8 @@ type savedState struct {
 func OpenLocalState(st *store.Store) *LocalState {
 	l := &LocalState{store: st}
 	_ = json.Unmarshal(st.Keys.Get(keyLocalState), &l.mu.savedState) // without one the node has never archived
+	// Versions up to 0.5.0 have saved the name as the user wrote it.
+	l.mu.Directory = filename.Portable(l.mu.Directory)
 	l.change(func(r *savedState) {
 		r.IsBackup = r.IsBackup || st.Self.FromCopy
 		if r.Start != 0 && r.Ceiling == 0 {

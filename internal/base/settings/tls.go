@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"slices"
 	"sync"
 
@@ -43,7 +44,7 @@ func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
 func renewing[T any](log *slog.Logger, doubts *Doubts, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
 	r := &renewal[T]{parse: parse}
 	for _, file := range files {
-		r.files = append(r.files, vfs.Abs(vfs.OS, file))
+		r.files = append(r.files, filepath.FromSlash(vfs.Abs(vfs.OS, file)))
 	}
 	if files[0] == "" {
 		return func() (none T) { return none }, nil

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"net/url"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -13,6 +12,7 @@ import (
 	"time"
 	"unicode"
 
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/lsm"
 )
 
@@ -103,15 +103,38 @@ func sameAddress(a, b string) bool {
 }
 
 // Directory reads a URL such as file:///mnt/archive. Its error does not repeat the text, which may have credentials.
-func Directory(s string) (string, error) {
-	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "file" || u.Host != "" && u.Host != "localhost" || u.Path == "" || u.RawQuery != "" || u.Fragment != "" {
-		return "", errors.New("write a directory as file:///DIR, with three slashes and its whole path")
+func Directory(s string) (string, error) { return directoryOn(filename.Here(), s) }
+
+func directoryOn(system filename.Rules, s string) (string, error) {
+	advice := "write a directory as file:///DIR, with three slashes and its whole path"
+	if system == filename.Windows {
+		advice = "write a directory with its whole path, as file:///C:/DIR or file://SERVER/SHARE/DIR"
+		s = withEmptyHost(strings.ReplaceAll(s, `\`, "/"))
 	}
-	if drive := strings.TrimPrefix(u.Path, "/"); filepath.VolumeName(drive) != "" {
-		return drive, nil
+	u, err := url.Parse(s)
+	if err != nil || u.Scheme != "file" || u.Path == "" || u.RawQuery != "" || u.Fragment != "" {
+		return "", errors.New(advice)
+	}
+	if u.Host != "" && u.Host != "localhost" {
+		namesShare := system == filename.Windows && u.User == nil && !strings.Contains(u.Host, ":") && u.Path != "/"
+		if !namesShare {
+			return "", errors.New(advice)
+		}
+		return "//" + u.Host + u.Path, nil
+	}
+	if onVolume := strings.TrimPrefix(u.Path, "/"); system.Volume(onVolume) != "" {
+		return onVolume, nil
 	}
 	return u.Path, nil
+}
+
+// withEmptyHost adds the third slash to file://C:/dir, which is what a shell of Windows makes of file://$PWD.
+func withEmptyHost(s string) string {
+	name, isFile := strings.CutPrefix(s, "file://")
+	if isFile && filename.Windows.Volume(name) != "" {
+		return "file:///" + name
+	}
+	return s
 }
 
 // Time reads one in RFC 3339.

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/filename"
 )
 
 func TestSize(t *testing.T) {
@@ -16,4 +18,33 @@ func TestSize(t *testing.T) {
 		_, err := Size[int64](text)
 		require.ErrorContains(t, err, "such as", text)
 	}
+}
+
+func TestDirectory(t *testing.T) {
+	const refused = ""
+	for _, c := range []struct{ url, unix, windows string }{
+		{"file:///mnt/my%20archive", "/mnt/my archive", "/mnt/my archive"},
+		{"file://localhost/mnt/archive", "/mnt/archive", "/mnt/archive"},
+		{"file:///C:/kv", "/C:/kv", "C:/kv"},
+		{"file://C:/kv", refused, "C:/kv"},
+		{`file://C:\My Files\kv/archive`, refused, "C:/My Files/kv/archive"},
+		{`file:///mnt/a\b`, `/mnt/a\b`, "/mnt/a/b"},
+		{"file://nas/share/kv", refused, "//nas/share/kv"},
+		{"file:////nas/share/kv", "//nas/share/kv", "//nas/share/kv"},
+		{`file://\\nas\share/kv`, refused, "//nas/share/kv"},
+		{"file://archive", refused, refused},
+		{"file://archive/", refused, refused},
+		{"file://nas:445/share", refused, refused},
+		{"file://me:secret@nas/share", refused, refused},
+		{"file:///kv?a=b", refused, refused},
+		{`C:\kv`, refused, refused},
+	} {
+		for system, want := range map[filename.Rules]string{filename.Unix: c.unix, filename.Windows: c.windows} {
+			got, err := directoryOn(system, c.url)
+			require.Equal(t, want, got, c.url)
+			require.Equal(t, want == refused, err != nil, c.url)
+		}
+	}
+	_, err := directoryOn(filename.Windows, "file://archive")
+	require.ErrorContains(t, err, "file:///C:/DIR")
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -49,7 +50,7 @@ var graph = map[string]edges{
 	"crdt":   {imports: []string{"vclock"}},
 
 	// The storage engine.
-	"lsm/vfs":                 {imports: []string{"internal/base/cgroup", "internal/base/run"}, modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
+	"lsm/vfs":                 {imports: []string{"internal/base/cgroup", "internal/base/filename", "internal/base/run"}, modules: []string{xsys}, tests: []string{"lsm/vfs/vfstest"}},
 	"lsm/vfs/vfstest":         {imports: []string{"lsm/vfs"}, modules: []string{testify}},
 	"lsm/internal/base":       {imports: []string{"vclock", "lsm/internal/defences"}, modules: []string{xxhash}},
 	"lsm/internal/audit":      {imports: []string{"lsm/vfs"}},
@@ -65,7 +66,7 @@ var graph = map[string]edges{
 	"lsm": {
 		imports: []string{"vclock", "lsm/vfs", "lsm/internal/audit", "lsm/internal/base", "lsm/internal/wal", "lsm/internal/memtable",
 			"lsm/internal/table", "lsm/internal/manifest", "lsm/internal/compaction", "lsm/internal/offheap", "lsm/internal/cache", "lsm/internal/defences",
-			"internal/base/outlet", "internal/base/prefetch", "internal/base/pace", "internal/base/run", "internal/base/worst"},
+			"internal/base/filename", "internal/base/outlet", "internal/base/prefetch", "internal/base/pace", "internal/base/run", "internal/base/worst"},
 		modules: []string{xxhash, xsync, xtime},
 		tests:   []string{"internal/base/group", compress}, // the latter of the second reader of FORMAT.md
 	},
@@ -73,6 +74,7 @@ var graph = map[string]edges{
 	// Between nodes.
 	"internal/base/group":      {imports: []string{"ring"}, modules: []string{xxhash}},
 	"internal/base/cgroup":     {},
+	"internal/base/filename":   {},
 	"internal/base/names":      {},
 	"internal/base/older":      {imports: []string{"internal/bridge"}},
 	"internal/base/outlet":     {},
@@ -113,24 +115,24 @@ var graph = map[string]edges{
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
 	"internal/inspect":         {imports: part("internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: wholeNodes},
 	"internal/inspect/limits":  {imports: part("internal/base/cgroup", "lsm", "lsm/vfs")},
-	"internal/base/settings":   {imports: []string{"lsm", "lsm/vfs"}},
+	"internal/base/settings":   {imports: []string{"internal/base/filename", "lsm", "lsm/vfs"}},
 	"internal/cluster/fleet":   {imports: []string{"topology"}, tests: []string{"ring"}},
 	"internal/store/series":    {imports: part("lsm/vfs")},
 	"internal/backup/restore":  {imports: part("internal/store/series", "internal/store", "lsm", "lsm/vfs", "topology"), tests: wholeNodes},
-	"internal/backup/archive":  {imports: part("internal/base/pace", "internal/backup/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
-	"internal/backup/archiver": {imports: part("internal/backup/archive", "internal/cluster", "internal/base/pace", "internal/backup/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock"}},
+	"internal/backup/archive":  {imports: part("internal/base/filename", "internal/base/pace", "internal/backup/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
+	"internal/backup/archiver": {imports: part("internal/base/filename", "internal/backup/archive", "internal/cluster", "internal/base/pace", "internal/backup/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock"}},
 	"internal/wire":            {imports: part("internal/base/access", "internal/coord/session", "internal/coord")},
 	"internal/watch":           {imports: part("internal/coord/siblings", "internal/cluster", "internal/coord", "internal/base/group", "internal/coord/owner", "internal/store", "internal/wire", "lsm"), tests: wholeNodes},
 	"internal/serve":           {imports: part("internal/base/buffers", "internal/base/access", "internal/coord/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
-	".": {imports: part("internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
+	".": {imports: part("internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
 		"internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport"), tests: []string{"internal/test/launch"}},
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
 	"admin":        {imports: []string{".", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/test/sim", "kvtest"}},
-	"backup":       {imports: part(".", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
+	"backup":       {imports: part(".", "internal/base/filename", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/base/buffers", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
 	"lock":         {imports: []string{".", "internal/bridge", "client", "internal/coord", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
@@ -284,6 +286,9 @@ const maxLinked = 9
 func TestLinkedModules(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs the go command")
+	}
+	if _, err := exec.LookPath("go"); err != nil && runtime.GOOS == "windows" {
+		t.Skip("Wine has no go command:", err)
 	}
 	module, _ := goMod(t)
 	for _, goos := range []string{"linux", "darwin", "windows"} {

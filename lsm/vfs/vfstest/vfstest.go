@@ -6,7 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"path"
-	"path/filepath"
+	"runtime"
 	"sync"
 	"testing"
 
@@ -46,7 +46,7 @@ func Run(t *testing.T, open func(t testing.TB) vfs.FS) {
 		{"Concurrent", (*suite).concurrent},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := &suite{T: t, Assertions: require.New(t), fs: open(t), dir: filepath.ToSlash(t.TempDir())}
+			s := &suite{T: t, Assertions: require.New(t), fs: open(t), dir: vfs.Abs(vfs.OS, t.TempDir())}
 			s.NoError(s.fs.MkdirAll(s.dir))
 			c.test(s)
 		})
@@ -269,7 +269,7 @@ func (s *suite) remove() {
 }
 
 // removeOpen: an open file outlives its name. Where the system does not allow
-// it, the removal fails.
+// it, the removal fails, or takes effect when the file is closed.
 func (s *suite) removeOpen() {
 	s.write("a", "old")
 	f, err := s.fs.OpenReadWrite(s.path("a"))
@@ -277,6 +277,9 @@ func (s *suite) removeOpen() {
 	defer f.Close()
 	if err := s.fs.Remove(s.path("a")); err != nil {
 		s.Skip("the file system keeps open files:", err)
+	}
+	if names, _ := s.fs.List(s.dir); runtime.GOOS == "windows" && len(names) > 0 {
+		s.Skip("the volume keeps the name of an open file, as FAT, older versions of Windows and Wine do")
 	}
 	s.write("a", "new")
 	s.put(f, "O", 0)
