@@ -106,7 +106,7 @@ func run(args []string, out, errs *os.File) int {
 	var show display = headless{out}
 	width := math.MaxInt
 	if !s.headless && terminal(out) {
-		show = newScreen(out, t, func() (int, int) { return terminalSize(out) })
+		show = screenOn(out, t)
 	}
 	err = t.run(ctx, show)
 	if terminal(out) {
@@ -187,6 +187,15 @@ func parse(args []string, errs io.Writer) (settings, error) {
 		s.source = filepath.Join(strings.TrimSpace(string(root)), "src")
 	}
 	return s, nil
+}
+
+// screenOn gives a screen that repaints the terminal f, or plain lines if f does not take escape sequences.
+func screenOn(f *os.File, t *tour) display {
+	enabled := enableEscapes(f)
+	if !enabled {
+		return headless{f}
+	}
+	return newScreen(f, t, func() (int, int) { return terminalSize(f) })
 }
 
 // terminal reports whether f is a terminal that can repaint, rather than a file or a pipe.
