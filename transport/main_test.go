@@ -1,9 +1,11 @@
+// The tests put their own authority in the place of the system's, which only this setting allows on all systems.
+//
+//go:debug x509usefallbackroots=1
+
 package transport
 
 import (
-	"encoding/pem"
-	"os"
-	"path/filepath"
+	"crypto/x509"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -13,18 +15,7 @@ import (
 var public *authority
 
 func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "kvstore")
-	if err != nil {
-		panic(err)
-	}
 	public = newAuthority(nil)
-	file := filepath.Join(dir, "public.pem")
-	if err := os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: public.cert.Raw}), 0o600); err != nil {
-		panic(err)
-	}
-	os.Setenv("SSL_CERT_FILE", file)
-	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		os.RemoveAll(dir)
-		os.Exit(code)
-	}))
+	x509.SetFallbackRoots(public.pool)
+	goleak.VerifyTestMain(m)
 }

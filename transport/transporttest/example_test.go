@@ -3,8 +3,6 @@ package transporttest_test
 import (
 	"context"
 	"fmt"
-	"net"
-	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -93,24 +91,6 @@ func (e *end) Queue(head, body []byte) error { return e.Send(head, body) }
 func (e *end) Flush()                        {}
 func (e *end) Remote() transport.Identity    { return e.remote }
 func (e *end) Close() error                  { e.cancel(); return nil }
-
-// Example_unixSockets plugs in other sockets: frames, handshake, limits and the
-// writer come with Stream.
-func Example_unixSockets() {
-	var d net.Dialer
-	unix := transport.Stream{
-		Listen: func(addr string) (net.Listener, error) { return net.Listen("unix", addr) },
-		Dial:   func(ctx context.Context, addr string) (net.Conn, error) { return d.DialContext(ctx, "unix", addr) },
-	}
-	dir, err := os.MkdirTemp("", "example")
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer os.RemoveAll(dir)
-	greet(unix, dir+"/a", dir+"/b")
-	// Output: hello, world
-}
 
 // Example_fromNothing calls another node over the hub.
 func Example_fromNothing() {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 	"time"
 
@@ -50,16 +52,33 @@ func TestWire(t *testing.T) {
 }
 
 func TestUnixSockets(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		probe, err := net.Listen("unix", filepath.Join(socketDir(t), "probe"))
+		if err != nil {
+			t.Skip("Wine and older versions of Windows have no Unix sockets:", err)
+		}
+		probe.Close()
+	}
 	var d net.Dialer
 	unix := transport.Stream{
 		Listen: func(addr string) (net.Listener, error) { return net.Listen("unix", addr) },
 		Dial:   func(ctx context.Context, addr string) (net.Conn, error) { return d.DialContext(ctx, "unix", addr) },
 	}
 	transporttest.Run(t, func(t *testing.T) transporttest.Nodes {
-		dir, n := t.TempDir(), 0
+		dir, n := socketDir(t), 0
 		return func() (transport.Transport, string) {
 			n++
 			return unix, filepath.Join(dir, fmt.Sprint(n))
 		}
 	})
+}
+
+// socketDir is shorter than t.TempDir, since the name of a socket has at most 103 bytes on macOS.
+func socketDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("", "kv")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir
 }
