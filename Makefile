@@ -28,6 +28,11 @@ hunt:
 thorough:
 	bash .ci/run thorough
 
+# The demo and the tests under Wine, on arm64 under qemu, and on 386. ONLY="windows ./lsm/..." runs a part.
+.PHONY: elsewhere
+elsewhere:
+	tools/elsewhere.sh $(ONLY)
+
 # Micro-benchmarks beside the code. Comparisons with other stores are in bench/.
 bench:
 	go test -run '^$$' -bench . -benchmem ./...

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -27,12 +28,16 @@ func Released(t testing.TB, version string) (dir string) {
 	return dir
 }
 
-// Go runs the go command in a directory and returns what it prints. The test fails if the command does.
+// Go runs the go command in a directory and returns what it prints. The test fails if the command does,
+// and is skipped under Wine, which has none.
 //
 // A build with the source from Released should have -trimpath. The build cache otherwise tells
 // directories apart, and every test would compile the release again.
 func Go(t testing.TB, dir string, args ...string) string {
 	t.Helper()
+	if _, err := exec.LookPath("go"); err != nil && runtime.GOOS == "windows" {
+		t.Skip("Wine has no go command:", err)
+	}
 	var complaints strings.Builder
 	cmd := exec.Command("go", args...)
 	cmd.Dir, cmd.Stderr = dir, &complaints
