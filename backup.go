@@ -214,7 +214,10 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	if o.Strict && o.AllowPartial {
 		return errs.Invalidf("{RestoreOptions.Strict and AllowPartial|--strict and --allow-partial} exclude each other")
 	}
-	dir, from = filename.Portable(dir), filename.AllPortable(from)
+	cold := o.ColdDir
+	if o.FS == nil || o.FS == vfs.OS {
+		dir, from, cold = filename.Portable(dir), filename.AllPortable(from), filename.Portable(cold)
+	}
 	opts := (&Options{NodeID: o.NodeID, Cluster: o.Cluster, Logger: o.Logger, FS: o.FS}).withDefaults(dir)
 	if err := opts.validate(); err != nil {
 		return err
@@ -222,7 +225,7 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	opts.Logger = outlet.Guard(opts.Logger)
 	life := run.NewLife(run.Settings{Clock: opts.Clock, Logger: opts.Logger})
 	defer life.Stop()
-	err := restore.Run(life, opts.storeConfig(dir, nil), from, restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: filename.Portable(o.ColdDir), Before: o.Before})
+	err := restore.Run(life, opts.storeConfig(dir, nil), from, restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: cold, Before: o.Before})
 	return errs.Public(err)
 }
 

@@ -430,8 +430,9 @@ func (o *Options) tlsFromEnv() (err error) {
 // withFullNames gives dir, and a copy of the options, with names that outlast a change of the working directory.
 func withFullNames(dir string, o *Options) (string, *Options) {
 	full := *cmp.Or(o, &Options{})
-	fsys := full.withDefaults(dir).FS
-	full.ColdDir = vfs.Abs(fsys, full.ColdDir)
+	defaults := full.withDefaults(dir)
+	fsys, log := defaults.FS, outlet.Guard(defaults.Logger)
+	full.ColdDir = settings.Place(log, fsys, full.ColdDir)
 	if full.RestoreFrom != nil {
 		from := *full.RestoreFrom
 		from.Backups = slices.Clone(from.Backups)
@@ -440,7 +441,7 @@ func withFullNames(dir string, o *Options) (string, *Options) {
 		}
 		full.RestoreFrom = &from
 	}
-	return vfs.Abs(fsys, dir), &full
+	return settings.Place(log, fsys, dir), &full
 }
 
 // A renamedError is an error of Open that names the directory as its caller did, since its advice is

@@ -85,7 +85,11 @@ func Check(dirs []string, o *Options) (Set, error) {
 	if fsys == nil {
 		fsys = vfs.OS
 	}
-	dirs, err := series.Choose(fsys, filename.AllPortable(dirs), o.Before)
+	cold := o.ColdDir
+	if fsys == vfs.OS {
+		dirs, cold = filename.AllPortable(dirs), filename.Portable(cold)
+	}
+	dirs, err := series.Choose(fsys, dirs, o.Before)
 	if err != nil {
 		return Set{}, err
 	}
@@ -97,7 +101,7 @@ func Check(dirs []string, o *Options) (Set, error) {
 		failed []error
 	)
 	for _, dir := range restore.Distinct(dirs) {
-		c, files, err := store.Inspect(life, fsys, dir, filename.Portable(o.ColdDir))
+		c, files, err := store.Inspect(life, fsys, dir, cold)
 		if err != nil {
 			set.Copies, failed = append(set.Copies, Copy{Dir: dir, Err: err, Files: files}), append(failed, err)
 			continue

@@ -57,7 +57,9 @@ func Check(dir string) (Report, error) { return CheckFS(vfs.OS, dir) }
 // which is Options.ColdDir. Without the one that the tree needs it fails with
 // ErrInvalid.
 func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
-	dir, cold = filename.Portable(dir), filename.AllPortable(cold)
+	if fsys == vfs.OS {
+		dir, cold = filename.Portable(dir), filename.AllPortable(cold)
+	}
 	lock, err := fsys.Lock(path.Join(dir, base.LockName))
 	if err != nil {
 		return Report{}, fmt.Errorf("lsm: locking %s: %w", dir, err)

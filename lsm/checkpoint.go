@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/table"
@@ -404,6 +405,9 @@ func (b *beside) sound(m table.Meta) (bool, error) {
 // about itself: of each key at SystemToken the record with the highest dot, in the order of the
 // keys. There are none if the report has Problems. cold may be empty.
 func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err error) {
+	if fsys == vfs.OS {
+		dir, cold = filename.Portable(dir), filename.Portable(cold)
+	}
 	names, err := fsys.List(dir)
 	if err != nil {
 		return Report{}, nil, fmt.Errorf("lsm: listing the directory: %w", err)

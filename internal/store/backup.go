@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/filename"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store/series"
 	"example.com/kvstore/lsm"
@@ -76,7 +77,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 // checkOutside refuses a target among the files of a node or of a copy. It would be taken for those
 // files, or be deleted with them. It goes by what the directories hold, so a link does not hide them.
 func checkOutside(fsys vfs.FS, target string) error {
-	target = path.Clean(target)
+	target = path.Clean(filename.Portable(target)) // A user's own FS gets names as they were written.
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
 		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
 		if mayBeEngine && series.IsEngine(fsys, dir) {
@@ -219,7 +220,7 @@ func (s *Store) checkNoSet() error {
 // checkLevel refuses a directory that is one level off that of a node. It would open as a new node,
 // and might take the place of the one that was meant.
 func checkLevel(fsys vfs.FS, dir string) error {
-	above, below := path.Join(dir, ".."), DataDir(dir)
+	above, below := path.Join(filename.Portable(dir), ".."), DataDir(dir)
 	switch {
 	case hasEngine(fsys, dir):
 		return nil

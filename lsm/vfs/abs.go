@@ -10,12 +10,15 @@ import (
 
 // Abs gives a name that goes on meaning what name means now when the process changes its working
 // directory. Only names of OS depend on that, also behind Faulty and Windows. Those of other file
-// systems stay relative, and so do "" and a name whose full path the process may not follow.
+// systems are given as they are, and so is "". A name whose full path the process may not follow stays relative.
 //
-// On Windows the result is also spelled for FS and package path: with slashes, but for a network share,
+// On Windows a name of OS is also spelled for FS and package path: with slashes, but for a network share,
 // as in N:/kv/data and \\server\share/kv/data.
 func Abs(fsys FS, name string) string {
-	if name == "" || filepath.IsAbs(name) || !isOS(fsys) {
+	if name == "" || !isOS(fsys) {
+		return name
+	}
+	if filepath.IsAbs(name) {
 		return filename.Portable(name)
 	}
 	full, err := fullName(name)

@@ -11,6 +11,8 @@ import (
 	"path"
 	"strings"
 	"syscall"
+
+	"example.com/kvstore/internal/base/filename"
 )
 
 // FS is a file system. Names are slash-separated paths; Abs makes one of a name
@@ -90,6 +92,13 @@ var (
 // dir is there, and so is that of the one above a new one: an earlier process may have
 // been killed before it did that.
 func MakeDir(fsys FS, dir string) error {
+	if isOS(fsys) {
+		dir = filename.Portable(dir)
+	}
+	return makeDir(fsys, dir)
+}
+
+func makeDir(fsys FS, dir string) error {
 	if trimmed := strings.TrimRight(dir, "/"); trimmed != "" {
 		dir = trimmed
 	}
@@ -101,7 +110,7 @@ func MakeDir(fsys FS, dir string) error {
 	if errors.Is(missing, fs.ErrNotExist) {
 		// The entry of one that is there may be above what this process may read: then
 		// another one has made it.
-		if err := MakeDir(fsys, parent); err != nil && !errors.Is(err, fs.ErrPermission) {
+		if err := makeDir(fsys, parent); err != nil && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}
 	}

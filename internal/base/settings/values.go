@@ -116,7 +116,8 @@ func directoryOn(system filename.Rules, s string) (string, error) {
 		return "", errors.New(advice)
 	}
 	if u.Host != "" && u.Host != "localhost" {
-		namesShare := system == filename.Windows && u.User == nil && !strings.Contains(u.Host, ":") && u.Path != "/"
+		isServer := strings.Trim(u.Host, ".") != "" // One or two dots begin a relative name.
+		namesShare := system == filename.Windows && u.User == nil && !strings.Contains(u.Host, ":") && u.Path != "/" && isServer
 		if !namesShare {
 			return "", errors.New(advice)
 		}

@@ -33,6 +33,8 @@ func TestDirectory(t *testing.T) {
 		{"file:////nas/share/kv", "//nas/share/kv", "//nas/share/kv"},
 		{`file://\\nas\share/kv`, refused, "//nas/share/kv"},
 		{"file://archive", refused, refused},
+		{"file://./archive", refused, refused},
+		{"file://../archive", refused, refused},
 		{"file://archive/", refused, refused},
 		{"file://nas:445/share", refused, refused},
 		{"file://me:secret@nas/share", refused, refused},

@@ -96,7 +96,7 @@ var graph = map[string]edges{
 	"internal/base/errs":       {imports: []string{"crdt", "internal/base/group", "internal/base/run", "lsm", "replica", "transport"}},
 	"internal/base/access":     {imports: []string{"internal/base/errs", "internal/base/group", "internal/base/run", "internal/secret"}},
 	"internal/room":            {imports: []string{"internal/base/errs", "internal/base/run"}},
-	"internal/store":           {imports: part("internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology"), tests: wholeNodes},
+	"internal/store":           {imports: part("internal/base/filename", "internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology"), tests: wholeNodes},
 	"internal/cluster":         {imports: part("internal/base/pace", "internal/cluster/fleet", "internal/store/clock", "gossip", "internal/base/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport"), tests: wholeNodes},
 	"internal/coord/owner":     {imports: part("crdt", "internal/base/pace", "internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
 	"internal/base/pace":       {},
