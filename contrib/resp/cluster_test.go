@@ -116,12 +116,19 @@ func TestHotKeysThroughAllMembers(t *testing.T) {
 func TestExpireUndoesNoWriteOfAnotherMember(t *testing.T) {
 	servers := startCluster(t, 3, nil)
 	a, b := dial(t, servers[0].Addr()), dial(t, servers[1].Addr())
+	uncertain := 0
 	for write, want := range map[string]string{"SET %s new": "$new", "DEL %s": "nil"} {
 		for i, key := range numbered("k%d", 200) {
 			a.do("SET " + key + " old EX 5000")
 			a.Write(encode("EXPIRE " + key + []string{" 9000", " 9000 XX"}[i%2]))
-			require.Regexp(t, `^(\+OK|:1)$`, b.do(fmt.Sprintf(write, key)))
+			written := b.do(fmt.Sprintf(write, key))
 			require.Regexp(t, "^:[01]$", a.reply())
+			if strings.HasPrefix(written, "-UNCERTAIN") { // An owner was late, and such a write need not last.
+				uncertain++
+				require.Less(t, uncertain, 3, written)
+				continue
+			}
+			require.Regexp(t, `^(\+OK|:1)$`, written)
 			if got := b.do("GET " + key); got != want {
 				it, _ := servers[0].db.Get(t.Context(), key, kvstore.All)
 				t.Fatalf("%s is %s, not %s: %v, version %v", key, got, want, it, it.Version.Clock())
