@@ -59,16 +59,21 @@ func AppendHistory(dst []byte, h History) []byte {
 // historyBytes is the size of a history's encoding.
 func historyBytes(h History) int { return 1 + uvarintBytes(len(h.V)) + dotBytes*(1+len(h.V)) }
 
-func uvarintBytes(n int) int { return (bits.Len(uint(n)|1) + 6) / 7 }
-
-// AppendSet appends the encoding of s to dst. Equal sets have equal bytes.
-func AppendSet(dst []byte, s Set) []byte {
+// setBytes bounds the size of a set's encoding.
+func setBytes(s Set) int {
 	size := historyBytes(s.History) + uvarintBytes(len(s.Siblings))
 	for i := range s.Siblings {
 		n := len(s.Siblings[i].Value)
 		size += dotBytes + 1 + deadlineBytes + uvarintBytes(n) + n
 	}
-	dst = AppendHistory(slices.Grow(dst, size), s.History)
+	return size
+}
+
+func uvarintBytes(n int) int { return (bits.Len(uint(n)|1) + 6) / 7 }
+
+// AppendSet appends the encoding of s to dst. Equal sets have equal bytes.
+func AppendSet(dst []byte, s Set) []byte {
+	dst = AppendHistory(slices.Grow(dst, setBytes(s)), s.History)
 	dst = binary.AppendUvarint(dst, uint64(len(s.Siblings)))
 	for i := range s.Siblings {
 		dst = appendSibling(dst, &s.Siblings[i])
@@ -156,7 +161,7 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 	if len(j.V) > MaxActors || len(j.Siblings) > MaxSiblings {
 		return nil, fmt.Errorf("%w: %d actors, %d siblings", ErrLimit, len(j.V), len(j.Siblings))
 	}
-	return AppendSet(nil, j), nil
+	return AppendSet(make([]byte, 0, setBytes(j)), j), nil
 }
 
 // EncodedDots returns the bounds of an encoded set without decoding it whole:
