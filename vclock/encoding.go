@@ -1,6 +1,7 @@
 package vclock
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -129,16 +130,16 @@ func readSet(b []byte) (Set, error) {
 	return s, nil
 }
 
-// JoinEncoded joins two encoded sets. It reads a and b only; the result may be
-// one of them. Two plain sets are joined without any allocation, and so are two
-// that each hold one write of the same actor.
+// JoinEncoded joins two encoded sets. It reads a and b only. If one of them is the
+// join already, that one is the result, and no value is copied. Two plain sets are joined without any
+// allocation, and so are two that each hold one write of the same actor.
 func JoinEncoded(a, b []byte) ([]byte, error) {
 	if x, y := new(single), new(single); x.decode(a) && y.decode(b) {
 		switch {
-		case x.supersedes(y):
-			return a, nil
 		case y.supersedes(x):
 			return b, nil
+		case x.supersedes(y), bytes.Equal(a, b):
+			return a, nil
 		}
 	}
 	if x, ok := decodePlain(a); ok {
@@ -158,7 +159,12 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 		return nil, err
 	}
 	j := Join(x, y)
-	if len(j.V) > MaxActors || len(j.Siblings) > MaxSiblings {
+	switch {
+	case j.Equal(x):
+		return a, nil
+	case j.Equal(y):
+		return b, nil
+	case len(j.V) > MaxActors || len(j.Siblings) > MaxSiblings:
 		return nil, fmt.Errorf("%w: %d actors, %d siblings", ErrLimit, len(j.V), len(j.Siblings))
 	}
 	return AppendSet(make([]byte, 0, setBytes(j)), j), nil

@@ -64,3 +64,19 @@ func TestSinglesAllocateNothing(t *testing.T) {
 	older, newer := all[0], all[len(all)-1]
 	require.Zero(t, testing.AllocsPerRun(10, func() { _, _ = JoinEncoded(older, newer) }))
 }
+
+// TestJoinEncodedCopiesNothingThatIsJoined: where one side knows all, the join is that side's own memory.
+func TestJoinEncodedCopiesNothingThatIsJoined(t *testing.T) {
+	one := Set{}.Write(History{}, Sibling{Dot: Dot{1, 1}, Value: []byte("one")})
+	two := one.Write(History{}, Sibling{Dot: Dot{2, 2}, Value: []byte("two")})
+	for _, pair := range [][2]Set{{one, one}, {two, two}, {two, one}} {
+		all, part := AppendSet(nil, pair[0]), AppendSet(nil, pair[1])
+		joined, err := JoinEncoded(all, part)
+		require.NoError(t, err)
+		require.Same(t, &all[0], &joined[0])
+	}
+	all := AppendSet(nil, two)
+	joined, err := JoinEncoded(AppendSet(nil, one), all)
+	require.NoError(t, err)
+	require.Same(t, &all[0], &joined[0])
+}
