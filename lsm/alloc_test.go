@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"strings"
@@ -77,6 +78,42 @@ func TestAllocations(t *testing.T) {
 				require.Equal(t, before.TableReads+2001, after.TableReads)
 			}
 		})
+	}
+}
+
+// TestRewrittenCausalRecordIsNotCopied: the versions of a key in tables, in the cache and in the memtable supersede each
+// other, so their join is the last one. Once that is cached, no write sends a reader to the tables again.
+func TestRewrittenCausalRecordIsNotCopied(t *testing.T) {
+	if raceEnabled {
+		t.Skip("the race detector allocates")
+	}
+	for _, cacheBytes := range []int64{-1, 16 << 20} {
+		tree := open(t, &Options{FS: vfs.NewMem(1), CacheBytes: cacheBytes})
+		defer tree.Close()
+		key := []byte("some key")
+		var stamp uint64
+		var last []byte
+		write := func() {
+			stamp++
+			value := vclock.Sibling{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: bytes.Repeat([]byte{byte(stamp)}, 5000)}
+			last = vclock.AppendSet(nil, vclock.Set{}.Write(vclock.History{}, value))
+			require.NoError(t, tree.Apply([]Record{{Token: Token(key), Key: key, Kind: Causal, Value: last}}))
+		}
+		visit := func(r Record, _ bool) {
+			if !bytes.Equal(last, r.Value) {
+				t.Error("another value than the last one")
+			}
+		}
+		read := func() { _ = tree.Visit(Token(key), key, visit) }
+		write()
+		require.NoError(t, tree.Compact(context.Background()))
+		read()
+		before := tree.Metrics().TableReads
+		for range 3 {
+			write()
+			require.Zero(t, testing.AllocsPerRun(100, read), "cache of %d bytes", cacheBytes)
+		}
+		require.Equal(t, cacheBytes < 0, tree.Metrics().TableReads > before)
 	}
 }
 

@@ -43,20 +43,33 @@ func (l *lookup) join(t *Tree, key []byte, r *Record, scratch bool) {
 	switch {
 	case !l.found:
 		l.r, l.found = *r, true
-		if scratch {
-			l.free = 1 - l.free
-		}
+		l.keep(scratch)
 	case l.r.Kind == Causal || r.Kind == Causal || l.r.Max == r.Max:
+		before := l.r.Value
 		l.r.Key = key // its own may be in a scratch that another table was read with
 		l.r = t.join(l.r, *r)
-		l.r.Value = bytes.Clone(l.r.Value) // it may be in either scratch
+		switch {
+		case sameMemory(l.r.Value, before):
+		case sameMemory(l.r.Value, r.Value):
+			l.keep(scratch)
+		default:
+			l.r.Value = bytes.Clone(l.r.Value) // it may be a part of either scratch
+		}
 	case l.r.Max.Less(r.Max):
 		l.r = *r
-		if scratch {
-			l.free = 1 - l.free
-		}
+		l.keep(scratch)
 	}
 }
+
+// keep notes that the result is now the record that was read last. If that is in a scratch, the other one is free.
+func (l *lookup) keep(scratch bool) {
+	if scratch {
+		l.free = 1 - l.free
+	}
+}
+
+// sameMemory reports whether a and b are one slice that is not empty.
+func sameMemory(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
 
 // settles reports whether nothing with dots up to d can change the result. Only
 // a plain record above d does: a causal one may lack siblings that are below.

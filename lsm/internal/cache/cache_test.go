@@ -339,8 +339,18 @@ func TestUpdate(t *testing.T) {
 		r.Max.Stamp, r.Min.Stamp = stamp, stamp
 		return r
 	}
+	causal := func(stamp, actor uint64, value string) base.Record {
+		set := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: stamp, Actor: actor}, Value: []byte(value)})
+		r := at(stamp, base.Causal, string(vclock.AppendSet(nil, set)))
+		r.Min, r.Max = set.Min(), set.Max()
+		return r
+	}
 	large := string(make([]byte, 5000))
 	for name, c := range map[string]struct{ old, new, want base.Record }{
+		"later causal":    {causal(5, 1, "old"), causal(6, 1, "new"), causal(6, 1, "new")},
+		"larger causal":   {causal(5, 1, "old"), causal(6, 1, large), causal(6, 1, large)},
+		"earlier causal":  {causal(5, 1, "old"), causal(4, 1, "new"), base.Record{}},
+		"concurrent":      {causal(5, 1, "old"), causal(6, 2, "new"), base.Record{}},
 		"newer":           {at(5, base.Value, "old"), at(6, base.Value, "new"), at(6, base.Value, "new")},
 		"newer, larger":   {at(5, base.Value, "old"), at(6, base.Value, large), at(6, base.Value, large)},
 		"newer, smaller":  {at(5, base.Value, large), at(6, base.Value, "n"), at(6, base.Value, "n")},

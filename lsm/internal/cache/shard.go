@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/offheap"
+	"example.com/kvstore/vclock"
 )
 
 const (
@@ -114,8 +115,9 @@ func (s *shard) fillLocked(hash uint64, r *base.Record) {
 }
 
 // updateLocked brings the copy of r's key up to date. A plain record above the
-// copy's dot takes its place; one below is in the copy already. Of anything else
-// the join is not known here: the next read makes a new copy.
+// copy's dot takes its place; one below is in the copy already. A causal record takes
+// the place of a causal copy that it supersedes. Of anything else the join is not known
+// here: the next read makes a new copy.
 func (s *shard) updateLocked(hash uint64, r *base.Record) {
 	i, _, held := s.find(hash, r.Token, r.Key)
 	if !held {
@@ -124,17 +126,28 @@ func (s *shard) updateLocked(hash uint64, r *base.Record) {
 	w := s.mu.index.words[i]
 	b := s.mu.segments.at(ref(w))
 	switch old := record(b); {
+	case old.Kind == base.Causal && r.Kind == base.Causal && supersedes(r, &old):
 	case old.Kind == base.Causal || r.Kind == base.Causal, r.Max == old.Max && !same(r, &old):
 		s.mu.index.remove(i)
+		return
 	case !old.Max.Less(r.Max):
-	case recordBytes(r) <= space(b):
-		put(b[:space(b)], r)
-	default:
-		s.mu.index.remove(i)
-		if recordBytes(r) <= s.mu.segments.size {
-			s.addLocked(&s.mu.small, hash, usesOf(w), r)
-		}
+		return
 	}
+	if recordBytes(r) <= space(b) {
+		put(b[:space(b)], r)
+		return
+	}
+	s.mu.index.remove(i)
+	if recordBytes(r) <= s.mu.segments.size {
+		s.addLocked(&s.mu.small, hash, usesOf(w), r)
+	}
+}
+
+// supersedes reports whether the causal record r is its own join with old. Each change of a counter or a set
+// makes such a record, and the next change reads it.
+func supersedes(r, old *base.Record) bool {
+	joined, err := vclock.JoinEncoded(r.Value, old.Value)
+	return err == nil && bytes.Equal(joined, r.Value)
 }
 
 func same(a, b *base.Record) bool {
