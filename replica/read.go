@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"bytes"
 	"math/bits"
 
 	"example.com/kvstore/vclock"
@@ -82,11 +83,18 @@ func (r *Read) Answer(i int, rec Record) {
 	}
 }
 
-// joinedWith is the join of an answer with those before it. Owners mostly agree, and then nothing is copied.
+// joinedWith is the join of an answer with those before it. Owners mostly agree, or one is behind
+// the other, and then nothing is copied.
 func (r *Read) joinedWith(rec Record) (Record, error) {
-	if rec.Causal && rec.Same(r.joined) {
-		_, err := vclock.DecodeSet(rec.Value)
-		return r.joined, err
+	if !rec.Causal || !r.joined.Causal {
+		return Join(r.joined, rec)
+	}
+	value, err := vclock.JoinEncoded(r.joined.Value, rec.Value)
+	switch {
+	case err == nil && bytes.Equal(value, r.joined.Value):
+		return r.joined, nil
+	case err == nil && bytes.Equal(value, rec.Value):
+		return rec, nil
 	}
 	return Join(r.joined, rec)
 }
