@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"sort"
 
 	"example.com/kvstore/vclock"
 )
@@ -14,7 +15,8 @@ type EncodedSet struct {
 	b       []byte
 	context vclock.History
 	actors  []actor
-	starts  []int // of each element in b, and then the end of the last one
+	count   int   // of its elements
+	starts  []int // in b, of each run of runLength elements
 }
 
 // ParseSet checks b as Decode does, and fails with ErrKind if it is a counter or a map. The result refers
@@ -25,12 +27,12 @@ func ParseSet(b []byte) (EncodedSet, error) {
 	if r.err == nil && kind != SetKind {
 		return EncodedSet{}, fmt.Errorf("%w: a %v, not a %v", ErrKind, kind, SetKind)
 	}
-	starts := r.elements()
+	count, starts := r.elements()
 	r.checkActors(context)
 	if err := r.end(); err != nil {
 		return EncodedSet{}, err
 	}
-	return EncodedSet{b, context, r.actors, starts}, nil
+	return EncodedSet{b, context, r.actors, count, starts}, nil
 }
 
 // Context is what the set has seen.
@@ -44,33 +46,38 @@ func (s EncodedSet) See(h vclock.History) EncodedSet {
 
 // Contains reports whether an element is in the set.
 func (s EncodedSet) Contains(element string) bool {
-	_, found := s.find(element)
-	return found
+	from, to := s.find(element)
+	return from < to
 }
 
-// Apply gives the encoding of what State.Apply would make of the set, and fails or panics as that would.
-// The set must be one that ParseSet has given.
-func (s EncodedSet) Apply(m Mutation, d vclock.Dot) ([]byte, error) {
+// AppendApplied appends the encoding of what State.Apply would make of the set to dst, and fails or panics as that
+// would. The set must be one that ParseSet has given.
+func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte, error) {
 	if err := checkApply(SetKind, s.context, &m, d); err != nil {
 		return nil, err
 	}
-	if b, ok := s.splice(changesOf(d, m.Add, m.Drop), d); ok {
+	if b, ok := s.splice(dst, changesOf(d, m.Add, m.Drop), d); ok {
 		return b, nil
 	}
-	state, err := Decode(s.b)
+	return appendApplied(dst, s.b, s.context, m, d)
+}
+
+// appendApplied changes an encoded state, which has seen a context, by decoding it.
+func appendApplied(dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot) ([]byte, error) {
+	state, err := Decode(encoded)
 	if err == nil {
-		state, err = state.See(s.context).Apply(m, d)
+		state, err = state.See(context).Apply(m, d)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return state.Append(nil), nil
+	return state.Append(dst), nil
 }
 
 // splice copies the encoding with the changed elements in their places. It is not ok if the set gains or
 // loses an actor, since the other elements name theirs by its place in the list.
-func (s EncodedSet) splice(changes []element, d vclock.Dot) (_ []byte, ok bool) {
-	w := writer{actors: make([]uint64, len(s.actors))}
+func (s EncodedSet) splice(dst []byte, changes []element, d vclock.Dot) (_ []byte, ok bool) {
+	w := writer{b: dst, actors: make([]uint64, len(s.actors))}
 	for i, a := range s.actors {
 		w.actors[i] = a.id
 	}
@@ -78,14 +85,13 @@ func (s EncodedSet) splice(changes []element, d vclock.Dot) (_ []byte, ok bool) 
 
 	// replaced has, for each change, the bytes that make way for it. They are none for a new element.
 	replaced := make([]struct{ from, to int }, len(changes))
-	actors, elements := slices.Clone(s.actors), len(s.starts)-1
+	actors, elements := slices.Clone(s.actors), s.count
 	w.size = len(s.b) - s.starts[0] + binary.MaxVarintLen32
 	for i, e := range changes {
-		at, found := s.find(e.name)
-		replaced[i].from, replaced[i].to = s.starts[at], s.starts[at]
-		if found {
-			replaced[i].to = s.starts[at+1]
-			s.uncount(at, actors)
+		from, to := s.find(e.name)
+		replaced[i].from, replaced[i].to = from, to
+		if from < to {
+			s.uncount(from, actors)
 			elements--
 		}
 		if len(e.dots) == 0 {
@@ -115,24 +121,36 @@ func (s EncodedSet) splice(changes []element, d vclock.Dot) (_ []byte, ok bool) 
 	return append(w.b, s.b[copied:]...), true
 }
 
-// find gives the place of an element, and whether it is there.
-func (s EncodedSet) find(name string) (int, bool) {
-	starts := s.starts[:max(len(s.starts)-1, 0)] // The zero EncodedSet has no elements.
-	return slices.BinarySearchFunc(starts, name, func(start int, name string) int {
-		r := reader{b: s.b, off: start}
-		switch other := r.bytes(); {
-		case string(other) < name:
-			return -1
-		case string(other) > name:
-			return 1
-		}
-		return 0
+// find gives the bytes of an element in b. If it is not there they are none, at its place.
+func (s EncodedSet) find(name string) (from, to int) {
+	if s.count == 0 {
+		return len(s.b), len(s.b)
+	}
+	laterRuns := s.starts[1:]
+	run := sort.Search(len(laterRuns), func(i int) bool {
+		r := reader{b: s.b, off: laterRuns[i]}
+		return string(r.bytes()) > name
 	})
+	for r := (reader{b: s.b, off: s.starts[run]}); r.off < len(s.b); {
+		from = r.off
+		other := r.bytes()
+		if string(other) > name {
+			return from, from
+		}
+		for range r.uvarint() {
+			r.uvarint()
+			r.take(8)
+		}
+		if string(other) == name {
+			return from, r.off
+		}
+	}
+	return len(s.b), len(s.b)
 }
 
-// uncount takes the dots of the element at a place from the counts of their actors.
-func (s EncodedSet) uncount(at int, actors []actor) {
-	r := reader{b: s.b, off: s.starts[at]}
+// uncount takes the dots of the element that begins at an offset from the counts of their actors.
+func (s EncodedSet) uncount(offset int, actors []actor) {
+	r := reader{b: s.b, off: offset}
 	r.bytes()
 	for range r.uvarint() {
 		actors[r.uvarint()].dots--

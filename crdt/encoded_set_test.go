@@ -18,6 +18,14 @@ import (
 // elements have several dots. Each change is made in both forms.
 func TestEncodedSetAgreesWithState(t *testing.T) {
 	names := []string{"", "a", "ab", "b", "c", strings.Repeat("c", 127), strings.Repeat("c", 128), "d"}
+	agreeOnSets(t, names, 3000)
+	for i := range 100 { // These take several entries of the index.
+		names = append(names, fmt.Sprint("b", i))
+	}
+	agreeOnSets(t, names, 500)
+}
+
+func agreeOnSets(t *testing.T, names []string, changes uint64) {
 	random := rand.New(rand.NewPCG(1, 2))
 	some := func() (picked []string) {
 		for range random.IntN(4) {
@@ -26,7 +34,7 @@ func TestEncodedSetAgreesWithState(t *testing.T) {
 		return picked
 	}
 	var states [3]crdt.State
-	for stamp := uint64(1); stamp <= 3000; stamp++ {
+	for stamp := uint64(1); stamp <= changes; stamp++ {
 		i := random.IntN(len(states))
 		before, err := states[i].Merge(states[random.IntN(len(states))])
 		require.NoError(t, err)
@@ -44,9 +52,9 @@ func TestEncodedSetAgreesWithState(t *testing.T) {
 		for _, name := range names {
 			require.Equal(t, before.Contains(name), encoded.Contains(name))
 		}
-		after, err := encoded.See(seen).Apply(m, d)
+		after, err := encoded.See(seen).AppendApplied([]byte("before"), m, d)
 		require.NoError(t, err)
-		require.Equal(t, states[i].Append(nil), after)
+		require.Equal(t, states[i].Append([]byte("before")), after)
 	}
 }
 
@@ -96,7 +104,7 @@ func TestEncodedSetIsNotDecoded(t *testing.T) {
 	runtime.ReadMemStats(&start)
 	s, err := crdt.ParseSet(before)
 	require.NoError(t, err)
-	_, err = s.Apply(crdt.Mutation{Kind: crdt.SetKind, Add: []string{"more"}}, vclock.Dot{Stamp: a.stamp + 1, Actor: 1})
+	_, err = s.AppendApplied(nil, crdt.Mutation{Kind: crdt.SetKind, Add: []string{"more"}}, vclock.Dot{Stamp: a.stamp + 1, Actor: 1})
 	runtime.ReadMemStats(&end)
 	require.NoError(t, err)
 	require.Less(t, end.TotalAlloc-start.TotalAlloc, uint64(2*len(before)))

@@ -43,9 +43,10 @@ const (
 	actionAssign = 3
 	actionRemove = 4
 
-	countBytes    = 2 // are enough for most counts and lengths
-	minDotBytes   = 1 + 8
-	minFieldBytes = 1 + 1 + 1 + minDotBytes + 1 // of a register
+	countBytes      = 2 // are enough for most counts and lengths
+	minDotBytes     = 1 + 8
+	minRequestBytes = minDotBytes + 1 + 1 + 1
+	minFieldBytes   = 1 + 1 + 1 + minDotBytes + 1 // of a register
 )
 
 // Encoded reports whether b begins as the encoding of a state does, of whatever format.
@@ -133,6 +134,12 @@ func (w *writer) dot(d vclock.Dot) {
 	w.b = binary.BigEndian.AppendUint64(binary.AppendUvarint(w.b, uint64(i)), d.Stamp)
 }
 
+func (w *writer) request(r request) {
+	w.dot(r.dot)
+	w.b = binary.AppendVarint(w.b, r.delta)
+	w.text(r.id)
+}
+
 func (w *writer) element(e element) {
 	w.text(e.name)
 	w.count(len(e.dots))
@@ -156,9 +163,7 @@ func (w *writer) store(k Kind, s *store) {
 		}
 		w.count(len(s.counter.requests))
 		for _, r := range s.counter.requests {
-			w.dot(r.dot)
-			w.b = binary.AppendVarint(w.b, r.delta)
-			w.text(r.id)
+			w.request(r)
 		}
 	case SetKind:
 		w.count(len(s.set))

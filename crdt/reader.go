@@ -77,14 +77,11 @@ func (r *reader) store(k Kind) (s store) {
 		for range n {
 			s.counter.totals = append(s.counter.totals, total{r.dot(), r.varint()})
 		}
-		n = r.count(minDotBytes + 3)
+		n = r.count(minRequestBytes)
 		s.counter.requests = make([]request, 0, n)
 		for range n {
-			q := request{dot: r.dot(), delta: r.varint(), id: r.text()}
-			if q.id == "" || len(q.id) > MaxRequestBytes {
-				r.fail("a bad request id")
-			}
-			s.counter.requests = append(s.counter.requests, q)
+			d, delta, id := r.request()
+			s.counter.requests = append(s.counter.requests, request{d, r.lastText(len(id)), delta})
 		}
 		ascending(r, s.counter.totals)
 		ascending(r, s.counter.requests)
@@ -110,12 +107,21 @@ func (r *reader) store(k Kind) (s store) {
 	return s
 }
 
-func (r *reader) set() set {
-	starts := r.elements()
-	if r.err != nil {
-		return nil
+// request reads one request of a counter, and does not copy its id.
+func (r *reader) request() (d vclock.Dot, delta int64, id []byte) {
+	d, delta, id = r.dot(), r.varint(), r.bytes()
+	if len(id) == 0 || len(id) > MaxRequestBytes {
+		r.fail("a bad request id")
 	}
-	s := make(set, len(starts)-1)
+	return d, delta, id
+}
+
+func (r *reader) set() set {
+	n, starts := r.elements()
+	if r.err != nil || n == 0 {
+		return set{}
+	}
+	s := make(set, n)
 	firstDots := make([]mark, len(s)) // Most elements have one dot, and need no slice of their own.
 	r.off = starts[0]
 	for i := range s {
@@ -127,13 +133,19 @@ func (r *reader) set() set {
 	return s
 }
 
-// elements checks the elements of a set. It gives where each begins, and then where the last one ends.
-func (r *reader) elements() (starts []int) {
-	n := r.count(1 + 1 + minDotBytes)
-	starts = make([]int, n+1)
+// runLength is how many elements of a set have one entry in its index.
+const runLength = 16
+
+// elements checks the elements of a set. It gives their number, and where each run of runLength begins. The first run
+// may be empty.
+func (r *reader) elements() (n int, starts []int) {
+	n = r.count(1 + 1 + minDotBytes)
+	starts = append(make([]int, 0, 1+n/runLength), r.off)
 	var previous []byte
 	for i := range n {
-		starts[i] = r.off
+		if i%runLength == 0 && i > 0 {
+			starts = append(starts, r.off)
+		}
 		name := r.element()
 		if i > 0 && bytes.Compare(name, previous) <= 0 {
 			r.fail("elements out of order")
@@ -141,8 +153,7 @@ func (r *reader) elements() (starts []int) {
 		}
 		previous = name
 	}
-	starts[n] = r.off
-	return starts
+	return n, starts
 }
 
 // element checks one element, and gives its name.
@@ -244,8 +255,10 @@ func (r *reader) bytes() []byte {
 	return r.b[start:r.off:r.off]
 }
 
-func (r *reader) text() string {
-	n := len(r.bytes())
+func (r *reader) text() string { return r.lastText(len(r.bytes())) }
+
+// lastText gives the n bytes that were read last as a string.
+func (r *reader) lastText(n int) string {
 	if n == 0 {
 		return ""
 	}

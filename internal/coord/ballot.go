@@ -186,7 +186,7 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 	if invariants.Enabled {
 		c.checkOneRecord(b)
 	}
-	q := replica.Request{Key: bytesOf(b.Key), Record: replica.FromSet(set)}
+	q := replica.Request{Key: bytesOf(b.Key), Record: call.recordOf(set)}
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)
 	if out.Verdict == replica.Done {
 		if invariants.Enabled {

@@ -68,8 +68,10 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	call.blind = !w.Reports
 	change := strongChange{Mutation: w.Mutation}
 	call.confirm = func(f *paxos.Found, now time.Time) (decision, error) { return change.confirm(call, f, now) }
+	defer change.value.release()
 	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
-		next, err := c.mutated(w, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
+		memory := change.value.memoryFor(bytesIn(f.Siblings))
+		next, err := c.mutated((*memory)[:0], w, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 			return change.issue(f, above), nil, nil
 		})
 		// An expired value has to be superseded, or a node with a slower clock could still build on it.
@@ -80,6 +82,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		case next.Tombstone && siblings.HidesSome(f.Set):
 			return deleteIfExpired(f, now), nil
 		}
+		*memory = next.Value
 		next.Dot = vclock.Dot{}
 		return decision{write: &paxos.Value{Sibling: next, Causal: true}}, nil
 	}
@@ -158,7 +161,7 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 	case step.renews:
 		next, err = renewed(w, set, now, issue)
 	default:
-		next, err = c.mutated(w, set, now, issue)
+		next, err = c.mutated(nil, w, set, now, issue)
 	}
 	if err != nil {
 		return step, err
@@ -214,13 +217,13 @@ func renewed(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibl
 }
 
 // mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
-// without a value gives a tombstone, since an empty value would never expire.
-func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibling, error) {
+// without a value gives a tombstone, since an empty value would never expire. The value is appended to dst.
+func (c *Coordinator) mutated(dst []byte, w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibling, error) {
 	if w.StrictType && isEmptyPut(set, now) {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
 	m, alive := w.Mutation, siblings.Alive(set, now)
-	next, err := applyMutation(w, alive, set.History, issue)
+	next, err := applyMutation(dst, w, alive, set.History, issue)
 	if err != nil || next.Tombstone {
 		return next, err
 	}
@@ -238,10 +241,15 @@ func (c *Coordinator) mutated(w *Write, set vclock.Set, now time.Time, issue iss
 }
 
 // applyMutation is mutated without the limits and the deadline. seen is the history of the key.
-func applyMutation(w *Write, alive []vclock.Sibling, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue issuer) (vclock.Sibling, error) {
 	if len(alive) == 1 && w.Mutation.Kind == crdt.SetKind {
 		if before, err := crdt.ParseSet(alive[0].Value); err == nil {
-			return applyToEncodedSet(w, before, seen, issue)
+			return applyToEncoded(dst, w, before, seen, issue)
+		}
+	}
+	if len(alive) == 1 && w.Mutation.Kind == crdt.CounterKind {
+		if before, ok := crdt.ParseCounter(alive[0].Value); ok {
+			return applyToEncoded(dst, w, before, seen, issue)
 		}
 	}
 	before, err := siblings.MergeStates(alive)
@@ -259,16 +267,23 @@ func applyMutation(w *Write, alive []vclock.Sibling, seen vclock.History, issue 
 	if len(alive) == 0 && isEmptyCollection(after) {
 		return vclock.Sibling{Dot: dot, Tombstone: true}, nil
 	}
-	return vclock.Sibling{Dot: dot, Value: after.Append(nil)}, nil
+	return vclock.Sibling{Dot: dot, Value: after.Append(dst)}, nil
 }
 
-// applyToEncodedSet is applyMutation for a set that has nothing to merge with, and so need not be decoded.
-func applyToEncodedSet(w *Write, before crdt.EncodedSet, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+// encodedState is what crdt.EncodedSet and crdt.EncodedCounter have in common.
+type encodedState[S any] interface {
+	Context() vclock.History
+	See(vclock.History) S
+	AppendApplied(dst []byte, m crdt.Mutation, d vclock.Dot) ([]byte, error)
+}
+
+// applyToEncoded is applyMutation for a state that has nothing to merge with or to take over, and so need not be decoded.
+func applyToEncoded[S encodedState[S]](dst []byte, w *Write, before S, seen vclock.History, issue issuer) (vclock.Sibling, error) {
 	dot, _, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
 	if err != nil {
 		return vclock.Sibling{}, err
 	}
-	value, err := before.See(seen).Apply(*w.Mutation, dot)
+	value, err := before.See(seen).AppendApplied(dst, *w.Mutation, dot)
 	if err != nil {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
 	}

@@ -1,6 +1,7 @@
 package coord
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -339,7 +340,7 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 		c.lacksRoom = RoomFor(&held.Record)
 		c.wakeLocked()
 	case err == nil && held.Found():
-		held.Value = append(c.records[i].Value, held.Value...)
+		held.Value = c.copyLocked(i, held.Value)
 		c.records[i] = held.Record
 		c.state.Answer(i, held.Record)
 		if !c.targets[i].Incoming {
@@ -363,6 +364,15 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 		c.askMore()
 	}
 	c.release()
+}
+
+// copyLocked copies the value that target i has lent. Owners that agree on a large value share one copy, since
+// its memory is not used again: see dropLarge.
+func (c *readCall) copyLocked(i int, value []byte) []byte {
+	if len(value) > keepValueBytes && bytes.Equal(value, c.state.Joined().Value) {
+		return c.state.Joined().Value
+	}
+	return append(c.records[i].Value, value...)
 }
 
 // tick ends the wait at the deadline, and before that asks a spare owner when it is time.

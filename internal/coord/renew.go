@@ -22,6 +22,7 @@ import (
 type strongChange struct {
 	*crdt.Mutation              // nil while a Step has added nothing
 	dots           []vclock.Dot // that it has had in its batches
+	value          buffer       // for what it makes of the key's value, which paxos.Draft.Write copies
 }
 
 // issue gives the change its dot in the batch that has found f, above a stamp.

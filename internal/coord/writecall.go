@@ -28,6 +28,8 @@ type writeCall struct {
 	ownOpen bool        // for the next send of a causal write: see ack.open
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
 	hint replica.KeyRecord
+	// value is the memory for the value of the hint, or for one that was encoded for this call.
+	value buffer
 
 	// Guarded by mu.
 	tally  tally
@@ -57,6 +59,16 @@ func (c *Coordinator) newWriteCall() *writeCall {
 	w := &writeCall{call: call{Coordinator: c, decided: make(chan struct{}, 1)}}
 	w.local = store.Write{Records: make([]replica.KeyRecord, 1), Origin: store.Local, Done: w.localDone}
 	return w
+}
+
+// recordOf is replica.FromSet for the record that the call is to send. It is valid until send returns.
+func (c *writeCall) recordOf(set vclock.Set) replica.Record {
+	if set.IsPlain() {
+		return replica.FromSet(set)
+	}
+	memory := c.value.memoryFor(bytesIn(set.Siblings))
+	*memory = vclock.AppendSet((*memory)[:0], set)
+	return replica.Record{Dot: set.Max(), Causal: true, Value: *memory}
 }
 
 // send sends q to the targets and waits until enough of them have synced it, or that has become
@@ -109,9 +121,8 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.beside = replica.Record{} // after the last wait: the next write of this call has another key
 	c.mu.Unlock()
 	if mayNeedHint {
-		value := append(c.hint.Value[:0], q.Record.Value...)
 		c.hint.Key, c.hint.Record = append(c.hint.Key[:0], q.Key...), q.Record
-		c.hint.Value = value
+		c.hint.Value = c.value.copyOf(q.Record.Value)
 	}
 	return out
 }
@@ -276,11 +287,9 @@ func (c *writeCall) release() {
 	}
 	if c.hint.Found() {
 		c.hints.Keep(c.hint, c.tally.missed(c.targets))
-		c.hint.Dot = vclock.Dot{}
+		c.hint.Dot, c.hint.Value = vclock.Dot{}, nil
 	}
-	if cap(c.hint.Value) > keepValueBytes {
-		c.hint.Value = nil
-	}
+	c.value.release()
 	c.ownOpen = false
 	c.writes.Put(c)
 }
