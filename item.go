@@ -185,7 +185,7 @@ func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (It
 		return Item{Key: key}, nil
 	case rec.Causal:
 		set, err := rec.Set()
-		return r.resolve(key, set, now()), err
+		return r.resolve(key, set, now(), true), err
 	}
 	it := Item{Key: key, Version: Version{coord.PlainVersion(rec.Dot)}, Modified: vclock.StampTime(rec.Dot.Stamp), Expires: deadlineTime(rec.Deadline)}
 	if expired := rec.Deadline != 0 && rec.Expired(now().UnixMilli()) && defences.TTL; !expired && !rec.Tombstone {
@@ -197,8 +197,9 @@ func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (It
 }
 
 // resolve makes an item of the siblings that are alive, with a version that covers all of
-// them. Counters, sets and maps merge by themselves. Values are copied.
-func (r Resolver) resolve(key string, set vclock.Set, now time.Time) Item {
+// them. Counters, sets and maps merge by themselves. Values are copied, but with takeOver not that of a set's
+// only sibling.
+func (r Resolver) resolve(key string, set vclock.Set, now time.Time, takeOver bool) Item {
 	version, alive := paxos.VersionOf(set), siblings.Alive(set, now)
 	switch {
 	case len(set.Siblings) == 0:
@@ -209,6 +210,8 @@ func (r Resolver) resolve(key string, set vclock.Set, now time.Time) Item {
 			return Item{Key: key, Version: Version{version}}
 		}
 		return Item{Key: key, Version: Version{version}, Modified: vclock.StampTime(newest.Dot.Stamp), Expires: deadlineTime(newest.Deadline)}
+	case takeOver && len(set.Siblings) == 1 && len(alive[0].Value) > 0:
+		return itemWith(key, alive[0], version)
 	case len(alive) == 1:
 		return siblingItem(key, alive[0], version)
 	}
@@ -234,7 +237,13 @@ func (r Resolver) resolve(key string, set vclock.Set, now time.Time) Item {
 
 // siblingItem is the item of one value, which it copies.
 func siblingItem(key string, s vclock.Sibling, version vclock.Version) Item {
-	return Item{Key: key, Value: append(make([]byte, 0, len(s.Value)), s.Value...), found: true,
+	s.Value = append(make([]byte, 0, len(s.Value)), s.Value...)
+	return itemWith(key, s, version)
+}
+
+// itemWith is the item of one value, which it takes over.
+func itemWith(key string, s vclock.Sibling, version vclock.Version) Item {
+	return Item{Key: key, Value: s.Value, found: true,
 		Version: Version{version}, Modified: vclock.StampTime(s.Dot.Stamp), Expires: deadlineTime(s.Deadline)}
 }
 

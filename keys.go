@@ -212,7 +212,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	defer db.timed(callUpdate, Consistency(w.Level)).stop()
 	var shown Item
 	wrote, err := db.coord.Update(ctx, &w, func(siblings vclock.Set, now time.Time) (coord.Write, error) {
-		shown = db.opts.Conflicts.resolve(key, siblings, now)
+		shown = db.opts.Conflicts.resolve(key, siblings, now, false)
 		next, err := db.changed(w, shown, fn)
 		if w.Step != nil && next.Op == coord.OpUpdate {
 			next.Expires = sentTime(w.Step.Expires)

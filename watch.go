@@ -192,9 +192,7 @@ func (db *DB) watcher(filter wire.Filter, level Consistency, heartbeat bool, wak
 
 // watched makes the item of what a watch has read, with a value of its own.
 func (db *DB) watched(key string, r watch.Read) Item {
-	if !r.Record.Causal {
-		r.Record.Value = append([]byte{}, r.Record.Value...)
-	}
+	r.Record.Value = append([]byte{}, r.Record.Value...)
 	it, _ := db.opts.Conflicts.item(key, r.Record, func() time.Time { return r.At }) // the read has decoded it
 	return it
 }
