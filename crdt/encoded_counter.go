@@ -88,15 +88,16 @@ func (c EncodedCounter) splice(dst []byte, delta int64, id string, d vclock.Dot)
 	}
 
 	remembers := id != "" && !known
-	kept, requests := c.reader(), c.requests
+	kept, requests := c.b[c.start:], c.requests
 	if remembers && requests == MaxRequests {
-		kept.request()
+		_, end := idOf(kept, 0)
+		kept = kept[end:]
 	} else if remembers {
 		requests++
 	}
 
 	const totalBytes = 2*countBytes + minDotBytes + binary.MaxVarintLen64
-	w := writer{b: dst, actors: []uint64{c.actor}, size: totalBytes + len(c.b) - kept.off}
+	w := writer{b: dst, actors: []uint64{c.actor}, size: totalBytes + len(kept)}
 	if remembers {
 		w.size += minDotBytes + binary.MaxVarintLen64 + 1 + len(id)
 	}
@@ -105,16 +106,22 @@ func (c EncodedCounter) splice(dst []byte, delta int64, id string, d vclock.Dot)
 	w.dot(d)
 	w.b = binary.AppendVarint(w.b, total)
 	w.count(requests)
-	w.b = append(w.b, c.b[kept.off:]...)
+	w.b = append(w.b, kept...)
 	if remembers {
 		w.request(request{d, id, delta})
 	}
 	return w.b, true
 }
 
-// reader stands at the first request.
-func (c EncodedCounter) reader() reader {
-	return reader{b: c.b, off: c.start, actors: []actor{{id: c.actor}}}
+// idOf gives the bytes of the id with which the request at an offset ends. The requests have been checked, so the
+// place of their one actor and the length of an id take a byte each.
+func idOf(requests []byte, offset int) (from, to int) {
+	offset += minDotBytes
+	for requests[offset] >= 0x80 { // The delta goes on.
+		offset++
+	}
+	from = offset + 2
+	return from, from + int(requests[from-1])
 }
 
 // search reports whether an id is among at most MaxRequests, and whether any is there twice. Its table is like that
@@ -122,16 +129,16 @@ func (c EncodedCounter) reader() reader {
 func (c EncodedCounter) search(id string) (known, repeats bool) {
 	type span struct{ from, to uint16 } // in requests, which are of fewer than 100 bytes each
 	var table [4 * MaxRequests]span
-	requests, r := c.b[c.start:], c.reader()
-	for range c.requests {
-		_, _, other := r.request()
+	requests := c.b[c.start:]
+	for from, to := 0, 0; to < len(requests); {
+		from, to = idOf(requests, to)
+		other := requests[from:to]
 		known = known || string(other) == id
 		slot := maphash.Bytes(idSeed, other) % uint64(len(table))
 		for ; table[slot].to != 0; slot = (slot + 1) % uint64(len(table)) {
 			repeats = repeats || bytes.Equal(requests[table[slot].from:table[slot].to], other)
 		}
-		end := r.off - c.start
-		table[slot] = span{uint16(end - len(other)), uint16(end)}
+		table[slot] = span{uint16(from), uint16(to)}
 	}
 	return known, repeats
 }

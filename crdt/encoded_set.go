@@ -86,7 +86,11 @@ func (s EncodedSet) splice(dst []byte, changes []element, d vclock.Dot) (_ []byt
 	// replaced has, for each change, the bytes that make way for it. They are none for a new element.
 	replaced := make([]struct{ from, to int }, len(changes))
 	actors, elements := slices.Clone(s.actors), s.count
-	w.size = len(s.b) - s.starts[0] + binary.MaxVarintLen32
+	copied := len(s.b) // The bytes before this offset have been dealt with.
+	if s.count > 0 {
+		copied = s.starts[0]
+	}
+	w.size = len(s.b) - copied + binary.MaxVarintLen32
 	for i, e := range changes {
 		from, to := s.find(e.name)
 		replaced[i].from, replaced[i].to = from, to
@@ -110,7 +114,6 @@ func (s EncodedSet) splice(dst []byte, changes []element, d vclock.Dot) (_ []byt
 
 	w.head(SetKind, s.context.Add(d))
 	w.count(elements)
-	copied := s.starts[0]
 	for i, e := range changes {
 		w.b = append(w.b, s.b[copied:replaced[i].from]...)
 		copied = replaced[i].to

@@ -80,6 +80,20 @@ func TestParseSetRefuses(t *testing.T) {
 		}
 	}
 
+	// Names are compared eight bytes at a time, and also across the entries of the index.
+	var names []string
+	for i := range 40 {
+		names = append(names, fmt.Sprintf("%02d-element-%02d-%02d", i/20, i/2, i))
+	}
+	long := &author{t: t, actor: 1}
+	long.apply(crdt.Mutation{Kind: crdt.SetKind, Add: names})
+	for i := 1; i < len(names); i++ {
+		for _, earlier := range []string{names[0], names[i-1]} {
+			_, err := crdt.ParseSet(bytes.Replace(long.state.Append(nil), []byte(names[i]), []byte(earlier), 1))
+			require.ErrorIs(t, err, crdt.ErrMalformed)
+		}
+	}
+
 	unseen := bytes.Clone(whole)
 	unseen[len(unseen)-1] = 0xff // The stamp of the last dot is now beyond the context.
 	_, err := crdt.ParseSet(unseen)

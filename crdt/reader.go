@@ -109,6 +109,16 @@ func (r *reader) store(k Kind) (s store) {
 
 // request reads one request of a counter, and does not copy its id.
 func (r *reader) request() (d vclock.Dot, delta int64, id []byte) {
+	// The usual request has numbers of one byte. A counter with many ids spends its time here.
+	const idAt = minDotBytes + 2
+	if b := r.b[r.off:]; len(b) > idAt && int(b[0]) < min(len(r.actors), 0x80) && b[minDotBytes] < 0x80 {
+		if size := int(b[idAt-1]); 0 < size && size <= min(MaxRequestBytes, len(b)-idAt) {
+			a, stamp := &r.actors[b[0]], binary.BigEndian.Uint64(b[1:])
+			a.note(stamp)
+			r.off += idAt + size
+			return vclock.Dot{Stamp: stamp, Actor: a.id}, signed(uint64(b[minDotBytes])), b[idAt : idAt+size]
+		}
+	}
 	d, delta, id = r.dot(), r.varint(), r.bytes()
 	if len(id) == 0 || len(id) > MaxRequestBytes {
 		r.fail("a bad request id")
@@ -136,37 +146,67 @@ func (r *reader) set() set {
 // runLength is how many elements of a set have one entry in its index.
 const runLength = 16
 
-// elements checks the elements of a set. It gives their number, and where each run of runLength begins. The first run
-// may be empty.
+// elements checks the elements of a set. It gives their number, and where each run of runLength begins.
 func (r *reader) elements() (n int, starts []int) {
 	n = r.count(1 + 1 + minDotBytes)
-	starts = append(make([]int, 0, 1+n/runLength), r.off)
-	var previous []byte
-	for i := range n {
-		if i%runLength == 0 && i > 0 {
-			starts = append(starts, r.off)
-		}
-		name := r.element()
-		if i > 0 && bytes.Compare(name, previous) <= 0 {
-			r.fail("elements out of order")
-			break
-		}
-		previous = name
+	starts = make([]int, 0, 1+n/runLength)
+	var last []byte
+	for done := 0; done < n && r.err == nil; done += runLength {
+		starts = append(starts, r.off)
+		last = r.run(min(n-done, runLength), last)
 	}
 	return n, starts
 }
 
-// element checks one element, and gives its name.
-func (r *reader) element() (name []byte) {
-	// The usual element has one dot, and numbers of one byte. Large sets spend their time here.
-	if b := r.b[r.off:]; len(b) > 0 && b[0] < 0x80 && len(b) >= 1+int(b[0])+1+minDotBytes {
-		name, rest := b[1:1+b[0]], b[1+b[0]:]
-		if dots, actor := rest[0], int(rest[1]); dots == 1 && actor < min(len(r.actors), 0x80) {
-			r.actors[actor].note(binary.BigEndian.Uint64(rest[2:]))
-			r.off += 1 + len(name) + 1 + minDotBytes
-			return name
+// run checks n elements that follow the name previous, which is nil before the first of a set. It gives the last name.
+func (r *reader) run(n int, previous []byte) (last []byte) {
+	for {
+		n, previous = r.usualElements(n, previous)
+		if n == 0 {
+			return previous
 		}
+		name := r.element()
+		if previous != nil && !before(previous, name) {
+			r.fail("elements out of order")
+		}
+		n, previous = n-1, name
 	}
+}
+
+// usualElements checks up to n elements, for as long as they follow the name previous in order and have one dot and numbers
+// of one byte. It gives how many are left, and the last name. Large sets spend their time here.
+func (r *reader) usualElements(n int, previous []byte) (left int, last []byte) {
+	b, actors := r.b[r.off:], r.actors[:min(len(r.actors), 0x80)]
+	for ; n > 0 && len(b) > 0; n-- {
+		size := int(b[0])
+		end := 1 + size + 1 + minDotBytes
+		if size >= 0x80 || len(b) < end {
+			break
+		}
+		name, rest := b[1:1+size], (*[1 + minDotBytes]byte)(b[1+size:end])
+		if rest[0] != 1 || int(rest[1]) >= len(actors) || !before(previous, name) {
+			break
+		}
+		actors[rest[1]].note(binary.BigEndian.Uint64(rest[2:]))
+		b, previous = b[end:], name
+	}
+	r.off = len(r.b) - len(b)
+	return n, previous
+}
+
+// before reports whether a is below b. For short names it is quicker than a call of bytes.Compare.
+func before(a, b []byte) bool {
+	for len(a) >= 8 && len(b) >= 8 {
+		if x, y := binary.BigEndian.Uint64(a), binary.BigEndian.Uint64(b); x != y {
+			return x < y
+		}
+		a, b = a[8:], b[8:]
+	}
+	return string(a) < string(b)
+}
+
+// element checks any element, and gives its name.
+func (r *reader) element() (name []byte) {
 	name = r.bytes()
 	if len(name) > MaxNameBytes {
 		r.fail("a name that is too long")
@@ -305,10 +345,10 @@ func (r *reader) uvarint() uint64 {
 	return v
 }
 
-func (r *reader) varint() int64 {
-	u := r.uvarint()
-	return int64(u>>1) ^ -int64(u&1)
-}
+func (r *reader) varint() int64 { return signed(r.uvarint()) }
+
+// signed undoes the zigzag encoding of a varint.
+func signed(u uint64) int64 { return int64(u>>1) ^ -int64(u&1) }
 
 // take returns the next n bytes.
 func (r *reader) take(n int) []byte {
