@@ -12,7 +12,7 @@ const (
 	// directPage is the unit of direct writes, in the file and in memory.
 	directPage = 4 << 10
 	// maxDirectBytes bounds a direct write, and so the memory for it.
-	maxDirectBytes = 256 << 10
+	maxDirectBytes = 1 << 20
 )
 
 // A directWriter appends to a file past the page cache (O_DIRECT). The device gets the same whole pages

@@ -28,7 +28,7 @@ func createForDirect(t *testing.T) (*osFile, string) {
 // Direct appends mix with cached ones, and with a reader that keeps bringing the last page into the cache.
 func TestAppendDirect(t *testing.T) {
 	f, name := createForDirect(t)
-	want, random := make([]byte, 2<<20), rand.New(rand.NewPCG(1, 2))
+	want, random := make([]byte, 2*maxDirectBytes+2<<20), rand.New(rand.NewPCG(1, 2))
 	_, _ = rand.NewChaCha8([32]byte{}).Read(want)
 	require.NoError(t, f.Allocate(0, int64(len(want))))
 	var written atomic.Int64
