@@ -107,11 +107,13 @@ func (l *lookup) cached(t *Tree, v *version, token uint64, key []byte) bool {
 	if !ok || l.settles(below) {
 		return false // nor is the cache
 	}
-	r, ok := t.cache.Get(token, key, l.copied[:0])
+	r, ok := t.cache.GetBeside(token, key, l.copied[:0], l.r.Value)
 	if !ok {
 		return false
 	}
-	l.copied = r.Value
+	if !sameMemory(r.Value, l.r.Value) { // That memory is a memtable's.
+		l.copied = r.Value
+	}
 	l.join(t, key, &r, false)
 	return true
 }

@@ -95,13 +95,19 @@ func (c *Cache) Close() { c.SetCapacity(0) }
 // Get gives the copy of a key. Its value is appended to dst, so that it is dst's
 // memory where that suffices; its key is the argument.
 func (c *Cache) Get(token uint64, key, dst []byte) (base.Record, bool) {
+	return c.GetBeside(token, key, dst, nil)
+}
+
+// GetBeside is Get for a reader who knows a value of the key. If the copy has the same bytes, its value is
+// known itself, and nothing is copied.
+func (c *Cache) GetBeside(token uint64, key, dst, known []byte) (base.Record, bool) {
 	if c == nil {
 		return base.Record{}, false
 	}
 	hash := base.Mix(token)
 	s := c.shard(hash)
 	s.mu.RLock()
-	r, ok := s.get(hash, token, key, dst)
+	r, ok := s.get(hash, token, key, dst, known)
 	s.mu.RUnlock()
 	if ok {
 		s.hits.Add(1)

@@ -375,6 +375,23 @@ func TestUpdate(t *testing.T) {
 	}
 }
 
+// TestGetBeside copies only a value that the reader lacks.
+func TestGetBeside(t *testing.T) {
+	c := New(1 << 20)
+	defer c.Close()
+	r := numbered(1, 100)
+	c.Fill(c.Begin(r.Token), &r)
+	dst := make([]byte, 100)
+	got, _ := c.GetBeside(r.Token, r.Key, dst[:0], r.Value)
+	require.Same(t, &r.Value[0], &got.Value[0])
+
+	other := append([]byte{}, r.Value...)
+	other[99]++
+	got, _ = c.GetBeside(r.Token, r.Key, dst[:0], other)
+	require.Same(t, &dst[0], &got.Value[0])
+	requireRecord(t, r, got)
+}
+
 // TestLimits keeps what is larger than a segment out, and works without memory.
 func TestLimits(t *testing.T) {
 	c := New(1 << 20)

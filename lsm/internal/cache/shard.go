@@ -82,7 +82,7 @@ func (s *shard) find(hash, token uint64, key []byte) (i, twins int, ok bool) {
 }
 
 // get copies the record of a key. The lock is held, perhaps shared.
-func (s *shard) get(hash, token uint64, key, dst []byte) (base.Record, bool) {
+func (s *shard) get(hash, token uint64, key, dst, known []byte) (base.Record, bool) {
 	i, _, ok := s.find(hash, token, key)
 	if !ok {
 		return base.Record{}, false
@@ -90,7 +90,12 @@ func (s *shard) get(hash, token uint64, key, dst []byte) (base.Record, bool) {
 	w := atomic.LoadUint64(&s.mu.index.words[i])
 	s.mu.index.use(i, w)
 	r := record(s.mu.segments.at(ref(w)))
-	r.Key, r.Value = key, append(dst, r.Value...)[len(dst):]
+	r.Key = key
+	if len(known) > 0 && bytes.Equal(r.Value, known) {
+		r.Value = known
+	} else {
+		r.Value = append(dst, r.Value...)[len(dst):]
+	}
 	return r, true
 }
 
