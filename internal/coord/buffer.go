@@ -30,9 +30,12 @@ func (b *buffer) memoryFor(size int) *[]byte {
 	return b.borrowed
 }
 
-// copyOf gives a copy of a value, which takes the place of the buffer's last one. The value may be that one.
+// copyOf gives a copy of a value, which takes the place of the buffer's last one. If it is that one, it stays.
 func (b *buffer) copyOf(value []byte) []byte {
 	memory := b.memoryFor(len(value))
+	if len(value) > 0 && len(value) == len(*memory) && &value[0] == &(*memory)[0] {
+		return value
+	}
 	*memory = append((*memory)[:0], value...)
 	return *memory
 }
