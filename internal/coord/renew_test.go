@@ -45,7 +45,7 @@ func TestRenewedChange(t *testing.T) {
 			t.Run(name+" "+how, func(t *testing.T) {
 				sealed := (&paxos.Found{Ballot: seal, Set: record}).Seal()
 				renew := func(found vclock.Set) (decision, error) {
-					change := strongChange{&m, []vclock.Dot{paxos.Dot(first)}}
+					change := strongChange{Mutation: &m, dots: []vclock.Dot{paxos.Dot(first)}}
 					return change.renew(&paxos.Found{Ballot: retry, Set: found}, now, paxos.Dot(first))
 				}
 
