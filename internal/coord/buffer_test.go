@@ -26,7 +26,6 @@ func elementsOf(key string) (elements []string) {
 // an owner that is cut off wait to become hints.
 func TestSimLargeChangesKeepTheirValues(t *testing.T) {
 	const keys = 6
-	sim.Off(t, "Exchange") // It would make up for a hint that is spoilt.
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Cut(0, 2)
 		together(2*keys, func(i int) {
