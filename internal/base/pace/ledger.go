@@ -25,6 +25,18 @@ func (l *Ledger) Owes(now time.Time, job Job, age time.Duration) {
 	l[job].since = now.Add(-max(age, l.Age(now, job)))
 }
 
+// Rest gives how long the job pauses after it has worked for so long, and notes that. On a slow disk one step takes seconds,
+// so the rest that a young debt is granted could outlast its deadline. It ends there, unless an overdue job would rest longer.
+func (l *Ledger) Rest(now time.Time, job Job, g Grant, worked time.Duration) time.Duration {
+	rest := g.Rest(worked)
+	if term := terms[job]; term.most > 0 {
+		untilOverdue := term.deadline - l.Age(now, job)
+		rest = min(rest, max(untilOverdue, Grant{Share: term.most}.Rest(worked)))
+	}
+	l.Rests(now.Add(rest), job)
+	return rest
+}
+
 // Rests notes that the job was told to pause until then, which is no break.
 func (l *Ledger) Rests(until time.Time, job Job) {
 	if end := until.Add(breakAfter); end.After(l[job].until) {

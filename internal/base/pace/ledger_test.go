@@ -22,3 +22,14 @@ func TestLedger(t *testing.T) {
 	l.Owes(at(1001), Round, time.Second)
 	require.Equal(t, 62*time.Second, l.Age(at(1002), Round), "the oldest debt counts")
 }
+
+func TestRestEndsWhenTheDebtIsOverdue(t *testing.T) {
+	const step = 4 * time.Second
+	now, least := time.Unix(100, 0), Grant{Share: leastShare}
+	for job, want := range map[Job]time.Duration{Routine: 15 * step, Move: 15 * step, CatchUp: 30 * time.Second, Verify: 5 * time.Second, Heal: step} {
+		var l Ledger
+		l.Age(now, job)
+		require.Equal(t, want, l.Rest(now, job, least, step), "job %d", job)
+		require.Equal(t, want+step, l.Age(now.Add(want+step), job), "the rest of job %d is no break", job)
+	}
+}

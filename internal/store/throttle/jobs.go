@@ -39,7 +39,13 @@ func (t *Throttle) Crowded() bool {
 
 // Rest is how long a job has to pause after it has worked for so long.
 func (t *Throttle) Rest(job pace.Job, worked time.Duration) time.Duration {
-	return t.Grant(job).Rest(worked)
+	return t.rest(job, t.Grant(job), worked)
+}
+
+func (t *Throttle) rest(job pace.Job, grant pace.Grant, worked time.Duration) time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.mu.debts.Rest(run.Now(), job, grant, worked)
 }
 
 // Charge counts n bytes that a job has written to the log, and gives how long it has to wait before more. All jobs
@@ -71,6 +77,6 @@ func (t *Throttle) Credit(job pace.Job, n int, worked time.Duration) replica.Cre
 	grant := t.Grant(job)
 	return replica.Credit{
 		Bytes: uint32(min(grant.Step(replica.BatchBytes), t.LogStep(job, replica.BatchBytes))),
-		After: max(t.Charge(job, n), grant.Rest(worked).Round(time.Millisecond)),
+		After: max(t.Charge(job, n), t.rest(job, grant, worked).Round(time.Millisecond)),
 	}
 }
