@@ -140,7 +140,7 @@ func TestCacheGivesWay(t *testing.T) {
 	}
 	m := tree.Metrics()
 	require.Equal(t, 320, m.OpenTables)
-	require.Less(t, m.CacheCapacity, int64(4<<20))
+	require.Less(t, m.CacheCapacity, 6<<20-m.MetadataBytes/2)
 	require.Contains(t, m.String(), fmt.Sprintf("cache %d of %d", m.CacheBytes, m.CacheCapacity))
 	require.NoError(t, tree.Compact(context.Background()))
 	// Whoever looks for a compaction may still hold a version with the old tables.

@@ -318,7 +318,7 @@ func (b *building) finish(t *Tree) {
 	if err == nil {
 		b.Meta = meta
 		b.table = &tableFile{t: t, Table: b.Table, awaits: b.awaits, plain: !b.special}
-		if err = b.table.load(b.file); err != nil {
+		if err = b.table.load(table.WithTail(b.file, meta)); err != nil {
 			_ = b.table.discard() // only memory so far
 		}
 	}

@@ -83,7 +83,7 @@ func TestMetadataBounds(t *testing.T) {
 	require.NoError(t, tree.Close())
 
 	for name, bound := range map[string]func(o *Options){
-		"bytes": func(o *Options) { o.MemoryBytes, o.MemtableBytes = all.MetadataBytes/4, 0 },
+		"bytes": func(o *Options) { o.MemoryBytes, o.MemtableBytes = 512<<10, 0 },
 		"files": func(o *Options) { o.MaxOpenFiles = 30 },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -92,6 +92,9 @@ func TestMetadataBounds(t *testing.T) {
 			o.FS = vfs.Faulty(disk.CrashSynced(), tally.hook)
 			bound(&o)
 			tree := open(t, &o)
+			if name == "bytes" { // The least budget would hold all filters and indexes of such small tables.
+				tree.metadata.limit = all.OutlineBytes + (all.MetadataBytes-all.OutlineBytes)/4
+			}
 			// A caller closes the files whose grace it has seen end. One that loses its core before that keeps them open,
 			// and there can be as many as wait for the grace while each caller has added one.
 			const closing = readers * (maxGoing + readers)
@@ -291,6 +294,13 @@ func TestGetWithLittle(t *testing.T) {
 	}
 	tables := tree.Metrics().Tables
 	require.Greater(t, tables, 20)
+	tree.metadata.mu.Lock()
+	outlines, indexes := tree.metadata.mu.outlines, tree.metadata.mu.bytes[indexRank]
+	var upperFilters int64
+	for _, bytes := range tree.metadata.mu.bytes[:indexRank] {
+		upperFilters += bytes
+	}
+	tree.metadata.mu.Unlock()
 	require.NoError(t, tree.Close())
 
 	for _, c := range []struct {
@@ -301,9 +311,9 @@ func TestGetWithLittle(t *testing.T) {
 	}{
 		{"plenty", 1 << 20, 0, 1.1},
 		{"few descriptors", 1 << 20, tables / 10, 1.1},
-		{"no filters of the bottom", int64(tables+upper)*4200 + 16<<10, 0, 1.1},
-		{"only upper filters", upper*4096 + int64(tables)*700, 0, 2.1},
-		{"only upper filters, and few descriptors", upper*4096 + int64(tables)*700, tables / 10, 2.1},
+		{"no filters of the bottom", upperFilters + outlines + indexes, 0, 1.1},
+		{"only upper filters", upperFilters + outlines, 0, 2.1},
+		{"only upper filters, and few descriptors", upperFilters + outlines, tables / 10, 2.1},
 		{"nothing", 1, 1, 2 * (upper + 1)},
 	} {
 		t.Run(c.name, func(t *testing.T) {

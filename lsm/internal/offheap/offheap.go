@@ -12,9 +12,13 @@ import (
 	"sync/atomic"
 )
 
-// pageBytes is the unit of all sizes: that of most systems, and a part of the
+// pageBytes is the unit of sizes: that of most systems, and a part of the
 // page of the others.
 const pageBytes = 4 << 10
+
+// grainBytes is the unit of sizes up to half a page. The filter and the index of a small table take a few
+// dozen bytes, and a page for each would keep most of them out of a small budget.
+const grainBytes = 64
 
 // minMapped is the size from which memory is mapped. To unmap it interrupts all
 // processors, which for a few pages costs more than the collector does.
@@ -45,14 +49,21 @@ func Populate(b []byte) {
 	}
 }
 
-// Alloc gives n bytes, all zero. Its capacity is larger by the rest of the last
-// page, and may be used. A few pages, and what the operating system refuses (a limit on
+// Alloc gives n bytes, all zero. Its capacity is at least Size(n),
+// and may be used. A few pages, and what the operating system refuses (a limit on
 // mappings or on memory), come from the Go heap. n must not be negative; Alloc(0)
 // is nil.
 func Alloc(n int) []byte { return take(n, false) }
 
 // Size is the memory that Alloc takes for n bytes.
-func Size(n int) int { return (n + pageBytes - 1) &^ (pageBytes - 1) }
+func Size(n int) int {
+	if n <= pageBytes/2 {
+		return roundUp(n, grainBytes)
+	}
+	return roundUp(n, pageBytes)
+}
+
+func roundUp(n, unit int) int { return (n + unit - 1) &^ (unit - 1) }
 
 func take(n int, hasty bool) []byte {
 	if n < 0 {
@@ -66,7 +77,7 @@ func take(n int, hasty bool) []byte {
 	if size < minMapped && !Traps {
 		b = onHeap(size)
 	} else {
-		b = alloc(size, hasty)
+		b = alloc(roundUp(n, pageBytes), hasty)
 	}
 	live.Add(int64(cap(b)) &^ (pageBytes - 1))
 	return b[:n]

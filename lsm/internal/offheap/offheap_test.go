@@ -16,7 +16,7 @@ func TestAlloc(t *testing.T) {
 	before := Live()
 	var all [][]byte
 	sum := int64(0)
-	for _, n := range []int{1, 100, pageBytes - 1, pageBytes, pageBytes + 1, 256 << 10, 5<<20 + 3} {
+	for _, n := range []int{pageBytes/2 + 1, pageBytes - 1, pageBytes, pageBytes + 1, 256 << 10, 5<<20 + 3} {
 		b := Alloc(n)
 		require.Len(t, b, n)
 		require.GreaterOrEqual(t, cap(b), (n+pageBytes-1)/pageBytes*pageBytes)
@@ -28,6 +28,19 @@ func TestAlloc(t *testing.T) {
 	}
 	for _, b := range all {
 		Free(b[:0])
+	}
+	require.Equal(t, before, Live())
+}
+
+func TestAllocOfLessThanAPage(t *testing.T) {
+	before := Live()
+	for n, size := range map[int]int{1: 64, 64: 64, 100: 128, pageBytes / 2: pageBytes / 2} {
+		require.Equal(t, size, Size(n))
+		b := Alloc(n)
+		require.Len(t, b, n)
+		require.GreaterOrEqual(t, cap(b), size)
+		require.True(t, zero(b[:cap(b)]))
+		Free(b)
 	}
 	require.Equal(t, before, Live())
 }

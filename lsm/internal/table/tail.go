@@ -1,0 +1,36 @@
+package table
+
+import "example.com/kvstore/lsm/vfs"
+
+// tailReadBytes is how much of the end of a table is read at once. That is its footer and properties, and for a table of
+// up to a few thousand records also its index and filter.
+const tailReadBytes = 16 << 10
+
+// A tailed is a file whose end is in memory.
+type tailed struct {
+	vfs.File
+	from int64
+	tail []byte
+}
+
+// WithTail reads the end of a table, and gives a file that answers the reads within it from memory. To load a table takes
+// six small reads otherwise, and on a volume with few IOPS each of them waits behind those of the callers.
+//
+// If the end cannot be read it gives f itself, since the fault may lie in a block that loading does not need.
+func WithTail(f vfs.File, m Meta) vfs.File {
+	size := min(m.Bytes, tailReadBytes)
+	t := &tailed{File: f, from: int64(m.Bytes - size), tail: make([]byte, size)}
+	if n, _ := f.ReadAt(t.tail, t.from); n < len(t.tail) {
+		return f
+	}
+	return t
+}
+
+// ReadAt goes to the file unless all of b lies in the tail.
+func (t *tailed) ReadAt(b []byte, off int64) (int, error) {
+	start := off - t.from
+	if start < 0 || start+int64(len(b)) > int64(len(t.tail)) {
+		return t.File.ReadAt(b, off)
+	}
+	return copy(b, t.tail[start:]), nil
+}
