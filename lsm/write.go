@@ -351,7 +351,7 @@ func (v *version) newerInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot
 	defer func() { l.r = Record{} }()
 	// With r counted as found, the lookup ends at the first table that is older.
 	l.r, l.found = *r, true
-	if l.tables(t, v, r.Token, r.Key) != nil {
+	if l.cacheOrTables(t, v, r.Token, r.Key) != nil {
 		return bound
 	}
 	return above(l.r.Max, r)
@@ -365,7 +365,7 @@ func (v *version) covering(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
 	l.memory(t, v, r.Token, r.Key)
-	if l.tables(t, v, r.Token, r.Key) != nil {
+	if l.cacheOrTables(t, v, r.Token, r.Key) != nil {
 		return bound
 	}
 	if l.r.Kind != Causal {
@@ -382,6 +382,15 @@ func (v *version) covering(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 		}
 	}
 	return above(covering, r)
+}
+
+// cacheOrTables looks below the memtables for a write. The whole log waits for that, and a writer who wants an exact
+// answer has mostly just read the key, so the cache is asked first.
+func (l *lookup) cacheOrTables(t *Tree, v *version, token uint64, key []byte) error {
+	if l.cached(t, v, token, key) {
+		return nil
+	}
+	return l.tables(t, v, token, key)
 }
 
 // mayReadTables reports whether a file may have to be read to tell Newer of some record in a batch.
