@@ -194,7 +194,7 @@ func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targ
 	until := r.deadline
 	if r.firmSearch == askedOthers { // The others may hang, and the read can do without them.
 		call.shunned = append(call.shunned, r.unfirmOwners.shunned(targets, need)...)
-		until = run.Earlier(until, run.Now().Add(patienceFor(targets)))
+		until = run.Earlier(until, run.Now().Add(patienceForOthers(targets, need, r.deadline)))
 	}
 	digests := !r.whole && len(targets) <= replica.MaxDigests
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
@@ -332,7 +332,7 @@ func (c *Coordinator) factsOf(r *reading, targets []cluster.Target, need, holder
 	facts.needsFirm = facts.strong || mayLoseToBallot
 	if facts.needsFirm {
 		facts.chosen = c.isChosen(targets, holders, out)
-		facts.others = need.Possible(out.open|unresponsive(targets), len(targets))
+		facts.others = need.Possible(out.open|betterAvoided(targets, need), len(targets))
 	}
 	if facts.strong && (out.Causal || out.Deadline != 0) {
 		set, bad := out.Set()

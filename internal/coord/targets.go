@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/replica"
 )
@@ -146,14 +147,34 @@ func uidsOf(targets []cluster.Target, set uint64) (uids []uint64) {
 	return uids
 }
 
-// unresponsive has a bit for each target that is down, or has left a read unanswered for long.
-func unresponsive(targets []cluster.Target) (set uint64) {
+// where has a bit for each target that meets a condition.
+func where(targets []cluster.Target, meets func(cluster.Target) bool) (set uint64) {
 	for i, t := range targets {
-		if t.Down || t.Health.Stalls() {
+		if meets(t) {
 			set |= 1 << i
 		}
 	}
 	return set
+}
+
+// betterAvoided has a bit for each target that a read should not wait for, if a ballot can end it instead. These are
+// the owners that are down, and those that stall while enough others do not.
+func betterAvoided(targets []cluster.Target, need replica.Need) uint64 {
+	unresponsive := where(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
+	if need.Possible(unresponsive, len(targets)) {
+		return unresponsive
+	}
+	return where(targets, func(t cluster.Target) bool { return t.Down })
+}
+
+// patienceForOthers is how long a read waits for owners that may be firm, before it takes a ballot. Where most owners
+// are slow, a ballot is slower still, and its writes would add to their load. So only the time for one is kept back.
+func patienceForOthers(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
+	slow := where(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
+	if need.Possible(slow, len(targets)) {
+		return patienceFor(targets)
+	}
+	return max(patienceFor(targets), deadline.Sub(run.Now())/2)
 }
 
 // While a partition moves, a call needs its level among the old owners and among the new ones

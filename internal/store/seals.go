@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
 )
@@ -33,7 +34,9 @@ func (s *Store) checkSeals(epoch uint64, r *replica.KeyRecord) {
 	sealed.Key, sealed.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
 	s.sealChecks.Run(func() {
 		if !inMemory {
-			own, _ = s.Read(sealed.Key) // After an error the copy has no record, and so has replaced nothing.
+			// The read takes its turn with those of callers, or a burst of seals would fill the disk's queue before the log.
+			// After an error the copy has no record, and so has replaced nothing.
+			own, _ = s.ReadForCall(sealed.Key, run.Now().Add(s.life.MaxRequest))
 		}
 		s.dropReplaced(epoch, sealed, own)
 	})

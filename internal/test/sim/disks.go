@@ -153,6 +153,13 @@ func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
 	})
 }
 
+// Queue is how long the disk needs for what has come.
+func (d *ThrottledDisk) Queue() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return max(time.Until(d.mu.free), 0)
+}
+
 // enqueue gives how long an operation takes that comes now.
 func (d *ThrottledDisk) enqueue() time.Duration {
 	d.mu.Lock()
