@@ -26,6 +26,7 @@ func elementsOf(key string) (elements []string) {
 // an owner that is cut off wait to become hints.
 func TestSimLargeChangesKeepTheirValues(t *testing.T) {
 	const keys = 6
+	sim.Off(t, "Exchange") // It would make up for a hint that is spoilt.
 	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Cut(0, 2)
 		together(2*keys, func(i int) {
@@ -34,7 +35,9 @@ func TestSimLargeChangesKeepTheirValues(t *testing.T) {
 				assert.NoError(t, db(c, 0).Set(key).Update(ctx, some, nil))
 			}
 		})
-		time.Sleep(time.Minute) // The requests to that owner have ended by then.
+		for db(c, 0).Metrics().PendingHints < keys && c.Now() < time.Minute { // The requests to that owner have to end first.
+			time.Sleep(100 * time.Millisecond)
+		}
 		c.Heal()
 		c.Settle()
 		sim.AwaitHints(c, time.Minute)
