@@ -349,9 +349,15 @@ func (v *version) newerInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
+	// The whole log waits for this answer, and its writer has mostly just read the key. But the cache is believed only if
+	// it has nothing newer, since under a lazy policy that may be a write which came after r.
+	l.r, l.found = *r, true
+	if l.cached(t, v, r.Token, r.Key) && above(l.r.Max, r).IsZero() {
+		return vclock.Dot{}
+	}
 	// With r counted as found, the lookup ends at the first table that is older.
 	l.r, l.found = *r, true
-	if l.cacheOrTables(t, v, r.Token, r.Key) != nil {
+	if l.tables(t, v, r.Token, r.Key) != nil {
 		return bound
 	}
 	return above(l.r.Max, r)
@@ -365,7 +371,8 @@ func (v *version) covering(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
 	l.memory(t, v, r.Token, r.Key)
-	if l.cacheOrTables(t, v, r.Token, r.Key) != nil {
+	inCache := l.cached(t, v, r.Token, r.Key)
+	if !inCache && l.tables(t, v, r.Token, r.Key) != nil {
 		return bound
 	}
 	if l.r.Kind != Causal {
@@ -382,15 +389,6 @@ func (v *version) covering(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 		}
 	}
 	return above(covering, r)
-}
-
-// cacheOrTables looks below the memtables for a write. The whole log waits for that, and a writer who wants an exact
-// answer has mostly just read the key, so the cache is asked first.
-func (l *lookup) cacheOrTables(t *Tree, v *version, token uint64, key []byte) error {
-	if l.cached(t, v, token, key) {
-		return nil
-	}
-	return l.tables(t, v, token, key)
 }
 
 // mayReadTables reports whether a file may have to be read to tell Newer of some record in a batch.

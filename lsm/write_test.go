@@ -55,22 +55,22 @@ func TestExactNewer(t *testing.T) {
 
 // TestExactNewerFromTheCache: the log does not wait for a table if the writer has just read the key.
 func TestExactNewerFromTheCache(t *testing.T) {
-	record := func(stamp uint64) Record {
+	record := func(key string, stamp uint64) Record {
 		dot := vclock.Dot{Stamp: stamp, Actor: 1}
-		return Record{Token: 1, Key: []byte("key"), Min: dot, Max: dot, Kind: Value, Exact: true}
+		return Record{Token: 1, Key: []byte(key), Min: dot, Max: dot, Kind: Value, Exact: true}
 	}
 	var reads atomic.Int64
 	tree := open(t, &Options{FS: countingTableReads(&reads), MemoryBytes: 4 << 20})
 	defer func() { require.NoError(t, tree.Close()) }()
-	require.NoError(t, tree.Apply([]Record{record(30)}))
+	require.NoError(t, tree.Apply([]Record{record("key", 10), record("other", 30)}))
 	require.NoError(t, tree.Flush())
 	_, found, err := tree.ReadToken(1, []byte("key"))
 	require.NoError(t, err)
 	require.True(t, found)
 
 	reads.Store(0)
-	batch := []Record{record(20)}
+	batch := []Record{record("key", 20)}
 	require.NoError(t, tree.Apply(batch))
-	require.Equal(t, record(30).Max, batch[0].Newer)
+	require.Zero(t, batch[0].Newer)
 	require.Zero(t, reads.Load())
 }

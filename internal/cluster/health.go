@@ -108,6 +108,9 @@ func (n *Node) forgive(now time.Time) {
 // Stalls reports whether the member has ignored a probe, or its reads take about as long as one waits for them.
 func (h *Health) Stalls() bool { return h.silent.Load() || h.latency.Load() > int64(SpareAfter/2) }
 
+// Silent reports whether the member has ignored a probe, and has answered no read quickly since.
+func (h *Health) Silent() bool { return h.silent.Load() }
+
 // WasSlow reports whether the member stalls, has lately stalled a read, or tells of a slow disk.
 func (n *Node) WasSlow() bool { return n.Health.Stalls() || n.Health.stalledAt.Load() != 0 || n.Degraded }
 

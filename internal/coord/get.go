@@ -194,6 +194,7 @@ func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targ
 	until := r.deadline
 	if r.firmSearch == askedOthers { // The others may hang, and the read can do without them.
 		call.shunned = append(call.shunned, r.unfirmOwners.shunned(targets, need)...)
+		call.dispensable = true
 		until = run.Earlier(until, run.Now().Add(patienceForOthers(targets, need, r.deadline)))
 	}
 	digests := !r.whole && len(targets) <= replica.MaxDigests

@@ -34,6 +34,8 @@ type readCall struct {
 	prepare *paxos.Prepare
 	// asksAll has the next read ask all targets at once.
 	asksAll bool
+	// dispensable says that the caller can do without the next read, which therefore waits for no owner that stands still.
+	dispensable bool
 
 	// Guarded by mu.
 	caller         context.Context // while it waits: its room.Claim counts the values
@@ -397,7 +399,7 @@ func (c *readCall) tick(now time.Time) {
 		c.noteSilentLocked(now)
 	}
 	var awaited []*cluster.Node
-	if !c.state.Possible() {
+	if !c.state.Possible() || (c.dispensable && now.After(c.spareAt)) {
 		awaited = c.unansweredLocked()
 	}
 	c.mu.Unlock()
@@ -407,8 +409,8 @@ func (c *readCall) tick(now time.Time) {
 	c.endIfSilent(awaited)
 }
 
-// endIfSilent probes the owners for which a read still waits although it cannot succeed. They only tell whether any copy
-// is whole. One with a slow disk is worth that wait, but one that stands still may never answer.
+// endIfSilent probes the owners for which a read still waits although it is dispensable, or cannot succeed and only asks
+// whether any copy is whole. One with a slow disk is worth that wait, but one that stands still may never answer.
 func (c *readCall) endIfSilent(awaited []*cluster.Node) {
 	for _, n := range awaited {
 		overdue := n.ProbeOverdue()
@@ -460,5 +462,6 @@ func (c *readCall) release() {
 	c.shunned = nil
 	c.prepare = nil
 	c.asksAll = false
+	c.dispensable = false
 	c.reads.Put(c)
 }

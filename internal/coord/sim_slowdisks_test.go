@@ -51,6 +51,27 @@ func TestSimSlowOthersAreAwaited(t *testing.T) {
 	})
 }
 
+// TestSimFrozenOtherIsNotAwaited: although all owners have lately been slow, a read takes a ballot soon if a firm one stands still.
+func TestSimFrozenOtherIsNotAwaited(t *testing.T) {
+	const keys = 8
+	var readTime atomic.Int64
+	slowReads := func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readTime) }
+	sim.Settled(t, &kvtest.Options{Configure: slowReads}, func(t *testing.T, c *kvtest.Cluster) {
+		crashWithKeysOnDisk(t, c, keys, 0)
+		readTime.Store(int64(300 * time.Millisecond))
+		for i := range keys - 1 {
+			_, err := db(c, 0).Get(ctx, fmt.Sprint(i))
+			require.NoError(t, err)
+		}
+		readTime.Store(0)
+		c.Freeze(2, 4*time.Second)
+		began := c.Now()
+		_, err := db(c, 0).Get(ctx, fmt.Sprint(keys-1))
+		require.NoError(t, err)
+		require.Less(t, c.Now()-began, time.Second)
+	})
+}
+
 // TestSimSealsLeaveTheDiskToTheLog: an owner compares each seal with its own copy. Where seals come faster than it can
 // read, its log does not wait behind all those reads.
 func TestSimSealsLeaveTheDiskToTheLog(t *testing.T) {

@@ -158,13 +158,13 @@ func where(targets []cluster.Target, meets func(cluster.Target) bool) (set uint6
 }
 
 // betterAvoided has a bit for each target that a read should not wait for, if a ballot can end it instead. These are
-// the owners that are down, and those that stall while enough others do not.
+// the owners that are down or stand still, and those that stall while enough others do not.
 func betterAvoided(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := where(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
 		return unresponsive
 	}
-	return where(targets, func(t cluster.Target) bool { return t.Down })
+	return where(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
 // patienceForOthers is how long a read waits for owners that may be firm, before it takes a ballot. Where most owners

@@ -15,7 +15,7 @@ const maxSealChecks = 256
 // a value which the record has sealed, a second write takes the seal away (rule: missed-seal). It is a write of its
 // own because the same records must give the same bytes in any order (I2).
 //
-// checkSeals never blocks, so a read from the disk may come too late. The value then stays as a sibling.
+// checkSeals never blocks, so a read from the disk may come too late, and on a swamped disk it often does. The value then stays as a sibling.
 func (s *Store) checkSeals(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasSeal(&r.Record) {
 		return
