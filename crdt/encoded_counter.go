@@ -55,16 +55,16 @@ func (c EncodedCounter) See(h vclock.History) EncodedCounter {
 	return c
 }
 
-// AppendApplied appends the encoding of what State.Apply would make of the counter to dst, and fails or panics as
+// AppendApplied appends the encoding of what State.TakeOver would make of the counter to dst, and fails or panics as
 // that would. The counter must be one that ParseCounter has given.
-func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte, error) {
+func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) ([]byte, error) {
 	if err := checkApply(CounterKind, c.context, &m, d); err != nil {
 		return nil, err
 	}
 	if b, ok := c.splice(dst, m.Delta, m.Request, d); ok {
 		return b, nil
 	}
-	return appendApplied(dst, c.b, c.context, m, d)
+	return appendApplied(dst, c.b, c.context, m, d, ended)
 }
 
 // splice copies the encoding with a new total, and with the new request behind those that are remembered. It is

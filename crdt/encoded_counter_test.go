@@ -25,7 +25,7 @@ func changeBoth(t *testing.T, before []byte, m crdt.Mutation, d vclock.Dot) []by
 	require.Equal(t, state.Context(), encoded.Context())
 
 	want, refusal := state.See(seen).Apply(m, d)
-	after, err := encoded.See(seen).AppendApplied([]byte("before"), m, d)
+	after, err := encoded.See(seen).AppendApplied([]byte("before"), m, d, nil)
 	require.Equal(t, refusal, err)
 	if err != nil {
 		return before
@@ -97,7 +97,7 @@ func TestEncodedCounterIsNotDecoded(t *testing.T) {
 	var start, end runtime.MemStats
 	runtime.ReadMemStats(&start)
 	c, ok := crdt.ParseCounter(before)
-	_, err := c.AppendApplied(memory, count(1, "more"), vclock.Dot{Stamp: a.stamp + 1, Actor: 1})
+	_, err := c.AppendApplied(memory, count(1, "more"), vclock.Dot{Stamp: a.stamp + 1, Actor: 1}, nil)
 	runtime.ReadMemStats(&end)
 	require.True(t, ok)
 	require.NoError(t, err)

@@ -59,14 +59,14 @@ func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte,
 	if b, ok := s.splice(dst, changesOf(d, m.Add, m.Drop), d); ok {
 		return b, nil
 	}
-	return appendApplied(dst, s.b, s.context, m, d)
+	return appendApplied(dst, s.b, s.context, m, d, nil)
 }
 
 // appendApplied changes an encoded state, which has seen a context, by decoding it.
-func appendApplied(dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot) ([]byte, error) {
+func appendApplied(dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) ([]byte, error) {
 	state, err := Decode(encoded)
 	if err == nil {
-		state, err = state.See(context).Apply(m, d)
+		state, err = state.See(context).TakeOver(m, d, ended)
 	}
 	if err != nil {
 		return nil, err

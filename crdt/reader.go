@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A reader takes an encoding apart. After the first error every method gives
-// zero values, so callers check err once, at the end.
+// A reader takes an encoding apart. It keeps its first error, and what it reads after that
+// means nothing. So callers check err once, at the end.
 //
 // Invariant: off <= len(b), and no count is returned that the bytes left could not
 // hold (I9).

@@ -111,7 +111,7 @@ func (l *lookup) cached(t *Tree, v *version, token uint64, key []byte) bool {
 	if !ok {
 		return false
 	}
-	if !sameMemory(r.Value, l.r.Value) { // That memory is a memtable's.
+	if !sameMemory(r.Value, l.r.Value) { // That memory is not the lookup's own.
 		l.copied = r.Value
 	}
 	l.join(t, key, &r, false)

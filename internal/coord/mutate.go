@@ -244,12 +244,12 @@ func (c *Coordinator) mutated(dst []byte, w *Write, set vclock.Set, now time.Tim
 func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue issuer) (vclock.Sibling, error) {
 	if len(alive) == 1 && w.Mutation.Kind == crdt.SetKind {
 		if before, err := crdt.ParseSet(alive[0].Value); err == nil {
-			return applyToEncoded(dst, w, before, seen, issue)
+			return applyToEncodedSet(dst, w, before, seen, issue)
 		}
 	}
 	if len(alive) == 1 && w.Mutation.Kind == crdt.CounterKind {
 		if before, ok := crdt.ParseCounter(alive[0].Value); ok {
-			return applyToEncoded(dst, w, before, seen, issue)
+			return applyToEncodedCounter(dst, w, before, seen, issue)
 		}
 	}
 	before, err := siblings.MergeStates(alive)
@@ -270,20 +270,26 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 	return vclock.Sibling{Dot: dot, Value: after.Append(dst)}, nil
 }
 
-// encodedState is what crdt.EncodedSet and crdt.EncodedCounter have in common.
-type encodedState[S any] interface {
-	Context() vclock.History
-	See(vclock.History) S
-	AppendApplied(dst []byte, m crdt.Mutation, d vclock.Dot) ([]byte, error)
-}
-
-// applyToEncoded is applyMutation for a state that has nothing to merge with or to take over, and so need not be decoded.
-func applyToEncoded[S encodedState[S]](dst []byte, w *Write, before S, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+// applyToEncodedSet is applyMutation for a set that has nothing to merge with, and so need not be decoded.
+func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock.History, issue issuer) (vclock.Sibling, error) {
 	dot, _, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
 	if err != nil {
 		return vclock.Sibling{}, err
 	}
 	value, err := before.See(seen).AppendApplied(dst, *w.Mutation, dot)
+	if err != nil {
+		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+	}
+	return vclock.Sibling{Dot: dot, Value: value}, nil
+}
+
+// applyToEncodedCounter is applyMutation for a counter that has nothing to merge with, and so need not be decoded.
+func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+	dot, ended, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
+	if err != nil {
+		return vclock.Sibling{}, err
+	}
+	value, err := before.See(seen).AppendApplied(dst, *w.Mutation, dot, ended)
 	if err != nil {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
 	}
