@@ -85,6 +85,10 @@ func AppendSet(dst []byte, s Set) []byte {
 // DecodeHistory decodes what AppendHistory made, and nothing else. The result
 // does not refer to b.
 func DecodeHistory(b []byte) (History, error) {
+	const floorAt = 2
+	if len(b) == floorAt+dotBytes && b[0] == format && b[1] == 0 { // The history of a plain write is only a floor.
+		return History{Floor: dotAt(b[floorAt:])}, nil
+	}
 	r := reader{b: b}
 	h := r.history()
 	r.end()
