@@ -2,7 +2,6 @@ package memtable
 
 import (
 	"cmp"
-	"encoding/binary"
 	"math"
 	"slices"
 	"unsafe"
@@ -16,7 +15,6 @@ type View struct {
 	t     *Table
 	items []item
 	block []byte // where items are, from the pool; nil when they are on the Go heap
-	sum   byte   // of what touch reads, so that it is read
 	pause func() // see QuietView; else nil
 }
 
@@ -247,38 +245,25 @@ func (v *View) Token(i int) uint64 { return v.items[i].token }
 
 // At gives the i-th record; its slices point into the memtable.
 func (v *View) At(i int) base.Record {
-	if i%touchItems == 0 {
-		v.touch(v.items[i:min(i+touchItems, len(v.items))])
+	if i == 0 {
+		for _, it := range v.items[:min(aheadItems, len(v.items))] {
+			v.prefetch(it)
+		}
+	}
+	if i+aheadItems < len(v.items) {
+		v.prefetch(v.items[i+aheadItems])
 	}
 	s, p := v.place(v.items[i])
 	return s.at(p)
 }
 
-const (
-	// touchItems is how many records are brought into the processor's caches
-	// at once.
-	touchItems = 16
-	lineBytes  = 64
-	touchLines = 3 // of each record
-)
+// aheadItems is how far ahead of At the records are asked for. They lie all over the memory, and
+// the processor fetches them while the caller works on those before.
+const aheadItems = 8
 
-// touch reads a byte of each cache line of records that lie all over the memory,
-// first where they begin and then the rest of them: the processor waits for all
-// of them at once, not for one after the other. It keeps within the records,
-// since writers may be at work behind them.
-func (v *View) touch(items []item) {
-	for _, it := range items {
-		s, p := v.place(it)
-		v.sum += s[p.slab()][p.off()]
-	}
-	for _, it := range items {
-		s, p := v.place(it)
-		b := s[p.slab()][p.off():]
-		n := headerBytes + int(binary.LittleEndian.Uint32(b[24:])) + int(binary.LittleEndian.Uint16(b[28:]))
-		for at := lineBytes; at < min(n, touchLines*lineBytes); at += lineBytes {
-			v.sum += b[at]
-		}
-	}
+func (v *View) prefetch(it item) {
+	s, p := v.place(it)
+	prefetch.Head(s[p.slab()][p.off():])
 }
 
 func (v *View) place(it item) (slabs, ref) {
