@@ -80,12 +80,15 @@ func decodeManyHead(b []byte) (q ManyRequest, n int, rest []byte, err error) {
 }
 
 // DecodeReadMany decodes a request to read. Keys alias b.
-func DecodeReadMany(b []byte) (ManyRequest, error) {
+func DecodeReadMany(b []byte) (ManyRequest, error) { return DecodeReadManyInto(nil, b) }
+
+// DecodeReadManyInto is DecodeReadMany that uses the memory of records if they fit.
+func DecodeReadManyInto(records []KeyRecord, b []byte) (ManyRequest, error) {
 	q, n, b, err := decodeManyHead(b)
 	if err != nil || n > len(b)/3 {
 		return ManyRequest{}, ErrMalformed
 	}
-	q.Records = make([]KeyRecord, n)
+	q.Records = append(records[:0], make([]KeyRecord, n)...)
 	for i := range q.Records {
 		if q.Records[i].Key, b, err = decodeKey(b); err != nil || len(q.Records[i].Key) == 0 {
 			return ManyRequest{}, ErrMalformed
@@ -98,12 +101,15 @@ func DecodeReadMany(b []byte) (ManyRequest, error) {
 }
 
 // DecodeWriteMany decodes a request to write. Keys and values alias b.
-func DecodeWriteMany(b []byte) (ManyRequest, error) {
+func DecodeWriteMany(b []byte) (ManyRequest, error) { return DecodeWriteManyInto(nil, b) }
+
+// DecodeWriteManyInto is DecodeWriteMany that uses the memory of records if they fit.
+func DecodeWriteManyInto(records []KeyRecord, b []byte) (ManyRequest, error) {
 	q, n, b, err := decodeManyHead(b)
 	if err != nil {
 		return ManyRequest{}, err
 	}
-	if q.Records, b, err = decodeKeyRecords(b, n); err != nil || len(b) != 0 {
+	if q.Records, b, err = decodeKeyRecordsInto(records, b, n); err != nil || len(b) != 0 {
 		return ManyRequest{}, ErrMalformed
 	}
 	return q, nil
@@ -161,7 +167,10 @@ func (a *ManyAnswer) Append(dst []byte) []byte {
 }
 
 // DecodeManyReply decodes the reply to a request of n keys. Values alias b.
-func DecodeManyReply(b []byte, n int) (ManyReply, error) {
+func DecodeManyReply(b []byte, n int) (ManyReply, error) { return DecodeManyReplyInto(nil, b, n) }
+
+// DecodeManyReplyInto is DecodeManyReply that uses the memory of answers if they fit.
+func DecodeManyReplyInto(answers []ManyAnswer, b []byte, n int) (ManyReply, error) {
 	if len(b) < replyHead {
 		return ManyReply{}, ErrMalformed
 	}
@@ -173,7 +182,7 @@ func DecodeManyReply(b []byte, n int) (ManyReply, error) {
 	if n > len(b)/manyAnswerHead {
 		return ManyReply{}, ErrMalformed
 	}
-	p.Answers = make([]ManyAnswer, n)
+	p.Answers = append(answers[:0], make([]ManyAnswer, n)...)
 	for i := range p.Answers {
 		if len(b) < manyAnswerHead {
 			return ManyReply{}, ErrMalformed
