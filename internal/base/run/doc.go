@@ -2,7 +2,7 @@
 //
 // A Life spans a node from Open to Close. Gates count callers, Workers bound goroutines,
 // Pools bound the states of calls, and a Passage lets a change wait for those who acted
-// on the old state.
+// on the old state. Slices and GrowStack spare calls for many keys the runtime's work.
 //
 // Rules:
 //   - A goroutine that outlives its caller is started by a Life or Workers, so Close waits for it.

@@ -86,3 +86,17 @@ func TestPassage(t *testing.T) {
 		p.Leave(after)
 	})
 }
+
+// TestSlices: what is used again is zero, and as long as it was asked for.
+func TestSlices(t *testing.T) {
+	var p Slices[string]
+	for _, n := range []int{3, 2, 0, 3, 5, 1, 5} {
+		s := p.Get(n)
+		require.Len(t, s, n)
+		for i := range s {
+			require.Empty(t, s[i])
+			s[i] = "used"
+		}
+		p.Put(s)
+	}
+}
