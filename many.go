@@ -26,6 +26,17 @@ const (
 // Keys that could not be read are named by a *BatchError; the items of the others
 // are good all the same.
 func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]Item, error) {
+	return db.getMany(ctx, keys, levelIn(opts, Default), coord.Apart, newItems)
+}
+
+var (
+	itemSlices  run.Slices[Item]
+	foundSlices run.Slices[coord.Found]
+	writeSlices run.Slices[coord.Write]
+)
+
+// getMany is GetMany whose items lie in a slice from alloc.
+func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, packing coord.Packing, alloc func(n int) []Item) ([]Item, error) {
 	if len(keys) > MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), MaxBatch)
 	}
@@ -33,19 +44,21 @@ func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]
 		return nil, err
 	}
 	defer db.life.Calls.Leave()
-	level := levelIn(opts, db.opts.Read)
+	level = cmp.Or(level, db.opts.Read)
 	if level == Strong {
 		if err := db.allowStrong(ctx); err != nil {
 			return nil, err
 		}
 	}
 	defer db.timed(callGetMany, level).stop()
-	items, failed := make([]Item, len(keys)), make([]error, len(keys))
+	items, failed := alloc(len(keys)), make([]error, len(keys))
 	for i, key := range keys {
 		items[i].Key, failed[i] = key, db.checkKey(key)
 	}
 	began := run.Now()
-	got := db.coord.GetMany(ctx, keys, coord.Level(level), failed)
+	got := foundSlices.Get(len(keys))
+	defer foundSlices.Put(got)
+	db.coord.GetMany(ctx, keys, coord.Level(level), packing, got, failed)
 	var expired []int
 	for i, key := range keys {
 		if failed[i] == nil {
@@ -138,9 +151,10 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 		return err
 	}
 	defer db.timed(callApply, level).stop()
-	keys, writes, failed := make([]string, b.Len()), make([]coord.Write, b.Len()), make([]error, b.Len())
-	for i, o := range b.ops {
-		w := &writes[i]
+	keys, writes, failed := make([]string, b.Len()), writeSlices.Get(b.Len()), make([]error, b.Len())
+	defer writeSlices.Put(writes)
+	for i := range b.ops {
+		o, w := &b.ops[i], &writes[i]
 		keys[i], w.Op, w.Key, w.Value = o.key, o.op, o.key, o.value
 		failed[i] = cmp.Or(db.checkKey(o.key), applyOptions(w, o.put), applyOptions(w, o.delete), db.prepare(w, level))
 		if failed[i] == nil && (w.Level == coord.Strong || w.KeepTTL) {

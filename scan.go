@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"iter"
-	"slices"
 	"strings"
 
 	"example.com/kvstore/internal/base/group"
@@ -77,18 +76,16 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 			yield(Item{}, err)
 			return
 		}
-		var spare []Item // the memory of the last page
 		for scan := db.coord.NewScan(coord.Level(level), query); ; {
 			watch := db.timed(callScan, level)
-			items, more, err := appendPage(ctx, db, scan, spare, itself)
+			items, more, err := nextPage(ctx, db, scan, itemSlices.Get, setItem)
 			watch.stop()
 			for i := range items {
 				if !yield(items[i], nil) {
 					return
 				}
 			}
-			clear(items)
-			spare = items[:0]
+			itemSlices.Put(items)
 			if err != nil && !yield(Item{}, err) || !more {
 				return
 			}
@@ -96,26 +93,36 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 	}
 }
 
-// appendPage appends what convert makes of the items of a scan's next page. It is the call that Close waits for,
-// not the caller's loop.
-func appendPage[T any](ctx context.Context, db *DB, scan *coord.Scan, dst []T, convert func(Item) T) (_ []T, more bool, err error) {
+// nextPage gives what set makes of the items of a scan's next page, in a slice from alloc. It is the call that Close
+// waits for, not the caller's loop.
+func nextPage[T any](ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T, set func(*T, *Item)) (page []T, more bool, err error) {
 	if err := db.enter(ctx); err != nil {
 		return nil, false, err
 	}
 	defer db.life.Calls.Leave()
 	records, more, err := scan.Page(ctx)
-	dst = slices.Grow(dst, len(records))
+	defer coord.FreePage(records)
+	if len(records) > 0 {
+		page = alloc(len(records))[:0]
+	}
+	var it Item
 	for i := range records {
-		if it, err := db.scannedItem(&records[i], scan.Detail()); err != nil {
-			return nil, false, err
-		} else if it.found {
-			dst = append(dst, convert(it))
+		var bad error
+		it, bad = db.scannedItem(&records[i], scan.Detail())
+		if bad != nil {
+			return nil, false, bad
+		}
+		if it.found {
+			page = page[:len(page)+1]
+			set(&page[len(page)-1], &it)
 		}
 	}
-	return dst, more, db.outward(err)
+	return page, more, db.outward(err)
 }
 
-func itself(it Item) Item { return it }
+func setItem(dst, it *Item) { *dst = *it }
+
+func newItems(n int) []Item { return make([]Item, n) }
 
 // scannedItem makes the item of a record that may be abridged.
 func (db *DB) scannedItem(r *coord.Scanned, detail owner.Detail) (it Item, err error) {
@@ -161,7 +168,7 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 		for {
 			before, _ := scan.Position()
 			watch := db.timed(callScan, call.Level)
-			items, more, err := appendPage(ctx, db, scan, nil, itself)
+			items, more, err := nextPage(ctx, db, scan, newItems, setItem)
 			watch.stop()
 			after, next := scan.Position()
 			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) || !more {

@@ -16,6 +16,7 @@ import (
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/access"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/owner"
@@ -100,18 +101,22 @@ func (s served) Update(ctx context.Context, q *wire.Request, fn func(wire.Item) 
 }
 
 func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {
-	items, err := s.db.GetMany(ctx, q.Keys(), Consistency(q.Level))
+	items, err := s.db.getMany(ctx, q.Keys(), Consistency(q.Level), coord.Packed, itemSlices.Get)
+	defer itemSlices.Put(items)
 	results := resultsOf(len(q.Entries), err)
 	for i := range results {
 		if results[i].Err == nil {
-			results[i].Item = items[i].sent()
+			items[i].sendAs(&results[i].Item)
 		}
 	}
 	return wire.Reply{Results: results}
 }
 
+var batchOpSlices run.Slices[batchOp]
+
 func (s served) apply(ctx context.Context, q *wire.Request) wire.Reply {
-	b, options := Batch{ops: make([]batchOp, 0, len(q.Entries))}, make([]PutOption, len(q.Entries))
+	b, options := Batch{ops: batchOpSlices.Get(len(q.Entries))[:0]}, make([]PutOption, len(q.Entries))
+	defer func() { batchOpSlices.Put(b.ops) }()
 	for i := range q.Entries {
 		e := &q.Entries[i]
 		if e.Delete {
@@ -130,7 +135,7 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	if err != nil {
 		return replyOf(Item{}, err)
 	}
-	query := coord.Query{Prefix: q.Caller.Narrow(string(q.Value)), NamePrefix: q.NamePrefix, After: q.Key}
+	query := coord.Query{Prefix: q.Caller.Narrow(string(q.Value)), NamePrefix: q.NamePrefix, After: q.Key, Packing: coord.Packed}
 	if q.KeysOnly {
 		query.Detail = owner.Keys
 	}
@@ -163,7 +168,7 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 func (s served) visiblePage(ctx context.Context, scan *coord.Scan, caller *access.Caller) (results []wire.Result, from uint64, more bool, err error) {
 	for first := true; ; first = false {
 		_, from = scan.Position()
-		results, more, err = appendPage(ctx, s.db, scan, nil, scannedResult)
+		results, more, err = nextPage(ctx, s.db, scan, wire.NewResults, setScanned)
 		results = slices.DeleteFunc(results, func(r wire.Result) bool { return !caller.Sees(r.Item.Key) })
 		after, token := scan.Position()
 		if len(results) > 0 || !more || err != nil || caller.Sees(after) || !first && token > from {
@@ -172,11 +177,10 @@ func (s served) visiblePage(ctx context.Context, scan *coord.Scan, caller *acces
 	}
 }
 
-// scannedResult is an item of a scan, which goes to the client with its key.
-func scannedResult(it Item) (r wire.Result) {
-	r.Item = it.sent()
+// setScanned makes r the result for an item of a scan, which goes to the client with its key.
+func setScanned(r *wire.Result, it *Item) {
+	it.sendAs(&r.Item)
 	r.Item.Key = it.Key
-	return r
 }
 
 func replyOf(it Item, err error) wire.Reply {
@@ -185,7 +189,7 @@ func replyOf(it Item, err error) wire.Reply {
 
 // resultsOf spreads the error of a call over its n keys.
 func resultsOf(n int, err error) []wire.Result {
-	results := make([]wire.Result, n)
+	results := wire.NewResults(n)
 	if e, ok := errors.AsType[*BatchError](err); ok {
 		for _, f := range e.Failed {
 			results[f.Index].Err = sentError(f.Err)
@@ -199,12 +203,18 @@ func resultsOf(n int, err error) []wire.Result {
 }
 
 // sent is the item on its way to a client, who knows the key.
-func (it *Item) sent() wire.Item {
-	w := wire.Item{Value: it.Value, Found: it.found, Conflicted: it.conflicted, Version: it.Version.seen, Modified: sentTime(it.Modified), Expires: sentTime(it.Expires)}
+func (it *Item) sent() (w wire.Item) {
+	it.sendAs(&w)
+	return w
+}
+
+// sendAs is sent that fills in an item which is zero.
+func (it *Item) sendAs(w *wire.Item) {
+	w.Value, w.Found, w.Conflicted = it.Value, it.found, it.conflicted
+	w.Version, w.Modified, w.Expires = it.Version.seen, sentTime(it.Modified), sentTime(it.Expires)
 	for i := range it.siblings {
 		w.Siblings = append(w.Siblings, it.siblings[i].sent())
 	}
-	return w
 }
 
 func sentTime(t time.Time) int64 {

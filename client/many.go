@@ -29,6 +29,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 	}
 	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
 	b := newBatch(wire.GetMany, len(keys))
+	defer b.free()
 	b.items = make([]kvstore.Item, len(keys))
 	for i, key := range keys {
 		b.items[i].Key = key
@@ -58,6 +59,7 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 	}
 	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
 	b, level := newBatch(wire.Apply, writes.Len()), cmp.Or(call.Level, belowStrong(c.opts.Write))
+	defer b.free()
 	keys := make([]string, 0, writes.Len())
 	for w, bad := range writes.Writes() {
 		e, err := entryOf(w.Key, w.Value, &w.Call, level)
@@ -80,8 +82,10 @@ type batch struct {
 
 // newBatch has room for n entries.
 func newBatch(op wire.Op, n int) *batch {
-	return &batch{op: op, entries: make([]wire.Entry, 0, n), failed: make([]error, 0, n)}
+	return &batch{op: op, entries: wire.NewEntries(n)[:0], failed: make([]error, 0, n)}
 }
+
+func (b *batch) free() { wire.FreeEntries(b.entries) }
 
 func (b *batch) add(e wire.Entry, err error) {
 	b.entries, b.failed = append(b.entries, e), append(b.failed, err)
@@ -169,6 +173,7 @@ func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error)
 			}
 		}
 		rest, most = rest[len(p.Results):], 2*len(p.Results) // large values fill a reply early
+		p.Free()
 	}
 	if !slices.ContainsFunc(share, func(i int) bool { return b.failed[i] != nil }) {
 		return nil, err
@@ -243,6 +248,7 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 					return
 				}
 			}
+			p.Free()
 			if err != nil && !yield(kvstore.Item{}, err) || !p.More {
 				return
 			}

@@ -17,7 +17,7 @@
 //	by another node forward.go
 //	who is enough   level.go, targets.go
 //	errors          failure.go
-//	memory          buffer.go lends that of large values
+//	memory          buffer.go lends that of large values, and copier.go fills that of results for many keys
 //	checks of rules checks.go, under the tag invariants
 //
 // A plain Put that meets an Update waits at the owners, for at most 100 ms, while the Update's ballot holds the

@@ -7,14 +7,15 @@ import (
 
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/replica"
 )
 
-// GetMany reads the keys whose entry in failed is nil, and sets that entry where it cannot.
+// GetMany reads the keys whose entry in failed is nil into got, and sets that entry where it cannot.
 // If ctx has a room.Claim that becomes Short, nothing of the result may be used.
-func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, failed []error) []Found {
+func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing Packing, got []Found, failed []error) {
 	c.Counts.Gets.Add(uint64(len(keys)))
 	todo := make([]int, 0, len(keys))
 	for i := range keys {
@@ -23,10 +24,9 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, f
 		}
 	}
 	c.Counts.FailedGets.Add(uint64(len(keys) - len(todo)))
-	got := make([]Found, len(keys))
 	oneByOne := level == Strong || session.Of(ctx) != nil || len(todo) <= 1
 	if !oneByOne && !c.mustReadElsewhere() && !c.Stranded(level) {
-		todo = c.getTogether(ctx, keys, level, todo, got)
+		todo = c.getTogether(ctx, keys, level, packing, todo, got)
 	}
 	claim := room.Of(ctx)
 	run.Each(OneByOne, todo, func(i int) {
@@ -39,7 +39,6 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, f
 			c.Counts.FailedGets.Add(1)
 		}
 	})
-	return got
 }
 
 // A readPlan says which owners are asked for a key, and which must answer. Keys with the same owners can share one.
@@ -73,9 +72,11 @@ type keyRead struct {
 	// answered and failed have a bit for each target.
 	answered, failed uint64
 	record           *replica.Record // one of the answers
-	own              bool            // that is this node's, whose value is a copy already
+	own              bool            // that is this node's
 	differ           bool
 }
+
+var keyReadSlices run.Slices[keyRead]
 
 // answer notes what target i holds. A stripped copy has another deadline than a whole one of the same write.
 func (k *keyRead) answer(i int, rec *replica.Record) {
@@ -100,12 +101,16 @@ func (k *keyRead) needsNoRepair() bool {
 	return !k.record.Found() || k.holders.Met(k.answered)
 }
 
-// found gives the answer of a read that needsNoRepair.
-func (k *keyRead) found() Found {
-	if k.own {
-		return Found{Record: *k.record}
+// copyTo gives the answer of a read that needsNoRepair.
+func (k *keyRead) copyTo(got *Found, c *copier) {
+	if !k.record.Found() {
+		return
 	}
-	return found(*k.record, 0)
+	got.Record = *k.record
+	isCopy := k.own && !owner.Shares(got.Value)
+	if !isCopy {
+		got.Value = c.value(got.Value)
+	}
 }
 
 // A readGroup is keys that are read together.
@@ -114,6 +119,15 @@ type readGroup struct {
 	view  *cluster.View
 	keys  []string // of the call
 	reads []keyRead
+	back  shares // those that have come back
+}
+
+// free ends the use of the reads, and of the answers.
+func (g *readGroup) free() {
+	keyReadSlices.Put(g.reads)
+	for _, s := range g.back {
+		s.free()
+	}
 }
 
 // askNext adds the n-th read to the share of its next owner if that has room. A new share expects so many keys.
@@ -128,13 +142,14 @@ func (g *readGroup) askNext(n int, all *shares, expected int) {
 
 // getTogether reads keys with one message to each owner. It gives those that must be read one
 // by one, to repair a difference or to learn the reason of a failure.
-func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Level, todo []int, got []Found) (left []int) {
+func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found) (left []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.Readable(ctx, level, deadline)
 	if ended != nil || err != nil {
 		return todo
 	}
-	g := readGroup{Coordinator: c, view: v, keys: keys, reads: make([]keyRead, 0, len(todo))}
+	g := readGroup{Coordinator: c, view: v, keys: keys, reads: keyReadSlices.Get(len(todo))[:0]}
+	defer g.free()
 	var first shares
 	start := run.Now()
 	expected := len(todo) * len(v.Holders(0)) / len(v.Nodes)
@@ -156,9 +171,10 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 		_ = room.Of(ctx).Wait(ctx, deadline, lacksRoom) // the reads that follow tell of a failure
 		return todo
 	}
+	copies := copier{packing: packing}
 	for n := range g.reads {
 		if k := &g.reads[n]; k.needsNoRepair() {
-			got[k.index] = k.found()
+			k.copyTo(&got[k.index], &copies)
 		} else {
 			left = append(left, k.index)
 		}
@@ -191,6 +207,7 @@ func (g *readGroup) collect(ctx context.Context, first shares, deadline time.Tim
 		s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered)
 		if err == nil {
 			outstanding--
+			g.back = append(g.back, s)
 			silent = slices.DeleteFunc(silent, func(other *share) bool { return other == s })
 			lacksRoom = g.countShare(ctx, s)
 			if lacksRoom > 0 {

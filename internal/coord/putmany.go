@@ -78,6 +78,22 @@ type writeGroup struct {
 	keys        []keyWrite
 	answered    chan *share
 	outstanding int // shares
+	// The targets and answers of all keys lie in one piece of memory each, unless a key has more.
+	targets []cluster.Target
+	answers []Answer
+}
+
+var (
+	keyWriteSlices run.Slices[keyWrite]
+	targetSlices   run.Slices[cluster.Target]
+	answerSlices   run.Slices[Answer]
+)
+
+// free ends the use of the group.
+func (b *writeGroup) free() {
+	keyWriteSlices.Put(b.keys[:min(len(b.keys)+1, cap(b.keys))]) // A write that was refused has used the next one.
+	targetSlices.Put(b.targets)
+	answerSlices.Put(b.answers)
 }
 
 // putTogether sends plain writes with one message to each owner. It gives those that must go
@@ -91,20 +107,19 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		failed[i] = err
 		c.Counts.FailedWrites.Add(1)
 	}
-	b := &writeGroup{Coordinator: c, start: run.Now(), keys: make([]keyWrite, 0, len(todo))}
+	b := &writeGroup{Coordinator: c, start: run.Now(), keys: keyWriteSlices.Get(len(todo))[:0]}
 	var all shares
-	// The targets and answers of all keys lie in one piece of memory each, unless a key has more.
 	owners := len(v.Holders(0))
-	targets, answers := make([]cluster.Target, owners*len(todo)), make([]Answer, owners*len(todo))
+	b.targets, b.answers = targetSlices.Get(owners*len(todo)), answerSlices.Get(owners*len(todo))
 	expected := len(todo) * owners / len(v.Nodes)
 	for _, i := range todo {
 		w, n := &writes[i], len(b.keys)
 		k := &b.keys[:n+1][n]
 		k.index = i
 		k.failure = w.failure()
-		k.answers = answers[n*owners:][:0:owners]
+		k.answers = b.answers[n*owners:][:0:owners]
 		var need replica.Need
-		k.targets, need, err = choose(v, v.Partition(bytesOf(w.Key)), &k.failure, targets[n*owners:][:0:owners])
+		k.targets, need, err = choose(v, v.Partition(bytesOf(w.Key)), &k.failure, b.targets[n*owners:][:0:owners])
 		if err == nil && v.AnyFull && w.Op != OpDelete {
 			err = c.checkRoom(k.targets, need, &k.failure)
 		}
@@ -197,16 +212,18 @@ func (b *writeGroup) countNext(ctx context.Context, until time.Time) bool {
 		}
 		b.keys[at.key].noteAfter(took, at.target, a)
 	}
+	s.free()
 	return true
 }
 
 // keepHints has hints kept for the owners that missed an acknowledged write. It leaves the
-// wait for late answers to a worker.
+// wait for late answers to a worker, and ends the use of the group.
 func (b *writeGroup) keepHints(deadline time.Time) {
 	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
 		return
 	}
 	keep := func() {
+		defer b.free()
 		for n := range b.keys {
 			if k := &b.keys[n]; k.acked.Found() {
 				b.hints.Keep(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.missed(k.targets))

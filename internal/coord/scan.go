@@ -37,15 +37,16 @@ const (
 type Scan struct {
 	*Coordinator
 
-	level  Level
-	detail owner.Detail
-	prefix string // of the keys, for the owners
-	name   string // the prefix of the names, which is the end of prefix
-	after  string // all keys up to this one have been given
-	lo     uint64 // where the next page begins
-	end    uint64 // the last token that may have the prefix
-	span   int    // how many partitions it may have
-	wait   time.Duration
+	level   Level
+	detail  owner.Detail
+	packing Packing
+	prefix  string // of the keys, for the owners
+	name    string // the prefix of the names, which is the end of prefix
+	after   string // all keys up to this one have been given
+	lo      uint64 // where the next page begins
+	end     uint64 // the last token that may have the prefix
+	span    int    // how many partitions it may have
+	wait    time.Duration
 	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
 	strikes map[uint64]int
 	// older has the UIDs of the owners that do not know owner.OpScanKeys.
@@ -62,11 +63,13 @@ type Query struct {
 	After string
 	// Detail says how the records are abridged.
 	Detail owner.Detail
+	// Packing is that of the keys and values of each page.
+	Packing Packing
 }
 
 // NewScan begins a scan.
 func (c *Coordinator) NewScan(level Level, q Query) *Scan {
-	s := &Scan{Coordinator: c, level: level, detail: q.Detail, after: q.After, span: maxSpan, wait: firstPageWait}
+	s := &Scan{Coordinator: c, level: level, detail: q.Detail, packing: q.Packing, after: q.After, span: maxSpan, wait: firstPageWait}
 	s.prefix, s.name = q.Prefix+q.NamePrefix, q.NamePrefix
 	s.strikes, s.older = map[uint64]int{}, map[uint64]bool{}
 	s.lo, s.end = group.Tokens(q.Prefix)
@@ -82,7 +85,7 @@ func (s *Scan) Detail() owner.Detail { return s.detail }
 
 // Page reads the next records, tombstones among them, and reports whether there are more. That
 // may be so after DataLoss too, which skips a partition. The values are the caller's own, and
-// take the place of the last page in the room.Claim of ctx, if there is one.
+// take the place of the last page in the room.Claim of ctx, if there is one. FreePage should follow.
 func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err error) {
 	f, claim := Failure{Op: OpScan, Key: s.after, Level: s.level}, room.Of(ctx)
 	deadline, err := s.life.Deadline(ctx)
@@ -330,6 +333,7 @@ func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, f
 				return records
 			}
 			records = append(records, got...)
+			FreePage(got)
 			s.advance(tr.hi, last)
 			if last != nil {
 				return records
@@ -359,7 +363,7 @@ func (s *Scan) planAhead(v *cluster.View, end int, reach float64) (wave []*token
 // shareOf is the share of a page that the owners' answers for one range fill.
 func (s *Scan) shareOf(pages []page) (share float64) {
 	for _, p := range pages {
-		share = max(share, float64(p.bytes())/float64(p.most), float64(len(p.Records))/owner.PageRecords)
+		share = max(share, float64(p.bytes)/float64(p.most), float64(len(p.Records))/owner.PageRecords)
 		if s.prefix != "" && len(p.Last) > 0 {
 			share = max(share, prefixedShare)
 		}

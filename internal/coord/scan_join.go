@@ -3,6 +3,8 @@ package coord
 import (
 	"bytes"
 
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )
@@ -12,6 +14,11 @@ type Scanned struct {
 	Key string
 	replica.Record
 }
+
+var scannedSlices run.Slices[Scanned]
+
+// FreePage ends the use of the slice that Scan.Page has given. The keys and values stay the caller's.
+func FreePage(records []Scanned) { scannedSlices.Put(records) }
 
 // join takes the records from the owners' pages up to the key last, or all if that is nil, and joins those of
 // each key. differ has the indexes of those on which the owners do not agree.
@@ -23,26 +30,34 @@ func (s *Scan) join(pages []page, last []byte) (records []Scanned, differ []int)
 		}
 	}
 	var r replica.Read
-	records = make([]Scanned, 0, len(pages[0].Records))
+	var joined replica.Record
+	records = scannedSlices.Get(len(pages[0].Records))[:0]
+	copies := copier{packing: s.packing}
+	copies.expect(pages[0].keyBytes)
 	for {
 		var key []byte
-		var rec replica.Record
+		var rec *replica.Record
 		agreed := true
 		if common := takeCommon(pages); common != nil { // A key that all pages have cannot lie behind last.
-			key, rec = common.Key, s.detail.Abridge(common.Record)
+			key, rec = common.Key, &common.Record
+			if s.detail != owner.Values {
+				*rec = s.detail.Abridge(*rec)
+			}
 		} else {
 			key = firstKey(pages)
 			if key == nil || (last != nil && store.CompareKeys(key, last) > 0) {
 				return records, differ
 			}
 			agreed = s.takeJoined(&r, key, pages, horizon)
-			rec = r.Joined()
+			joined = r.Joined()
+			rec = &joined
 		}
-		if !agreed || s.store.Clock.ObserveRecord(&rec) != nil {
+		if !agreed || s.store.Clock.ObserveRecord(rec) != nil {
 			differ = append(differ, len(records))
 		}
-		rec.Value = store.CloneValue(rec.Value)
-		records = append(records, Scanned{string(key), rec})
+		records = append(records, Scanned{Record: *rec})
+		added := &records[len(records)-1]
+		added.Key, added.Value = copies.key(key), copies.value(rec.Value)
 	}
 }
 

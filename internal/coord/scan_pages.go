@@ -26,14 +26,16 @@ type page struct {
 	memory   *owner.Memory // of the records; merge frees it
 	incoming bool          // see cluster.Target
 	most     int           // the bytes that were asked for
+	keyBytes int           // of the keys
+	bytes    int           // of the keys and values
 }
 
-// bytes is the size of the page's keys and values.
-func (p *page) bytes() (n int) {
+// measure sets the page's sizes.
+func (p *page) measure() {
 	for i := range p.Records {
-		n += len(p.Records[i].Key) + len(p.Records[i].Value)
+		p.keyBytes += len(p.Records[i].Key)
+		p.bytes += len(p.Records[i].Key) + len(p.Records[i].Value)
 	}
-	return n
 }
 
 // A tokenRange is a range of tokens for which the same owners are asked.
@@ -64,14 +66,15 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
 			memory := pageMemory(len(stretches))
 			done := func(got replica.ScanReply, err error) {
-				p := page{got, memory, t.Incoming, form.Bytes()}
-				if err == nil && p.bytes() <= smallPageBytes {
+				p := page{ScanReply: got, memory: memory, incoming: t.Incoming, most: form.Bytes()}
+				p.measure()
+				if err == nil && p.bytes <= smallPageBytes {
 					t.NoteListing(run.Now(), run.Since(tr.asked))
 				}
 				if err == nil && got.More && !advances(&q, got.Last) {
 					err = replica.ErrMalformed // the same page would be asked for without end
 				}
-				if budget != nil && budget.Add(-int64(p.bytes())) < 0 {
+				if budget != nil && budget.Add(-int64(p.bytes)) < 0 {
 					p, err = page{}, errs.Overloaded
 				}
 				tr.replies <- pageReply{i, p, err}
@@ -97,7 +100,10 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 	if len(local) == 0 {
 		return
 	}
-	started := s.store.Go(func() { readAll(false) })
+	started := s.store.Go(func() {
+		run.GrowStack()
+		readAll(false)
+	})
 	if !started {
 		readAll(true)
 	}
@@ -220,6 +226,7 @@ func (s *Scan) merge(ctx context.Context, tr *tokenRange, pages []page) (records
 	case errors.Is(err, errs.Timeout):
 		tr.shorten(nil)
 		if good > 0 {
+			clear(records[good:]) // for FreePage
 			return records[:good], []byte(records[good-1].Key), nil
 		}
 	case err == nil && last != nil:

@@ -7,6 +7,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )
@@ -23,6 +24,8 @@ type share struct {
 	slots    []slot // by record
 	keyBytes int
 	sent     time.Time
+	// memory has the records of the request, and the reply. Only a share that has come back may be freed.
+	memory *owner.Memory
 
 	// The owner's answer: a reply, or why there is none.
 	reply  replica.ManyReply
@@ -32,6 +35,8 @@ type share struct {
 // A slot names a key of the call, and an owner among that key's targets.
 type slot struct{ key, target int }
 
+var slotSlices run.Slices[slot]
+
 // shares are in the order in which they turn up.
 type shares []*share
 
@@ -40,7 +45,7 @@ func (ss *shares) of(n *cluster.Node, owners uint64) *share {
 	if i := slices.IndexFunc(*ss, func(s *share) bool { return s.to == n && s.owners == owners }); i >= 0 {
 		return (*ss)[i]
 	}
-	*ss = append(*ss, &share{to: n, owners: owners})
+	*ss = append(*ss, &share{to: n, owners: owners, memory: owner.NewMemory()})
 	return (*ss)[len(*ss)-1]
 }
 
@@ -68,12 +73,18 @@ func (ss shares) patience() time.Duration {
 // expect makes room for n keys in an empty share.
 func (s *share) expect(n int) {
 	if s.slots == nil && s.owners == 0 {
-		s.slots, s.request.Records = make([]slot, 0, n), make([]replica.KeyRecord, 0, n)
+		s.slots, s.memory.Records = slotSlices.Get(n)[:0], slices.Grow(s.memory.Records, n)
 	}
 }
 
+// free ends the use of a share that has come back, and of the values in its reply.
+func (s *share) free() {
+	slotSlices.Put(s.slots)
+	s.memory.Free()
+}
+
 func (s *share) add(at slot, key string, rec replica.Record) {
-	s.request.Records = append(s.request.Records, replica.KeyRecord{Key: bytesOf(key), Record: rec})
+	s.memory.Records = append(s.memory.Records, replica.KeyRecord{Key: bytesOf(key), Record: rec})
 	s.slots, s.keyBytes = append(s.slots, at), s.keyBytes+len(key)
 }
 
@@ -91,6 +102,7 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 	now := run.Now()
 	for _, s := range all {
 		s.sent = now
+		s.request.Records = s.memory.Records
 		s.request.To = s.to.UID
 		s.request.Epoch = v.Number
 		s.request.Stamp = c.store.Clock.Now()
@@ -98,23 +110,25 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 	for left := slices.Clone(all); len(left) > 0; {
 		s, q := left[0], &left[0].request
 		left = left[1:]
-		local := func(p replica.ManyReply) {
-			s.reply = p
-			s.deliver(op, answered)
-		}
 		remote := func(a cluster.Answer) { s.withAnswer(a).deliver(op, answered) }
 		var err error
 		switch writes := op == replica.OpWriteMany; {
 		case writes && s.to.Local():
-			c.owner.WriteMany(q, store.Local, deadline, local)
+			c.owner.WriteMany(q, store.Local, deadline, func(p replica.ManyReply) {
+				s.memory.Answers = append(s.memory.Answers, p.Answers...)
+				s.reply = replica.ManyReply{Reply: p.Reply, Answers: s.memory.Answers}
+				s.deliver(op, answered)
+			})
 		case writes && !s.to.Near:
 			left = c.writeToCentre(s, left, answered, deadline)
-		case writes:
-			err = c.cluster.Send(s.to, op, q.AppendWrite(nil), nil, deadline, remote)
 		case !s.to.Local():
-			err = c.cluster.Send(s.to, op, q.AppendRead(nil), nil, deadline, remote)
+			err = c.sendShare(s, op, deadline, remote)
 		default:
-			started := c.store.Go(func() { local(c.owner.ReadMany(q, deadline)) })
+			started := c.store.Go(func() {
+				run.GrowStack()
+				s.reply = c.owner.ReadMany(s.memory, q, deadline)
+				s.deliver(op, answered)
+			})
 			if !started {
 				err = errs.Overloaded
 			}
@@ -123,6 +137,18 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 			remote(cluster.Answer{Err: err})
 		}
 	}
+}
+
+// sendShare sends a share to another node. The body of the answer lies in the share's memory.
+func (c *Coordinator) sendShare(s *share, op replica.Op, deadline time.Time, done func(cluster.Answer)) error {
+	request := owner.NewMemory()
+	defer request.Free()
+	if op == replica.OpWriteMany {
+		request.Message = s.request.AppendWrite(request.Message)
+	} else {
+		request.Message = s.request.AppendRead(request.Message)
+	}
+	return c.cluster.SendInto(s.memory.Message, s.to, s.to.Peer, op, request.Message, nil, deadline, done)
 }
 
 // deliver hands over a share that has its answer. One that was read counts for its owner's health, even if nobody
@@ -157,7 +183,8 @@ func (c *Coordinator) writeToCentre(first *share, others shares, answered chan<-
 func (s *share) withAnswer(a cluster.Answer) *share {
 	s.failed = ack{err: a.Err, unsure: a.Unsure || a.Err == nil, epoch: a.Epoch}
 	if a.Err == nil {
-		s.reply, s.failed.err = replica.DecodeManyReply(a.Body, len(s.slots))
+		s.reply, s.failed.err = replica.DecodeManyReplyInto(s.memory.Answers, a.Body, len(s.slots))
+		s.memory.Message, s.memory.Answers = a.Body, s.reply.Answers
 	}
 	return s
 }

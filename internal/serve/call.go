@@ -55,11 +55,14 @@ func (c *call) due(now time.Time) time.Time {
 
 // run carries the call out and answers it.
 func (c *call) run() {
+	defer wire.FreeEntries(c.q.Entries)
 	if c.q.Op.Reads() {
 		c.read()
-	} else {
-		c.reply(c.answer())
+		return
 	}
+	p := c.answer()
+	defer p.Free()
+	c.reply(p)
 }
 
 func (c *call) answer() wire.Reply {

@@ -40,6 +40,7 @@ func (c *call) readAndOffer() bool {
 		}
 		p = c.answer()
 	}
+	defer p.Free()
 	return offer(c.to, &p)
 }
 

@@ -106,7 +106,8 @@ func (f *feed) read() {
 		// Deadlines are judged by the time before the read. One that passes during it may have been
 		// put off by then.
 		began, at := h.now(), h.cluster.AgreedTime()
-		got := h.coord.GetMany(h.life.Context(), b.keys, f.level, b.failed)
+		got := make([]coord.Found, len(b.keys))
+		h.coord.GetMany(h.life.Context(), b.keys, f.level, coord.Apart, got, b.failed)
 		h.reading.Unlock()
 
 		h.mu.Lock()
@@ -287,7 +288,8 @@ func (f *feed) settle(entries []*entry) {
 		b := batchOf(some)
 		h.mu.Unlock()
 		ctx, cancel := context.WithTimeout(h.life.Context(), StaleAfter)
-		got := h.coord.GetMany(ctx, b.keys, coord.All, b.failed)
+		got := make([]coord.Found, len(b.keys))
+		h.coord.GetMany(ctx, b.keys, coord.All, coord.Apart, got, b.failed)
 		cancel()
 		h.mu.Lock()
 		for i, e := range some {

@@ -108,7 +108,7 @@ func (r *reader) error() error {
 	case formConflict:
 		e := &Conflict{}
 		r.flags(&e.Unknown)
-		e.Item = r.item(len(r.b))
+		r.item(&e.Item, len(r.b))
 		return e
 	case formAbort:
 		var e coord.Abort

@@ -38,7 +38,7 @@ func appendHistory(b []byte, h vclock.History) []byte {
 	return appendBytes(b, vclock.AppendHistory(room[:0], h))
 }
 
-func appendVersion(b []byte, v vclock.Version) []byte {
+func appendVersion(b []byte, v *vclock.Version) []byte {
 	return appendDot(appendHistory(b, v.Past), v.Own)
 }
 
@@ -102,7 +102,17 @@ func (r *reader) view() []byte {
 	return b
 }
 
-func (r *reader) bytes() []byte  { return append([]byte(nil), r.view()...) }
+// bytes gives a copy, or nil if that would be empty.
+func (r *reader) bytes() []byte {
+	view := r.view()
+	if len(view) == 0 {
+		return nil
+	}
+	own := make([]byte, len(view)) // This costs less than to append to nil.
+	copy(own, view)
+	return own
+}
+
 func (r *reader) string() string { return string(r.view()) }
 
 func (r *reader) dot() vclock.Dot { return vclock.Dot{Stamp: r.number(), Actor: r.number()} }
@@ -115,10 +125,9 @@ func (r *reader) history() vclock.History {
 	return h
 }
 
-func (r *reader) version() vclock.Version {
-	v := vclock.Version{Past: r.history(), Own: r.dot()}
+func (r *reader) version(v *vclock.Version) {
+	v.Past, v.Own = r.history(), r.dot()
 	if !v.Own.IsZero() && v.Past.Contains(v.Own) {
 		r.fail()
 	}
-	return v
 }

@@ -101,7 +101,8 @@ func DecodeNews(b []byte) (all []News, err error) {
 		count := r.count(len(r.b))
 		n.States = slices.Grow(n.States, min(count, UsualStates))
 		for ; count > 0 && r.err == nil; count-- {
-			n.States = append(n.States, State{r.number(), int64(r.number()), r.item(vclock.MaxSiblings)})
+			n.States = append(n.States, State{r.number(), int64(r.number()), Item{}})
+			r.item(&n.States[len(n.States)-1].Item, vclock.MaxSiblings)
 		}
 		all = append(all, n)
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wording"
@@ -98,6 +99,26 @@ type Item struct {
 	Siblings          []Item
 }
 
+var (
+	entrySlices  run.Slices[Entry]
+	resultSlices run.Slices[Result]
+)
+
+// NewEntries gives n entries that are zero. FreeEntries should follow.
+func NewEntries(n int) []Entry { return entrySlices.Get(n) }
+
+// FreeEntries lets the memory of entries be used again, but not that of their keys and values.
+func FreeEntries(entries []Entry) { entrySlices.Put(entries) }
+
+// NewResults gives n results that are zero. Reply.Free should follow.
+func NewResults(n int) []Result { return resultSlices.Get(n) }
+
+// Free takes the results out of p. Their memory is used again, but not that of their keys and values.
+func (p *Reply) Free() {
+	resultSlices.Put(p.Results)
+	p.Results = nil
+}
+
 // Keys are those that the request is about.
 func (q *Request) Keys() []string {
 	keys := slices.Grow([]string(nil), len(q.Entries))
@@ -136,9 +157,7 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 	q := Request{Op: op}
 	r.entry(&q.Entry)
 	q.Number = r.number()
-	if n := r.count(min(replica.ManyKeys, len(b)/leastEntryBytes)); n > 0 {
-		q.Entries = make([]Entry, n)
-	}
+	q.Entries = NewEntries(r.count(min(replica.ManyKeys, len(b)/leastEntryBytes)))
 	for i := 0; i < len(q.Entries) && r.err == nil; i++ {
 		r.entry(&q.Entries[i])
 	}
@@ -157,7 +176,7 @@ func (e *Entry) append(b []byte) []byte {
 	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.HasMore()), byte(e.Level))
 	b = appendBytes(appendBytes(appendNumber(b, e.TTL), e.Key), e.Value)
 	if e.Replaces {
-		b = appendVersion(b, e.Seen)
+		b = appendVersion(b, &e.Seen)
 	}
 	if e.HasMore() { // 0.2.0 refuses the flag, so it cannot drop a condition
 		b = appendBytes(b, e.AppendMore(nil))
@@ -171,7 +190,7 @@ func (r *reader) entry(e *Entry) {
 	r.flags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
 	e.Level, e.TTL, e.Key, e.Value = coord.Level(r.byte()), time.Duration(r.number()), r.string(), r.bytes()
 	if e.Replaces {
-		e.Seen = r.version()
+		r.version(&e.Seen)
 	}
 	if more && e.DecodeMore(r.view()) != nil {
 		r.fail()
@@ -199,9 +218,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	r.result(&p.Result)
 	r.flags(&p.More)
 	p.Number, p.Body = r.number(), r.bytes()
-	if n := r.count(len(b) / leastResultBytes); n > 0 {
-		p.Results = make([]Result, n)
-	}
+	p.Results = NewResults(r.count(len(b) / leastResultBytes))
 	for i := 0; i < len(p.Results) && r.err == nil; i++ {
 		r.result(&p.Results[i])
 	}
@@ -213,7 +230,11 @@ func (s *Result) append(b []byte, to wording.Reader) []byte {
 	return s.Item.append(appendError(b, s.Err, to))
 }
 
-func (r *reader) result(s *Result) { s.Err, s.Item = r.error(), r.item(vclock.MaxSiblings) }
+// result fills in a result that is zero.
+func (r *reader) result(s *Result) {
+	s.Err = r.error()
+	r.item(&s.Item, vclock.MaxSiblings)
+}
 
 // A Page is a reply that is being filled.
 type Page struct {
@@ -222,7 +243,7 @@ type Page struct {
 }
 
 // Add adds as many of the results as fit, and gives their number. The first of a page always fits. The page
-// may keep the slice.
+// may keep the slice, and makes the results zero that do not fit.
 func (p *Page) Add(results []Result) (added int) {
 	for ; added < len(results); added++ {
 		p.bytes += results[added].Item.Size()
@@ -230,6 +251,7 @@ func (p *Page) Add(results []Result) (added int) {
 			break
 		}
 	}
+	clear(results[added:])
 	if p.Results == nil {
 		p.Results = results[:added]
 	} else {
@@ -249,7 +271,7 @@ func (it *Item) Size() int {
 
 func (it *Item) append(b []byte) []byte {
 	asFirst := len(it.Siblings) > 0 && bytes.Equal(it.Value, it.Siblings[0].Value)
-	b = appendVersion(appendBytes(appendFlags(b, it.Found, asFirst, it.Conflicted), it.Key), it.Version)
+	b = appendVersion(appendBytes(appendFlags(b, it.Found, asFirst, it.Conflicted), it.Key), &it.Version)
 	b = appendNumber(appendNumber(appendNumber(b, it.Modified), it.Expires), len(it.Siblings))
 	for i := range it.Siblings {
 		b = it.Siblings[i].append(b)
@@ -260,12 +282,16 @@ func (it *Item) append(b []byte) []byte {
 	return appendBytes(b, it.Value)
 }
 
-func (r *reader) item(maxSiblings int) (it Item) {
+// item fills in an item that is zero.
+func (r *reader) item(it *Item, maxSiblings int) {
 	var asFirst bool
 	r.flags(&it.Found, &asFirst, &it.Conflicted)
-	it.Key, it.Version, it.Modified, it.Expires = r.string(), r.version(), int64(r.number()), int64(r.number())
+	it.Key = r.string()
+	r.version(&it.Version)
+	it.Modified, it.Expires = int64(r.number()), int64(r.number())
 	for n := r.count(maxSiblings); n > 0 && r.err == nil; n-- {
-		it.Siblings = append(it.Siblings, r.item(0))
+		it.Siblings = append(it.Siblings, Item{})
+		r.item(&it.Siblings[len(it.Siblings)-1], 0)
 	}
 	switch {
 	case !asFirst:
@@ -275,7 +301,6 @@ func (r *reader) item(maxSiblings int) (it Item) {
 	default:
 		it.Value = bytes.Clone(it.Siblings[0].Value)
 	}
-	return it
 }
 
 // appendSession appends

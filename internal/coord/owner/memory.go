@@ -1,10 +1,10 @@
 package owner
 
 import (
-	"bytes"
 	"sync"
 
 	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
 )
 
@@ -18,9 +18,11 @@ const (
 // A Memory holds one reply with many records, at the owner or at the coordinator. It is used again, since the garbage
 // of such replies would cost as much as reading them. The zero Memory is ready, for a reply that is to be kept.
 type Memory struct {
-	// Message is for the encoded reply, and Records for the records of a page. Both are empty at first.
+	// Message is for an encoding, Records for those of a page or a request, and Answers for those to a request
+	// for many keys. All are empty at first.
 	Message []byte
 	Records []replica.KeyRecord
+	Answers []replica.ManyAnswer
 
 	chunk []byte
 }
@@ -37,16 +39,20 @@ func (m *Memory) Free() {
 		clear(m.chunk)
 	}
 	clear(m.Records)
-	m.Message, m.Records, m.chunk = m.Message[:0], m.Records[:0], m.chunk[:0]
+	clear(m.Answers)
+	m.Message, m.Records, m.Answers, m.chunk = m.Message[:0], m.Records[:0], m.Answers[:0], m.chunk[:0]
 	if cap(m.Message)+cap(m.chunk) <= keepMemoryBytes {
 		memories.Put(m)
 	}
 }
 
-// clone is bytes.Clone that puts what is small into m.
-func (m *Memory) clone(b []byte) []byte {
-	if len(b) == 0 || len(b) > smallBytes {
-		return bytes.Clone(b)
+// Shares reports whether Clone would put b into a Memory. Otherwise it gives b memory of its own.
+func Shares(b []byte) bool { return len(b) > 0 && len(b) <= smallBytes }
+
+// Clone is store.CloneValue that puts what is small into m.
+func (m *Memory) Clone(b []byte) []byte {
+	if !Shares(b) {
+		return store.CloneValue(b)
 	}
 	if cap(m.chunk)-len(m.chunk) < len(b) {
 		m.chunk = make([]byte, 0, max(2*cap(m.chunk), firstChunkBytes))

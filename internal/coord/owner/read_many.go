@@ -18,14 +18,16 @@ import (
 const mostLargeBytes = 1 << 20
 
 func (o *Owner) serveReadMany(r cluster.Request) {
-	q, err := replica.DecodeReadMany(r.Body)
+	run.GrowStack()
+	m := NewMemory()
+	defer m.Free()
+	q, err := replica.DecodeReadManyInto(m.Records, r.Body)
+	m.Records = q.Records
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.readable(r) {
 		return
 	}
 	claim := o.answering.Claim(o.life.Context())
 	defer claim.Release()
-	m := NewMemory()
-	defer m.Free()
 	o.readMany(claim, &q, r.Deadline, func(a replica.ManyAnswer) { m.Message = a.Append(m.Message) })
 	o.Counts.Batches.Add(1)
 	o.Counts.Reads.Add(uint64(len(q.Records)))
@@ -35,16 +37,16 @@ func (o *Owner) serveReadMany(r cluster.Request) {
 }
 
 // ReadMany reads several keys, as far as they fit into one message and there is room for them.
-// It may wait for the disk. Each value has memory of its own, which is the caller's.
-func (o *Owner) ReadMany(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
+// It may wait for the disk. The answers lie in m, and so do the values that it Shares.
+func (o *Owner) ReadMany(m *Memory, q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
 	claim := o.answering.Claim(o.life.Context())
 	defer claim.Release()
-	answers := make([]replica.ManyAnswer, 0, len(q.Records))
+	m.Answers = slices.Grow(m.Answers, len(q.Records))
 	o.readMany(claim, q, deadline, func(a replica.ManyAnswer) {
-		a.Record.Value = store.CloneValue(a.Record.Value)
-		answers = append(answers, a)
+		a.Record.Value = m.Clone(a.Record.Value)
+		m.Answers = append(m.Answers, a)
 	})
-	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: answers}
+	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: m.Answers}
 }
 
 // readMany calls answer for each key in turn. That must not block, and must not keep the value: see store.Peek.

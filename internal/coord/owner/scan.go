@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
@@ -19,6 +20,9 @@ const (
 	pageLooks   = 1 << 14
 	// wholeBytes bounds the values of a page before they are abridged, which a repair may have to read and write.
 	wholeBytes = 16 * PageBytes
+	// A page reads the clock after each clockBytes of records, which is less than a block of the disk. Each record
+	// counts for recordBytes beside its key and value.
+	clockBytes, recordBytes = 2 << 10, 32
 )
 
 // pageWork is how long a page goes on after its first record, unless that was slow to come. Scans and watches take an
@@ -26,6 +30,7 @@ const (
 const pageWork = 250 * time.Millisecond
 
 func (o *Owner) serveScan(r cluster.Request) {
+	run.GrowStack()
 	q, form, err := decodeScan(r.Op, r.Body)
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.readable(r) {
 		return
@@ -64,7 +69,8 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 			p.Dot = horizon
 		}
 	}
-	var looks, size, wholeSize int
+	var looks, size, wholeSize, unclocked int
+	var passed []byte // memory for a key that the page leaves out
 	most, mostWhole := form.Bytes(), form.shortened(wholeBytes)
 	behindAfter := len(q.After) == 0
 	began := run.Now()
@@ -79,7 +85,10 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 		}
 		behindAfter = true
 		full := looks == pageLooks || len(m.Records) == PageRecords || size >= most || wholeSize >= mostWhole
-		late := looks > 0 && run.Since(until) > 0
+		late := false
+		if unclocked += recordBytes + len(rec.Key) + len(rec.Value); unclocked >= clockBytes {
+			late, unclocked = looks > 0 && run.Since(until) > 0, 0
+		}
 		if err != nil || full || late {
 			p.More = true
 			break
@@ -88,21 +97,38 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 			until = run.Earlier(until, run.Now().Add(max(pageWork, 2*run.Since(began))))
 		}
 		looks++
-		p.Last = append(p.Last[:0], rec.Key...)
-		horizon := min(o.store.Horizons.Dot(place.Ring.Partition(rec.Token)).Stamp, now)
-		record := store.Record(rec)
-		if !bytes.HasPrefix(rec.Key, q.Prefix) || record.Gone(horizon) {
+		if !bytes.HasPrefix(rec.Key, q.Prefix) || o.isGone(place, &rec, now) {
+			passed = append(passed[:0], rec.Key...)
+			p.Last = passed
 			continue
 		}
-		wholeSize += len(record.Value)
-		if form.Detail != Values {
-			record = form.Detail.Abridge(record)
-		}
-		record.Value = m.clone(record.Value)
-		size += len(rec.Key) + len(record.Value)
-		m.Records = append(m.Records, replica.KeyRecord{Key: m.clone(rec.Key), Record: record})
+		kept := m.add(&rec, form.Detail)
+		p.Last = kept.Key
+		wholeSize += len(rec.Value)
+		size += len(kept.Key) + len(kept.Value)
 	}
 	p.Records = m.Records
 	o.Counts.Reads.Add(1)
 	return p, end()
+}
+
+// isGone reports whether a record is deleted or expired behind the horizon, and before the stamp now.
+func (o *Owner) isGone(place *store.Place, rec *lsm.Record, now uint64) bool {
+	if rec.Kind == lsm.Value && rec.Deadline == 0 {
+		return false
+	}
+	horizon := o.store.Horizons.Dot(place.Ring.Partition(rec.Token))
+	return store.Record(*rec).Gone(min(horizon.Stamp, now))
+}
+
+// add copies a record of the engine to the end of m.Records.
+func (m *Memory) add(rec *lsm.Record, detail Detail) *replica.KeyRecord {
+	m.Records = append(m.Records, replica.KeyRecord{})
+	kept := &m.Records[len(m.Records)-1]
+	kept.Record = store.Record(*rec)
+	if detail != Values {
+		kept.Record = detail.Abridge(kept.Record)
+	}
+	kept.Key, kept.Value = m.Clone(rec.Key), m.Clone(kept.Value)
+	return kept
 }

@@ -148,20 +148,40 @@ func (w *remoteWrite) answer(error) {
 }
 
 func (o *Owner) serveWriteMany(r cluster.Request) {
-	q, err := replica.DecodeWriteMany(r.Body)
+	m := NewMemory()
+	defer m.Free()
+	q, err := replica.DecodeWriteManyInto(m.Records, r.Body)
+	m.Records = q.Records
 	if slices.ContainsFunc(q.Records, func(r replica.KeyRecord) bool { return r.Causal || len(r.Value) > store.MaxValueBytes }) {
 		err = replica.ErrMalformed
 	}
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
 		o.Counts.Batches.Add(1)
 		o.Counts.Writes.Add(uint64(len(q.Records)))
-		o.WriteMany(&q, store.Remote, r.Deadline, func(p replica.ManyReply) { r.Reply(p.Append(nil), nil) })
+		o.WriteMany(&q, store.Remote, r.Deadline, func(p replica.ManyReply) { replyMany(r, &p) })
 	}
 }
 
-// WriteMany is Write for the plain records of a batch. done must not block.
+func replyMany(r cluster.Request, p *replica.ManyReply) {
+	m := NewMemory()
+	defer m.Free()
+	m.Message = p.Append(m.Message)
+	r.Reply(m.Message, nil)
+}
+
+var manyWrites = sync.Pool{New: func() any { return new(store.Write) }}
+
+// WriteMany is Write for the plain records of a batch, which are not needed once it has returned. done must not
+// block, and must not keep the answers.
 func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline time.Time, done func(replica.ManyReply)) {
-	w := &store.Write{Records: q.Records, Epoch: q.Epoch, Origin: from}
-	w.Done = func(error) { done(replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: w.Answers}) }
+	w := manyWrites.Get().(*store.Write)
+	w.Records = append(w.Records[:0], q.Records...) // A write that has to wait keeps the slice.
+	w.Epoch, w.Origin, w.Began = q.Epoch, from, time.Time{}
+	w.Done = func(error) {
+		done(replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: w.Answers})
+		clear(w.Records)
+		w.Done = nil
+		manyWrites.Put(w)
+	}
 	o.Write(w, deadline)
 }

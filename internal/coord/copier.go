@@ -1,0 +1,48 @@
+package coord
+
+import (
+	"strings"
+
+	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/internal/store"
+)
+
+// A Packing says how the keys and values of a result for many keys lie in memory.
+type Packing bool
+
+const (
+	// Apart gives each its own memory, so that a caller who keeps one does not keep the others alive.
+	Apart Packing = false
+	// Packed lets small ones share memory. It is for callers who drop them all at once.
+	Packed Packing = true
+)
+
+// A copier copies the keys and values of a result out of memory that will be used again.
+type copier struct {
+	packing Packing
+	keys    strings.Builder
+	values  owner.Memory // is never freed
+}
+
+// expect makes room for keys of so many bytes together.
+func (c *copier) expect(keyBytes int) {
+	if c.packing == Packed {
+		c.keys.Grow(keyBytes)
+	}
+}
+
+func (c *copier) key(key []byte) string {
+	if c.packing == Apart {
+		return string(key)
+	}
+	from := c.keys.Len()
+	c.keys.Write(key)
+	return c.keys.String()[from:]
+}
+
+func (c *copier) value(value []byte) []byte {
+	if c.packing == Apart {
+		return store.CloneValue(value)
+	}
+	return c.values.Clone(value)
+}
