@@ -130,8 +130,12 @@ func (v *View) Owners(p int) (uids []uint64) {
 func (v *View) Quorums(owners []int32) [][]int32 {
 	all := [][]int32{owners}
 	for _, i := range owners {
-		near := slices.DeleteFunc(slices.Clone(owners), func(j int32) bool { return v.Nodes[j].Centre != v.Nodes[i].Centre })
-		if near[0] == i && len(near) < len(owners) {
+		far := func(j int32) bool { return v.Nodes[j].Centre != v.Nodes[i].Centre }
+		if !slices.ContainsFunc(owners, far) {
+			break
+		}
+		near := slices.DeleteFunc(slices.Clone(owners), far)
+		if near[0] == i {
 			all = append(all, near)
 		}
 	}
