@@ -35,6 +35,7 @@ type Ballots struct {
 	promised atomic.Bool
 	// restarted says that an earlier process may have answered the writes of other nodes.
 	restarted atomic.Bool
+	sweeps    atomic.Uint64
 }
 
 const inUse = math.MaxUint64
@@ -194,16 +195,29 @@ func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
 	return newer
 }
 
+// A promise that has outlasted its first sweeps is likely to stay open until the horizon passes it. So the disk is asked about
+// those that are older than youngPromise only in one sweep of thoroughEvery.
+const youngPromise, thoroughEvery = time.Second, 32
+
 // Sweep forgets the promises that are obsolete. If the table is half full, blanket promises take the place of
 // those that have stayed open for longer than a call can take. It waits for the disk.
-func (b *Ballots) Sweep() {
+func (b *Ballots) Sweep() { b.sweep(b.sweeps.Add(1)%thoroughEvery == 0) }
+
+// sweep is Sweep. Unless it is thorough it keeps the old promises of which memory alone cannot tell.
+func (b *Ballots) sweep(thorough bool) {
 	s, promises := b.store, b.Promises()
 	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
 	abandoned := s.Clock.In(-s.life.MaxRequest)
+	young := s.Clock.In(-youngPromise)
 	over := promises[:0]
-	for _, p := range promises {
+	var key []byte
+	for i, p := range promises {
+		if i%lsm.PrefetchTokens == 0 {
+			b.prefetch(promises[i:])
+		}
+		key = append(key[:0], p.Key...)
 		switch {
-		case b.obsolete(p):
+		case b.obsolete(p, key, thorough || crowded || p.Ballot > young):
 			over = append(over, p)
 		case crowded && p.Ballot < abandoned:
 			b.NoteOwnBlanket(p.Ballot)
@@ -221,22 +235,35 @@ func (b *Ballots) Sweep() {
 	b.Forget(run.Now(), over)
 }
 
-// obsolete reports whether a promise is obsolete, or concerns a partition that has moved away.
-func (b *Ballots) obsolete(p paxos.Promise) bool {
+// prefetch makes the reads for the first of the promises cheaper.
+func (b *Ballots) prefetch(promises []paxos.Promise) {
+	tokens := make([]uint64, 0, lsm.PrefetchTokens)
+	for _, p := range promises[:min(len(promises), lsm.PrefetchTokens)] {
+		tokens = append(tokens, p.Token)
+	}
+	b.store.Prefetch(tokens...)
+}
+
+// obsolete reports whether the promise of a key is known to be obsolete, or concerns a partition that has moved away.
+func (b *Ballots) obsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool {
 	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
-	return b.copyMeets(p.Key, func(c Copy) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
+	if p.Ballot <= b.store.Horizons.covering(p.Token) { // A released promise has gone back to 0, if it was the first.
+		return true
+	}
+	return b.copyMeets(key, mayReadDisk, func(c Copy) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
 }
 
-// copyMeets reports whether the copy of a key can be read, and meets a condition. It may wait for the disk.
-func (b *Ballots) copyMeets(key string, condition func(Copy) bool) (met bool) {
-	inMemory := b.store.Peek([]byte(key), func(c Copy) { met = condition(c) })
-	if inMemory {
+// copyMeets reports whether the copy of a key can be read, and meets a condition.
+func (b *Ballots) copyMeets(key []byte, mayReadDisk bool, condition func(Copy) bool) (met bool) {
+	judge := func(c Copy) { met = condition(c) }
+	inMemory := b.store.Peek(key, judge)
+	if inMemory || !mayReadDisk {
 		return met
 	}
-	c, err := b.store.Read([]byte(key))
-	return err == nil && condition(c)
+	err := b.store.visit(key, judge)
+	return err == nil && met
 }
 
 // blocksHorizon reports whether a new horizon for the partitions would pass a record that a ballot above it has not
@@ -250,7 +277,7 @@ func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
 	}
 	isMissed := func(c Copy) bool { return c.Contested && c.Found() && c.Dot.Stamp <= horizon }
 	hasMissed := func(p paxos.Promise) bool {
-		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.copyMeets(p.Key, isMissed)
+		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.copyMeets([]byte(p.Key), true, isMissed)
 	}
 	// The blanket promise is read last, since a promise may turn into it.
 	return slices.ContainsFunc(b.Answered(horizon), hasMissed) || horizon < b.OwnBlanket()
@@ -261,6 +288,6 @@ func (b *Ballots) close() error {
 	if !b.marked.Load() {
 		return nil
 	}
-	b.Sweep()
+	b.sweep(true)
 	return errs.FromEngine(b.store.Keys.Set(Number(keyBallots, b.Highest())))
 }
