@@ -88,12 +88,19 @@ func dotAt(b []byte) vclock.Dot {
 }
 
 // headerOf decodes the header of a sibling. One without is its own version, and has no receipts.
-func headerOf(s *vclock.Sibling) Header {
+func headerOf(s *vclock.Sibling) Header { return headerIn(nil, s) }
+
+// receiptRoom holds the receipts of a header on a stack, unless there are unusually many.
+type receiptRoom [8]Receipt
+
+// headerIn is headerOf with the receipts in the memory of room, as far as that goes.
+func headerIn(room []Receipt, s *vclock.Sibling) Header {
 	h, n := headerWithoutReceipts(s), headerLen(s)
+	h.Receipts = room[:0]
 	if n <= headerBytes {
 		return h
 	}
-	h.Receipts = make([]Receipt, 0, (n-headerBytes)/receiptBytes+1) // A write adds one.
+	h.Receipts = slices.Grow(h.Receipts, (n-headerBytes)/receiptBytes)
 	for b := s.Value[headerBytes:n]; len(b) > 0; b = b[receiptBytes:] {
 		h.Receipts = append(h.Receipts, Receipt{Node: binary.LittleEndian.Uint64(b), Ballot: binary.LittleEndian.Uint64(b[8:])})
 	}
@@ -154,9 +161,18 @@ func VersionOf(set vclock.Set) vclock.Version {
 	if !hasHeader(set) || !defences.SealVersion {
 		return vclock.Version{Past: set.History}
 	}
+	var room receiptRoom
+	receipts := headerIn(room[:], &set.Siblings[strongSibling(set)]).Receipts
+	var last vclock.Dot
+	if len(receipts) > 0 {
+		last = Dot(receipts[len(receipts)-1].Ballot)
+	}
+	if slices.Contains(set.V, last) { // No seal has followed the last write.
+		return vclock.Version{Past: set.History}
+	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}
-	if receipts := headerOf(&set.Siblings[strongSibling(set)]).Receipts; len(receipts) > 0 {
-		past = past.Add(Dot(receipts[len(receipts)-1].Ballot))
+	if len(receipts) > 0 {
+		past = past.Add(last)
 	}
 	return vclock.Version{Past: past}
 }

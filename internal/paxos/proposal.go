@@ -33,15 +33,18 @@ func (f *Found) Replace(set vclock.Set) {
 }
 
 // since is the header that a write on top of f inherits.
-func (f *Found) since() Header {
+func (f *Found) since() Header { return f.sinceIn(nil) }
+
+// sinceIn is since with the receipts in the memory of room, as far as that goes.
+func (f *Found) sinceIn(room []Receipt) Header {
 	i := strongSibling(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
-		return Header{Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
+		return Header{Receipts: room[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
-		return Header{Since: f.Max(), SincePlain: f.IsPlain()}
+		return Header{Receipts: room[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
-	h := headerOf(&f.Siblings[i])
+	h := headerIn(room, &f.Siblings[i])
 	// A plain write that has come too late stands beside a causal record, but nobody sees it or builds on it. At a low
 	// level that goes only for a delete.
 	isSeenBeside := func(s vclock.Sibling) bool {
@@ -223,7 +226,13 @@ type Value struct {
 // Write gives the record to send under f's ballot, and notes that it is in doubt from now on.
 func (p *Proposal) Write(f *Found, v Value) vclock.Set {
 	p.Sent(f.Ballot)
-	h := f.since()
+	return p.record(f, v)
+}
+
+// record gives the record that holds v under f's ballot, with the receipt of the proposal's node.
+func (p *Proposal) record(f *Found, v Value) vclock.Set {
+	var room receiptRoom
+	h := f.sinceIn(room[:])
 	h.Version, h.Expiry = v.Dot, false
 	if v.Dot.IsZero() {
 		h.Version = Dot(f.Ballot)
@@ -344,7 +353,7 @@ type Draft struct {
 
 	ballot uint64
 	writer Proposal
-	last   *Value // nil if nothing was written
+	last   Value // Its dot is zero if nothing was written.
 }
 
 // MaxBatch bounds the calls that share a ballot.
@@ -366,20 +375,20 @@ func (b *Draft) Write(v Value) vclock.Set {
 	if v.Dot.IsZero() {
 		v.Dot = Dot(b.Ballot)
 	}
-	b.Set, b.last = b.writer.Write(&b.Found, v), &v
-	v.Value = Shown(b.Siblings[0]).Value // the author may leave, and use its memory again
+	b.Set, b.last = b.writer.record(&b.Found, v), v
+	b.last.Value = Shown(b.Siblings[0]).Value // the author may leave, and use its memory again
 	return b.Set
 }
 
 // Wrote reports whether any call has written.
-func (b *Draft) Wrote() bool { return b.last != nil }
+func (b *Draft) Wrote() bool { return !b.last.Dot.IsZero() }
 
 // Record ends a batch that has written, and gives what is to be sent under the ballot. Each call whose
 // write is part of it must note that by Proposal.Sent.
 func (b *Draft) Record() vclock.Set {
 	if b.Max().Stamp != b.ballot {
 		b.Next(0)
-		b.Write(*b.last)
+		b.Write(b.last)
 	}
 	return b.Set
 }
