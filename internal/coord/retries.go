@@ -98,7 +98,7 @@ func (p *phase) chooseBallot(b *batch) {
 	lease := min(max(q.lease, b.calls[0].lease), paxos.MaxLease)
 	p.queues.Unlock()
 	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.draw(), Lease: lease}
-	b.asksAll = q.busy || p.store.Ballots.Contests(b.Token, vclock.Dot{})
+	b.asksAll = q.busy || p.store.Ballots.Held(b.Token, key)
 	b.reads = reads
 	writesNothing := (reads || q.onlySeals) && !inDoubt
 	b.low = writesNothing && q.lows < maxLowBallots && defences.LowSeals

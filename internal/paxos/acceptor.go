@@ -448,6 +448,17 @@ func (a *Acceptor) Contests(token uint64, d vclock.Dot) bool {
 	return e != nil
 }
 
+// Held reports whether the key is promised to a ballot whose record or release has yet to come.
+func (a *Acceptor) Held(token uint64, key string) bool {
+	if a.ranges[rangeOf(token)].entries.Load() == 0 {
+		return false
+	}
+	first, mu := a.lock(token)
+	defer mu.Unlock()
+	e := first.find(key)
+	return e != nil && !e.leasedUntil.IsZero()
+}
+
 // Size is the number of keys with a promise, and of prepares that wait.
 func (a *Acceptor) Size() int { return int(a.size.Load()) }
 
@@ -497,7 +508,8 @@ type Promise struct {
 }
 
 // Promises gives all entries, in the order of their tokens.
-func (a *Acceptor) Promises() (all []Promise) {
+func (a *Acceptor) Promises() []Promise {
+	all := make([]Promise, 0, a.Size())
 	a.each(func(token uint64, e *entry) { all = append(all, Promise{e.key, token, e.ballot}) })
 	slices.SortFunc(all, func(p, q Promise) int { return cmp.Compare(p.Token, q.Token) })
 	return all
