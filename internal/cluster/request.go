@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/transport"
@@ -89,7 +90,8 @@ func (c *Cluster) dispatch(r *transport.Request) {
 func (c *Cluster) preview(calls []transport.Preview) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, call := range calls {
-		if call.Op == replica.OpRead || call.Op == replica.OpWrite && c.store.Lazy() {
+		reads := call.Op == replica.OpRead || call.Op == paxos.OpPrepare
+		if reads || call.Op == replica.OpWrite && c.store.Lazy() {
 			tokens = append(tokens, lsm.Token(replica.KeyOf(call.Body)))
 		}
 	}

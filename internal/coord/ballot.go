@@ -58,9 +58,9 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	if call == nil {
 		return paxos.Found{}, f.Because(errTooManyReads)
 	}
-	prepare := b.Prepare
-	prepare.Lease = min(b.Lease+leaseTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
-	call.prepare, call.asksAll = &prepare, b.asksAll
+	call.prepared = b.Prepare
+	call.prepared.Lease = min(b.Lease+leaseTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
+	call.prepare, call.asksAll = &call.prepared, b.asksAll
 	promises := b.need
 	if b.waitsForAll {
 		promises = withAllThatAreUp(b.need, b.targets)

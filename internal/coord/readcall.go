@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/internal/store"
@@ -31,7 +32,11 @@ type readCall struct {
 	// shunned are owners, by UID, that the next read takes for failed without asking them.
 	shunned []uint64
 	// prepare makes the next read the first phase of a ballot.
-	prepare *paxos.Prepare
+	prepare  *paxos.Prepare
+	prepared paxos.Prepare // memory for prepare
+	// self is the index of this node among the targets of a prepare, and notePromise is noteLocalPromise, bound once.
+	self        int
+	notePromise owner.Answer
 	// asksAll has the next read ask all targets at once.
 	asksAll bool
 	// dispensable says that the caller can do without the next read, which therefore waits for no owner that stands still.
@@ -79,7 +84,9 @@ type readResult struct {
 }
 
 func (c *Coordinator) newReadCall() *readCall {
-	return &readCall{call: call{Coordinator: c, decided: make(chan struct{}, 1)}}
+	r := &readCall{call: call{Coordinator: c, decided: make(chan struct{}, 1)}}
+	r.notePromise = r.noteLocalPromise
+	return r
 }
 
 // read asks the targets, which it may reorder, until enough have answered. Unless it succeeds
@@ -274,12 +281,16 @@ func (c *readCall) ask(i int) {
 
 // prepareLocally asks this node, which is target i, for its promise.
 func (c *readCall) prepareLocally(i int) {
-	c.owner.Prepare(c.sentIn, *c.prepare, c.until, func(status replica.Status, held store.Copy, higher uint64) {
-		if status != replica.OK {
-			held.Horizon = paxos.Dot(higher)
-		}
-		c.note(i, held, c.store.Place().Number, errs.FromStatus(status))
-	})
+	c.self = i
+	c.owner.Prepare(c.sentIn, *c.prepare, c.until, c.notePromise)
+}
+
+// noteLocalPromise takes this node's answer to the prepare.
+func (c *readCall) noteLocalPromise(status replica.Status, held store.Copy, higher uint64) {
+	if status != replica.OK {
+		held.Horizon = paxos.Dot(higher)
+	}
+	c.note(c.self, held, c.store.Place().Number, errs.FromStatus(status))
 }
 
 // readLocally reads the copy of this node, which is target i. It leaves the disk to a worker.
@@ -460,7 +471,7 @@ func (c *readCall) release() {
 	}
 	c.key = nil
 	c.shunned = nil
-	c.prepare = nil
+	c.prepare, c.prepared.Key = nil, ""
 	c.asksAll = false
 	c.dispensable = false
 	c.reads.Put(c)

@@ -2,6 +2,7 @@ package owner
 
 import (
 	"context"
+	"sync"
 	"time"
 	"unsafe"
 
@@ -55,67 +56,99 @@ func (o *Owner) servePrepare(r cluster.Request) {
 		return
 	}
 	o.Counts.Reads.Add(1)
-	o.Prepare(q.Epoch, p, r.Deadline, o.replyToPrepare(r))
+	remote := o.newPreparing(q.Epoch, p, r.Deadline)
+	remote.request = r
+	remote.request.Body = nil
+	remote.begin()
 }
 
-// replyToPrepare gives the Answer for the prepare of another node.
-func (o *Owner) replyToPrepare(r cluster.Request) Answer {
-	return func(status replica.Status, c store.Copy, higher uint64) {
-		var head [128]byte
-		if status != replica.OK {
-			refusal := o.store.Head(status)
-			refusal.Dot = paxos.Dot(higher)
-			r.Reply(refusal.AppendHead(head[:0]), nil)
-			return
-		}
-		reply := o.readReply(r, c, &replica.Request{Firm: true})
-		if !r.TryReply(reply.AppendReadHead(head[:0]), c.Value) {
-			r.Answer(replica.Overloaded)
-		}
+// replyToPrepare is the Answer for the prepare of another node.
+func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store.Copy, higher uint64) {
+	var head [128]byte
+	if status != replica.OK {
+		refusal := o.store.Head(status)
+		refusal.Dot = paxos.Dot(higher)
+		r.Reply(refusal.AppendHead(head[:0]), nil)
+		return
+	}
+	reply := o.readReply(r, c, &replica.Request{Firm: true})
+	if !r.TryReply(reply.AppendReadHead(head[:0]), c.Value) {
+		r.Answer(replica.Overloaded)
 	}
 }
 
-// A preparing is a prepare on its way through this owner.
+// A preparing is a prepare on its way through this owner. It is used again once it has been answered.
 type preparing struct {
 	paxos.Prepare
 	owner    *Owner
 	epoch    uint64 // the proposer's
-	answer   Answer
 	deadline time.Time
+	// The outcome goes to local if this node is the proposer, and otherwise is the reply to request.
+	local   Answer
+	request cluster.Request
+}
+
+var preparings = sync.Pool{New: func() any { return new(preparing) }}
+
+func (o *Owner) newPreparing(epoch uint64, prepare paxos.Prepare, deadline time.Time) *preparing {
+	p := preparings.Get().(*preparing)
+	if p.Decided == nil {
+		p.Decided = p.decided
+	}
+	prepare.Decided = p.Decided
+	p.Prepare, p.owner, p.epoch, p.deadline = prepare, o, epoch, deadline
+	return p
+}
+
+// answer tells the outcome, as to an Answer. Afterwards p must not be used.
+func (p *preparing) answer(status replica.Status, c store.Copy, higher uint64) {
+	if p.local != nil {
+		p.local(status, c, higher)
+	} else {
+		p.owner.replyToPrepare(p.request, status, c, higher)
+	}
+	*p = preparing{Prepare: paxos.Prepare{Decided: p.Decided}}
+	preparings.Put(p)
 }
 
 // Prepare promises a ballot when it has its turn, and then reads the key. It never blocks.
 func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer Answer) {
-	ballots, p := &o.store.Ballots, &preparing{prepare, o, epoch, answer, deadline}
-	p.Decided = p.decided
-	status, higher := ballots.Admit(epoch, p.Token, p.Ballot)
+	p := o.newPreparing(epoch, prepare, deadline)
+	p.local = answer
+	p.begin()
+}
+
+// begin refuses the prepare, or asks the acceptor as soon as a later start would take the ballot for promised.
+func (p *preparing) begin() {
+	o, ballots := p.owner, &p.owner.store.Ballots
+	status, higher := ballots.Admit(p.epoch, p.Token, p.Ballot)
 	switch {
 	case status != replica.OK:
-		answer(status, store.Copy{}, higher)
+		p.answer(status, store.Copy{}, higher)
 	case o.store.Clock.Observe(p.Ballot) != nil:
-		answer(replica.ClockSkew, store.Copy{}, 0)
+		p.answer(replica.ClockSkew, store.Copy{}, 0)
 	case ballots.Reserved(p.Ballot):
 		p.ask()
 	default:
 		started := o.life.Workers.RunWaiting(len(p.Key), func() {
-			if err := ballots.Reserve(o.life.Context(), p.Ballot, deadline); err != nil {
-				answer(errs.Status(err), store.Copy{}, 0)
+			if err := ballots.Reserve(o.life.Context(), p.Ballot, p.deadline); err != nil {
+				p.answer(errs.Status(err), store.Copy{}, 0)
 				return
 			}
 			p.ask()
 		})
 		if !started {
-			answer(replica.Overloaded, store.Copy{}, 0)
+			p.answer(replica.Overloaded, store.Copy{}, 0)
 		}
 	}
 }
 
 // ask hands the prepare to the acceptor, which calls decided.
 func (p *preparing) ask() {
-	o := p.owner
+	o, asked := p.owner, p.Prepare // p may have been answered when the acceptor returns.
 	o.store.Ballots.Prepare(run.Now(), &p.Prepare)
-	if o.released.has(&p.Prepare) {
-		o.store.Ballots.Release(run.Now(), &p.Prepare)
+	if o.released.has(&asked) {
+		o.store.Ballots.Release(run.Now(), &asked)
 	}
 	o.promised.Set()
 	if o.store.Ballots.Waiting() {
