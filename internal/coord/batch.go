@@ -35,8 +35,9 @@ type batch struct {
 	now   time.Time   // by which its calls judge expiry
 
 	// The calls were all waiting before the prepare was sent: see nextBatch. calls[:next] have had their turn.
-	calls []*strongCall
-	next  int
+	calls   []*strongCall
+	next    int
+	oneCall [1]*strongCall // memory for calls
 
 	// These sum up what the calls have decided.
 	draft   paxos.Draft // what the next call sees
@@ -58,24 +59,45 @@ func (c *strongCall) advance() error {
 		c.fault = nil
 		return c.own(err)
 	}
+	if c.refusal != nil {
+		return c.refusal
+	}
 	q := c.queue
 	b := q.batch
 	if b == nil {
-		return c.runPhase(&batch{}, (*phase).beginBatch)
+		return c.runPhase(&batch{})
 	}
 	c.queues.Lock()
 	next := b.nextLocked()
-	if next != nil && next != c {
+	if next != nil && next != c && next.runsFunction {
 		q.handOverLocked(next)
 	}
 	c.queues.Unlock()
-	switch next {
-	case nil:
-		return c.runPhase(b, (*phase).endBatch)
-	case c:
+	switch {
+	case next == nil:
+		return c.runPhase(b)
+	case next == c:
 		return c.decideIn(b)
+	case !next.runsFunction:
+		next.decideAsleep(b)
 	}
 	return nil
+}
+
+// decideAsleep is decideIn for a call that waits, on the goroutine of the call that has the turn. All other
+// ballots of the key wait meanwhile, and waking the call would take longer than its decision.
+func (c *strongCall) decideAsleep(b *batch) {
+	c.staying.Lock()
+	defer c.staying.Unlock()
+	if c.queue == nil { // It has left just now.
+		return
+	}
+	c.refusal = c.decideIn(b)
+	if c.refusal != nil {
+		c.queues.Lock()
+		c.queue.handOverLocked(c)
+		c.queues.Unlock()
+	}
 }
 
 // beginBatch has a ballot promised for the calls of the next batch.
@@ -84,7 +106,7 @@ func (p *phase) beginBatch(b *batch) error {
 	if err := p.backOff(); err != nil {
 		return err
 	}
-	b.calls = p.nextBatch()
+	b.calls = p.nextBatch(b.oneCall[:0])
 	if len(b.calls) == 0 { // all have left
 		return nil
 	}
@@ -116,13 +138,13 @@ func (p *phase) beginBatch(b *batch) error {
 	return nil
 }
 
-// nextBatch gives the oldest call of the queue, and those that can share a ballot with it. It must precede the prepare,
+// nextBatch appends the oldest call of the queue, and those that can share a ballot with it. It must precede the prepare,
 // and no call may join later (I11). TestSimLateCallAwaitsTheNextBallot stages why:
 //
 //  1. Owners A and B promise the ballot, and show the old value.
 //  2. While their answers are on their way, a put is acknowledged.
 //  3. The caller of that put begins an Update. In this batch it would be shown the old value.
-func (p *phase) nextBatch() (calls []*strongCall) {
+func (p *phase) nextBatch(calls []*strongCall) []*strongCall {
 	p.queues.Lock()
 	defer p.queues.Unlock()
 	for _, c := range p.queue.calls {

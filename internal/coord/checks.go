@@ -87,7 +87,7 @@ func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
 // checkNotFound checks that a call which takes its earlier writes for lost is not looking at the record of one. It goes by
 // the dots, whereas the call has gone by the receipts.
 func (c *strongCall) checkNotFound(found *paxos.Found) {
-	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.written[s.Dot.Stamp] != nil }
+	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writtenUnder(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {
 		invariants.Check(false, "receipts", "a call decides anew on %v of %q, which has its own write", found.Max(), c.failure.Key)
 	}

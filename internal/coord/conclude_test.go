@@ -1,12 +1,15 @@
 package coord
 
 import (
+	"context"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/vclock"
 )
@@ -67,6 +70,63 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 		require.Equal(t, c.want, fateOf(q.calls[0], put), name)
 		require.True(t, q.calls[0].failure.Unknown, name)
 	}
+}
+
+// openBatch gives a queue whose calls all share a ballot that is promised. The first one has the turn, and each decides so.
+func openBatch(decisions ...func() error) *queue {
+	coordinator, q := new(Coordinator), queueOf(len(decisions))
+	for i, c := range q.calls {
+		c.Coordinator, c.turn = coordinator, run.NewSignal()
+		c.ctx, c.deadline = context.Background(), run.Now().Add(time.Hour)
+		c.decide = func(*paxos.Found, time.Time) (decision, error) { return decision{}, decisions[i]() }
+	}
+	// The batch never becomes too old for further calls.
+	q.batch = &batch{calls: slices.Clone(q.calls), began: run.Now().Add(time.Hour)}
+	q.batch.view, q.active = new(cluster.View), q.calls[0]
+	return q
+}
+
+func agrees() error { return nil }
+
+func TestCallIsWokenOnlyForItsFunction(t *testing.T) {
+	q := openBatch(agrees, agrees, agrees)
+	q.calls[2].runsFunction = true
+	for range q.calls {
+		require.NoError(t, q.calls[0].advance())
+	}
+	require.Same(t, q.batch, q.calls[1].decided)
+	require.Empty(t, q.calls[1].turn)
+	require.Nil(t, q.calls[2].decided)
+	require.Same(t, q.calls[2], q.active)
+}
+
+func TestRefusalEndsOnlyItsOwnCall(t *testing.T) {
+	q := openBatch(agrees, func() error { return errFateUnknown }, agrees)
+	first, refused, last := q.calls[0], q.calls[1], q.calls[2]
+	require.NoError(t, first.advance())
+	require.NoError(t, first.advance())
+	require.Equal(t, errFateUnknown, refused.takePart())
+	require.Same(t, first, q.active)
+	require.NoError(t, first.advance())
+	require.Same(t, q.batch, last.decided)
+}
+
+// TestCallStaysWhileAnotherDecidesForIt: the decision reads the value that the caller has given, who may change it after the call.
+func TestCallStaysWhileAnotherDecidesForIt(t *testing.T) {
+	var q *queue
+	q = openBatch(agrees, func() error {
+		mayLeave := q.calls[1].staying.TryLock()
+		require.False(t, mayLeave)
+		return nil
+	}, func() error {
+		t.Error("a call that has left has decided")
+		return nil
+	})
+	q.calls[1].decideAsleep(q.batch)
+
+	gone := q.calls[2]
+	gone.leave()
+	gone.decideAsleep(q.batch)
 }
 
 // TestNextBatchAwaitsEndedCalls: a call that has missed a batch gets the turn when the last call of that batch has left,

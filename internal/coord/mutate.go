@@ -69,9 +69,11 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	change := strongChange{Mutation: w.Mutation}
 	call.confirm = func(f *paxos.Found, now time.Time) (decision, error) { return change.confirm(call, f, now) }
 	defer change.value.release()
+	strictType := w.StrictType // The function does not refer to w, which can then stay on its caller's stack.
 	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
+		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
 		memory := change.value.memoryFor(bytesIn(f.Siblings))
-		next, err := c.mutated((*memory)[:0], w, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
+		next, err := c.mutated((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 			return change.issue(f, above), nil, nil
 		})
 		// An expired value has to be superseded, or a node with a slower clock could still build on it.

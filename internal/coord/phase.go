@@ -24,14 +24,15 @@ type phase struct {
 	failure  *Failure
 }
 
-// runPhase carries out a phase of a batch. A call that is alone in its queue does that itself. Otherwise a
+// runPhase carries out the next phase of a batch. A call that is alone in its queue does that itself. Otherwise a
 // goroutine takes the turn, and goes on for as long as any call of the queue waits.
-func (c *strongCall) runPhase(b *batch, work func(*phase, *batch) error) error {
+func (c *strongCall) runPhase(b *batch) error {
 	q := c.queue
 	c.queues.Lock()
 	if len(q.calls) == 1 || !defences.SharedPhases {
 		c.queues.Unlock()
-		return work(&phase{c.Coordinator, q, c.ctx, c.deadline, &c.failure}, b)
+		alone := phase{c.Coordinator, q, c.ctx, c.deadline, &c.failure}
+		return alone.carryOut(b)
 	}
 	ctx, cancel := context.WithCancel(c.life.Context())
 	p := &phase{c.Coordinator, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
@@ -46,9 +47,17 @@ func (c *strongCall) runPhase(b *batch, work func(*phase, *batch) error) error {
 
 	c.life.Go(func() {
 		defer cancel()
-		p.handBack(b, work(p, b))
+		p.handBack(b, p.carryOut(b))
 	})
 	return nil
+}
+
+// carryOut ends the batch if it is the queue's open one, and otherwise begins it.
+func (p *phase) carryOut(b *batch) error {
+	if p.queue.batch == b {
+		return p.endBatch(b)
+	}
+	return p.beginBatch(b)
 }
 
 // handBack gives the turn to the next call. If the phase has failed, that call ends with its error, and

@@ -3,6 +3,8 @@ package coord
 import (
 	"context"
 	"errors"
+	"slices"
+	"sync"
 	"time"
 
 	"example.com/kvstore/internal/base/defences"
@@ -43,6 +45,9 @@ type strongCall struct {
 	decide func(f *paxos.Found, now time.Time) (decision, error)
 	// confirm, if not nil, is asked in its place if one has.
 	confirm func(f *paxos.Found, now time.Time) (decision, error)
+	// runsFunction says that decide runs a function of the caller's. Otherwise decide and confirm must not
+	// block, and may run on the goroutine of another call.
+	runsFunction bool
 	// blind says that the caller learns nothing of the value that the call replaces. So if a plain write
 	// has wiped out what became of the call, it can count as made just before that write.
 	blind bool
@@ -62,15 +67,21 @@ type strongCall struct {
 	// closed says that the node was closed while the caller's function ran, outside run.Life.Calls.
 	closed bool
 
-	turn run.Signal // set when it has the turn or has ended
+	// turn is set when it has the turn or has ended. It is nil until the call first has to wait, and the lock of the
+	// queues guards that.
+	turn run.Signal
+	// staying keeps the call in its queue while another one decides for it, which uses the caller's memory. It is
+	// taken before the lock of the queues.
+	staying sync.Mutex
 
 	// The rest belongs to the call while it has the turn or is not in the queue. Otherwise the call that
-	// has the turn may change it, with the lock of the queues.
+	// has the turn may change it, with the lock of the queues or with staying.
 
 	failure Failure
 	queue   *queue // nil while it is not in it
 	batched bool   // it has been part of a batch
 	fault   error  // of a phase that was shared, which has ended the call
+	refusal error  // of a decision that was made for it, which has ended the call
 	decided *batch // the last one in which it has
 	out     outcome
 	// revivable says that an earlier write of the call is not in what the batch has found, but that a higher
@@ -78,7 +89,14 @@ type strongCall struct {
 	revivable bool
 	ended     bool // out is chosen
 	proposal  paxos.Proposal
-	written   map[uint64]*vclock.Set // by ballot
+	written   []sentWrite
+	oneWrite  [1]sentWrite // memory for written
+}
+
+// A sentWrite is a call's write, as its author has it, and the ballot under which it has gone out.
+type sentWrite struct {
+	ballot uint64
+	*vclock.Set
 }
 
 // An outcome is how a call ends if the batch in which it has decided is chosen.
@@ -94,7 +112,7 @@ type outcome struct {
 }
 
 func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level Level, deadline time.Time) *strongCall {
-	return &strongCall{Coordinator: c, ctx: ctx, deadline: deadline, lease: firstLease, turn: run.NewSignal(),
+	return &strongCall{Coordinator: c, ctx: ctx, deadline: deadline, lease: firstLease,
 		failure: Failure{Op: op, Key: key, Level: level}, proposal: paxos.Proposal{Node: c.store.Self.Actor}}
 }
 
@@ -150,20 +168,22 @@ func (c *strongCall) resolve(b *batch) (decision, error) {
 	if c.settles != nil && c != b.calls[0] && !vclock.Join(b.draft.Set, *c.settles).Equal(b.draft.Set) {
 		return decision{postpone: true}, nil
 	}
+	seen := &b.draft.Found
+	if c.runsFunction {
+		seen = new(*seen) // A slow function outlasts the batch.
+	}
 	switch fate, ballot := c.proposal.Fate(&b.found); {
 	case fate == paxos.Lost:
 		if invariants.Enabled {
 			c.checkNotFound(&b.found)
 		}
 		c.revivable = c.proposal.InDoubt() && !c.proposal.Settled(&b.found)
-		seen := b.draft.Found // a copy, since a slow function outlasts the batch
-		return c.decide(&seen, b.now)
+		return c.decide(seen, b.now)
 	case fate == paxos.Applied && c.confirm != nil && defences.Renewal:
-		c.out.wrote = c.written[ballot]
-		seen := b.draft.Found
-		return c.confirm(&seen, b.now)
+		c.out.wrote = c.writtenUnder(ballot)
+		return c.confirm(seen, b.now)
 	case fate == paxos.Applied, fate == paxos.Overwritten && c.blind:
-		c.out.wrote = c.written[ballot]
+		c.out.wrote = c.writtenUnder(ballot)
 		return decision{}, nil
 	}
 	c.failure.Replicas, c.failure.Unknown = nil, true
@@ -173,10 +193,20 @@ func (c *strongCall) resolve(b *batch) (decision, error) {
 // noteSent puts the call's write in doubt under a ballot.
 func (c *strongCall) noteSent(ballot uint64) {
 	if c.written == nil {
-		c.written = map[uint64]*vclock.Set{}
+		c.written = c.oneWrite[:0]
 	}
 	c.proposal.Sent(ballot)
-	c.written[ballot] = c.out.wrote
+	c.written = append(c.written, sentWrite{ballot, c.out.wrote})
+}
+
+// writtenUnder gives the write that the call has sent under a ballot, or nil.
+func (c *strongCall) writtenUnder(ballot uint64) *vclock.Set {
+	for _, w := range slices.Backward(c.written) {
+		if w.ballot == ballot {
+			return w.Set
+		}
+	}
+	return nil
 }
 
 // resolveDispute has a read find out whether a value was deleted, and repair. The call leaves the queue

@@ -24,8 +24,8 @@ type queues struct {
 }
 
 // A queue is the calls that need a ballot for one key, in the order of their arrival. One of them has
-// the turn: it begins a batch, or decides in it and hands the turn on, or has the result sent. So each
-// call decides on its caller's goroutine, and any of them may leave at any time.
+// the turn: it begins a batch, or makes the next decision in it, or has the result sent. A caller's function
+// runs on that caller's goroutine, so its call is handed the turn. Any call may leave at any time.
 type queue struct {
 	key string
 
@@ -39,6 +39,8 @@ type queue struct {
 	retries
 	// busy says that the key has had a ballot since the queue began.
 	busy bool
+
+	oneCall [1]*strongCall // memory for calls
 }
 
 // joinLocked puts the call at the end of its key's queue.
@@ -47,6 +49,7 @@ func (c *strongCall) joinLocked() error {
 	switch {
 	case q == nil:
 		q = &queue{key: c.failure.Key, active: c}
+		q.calls = q.oneCall[:0]
 		c.queues.byKey[c.failure.Key] = q
 	case len(q.calls) > keylock.MaxWaiters:
 		return errQueueFull
@@ -65,6 +68,9 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 		}
 		ended = c.ended
 		hasTurn := c.queue != nil && c.queue.active == c
+		if !ended && !hasTurn && c.turn == nil {
+			c.turn = run.NewSignal()
+		}
 		c.queues.Unlock()
 		if ended || hasTurn {
 			return ended, nil
@@ -103,9 +109,11 @@ func (q *queue) handOverLocked(to *strongCall) {
 
 // leave takes the call out of its queue, if it is in it.
 func (c *strongCall) leave() {
+	c.staying.Lock()
 	c.queues.Lock()
 	abandoned := c.leaveLocked()
 	c.queues.Unlock()
+	c.staying.Unlock()
 	if abandoned != nil && c.life.Calls.Enter() {
 		c.release(&abandoned.ballot)
 		c.life.Calls.Leave()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -90,7 +89,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	}
 	deadline, _ := ctx.Deadline()
 	u := strongUpdate{strongCall: c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline), change: change}
-	u.strongCall.decide = u.decide
+	u.strongCall.decide, u.runsFunction = u.decide, true
 	if w.Step != nil {
 		u.confirm = func(f *paxos.Found, now time.Time) (decision, error) { return u.added.confirm(u.strongCall, f, now) }
 	}
@@ -153,7 +152,9 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 			u.Counts.Reruns.Add(1)
 		}
 		if invariants.Enabled {
-			u.ofEarlierRuns = slices.AppendSeq(u.ofEarlierRuns, maps.Values(u.written))
+			for _, w := range u.written {
+				u.ofEarlierRuns = append(u.ofEarlierRuns, w.Set)
+			}
 		}
 		u.runs, u.shown = u.runs+1, alive
 		own := withOwnValues(f.Set) // the function may write into them
