@@ -112,7 +112,9 @@ func (h *Health) Stalls() bool { return h.silent.Load() || h.latency.Load() > in
 func (h *Health) Silent() bool { return h.silent.Load() }
 
 // WasSlow reports whether the member stalls, has lately stalled a read, or tells of a slow disk.
-func (n *Node) WasSlow() bool { return n.Health.Stalls() || n.Health.stalledAt.Load() != 0 || n.Degraded }
+func (n *Node) WasSlow() bool {
+	return n.Health.Stalls() || n.Health.stalledAt.Load() != 0 || n.Degraded
+}
 
 // diskIsSlow reports whether a member whose log is slow has also stalled a read. The mean hides
 // that while its cache answers most of them.
