@@ -76,6 +76,36 @@ func TestSimWritesOnFullVolumesHaveNoEffect(t *testing.T) {
 	})
 }
 
+// TestSimLoneCopyBehindAClosedTimestamp: a round that cannot end has closed the partitions of two full owners. They hear from each other
+// sooner than from the one that has a value, and the read does not fail for that.
+func TestSimLoneCopyBehindAClosedTimestamp(t *testing.T) {
+	const holder = 2
+	distance := func(from, to int) time.Duration {
+		if from == holder || to == holder {
+			return 20 * time.Millisecond
+		}
+		return 0
+	}
+	sim.Run(t, 1, &kvtest.Options{Stall: time.Hour, Distance: distance}, func(c *kvtest.Cluster) {
+		c.Settle()
+		putBallast(c)
+		fillVolume(c, 0)
+		fillVolume(c, 1)
+		ctx, db := c.T.Context(), c.Node(holder).DB()
+		for i := range 10 { // A full volume does not take so much, even for a round.
+			_, err := db.Put(ctx, fmt.Sprint("lone", i), make([]byte, 1<<20), kvstore.One)
+			require.NoError(c.T, err)
+		}
+		time.Sleep(2 * time.Minute)
+		for i := range 10 {
+			if _, err := db.Get(ctx, fmt.Sprint("lone", i)); err != nil {
+				require.ErrorIs(c.T, err, kvstore.ErrNotFound)
+			}
+		}
+		require.Positive(c.T, c.Node(0).DB().Metrics().Rereads+c.Node(1).DB().Metrics().Rereads)
+	})
+}
+
 // TestSimReadsOnFullVolumes fills three volumes one after the other, so that each holds other writes.
 func TestSimReadsOnFullVolumes(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Stall: time.Hour}, func(c *kvtest.Cluster) {

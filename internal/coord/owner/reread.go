@@ -15,11 +15,15 @@ import (
 // reread deals with a record that holds something at or below this node's closed timestamp, which
 // may have been deleted and purged since. What another owner holds now decides. It succeeds
 // if this node then holds all that the record does.
-func (o *Owner) reread(epoch uint64, late replica.KeyRecord, deadline time.Time) error {
+func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
-	v := o.cluster.View()
+	v, late := o.cluster.View(), w.Records[0]
 	before := o.store.Horizons.At(v.Partition(late.Key))
-	there, ok := o.readElsewhere(v, late.Key, deadline)
+	// A reader has just seen its write-back at some owner. The first one to answer may lack it, as this node does.
+	decides := func(there replica.Record) bool {
+		return w.Source != replica.WrittenBack || vouched(there, late.Record, before.Promised)
+	}
+	there, ok := o.readElsewhere(v, late.Key, decides, deadline)
 	if !ok {
 		return errs.Behind
 	}
@@ -42,14 +46,14 @@ func (o *Owner) reread(epoch uint64, late replica.KeyRecord, deadline time.Time)
 		return nil
 	}
 	return o.store.TakeAndWait(&store.Write{
-		Records: []replica.KeyRecord{{Key: late.Key, Record: take}}, Epoch: epoch, Source: replica.Exchanged,
+		Records: []replica.KeyRecord{{Key: late.Key, Record: take}}, Epoch: w.Epoch, Source: replica.Exchanged,
 		Valid: func(p int) bool { return o.store.Horizons.At(p).Recorded == before.Recorded },
 	})
 }
 
-// readElsewhere gives the first good answer of the key's other live owners, or no record if
-// there are none. It asks the next one when one fails or takes longer than SpareAfter.
-func (o *Owner) readElsewhere(v *cluster.View, key []byte, deadline time.Time) (rec replica.Record, ok bool) {
+// readElsewhere gives the first answer of the key's other live owners that decides, or else their last good one. It gives no record
+// if there are no such owners. It asks the next one when one has not decided within SpareAfter.
+func (o *Owner) readElsewhere(v *cluster.View, key []byte, decides func(replica.Record) bool, deadline time.Time) (rec replica.Record, ok bool) {
 	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
 	for asked, failed := 0, 0; failed < len(others) && !o.life.Stopped(); {
@@ -64,12 +68,15 @@ func (o *Owner) readElsewhere(v *cluster.View, key []byte, deadline time.Time) (
 		}
 		if a, err := run.Wait(o.life.Context(), until, answers); err == nil {
 			if p, err := cluster.Decode(a, replica.DecodeReadReply); err == nil && !p.Record.Digest && o.store.Clock.ObserveRecord(&p.Record) == nil {
-				return p.Record, true
+				rec, ok = p.Record, true
+			}
+			if ok && decides(rec) {
+				return rec, true
 			}
 			failed++
 		}
 	}
-	return rec, len(others) == 0
+	return rec, ok || len(others) == 0
 }
 
 // vouched reports whether known accounts for all that rec holds at or below a closed timestamp:

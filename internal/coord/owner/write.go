@@ -69,7 +69,7 @@ func (o *Owner) writeSlowly(w *store.Write, verdict store.Verdict, deadline time
 		}
 	}
 	if verdict == store.Reread {
-		err := o.reread(w.Epoch, w.Records[0], deadline)
+		err := o.reread(w, deadline)
 		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
 			err = o.voteByCopy(w.Records[0])
 		}
