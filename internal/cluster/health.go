@@ -44,7 +44,7 @@ type Health struct {
 	answered  atomic.Int64 // the last answer, in Unix nanoseconds
 	retried   atomic.Int64 // the last time that RetryDue was true
 	connected atomic.Int64 // when it was last seen to have a connection
-	silent    atomic.Bool  // it ignored a probe and has not answered a read since
+	silent    atomic.Bool  // it ignored a probe and has not answered a read quickly since
 	stalled   atomic.Bool  // a read took SpareAfter, and it has been degraded since
 	stalledAt atomic.Int64 // when a read last did, if that is within shakyFor
 	far       farWrites

@@ -19,17 +19,18 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v, late := o.cluster.View(), w.Records[0]
 	before := o.store.Horizons.At(v.Partition(late.Key))
-	// A reader has just seen its write-back at some owner. The first one to answer may lack it, as this node does.
-	decides := func(there replica.Record) bool {
-		return w.Source != replica.WrittenBack || vouched(there, late.Record, before.Promised)
-	}
-	there, ok := o.readElsewhere(v, late.Key, decides, deadline)
-	if !ok {
-		return errs.Behind
-	}
 	own, err := o.store.Read(late.Key)
 	if err != nil {
 		return err
+	}
+	// A reader has just seen its write-back at some owner. The first one to answer may lack it, as this node does.
+	suffices := func(there replica.Record) bool {
+		known, err := replica.Join(own.Record, there)
+		return w.Source != replica.WrittenBack || err != nil || vouched(known, late.Record, before.Promised)
+	}
+	there, ok := o.readElsewhere(v, late.Key, suffices, deadline)
+	if !ok {
+		return errs.Behind
 	}
 	known, err := replica.Join(own.Record, there)
 	if err != nil || !vouched(known, late.Record, before.Promised) {
@@ -51,12 +52,12 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 	})
 }
 
-// readElsewhere gives the first answer of the key's other live owners that decides, or else their last good one. It gives no record
-// if there are no such owners. It asks the next one when one has not decided within SpareAfter.
-func (o *Owner) readElsewhere(v *cluster.View, key []byte, decides func(replica.Record) bool, deadline time.Time) (rec replica.Record, ok bool) {
+// readElsewhere joins the answers of the key's other live owners until that suffices, or none is left. It asks the next one
+// after each answer, and after SpareAfter without one. It is ok if an owner has answered well, or if there is none to ask.
+func (o *Owner) readElsewhere(v *cluster.View, key []byte, suffices func(replica.Record) bool, deadline time.Time) (rec replica.Record, ok bool) {
 	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
-	for asked, failed := 0, 0; failed < len(others) && !o.life.Stopped(); {
+	for asked, answered := 0, 0; answered < len(others) && !o.life.Stopped(); {
 		until := run.Forever // the transport ends each call at the deadline
 		if asked < len(others) {
 			to := others[asked].Node
@@ -66,17 +67,36 @@ func (o *Owner) readElsewhere(v *cluster.View, key []byte, decides func(replica.
 			}
 			asked, until = asked+1, run.Now().Add(cluster.SpareAfter)
 		}
-		if a, err := run.Wait(o.life.Context(), until, answers); err == nil {
-			if p, err := cluster.Decode(a, replica.DecodeReadReply); err == nil && !p.Record.Digest && o.store.Clock.ObserveRecord(&p.Record) == nil {
-				rec, ok = p.Record, true
-			}
-			if ok && decides(rec) {
-				return rec, true
-			}
-			failed++
+		a, err := run.Wait(o.life.Context(), until, answers)
+		if err != nil {
+			continue
+		}
+		answered++
+		joined, err := o.joinAnswer(rec, a)
+		if err != nil {
+			continue
+		}
+		rec, ok = joined, true
+		if suffices(rec) {
+			break
 		}
 	}
 	return rec, ok || len(others) == 0
+}
+
+// joinAnswer joins rec with the record in another owner's answer to a read.
+func (o *Owner) joinAnswer(rec replica.Record, a cluster.Answer) (replica.Record, error) {
+	p, err := cluster.Decode(a, replica.DecodeReadReply)
+	if err != nil {
+		return rec, err
+	}
+	if p.Record.Digest {
+		return rec, replica.ErrMalformed
+	}
+	if err := o.store.Clock.ObserveRecord(&p.Record); err != nil {
+		return rec, err
+	}
+	return replica.Join(rec, p.Record)
 }
 
 // vouched reports whether known accounts for all that rec holds at or below a closed timestamp:
