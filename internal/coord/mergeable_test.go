@@ -15,6 +15,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 	"example.com/kvstore/internal/test/nodetest/probe"
@@ -351,5 +352,16 @@ func TestEmptyValueIsAbsentToMergeables(t *testing.T) {
 		require.NoError(c.T, err)
 		require.True(c.T, crdt.Encoded(it.Value))
 		require.EqualValues(c.T, 5, sim.Count(c.T, db.Counter("n")))
+	})
+}
+
+// TestCounterWithTheLastStamp: a Put of such bytes makes later changes fail, and not panic.
+func TestCounterWithTheLastStamp(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		state, err := crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 1}, paxos.Dot(math.MaxUint64))
+		require.NoError(t, err)
+		put(t, db(c, 0), "key", string(state.Append(nil)))
+		require.ErrorIs(t, db(c, 0).Counter("key").Add(ctx, 1), kvstore.ErrWrongType)
+		require.Error(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.One))
 	})
 }

@@ -74,6 +74,9 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
 		memory := change.value.memoryFor(bytesIn(f.Siblings))
 		next, err := c.mutated((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
+			if above > lastUsableStamp {
+				return vclock.Dot{}, nil, errs.FromCRDT(own.Key, crdt.ErrMalformed)
+			}
 			return change.issue(f, above), nil, nil
 		})
 		// An expired value has to be superseded, or a node with a slower clock could still build on it.

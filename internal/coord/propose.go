@@ -41,7 +41,8 @@ type strongCall struct {
 	deadline time.Time
 
 	// decide is asked in each batch, unless an earlier batch's write has taken effect. It judges expiry
-	// by now. An error of its own ends the call at once, with an unknown outcome if a write is in doubt.
+	// by now. An error of its own ends the call without a ballot, with an unknown outcome if a write is in doubt. It must not
+	// be errDisputed, after which a call begins again.
 	decide func(f *paxos.Found, now time.Time) (decision, error)
 	// confirm, if not nil, is asked in its place if one has.
 	confirm func(f *paxos.Found, now time.Time) (decision, error)

@@ -1,6 +1,7 @@
 package coord
 
 import (
+	"math"
 	"time"
 
 	"example.com/kvstore/crdt"
@@ -24,6 +25,10 @@ type strongChange struct {
 	dots           []vclock.Dot // that it has had in its batches
 	value          buffer       // for what it makes of the key's value, which paxos.Draft.Write copies
 }
+
+// lastUsableStamp is the highest that leaves a change room for its dots. No clock reaches it, but a Put may store
+// bytes that read as a counter with any stamp.
+const lastUsableStamp = math.MaxUint64 - 1<<32
 
 // issue gives the change its dot in the batch that has found f, above a stamp.
 func (c *strongChange) issue(f *paxos.Found, above uint64) vclock.Dot {

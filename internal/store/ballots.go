@@ -196,7 +196,7 @@ func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
 }
 
 // A promise that has outlasted its first sweeps is likely to stay open until the horizon passes it. So the disk is asked about
-// those that are older than youngPromise only in one sweep of thoroughEvery.
+// those whose ballot is older than youngPromise only in one sweep of thoroughEvery, unless the table is crowded.
 const youngPromise, thoroughEvery = time.Second, 32
 
 // Sweep forgets the promises that are obsolete. If the table is half full, blanket promises take the place of
