@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"bytes"
 	"slices"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 )
@@ -17,8 +19,8 @@ import (
 const (
 	// maxListers bounds the listings that run at one owner, beside the loads.
 	maxListers = 4
-	// An owner that cannot report, or whose listing has failed, is listed again at the first tick
-	// after relistAfter, or after relistFactor times as long as the listing took.
+	// A listing that has failed goes on at the first tick after relistAfter. An owner that cannot report is listed
+	// again after that time, or after relistFactor times as long as the listing took.
 	relistAfter, relistFactor = 900 * time.Millisecond, 10
 	// A listing waits while the unread keys of its feed take one part in unreadShare of the hub's memory.
 	unreadShare = 16
@@ -39,6 +41,22 @@ type source struct {
 	expected          int64   // the forecast of the listing that runs, or 0
 	// behind is the busyAt of the link or the hub while the listing or the load waits for its turn there, or nil.
 	behind *instant
+	// interrupted is the last listing if that has failed, or nil.
+	interrupted *listing
+}
+
+// A listing is a scan of one owner's copy, and how far it has come. It outlasts a failed page, or one that takes
+// longer than the time between two failures would never end. The pause hides no write, since the link reports
+// meanwhile, as it does between any two pages.
+type listing struct {
+	// These are the time, and the state of the source and of its link, before the first page.
+	began     instant
+	confirmed bool
+	link      wire.LinkID
+
+	partition int      // the first of the run that is being listed
+	after     []byte   // the last key that was listed of that run, or nil
+	entries   []*entry // of all keys so far
 }
 
 // proven is the instant up to which the feed has been told all that the owner stored.
@@ -87,28 +105,40 @@ func (l *link) list() {
 	for len(l.unlisted) > 0 && !h.life.Stopped() {
 		s := l.unlisted[0]
 		l.unlisted[0], l.unlisted = nil, l.unlisted[1:]
-		began, v, pl, confirmed, id := h.now(), h.mu.view, s.feed.plan, s.confirmed, l.id
-		s.takeTurnLocked(began)
+		turn, v, pl := h.now(), h.mu.view, s.feed.plan
+		s.takeTurnLocked(turn)
 		if s.feed.ended != nil {
 			continue
 		}
+		ls := s.nextListingLocked(turn)
 		h.mu.Unlock()
-		listed, err := s.list(v, pl)
+		err := s.list(v, pl, ls)
 		h.mu.Lock()
 		now := h.now()
 		s.listing, s.failure, s.expected = false, err, 0
 		if err != nil {
-			s.due = now + relistAfter
+			s.interrupted, s.due = ls, now+relistAfter
 			continue
 		}
-		s.missLocked(v, listed, now)
-		s.finishLocked(began, confirmed && id == l.id)
+		s.missLocked(v, ls.entries, now)
+		s.finishLocked(ls.began, ls.confirmed && ls.link == l.id)
 		if !s.confirmed {
-			s.due = began + max(relistAfter, relistFactor*(now-began))
+			s.due = turn + max(relistAfter, relistFactor*(now-turn))
 		}
 		s.feed.hurryLocked()
 	}
 	l.listers--
+}
+
+// nextListingLocked gives the listing that was interrupted, or a new one. If the link has begun anew since, the old
+// listing would have to be followed by another in any case (rule: watch-relist).
+func (s *source) nextListingLocked(now instant) *listing {
+	old := s.interrupted
+	s.interrupted = nil
+	if old != nil && old.link == s.link.id && old.confirmed == s.confirmed {
+		return old
+	}
+	return &listing{began: now, confirmed: s.confirmed, link: s.link.id, partition: s.feed.plan.first}
 }
 
 // finishLocked takes in that a listing has ended. linked says that the owner has reported all the while.
@@ -117,31 +147,38 @@ func (s *source) finishLocked(began instant, linked bool) {
 	s.listedAt, s.listed = max(s.listedAt, began), linked
 }
 
-// list reports each key of the owner's copy to the feed, and gives their entries.
-func (s *source) list(v *cluster.View, pl *plan) (listed []*entry, err error) {
+// list reports to the feed each key of the owner's copy that ls has yet to reach.
+func (s *source) list(v *cluster.View, pl *plan, ls *listing) error {
 	lo, hi := s.feed.tokens()
-	for p := pl.first; p <= pl.last && err == nil; p++ {
+	for p := ls.partition; p <= pl.last; p++ {
 		if !s.holds(v, p) {
 			continue
 		}
+		ls.partition = p
 		first, _ := v.Ring.Range(p)
 		for p < pl.last && s.holds(v, p+1) {
 			p++
 		}
 		_, last := v.Ring.Range(p)
-		listed, err = s.listRange(max(lo, first), min(hi, last), listed)
+		if err := s.listRange(max(lo, first), min(hi, last), ls); err != nil {
+			return err
+		}
+		ls.after = nil
 	}
-	return listed, err
+	return nil
 }
 
-func (s *source) listRange(lo, hi uint64, listed []*entry) ([]*entry, error) {
+func (s *source) listRange(lo, hi uint64, ls *listing) error {
 	f, h := s.feed, s.feed.hub
-	q := replica.ScanRequest{To: s.link.uid, Epoch: s.link.epoch, Lo: lo, Hi: hi, Prefix: []byte(f.Key)}
+	if ls.after != nil {
+		lo = ring.Token(string(ls.after))
+	}
+	q := replica.ScanRequest{To: s.link.uid, Epoch: s.link.epoch, Lo: lo, Hi: hi, After: ls.after, Prefix: []byte(f.Key)}
 	size := newForecast(f.Key, lo, hi)
 	for {
 		page, err := s.page(q)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		reached := hi
 		if page.More {
@@ -153,20 +190,21 @@ func (s *source) listRange(lo, hi uint64, listed []*entry) ([]*entry, error) {
 		now := f.awaitReadsLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {
-				listed = append(listed, s.reportLocked(r, now))
+				ls.entries = append(ls.entries, s.reportLocked(r, now))
 			}
 		}
 		over := f.ended != nil || s.link.closed
 		h.mu.Unlock()
 		switch {
 		case over:
-			return nil, errs.Stale
+			return errs.Stale
 		case !page.More:
-			return listed, nil
+			return nil
 		case len(q.After) > 0 && store.CompareKeys(page.Last, q.After) <= 0 || len(page.Last) == 0:
-			return nil, replica.ErrMalformed
+			return replica.ErrMalformed
 		}
-		q.After, q.Lo = page.Last, ring.Token(string(page.Last))
+		ls.after = bytes.Clone(page.Last) // else an interrupted listing would keep the page
+		q.After, q.Lo = ls.after, reached
 	}
 }
 
@@ -219,8 +257,7 @@ func (s *source) reportLocked(r *replica.KeyRecord, now instant) *entry {
 	return e
 }
 
-// page asks the owner for a page of its copy. After a time-out it asks again with more time, so that the listing
-// need not begin anew.
+// page asks the owner for a page of its copy. After a time-out it asks again with more time.
 func (s *source) page(q replica.ScanRequest) (replica.ScanReply, error) {
 	h := s.feed.hub
 	if q.To == h.store.Self.UID {
