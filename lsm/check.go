@@ -130,7 +130,7 @@ func (c *checker) run() error {
 			c.problem(err)
 		}
 	}
-	return c.log(logExtent(state), logs)
+	return c.log(logExtent(state, names), logs)
 }
 
 // listCold looks for orphans in the cold directory.

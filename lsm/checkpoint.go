@@ -473,7 +473,7 @@ func (n newest) read(c *checker, names []string) error {
 		}
 	}
 	slices.Sort(logs)
-	_, err = wal.Replay(c.fsys, c.dir, logExtent(state), logs, func(_ uint64, _ int64, b []byte) error {
+	_, err = wal.Replay(c.fsys, c.dir, logExtent(state, names), logs, func(_ uint64, _ int64, b []byte) error {
 		for len(b) > 0 {
 			r, size, err := base.DecodeRecord(b)
 			if err != nil {

@@ -10,6 +10,7 @@ import (
 	"path"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -162,7 +163,8 @@ const shortLog = 16
 // A recovery makes a tree out of what is in its directory.
 type recovery struct {
 	t           *Tree
-	tables      []uint64 // files found, ascending
+	names       []string // of all files found
+	tables      []uint64 // those that are tables, ascending
 	cold        []uint64 // and in the cold directory
 	logs        []uint64
 	unused      []uint64      // segments of the log that hold nothing
@@ -216,7 +218,7 @@ func (r *recovery) run() error {
 			r.top = max(r.top, d.Stamp)
 		}
 	}
-	if err := r.replay(logExtent(state)); err != nil {
+	if err := r.replay(logExtent(state, r.names)); err != nil {
 		return err
 	}
 	t.clock = vclock.NewClock(t.o.Now, maxOffset, r.top)
@@ -260,6 +262,7 @@ func (r *recovery) list() error {
 	if err != nil {
 		return fmt.Errorf("lsm: listing the directory: %w", err)
 	}
+	r.names = names
 	for _, name := range names {
 		if n, ok := base.ParseTableName(name); ok {
 			r.tables = append(r.tables, n)
@@ -300,9 +303,12 @@ func (r *recovery) openManifest() error {
 	return err
 }
 
-// logExtent gives what a manifest says of the log.
-func logExtent(state *manifest.State) wal.Extent {
-	extent := wal.Extent{From: state.LogFrom, Closed: state.LogEnd}
+// logExtent gives what a manifest, and the names of the files beside it, say of the log.
+func logExtent(state *manifest.State, names []string) wal.Extent {
+	extent := wal.Extent{
+		From: state.LogFrom, Closed: state.LogEnd, ClosedBeforeFrom: state.EndedBeforeFrom,
+		DeclaredEmpty: slices.Contains(names, base.LogName(state.LogFrom)+base.EmptySuffix),
+	}
 	for i := range state.Tables {
 		extent.NewestTable = max(extent.NewestTable, state.Tables[i].ID)
 	}
@@ -424,7 +430,7 @@ func (r *recovery) salvage(damaged uint64, logs []uint64) error {
 // synced writes could have left the same, so a tree that has replicas is compared with them.
 func (r *recovery) passOver(segment uint64, found wal.Recovered) error {
 	t := r.t
-	t.o.Logger.Warn("lsm: the first segment of the log is empty, and the log goes on in the next. "+
+	t.o.Logger.Warn("lsm: the first segment of the log is empty, and the log goes on without it. "+
 		"If a sync has failed in this directory before, nothing is lost. If none has, the disk has lost writes: check it, and restore a backup",
 		"file", path.Join(t.dir, base.LogName(segment)))
 	if t.o.Isolate {
@@ -547,6 +553,12 @@ func (r *recovery) clean() {
 	}
 	for _, n := range r.unused {
 		t.remove(path.Join(t.dir, base.LogName(n)))
+	}
+	for _, name := range r.names {
+		segment, declares := strings.CutSuffix(name, base.EmptySuffix)
+		if n, ok := base.ParseLogName(segment); ok && declares && n < state.LogFrom {
+			t.remove(path.Join(t.dir, name))
+		}
 	}
 	if r.copied { // the manifest stands in its place by now
 		t.remove(path.Join(t.dir, base.CheckpointName))

@@ -2,8 +2,10 @@ package lsm
 
 import (
 	"bytes"
+	"errors"
 	"log/slog"
 	"path"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -169,6 +171,113 @@ func TestEmptyFirstSegmentOnFullVolume(t *testing.T) {
 	}
 }
 
+// An aftermath is what followed a restart on a full volume and its flush, before the reboot.
+type aftermath struct {
+	shed    bool // the released segment was removed
+	rotated bool // the log began a segment, but the manifest does not name that yet
+	closed  bool
+}
+
+// nameEmptySegmentOnFullVolume is nameEmptySegment for a restart that could begin no segment.
+func nameEmptySegmentOnFullVolume(t *testing.T, then aftermath) (rebooted *vfs.Mem, c content, name string) {
+	disk, c, segment := failFirstGroup(t)
+	var room atomic.Bool
+	tree := open(t, small(vfs.Faulty(disk, func(op vfs.Op) error {
+		makesSegment := strings.HasSuffix(op.Name, ".log") && (op.Kind == vfs.OpCreate || op.Kind == vfs.OpRename)
+		editsManifest := strings.HasSuffix(op.Name, base.ManifestName) && op.Kind == vfs.OpWrite
+		if makesSegment && !room.Load() || editsManifest && room.Load() {
+			return vfs.ErrNoSpace
+		}
+		return nil
+	})))
+	defer tree.Close()
+	require.NoError(t, tree.awaitRunningFlush())
+	synctest.Wait()
+	if then.shed {
+		tree.log.Shed()
+	}
+	if then.rotated {
+		room.Store(true)
+		c = c.plus(fill(t, tree, 1000, 1))
+	}
+	if then.closed {
+		require.NoError(t, tree.Close())
+	}
+	require.Equal(t, segment, tree.manifest.State().LogFrom)
+
+	// Those releases did not write an empty group again, so the reboot took it.
+	rebooted, name = disk.Strict(), path.Join("db", base.LogName(segment))
+	zeroFrom(t, rebooted, name, firstGroupAt, wal.GroupHeaderBytes)
+	return rebooted, c, name
+}
+
+func zeroFrom(t *testing.T, disk *vfs.Mem, name string, off int64, n int) {
+	f, err := disk.OpenReadWrite(name)
+	require.NoError(t, err)
+	_, err = f.WriteAt(make([]byte, n), off)
+	require.NoError(t, errors.Join(err, f.Sync(), f.Close()))
+}
+
+// requireOpensAtEachCut opens a disk, and then all that a power cut during that Open may leave.
+func requireOpensAtEachCut(t *testing.T, disk *vfs.Mem, c content) {
+	cuts := newCutter(disk, map[finding]bool{})
+	cuts.running.Store(true)
+	tree := open(t, small(vfs.Faulty(disk, cuts.cut)))
+	cuts.running.Store(false)
+	c.exactly(t, "opened", tree)
+	require.NoError(t, tree.Close())
+	report, err := CheckFS(disk, "db")
+	require.NoError(t, err)
+	require.Empty(t, report.Problems)
+	for _, cut := range cuts.mu.outcomes {
+		tree := open(t, small(cut.disk))
+		c.exactly(t, cut.at, tree)
+		require.NoError(t, tree.Close())
+	}
+}
+
+// TestEmptyFirstSegmentWithEvidence opens what a restart on a full volume has left, where that shows that nothing is lost.
+func TestEmptyFirstSegmentWithEvidence(t *testing.T) {
+	for name, then := range map[string]aftermath{
+		"closed":                       {shed: true, closed: true},
+		"the released one has its end": {rotated: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk, c, _ := nameEmptySegmentOnFullVolume(t, then)
+				requireOpensAtEachCut(t, disk, c)
+			})
+		})
+	}
+}
+
+// TestEmptyFirstSegmentWithoutEvidence is refused where lost writes would look the same, and follows the error's advice.
+func TestEmptyFirstSegmentWithoutEvidence(t *testing.T) {
+	for name, then := range map[string]aftermath{
+		"no later segment":         {},
+		"the released one is gone": {shed: true, rotated: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk, c, _ := nameEmptySegmentOnFullVolume(t, then)
+				_, err := Open("db", small(disk))
+				require.ErrorIs(t, err, ErrCorrupt)
+				advice := regexp.MustCompile(`create the empty file (\S+),`).FindStringSubmatch(err.Error())
+				require.NotNil(t, advice, "%v", err)
+				declareEmpty(t, disk, advice[1])
+				requireOpensAtEachCut(t, disk, c)
+				require.NotContains(t, filesOf(t, disk, "db", ""), advice[1])
+			})
+		})
+	}
+}
+
+func declareEmpty(t *testing.T, disk *vfs.Mem, name string) {
+	f, err := disk.Create(name)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(f.Close(), disk.SyncDir("db")))
+}
+
 // TestLostFirstSegmentIsDamage takes acknowledged groups from the log's first segment, while a later
 // segment goes on. That must not pass for a segment that never had any.
 func TestLostFirstSegmentIsDamage(t *testing.T) {
@@ -186,12 +295,14 @@ func TestLostFirstSegmentIsDamage(t *testing.T) {
 	size := len(contentOf(t, disk, name))
 	for _, lost := range []int{wal.GroupHeaderBytes, 4096, size - firstGroupAt} {
 		damaged := disk.Strict()
-		f, err := damaged.OpenReadWrite(name)
-		require.NoError(t, err)
-		_, err = f.WriteAt(make([]byte, lost), firstGroupAt)
-		require.NoError(t, err)
-		require.NoError(t, f.Close())
-		_, err = Open("db", small(damaged))
+		zeroFrom(t, damaged, name, firstGroupAt, lost)
+		_, err := Open("db", small(damaged))
 		require.ErrorIs(t, err, ErrCorrupt, "%d bytes", lost)
+		if groupsRemain := lost < size-firstGroupAt; groupsRemain {
+			require.NotContains(t, err.Error(), base.EmptySuffix)
+			declareEmpty(t, damaged, name+base.EmptySuffix)
+			_, err = Open("db", small(damaged))
+			require.ErrorIs(t, err, ErrCorrupt, "%d bytes, declared empty", lost)
+		}
 	}
 }

@@ -102,6 +102,8 @@ const (
 
 	// DamagedSuffix follows the name of a file that was set aside.
 	DamagedSuffix = ".damaged"
+	// EmptySuffix follows the name of a segment, in that of a file by which an operator declares it empty.
+	EmptySuffix = ".empty"
 )
 
 // TableName gives the base name of a table file.

@@ -276,6 +276,9 @@ func (m *Manifest) shorten() {
 // that is open, nor put another in its place.
 func (m *Manifest) rewrite() error {
 	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.draft.publish())
+	if m.draft.EndedBeforeFrom { // Only an edit of its own tells that.
+		b, at = appendSealed(b, at, appendEdit(nil, nil, Edit{LogEnd: m.draft.LogEnd}))
+	}
 	tmp := path.Join(m.dir, base.ManifestTmpName)
 	if err := m.prepare(tmp, b); err != nil {
 		return err
@@ -350,13 +353,16 @@ func (m *Manifest) reopen() error {
 
 // appendSnapshot appends a whole file: header, a frame with the state, its seal.
 func appendSnapshot(dst []byte, magic base.Magic, generation uint64, s *State) ([]byte, position) {
-	start := len(dst)
 	h := base.Header{Version: s.Version(), Number: generation}
 	b := base.AppendHeader(dst, magic, h)
 	at := position{generation, base.HeaderBytes, binary.LittleEndian.Uint32(b[len(b)-4:])}
-	snapshot := s.append(nil)
-	b = appendFrame(b, at, snapshot)
-	at = at.behind(snapshot, frameSum(b[start+base.HeaderBytes:]))
+	return appendSealed(b, at, s.append(nil))
+}
+
+// appendSealed appends a frame that goes to a position, and its seal. It returns the position behind them.
+func appendSealed(dst []byte, at position, payload []byte) ([]byte, position) {
+	b := appendFrame(dst, at, payload)
+	at = at.behind(payload, frameSum(b[len(dst):]))
 	seal, _ := at.seal()
 	return append(b, seal...), at
 }

@@ -53,6 +53,9 @@ type State struct {
 	NextFile uint64      // above the number of every table
 	LogFrom  uint64      // first commit log segment whose records may be missing from the tables; 0 before the first
 	LogEnd   base.LogEnd // counts unless it is below LogFrom
+	// EndedBeforeFrom says that LogEnd was recorded under the present LogFrom, and below it. It is
+	// no field of the format, but follows from the order of the edits.
+	EndedBeforeFrom bool
 	// Tables are ordered by slice, level, run (newest first) and first token.
 	Tables []Table
 	// Damaged is what was lost and has not been healed, by file and token.
@@ -145,9 +148,12 @@ func (d *draft) check(e Edit) error {
 // apply applies an edit that passed check: removals, then additions, then what
 // is about their parts.
 func (d *draft) apply(e Edit) {
-	d.NextFile, d.LogFrom = max(d.NextFile, e.NextFile), max(d.LogFrom, e.LogFrom)
+	d.NextFile = max(d.NextFile, e.NextFile)
 	if e.LogEnd.Segment >= d.LogEnd.Segment && e.LogEnd.Segment != 0 {
-		d.LogEnd = e.LogEnd
+		d.LogEnd, d.EndedBeforeFrom = e.LogEnd, e.LogEnd.Segment < d.LogFrom
+	}
+	if e.LogFrom > d.LogFrom {
+		d.LogFrom, d.EndedBeforeFrom = e.LogFrom, false
 	}
 	for _, id := range e.Remove {
 		delete(d.live, id)

@@ -29,12 +29,12 @@ type Recovered struct {
 	// Damaged is, with an error that is damage, the first segment that may hold
 	// some of it: that of the last good group.
 	Damaged uint64
-	// Unbegun says that the log's first segment has no group, and that a later one was taken in its
-	// place. That is very likely no loss, but cannot be proven: see unbegun.go.
+	// Unbegun says that the log's first segment has no group, and was passed over. That is very
+	// likely no loss, but cannot always be proven: see unbegun.go.
 	Unbegun bool
 }
 
-// An Extent is what the manifest knows of the log.
+// An Extent is what is known of the log from outside its segments.
 type Extent struct {
 	// From is the segment where the chain must begin, 0 when there may be none.
 	From uint64
@@ -42,6 +42,10 @@ type Extent struct {
 	Closed base.LogEnd
 	// NewestTable is the highest file number of a table.
 	NewestTable uint64
+	// ClosedBeforeFrom says that Closed lay before From even when it was recorded.
+	ClosedBeforeFrom bool
+	// DeclaredEmpty says that an operator has declared that the segment From never had a group.
+	DeclaredEmpty bool
 }
 
 // A Visitor gets the records of each group in turn, encoded one behind the
@@ -83,7 +87,7 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 		return r.out, damage // nothing follows a group that was not taken
 	}
 	if r.unbegun != nil {
-		return Recovered{Damaged: from}, r.unbegun.damage
+		return r.endUnbegun(damage != nil)
 	}
 	if damage == nil {
 		if damage = r.missing(dir, math.MaxUint64); damage != nil {

@@ -3,40 +3,57 @@ package wal
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/vfs"
 )
 
 // Releases up to 0.5.0 could make a segment the log's first although the sync of its first group had
 // failed: the page cache still showed the group to the next Open. After a reboot that segment has a head
-// and no group. Nothing is lost, since that Open wrote the group again as the first of a later segment.
+// and no group. Nothing is lost. Either that Open wrote the group again as the first of a later segment,
+// or the volume was full and the group had no records.
 //
-// A segment whose groups were lost must not pass for such a one. So all of this has to hold:
+// A segment whose groups were lost must not pass for such a one. So its head must verify, it must be as
+// long as the head says, and its salt may stand only in the header of the very group that was written again.
+// Beyond that it takes evidence. If a later segment has groups, the first of them leaves no room for lost ones when
 //
-//   - Its head verifies, and it is as long as the head says.
-//   - Nothing in it has its salt, except for the header of the very group that was written again.
-//   - A later segment has a valid first group, which does not follow what lies in the place of the missing one.
-//   - A table is newer than that segment, since it took a flush after that Open to name the empty one.
+//   - the unbegun segment still has the header of that same group,
+//   - it follows the end that Close has recorded in a released segment, or
+//   - it follows the last group of a released segment, whose bytes are still there.
 //
-// A disk that has lost every write to the segment, although it confirmed their syncs, may leave the same
-// bytes. Replay therefore tells its caller, who must not keep quiet about it.
+// A table that is newer than the later segment counts too, since that is what a restart with room has left.
+// If no segment has a group, the evidence is a Close that found the log's end before its first segment.
 //
-// On a full volume that Open began no segment, and the flush could come first. A reboot before the next
-// flush then left no later segment, or none that a table is newer than. That is refused as damage, because
-// it is just what any log looks like whose only segment has lost its writes.
+// The last two are no proof against a disk that has lost writes although it confirmed their syncs. Replay
+// therefore tells its caller, who must not keep quiet about it.
+//
+// Without any evidence the directory is just what lost writes would leave. Only the operator knows whether a
+// sync has failed, and says so with an empty file beside the segment.
 
 // An unbegun segment is the log's first, and has no valid group.
 type unbegun struct {
-	damage error // what it is, unless a later segment stands in for it
+	name   string
+	damage error // what it is, unless there is evidence against that
 	header group // the bytes in the place of its first group; not verified
 	torn   bool  // they have the segment's salt
 }
 
+// doubt is the error for an unbegun segment that shows no trace of a group, when there is no evidence either way.
+func (u *unbegun) doubt() error {
+	return fmt.Errorf("%w. But if release 0.5.0 or an earlier one reported a failed sync here and was restarted on a full volume, "+
+		"nothing is lost: create the empty file %s, and start again", u.damage, u.name+base.EmptySuffix)
+}
+
 // judgeUnbegun returns damage if s, the log's first segment, shows that it had groups. Otherwise
-// it leaves the verdict to the next segment that has any.
+// it leaves the verdict to standIn, or to endUnbegun if no segment has any.
 func (r *replayer) judgeUnbegun(s *segmentFile, damage error) error {
-	if s.size < s.length {
+	closedWithGroups := r.closed.Segment == s.number
+	if s.size < s.length || closedWithGroups {
 		return damage
 	}
-	u := &unbegun{damage: damage}
+	u := &unbegun{name: s.name, damage: damage}
 	b, err := s.bytes(headBytes, GroupHeaderBytes)
 	if err != nil {
 		return s.readError(err)
@@ -58,16 +75,110 @@ func (r *replayer) judgeUnbegun(s *segmentFile, damage error) error {
 }
 
 // standIn lets the chain begin with g, the first group of a segment, in place of the unbegun segment.
-// It returns the damage if g may follow groups that are lost.
+// It returns damage if g may follow groups that are lost.
 func (r *replayer) standIn(g group, segment uint64) error {
 	u := r.unbegun
-	replaces := u.header.sequence == g.sequence && u.header.previous == g.previous
-	follows := u.header.sequence+1 == g.sequence
-	if u.torn && !replaces || follows || r.extent.NewestTable < segment {
-		return u.damage
+	if u.torn {
+		replaces := u.header.sequence == g.sequence && u.header.previous == g.previous
+		if !replaces {
+			return u.damage
+		}
+	} else {
+		evident, err := r.nothingBefore(g, segment)
+		if err != nil {
+			return err
+		}
+		if !evident && !r.extent.DeclaredEmpty {
+			u.damage = u.doubt()
+			return u.damage
+		}
 	}
 	r.unbegun, r.out.Unbegun = nil, true
 	return nil
+}
+
+// nothingBefore reports whether there is evidence that no group is missing before g, the first of a segment.
+func (r *replayer) nothingBefore(g group, segment uint64) (bool, error) {
+	closed := r.extent.Closed
+	if closed.Segment != 0 && closed.Segment < r.extent.From && closed.Sequence+1 == g.sequence {
+		return true, nil
+	}
+	mayFollowRottenGroup := r.unbegun.header.sequence+1 == g.sequence
+	if r.extent.NewestTable > segment && !mayFollowRottenGroup {
+		return true, nil
+	}
+	return followsReleased(r.again.fs, r.again.dir, r.extent.From, g)
+}
+
+// endUnbegun gives the result of a Replay in which no segment has stood in for the unbegun one. With
+// damaged, a later segment was refused.
+func (r *replayer) endUnbegun(damaged bool) (Recovered, error) {
+	u, from := r.unbegun, r.extent.From
+	closedWithGroups := r.closed.Segment != 0
+	if damaged || u.torn || closedWithGroups {
+		return Recovered{Damaged: from}, u.damage
+	}
+	if !r.extent.ClosedBeforeFrom && !r.extent.DeclaredEmpty {
+		return Recovered{Damaged: from}, u.doubt()
+	}
+	// The next group follows the recorded end. So it is evidence by itself, if a crash leaves the unbegun segment the first.
+	return Recovered{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, Unbegun: true}, nil
+}
+
+// followsReleased reports whether g was written directly after a group of a segment below from. That segment
+// may still wait to be recycled, or show behind the groups of its file's next use.
+func followsReleased(fs vfs.FS, dir string, from uint64, g group) (bool, error) {
+	names, err := fs.List(dir)
+	if err != nil {
+		return false, fmt.Errorf("lsm: listing the directory: %w", err)
+	}
+	for _, name := range names {
+		number, isSegment := base.ParseLogName(name)
+		if !isSegment {
+			continue
+		}
+		s, err := openSegment(fs, dir, number)
+		if err != nil {
+			return false, err
+		}
+		found, err := s.hasReleasedBefore(g, from)
+		if err = errors.Join(err, s.f.Close()); err != nil {
+			return false, s.readError(err)
+		}
+		if found {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// hasReleasedBefore reports whether the file has the header of the group before g, from its use as a segment below from.
+//
+// The checksum cannot be verified, since a recycled file does not tell its former number. A first group does
+// not count: recovery may have written it again in the segment that is now empty, where it ended at the same offset.
+func (s *segmentFile) hasReleasedBefore(g group, from uint64) (bool, error) {
+	head, err := s.bytes(0, headBytes)
+	if err != nil {
+		return false, err
+	}
+	salt, _, badHead := decodeHead(head, s.number, s.name)
+	if badHead != nil {
+		return false, nil
+	}
+	end := int64(g.previous) // Recycling may have cut the file before that.
+	for off := int64(headBytes + GroupHeaderBytes); off+GroupHeaderBytes <= min(end, s.size); off++ {
+		b, err := s.bytes(off, GroupHeaderBytes)
+		if err != nil {
+			return false, err
+		}
+		before, _ := decodeGroup(b)
+		released := s.number < from || before.salt != salt
+		inPlace := before.previous == uint64(off) && off+before.bytes() == end
+		if released && inPlace && before.sequence+1 == g.sequence {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // holds reports whether a salt stands anywhere from off on.
