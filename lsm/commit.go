@@ -114,7 +114,7 @@ func (t *Tree) commitNext() (committed bool) {
 // commitSynced commits the next group under SyncAlways. Nobody sees a record, or is told that it
 // is written, before it is durable. So a group that finds no space can simply be refused.
 func (t *Tree) commitSynced() (committed bool) {
-	_, err := t.prepareMemtable()
+	err := t.prepareMemtable()
 	g := t.takeGroup()
 	if err == nil {
 		err = t.coverGroup(&g)
@@ -141,15 +141,13 @@ func (t *Tree) commitSynced() (committed bool) {
 	return len(g.Entries) > 0
 }
 
-// prepareMemtable rotates the active memtable if that is due, and gives the size of the one that takes
-// the next group. An error says why no group can be written now.
-func (t *Tree) prepareMemtable() (size int64, err error) {
-	err = t.rotateIfDue()
-	size = t.activeSize()
-	if t.coversLittle(size) {
+// prepareMemtable rotates the active memtable if that is due. An error says why no group can be written now.
+func (t *Tree) prepareMemtable() error {
+	err := t.rotateIfDue()
+	if t.coversLittle(t.activeSize()) {
 		kick(t.prepareKick)
 	}
-	return size, err
+	return err
 }
 
 // takeGroup takes all that was submitted. The group is valid until the next call.
@@ -226,6 +224,10 @@ func (t *Tree) writeGroup(g wal.Group) error {
 		if lent {
 			err = t.append(g.Bytes)
 		}
+	}
+	// At Close, acknowledged records have no later chance, and count for more than any room that is kept.
+	if errors.Is(err, ErrNoSpace) && t.o.Sync.lazy && t.closing.Load() {
+		err = t.withAllRoom(func() error { return t.append(g.Bytes) })
 	}
 	if err != nil {
 		return err

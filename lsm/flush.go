@@ -94,7 +94,7 @@ func (t *Tree) flushLoop() {
 			case <-t.stopping:
 			}
 		} else if err := t.flush(m, next); vfs.Lacking(err) && t.failure() == nil {
-			if errors.Is(err, ErrNoSpace) && (t.useReserve() || t.lendHeadroom()) {
+			if errors.Is(err, ErrNoSpace) && (t.useReserve() || t.lendHeadroom() || t.giveHeadroomTo(m)) {
 				continue
 			}
 			t.lacks("flush", err)

@@ -15,20 +15,23 @@ import (
 
 // Freeing space takes space: deletes must be logged, flushed and compacted. So puts are
 // refused while there is too little to flush the memtables and merge the largest slice.
-// Deletes and small system records ("notes") are still accepted.
+// Deletes and small system records ("notes") are still accepted. They are slowed down once they
+// take the room for merges.
 //
 // Other programs may fill the volume too. When space gets short, the space for merges
 // is therefore claimed in the file "room", which is deleted when a merge needs it. The
 // log and flushes may borrow only a part, since deletes free nothing without a merge.
-// The file need not survive a crash.
+// Only a flush that fits in no other way gets all of it. The file need not survive a crash.
 
 // space is what a tree knows of its volume.
 type space struct {
 	tight  atomic.Bool   // values are refused
+	outrun atomic.Bool   // and what is still written has begun to take the room for merges
 	short  atomic.Int64  // bytes that must become free for that to end
 	excess atomic.Int64  // or bytes of keys and values that must be deleted
 	gauge  atomic.Int64  // so many bytes of the log until the next look
 	latest atomic.Int64  // and until the spare space may be gone, as a byte also takes room in the reserve and in a table
+	ahead  atomic.Int64  // bytes by which writers may be ahead of a lazy log: see share
 	look   chan struct{} // capacity 1: wakes headroomLoop
 	looked chan struct{} // capacity 1: wakes awaitGauge
 	shrunk chan struct{} // capacity 1: wakes surveyLoop while tight is set
@@ -46,10 +49,15 @@ const (
 	headroomEvery = 10*time.Second + 53*time.Nanosecond
 	// gaugeWithin is how long writers wait for a look at a volume that may be nearly full.
 	gaugeWithin = time.Second
+	// outrunPause is how long the log waits for merges after each leastSlack bytes that it takes from their room.
+	outrunPause = 250 * time.Millisecond
 	// Free space is checked again after 1/slackShare of the spare space was written.
 	// That amount is at least leastSlack and, since other programs use the volume too,
 	// at most 1/slackShare of a memtable.
 	slackShare, leastSlack = 4, 64 << 10
+	// aheadShare is the part of the spare space, as a divisor, that may wait for a lazy log. As much again is
+	// being written, and each byte takes room in the log, in the reserve and in a table.
+	aheadShare = 16
 	// maxMergeHeadroom bounds the room for merges: volumes of which this would be a large part
 	// have small slices.
 	maxMergeHeadroom = 1 << 30
@@ -69,12 +77,23 @@ func (t *Tree) gauge() {
 	if logged < t.space.gauge.Load() {
 		return
 	}
-	// If headroomLoop is held up, writers would take the room that deletes and merges need.
-	if logged >= t.space.latest.Load()+leastSlack && !t.space.tight.Load() {
+	switch {
+	case t.space.outrun.Load() && !t.closing.Load():
+		t.yieldToMerges()
 		t.awaitGauge()
-		return
+	case logged >= t.space.latest.Load()+leastSlack:
+		t.awaitGauge() // If headroomLoop is held up, writers would take the room that deletes and merges need.
+	default:
+		kick(t.space.look)
 	}
-	kick(t.space.look)
+}
+
+// yieldToMerges holds the log up while the garbage is looked for and merged away. Deletes take space until
+// then, and at full speed they would leave too little for any merge.
+func (t *Tree) yieldToMerges() {
+	kick(t.space.shrunk)
+	t.syncBeforeWait()
+	t.pause(outrunPause)
 }
 
 // awaitGauge waits for headroomLoop's next look at the volume. A volume that does not tell its free
@@ -90,6 +109,7 @@ func (t *Tree) awaitGauge() {
 	case <-t.space.looked:
 	case <-time.After(gaugeWithin):
 		t.space.latest.CompareAndSwap(latest, math.MaxInt64/2)
+		t.space.outrun.Store(false)
 	case <-t.failed:
 	case <-t.stopping:
 	}
@@ -98,7 +118,6 @@ func (t *Tree) awaitGauge() {
 // headroomLoop watches the room of the volume.
 func (t *Tree) headroomLoop() {
 	defer t.workers.Done()
-	t.measureHeadroom() // The last process may have left the file.
 	timer := time.NewTimer(headroomEvery)
 	defer timer.Stop()
 	for {
@@ -152,17 +171,43 @@ func (t *Tree) gaugeNow() (merge, slack int64) {
 		aside += aside / slackShare // so that it does not change with every write
 	}
 	slack = free - aside
-	t.space.latest.Store(logged + slack/slackShare)
 	t.space.gauge.Store(logged + min(max(slack/slackShare, leastSlack), t.o.MemtableBytes/slackShare))
 	tight := slack < 0
 	t.space.short.Store(-slack)
 	t.space.excess.Store(v.toDelete(-slack))
+	spare := slack
+	if tight {
+		written := t.space.claimed.Load() - t.load.reading.Load() // Running merges will give that back.
+		spare = free + written - v.unflushed() - merge
+	}
+	t.space.outrun.Store(spare < 0)
+	t.share(logged, max(spare, 0))
 	was := t.space.tight.Swap(tight)
 	if was != tight {
 		t.o.Logger.Warn("lsm: the volume is nearly full, or was", "values are refused", tight, "free", free, "set aside", aside)
 		kick(t.space.shrunk)
 	}
 	return merge, slack
+}
+
+// unflushed is what the tables of the memtables will take.
+func (v *version) unflushed() (bytes int64) {
+	for _, m := range v.mems {
+		bytes += m.size()
+	}
+	return bytes
+}
+
+// share bounds all that takes space before the next look at the volume, so that it fits into spare bytes.
+// That includes what waits for a lazy log, which cannot refuse records that were acknowledged.
+func (t *Tree) share(logged, spare int64) {
+	t.space.latest.Store(logged + spare/slackShare)
+	t.log.Limit(spare / slackShare)
+	if t.o.Sync.lazy {
+		ahead := min(max(spare/aheadShare, leastSlack), int64(t.o.LogBufferBytes))
+		t.space.ahead.Store(ahead)
+		t.queue.Allow(int(ahead))
+	}
 }
 
 // toDelete returns how many bytes of keys and values must be deleted for merges to free so many bytes. That
@@ -254,6 +299,17 @@ func (t *Tree) useHeadroom() {
 	if held > 0 {
 		t.o.FS.Remove(path.Join(t.dir, base.RoomName))
 	}
+}
+
+// giveHeadroomTo releases the whole room file if the flush of m fits only with that, and reports whether it did.
+// The flush gives the space back with the log that it releases, and no merge sees its deletes before.
+func (t *Tree) giveHeadroomTo(m *mem) bool {
+	held := t.space.held.Load()
+	if held == 0 || t.free()+held < m.size() {
+		return false
+	}
+	t.useHeadroom()
+	return true
 }
 
 // lendHeadroom releases part of the room file for the log or a flush, once, and reports

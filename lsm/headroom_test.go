@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/lsm/internal/base"
@@ -96,6 +97,73 @@ func TestDeletingAsAdvisedMakesRoom(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestMassDeleteOfLongKeys deletes at full speed where a tombstone is as large as the record that it deletes.
+// The tombstones must not take the room for the merges that purge them.
+func TestMassDeleteOfLongKeys(t *testing.T) {
+	longKey := func(i int) []byte { return incompressible(i, 4000) }
+	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
+		for _, memtable := range []int64{512 << 10, 16 << 20} {
+			t.Run(fmt.Sprintf("%v/%d", policy, memtable), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					disk := vfs.NewMem(1)
+					disk.SetCapacity(16 << 20)
+					tree := open(t, &Options{Sync: policy, MemtableBytes: memtable, Slices: 4, FS: vfs.Faulty(disk, func(op vfs.Op) error {
+						if op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, ".table") {
+							time.Sleep(time.Duration(op.Len) * time.Second / (16 << 20))
+						}
+						return nil
+					})})
+					defer tree.Close()
+					keys := 0
+					for range 3 { // Each flush gives some of the log's space back.
+						for tree.Put(longKey(keys), nil) == nil {
+							keys++
+						}
+						time.Sleep(surveyEvery)
+					}
+					for i := range keys / 2 {
+						require.NoError(t, tree.Delete(longKey(i)), "delete %d of %d keys", i, keys)
+					}
+					time.Sleep(time.Minute)
+					require.NoError(t, tree.Put(longKey(0), nil))
+				})
+			})
+		}
+	}
+}
+
+// TestSegmentsLeaveRoomToFlush fills a volume of which a grown segment would take half.
+func TestSegmentsLeaveRoomToFlush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		disk.SetCapacity(16 << 20)
+		tree := open(t, &Options{FS: disk, MemtableBytes: 16 << 20})
+		defer tree.Close()
+		for i := 0; tree.Put(key(i), noise(i)) == nil; i++ {
+			synctest.Wait()
+		}
+		require.LessOrEqual(t, tree.log.Largest(), int64(4<<20))
+		require.NoError(t, tree.Flush())
+	})
+}
+
+// TestFlushGetsTheRoomFile has a flush fit only with more than the room file lends.
+func TestFlushGetsTheRoomFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := fillVolume(t, noise)
+		require.NoError(t, v.tree.Flush())
+		time.Sleep(time.Minute)
+		for i := range 12 {
+			require.NoError(t, v.tree.ApplySync(systemRecord(i)))
+		}
+		time.Sleep(time.Minute)
+		require.True(t, v.tree.lendHeadroom())
+		capacity := v.Used() - reserveBytes(v.tree.reserve.covers.Load())
+		v.SetCapacity(capacity) // Another program takes what the reserve gives.
+		require.NoError(t, v.tree.Flush())
+	})
 }
 
 // TestSlowMergeKeepsItsRoom checks that the room for merges is not taken back from a merge that is
@@ -235,24 +303,116 @@ func TestDeletedSystemRecordsMakeRoom(t *testing.T) {
 
 // TestLogBorrowsFromTheReserve deletes on a volume on which nothing is free but what the reserve holds.
 func TestLogBorrowsFromTheReserve(t *testing.T) {
+	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
+		t.Run(policy.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk := vfs.NewMem(1)
+				tree := open(t, &Options{FS: disk, Sync: policy, MemtableBytes: 1 << 20})
+				defer tree.Close()
+				leaveOnlyTheReserve(t, disk, tree)
+				long := make([]byte, 1000)
+				for i := range 200 {
+					require.NoError(t, tree.Delete(append(key(i), long...)), "delete %d", i)
+					require.NoError(t, tree.ApplySync(nil), "delete %d", i)
+				}
+				require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largest())
+				require.NoError(t, tree.Flush())
+			})
+		})
+	}
+}
+
+// leaveOnlyTheReserve fills the volume, as another program would, while the log has no space of its own.
+func leaveOnlyTheReserve(t *testing.T, disk *vfs.Mem, tree *Tree) {
+	t.Helper()
+	beginBareSegment(t, tree)
+	require.NoError(t, tree.log.Shrink())
+	disk.SetCapacity(disk.Used())
+}
+
+// TestCloseGivesTheReserveToTheLog closes a tree that has acknowledged more than the reserve can lend.
+func TestCloseGivesTheReserveToTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem(1)
-		tree := open(t, &Options{FS: disk, MemtableBytes: 1 << 20})
+		options := &Options{FS: disk, Sync: SyncNever, MemtableBytes: 1 << 20}
+		tree := open(t, options)
 		defer tree.Close()
-		require.NoError(t, tree.Put(key(0), nil))
+		leaveOnlyTheReserve(t, disk, tree)
+		value := incompressible(0, 600_000)
+		require.NoError(t, tree.Put(key(0), value))
+		require.NoError(t, tree.Close())
+
+		options.FS = disk.Strict()
+		reopened := open(t, options)
+		defer reopened.Close()
+		requireGet(t, reopened, key(0), string(value))
+	})
+}
+
+// TestLazyWriterStaysWithinTheVolume writes at full speed until the volume is full, while the log waits for syncs.
+func TestLazyWriterStaysWithinTheVolume(t *testing.T) {
+	for _, size := range []int{8000, 300_000} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk := vfs.NewMem(1)
+				disk.SetCapacity(16 << 20)
+				options := &Options{Sync: SyncNever, MemtableBytes: 1 << 20, LogBufferBytes: 8 << 20, FS: vfs.Faulty(disk, func(op vfs.Op) error {
+					if op.Kind.Syncs() {
+						time.Sleep(5 * time.Millisecond)
+					}
+					return nil
+				})}
+				tree := open(t, options)
+				defer tree.Close()
+				value, accepted := incompressible(0, 300_000)[:size], 0
+				for tree.Put(key(accepted), value) == nil {
+					accepted++
+				}
+				require.ErrorIs(t, tree.Full(), ErrNoSpace)
+				require.NoError(t, tree.Delete(key(0)))
+				require.NoError(t, tree.Flush())
+				require.NoError(t, tree.Close())
+
+				reopened := open(t, options)
+				defer reopened.Close()
+				requireGet(t, reopened, key(accepted-1), string(value))
+				require.NoError(t, reopened.Delete(key(1)))
+				require.NoError(t, reopened.Flush())
+			})
+		})
+	}
+}
+
+// TestReserveCoversOverfilledMemtable lets a writer fill a memtable far beyond its size while the log is held up.
+// Another program takes all free space before that memtable is flushed.
+func TestReserveCoversOverfilledMemtable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		var holding atomic.Bool
+		logGoesOn, flushGoesOn := make(chan struct{}), make(chan struct{})
+		tree := open(t, &Options{Sync: SyncNever, MemtableBytes: 1 << 20, FS: vfs.Faulty(disk, func(op vfs.Op) error {
+			switch {
+			case holding.Load() && op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, ".log"):
+				<-logGoesOn
+			case op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".table"):
+				<-flushGoesOn
+			}
+			return nil
+		})})
+		defer tree.Close()
 		synctest.Wait()
-		require.NoError(t, tree.log.DropNext())
-		tree.reserve.spent.Store(true) // The next segment gets no space of its own.
-		require.NoError(t, tree.Flush())
-		synctest.Wait()
-		require.NoError(t, tree.log.Shrink())
-		disk.SetCapacity(disk.Used())
-		time.Sleep(2 * headroomEvery)
-		long := make([]byte, 1000)
-		for i := range 200 {
-			require.NoError(t, tree.Delete(append(key(i), long...)), "delete %d", i)
+		holding.Store(true)
+		for i := range 400 {
+			assert.NoError(t, tree.Put(key(i), noise(i)))
+			synctest.Wait()
 		}
-		require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largest())
+		close(logGoesOn)
+		time.Sleep(time.Second)
+		assert.NotNil(t, tree.newestSealed())
+		assert.GreaterOrEqual(t, tree.reserve.covers.Load(), int64(400*len(noise(0))))
+		disk.SetCapacity(disk.Used())
+		close(flushGoesOn)
+		require.NoError(t, tree.awaitRunningFlush())
 	})
 }
 

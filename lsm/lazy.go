@@ -28,6 +28,9 @@ func (t *Tree) applyLazy(batch []Record, w *waiter) error {
 			return err
 		}
 		t.waitForBuffer(w)
+		if err := t.checkHeadroom(batch); err != nil {
+			return err
+		}
 	}
 }
 
@@ -128,11 +131,15 @@ func isSubmitted(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 // admitLazy prepares the memtable and the reserve for the next group, or says why there is no space.
 // It does not look at the group: the memtable has those records already, and more come while it is written.
 func (t *Tree) admitLazy() error {
-	size, err := t.prepareMemtable()
+	err := t.prepareMemtable()
 	if err != nil || t.closing.Load() {
 		return err
 	}
-	err = t.cover(size)
+	err = t.cover(t.largest()) // Writers may have overfilled a memtable that is sealed by now.
+	if err != nil && !t.space.tight.Load() {
+		t.awaitGauge() // With less spare space than at the last look, writers get less far ahead.
+		err = t.cover(t.largest())
+	}
 	if t.space.tight.Load() {
 		return nil // Values are refused already, and what still comes frees space.
 	}

@@ -136,6 +136,12 @@ func (t *Tree) start() {
 		})
 	}
 	t.stagger()
+	t.measureHeadroom() // The last process may have left the file.
+	if t.o.Sync.lazy {
+		// Writers do not wait for the log, which asks for the first look. headroomLoop follows this one up.
+		t.gaugeNow()
+		kick(t.space.look)
+	}
 	t.background.Add(1)
 	go t.logLoop()
 	t.workers.Add(5 + compactors())

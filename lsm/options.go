@@ -101,6 +101,7 @@ type Options struct {
 	CacheBytes int64
 	// LogBufferBytes bounds what waits for the log. Beyond it Put, Delete and
 	// Apply wait, and Submit fails with ErrOverloaded. Default 8 MiB, at least 4 KiB.
+	// Under SyncEvery and SyncNever the bound shrinks as the volume fills.
 	LogBufferBytes int
 	// Shards is the number of locks of a memtable, a power of two up to 64. Default 32.
 	Shards int

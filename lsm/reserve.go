@@ -48,7 +48,7 @@ func (t *Tree) largest() (n int64) {
 // lazy policy the memtable can grow before the log goroutine checks again.
 func (t *Tree) needs(n int64) int64 {
 	if t.o.Sync.lazy {
-		return max(n, min(n+int64(t.o.LogBufferBytes), t.o.MemtableBytes))
+		return max(n, min(n+t.space.ahead.Load(), t.o.MemtableBytes))
 	}
 	return n
 }
@@ -120,14 +120,15 @@ func (t *Tree) extend(n, wanted int64) error {
 }
 
 // coverAhead has the reserve grow before writers have to wait for that. Where the volume is
-// nearly full it does not try: a file system may take all there is before it refuses.
+// nearly full it does not try: merges need that space, and a file system may take all there is before it refuses.
 func (t *Tree) coverAhead() {
 	n := t.active.Load().size()
 	if !t.coversLittle(n) {
 		return
 	}
 	n = min(2*n, t.o.MemtableBytes)
-	if wanted := t.grown(n); reserveBytes(wanted)-reserveBytes(t.reserve.covers.Load()) < t.free() {
+	spare := min(t.free(), -t.space.short.Load()/slackShare)
+	if wanted := t.grown(n); reserveBytes(wanted)-reserveBytes(t.reserve.covers.Load()) < spare {
 		_ = t.extend(n, wanted) // else the writers meet it
 	}
 }
@@ -183,6 +184,21 @@ func (t *Tree) reserveDue() bool { return t.reserve.spent.Load() && !t.full.Load
 func (t *Tree) useReserve() bool {
 	t.reserve.turn <- struct{}{}
 	defer func() { <-t.reserve.turn }()
+	return t.spendReserve()
+}
+
+// withAllRoom runs write with the space of the reserve and of the room file. It holds the reserve's
+// turn meanwhile, or flushLoop would take that space back.
+func (t *Tree) withAllRoom(write func() error) error {
+	t.reserve.turn <- struct{}{}
+	defer func() { <-t.reserve.turn }()
+	t.spendReserve()
+	t.useHeadroom()
+	return write()
+}
+
+// spendReserve is useReserve for a caller that holds the reserve's turn.
+func (t *Tree) spendReserve() bool {
 	t.reserve.spent.Store(true)
 	if t.reserve.file == nil {
 		// The reserve of the last process stays until the first flushes are done.
@@ -203,13 +219,13 @@ func (t *Tree) dropReserve() bool {
 	return t.o.FS.Remove(t.reserveName()) == nil
 }
 
-// lendReserve releases half of what the reserve has beyond the needs of the memtables and one more group, and reports
+// lendReserve releases half of what the reserve has beyond the needs of the memtables and of what waits for the log, and reports
 // whether it did. A reserve that was made anew may have taken all that was free, and left the log no room for a delete.
 func (t *Tree) lendReserve(group int64) bool {
 	r := &t.reserve
 	r.turn <- struct{}{}
 	defer func() { <-r.turn }()
-	surplus := r.covers.Load() - t.needs(t.largest()+group)
+	surplus := r.covers.Load() - (t.largest() + group + t.queue.Bytes())
 	if r.file == nil || surplus < 2*group {
 		return false
 	}

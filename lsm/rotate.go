@@ -161,6 +161,9 @@ func (t *Tree) rotate(full bool) error {
 	t.applyTail(m)
 	t.change(func(v *version) { v.mems = slices.Insert(v.mems, 0, m) })
 	t.active.Store(m)
+	if t.o.Sync.lazy {
+		old.raw.Add(t.queue.Bytes()) // These strays are in the old memtable, but go to the new one's segment.
+	}
 	// The flush must know of its waiters before it begins, or it would take its time at first.
 	t.mu.Lock()
 	for _, r := range t.mu.rotations {

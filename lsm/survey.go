@@ -151,6 +151,9 @@ func (t *Tree) surveyLoop() {
 		if t.calm() {
 			t.log.Shed()
 		}
+		if t.space.outrun.Load() {
+			_ = t.shrinkReserve() // A reserve that stays too large does its job all the same.
+		}
 		t.removeLeftovers()
 		timer.Reset(surveyEvery)
 	}
@@ -204,10 +207,14 @@ func (t *Tree) surveyOnce() (again bool) {
 }
 
 // worth is the share of a slice that must be in vain for a merge while the tree is calm. While values
-// are refused, it is the share that would end that if all slices had it.
+// are refused, it is the share that would end that if all slices had it. Once deletes take the room for
+// merges, those cannot wait for so much.
 func (t *Tree) worth() float64 {
 	if !t.space.tight.Load() {
 		return compaction.PurgeShare
+	}
+	if t.space.outrun.Load() {
+		return leastShare
 	}
 	needed := float64(t.space.short.Load()) / float64(max(t.version.Load().bytes, 1))
 	return min(max(needed, leastShare), compaction.RestShare)

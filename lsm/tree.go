@@ -57,7 +57,7 @@ type Tree struct {
 
 	queue *wal.Buffer
 	// Owned by logLoop, or who stands in for it, except where noted.
-	log            *wal.Writer // but Prepare, Release, Segments and DropNext
+	log            *wal.Writer // but Prepare, Release, Segments, Limit and DropNext
 	tail           []byte      // records for its first segment: see recovery.wait
 	sync           syncTimer
 	severalWriters bool      // the last group was of several writers

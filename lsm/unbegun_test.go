@@ -181,9 +181,13 @@ type aftermath struct {
 // nameEmptySegmentOnFullVolume is nameEmptySegment for a restart that could begin no segment.
 func nameEmptySegmentOnFullVolume(t *testing.T, then aftermath) (rebooted *vfs.Mem, c content, name string) {
 	disk, c, segment := failFirstGroup(t)
-	var room atomic.Bool
+	var flushing, room atomic.Bool
 	tree := open(t, small(vfs.Faulty(disk, func(op vfs.Op) error {
-		makesSegment := strings.HasSuffix(op.Name, ".log") && (op.Kind == vfs.OpCreate || op.Kind == vfs.OpRename)
+		if op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".table") {
+			flushing.Store(true)
+		}
+		recycles := op.Kind == vfs.OpOpenReadWrite && flushing.Load()
+		makesSegment := strings.HasSuffix(op.Name, ".log") && (op.Kind == vfs.OpCreate || recycles)
 		editsManifest := strings.HasSuffix(op.Name, base.ManifestName) && op.Kind == vfs.OpWrite
 		if makesSegment && !room.Load() || editsManifest && room.Load() {
 			return vfs.ErrNoSpace

@@ -84,14 +84,15 @@ type Buffer struct {
 
 	mu struct {
 		sync.Mutex
-		group  Group
-		parked []*Parker // writers waiting for room
-		asleep bool      // the log's goroutine waits for wake
-		alone  bool      // and a writer may stand in for it
-		dozing bool      // it sleeps on until the group is urgent
-		urgent bool      // somebody waits for the group, or it is large enough
-		kicked bool      // it has something else to look at
-		err    error     // why nothing is accepted any more
+		group   Group
+		allowed int       // batches are accepted while group has fewer bytes; at most limit
+		parked  []*Parker // writers waiting for room
+		asleep  bool      // the log's goroutine waits for wake
+		alone   bool      // and a writer may stand in for it
+		dozing  bool      // it sleeps on until the group is urgent
+		urgent  bool      // somebody waits for the group, or it is large enough
+		kicked  bool      // it has something else to look at
+		err     error     // why nothing is accepted any more
 	}
 	spare  Group // the half that is not filled now; owned by the log's goroutine, or who stands in
 	memory atomic.Int64
@@ -101,6 +102,7 @@ type Buffer struct {
 // than limit bytes. Free it.
 func NewBuffer(limit int) *Buffer {
 	b := &Buffer{limit: limit, wake: make(chan struct{}, 1)}
+	b.mu.allowed = limit
 	b.reset(&b.mu.group)
 	b.reset(&b.spare)
 	return b
@@ -176,7 +178,7 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 		return false, err
 	}
 	g := &b.mu.group
-	if len(g.Bytes) >= b.limit {
+	if len(g.Bytes) >= b.mu.allowed {
 		b.mu.Unlock()
 		return false, ErrFull
 	}
@@ -187,7 +189,7 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 	prefetch.ToAppend(g.Bytes, size)
 	g.Entries = append(g.Entries, e)
 	awaited := !e.Applied
-	worthWriting := len(g.Bytes) >= min(dozeBytes, b.limit/4)
+	worthWriting := len(g.Bytes) >= min(dozeBytes, b.mu.allowed/4)
 	if awaited || worthWriting {
 		b.mu.urgent = true
 	}
@@ -207,7 +209,7 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 // have filled it again by then.
 func (b *Buffer) WaitNotFull(p *Parker) {
 	b.mu.Lock()
-	if b.mu.err != nil || len(b.mu.group.Bytes) < b.limit {
+	if b.mu.err != nil || len(b.mu.group.Bytes) < b.mu.allowed {
 		b.mu.Unlock()
 		return
 	}
@@ -220,7 +222,21 @@ func (b *Buffer) WaitNotFull(p *Parker) {
 func (b *Buffer) Spare() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.mu.group.Bytes) < b.limit/2
+	return len(b.mu.group.Bytes) < b.mu.allowed/2
+}
+
+// Allow makes the buffer count as full from n bytes on, or from its limit if that is lower.
+func (b *Buffer) Allow(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.allowed = min(n, b.limit)
+}
+
+// Bytes is the size of the records that wait to be taken.
+func (b *Buffer) Bytes() int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return int64(len(b.mu.group.Bytes) - GroupHeaderBytes)
 }
 
 // Drop is Group.Drop for what is to be taken next.

@@ -83,6 +83,7 @@ type Writer struct {
 		idle     []uint64 // released, to be recycled
 		ahead    int      // 1 while there is a next one
 		capacity int64    // for the next segments
+		most     int64    // see Limit
 		largest  int64    // see Largest
 
 		// filled has, of segments that this Writer has filled and are not in use
@@ -109,6 +110,7 @@ type segment struct {
 func NewWriter(o WriterOptions, at Position, live, idle []uint64) *Writer {
 	w := &Writer{o: o, at: at, synced: at.Sequence, making: make(chan struct{}, 1)}
 	w.free.filled = map[uint64]int64{}
+	w.free.most = o.SegmentBytes
 	w.free.live = append(w.free.live, live...)
 	w.free.idle = append(w.free.idle, idle...)
 	return w
@@ -271,7 +273,7 @@ func (w *Writer) setNext(s *segment) {
 // create makes a segment, from a released one if there is any.
 func (w *Writer) create(capacity int64, allocate bool) (*segment, error) {
 	w.free.Lock()
-	capacity = max(capacity, min(max(w.free.capacity, FirstCapacity), w.o.SegmentBytes))
+	capacity = max(capacity, min(max(min(w.free.capacity, w.free.most), FirstCapacity), w.o.SegmentBytes))
 	w.free.Unlock()
 	s := &segment{number: w.o.Number(), salt: w.o.Salt(), capacity: capacity}
 	name := w.name(s.number)
@@ -584,6 +586,14 @@ func (w *Writer) Shrink() error {
 	w.free.Unlock()
 	w.Shed()
 	return w.DropNext()
+}
+
+// Limit keeps the next segments from taking more than n bytes ahead of their groups, or FirstCapacity if
+// that is more. It may be called by any goroutine.
+func (w *Writer) Limit(n int64) {
+	w.free.Lock()
+	defer w.free.Unlock()
+	w.free.most = n
 }
 
 // Largest is the size of the largest segment that was made since the last Shrink. It may be called by
