@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// GetMany reads the keys whose entry in failed is nil into got, and sets that entry where it cannot.
+// GetMany reads the keys whose entry in failed is nil into got, which must be zero, and sets that entry where it cannot.
 // If ctx has a room.Claim that becomes Short, nothing of the result may be used.
 func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing Packing, got []Found, failed []error) {
 	c.Counts.Gets.Add(uint64(len(keys)))
@@ -72,7 +72,7 @@ type keyRead struct {
 	// answered and failed have a bit for each target.
 	answered, failed uint64
 	record           *replica.Record // one of the answers
-	own              bool            // that is this node's
+	own              bool            // record is this node's answer
 	differ           bool
 }
 

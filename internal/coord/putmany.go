@@ -220,6 +220,7 @@ func (b *writeGroup) countNext(ctx context.Context, until time.Time) bool {
 // wait for late answers to a worker, and ends the use of the group.
 func (b *writeGroup) keepHints(deadline time.Time) {
 	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
+		b.free()
 		return
 	}
 	keep := func() {

@@ -45,7 +45,7 @@ func (ss *shares) of(n *cluster.Node, owners uint64) *share {
 	if i := slices.IndexFunc(*ss, func(s *share) bool { return s.to == n && s.owners == owners }); i >= 0 {
 		return (*ss)[i]
 	}
-	*ss = append(*ss, &share{to: n, owners: owners, memory: owner.NewMemory()})
+	*ss = append(*ss, &share{to: n, owners: owners, memory: owner.NewSmallMemory()})
 	return (*ss)[len(*ss)-1]
 }
 

@@ -10,13 +10,16 @@ import (
 
 const (
 	// keepMemoryBytes is the largest Memory that is used again. It holds a full page of small values, and its message.
-	keepMemoryBytes = 4 * PageBytes
+	// keepSmallBytes is the same for those of NewSmallMemory.
+	keepMemoryBytes, keepSmallBytes = 4 * PageBytes, 256 << 10
+	// entryBytes is about the size of one of the Records or Answers.
+	entryBytes = 96
 	// Keys and values up to smallBytes share chunks, of which the first has firstChunkBytes.
 	smallBytes, firstChunkBytes = 512, 4 << 10
 )
 
-// A Memory holds one reply with many records, at the owner or at the coordinator. It is used again, since the garbage
-// of such replies would cost as much as reading them. The zero Memory is ready, for a reply that is to be kept.
+// A Memory holds a request or reply with many records, at the owner or at the coordinator. It is used again, since the
+// garbage of such messages would cost as much as reading them. The zero Memory is ready, for what is to be kept.
 type Memory struct {
 	// Message is for an encoding, Records for those of a page or a request, and Answers for those to a request
 	// for many keys. All are empty at first.
@@ -25,12 +28,20 @@ type Memory struct {
 	Answers []replica.ManyAnswer
 
 	chunk []byte
+	small bool // it is one of smallMemories
 }
 
-var memories = sync.Pool{New: func() any { return new(Memory) }}
+var (
+	memories      = sync.Pool{New: func() any { return new(Memory) }}
+	smallMemories = sync.Pool{New: func() any { return &Memory{small: true} }}
+)
 
 // NewMemory gives an empty Memory. It is left to the collector unless Free follows.
 func NewMemory() *Memory { return memories.Get().(*Memory) }
+
+// NewSmallMemory is NewMemory for a caller who may hold it for long, as while an owner hangs. It never gives the
+// megabytes that a page has left.
+func NewSmallMemory() *Memory { return smallMemories.Get().(*Memory) }
 
 // Free ends the use of m, and of all keys and values that lie in it.
 func (m *Memory) Free() {
@@ -41,7 +52,11 @@ func (m *Memory) Free() {
 	clear(m.Records)
 	clear(m.Answers)
 	m.Message, m.Records, m.Answers, m.chunk = m.Message[:0], m.Records[:0], m.Answers[:0], m.chunk[:0]
-	if cap(m.Message)+cap(m.chunk) <= keepMemoryBytes {
+	size := cap(m.Message) + cap(m.chunk) + entryBytes*(cap(m.Records)+cap(m.Answers))
+	switch {
+	case m.small && size <= keepSmallBytes:
+		smallMemories.Put(m)
+	case !m.small && size <= keepMemoryBytes:
 		memories.Put(m)
 	}
 }

@@ -20,9 +20,9 @@ const (
 	pageLooks   = 1 << 14
 	// wholeBytes bounds the values of a page before they are abridged, which a repair may have to read and write.
 	wholeBytes = 16 * PageBytes
-	// A page reads the clock after each clockBytes of records, which is less than a block of the disk. Each record
-	// counts for recordBytes beside its key and value.
-	clockBytes, recordBytes = 2 << 10, 32
+	// A page reads the clock after each clockBytes of records, which is less than a block of the disk. A small record may
+	// hide a large older one that was read as well, so it also does after clockRecords, and at each tombstone.
+	clockBytes, clockRecords = 2 << 10, 8
 )
 
 // pageWork is how long a page goes on after its first record, unless that was slow to come. Scans and watches take an
@@ -86,7 +86,8 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 		behindAfter = true
 		full := looks == pageLooks || len(m.Records) == PageRecords || size >= most || wholeSize >= mostWhole
 		late := false
-		if unclocked += recordBytes + len(rec.Key) + len(rec.Value); unclocked >= clockBytes {
+		unclocked += len(rec.Key) + len(rec.Value)
+		if unclocked >= clockBytes || looks%clockRecords == 0 || rec.Kind == lsm.Tombstone {
 			late, unclocked = looks > 0 && run.Since(until) > 0, 0
 		}
 		if err != nil || full || late {

@@ -175,7 +175,8 @@ var manyWrites = sync.Pool{New: func() any { return new(store.Write) }}
 // block, and must not keep the answers.
 func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline time.Time, done func(replica.ManyReply)) {
 	w := manyWrites.Get().(*store.Write)
-	w.Records = append(w.Records[:0], q.Records...) // A write that has to wait keeps the slice.
+	// The records are copied since a write that has to wait goes on using them, after the caller has freed its own.
+	w.Records = append(w.Records[:0], q.Records...)
 	w.Epoch, w.Origin, w.Began = q.Epoch, from, time.Time{}
 	w.Done = func(error) {
 		done(replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: w.Answers})
