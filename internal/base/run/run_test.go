@@ -100,3 +100,10 @@ func TestSlices(t *testing.T) {
 		p.Put(s)
 	}
 }
+
+// TestSlicesDropWhatIsFarTooLarge: a small call does not keep the memory of a large one alive.
+func TestSlicesDropWhatIsFarTooLarge(t *testing.T) {
+	var p Slices[int]
+	p.Put(p.Get(4096))
+	require.Less(t, cap(p.Get(1)), 4096)
+}

@@ -2,16 +2,20 @@ package run
 
 import "sync"
 
-// Slices keeps slices for calls with many keys to use again. Each step of such a call needs a hundred bytes
-// or more for each key, and as garbage those would cost more than the reads. The zero Slices is ready.
+// Slices is a pool of slices, for calls with many keys. Each step of such a call needs a hundred bytes or more
+// for each key, which would otherwise be garbage. The zero Slices is ready.
 type Slices[T any] struct{ free sync.Pool }
+
+// mostSpare is how many more elements than twice those asked for a slice may have. A larger one is dropped, or small
+// calls would keep the memory of the largest one alive.
+const mostSpare = 256
 
 // Get gives n elements that are zero. They are left to the collector unless Put follows.
 func (p *Slices[T]) Get(n int) []T {
 	if n == 0 {
 		return nil
 	}
-	if s, ok := p.free.Get().(*[]T); ok && cap(*s) >= n {
+	if s, ok := p.free.Get().(*[]T); ok && n <= cap(*s) && cap(*s) <= 2*n+mostSpare {
 		return (*s)[:n]
 	}
 	return make([]T, n)
