@@ -103,7 +103,9 @@ func TestMetadataBounds(t *testing.T) {
 				each := all.MetadataBytes / int64(all.OpenTables)
 				require.LessOrEqual(t, tally.most.Load()-pinned-closing, int64(tree.metadata.files))
 				require.LessOrEqual(t, m.MetadataBytes, tree.metadata.limit+maxGoing*each)
-				require.LessOrEqual(t, offheap.Live()-before, m.MemoryBudget+pinned*each)
+				if !offheap.Traps { // With traps even the smallest filter has a page of its own.
+					require.LessOrEqual(t, offheap.Live()-before, m.MemoryBudget+pinned*each)
+				}
 			}
 			require.Zero(t, tally.most.Load(), "tables are opened when they are needed")
 			var wg sync.WaitGroup
