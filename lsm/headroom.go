@@ -29,6 +29,7 @@ type space struct {
 	outrun atomic.Bool   // and what is still written has begun to take the room for merges
 	short  atomic.Int64  // bytes that must become free for that to end
 	excess atomic.Int64  // or bytes of keys and values that must be deleted
+	credit atomic.Int64  // bytes of owed values that are accepted all the same
 	gauge  atomic.Int64  // so many bytes of the log until the next look
 	latest atomic.Int64  // and until the spare space may be gone, as a byte also takes room in the reserve and in a table
 	ahead  atomic.Int64  // bytes by which writers may be ahead of a lazy log: see share
@@ -175,6 +176,7 @@ func (t *Tree) gaugeNow() (merge, slack int64) {
 	tight := slack < 0
 	t.space.short.Store(-slack)
 	t.space.excess.Store(v.toDelete(-slack))
+	t.space.credit.Store(free - memory - merge) // Only the margin: with less than that, deletes could outrun the merges.
 	spare := slack
 	if tight {
 		written := t.space.claimed.Load() - t.load.reading.Load() // Running merges will give that back.
@@ -350,13 +352,20 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 		return nil // A tree that is closed or has failed gives that reason instead.
 	}
 	for i := range batch {
-		if !t.AcceptsWhenFull(&batch[i]) {
+		if t.AcceptsWhenFull(&batch[i]) {
+			continue
+		}
+		accepted := batch[i].Owed && t.takeCredit(&batch[i])
+		if !accepted {
 			kick(t.space.look) // Space may have been freed since the last look.
 			return t.Full()
 		}
 	}
 	return nil
 }
+
+// takeCredit counts an owed value, and reports whether there is room for it. The next look at the volume sets the count right.
+func (t *Tree) takeCredit(r *Record) bool { return t.space.credit.Add(-int64(base.EncodedLen(r))) >= 0 }
 
 // Full returns the ErrNoSpace with which values are refused while the volume is too full for them, and otherwise nil.
 func (t *Tree) Full() error {

@@ -136,7 +136,7 @@ func (x *exchange) take(records []replica.KeyRecord) (int, error) {
 	if len(records) == 0 {
 		return 0, nil
 	}
-	w := store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged, Valid: x.horizonUnmoved}
+	w := store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged, Valid: x.horizonUnmoved, Owed: x.purpose == merge}
 	err := x.store.TakeAndWait(&w)
 	return w.Stored, err
 }

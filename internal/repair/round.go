@@ -105,8 +105,8 @@ func (r *Repair) Driven(v *cluster.View) []cluster.Group {
 // Round raises the horizon, the GC watermark, of a group at all its owners. It has three steps: all owners close
 // the partitions to older writes, each merges what the others have, and all record the horizon.
 //
-// Partitions of which an owner lost data are left out, so that they do not hold up the others.
-// So are those that move: what their new owners have pulled must not be purged elsewhere.
+// Partitions of which an owner lost data, or for whose records it has no space, are left out, so that they do not
+// hold up the others. So are those that move: what their new owners have pulled must not be purged elsewhere.
 // If the rest would take too long, some are left for the next rounds.
 func (r *Repair) Round(v *cluster.View, g cluster.Group) error { return r.round(v, g, 0) }
 
@@ -138,7 +138,7 @@ func (r *Repair) round(v *cluster.View, g cluster.Group, again uint64) error {
 
 // tryRound takes all owners through each step, this node last, so that no closed timestamp rests on
 // its clock alone. Any failure ends the round; closed timestamps stay. lost is what an owner gave as
-// its reason to refuse the first step.
+// its reason to refuse a step.
 func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost ring.Set, err error) {
 	if r.cluster.ClockWrong() {
 		return nil, errs.ClockSkew

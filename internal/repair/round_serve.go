@@ -44,8 +44,9 @@ type round struct {
 
 	progress atomic.Uint64 // of the merge, up to mergeWhole
 	merging  atomic.Bool   // the merge has begun
-	merged   chan struct{} // closed when it has ended and mergeErr is set
+	merged   chan struct{} // closed when it has ended, and the two fields below are set
 	mergeErr error
+	unstored ring.Set // the partitions that it has not finished, if a full volume has ended it
 }
 
 func (x *round) expired() bool { return run.Now().UnixNano() > x.expires.Load() }
@@ -92,7 +93,7 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 			p.Lost = r.store.Damage.LostSynced().Intersect(partitions)
 		}
 	default:
-		dot.Stamp, err = r.continueRound(m, partitions, deadline)
+		dot.Stamp, p.Lost, err = r.continueRound(m, partitions, deadline)
 	}
 	p.Reply = r.store.Head(errs.Status(err))
 	p.Dot = dot
@@ -130,26 +131,30 @@ func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor
 	return actor, nil
 }
 
-// continueRound does the second or the third step. It tells the progress of a merge.
-func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadline time.Time) (progress uint64, err error) {
+// continueRound does the second or the third step. It tells the progress of a merge, and the partitions for
+// which that has found no space.
+func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadline time.Time) (progress uint64, unstored ring.Set, err error) {
 	r.rounds.Lock()
 	x := r.rounds.byID[m.Round]
 	r.rounds.Unlock()
 	sameRound := x != nil && x.moment.Epoch == m.Epoch && x.horizon == m.Horizon
 	switch {
 	case x == nil && m.Step == replica.RoundRecord && r.recorded(partitions, m.Horizon):
-		return 0, nil // The step is repeated because its first answer was lost.
+		return 0, nil, nil // The step is repeated because its first answer was lost.
 	case !sameRound || x.expired():
-		return 0, errs.Stale
+		return 0, nil, errs.Stale
 	case x.moment != r.store.Moment(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
-		return 0, errs.Damaged
+		return 0, nil, errs.Damaged
 	case m.Step == replica.RoundMerge:
 		x.prolong()
 		// The wait ends early, so that the answer arrives in time.
 		err = r.awaitMerge(x, m.Owners, deadline.Add(-r.life.MaxRequest/4))
-		return x.progress.Load(), err
+		if errors.Is(err, errs.NoSpace) {
+			unstored = x.unstored
+		}
+		return x.progress.Load(), unstored, err
 	}
-	return 0, r.record(x, m)
+	return 0, nil, r.record(x, m)
 }
 
 // record is the third step.
@@ -214,12 +219,15 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 		if piece.Partitions.Len() == 0 {
 			continue
 		}
-		failed := 0
+		failed, unfinished := 0, piece.Partitions
 		after := func(result Result, err error) error {
+			if errors.Is(err, errs.NoSpace) {
+				return errs.NoSpace
+			}
 			if err != nil {
 				failed++
 			} else {
-				failed = 0
+				failed, unfinished = 0, unfinished.Without(result.Covered(v, unfinished))
 				x.progress.Store(progress(v, piece.Partitions, i, len(others), result.End))
 			}
 			if r.store.Place().Number != x.moment.Epoch { // The round can no longer be recorded.
@@ -239,7 +247,12 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 			continue
 		}
 		err := r.exchangeAll(uid, piece, stepTries, after)
-		if err != nil && defences.AllOwners {
+		switch {
+		case err == nil || !defences.AllOwners:
+		case errors.Is(err, errs.NoSpace):
+			x.unstored = unfinished
+			return err
+		default:
 			return errs.NotReady
 		}
 	}

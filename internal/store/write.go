@@ -47,6 +47,8 @@ type Write struct {
 	CanReread bool
 	// CanWait lets Take return Held.
 	CanWait bool
+	// Owed says that a round waits for these records of the background: see lsm.Record.
+	Owed bool
 	// Done is called once, when every record is synced or refused, with the error that
 	// befell all of them, if any. It must not block.
 	Done func(error)
@@ -341,6 +343,10 @@ func (s *Store) submit(w *Write) {
 			w.Began = run.Now()
 		}
 		s.Throttle.Began(w.Began, w.batch)
+	} else if w.Owed {
+		for i := range w.batch {
+			w.batch[i].Owed = true
+		}
 	} else if s.tree.Refuses() {
 		s.refuseValues(w)
 	}

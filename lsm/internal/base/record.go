@@ -43,6 +43,9 @@ type Record struct {
 	Kind     Kind
 	// Exact asks that Newer be zero unless the key really has such a dot. It is not stored.
 	Exact bool
+	// Owed says that Options.Horizon cannot rise until the record is stored. A volume that is too full for other
+	// values takes a limited amount of these. It is not stored.
+	Owed bool
 	// Deadline is when the value expires, in Unix milliseconds; 0 is never.
 	Deadline int64
 	Value    []byte
