@@ -168,8 +168,8 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 		}
 	}
 	// The damaged ones come first, so that what the complete ones have purged goes.
-	f := r.resumeFetch(v, &healFetch{began: began, closedUpTo: loss.UpTo, damaged: damaged, partitions: g.Partitions, kept: kept})
-	horizons, err := r.fetch(f, complete)
+	f := r.resumeFetch(&healFetch{began: began, closedUpTo: loss.UpTo, damaged: damaged, complete: complete, partitions: g.Partitions, kept: kept})
+	horizons, err := r.fetch(f)
 	if kept { // checkKept has seen that all sources have this node's horizons.
 		horizons = r.store.Horizons.Dots()
 	}
@@ -177,9 +177,6 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 		err = r.store.Damage.Healed(loss, g.Partitions, horizons, began)
 	}
 	if err != nil {
-		if !spoilsFetch(err) {
-			r.failedFetches = append(r.failedFetches, f)
-		}
 		return err
 	}
 	e := Event{Partitions: g.Partitions.Len(), Lost: complete == nil && len(g.Owners) > 1}

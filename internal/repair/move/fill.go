@@ -3,7 +3,6 @@ package move
 import (
 	"bytes"
 	"cmp"
-	"maps"
 	"math"
 	"slices"
 
@@ -37,15 +36,17 @@ type Fill struct {
 // CannotFill reports whether an error of Fill says that a source is too old to send pages.
 func CannotFill(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invalid) }
 
-// Fill heals the partitions of job. After an error the next call goes on where this one was, unless
-// more was lost or the owners of a partition have changed. Only one goroutine may call it.
+// Fill heals the partitions of job. After an error the next call goes on where this one was,
+// unless the epoch has changed or more was lost. Only one goroutine may call it.
 func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	x := &m.filling
 	x.Mover = m
-	x.dropOutdatedCursors(v, job)
 	x.view = v
 	x.began = job.Began
 	x.fill = job
+	if x.valid != job.Began {
+		x.cursors, x.valid = map[int]cursor{}, job.Began
+	}
 	f := x.newFeed(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
 	defer f.close()
 	for f.more() && !CannotFill(f.failed) {
@@ -56,17 +57,6 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 		}
 	}
 	return cmp.Or(f.failed, m.store.Unchanged(job.Began))
-}
-
-// dropOutdatedCursors keeps those cursors of the last fill that hold for the next one, which is in the epoch of v.
-func (x *pass) dropOutdatedCursors(v *cluster.View, next *Fill) {
-	last := x.fill
-	sameLoss := last != nil && last.Loss.UpTo == next.Loss.UpTo && x.store.Moment(last.Began.Epoch) == last.Began
-	if !sameLoss {
-		x.cursors = map[int]cursor{}
-		return
-	}
-	maps.DeleteFunc(x.cursors, func(p int, _ cursor) bool { return v.Ring.Changed(p) > last.Began.Epoch })
 }
 
 // fillSources is sources for a fill. The one with the UID first comes first.
@@ -111,11 +101,11 @@ func (x *pass) fillChunk(f *feed) error {
 	}
 	done, horizons := x.view.Ring.NewSet(), make([]vclock.Dot, x.view.Ring.Partitions())
 	for p, at := range reached {
-		if at.done { // It keeps its last cursor, since a new epoch may keep it from being declared healed.
+		x.cursors[p] = at
+		if at.done {
 			done.Add(p)
 			horizons[p] = store.HorizonDot(at.horizon.Recorded)
-		} else {
-			x.cursors[p] = at
+			delete(x.cursors, p)
 		}
 	}
 	if done.Len() == 0 {
@@ -126,7 +116,6 @@ func (x *pass) fillChunk(f *feed) error {
 	} else if err != nil {
 		return err
 	}
-	maps.DeleteFunc(x.cursors, func(p int, _ cursor) bool { return done.Has(p) })
 	x.fill.Healed(done.Len())
 	return nil
 }

@@ -77,7 +77,7 @@ type pass struct {
 	allowance pace.Allowance // lasts from pass to pass
 
 	// cursors are those of partitions of which a part is durable. They last from pass to pass, as
-	// long as the move is the same and no more is lost, which valid tells. For a fill see dropOutdatedCursors.
+	// long as the move is the same and no more is lost.
 	cursors map[int]cursor
 	valid   store.Moment
 }
