@@ -162,7 +162,7 @@ func (t *Tree) takeGroup() wal.Group {
 func (t *Tree) coverGroup(g *wal.Group) error {
 	err := t.cover(t.activeSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.tight.Load() {
-		return nil // While space is tight, checkHeadroom has refused the values already.
+		return nil // While space is tight, checkHeadroom has refused the values already, but for a few that are owed.
 	}
 	kick(t.space.look)
 	if storesUserValue(g) {

@@ -50,7 +50,7 @@ const (
 	headroomEvery = 10*time.Second + 53*time.Nanosecond
 	// gaugeWithin is how long writers wait for a look at a volume that may be nearly full.
 	gaugeWithin = time.Second
-	// outrunPause is how long the log waits for merges after each leastSlack bytes that it takes from their room.
+	// outrunPause is how long the log waits for merges whenever it has taken leastSlack bytes or more from their room.
 	outrunPause = 250 * time.Millisecond
 	// Free space is checked again after 1/slackShare of the spare space was written.
 	// That amount is at least leastSlack and, since other programs use the volume too,
@@ -176,10 +176,11 @@ func (t *Tree) gaugeNow() (merge, slack int64) {
 	tight := slack < 0
 	t.space.short.Store(-slack)
 	t.space.excess.Store(v.toDelete(-slack))
-	t.space.credit.Store(free - memory - merge) // Only the margin: with less than that, deletes could outrun the merges.
+	// Owed values get only the margin, or deletes could outrun the merges. Each of their bytes takes room several times.
+	t.space.credit.Store((free - memory - merge) / slackShare)
 	spare := slack
 	if tight {
-		written := t.space.claimed.Load() - t.load.reading.Load() // Running merges will give that back.
+		written := max(t.space.claimed.Load()-t.load.reading.Load(), 0) // Running merges will give that back.
 		spare = free + written - v.unflushed() - merge
 	}
 	t.space.outrun.Store(spare < 0)

@@ -235,7 +235,9 @@ func (t *Tree) shut() error {
 func (t *Tree) markEnd() error {
 	at := t.log.At()
 	end := base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}
-	if t.failure() != nil || t.log.Unsynced() || t.manifest.State().LogEnd == end {
+	// An end before the log's first segment would later count as evidence that this segment never had a group.
+	state := t.manifest.State()
+	if t.failure() != nil || t.log.Unsynced() || state.LogEnd == end || end.Segment < state.LogFrom {
 		return nil
 	}
 	err := t.applyEdit(manifest.Edit{LogEnd: end, NextFile: t.nextFile.Load()})

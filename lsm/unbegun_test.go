@@ -16,6 +16,7 @@ import (
 
 	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/manifest"
 	"example.com/kvstore/lsm/internal/wal"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -204,7 +205,9 @@ func nameEmptySegmentOnFullVolume(t *testing.T, then aftermath) (rebooted *vfs.M
 		room.Store(true)
 		c = c.plus(fill(t, tree, 1000, 1))
 	}
-	if then.closed {
+	if then.closed { // Those releases recorded the log's end even before its first segment.
+		at := tree.log.At()
+		require.NoError(t, tree.applyEdit(manifest.Edit{LogEnd: base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}}))
 		require.NoError(t, tree.Close())
 	}
 	require.Equal(t, segment, tree.manifest.State().LogFrom)
@@ -253,6 +256,28 @@ func TestEmptyFirstSegmentWithEvidence(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestEmptyFirstSegmentStaysPassedOver restarts on a full volume after the evidence has gone.
+func TestEmptyFirstSegmentStaysPassedOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk, c, _ := nameEmptySegmentOnFullVolume(t, aftermath{rotated: true})
+		full := vfs.Faulty(disk, func(op vfs.Op) error {
+			if op.Kind == vfs.OpCreate && (strings.HasSuffix(op.Name, ".log") || strings.HasSuffix(op.Name, ".table")) {
+				return vfs.ErrNoSpace
+			}
+			if op.Kind == vfs.OpRename && strings.HasSuffix(op.Name, ".log") {
+				return vfs.ErrNoSpace
+			}
+			return nil
+		})
+		for range 2 {
+			tree := open(t, small(full))
+			c.exactly(t, "opened", tree)
+			tree.log.Shed()
+			require.NoError(t, tree.Close())
+		}
+	})
 }
 
 // TestEmptyFirstSegmentWithoutEvidence is refused where lost writes would look the same, and follows the error's advice.

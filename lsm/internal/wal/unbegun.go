@@ -26,7 +26,7 @@ import (
 // A table that is newer than the later segment counts too, since that is what a restart with room has left.
 // If no segment has a group, the evidence is a Close that found the log's end before its first segment.
 //
-// The last two are no proof against a disk that has lost writes although it confirmed their syncs. Replay
+// That table and that Close are no proof against a disk that has lost writes although it confirmed their syncs. Replay
 // therefore tells its caller, who must not keep quiet about it.
 //
 // Without any evidence the directory is just what lost writes would leave. Only the operator knows whether a
