@@ -92,7 +92,7 @@ func TestSimLoneCopyBehindAClosedTimestamp(t *testing.T) {
 		fillVolume(c, 0)
 		fillVolume(c, 1)
 		ctx, db := c.T.Context(), c.Node(holder).DB()
-		for i := range 10 { // A full volume does not take so much, even for a round.
+		for i := range 10 { // A full volume takes none of these, even for a round.
 			_, err := db.Put(ctx, fmt.Sprint("lone", i), make([]byte, 1<<20), kvstore.One)
 			require.NoError(c.T, err)
 		}

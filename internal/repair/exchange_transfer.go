@@ -60,7 +60,7 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 	default:
 		var left [][]byte
 		left, err = x.send(m.Wanted, tokens[0], over)
-		if x.forNeeds {
+		if x.forNeeds || x.purpose == merge { // A full partner fetches what it lacks in its own merge.
 			err = unlessNoSpace(err)
 		}
 		if len(left) > 0 { // The next piece begins with the keys for which there was no time.

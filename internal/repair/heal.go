@@ -288,7 +288,8 @@ func (r *Repair) fill(v *cluster.View, partitions ring.Set, loss store.Loss) (re
 		r.events.Healed(Event{Partitions: healed})
 	}
 	if move.CannotFill(failed) {
-		return partitions, nil
+		rest, failed, err = partitions, nil, nil
 	}
+	r.mover.RewindFill(rest)
 	return rest, cmp.Or(failed, err)
 }

@@ -46,7 +46,7 @@ type round struct {
 	merging  atomic.Bool   // the merge has begun
 	merged   chan struct{} // closed when it has ended, and the two fields below are set
 	mergeErr error
-	unstored ring.Set // the partitions that it has not finished, if a full volume has ended it
+	unstored ring.Set // the partitions of which its last piece had records to fetch, if a full volume has ended it
 }
 
 func (x *round) expired() bool { return run.Now().UnixNano() > x.expires.Load() }
@@ -219,15 +219,16 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 		if piece.Partitions.Len() == 0 {
 			continue
 		}
-		failed, unfinished := 0, piece.Partitions
+		failed := 0
 		after := func(result Result, err error) error {
 			if errors.Is(err, errs.NoSpace) {
+				x.unstored = result.differed
 				return errs.NoSpace
 			}
 			if err != nil {
 				failed++
 			} else {
-				failed, unfinished = 0, unfinished.Without(result.Covered(v, unfinished))
+				failed = 0
 				x.progress.Store(progress(v, piece.Partitions, i, len(others), result.End))
 			}
 			if r.store.Place().Number != x.moment.Epoch { // The round can no longer be recorded.
@@ -250,7 +251,6 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 		switch {
 		case err == nil || !defences.AllOwners:
 		case errors.Is(err, errs.NoSpace):
-			x.unstored = unfinished
 			return err
 		default:
 			return errs.NotReady

@@ -43,6 +43,9 @@ func TestSimHorizonsRiseBesideFullNode(t *testing.T) {
 		rand.NewChaCha8([32]byte{}).Read(value)
 		large, err := db.Put(ctx, "large", value)
 		require.NoError(c.T, err)
+		c.Stop(2) // Its sums are then unknown, so all partitions are merged.
+		c.Restart(2)
+		full = c.Node(2).DB()
 		sim.Until(c, 3*time.Minute, "a horizon in another partition", func() bool { return hasPassed("small", large) })
 		require.Equal(c.T, 2, sim.Holders(c, "large", value))
 		require.False(c.T, hasPassed("large", large))

@@ -46,8 +46,8 @@ type source struct {
 }
 
 // A listing is a scan of one owner's copy, and how far it has come. It outlasts a failed page, or one that takes
-// longer than the time between two failures would never end. The pause hides no write, since the link reports
-// meanwhile, as it does between any two pages.
+// longer than the time between two failures would never end. The pause hides no write, just as that between any
+// two pages does not: the link reports meanwhile, and without reports a listing proves only what was stored before it began.
 type listing struct {
 	// These are the time, and the state of the source and of its link, before the first page.
 	began     instant

@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -57,6 +58,14 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 		}
 	}
 	return cmp.Or(f.failed, m.store.Unchanged(job.Began))
+}
+
+// RewindFill has a later Fill begin the partitions at their first token. That must precede an exchange of them: one with a
+// damaged owner may bring purged values, which only a page that is held against them takes away again.
+func (m *Mover) RewindFill(partitions ring.Set) {
+	for p := range partitions.All() {
+		delete(m.filling.cursors, p)
+	}
 }
 
 // fillSources is sources for a fill. The one with the UID first comes first.
