@@ -23,6 +23,17 @@ func fillVolume(c *kvtest.Cluster, node int) {
 	}
 }
 
+// overfillVolume is fillVolume that also takes the margin in which a node would store the values that a round brings.
+func overfillVolume(c *kvtest.Cluster, node int) {
+	fillVolume(c, node)
+	disk := c.Node(node).Disk()
+	free, err := disk.Free(".")
+	require.NoError(c.T, err)
+	capacity := disk.Used() + free
+	disk.SetCapacity(capacity - capacity/8)
+	time.Sleep(11 * time.Second)
+}
+
 // putBallast gives each node a table, so that it keeps room for a merge.
 func putBallast(c *kvtest.Cluster) {
 	noise := make([]byte, 600_000)
@@ -120,9 +131,9 @@ func TestSimReadsOnFullVolumes(t *testing.T) {
 			}
 		}
 		putAll(kvstore.All, "first", keys...)
-		fillVolume(c, 0)
+		overfillVolume(c, 0)
 		putAll(kvstore.Quorum, "acknowledged", append(keys, "not overwritten")...)
-		fillVolume(c, 1)
+		overfillVolume(c, 1)
 		putAll(kvstore.One, "at one owner", append(keys, "new")...)
 		fillVolume(c, 2)
 
