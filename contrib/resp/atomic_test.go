@@ -2,6 +2,7 @@ package resp
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,8 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/older"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/vclock"
 )
 
 // together runs a client at each member, and waits for all.
@@ -199,6 +202,21 @@ func TestTransactionDoesNotRunWithoutItsWatch(t *testing.T) {
 		c.Settle()
 		require.Equal(t, "*-1", at[0].pipe("MULTI", "SET k v", "EXEC")[2])
 		require.Equal(t, "*1 +OK", at[0].pipe("WATCH k", "MULTI", "SET k v", "EXEC")[3])
+	})
+}
+
+func TestStepRefusesAValueWithTheLastStamp(t *testing.T) {
+	withWires(t, nil, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
+		for command, m := range map[string]crdt.Mutation{
+			"INCR k":   {Kind: crdt.CounterKind, Delta: 1},
+			"SADD k y": {Kind: crdt.SetKind, Add: []string{"x"}},
+		} {
+			state, err := crdt.State{}.Apply(m, vclock.Dot{Stamp: math.MaxUint64, Actor: vclock.StrongActor})
+			require.NoError(t, err)
+			_, err = c.Node(0).Put(t.Context(), "k", state.Append(nil))
+			require.NoError(t, err)
+			require.Contains(t, at[0].pipe("MULTI", command, "EXEC")[2], "WRONGTYPE")
+		}
 	})
 }
 

@@ -2,6 +2,7 @@ package resp
 
 import (
 	"errors"
+	"math"
 	"time"
 
 	"example.com/kvstore"
@@ -53,9 +54,16 @@ func (d *draft) expiry() time.Time {
 	return d.Expires
 }
 
+// lastUsableStamp is the highest that leaves a step room for its dots. No clock reaches it, but a SET may store bytes that
+// read as a counter with any stamp.
+const lastUsableStamp = math.MaxUint64 - 1<<32
+
 // mutate changes a counter or set, which stays one that the node can merge.
 func (d *draft) mutate(m crdt.Mutation) error {
 	state, changes := d.state, []crdt.Mutation{m}
+	if max(d.seen.Max().Stamp, state.Context().Max().Stamp) > lastUsableStamp {
+		return errWrongType
+	}
 	switch {
 	case state.Kind() == m.Kind && m.Kind == crdt.SetKind && d.exists():
 		if err := m.Check(); err != nil {
