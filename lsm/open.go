@@ -453,19 +453,7 @@ func (r *recovery) passOver(segment uint64, found wal.Recovered) error {
 		}
 		r.loss = manifest.Edit{}
 	}
-	if err := t.declareEmpty(segment); err != nil {
-		t.o.Logger.Warn("lsm: the next start may ask about the empty segment again", "error", err)
-	}
 	return r.renew(segment, found)
-}
-
-// declareEmpty records that a segment was passed over. The evidence for that goes when released segments are used again.
-func (t *Tree) declareEmpty(segment uint64) error {
-	f, err := t.o.FS.Create(path.Join(t.dir, base.LogName(segment)+base.EmptySuffix))
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Close(), t.o.FS.SyncDir(t.dir))
 }
 
 // doubtLog notes that any record may have been lost with a segment.

@@ -258,28 +258,6 @@ func TestEmptyFirstSegmentWithEvidence(t *testing.T) {
 	}
 }
 
-// TestEmptyFirstSegmentStaysPassedOver restarts on a full volume after the evidence has gone.
-func TestEmptyFirstSegmentStaysPassedOver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		disk, c, _ := nameEmptySegmentOnFullVolume(t, aftermath{rotated: true})
-		full := vfs.Faulty(disk, func(op vfs.Op) error {
-			if op.Kind == vfs.OpCreate && (strings.HasSuffix(op.Name, ".log") || strings.HasSuffix(op.Name, ".table")) {
-				return vfs.ErrNoSpace
-			}
-			if op.Kind == vfs.OpRename && strings.HasSuffix(op.Name, ".log") {
-				return vfs.ErrNoSpace
-			}
-			return nil
-		})
-		for range 2 {
-			tree := open(t, small(full))
-			c.exactly(t, "opened", tree)
-			tree.log.Shed()
-			require.NoError(t, tree.Close())
-		}
-	})
-}
-
 // TestEmptyFirstSegmentWithoutEvidence is refused where lost writes would look the same, and follows the error's advice.
 func TestEmptyFirstSegmentWithoutEvidence(t *testing.T) {
 	for name, then := range map[string]aftermath{

@@ -6,6 +6,7 @@ import (
 	"io"
 	"path"
 	"slices"
+	"strings"
 
 	"example.com/kvstore/lsm/vfs"
 )
@@ -20,7 +21,8 @@ type borrowedFS struct {
 // add makes a file appear under another name, if the engine needs it.
 func (b borrowedFS) add(from, to string) error {
 	table := path.Ext(from) == ".table"
-	if !table && path.Ext(from) != ".log" && !slices.Contains([]string{"manifest", "checkpoint", "checkpoint.tmp"}, path.Base(from)) {
+	ofLog := strings.HasSuffix(from, ".log") || strings.HasSuffix(from, ".log.empty")
+	if !table && !ofLog && !slices.Contains([]string{"manifest", "checkpoint", "checkpoint.tmp"}, path.Base(from)) {
 		return nil
 	}
 	w, err := b.Create(to)
