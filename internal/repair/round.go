@@ -31,6 +31,8 @@ const (
 	roundsAtOnce = 4
 	// stepTries is how often a step is asked for that neither finishes nor advances.
 	stepTries = 30
+	// maxRefusals is how often a round begins again without what a full owner cannot store. Each try repeats the others' merges.
+	maxRefusals = 4
 	// While one owner merges, the others are asked every remindEvery, well within roundExpires. They
 	// are asked once more before the last step if a merge took more than recheckAfter.
 	remindEvery, recheckAfter = 2 * time.Minute, 100 * time.Millisecond
@@ -118,14 +120,17 @@ func (r *Repair) round(v *cluster.View, g cluster.Group, again uint64) error {
 			return nil
 		}
 	}
-	for !r.life.Stopped() {
+	for refusals := 0; !r.life.Stopped(); {
 		part := g
 		part.Partitions = r.next(v, g)
 		lost, err := r.tryRound(v, part, again)
 		if errors.Is(err, errTooLong) {
 			continue // r.next now gives fewer partitions.
 		}
-		if !part.Partitions.Overlaps(lost) {
+		if errors.Is(err, errs.NoSpace) {
+			refusals++
+		}
+		if !part.Partitions.Overlaps(lost) || refusals > maxRefusals {
 			return err
 		}
 		g.Partitions = g.Partitions.Without(lost)
