@@ -128,12 +128,28 @@ func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
 		m.life.Logger.Error("kvstore: this node has joined, but its options do not fit the cluster", "err", err)
 		m.unfit.Store(&err)
 	}
-	m.store.SaveIdentity(chain)
+	m.saveIdentity(chain)
 	for _, e := range epochs {
 		m.life.Logger.Info("kvstore: new epoch", "epoch", e.Number, "members", len(e.Members))
 		m.cfg.EpochLearned(e.Number, len(e.Members))
 	}
 	return nil
+}
+
+// saveIdentity brings the second copy of the epochs up to date. On a slow disk the loop does not wait for its two syncs, or
+// the others would take this node for dead at each epoch, and cancel the move that brings it data (TestSimSlowJoinerOfOneNode).
+func (m *members) saveIdentity(chain []*topology.Epoch) {
+	m.newestChain.Store(&chain)
+	save := func() {
+		m.savingIdentity.Lock()
+		defer m.savingIdentity.Unlock()
+		m.store.SaveIdentity(*m.newestChain.Load())
+	}
+	if m.store.Keys.SyncTime.IsSlow() {
+		m.life.Go(save)
+	} else {
+		save()
+	}
 }
 
 // checkMembership takes this node out of service if it is no member, or about to be none.

@@ -63,6 +63,10 @@ type members struct {
 	reported    reported
 	elapsed     elapsed
 
+	// These are for saveIdentity.
+	newestChain    atomic.Pointer[[]*topology.Epoch]
+	savingIdentity run.Semaphore
+
 	// Read by any goroutine.
 	reach     reach
 	rejected  rejected
@@ -96,6 +100,7 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 	m.seeds = newSeeds(m.cfg.Seeds, addr, m.ready.Load)
 	m.meeting.clusters, m.meeting.memberBoots = map[string][16]byte{}, map[uint64]bool{}
 	m.inquiries.reset()
+	m.savingIdentity = run.NewSemaphore(1)
 	self := topology.Member{Addr: addr, UID: me.UID, Node: ring.Node{ID: me.ID, Zone: m.cfg.Zone, DataCenter: m.cfg.DataCenter, Weight: m.cfg.Weight}}
 	if len(chain) == 0 {
 		if chain, err = m.prepareFounding(self); err != nil {

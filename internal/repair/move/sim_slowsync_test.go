@@ -56,6 +56,23 @@ func TestSimSlowSyncs(t *testing.T) {
 	}
 }
 
+// TestSimSlowJoinerOfOneNode: the only owner needs the joiner for its quorum, and so cancels the move if that seems dead.
+// The syncs of an epoch must not make it seem so.
+func TestSimSlowJoinerOfOneNode(t *testing.T) {
+	o := &kvtest.Options{Nodes: 1, Spares: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 8 }}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Settle()
+		sim.PutNoise(c, 20, 100, kvstore.All)
+		c.SlowDisk(1, 4900*time.Millisecond)
+		defer c.SlowDisk(1, 0)
+		c.Restart(1)
+		sim.Until(c, 3*time.Minute, "the end of the join", func() bool {
+			s := sim.Status(c, 0)
+			return len(s.Members) == 2 && s.Change == nil && !s.Members[1].Joining
+		})
+	})
+}
+
 // TestSimPutsUnderLoadOnSlowDisks keeps the logs busy, so that each write waits for two syncs.
 func TestSimPutsUnderLoadOnSlowDisks(t *testing.T) {
 	const syncTime = 4900 * time.Millisecond
