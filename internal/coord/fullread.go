@@ -22,6 +22,8 @@ import (
 type loneCopies struct {
 	holders dispute // by UID; the next attempt leaves them out
 	needed  bool    // an attempt without them has failed
+	// triedWithoutFull says that the full owners have stood in holders once: see avoidFull.
+	triedWithoutFull bool
 }
 
 // avoid notes the owners that hold a refused record, and reports whether another attempt can do without them.
@@ -34,6 +36,20 @@ func (l *loneCopies) avoid(targets []cluster.Target, need replica.Need, holders 
 	}
 	l.holders = nil
 	return false
+}
+
+// avoidFull notes the full owners that lack a record, and reports whether the next attempt leaves them out. It does if the
+// owners with room are enough. These mostly have the record, and a write-back would wait for their syncs at every read.
+func (l *loneCopies) avoidFull(targets []cluster.Target, need replica.Need, holders uint64) bool {
+	full := where(targets, func(t cluster.Target) bool { return t.Full })
+	if full&^holders == 0 || l.holders != nil || l.needed || l.triedWithoutFull {
+		return false
+	}
+	if !need.Possible(full|betterAvoided(targets, need), len(targets)) {
+		return false
+	}
+	l.holders, l.triedWithoutFull = uidsOf(targets, full), true
+	return true
 }
 
 // isRefusal reports whether a write-back has failed because owners take no values.

@@ -214,6 +214,10 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 	}
 	step := facts.next()
 	if step == stepAnswer {
+		asksOthers := !holders.Met(out.holders) && out.Record.Found() && r.lone.avoidFull(targets, need, out.holders)
+		if asksOthers {
+			return stepAgain, nil
+		}
 		var again bool
 		again, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
 		switch {

@@ -117,6 +117,26 @@ func TestSimLoneCopyBehindAClosedTimestamp(t *testing.T) {
 	})
 }
 
+// TestSimReadsAtAFullOwnerWriteNothingBack: what a full owner has missed is read from the two others. A write-back could wait
+// for a sync at one of them, at every read.
+func TestSimReadsAtAFullOwnerWriteNothingBack(t *testing.T) {
+	sim.Run(t, 1, &kvtest.Options{Stall: time.Hour}, func(c *kvtest.Cluster) {
+		c.Settle()
+		putBallast(c)
+		overfillVolume(c, 0)
+		ctx, full, value := c.T.Context(), c.Node(0).DB(), make([]byte, 500_000)
+		_, err := c.Node(1).DB().Put(ctx, "missed", value)
+		require.NoError(c.T, err)
+		time.Sleep(time.Minute)
+		require.Equal(c.T, 2, sim.Holders(c, "missed", value))
+
+		it, err := full.Get(ctx, "missed")
+		require.NoError(c.T, err)
+		require.Equal(c.T, value, it.Value)
+		require.Zero(c.T, full.Metrics().WriteBacks)
+	})
+}
+
 // TestSimReadsOnFullVolumes fills three volumes one after the other, so that each holds other writes.
 func TestSimReadsOnFullVolumes(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Stall: time.Hour}, func(c *kvtest.Cluster) {
