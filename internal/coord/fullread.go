@@ -22,8 +22,6 @@ import (
 type loneCopies struct {
 	holders dispute // by UID; the next attempt leaves them out
 	needed  bool    // an attempt without them has failed
-	// triedWithoutFull says that the full owners have stood in holders once: see avoidFull.
-	triedWithoutFull bool
 }
 
 // avoid notes the owners that hold a refused record, and reports whether another attempt can do without them.
@@ -38,18 +36,28 @@ func (l *loneCopies) avoid(targets []cluster.Target, need replica.Need, holders 
 	return false
 }
 
-// avoidFull notes the full owners that lack a record, and reports whether the next attempt leaves them out. It does if the
-// owners with room are enough. These mostly have the record, and a write-back would wait for their syncs at every read.
-func (l *loneCopies) avoidFull(targets []cluster.Target, need replica.Need, holders uint64) bool {
+// A detour is one attempt of a read without the full owners, of which one lacks the record. The owners with room mostly have
+// it, and a write-back could wait for their syncs at every read.
+type detour struct {
+	full  dispute // by UID; nil unless the next attempt is that one
+	taken bool
+}
+
+// take reports whether the next attempt is the detour. That needs enough owners with room.
+func (d *detour) take(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	full := where(targets, func(t cluster.Target) bool { return t.Full })
-	if full&^holders == 0 || l.holders != nil || l.needed || l.triedWithoutFull {
+	if d.taken || full&^holders == 0 || !need.Possible(full|betterAvoided(targets, need), len(targets)) {
 		return false
 	}
-	if !need.Possible(full|betterAvoided(targets, need), len(targets)) {
-		return false
-	}
-	l.holders, l.triedWithoutFull = uidsOf(targets, full), true
+	d.full, d.taken = uidsOf(targets, full), true
 	return true
+}
+
+// end follows each attempt, and reports whether that was the detour.
+func (d *detour) end() bool {
+	was := d.full != nil
+	d.full = nil
+	return was
 }
 
 // isRefusal reports whether a write-back has failed because owners take no values.

@@ -111,6 +111,7 @@ type reading struct {
 	lastOverwritten         vclock.Dot
 	firmSearch              firmSearch
 	lone                    loneCopies
+	detour                  detour
 }
 
 // getHere coordinates a read on this node.
@@ -192,8 +193,13 @@ func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targ
 		call.shunned = append(call.shunned, r.lone.holders.shunned(targets, need)...)
 	}
 	until := r.deadline
-	if r.firmSearch == askedOthers { // The others may hang, and the read can do without them.
+	if r.firmSearch == askedOthers {
 		call.shunned = append(call.shunned, r.unfirmOwners.shunned(targets, need)...)
+	}
+	if r.detour.full != nil {
+		call.shunned = append(call.shunned, r.detour.full.shunned(targets, need)...)
+	}
+	if r.firmSearch == askedOthers || r.detour.full != nil { // The others may hang, and the read can do without them.
 		call.dispensable = true
 		until = run.Earlier(until, run.Now().Add(patienceForOthers(targets, need, r.deadline)))
 	}
@@ -204,6 +210,10 @@ func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targ
 // follow decides what comes after an attempt, and does that unless it ends the read.
 func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult) (readStep, error) {
 	f := &r.failure
+	wasDetour := r.detour.end()
+	if wasDetour && out.Verdict != replica.Done && out.lacksRoom == 0 && hasTime(ctx, r.deadline) {
+		return stepAgain, nil
+	}
 	var holders replica.Need
 	if out.Verdict == replica.Done {
 		holders = holdersNeeded(targets, f.Level, need, out.settled || f.stranded)
@@ -214,7 +224,8 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 	}
 	step := facts.next()
 	if step == stepAnswer {
-		asksOthers := !holders.Met(out.holders) && out.Record.Found() && r.lone.avoidFull(targets, need, out.holders)
+		needsWriteBack := !holders.Met(out.holders) && out.Record.Found()
+		asksOthers := needsWriteBack && r.lone.holders == nil && r.detour.take(targets, need, out.holders)
 		if asksOthers {
 			return stepAgain, nil
 		}

@@ -167,8 +167,8 @@ func betterAvoided(targets []cluster.Target, need replica.Need) uint64 {
 	return where(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// patienceForOthers is how long a read waits for owners that may be firm, before it takes a ballot. Where most owners
-// are slow, a ballot is slower still, and its writes would add to their load. So only the time for one is kept back.
+// patienceForOthers is how long a read waits for owners that may spare it a ballot or a write-back. Where most owners
+// are slow, those are slower still, and would add to their load. So only the time for one is kept back.
 func patienceForOthers(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := where(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {
