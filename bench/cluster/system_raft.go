@@ -21,10 +21,11 @@ import (
 
 func init() {
 	systems["raft"] = system{open: openRaft, atLeader: true, alwaysSyncs: true}
+	systems["raft-spread"] = system{open: openRaft, alwaysSyncs: true}
 }
 
 // A raftNode is a map in memory behind hashicorp/raft. Followers forward calls to the leader
-// over net/rpc, which only the failure suite needs.
+// over net/rpc, which the system raft-spread and the failure suite need.
 type raftNode struct {
 	config  nodeConfig
 	raft    *raft.Raft
