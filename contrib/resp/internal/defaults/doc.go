@@ -38,6 +38,7 @@
 //	rules_redis_test.go  what Redis commands make of it
 //	model_test.go        the sequential model, which adds time, versions and siblings
 //	excuses_test.go      all that the manual does not promise
-//	judge_test.go        runs Porcupine, and shortens a history that fails
+//	judge_test.go        prepares a history, and shortens one that fails
+//	search_test.go       runs Porcupine, and keeps its search narrow
 //	planted_test.go      histories that the judge must refuse, or accept
 package defaults

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/anishathalye/porcupine"
-
 	"example.com/kvstore"
 )
 
@@ -45,48 +43,6 @@ func (h *history) overlapping(o *op) []*op {
 		endedBefore := other.end < o.start && other.outcome != unknown
 		return other.id == o.id || endedBefore || other.start > o.end
 	})
-}
-
-// maxSteps bounds the search for an order. No history is meant to come near it.
-const maxSteps = 1_000_000
-
-// linearizable reports whether one order of the ops explains all their results, the excuses aside. Those widen the search,
-// and are seldom needed, so it allows one more after each failure.
-func (h *history) linearizable() bool {
-	for allowed := range excuses {
-		if h.hasOrder(excuses[:allowed+1]) {
-			return true
-		}
-	}
-	return false
-}
-
-func (h *history) hasOrder(allowed []excuse) bool {
-	operations := []porcupine.Operation{{Input: endOfHistory, Call: int64(forever), Return: int64(forever)}}
-	for _, o := range h.judged(allowed) {
-		returned := o.end
-		if o.outcome == unknown { // It may wait for endOfHistory. Before that, the model keeps it within its end.
-			returned = forever
-		}
-		operations = append(operations, porcupine.Operation{Input: o, Call: int64(o.start), Return: int64(returned)})
-	}
-	steps := 0
-	model := porcupine.NondeterministicModel{
-		Init:  func() []any { return []any{initialState()} },
-		Equal: func(a, b any) bool { return a.(state).equal(b.(state)) },
-		Hash:  func(s any) uint64 { return s.(state).hash() },
-		Step: func(before, o, _ any) (after []any) {
-			steps++
-			if steps > maxSteps {
-				panic("this history is too hard to judge:\n" + h.String())
-			}
-			for _, s := range before.(state).step(o.(*op)) {
-				after = append(after, s)
-			}
-			return after
-		},
-	}
-	return porcupine.CheckOperations(model.ToModel(), operations)
 }
 
 // judged gives copies of the ops that need a place in the order, as the excuses leave them.

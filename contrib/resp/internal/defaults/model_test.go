@@ -51,7 +51,6 @@ type facts struct {
 	expired   bool          // the last value has expired, and the version of such a one need not match anything
 	now       time.Duration // the last op has not taken effect before this time
 	past      marks         // the ops so far
-	over      bool          // all answered ops have had their place, and the others never take effect
 }
 
 func initialState() state { return state{facts: facts{unchanged: witnesses{origin, origin}}} }
@@ -70,16 +69,9 @@ func (s state) hash() uint64 {
 	return h.Sum64()
 }
 
-// endOfHistory follows all answered ops. An op of unknown outcome that changes nothing has its place only after this,
-// which spares the search all other places.
-var endOfHistory = &op{}
-
 // step gives all states to which an op can lead with the result that it has had. It gives none if the op cannot come next.
 func (s state) step(o *op) (next []state) {
-	switch {
-	case o == endOfHistory, s.over:
-		return []state{{facts: facts{over: true}}}
-	case s.past&o.follows != o.follows, s.past&o.precedes != 0, s.now > o.end:
+	if s.past&o.follows != o.follows || s.past&o.precedes != 0 || s.now > o.end {
 		return nil
 	}
 	s.past |= o.mark

@@ -142,6 +142,16 @@ var plants = map[string]func(p *plant, right bool){
 		p.get(4, 5, "2")
 		p.get(6, 7, "1")
 	},
+	"each of several puts may come back, but only once": func(p *plant, right bool) {
+		p.disturbed = true
+		for _, text := range []string{"1", "2", "3"} {
+			p.put(1, 20, text)
+		}
+		for i, text := range []string{"1", "2", "3", "1", "2", "3", choose(right, "3", "1")} {
+			start := time.Duration(2 + 2*i)
+			p.get(start, start+1, text)
+		}
+	},
 	"a put comes back only over another put": func(p *plant, right bool) {
 		p.disturbed = true
 		p.put(1, 9, "1")
@@ -178,4 +188,38 @@ func TestJudgeTellsRightFromWrong(t *testing.T) {
 			require.NotEmpty(t, wrong.verdict())
 		})
 	}
+}
+
+// The put of 2 shows beside two causal puts, and then replaces them. The order that first comes to hand has it before them,
+// and fails only at the Get of 2. Until then four other puts race, for each of which the excuses allow three more ops.
+func TestJudgeFindsOneExcuseAmongManyRacingWrites(t *testing.T) {
+	p := plant{history{disturbed: true}}
+	replace := func(start, end time.Duration, text string, basis *op) {
+		p.add("DB.Put Replaces", start, end, arguments{text: text, basis: p.markOf(basis)}, done)
+	}
+	first := p.put(1, 2, "1")
+	p.get(3, 11, "6").saw.siblings = &[]string{"2", "3", "6"}
+	p.put(4, 17, "2").version = kvstore.NewVersion(2)
+	replace(5, 8, "3", first)
+	p.put(7, 24, "4")
+	replace(9, 13, "6", first)
+	p.put(12, 19, "7")
+	p.put(14, 23, "9")
+	alone := p.get(15, 21, "2")
+	alone.version, alone.saw.siblings = kvstore.NewVersion(2), &[]string{"2"}
+	p.put(18, 25, "11")
+	replace(22, 26, "12", alone)
+	p.get(27, 28, "12").saw.siblings = &[]string{"11", "12"}
+	require.Empty(t, p.verdict())
+}
+
+// A crash leaves all commands of a pipeline open. Each of their orders makes another value, and the right one has none of them.
+func TestJudgePassesOverManyWritesThatWereLost(t *testing.T) {
+	var p plant
+	p.put(1, 2, "1")
+	for _, suffix := range strings.Split("abcdefghij", "") {
+		p.command("APPEND key suffix", 3, 4, "APPEND k "+suffix, "").outcome = unknown
+	}
+	p.get(5, 6, "1")
+	require.Empty(t, p.verdict())
 }
