@@ -22,6 +22,8 @@ word="($number|[0-9]*[A-Za-z-][0-9A-Za-z-]*)"
 	fail "give a version such as v0.5.0 or v1.0.0-rc.1; from v2 on Go wants other module paths"
 [[ $module != example.com/* ]] ||
 	fail "nobody can fetch $module; run tools/set-module-path.sh with the real path, and commit"
+grep -qF "Version = \"$version\"" internal/base/release/release.go ||
+	fail "the programs would tell another version; set $version in internal/base/release/release.go, and commit"
 [[ -z $(git status --porcelain) ]] || fail "the work tree has changes; commit them first"
 tags=("$version" "${nested[@]/%//$version}")
 for tag in "${tags[@]}"; do

@@ -44,6 +44,9 @@ git add -A
 [[ $old != example.com/* ]] || refuses set-module-path "$version"
 tools/set-module-path.sh "$module"
 ! git grep -nF "$old" || fail "the old path is left"
+refuses "another version" "$version"
+sed -i.old "s/Version = .*/Version = \"$version\"/" internal/base/release/release.go
+rm internal/base/release/release.go.old
 refuses "commit them" "$version"
 git commit -qam rename
 refuses "give a version" 0.9.0

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"example.com/kvstore/internal/base/release"
 	"example.com/kvstore/internal/wording"
 )
 
@@ -130,7 +131,7 @@ func versionCommand(out *output) *cobra.Command {
 	}
 }
 
-// A build is what the Go tool has recorded of a program. Commit is empty if it was not built in a clone.
+// A build says what a program was made from. Commit is empty if it was not built in a clone.
 type build struct {
 	Version string `json:"version"`
 	Commit  string `json:"commit"`
@@ -138,12 +139,11 @@ type build struct {
 }
 
 func thisBuild() build {
-	b := build{Version: "unknown", Go: runtime.Version()}
+	b := build{Version: release.Version, Go: runtime.Version()}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b
 	}
-	b.Version = info.Main.Version
 	for _, s := range info.Settings {
 		if s.Key == "vcs.revision" {
 			b.Commit = s.Value

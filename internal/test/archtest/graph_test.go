@@ -78,6 +78,7 @@ var graph = map[string]edges{
 	"internal/base/names":      {},
 	"internal/base/older":      {imports: []string{"internal/bridge"}},
 	"internal/base/outlet":     {},
+	"internal/base/release":    {},
 	"internal/base/buffers":    {imports: []string{"lsm/vfs"}},
 	"internal/secret":          {},
 	"internal/wording":         {},
@@ -139,7 +140,7 @@ var graph = map[string]edges{
 	"typed":        {imports: []string{".", "internal/base/run"}, tests: []string{"internal/test/sim", "kvtest"}},
 	"internal/web": {imports: []string{"internal/base/access", "internal/base/outlet", "internal/base/run", "internal/secret"}},
 
-	"internal/web/metrics":  {imports: []string{".", "internal/base/access", "internal/bridge", "internal/cluster"}},
+	"internal/web/metrics":  {imports: []string{".", "internal/base/access", "internal/base/release", "internal/bridge", "internal/cluster"}},
 	"internal/web/itemjson": {imports: []string{".", "crdt"}},
 	"internal/pause":        {imports: []string{"internal/base/errs", "internal/base/run"}},
 	"kvtest":                {imports: []string{".", "client", "crdt", "ring", "vclock", "lsm/vfs", "transport", "internal/base/run", "internal/check"}, modules: []string{porcupine}},

@@ -9,13 +9,13 @@ import (
 	"fmt"
 	"reflect"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/release"
 	"example.com/kvstore/internal/bridge"
 	"example.com/kvstore/internal/cluster"
 )
@@ -114,18 +114,10 @@ func OfCluster(s *kvstore.Status) (all []Sample) {
 	return slices.Concat(all, take(clusterRows, readCluster(s)), ofLinks(s))
 }
 
-// buildInfo tells what the Go tool has recorded of the module kvstore in this program.
-var buildInfo = sync.OnceValue(func() Sample {
-	labels := map[string]string{"version": "unknown", "go_version": runtime.Version()}
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, m := range append(info.Deps, &info.Main) {
-			if m.Path == reflect.TypeFor[kvstore.DB]().PkgPath() {
-				labels["version"] = cmp.Or(cmp.Or(m.Replace, m).Version, "(devel)")
-			}
-		}
-	}
+func buildInfo() Sample {
+	labels := map[string]string{"version": release.Version, "go_version": runtime.Version()}
 	return Sample{prefix + "build_info", "The versions of kvstore and Go; always 1.", labels, 1}
-})
+}
 
 // ofLinks adds up this node's links by the zone that they lead to. A series for each member would make
 // their number squared.

@@ -1,0 +1,23 @@
+package release
+
+import (
+	"os"
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestVersionIsThatOfTheChangelog(t *testing.T) {
+	changelog, err := os.ReadFile("../../../CHANGELOG.md")
+	require.NoError(t, err)
+	heading := regexp.MustCompile(`(?m)^## (\S+)`).FindSubmatch(changelog)
+	require.NotNil(t, heading, "the changelog has no entry")
+
+	newest := string(heading[1])
+	if newest == "Unreleased" {
+		require.Regexp(t, `^v\d+\.\d+\.\d+-dev$`, Version)
+	} else {
+		require.Equal(t, "v"+newest, Version)
+	}
+}
