@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/store"
 	"example.com/kvstore/vclock"
 )
 
@@ -40,7 +41,7 @@ type Call struct {
 }
 
 // CallOf reads the options of any call, for those who implement KV. It fails with ErrInvalid for a
-// TTL that is too short, and for options that do not go together.
+// TTL that is too short, a Cursor that is longer than any key, and options that do not go together.
 func CallOf[Option any](opts []Option) (Call, error) {
 	var w coord.Write
 	err := applyOptions(&w, opts)
@@ -63,6 +64,9 @@ func CallOf[Option any](opts []Option) (Call, error) {
 			ofGroup = group.Prefix(string(o))
 		case Cursor:
 			c.Cursor = o
+			if len(o) > store.MaxKeyBytes {
+				err = errs.Invalidf("the cursor has %d bytes, which is more than any key; use that of an item", len(o))
+			}
 		case detailOption:
 			c.KeysOnly = o == KeysOnly
 		case keyOption:

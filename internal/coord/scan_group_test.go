@@ -146,3 +146,17 @@ func TestDeleteAllTakesSiblingsToo(t *testing.T) {
 	require.NoError(t, g.DeleteAll(ctx, db))
 	require.Empty(t, list(t, db, g))
 }
+
+// A request has 16 bits for the length of its cursor, so the rest of a longer one would become its prefix.
+func TestSimScanRefusesOverlongCursor(t *testing.T) {
+	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Client(nil)} {
+			var refusal error
+			for _, refusal = range kv.Scan(ctx, kvstore.Cursor(strings.Repeat("c", 1<<16))) {
+				break
+			}
+			require.ErrorIs(t, refusal, kvstore.ErrInvalid)
+			require.Empty(t, list(t, kv, kvstore.Cursor(strings.Repeat("c", 1<<16-1))))
+		}
+	})
+}
