@@ -16,6 +16,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/internal/base/release"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -50,6 +51,7 @@ func TestRoutes(t *testing.T) {
 	var s kvstore.Status
 	require.NoError(t, json.Unmarshal(get(h, "/status").Body.Bytes(), &s))
 	require.Equal(t, "a", s.Members[0].ID)
+	require.Contains(t, get(h, "/metrics").Body.String(), `,version="`+release.Version+`"} 1`)
 	require.NoError(t, db.Close())
 	for path, status := range map[string]int{"/livez": 200, "/readyz": 503, "/status": 503, "/metrics": 200} {
 		require.Equal(t, status, get(h, path).Code, path)

@@ -132,7 +132,7 @@ var graph = map[string]edges{
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
-	"admin":        {imports: []string{".", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/test/sim", "kvtest"}},
+	"admin":        {imports: []string{".", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/base/release", "internal/test/sim", "kvtest"}},
 	"backup":       {imports: part(".", "internal/base/filename", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/base/buffers", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
