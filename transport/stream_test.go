@@ -193,6 +193,9 @@ func TestListenErrors(t *testing.T) {
 	require.ErrorContains(t, err, "FrameBytes")
 	_, err = NewMux(TCP(), MuxConfig{Identity: identity("x"), Limits: Limits{QueueBytes: -1}})
 	require.ErrorContains(t, err, "negative")
+	_, err = NewMux(TCP(), MuxConfig{Identity: identity("x"), Limits: Limits{StallTimeout: -3 * time.Second}})
+	require.ErrorContains(t, err, "negative")
+	openMux(t, TCP(), MuxConfig{Limits: Limits{StallTimeout: 3 * time.Second}}) // Its lowest 32 bits are a negative number.
 	m := openMux(t, TCP(), MuxConfig{Listen: loopback, Advertise: "example.com:7000"})
 	require.Equal(t, "example.com:7000", m.Addr())
 }
