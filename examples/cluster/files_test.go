@@ -19,6 +19,9 @@ func TestCollect(t *testing.T) {
 	if err := os.Symlink(src, link); err != nil {
 		t.Skip("no symbolic links here:", err)
 	}
+	if _, err := os.Lstat(link); err != nil {
+		t.Skip("Wine only pretends to make a symbolic link:", err)
+	}
 	require.NoError(t, os.Symlink(filepath.Join(src, "a"), filepath.Join(src, "sub", "d")))
 
 	c, err := collect(link, 9, 0)

@@ -48,12 +48,13 @@ type program struct {
 	errors bytes.Buffer
 }
 
-// start runs the headless tour over few, small files.
+// start runs the headless tour over few, small files. They are the engine's source, since the default
+// needs the go command, which Wine lacks.
 func start(t *testing.T, args ...string) *program {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	r := &program{temp: t.TempDir()}
-	args = append([]string{"-headless", "-files", "200", "-max-file", "16384"}, args...)
+	args = append([]string{"-headless", "-src", "../../lsm", "-files", "200", "-max-file", "16384"}, args...)
 	ctx, cancel := context.WithTimeout(context.Background(), patience())
 	t.Cleanup(cancel)
 	r.cmd = exec.CommandContext(ctx, self, args...)
