@@ -312,7 +312,8 @@ func RepairWith(nodeID string) RepairOption { return repairWith(nodeID) }
 // another one own together was compared whole.
 //
 // Of a Change it tells the sums so far: Partitions out of Total replicas have been copied, with
-// Received records in so many Bytes. A member that restarts counts those two anew.
+// Received records in so many Bytes. A member that restarts counts those two anew. On a system with 32 bits
+// they are right only below 2^31.
 type Progress struct {
 	// Node is the other one; it is empty for a Change.
 	Node string

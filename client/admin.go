@@ -142,7 +142,7 @@ func changeRequest(op wire.Op, change kvstore.Change) (wire.Request, error) {
 
 // decode gives the value in a reply, which may come with an error.
 func decode[T any](p *wire.Reply, err error) (value T, _ error) {
-	if bad := json.Unmarshal(p.Body, &value); err == nil && bad != nil {
+	if bad := wire.DecodeJSON(p.Body, &value); err == nil && bad != nil {
 		err = errors.Join(wire.ErrMalformed, bad)
 	}
 	return value, err

@@ -113,7 +113,7 @@ func decodeKeyRecords(b []byte, n int) ([]KeyRecord, []byte, error) {
 
 // decodeKeyRecordsInto is decodeKeyRecords that uses the memory of records if they fit.
 func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []byte, error) {
-	if n > len(b)/(keyRecordHead+1) {
+	if n < 0 || n > len(b)/(keyRecordHead+1) { // On 32 bits a large count is negative.
 		return nil, nil, ErrMalformed
 	}
 	if records == nil {

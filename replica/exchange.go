@@ -126,7 +126,7 @@ func decodeFloors(b []byte) ([]FloorRun, []byte, error) {
 		return nil, nil, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint32(b))
-	if n > MaxFloors || n > (len(b)-4)/20 {
+	if n < 0 || n > MaxFloors || n > (len(b)-4)/20 {
 		return nil, nil, ErrMalformed
 	}
 	b = b[4:]

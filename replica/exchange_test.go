@@ -1,6 +1,7 @@
 package replica_test
 
 import (
+	"encoding/binary"
 	"math"
 	"math/rand/v2"
 	"testing"
@@ -73,6 +74,16 @@ func FuzzDecodeExchange(f *testing.F) {
 		_, _ = replica.DecodeExchangeMissing(data)
 		_, _ = replica.DecodeTokenVersions(data)
 	})
+}
+
+// The count of records is negative as an int of 32 bits.
+func TestExchangeMissingRefusesHugeCount(t *testing.T) {
+	message := (&replica.ExchangeMissing{}).Append(nil)
+	_, err := replica.DecodeExchangeMissing(message)
+	require.NoError(t, err)
+	binary.LittleEndian.PutUint32(message[len(message)-8:], 1<<31)
+	_, err = replica.DecodeExchangeMissing(message)
+	require.ErrorIs(t, err, replica.ErrMalformed)
 }
 
 // TestTokenVersions: whatever two sides hold at a token, after one comparison and the

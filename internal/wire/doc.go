@@ -4,6 +4,7 @@
 //	requests, replies    message.go
 //	a client's watches   follow.go
 //	links between nodes  link.go
+//	bodies in JSON       json.go
 //	errors               errors.go
 //	numbers and strings  fields.go
 //

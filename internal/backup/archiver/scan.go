@@ -69,7 +69,7 @@ func (u *maintenance) shrinkUploads(failedAt int64) {
 // upload fills and finishes the upload of s. It takes no further partition once it has so many bytes.
 func (u *maintenance) upload(ctx context.Context, s *scanner, place *store.Place, c task, limit int64) (ring.Set, error) {
 	s.Epoch, s.Rest, s.ReadBack = place.Number, u.rest(ctx, c.job), true
-	if u.store.Engine().Metrics().TableBytes >= uint64(leastBlockBytes*place.Held.Len()) {
+	if u.store.Engine().Metrics().TableBytes >= leastBlockBytes*uint64(place.Held.Len()) {
 		s.blockBytes = basePageBytes
 	}
 	if c.gap != nil {

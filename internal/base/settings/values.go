@@ -48,10 +48,14 @@ func Size[T int | int64](s string) (T, error) {
 	}
 	n, err := strconv.ParseFloat(parts[1], 64)
 	n *= math.Pow(base, float64(strings.Index(" kmgtpe", parts[2])))
-	if err != nil || n >= math.MaxInt {
+	if err != nil || n >= math.MaxInt64 {
 		return 0, errSize
 	}
-	return T(n), nil
+	size := int64(n)
+	if int64(T(size)) != size {
+		return 0, errors.New("use less than 2GiB on a system with 32 bits")
+	}
+	return T(size), nil
 }
 
 // Sync parses a policy of syncing.

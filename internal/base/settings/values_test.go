@@ -9,7 +9,7 @@ import (
 )
 
 func TestSize(t *testing.T) {
-	for text, want := range map[string]int64{"0": 0, "4096": 4096, "7b": 7, "64MiB": 64 << 20, "1.5GB": 1.5e9, "2 k": 2000, "512Mi": 512 << 20} {
+	for text, want := range map[string]int64{"0": 0, "4096": 4096, "7b": 7, "64MiB": 64 << 20, "1.5GB": 1.5e9, "2 k": 2000, "512Mi": 512 << 20, "4GiB": 4 << 30} {
 		got, err := Size[int64](text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)

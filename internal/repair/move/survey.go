@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -221,8 +222,9 @@ func (m *Mover) measure(f func(*meter)) {
 
 func (p *Progress) add(r *replica.Report) {
 	p.Partitions += int(r.Pulls - r.Pending)
-	p.Received += int(r.Records)
-	p.Bytes += int(r.Bytes)
+	// The public fields are ints, which a move outgrows on 32 bits.
+	p.Received = int(min(uint64(p.Received)+r.Records, math.MaxInt))
+	p.Bytes = int(min(uint64(p.Bytes)+r.Bytes, math.MaxInt))
 	p.Rate += int64(r.Rate)
 	p.Left = max(p.Left, r.Left)
 }

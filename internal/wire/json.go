@@ -1,0 +1,21 @@
+package wire
+
+import (
+	"encoding/json"
+	"errors"
+	"reflect"
+	"strings"
+)
+
+// DecodeJSON decodes the body of a reply such as a status. A whole number that is too large for its int stays zero,
+// and all else is decoded. A client with 32 bits could otherwise not see the status while a move has copied over 2 GiB.
+func DecodeJSON(body []byte, value any) error {
+	err := json.Unmarshal(body, value)
+	if misfit, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && misfit.Type.Kind() == reflect.Int {
+		number, isNumber := strings.CutPrefix(misfit.Value, "number ")
+		if isNumber && strings.Trim(number, "0123456789") == "" {
+			return nil
+		}
+	}
+	return err
+}
