@@ -1,4 +1,4 @@
-// Crosscheck type-checks the packages below the current directory for other platforms:
+// Crosscheck type-checks the packages below the current directory, and their tests, for other platforms:
 //
 //	crosscheck windows/amd64 linux/386
 //
@@ -67,6 +67,9 @@ func (c *checker) check(target string) error {
 			checked[p.ImportPath] = types.Unsafe
 			continue
 		}
+		if strings.HasSuffix(p.ImportPath, ".test") {
+			continue // The go command generates this package, and nothing imports it.
+		}
 		files, err := c.parse(p)
 		if err != nil {
 			return err
@@ -75,7 +78,7 @@ func (c *checker) check(target string) error {
 		config := types.Config{
 			Importer:         importer{checked, p.ImportMap},
 			Sizes:            sizes,
-			IgnoreFuncBodies: p.Standard,
+			IgnoreFuncBodies: p.Standard || p.isRepeated(),
 			Error:            func(err error) { errs = append(errs, err) },
 		}
 		if checked[p.ImportPath], err = config.Check(p.ImportPath, c.fset, files, nil); err != nil {
@@ -91,12 +94,19 @@ type listed struct {
 	GoFiles         []string
 	ImportMap       map[string]string
 	Standard        bool
+	ForTest         string
+}
+
+// isRepeated reports whether the package is listed once more only because it imports one with its tests.
+func (p listed) isRepeated() bool {
+	path, _, _ := strings.Cut(p.ImportPath, " ")
+	return p.ForTest != "" && strings.TrimSuffix(path, "_test") != p.ForTest
 }
 
 // list returns the packages and their dependencies, each after those that it imports.
 func (c *checker) list(goos, goarch string) ([]listed, error) {
 	var stdout, stderr bytes.Buffer
-	cmd := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,GoFiles,ImportMap,Standard", "./...")
+	cmd := exec.Command("go", "list", "-deps", "-test", "-json=ImportPath,Dir,GoFiles,ImportMap,Standard,ForTest", "./...")
 	cmd.Dir, cmd.Stdout, cmd.Stderr = c.dir, &stdout, &stderr
 	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0", "GOOS="+goos, "GOARCH="+goarch)
 	if err := cmd.Run(); err != nil {

@@ -9,14 +9,15 @@ import (
 
 // Each source builds for linux/amd64, and must be refused for the other target.
 func TestPlantedErrors(t *testing.T) {
-	for _, tt := range []struct{ target, source, want string }{
-		{"linux/386", `func f() int { return 1 << 40 }`, "overflows"},
-		{"windows/amd64", `import "syscall"; func f() { _ = syscall.Flock }`, "undefined: syscall.Flock"},
-		{"linux", ``, "not a GOOS/GOARCH"},
+	for _, tt := range []struct{ target, file, source, want string }{
+		{"linux/386", "p.go", `func f() int { return 1 << 40 }`, "overflows"},
+		{"windows/amd64", "p.go", `import "syscall"; func f() { _ = syscall.Flock }`, "undefined: syscall.Flock"},
+		{"windows/arm64", "p_test.go", `import "syscall"; func f() { _ = syscall.Flock }`, "undefined: syscall.Flock"},
+		{"linux", "p.go", ``, "not a GOOS/GOARCH"},
 	} {
 		t.Run(tt.target, func(t *testing.T) {
 			dir := t.TempDir()
-			for name, text := range map[string]string{"go.mod": "module p\ngo 1.26\n", "p.go": "package p\n" + tt.source} {
+			for name, text := range map[string]string{"go.mod": "module p\ngo 1.26\n", tt.file: "package p\n" + tt.source} {
 				if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 					t.Fatal(err)
 				}
