@@ -37,6 +37,12 @@ func TestDivide(t *testing.T) {
 		"two":         {Options{MemoryBytes: 256 * mib, MaxMemtables: 2}, 32 * mib, 4 * mib, 152 * mib, 152 * mib, 256 * mib},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if c.o.MemoryBytes == 0 && DefaultMemory() < 1024*mib {
+				t.Skip("the defaults are smaller with 32 bits, or with less than 4 GiB of memory")
+			}
+			if c.o.MemoryBytes > maxCacheBytes {
+				t.Skip("that is too much for 32 bits")
+			}
 			o, err := c.o.withDefaults()
 			require.NoError(t, err)
 			require.Equal(t, c.memtable, o.MemtableBytes)

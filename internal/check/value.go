@@ -11,7 +11,7 @@ import (
 func Value(key string, id, size int) []byte {
 	b := fmt.Appendf(nil, "%s #%d ", key, id)
 	for i := len(b); i < size-17; i++ {
-		b = append(b, "0123456789abcdef"[(i*7+id)%16])
+		b = append(b, "0123456789abcdef"[(i*7+id)&15])
 	}
 	return fmt.Appendf(b, "=%016x", sum(b))
 }

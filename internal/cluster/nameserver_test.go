@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/effort"
 )
 
 // A nameServer answers the questions of this process while tests need it, on loopback.
@@ -56,6 +58,7 @@ func init() {
 // serveNames gives the name server. Tests that run at the same time share it, so each has
 // names of its own.
 func serveNames(t *testing.T) *nameServer {
+	effort.NotUnderWine(t, "Wine lacks a call with which Go opens a socket for UDP")
 	nameUsers.Lock()
 	defer nameUsers.Unlock()
 	s := names.Load()

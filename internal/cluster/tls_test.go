@@ -132,6 +132,7 @@ func (c completion) Complete(_ uint64, _ []byte, err error) { c <- err }
 // TestTLSByName: certificates that are for names, on nodes that listen on a name.
 func TestTLSByName(t *testing.T) {
 	a := newAuthority(t, "ours")
+	serveNames(t).set("localhost", "127.0.0.1") // The file of hosts on Windows lacks that name.
 	var dbs []*kvstore.DB
 	for i := range 3 {
 		cert := a.certificate("localhost")
