@@ -15,7 +15,7 @@ import (
 // as much as it needs later.
 func TestSmallWhileEmpty(t *testing.T) {
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
-		for _, memory := range []int64{0, 1 << 20, 16 << 30} {
+		for _, memory := range []int64{0, 1 << 20, min(16<<30, maxCacheBytes)} {
 			t.Run(fmt.Sprintf("%v/%d", policy, memory), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					disk := vfs.NewMem(1)

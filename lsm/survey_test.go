@@ -141,7 +141,7 @@ func TestClutterGoes(t *testing.T) {
 // TestNoSurveyOfSameTablesUnderLoad: busy writers that only fill a memtable have the tables sampled once.
 func TestNoSurveyOfSameTablesUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tree, err := Open("d", &Options{FS: vfs.NewMem(1)})
+		tree, err := Open("d", &Options{FS: vfs.NewMem(1), MemtableBytes: 64 << 20})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, tree.Close()) }()
 		write := func(seconds int) {

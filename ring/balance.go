@@ -53,7 +53,7 @@ func (l *layout) stagger() (joiners []int32) {
 		return nil
 	}
 	for i, held := range old {
-		first := i * len(held) / len(old)
+		first := scaled(i, len(held), len(old))
 		copy(held, slices.Concat(held[first:], held[:first]))
 	}
 	return joiners

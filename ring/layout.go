@@ -169,7 +169,7 @@ func (l *layout) walk() {
 		return
 	}
 	for p := range l.q {
-		start := p * len(circle) / l.q
+		start := scaled(p, len(circle), l.q)
 		for i := 0; i < len(circle) && l.used[p] < l.r; i++ {
 			x := circle[(start+i)%len(circle)].node
 			if !slices.Contains(l.row(p), x) && l.domains.fits(l.row(p), l.domains.zone[x]) {
@@ -178,6 +178,9 @@ func (l *layout) walk() {
 		}
 	}
 }
+
+// scaled gives i * to / from. The product of two numbers of partitions may not fit into 32 bits.
+func scaled(i, to, from int) int { return int(int64(i) * int64(to) / int64(from)) }
 
 // fill gives every open place to a node that its domains allow: one that is new, if
 // there is any, and of these the one that misses most of its share. So each row costs

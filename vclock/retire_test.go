@@ -1,6 +1,7 @@
 package vclock
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -132,7 +133,7 @@ func TestRetireBounds(t *testing.T) {
 		s, v = s.Replace(v, Sibling{Dot: Dot{n, mixed(n)}})
 		require.Len(t, s.Siblings, 1)
 		require.LessOrEqual(t, max(len(s.V), len(v.Past.V)), 15)
-		require.True(t, slices.IsSortedFunc(s.V, func(a, b Dot) int { return int(a.Actor>>1) - int(b.Actor>>1) }))
+		require.True(t, slices.IsSortedFunc(s.V, func(a, b Dot) int { return cmp.Compare(a.Actor, b.Actor) }))
 	}
 	h := History{Floor: Dot{4, 1}, V: []Dot{{7, 1}, {5, 2}, {9, 3}}}
 	require.Equal(t, h, h.Retire(Dot{4, 9}))
