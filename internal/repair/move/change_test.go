@@ -12,12 +12,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/test/effort"
 	"example.com/kvstore/internal/test/launch"
 )
 
 // TestChangeOverTCP: a node joins, one leaves and one is removed, with real threads, sockets and
 // files, and with values from empty to larger than a page. The race detector sees this one.
 func TestChangeOverTCP(t *testing.T) {
+	effort.Long(t)
 	t.Parallel() // it waits
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
