@@ -4,7 +4,7 @@
 
 # Before a commit: the steps of CI that find most.
 check:
-	bash .ci/run format vet staticcheck imports race fuzz simulation thorough
+	CI_WHOLE=1 bash .ci/run format vet staticcheck imports race fuzz simulation thorough
 
 test:
 	go test ./...
@@ -18,7 +18,7 @@ fuzz:
 
 # SEEDS=10000 make sim runs more simulated clusters.
 sim:
-	bash .ci/run simulation
+	CI_WHOLE=1 bash .ci/run simulation
 
 # All simulations on new seeds, until it is stopped. Failures are kept in hunt/.
 hunt:
@@ -26,7 +26,7 @@ hunt:
 
 # Every crash point of the engine, the state searches, the rolling upgrade.
 thorough:
-	bash .ci/run thorough
+	CI_WHOLE=1 bash .ci/run thorough
 
 # The demo and the tests under Wine, on arm64 under qemu, and on 386. ONLY="windows ./lsm/..." runs a part.
 .PHONY: elsewhere
@@ -46,9 +46,9 @@ bench-engine:
 
 # The long forms of the tests: all crash points, many seeds, large clusters, real
 # processes, power cuts. Takes hours; prints what it did, and says what it could not run on this machine.
-# First what CI abridges: builds for other platforms, the demo, the long tests under the detector.
+# First what CI abridges: builds for other platforms, a trial release, the demo, the long tests under the detector.
 torture:
-	DEMO_FILES=0 bash .ci/run crossbuild demo
+	DEMO_FILES=0 bash .ci/run crossbuild release demo
 	go test -race -count=1 -timeout 2h -run . ./lsm/...
 	go test -race -short -tags=invariants -count=1 -timeout 2h -run . ./...
 	go test -C cmd/kvctl -race -count=1 ./...

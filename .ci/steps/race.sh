@@ -4,16 +4,22 @@
 # same paths under the race detector and with the tag, and `make torture` runs these so too.
 unraced='FiltersShareMemory|GarbageUnderLoad|ClutterGoes|ReserveGrows|DeletedSpaceComesBack|TooLargeIsRefusedAtOnce'
 unraced+='|CostOfFirstState|TheBulkIsStoredOnce|ScanDoesBoundedWork|AStepCostsWhatItsCommandsDo'
+unraced+='|DeletingAsAdvisedMakesRoom|MassDeleteOfLongKeys|SlowMergeKeepsItsRoom|DeletedSystemRecordsMakeRoom|RoomFile.*'
+unraced+='|CrowdedAndFull|ShrinksAtRest|ColdBottomSwitched|ImportKeepsRuns|ImportFaults|ExportGoesOnInBlocks|Trim|GetWithLittle'
+unraced+='|UnprovenKeptApart|UpperFiltersOutrankTheCache|DropAndRefill|DropRanges|JoinTooLarge|OpenFilesStay|ScrubResumes|RaiseFormat'
+unraced+='|PatchesCatchUpBetweenBursts|RestoreOverThinLink|ArchiveOverThinLink|PruningKeepsEveryTimeWithinKeep'
 unraced+='|ScriptsAnswerAsInRedis|GeneratedScriptsAnswerAsInRedis|EditsOfASetInOneStepAreThoseOfRedis'
+
+# These packages share little memory of their own, or only through packages whose tests run here. `make torture` has them.
+unraced_packages='^./(backup|examples/.*|internal/test/.*|internal/backup/archive|internal/paxos|vclock|lsm/internal/(table|manifest))$'
 
 # The race detector is for packages that start goroutines or share memory, themselves or in
 # their tests. -short leaves out the simulations, which have their own step, and the sweeps
-# of lsm. The tests of lsm/internal/table and contrib/resp/internal/script start no goroutine; those of
-# lsm and contrib/resp share their readers and their cache.
+# of lsm. The tests of contrib/resp/internal/script start no goroutine; those of contrib/resp share its cache.
 step_race() {
 	local packages outside race=(-race -short -vet=off "$tags" -count=1)
 	packages=$(packages_with '^[[:space:]]+go [[:alpha:]]|\.Go\(|^(import|[[:space:]]).*"(sync|sync/atomic|testing/synctest)"$' $CI_ONLY |
-		sed '\|/lsm/internal/table$|d' | longest_first)
+		awk -v left_out="$unraced_packages" '$0 !~ left_out' | longest_first)
 	if [[ -z "$packages" ]]; then
 		echo 'no package with goroutines'
 		return
@@ -27,7 +33,7 @@ step_race() {
 	show go test "${race[@]}" "$outside" -timeout 20m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
 	show go test "${race[@]}" "$(hiding XTestGoFiles)" "${two_sided[@]}"
 	# Of the long tests, these share the most memory between goroutines.
-	[[ $CI_ONLY != ./... ]] || show go test "${race[@]}" "$outside" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect)$' \
-		./transport ./internal/{watch,cluster,backup/restore}
+	[[ $CI_ONLY != ./... ]] || show go test "${race[@]}" "$outside" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect|ChangeOverTCP)$' \
+		./transport ./internal/{watch,cluster,backup/restore,repair/move}
 	[[ $CI_ONLY != ./... ]] || show go test -C contrib/resp "${race[@]}" -skip "^Test($unraced)\$" .
 }

@@ -28,7 +28,8 @@ step_released() {
 	done
 }
 
-# A renamed copy is released, and kvctl and contrib/resp are installed from it.
+# A renamed copy is released, and kvctl and contrib/resp are installed from it. This step is for
+# `make torture`, and for the day of a release.
 step_release() {
 	show tools/release_test.sh
 }

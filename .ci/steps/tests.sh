@@ -11,10 +11,16 @@ step_nested() {
 	show go mod verify -C tools
 }
 
-# The packages whose tests take only a sample in a plain `go test`: here they have every
-# crash point of the engine, every state of the searches, the long tests and the rolling upgrade.
+# The long tests of these packages search models or small structures, which seldom change. CI has their samples.
+searched='^./(crdt|gossip|merkle|replica|ring|topology|internal/(check|paxos|test/scaletest)|lsm/internal/.*)$'
+
+# The packages whose tests take only a sample in a plain `go test`: here they have every crash point
+# of the engine, the long tests and the rolling upgrade. CI_WHOLE adds every state of the searches.
 step_thorough() {
-	show env KVSTORE_THOROUGH=1 go test -vet=off -count=1 -timeout 20m -skip '^TestSim[A-Z]' $(packages_with 'effort\.(Of|Long|Thorough)' ./... | longest_first)
+	local packages
+	packages=$(packages_with 'effort\.(Of|Long|Thorough)' ./... | longest_first)
+	[[ $CI_WHOLE ]] || packages=$(grep -vE "$searched" <<<"$packages")
+	show env KVSTORE_THOROUGH=1 go test -vet=off -count=1 -timeout 20m -skip '^TestSim[A-Z]' $packages
 }
 
 # What the README tells a newcomer to run. Last, so that its results close the log.
