@@ -7,5 +7,5 @@ import (
 // torture runs the long versions of the tests.
 var torture = effort.Torture()
 
-// thorough runs the versions that CI runs, at least.
+// thorough asks for the longer versions of the tests, as "make thorough" does.
 var thorough = effort.Thorough()

@@ -18,6 +18,7 @@ unraced_packages='^./(backup|examples/.*|internal/test/.*|internal/backup/archiv
 # of lsm. The tests of contrib/resp/internal/script start no goroutine; those of contrib/resp share its cache.
 step_race() {
 	local packages outside race=(-race -short -vet=off "$tags" -count=1)
+	[[ $CI_ONLY == ./... ]] || unraced_packages=^$ # Who names a package wants it tested.
 	packages=$(packages_with '^[[:space:]]+go [[:alpha:]]|\.Go\(|^(import|[[:space:]]).*"(sync|sync/atomic|testing/synctest)"$' $CI_ONLY |
 		awk -v left_out="$unraced_packages" '$0 !~ left_out' | longest_first)
 	if [[ -z "$packages" ]]; then

@@ -11,11 +11,11 @@ step_nested() {
 	show go mod verify -C tools
 }
 
-# The long tests of these packages search models or small structures, which seldom change. CI has their samples.
-searched='^./(crdt|gossip|merkle|replica|ring|topology|internal/(check|paxos|test/scaletest)|lsm/internal/.*)$'
+# The long tests of these packages search models or small structures, which seldom change. CI runs only their other tests.
+searched='^./(crdt|gossip|merkle|replica|ring|topology|internal/(check|paxos|test/scaletest))$'
 
 # The packages whose tests take only a sample in a plain `go test`: here they have every crash point
-# of the engine, the long tests and the rolling upgrade. CI_WHOLE adds every state of the searches.
+# of the engine, the long tests and the rolling upgrade. CI_WHOLE adds the searched packages.
 step_thorough() {
 	local packages
 	packages=$(packages_with 'effort\.(Of|Long|Thorough)' ./... | longest_first)

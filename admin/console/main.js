@@ -42,7 +42,7 @@ async function showState(state) {
 
   const version = state.metrics.find((m) => m.Name === "kvstore_build_info")?.Labels?.version ?? "";
   show(find("#where"), "cluster ", h("b", null, status.Cluster), ", as ", h("b", null, status.NodeID), " sees it",
-    /^v[\d.]+$/.test(version) && ` · ${version}`);
+    version !== "" && ` · ${version}`);
   for (const scope of document.querySelectorAll(".scope")) show(scope, `at ${status.NodeID}`);
   showFindings(state.verdict, status.Cluster);
   showFigures(status, past);

@@ -152,6 +152,7 @@ func TestTLSByName(t *testing.T) {
 // for the name.
 func TestTLSSeedByName(t *testing.T) {
 	effort.Long(t)
+	serveNames(t).set("localhost", "127.0.0.1")
 	a := newAuthority(t, "ours")
 	o := kvstore.Options{Listen: "localhost:0", GossipInterval: 50 * time.Millisecond,
 		TLS: &tls.Config{RootCAs: a.pool, Certificates: []tls.Certificate{a.certificate("localhost")}}}

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// DecodeJSON decodes the body of a reply such as a status. A whole number that is too large for its int stays zero,
-// and all else is decoded. A client with 32 bits could otherwise not see the status while a move has copied over 2 GiB.
+// DecodeJSON decodes the body of a reply such as a status. A whole number that is too large for its int stays zero, as
+// does any later value that does not fit its field. A client with 32 bits could otherwise not see the status once a
+// move has copied 2 GiB.
 func DecodeJSON(body []byte, value any) error {
 	err := json.Unmarshal(body, value)
 	if misfit, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && misfit.Type.Kind() == reflect.Int {
