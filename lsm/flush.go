@@ -109,10 +109,13 @@ func (t *Tree) flushLoop() {
 		} else {
 			t.full.Store(false)
 			kick(t.flushEnded)
-			kick(t.compactKick)
 			if t.space.tight.Load() {
+				// Merges need the space of the released segments now. surveyLoop sheds them only
+				// when its surveys end, which they do not while deletes go on.
+				t.log.Shed()
 				kick(t.space.shrunk)
 			}
+			kick(t.compactKick)
 		}
 	}
 }

@@ -52,6 +52,8 @@ func noise(n int) []byte { return incompressible(n, 8000) }
 
 func mostlyZeros(n int) []byte { return append(incompressible(n, 2000), make([]byte, 6000)...) }
 
+func longKey(n int) []byte { return incompressible(n, 4000) }
+
 // writeSlowly takes a second for 64 KiB.
 func writeSlowly(op vfs.Op) { time.Sleep(time.Duration(op.Len) * time.Second / (64 << 10)) }
 
@@ -102,7 +104,6 @@ func TestDeletingAsAdvisedMakesRoom(t *testing.T) {
 // TestMassDeleteOfLongKeys deletes at full speed where a tombstone is as large as the record that it deletes.
 // The tombstones must not take the room for the merges that purge them.
 func TestMassDeleteOfLongKeys(t *testing.T) {
-	longKey := func(i int) []byte { return incompressible(i, 4000) }
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
 		for _, memtable := range []int64{512 << 10, 16 << 20} {
 			t.Run(fmt.Sprintf("%v/%d", policy, memtable), func(t *testing.T) {
@@ -132,6 +133,40 @@ func TestMassDeleteOfLongKeys(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestReleasedSegmentsGoToMerges deletes steadily on a nearly full volume, so that each survey waits for
+// flushes and the next follows at once. The segments that those flushes release must not stay meanwhile.
+func TestReleasedSegmentsGoToMerges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		slow := vfs.Faulty(disk, func(op vfs.Op) error {
+			if op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".table") {
+				time.Sleep(time.Millisecond) // The next segment is made before a flush has one to recycle.
+			}
+			return nil
+		})
+		tree := open(t, &Options{FS: slow, Sync: SyncNever, MemtableBytes: 512 << 10, LogBufferBytes: 64 << 10, Slices: 1})
+		defer tree.Close()
+		for i := range 1000 {
+			require.NoError(t, tree.Put(longKey(i), nil))
+		}
+		require.NoError(t, tree.Flush())
+		time.Sleep(time.Minute)
+		disk.SetCapacity(disk.Used() + 3<<20)
+		time.Sleep(time.Minute)
+		require.True(t, tree.space.outrun.Load())
+
+		flushes := tree.stats.flushes.Load()
+		for i := range 100 {
+			require.NoError(t, tree.Delete(longKey(i)))
+			time.Sleep(10 * time.Millisecond)
+			synctest.Wait()
+			_, idle := tree.log.Segments()
+			require.LessOrEqual(t, idle, 1, "only the next segment may be idle after delete %d", i)
+		}
+		require.Greater(t, tree.stats.flushes.Load(), flushes)
+	})
 }
 
 // TestSegmentsLeaveRoomToFlush fills a volume of which a grown segment would take half.
