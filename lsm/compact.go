@@ -293,7 +293,7 @@ func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.Conditions, ro
 			j = tier
 		}
 	}
-	if ok && j.Level == compaction.Bottom && t.mu.bottoms >= compactors()-1 && !t.short(shapes[j.Slice], j.Runs) {
+	if ok && j.Level == compaction.Bottom && t.bottomWaitsLocked(shapes[j.Slice], j.Runs) {
 		c.NoBottoms = true
 		j, ok = t.o.pick(shapes, c)
 	}
@@ -309,6 +309,16 @@ func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.Conditions, ro
 		return j, nil
 	}
 	return compaction.Job{}, fmt.Errorf("%w: %d bytes are left for one of slice %d, which may need more", errPutOff, room, j.Slice)
+}
+
+// bottomWaitsLocked reports whether a merge of the chosen runs into the bottom has to wait for those
+// that run. A nearly full volume has room set aside for one only. Two that begin together would
+// each count on all of it, and leave the log none.
+func (t *Tree) bottomWaitsLocked(slice []compaction.Run, chosen []int) bool {
+	if t.space.tight.Load() {
+		return t.mu.bottoms > 0
+	}
+	return t.mu.bottoms >= compactors()-1 && !t.short(slice, chosen)
 }
 
 // short reports whether a compaction of the chosen runs of a slice takes about as long

@@ -169,6 +169,45 @@ func TestReleasedSegmentsGoToMerges(t *testing.T) {
 	})
 }
 
+// TestFullVolumeMergesOneBottomAtATime has all slices worth a merge, each of which takes seconds and writes little.
+func TestFullVolumeMergesOneBottomAtATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		var slow atomic.Bool
+		tree := open(t, &Options{MemtableBytes: 1 << 20, Slices: 4, FS: vfs.Faulty(disk, func(op vfs.Op) error {
+			if slow.Load() && op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, ".table") {
+				writeSlowly(op)
+			}
+			return nil
+		})})
+		defer tree.Close()
+		const keys = 600
+		for i := range keys {
+			require.NoError(t, tree.Put(key(i), noise(i)))
+		}
+		require.NoError(t, tree.Compact(t.Context()))
+		time.Sleep(time.Minute)
+		disk.SetCapacity(disk.Used() + 1500<<10)
+		time.Sleep(time.Minute)
+		require.ErrorIs(t, tree.Full(), ErrNoSpace)
+
+		slow.Store(true)
+		for i := range keys * 3 / 4 {
+			require.NoError(t, tree.Delete(key(i)))
+		}
+		most := 0
+		for tries := 0; tree.Full() != nil; tries++ {
+			require.Less(t, tries, 600, "the merges have made no room")
+			tree.mu.Lock()
+			most = max(most, tree.mu.bottoms)
+			tree.mu.Unlock()
+			time.Sleep(100 * time.Millisecond)
+			synctest.Wait()
+		}
+		require.Equal(t, 1, most)
+	})
+}
+
 // TestSegmentsLeaveRoomToFlush fills a volume of which a grown segment would take half.
 func TestSegmentsLeaveRoomToFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
