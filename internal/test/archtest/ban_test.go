@@ -111,6 +111,7 @@ var permits = map[string]permit{
 	"internal/base/settings/environment.go": {[]string{"os"}, "the variables of Options.FromEnv, and the files that they name"},
 
 	"internal/test/effort/effort.go": {[]string{"os"}, "the variables that size the tests"},
+	"internal/test/effort/wine.go":   {[]string{"os"}, "the variable by which a test knows Wine"},
 	"internal/test/sim/...":          {[]string{"time", "os"}, "helpers of tests, like kvtest"},
 	"internal/test/launch/...":       {[]string{"*"}, "helpers of tests that start real processes"},
 
