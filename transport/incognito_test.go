@@ -37,8 +37,11 @@ func TestIncognito(t *testing.T) {
 				require.Equal(t, side == "acceptor", p.Remote().Cluster == [16]byte{})
 
 				hidden.Store(false)
-				acceptor.HangUp(func(id Identity) bool { return id.Node == "dialer" })
-				require.EventuallyWithT(t, func(c *assert.CollectT) { assert.ErrorIs(c, p.Err(), ErrWrongCluster) }, time.Minute, time.Millisecond)
+				require.EventuallyWithT(t, func(c *assert.CollectT) {
+					// HangUp knows a connection only once Arrived has returned, so a single call may come too soon.
+					acceptor.HangUp(func(id Identity) bool { return id.Node == "dialer" })
+					assert.ErrorIs(c, p.Err(), ErrWrongCluster)
+				}, time.Minute, time.Millisecond)
 			})
 		}
 	}
