@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -37,12 +38,36 @@ func TestIncognito(t *testing.T) {
 				require.Equal(t, side == "acceptor", p.Remote().Cluster == [16]byte{})
 
 				hidden.Store(false)
-				require.EventuallyWithT(t, func(c *assert.CollectT) {
-					// HangUp knows a connection only once Arrived has returned, so a single call may come too soon.
-					acceptor.HangUp(func(id Identity) bool { return id.Node == "dialer" })
-					assert.ErrorIs(c, p.Err(), ErrWrongCluster)
-				}, time.Minute, time.Millisecond)
+				acceptor.HangUp(func(id Identity) bool { return id.Node == "dialer" })
+				require.EventuallyWithT(t, func(c *assert.CollectT) { assert.ErrorIs(c, p.Err(), ErrWrongCluster) }, time.Minute, time.Millisecond)
 			})
 		}
 	}
+}
+
+// A node that hears of a stranger from Arrived hangs up on it in another goroutine, which may run before Arrived returns.
+func TestHangUpKnowsAConnectionThatIsArriving(t *testing.T) {
+	arriving, hungUp, departed := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	open := func(name string, cfg MuxConfig) *Mux {
+		cfg.Listen = loopback
+		cfg.Identity = func() Identity { return Identity{Name: "test", Node: name} }
+		return openMux(t, TCP(), cfg)
+	}
+	holdFirst := sync.OnceFunc(func() {
+		close(arriving)
+		<-hungUp
+	})
+	noteFirst := sync.OnceFunc(func() { close(departed) })
+	acceptor := open("acceptor", MuxConfig{Arrived: func(Conn) { holdFirst() }, Departed: func(Conn) { noteFirst() }})
+	open("stranger", MuxConfig{}).Peer(acceptor.Addr()).Dial()
+
+	<-arriving
+	var known []string
+	acceptor.HangUp(func(id Identity) bool {
+		known = append(known, id.Node)
+		return true
+	})
+	close(hungUp)
+	require.Equal(t, []string{"stranger"}, known)
+	<-departed
 }

@@ -144,14 +144,15 @@ func (m *Mux) forget(p *Peer) {
 
 // arrived and departed keep the list of connections that others dialed.
 func (m *Mux) arrived(c Conn) {
-	if m.cfg.Arrived != nil {
-		m.cfg.Arrived(c)
-	}
 	m.mu.Lock()
-	defer m.mu.Unlock()
 	m.mu.inbound = append(m.mu.inbound, c)
 	if m.mu.leaving {
 		_ = c.Send(appendLeave(nil), nil)
+	}
+	m.mu.Unlock()
+	// The connection is in the list first, since whoever hears of it may call HangUp at once.
+	if m.cfg.Arrived != nil {
+		m.cfg.Arrived(c)
 	}
 }
 
