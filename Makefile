@@ -14,7 +14,7 @@ race:
 
 # FUZZ_SECONDS=600 make fuzz looks longer; ten minutes are shared by all targets.
 fuzz:
-	bash .ci/run fuzz
+	CI_WHOLE=1 bash .ci/run fuzz
 
 # SEEDS=10000 make sim runs more simulated clusters.
 sim:
@@ -46,9 +46,9 @@ bench-engine:
 
 # The long forms of the tests: all crash points, many seeds, large clusters, real
 # processes, power cuts. Takes hours; prints what it did, and says what it could not run on this machine.
-# First what CI abridges: builds for other platforms, a trial release, the demo, the long tests under the detector.
+# First what CI abridges: builds for other platforms, a trial release, the demo, guided fuzzing, the long tests under the detector.
 torture:
-	DEMO_FILES=0 bash .ci/run crossbuild release demo
+	CI_WHOLE=1 DEMO_FILES=0 bash .ci/run crossbuild release demo fuzz
 	go test -race -count=1 -timeout 2h -run . ./lsm/...
 	go test -race -short -tags=invariants -count=1 -timeout 2h -run . ./...
 	go test -C cmd/kvctl -race -count=1 ./...

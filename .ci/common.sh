@@ -12,10 +12,11 @@ peer_tags=-tags=peers,dragonboat,pebblegozstd
 tool_gc=400
 
 # Nobody attaches a debugger here, and stack traces need no DWARF. The tests keep their own GOGC.
+# The go command runs one compiler for each core, and each takes a sixth less time if it has only one thread.
 # With -trimpath the build cache serves a clone in another directory, and the builds of released versions.
 # The large libraries that only tests and benchmarks use take longer to optimise than they ever run here.
 if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
-	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=$tool_gc'"
+	GOFLAGS="$(go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=$tool_gc GOMAXPROCS=1'"
 	for library in github.com/{redis,cockroachdb,nats-io,lni,jackc} go.etcd.io; do
 		GOFLAGS+=" '-gcflags=$library/...=-N -l -dwarf=false'"
 	done

@@ -1,7 +1,8 @@
 # A short run of every fuzz target.
 
 # Every fuzz target for a second or more, on one core. Their committed inputs are part of
-# every `go test`; this looks a little further.
+# every `go test`; this looks a little further. Coverage guides the search only with CI_WHOLE, since
+# compiling its counters takes longer than all of CI's short runs.
 step_fuzz() {
 	local packages package counters flags seconds
 	packages=$(packages_with '^func Fuzz' $CI_ONLY)
@@ -15,9 +16,14 @@ step_fuzz() {
 	# that it imports would be compiled once more. -l saves more in compiling than it costs these short runs.
 	counters='-gcflags=./...=-d=libfuzzer -l -dwarf=false'
 	for package in $packages; do
-		flags=$tags
-		[[ $package != ./cmd/* && $package != ./contrib/* ]] || flags=-tags= # These modules have the store compiled without it.
-		show go test -C "$package" -c "$counters" -vet=off -ldflags=-w "$flags" -o "$(binary "$package")" .
+		if [[ -z $CI_WHOLE ]]; then
+			flags=()
+		elif [[ $package == ./cmd/* || $package == ./contrib/* ]]; then
+			flags=("$counters") # These modules have the store compiled without the tag.
+		else
+			flags=("$counters" "$tags")
+		fi
+		show go test -C "$package" -c "${flags[@]}" -vet=off -ldflags=-w -o "$(binary "$package")" .
 		"$(binary "$package")" -test.list '^Fuzz' | sed "s|^|$package |" >>"$work/targets"
 	done
 	seconds=$((FUZZ_SECONDS * cores / $(wc -l <"$work/targets")))

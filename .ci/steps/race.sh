@@ -11,16 +11,19 @@ unraced+='|PatchesCatchUpBetweenBursts|RestoreOverThinLink|ArchiveOverThinLink|P
 unraced+='|ScriptsAnswerAsInRedis|GeneratedScriptsAnswerAsInRedis|EditsOfASetInOneStepAreThoseOfRedis'
 
 # These packages share little memory of their own, or only through packages whose tests run here. `make torture` has them.
-unraced_packages='^./(backup|examples/.*|internal/test/.*|internal/backup/archive|internal/paxos|vclock|lsm/internal/(table|manifest))$'
+unraced_packages='autoscale|backup|deploy/test|examples/.*|kvtest|vclock|lsm/internal/(table|manifest)'
+unraced_packages+='|internal/(backup/archive|paxos|test/.*)'
+# Nearly all tests of these are simulations, which this step would compile and then leave out.
+unraced_packages+='|internal/(coord/owner|inspect|repair|repair/hints)'
 
 # The race detector is for packages that start goroutines or share memory, themselves or in
 # their tests. -short leaves out the simulations, which have their own step, and the sweeps
 # of lsm. The tests of contrib/resp/internal/script start no goroutine; those of contrib/resp share its cache.
 step_race() {
 	local packages outside race=(-race -short -vet=off "$tags" -count=1)
-	[[ $CI_ONLY == ./... ]] || unraced_packages=^$ # Who names a package wants it tested.
+	[[ $CI_ONLY == ./... ]] || unraced_packages= # Who names a package wants it tested.
 	packages=$(packages_with '^[[:space:]]+go [[:alpha:]]|\.Go\(|^(import|[[:space:]]).*"(sync|sync/atomic|testing/synctest)"$' $CI_ONLY |
-		awk -v left_out="$unraced_packages" '$0 !~ left_out' | longest_first)
+		awk -v left_out="^./($unraced_packages)\$" '$0 !~ left_out' | longest_first)
 	if [[ -z "$packages" ]]; then
 		echo 'no package with goroutines'
 		return
