@@ -663,8 +663,11 @@ func (t *Tree) Compact(ctx context.Context) error {
 }
 
 // mergeLocked gives the next compaction that Compact asked for. A slice waits
-// until nothing in it is busy.
+// until nothing in it is busy, and on a nearly full volume for other bottoms: see bottomWaitsLocked.
 func (t *Tree) mergeLocked(v *version) *job {
+	if t.space.tight.Load() && t.mu.bottoms > 0 {
+		return nil
+	}
 	for _, m := range t.mu.merges {
 		for i := 0; i < len(m.todo); i++ {
 			s := m.todo[i]

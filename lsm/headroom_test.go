@@ -1,6 +1,7 @@
 package lsm
 
 import (
+	"context"
 	"fmt"
 	"path"
 	"strings"
@@ -171,6 +172,13 @@ func TestReleasedSegmentsGoToMerges(t *testing.T) {
 
 // TestFullVolumeMergesOneBottomAtATime has all slices worth a merge, each of which takes seconds and writes little.
 func TestFullVolumeMergesOneBottomAtATime(t *testing.T) {
+	t.Run("by itself", func(t *testing.T) { testOneBottomAtATime(t, func(*Tree) error { return nil }) })
+	t.Run("for Compact", func(t *testing.T) {
+		testOneBottomAtATime(t, func(tree *Tree) error { return tree.Compact(context.Background()) })
+	})
+}
+
+func testOneBottomAtATime(t *testing.T, afterDeletes func(*Tree) error) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem(1)
 		var slow atomic.Bool
@@ -195,6 +203,8 @@ func TestFullVolumeMergesOneBottomAtATime(t *testing.T) {
 		for i := range keys * 3 / 4 {
 			require.NoError(t, tree.Delete(key(i)))
 		}
+		done := make(chan error, 1)
+		go func() { done <- afterDeletes(tree) }()
 		most := 0
 		for tries := 0; tree.Full() != nil; tries++ {
 			require.Less(t, tries, 600, "the merges have made no room")
@@ -204,6 +214,7 @@ func TestFullVolumeMergesOneBottomAtATime(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 			synctest.Wait()
 		}
+		require.NoError(t, <-done)
 		require.Equal(t, 1, most)
 	})
 }
