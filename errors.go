@@ -259,7 +259,11 @@ func (db *DB) outward(err error) error {
 		}
 		return q
 	case *coord.Conflict:
-		it, err := db.itemAt(Consistency(e.Level), e.Key, e.Held)
+		at := e.At
+		if at.IsZero() {
+			at = db.cluster.Time()
+		}
+		it, err := db.opts.Conflicts.item(e.Key, e.Held, func() time.Time { return at })
 		if err != nil {
 			return err
 		}

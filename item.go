@@ -1,7 +1,6 @@
 package kvstore
 
 import (
-	"context"
 	"fmt"
 	"time"
 
@@ -151,29 +150,6 @@ func (r Resolver) String() string {
 // item makes the caller's item of a record, and takes over the record's value.
 func (db *DB) item(key string, rec replica.Record) (Item, error) {
 	return db.opts.Conflicts.item(key, rec, db.cluster.Time)
-}
-
-// itemAt is item for what a call at a level has found. A strong one has judged expiry already, and has
-// had an expired value deleted. One that has expired since must not be missed by this caller, and then
-// be found by another whose node has a slower clock (rule: seal).
-func (db *DB) itemAt(level Consistency, key string, rec replica.Record) (Item, error) {
-	if level != Strong || !rec.Causal && rec.Deadline == 0 {
-		return db.item(key, rec)
-	}
-	now := db.cluster.Time()
-	if set, err := rec.Set(); err == nil && siblings.AllExpired(set, now) {
-		now = time.UnixMilli(siblings.LastDeadline(siblings.Alive(set, time.UnixMilli(1))) - 1)
-	}
-	return db.opts.Conflicts.item(key, rec, func() time.Time { return now })
-}
-
-// settleExpiry gives the item of a key whose record has just expired, once no later read can find that value.
-func (db *DB) settleExpiry(ctx context.Context, key string, read coord.Found) (Item, error) {
-	got, err := db.coord.DeleteExpired(ctx, key, read)
-	if err != nil {
-		return Item{Key: key}, db.outward(err)
-	}
-	return db.itemAt(Strong, key, got.Record)
 }
 
 func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (Item, error) {

@@ -54,9 +54,9 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 		watch.stop()
 		return Item{Key: key}, db.outward(err)
 	}
-	it, err := db.itemAt(level, key, got.Record)
-	if err == nil && !it.found && db.coord.HasJustExpired(key, coord.Level(level), got.Record) {
-		it, err = db.settleExpiry(ctx, key, got)
+	it, err := db.itemAt(level, key, got.Record, db.cluster.Time)
+	if err == nil && db.mustSettleExpiry(level, &it, &got.Record) {
+		it, err = db.settleExpiry(ctx, level, it, got)
 	}
 	watch.stop()
 	if err == nil && !it.found {

@@ -62,16 +62,16 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, pac
 	var expired []int
 	for i, key := range keys {
 		if failed[i] == nil {
-			items[i], failed[i] = db.itemAt(level, key, got[i].Record)
+			items[i], failed[i] = db.itemAt(level, key, got[i].Record, db.cluster.Time)
 		}
-		if failed[i] == nil && !items[i].found && db.coord.HasJustExpired(key, coord.Level(level), got[i].Record) {
+		if failed[i] == nil && db.mustSettleExpiry(level, &items[i], &got[i].Record) {
 			expired = append(expired, i)
 		}
 	}
 	if len(expired) > 0 {
 		ctx, cancel := context.WithDeadline(ctx, began.Add(db.life.MaxRequest))
 		defer cancel()
-		run.Each(coord.OneByOne, expired, func(i int) { items[i], failed[i] = db.settleExpiry(ctx, keys[i], got[i]) })
+		run.Each(coord.OneByOne, expired, func(i int) { items[i], failed[i] = db.settleExpiry(ctx, level, items[i], got[i]) })
 	}
 	return items, db.batchError(keys, failed, true)
 }

@@ -39,8 +39,7 @@ func (s served) Peek(key string, level coord.Level) (wire.Item, bool) {
 		return wire.Item{}, false
 	}
 	it, err := db.item(key, got.Record)
-	mustWait := !it.found && db.coord.HasJustExpired(key, level, got.Record)
-	if err != nil || mustWait {
+	if err != nil || db.mustSettleExpiry(Consistency(level), &it, &got.Record) {
 		return wire.Item{}, false
 	}
 	watch.stop()

@@ -7,6 +7,7 @@ import (
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/vclock"
 )
@@ -111,6 +112,7 @@ func (p *phase) beginBatch(b *batch) error {
 		return nil
 	}
 	p.chooseBallot(b)
+	asked := p.cluster.AgreedTime()
 	err := p.getPromises(b)
 	if err == errOutbid {
 		p.noteOutbid(b)
@@ -127,6 +129,11 @@ func (p *phase) beginBatch(b *batch) error {
 	if err := p.cluster.CheckTime(); err != nil { // The clocks may have lost their majority during the prepare.
 		p.release(&b.ballot)
 		return p.failure.Because(err)
+	}
+	// A plain write may have replaced the siblings before one of them expired (rule: sibling-expiry). Reads see to that themselves.
+	if !b.reads && siblings.ThinsOut(b.found.Set, asked, b.now) {
+		p.release(&b.ballot)
+		return nil
 	}
 	// Each call needs a stamp for its version, between the record that was found and the ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.Room(), 1))]
@@ -199,6 +206,7 @@ func (c *strongCall) decideIn(b *batch) error {
 	c.decided = b
 	c.out.held = b.draft.Set
 	c.out.horizon = b.found.Horizon
+	c.out.at = b.now
 	c.out.answer = d.answer
 	// No call writes after one that was shown the delete of an expired value (rule: seal). The trap
 	// "a refusal beside a write" stages why:

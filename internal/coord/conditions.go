@@ -37,7 +37,7 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 	case err != nil:
 		return vclock.Version{}, err
 	case out.answer == errs.Conflict:
-		return vclock.Version{}, &Conflict{Key: w.Key, Level: Strong, Held: noteShown(ctx, w.Key, out.held)}
+		return vclock.Version{}, &Conflict{Key: w.Key, Held: noteShown(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
 		noteShown(ctx, w.Key, out.held)
 		return vclock.Version{}, out.answer
@@ -79,6 +79,7 @@ func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
 	if !c.seemsRefused(w) {
 		return c.bringSession(ctx, w)
 	}
+	asked := c.cluster.AgreedTime()
 	got, err := c.Read(ctx, w.Key, Strong)
 	set, bad := got.Set()
 	if err != nil || bad != nil {
@@ -87,10 +88,10 @@ func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
 	now := c.cluster.AgreedTime()
 	err = checkCondition(w, set, siblings.Alive(set, now))
 	switch {
-	case siblings.AllExpired(set, now): // The value has expired since the read, so a ballot must decide.
+	case siblings.AllExpired(set, now), siblings.ThinsOut(set, asked, now): // A value has expired meanwhile, so a ballot must decide.
 		return nil
 	case err == errs.Conflict:
-		return &Conflict{Key: w.Key, Level: Strong, Held: got.Record}
+		return &Conflict{Key: w.Key, Held: got.Record, At: now}
 	}
 	return err
 }

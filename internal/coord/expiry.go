@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
 )
 
 // A value that has expired can be found again for a while: by a node whose clock is behind, or through a strong call that
@@ -23,11 +24,10 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	if !mayExpire || level == Strong || !c.store.Place().Strong() || !defences.ReadExpiry {
 		return false
 	}
-	v := c.cluster.View()
-	if !level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(key))))) {
+	if !c.asksMajority(key, level) {
 		return false
 	}
-	if v.Alone() && !c.store.Ballots.Contests(ring.Token(key), rec.Dot) { // It has the only clock, and knows all ballots.
+	if c.cluster.View().Alone() && !c.store.Ballots.Contests(ring.Token(key), rec.Dot) { // It has the only clock, and knows all ballots.
 		return false
 	}
 	// The delete of a plain value supersedes what it has not seen, so it could discard other writes at a low level.
@@ -35,8 +35,45 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	set, _ := rec.Set() // The read has decoded it.
-	oldestCall := c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
-	return len(siblings.Alive(set, oldestCall)) > 0
+	return len(siblings.Alive(set, c.oldestCall())) > 0
+}
+
+// HasJustThinnedOut reports whether a read at the level, which has found a value in rec, must call ReadAgain (rule:
+// sibling-expiry). TestSimSiblingExpiresDuringACall stages why:
+//
+//  1. The owners answer with the siblings a and b, of which b is the key's value.
+//  2. While their answers are on their way, a put of c is acknowledged.
+//  3. b expires. The read would show a, which has never been the key's value.
+func (c *Coordinator) HasJustThinnedOut(key string, level Level, rec *replica.Record) bool {
+	if !rec.Causal {
+		return false
+	}
+	set, _ := vclock.DecodeSet(rec.Value) // The read has decoded it.
+	return len(set.Siblings) > 1 && siblings.ThinsOut(set, c.oldestCall(), c.cluster.Time()) && c.asksMajority(key, level)
+}
+
+// ReadAgain repeats a read, in the time that it has left over.
+func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level, read Found) (Found, error) {
+	if !read.deadline.IsZero() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, read.deadline)
+		defer cancel()
+	}
+	got, err := c.Read(ctx, key, level)
+	if err != nil {
+		c.Counts.FailedGets.Add(1)
+	}
+	return got, err
+}
+
+// oldestCall is the earliest time, by any clock, at which a call that is still under way can have begun.
+func (c *Coordinator) oldestCall() time.Time {
+	return c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
+}
+
+func (c *Coordinator) asksMajority(key string, level Level) bool {
+	v := c.cluster.View()
+	return level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(key)))))
 }
 
 // DeleteExpired has the value that a read has found deleted, unless it has been replaced or renewed. It gives what the key

@@ -182,7 +182,7 @@ type Conflict struct {
 	Key     string
 	Held    replica.Record // by the owner that refused
 	Unknown bool           // as in a Failure
-	Level   Level          // Strong if a condition has not held
+	At      time.Time      // by which a strong call has judged the expiry of Held; zero for other calls
 }
 
 // Error is that of its kind.

@@ -106,6 +106,8 @@ type outcome struct {
 	// share their memory. horizon is as in paxos.Found.
 	held, chosen vclock.Set
 	horizon      uint64
+	// at is the time by which the call has judged expiry.
+	at time.Time
 	// wrote is the call's own write, or nil. Later ones may have followed it.
 	wrote     *vclock.Set
 	answer    error

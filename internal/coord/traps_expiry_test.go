@@ -12,6 +12,7 @@ import (
 	"example.com/kvstore/internal/coord/keylock"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/vclock"
 )
 
 // This file has the traps around a value that has just expired.
@@ -219,4 +220,75 @@ func TestSimReadOfExpiredValueKeepsUnseenOnes(t *testing.T) {
 		get(t, db(c, 0), "key", "far")
 		require.EqualValues(t, 5, sim.Count(t, db(c, 0).Counter("count")))
 	})
+}
+
+// TestSimSiblingExpiresDuringACall: no call may be shown a value that the key has never had.
+//
+//  1. The key has the siblings "hidden" and "shown", and the owners answer a call with both.
+//  2. While the answers are on their way, a put of "new" reaches all owners.
+//  3. "shown" expires. The key has gone from "shown" to "new", but in the answers only "hidden" is left.
+func TestSimSiblingExpiresDuringACall(t *testing.T) {
+	type call func(t *testing.T, kv *kvstore.DB) kvstore.Item
+	getAt := func(level kvstore.Consistency) call {
+		return func(t *testing.T, kv *kvstore.DB) kvstore.Item {
+			it, err := kv.Get(ctx, "key", level)
+			require.NoError(t, err)
+			return it
+		}
+	}
+	calls := map[string]call{
+		"Get":        getAt(kvstore.Default),
+		"strong Get": getAt(kvstore.Strong),
+		"GetMany": func(t *testing.T, kv *kvstore.DB) kvstore.Item {
+			items, err := kv.GetMany(ctx, []string{"key", "other"})
+			require.NoError(t, err)
+			return items[0]
+		},
+		"refusal by a read": func(t *testing.T, kv *kvstore.DB) kvstore.Item {
+			_, err := kv.Put(ctx, "key", []byte("refused"), kvstore.IfAbsent)
+			return refused(t, err)
+		},
+		"refusal by a ballot": func(t *testing.T, kv *kvstore.DB) kvstore.Item {
+			// The node's own copy seems to be behind this version, so no read is tried.
+			_, err := kv.Put(ctx, "key", []byte("refused"), kvstore.IfUnchanged(kvstore.NewVersion(vclock.NewStamp(time.Now()))))
+			return refused(t, err)
+		},
+		"Update": func(t *testing.T, kv *kvstore.DB) (seen kvstore.Item) {
+			_, err := kv.Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
+				seen = it
+				return nil, errDeclined
+			})
+			require.ErrorIs(t, err, errDeclined)
+			return seen
+		},
+	}
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+				expiry := beginWithSiblings(t, c)
+				time.Sleep(time.Until(expiry) - 18*time.Millisecond)
+				var seen kvstore.Item
+				meanwhile(func() { seen = call(t, db(c, 0)) }, 12*time.Millisecond, func() {
+					acknowledged := plainRecord(c, 1, 0, "new")
+					together(3, func(i int) { copyTo(t, c, i, "key", acknowledged) })
+					require.Less(t, time.Now(), expiry)
+				})
+				require.Contains(t, []string{"shown", "new"}, string(seen.Value))
+			})
+		})
+		t.Run(name+" without a put", func(t *testing.T) {
+			sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+				time.Sleep(time.Until(beginWithSiblings(t, c)) - 18*time.Millisecond)
+				require.Equal(t, "hidden", string(call(t, db(c, 0)).Value))
+			})
+		})
+	}
+}
+
+// beginWithSiblings gives "key" the sibling "hidden" and the newer one "shown", and returns when that expires.
+func beginWithSiblings(t *testing.T, c *kvtest.Cluster) (expiry time.Time) {
+	beginWith(t, c, "hidden")
+	expiry = time.Now().Add(2 * time.Second).Truncate(time.Millisecond)
+	put(t, db(c, 0), "key", "shown", kvstore.Replaces(kvstore.Version{}), kvstore.ExpiresAt(expiry), kvstore.All)
+	return expiry
 }

@@ -111,7 +111,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	case err != nil:
 		return Updated{}, err
 	case out.answer == errs.Conflict:
-		return Updated{}, &Conflict{Key: w.Key, Held: noteShown(ctx, w.Key, out.held)}
+		return Updated{}, &Conflict{Key: w.Key, Held: noteShown(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
 		noteShown(ctx, w.Key, out.held)
 		return Updated{}, Abort{Err: u.abort}

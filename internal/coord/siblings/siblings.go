@@ -125,6 +125,16 @@ func Expired(s vclock.Sibling, now time.Time) bool {
 	return s.Deadline != 0 && s.Deadline <= now.UnixMilli()
 }
 
+// ThinsOut reports whether a key has several values at one time, and has lost some to expiry at a later one.
+func ThinsOut(set vclock.Set, from, to time.Time) bool {
+	expiresMeanwhile := func(s vclock.Sibling) bool { return !Expired(s, from) && Expired(s, to) }
+	if len(set.Siblings) < 2 || !slices.ContainsFunc(set.Siblings, expiresMeanwhile) {
+		return false
+	}
+	before := len(Alive(set, from))
+	return before > 1 && len(Alive(set, to)) < before
+}
+
 // LastDeadline is that of the sibling that stays longest, and so of their merged value; 0 is never.
 func LastDeadline(values []vclock.Sibling) (last int64) {
 	for _, s := range values {
