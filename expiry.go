@@ -34,30 +34,34 @@ func (db *DB) mustSettleExpiry(level Consistency, it *Item, rec *replica.Record)
 	return db.coord.HasJustExpired(it.Key, coord.Level(level), *rec)
 }
 
-// settleExpiry gives the item with which such a read answers instead.
-func (db *DB) settleExpiry(ctx context.Context, level Consistency, it Item, read coord.Found) (Item, error) {
-	key := it.Key
-	if !it.found {
-		return db.deleteExpired(ctx, key, read)
-	}
-	// The second read judges expiry by its start, so it needs no third if another sibling expires meanwhile.
-	began := db.cluster.Time()
-	got, err := db.coord.ReadAgain(ctx, key, coord.Level(level), read)
-	if err != nil {
-		return Item{Key: key}, db.outward(err)
-	}
-	it, err = db.itemAt(level, key, got.Record, func() time.Time { return began })
-	if err == nil && !it.found && db.mustSettleExpiry(level, &it, &got.Record) {
-		return db.deleteExpired(ctx, key, got)
-	}
-	return it, err
-}
+// maxRereads ends a read of a key whose siblings keep expiring. Its last answer is what the key held when that attempt began,
+// but for causal writes that have come since, and those take effect at no single moment anyway.
+const maxRereads = 4
 
-// deleteExpired gives the item of a key whose last value has just expired, once no later read can find that value.
-func (db *DB) deleteExpired(ctx context.Context, key string, read coord.Found) (Item, error) {
-	got, err := db.coord.DeleteExpired(ctx, key, read)
-	if err != nil {
-		return Item{Key: key}, db.outward(err)
+// settleExpiry gives the item with which such a read answers instead. If the last value has expired, it has that deleted,
+// so that no later read finds it. If one of several has, it reads again.
+func (db *DB) settleExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
+	key := it.Key
+	for attempt := 1; ; attempt++ {
+		began, readAt := db.cluster.Time(), level
+		if it.found {
+			got, err = db.coord.ReadAgain(ctx, key, coord.Level(level), got)
+		} else {
+			got, err = db.coord.DeleteExpired(ctx, key, got)
+			readAt = Strong
+		}
+		if err != nil {
+			return Item{Key: key}, db.outward(err)
+		}
+		it, err = db.itemAt(readAt, key, got.Record, func() time.Time { return began })
+		if err != nil {
+			return it, err
+		}
+		set, _ := got.Set() // itemAt has decoded it.
+		mustRead := it.found && attempt < maxRereads && siblings.ThinsOut(set, began, db.cluster.Time())
+		mustDelete := !it.found && db.coord.HasJustExpired(key, coord.Level(readAt), got.Record)
+		if !mustRead && !mustDelete {
+			return it, nil
+		}
 	}
-	return db.itemAt(Strong, key, got.Record, db.cluster.Time)
 }

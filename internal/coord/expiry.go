@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/room"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
@@ -48,8 +49,12 @@ func (c *Coordinator) HasJustThinnedOut(key string, level Level, rec *replica.Re
 	if !rec.Causal {
 		return false
 	}
-	set, _ := vclock.DecodeSet(rec.Value) // The read has decoded it.
-	return len(set.Siblings) > 1 && siblings.ThinsOut(set, c.oldestCall(), c.cluster.Time()) && c.asksMajority(key, level)
+	oldest, newest, _ := vclock.EncodedDots(rec.Value) // The read has decoded it.
+	if oldest == newest {                              // A lone value, as most counters are, needs no second decoding.
+		return false
+	}
+	set, _ := rec.Set()
+	return siblings.ThinsOut(set, c.oldestCall(), c.cluster.Time()) && c.asksMajority(key, level)
 }
 
 // ReadAgain repeats a read, in the time that it has left over.
@@ -60,7 +65,7 @@ func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level, re
 		defer cancel()
 	}
 	got, err := c.Read(ctx, key, level)
-	if err != nil {
+	if err != nil && !room.Of(ctx).Short() { // A call that is short of memory is made again.
 		c.Counts.FailedGets.Add(1)
 	}
 	return got, err
@@ -100,6 +105,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 		return Found{}, err
 	}
 	session.NoteRecord(ctx, key, got.Record)
+	got.deadline = deadline
 	return got, nil
 }
 

@@ -27,7 +27,7 @@ type Found struct {
 	// horizon is a stamp up to which all that was written of the key is in the record, or has been deleted and
 	// purged. Beside a record it may be too low.
 	horizon uint64
-	// deadline is that of the read, for the work that may follow it. It is zero unless this node has asked the owners.
+	// deadline is that of the read, for the work that may follow it. It is zero after a read from memory or of many keys.
 	deadline time.Time
 }
 
@@ -92,7 +92,9 @@ func (c *Coordinator) GetFrom(ctx context.Context, v *cluster.View, n *cluster.N
 
 func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, error) {
 	if c.mustReadElsewhere() {
+		deadline, _ := c.life.Deadline(ctx) // handOver judges the context.
 		out, err := c.handOver(ctx, Write{Op: OpGet, Key: key, Options: Options{Level: level}})
+		out.Found.deadline = deadline
 		return out.Found, err
 	}
 	return c.getHere(ctx, key, level)

@@ -285,6 +285,20 @@ func TestSimSiblingExpiresDuringACall(t *testing.T) {
 	}
 }
 
+// TestSimGetEndsWhileSiblingsKeepExpiring: two siblings expire in each round trip, and a Get does not wait for the last one.
+func TestSimGetEndsWhileSiblingsKeepExpiring(t *testing.T) {
+	sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+		kv, first := db(c, 0), time.Now().Add(10*time.Second)
+		for i := range 40 {
+			expiry := kvstore.ExpiresAt(first.Add(time.Duration(i) * 10 * time.Millisecond))
+			put(t, kv, "key", fmt.Sprint(i), kvstore.Replaces(kvstore.Version{}), expiry, kvstore.All)
+		}
+		time.Sleep(time.Until(first))
+		get(t, kv, "key", "39")
+		require.Less(t, time.Since(first), 150*time.Millisecond)
+	})
+}
+
 // beginWithSiblings gives "key" the sibling "hidden" and the newer one "shown", and returns when that expires.
 func beginWithSiblings(t *testing.T, c *kvtest.Cluster) (expiry time.Time) {
 	beginWith(t, c, "hidden")
