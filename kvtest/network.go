@@ -75,7 +75,12 @@ func (c *Cluster) named(name string) *Node {
 
 // schedule runs one delivery at its time.
 func (c *Cluster) schedule(at time.Time, run func()) {
-	time.AfterFunc(time.Until(at), func() {
+	wait := time.Until(at)
+	if parallel && wait <= 0 { // Timers that are due at once crash the race detector in synctest: go.dev/issue/78156.
+		go run()
+		return
+	}
+	time.AfterFunc(wait, func() {
 		growStack(0)
 		run()
 	})

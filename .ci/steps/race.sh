@@ -11,7 +11,7 @@ unraced+='|PatchesCatchUpBetweenBursts|RestoreOverThinLink|ArchiveOverThinLink|P
 unraced+='|ScriptsAnswerAsInRedis|GeneratedScriptsAnswerAsInRedis|EditsOfASetInOneStepAreThoseOfRedis'
 
 # These packages share little memory of their own, or only through packages whose tests run here. `make torture` has them.
-unraced_packages='autoscale|backup|deploy/test|examples/.*|kvtest|vclock|lsm/internal/(table|manifest)'
+unraced_packages='autoscale|backup|deploy/test|examples/.*|vclock|lsm/internal/(table|manifest)'
 unraced_packages+='|internal/(backup/archive|paxos|test/.*)'
 # Nearly all tests of these are simulations, which this step would compile and then leave out.
 unraced_packages+='|internal/(coord/owner|inspect|repair|repair/hints)'
