@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -22,14 +21,6 @@ import (
 	"example.com/kvstore/lock"
 )
 
-// buildReleasedContender builds testdata/contender with the source of a version.
-func buildReleasedContender(t *testing.T, version string) string {
-	dir := launch.Released(t, version)
-	require.NoError(t, os.CopyFS(filepath.Join(dir, "contender"), os.DirFS("testdata/contender")))
-	launch.Go(t, dir, "build", "-trimpath", "-o", "contend", "./contender")
-	return filepath.Join(dir, "contend")
-}
-
 // Contenders of version 0.3.0 know nothing of the queue, and those up to 0.5.0 nothing of notes. They share a
 // lock with contenders that have both.
 func TestOneHolderBesideReleasedContenders(t *testing.T) {
@@ -38,7 +29,7 @@ func TestOneHolderBesideReleasedContenders(t *testing.T) {
 		t.Skip("it builds a released version")
 	}
 	for _, version := range []string{"0.3.0", "0.5.0"} {
-		t.Run(version, func(t *testing.T) { contendWith(t, buildReleasedContender(t, version)) })
+		t.Run(version, func(t *testing.T) { contendWith(t, launch.BuildReleased(t, "testdata/contender", version)) })
 	}
 }
 

@@ -2,6 +2,8 @@ package launch
 
 import (
 	"errors"
+	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -13,6 +15,34 @@ import (
 
 // noHistory is the exit status of tools/released.sh in a clone that lacks the release.
 const noHistory = 3
+
+// BuildReleased is Build with a released version. All tests that use it share what is compiled of that version,
+// since -trimpath keeps the build cache from telling their directories apart. No test depends on the speed of a release,
+// and without inlining it compiles in a quarter less time.
+func BuildReleased(t testing.TB, source, version string, files ...string) (program string) {
+	t.Helper()
+	flags := []string{"-trimpath", "-gcflags=example.com/kvstore/...=-l -dwarf=false"}
+	return Build(t, source, Released(t, version), append(flags, files...)...)
+}
+
+// Build builds the program in the directory source as a module of its own, with the version of kvstore in the
+// directory store. args are flags of the build, and then the files.
+func Build(t testing.TB, source, store string, args ...string) (program string) {
+	t.Helper()
+	store, err := filepath.Abs(store)
+	require.NoError(t, err)
+	at := t.TempDir()
+	require.NoError(t, os.CopyFS(at, os.DirFS(source)))
+	sums, err := os.ReadFile(filepath.Join(store, "go.sum"))
+	require.NoError(t, err)
+	name := filepath.Base(source)
+	module := fmt.Sprintf("module %s\n\ngo 1.26.0\n\nrequire example.com/kvstore v0.0.0\n\nreplace example.com/kvstore => %q\n", name, store)
+	for file, content := range map[string][]byte{"go.sum": sums, "go.mod": []byte(module)} {
+		require.NoError(t, os.WriteFile(filepath.Join(at, file), content, 0o600))
+	}
+	Go(t, at, append([]string{"build", "-mod=mod", "-o", name}, args...)...)
+	return filepath.Join(at, name)
+}
 
 // Released unpacks the source of a released version into a directory that ends with the test. It
 // skips the test in a clone whose history does not reach back to that version.
@@ -30,9 +60,6 @@ func Released(t testing.TB, version string) (dir string) {
 
 // Go runs the go command in a directory and returns what it prints. The test fails if the command does,
 // and is skipped under Wine, which has none.
-//
-// A build with the source from Released should have -trimpath. The build cache otherwise tells
-// directories apart, and every test would compile the release again.
 func Go(t testing.TB, dir string, args ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath("go"); err != nil && runtime.GOOS == "windows" {

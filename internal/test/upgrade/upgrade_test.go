@@ -89,7 +89,7 @@ var releases = []struct {
 
 func TestUpgrade(t *testing.T) {
 	skipUnlessThorough(t)
-	after := buildWith(t, root, allFiles...)
+	after := buildPresent(t)
 	for _, release := range releases {
 		t.Run(release.version, func(t *testing.T) {
 			before := buildReleased(t, release.version, release.files...)
