@@ -1,7 +1,7 @@
 # What the steps share.
 
-# With this tag tests can switch rules off, and freed memory faults. The steps thorough
-# and test go without, as a user's program does.
+# With this tag tests can switch rules off, and freed memory faults. The steps race and simulation
+# have it, and fuzz with CI_WHOLE. The others go without, as a user's program does.
 tags=-tags=invariants
 
 # The peers of the benchmarks are analysed here, and run by `make torture`. Without the last tag
@@ -23,12 +23,16 @@ if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
 	export GOFLAGS
 fi
 
+# Under -trimpath the store is compiled once more for the modules that require it. This flag spares that the
+# builds which share nothing with other steps anyway.
+in_place=-trimpath=false
+
 # The programs of deploy are built without cgo. If all are, they share what is compiled. The step race needs it.
 export CGO_ENABLED=0
 
 # These packages have tests inside, and tests outside that open whole nodes. For both in one binary, Go compiles
 # all packages between them and the root once more. So the steps with flags of their own take the two apart.
-two_sided=(./internal/{store,cluster,coord,inspect,repair,repair/move,watch})
+two_sided=(./internal/{store,cluster,coord,inspect,repair,repair/move,watch,backup/archiver})
 
 cores=$(getconf _NPROCESSORS_ONLN)
 if command -v nproc >/dev/null; then

@@ -1,8 +1,8 @@
 # A short run of every fuzz target.
 
 # Every fuzz target for a second or more, on one core. Their committed inputs are part of
-# every `go test`; this looks a little further. Coverage guides the search only with CI_WHOLE, since
-# compiling its counters takes longer than all of CI's short runs.
+# every `go test`; this looks a little further. Only CI_WHOLE adds the tag and the guidance by coverage,
+# since compiling for them takes longer than all of CI's short runs.
 step_fuzz() {
 	local packages package counters flags seconds
 	packages=$(packages_with '^func Fuzz' $CI_ONLY)

@@ -15,7 +15,7 @@ step_simulation() {
 	outside=$(hiding TestGoFiles) # A simulation opens whole nodes, so none is inside.
 	for package in $(printf '%s\n' "${others[@]}" $defaults $(packages_with '^func TestSim[A-Z]' ./...) | awk '!seen[$0]++'); do
 		if [[ $package == ./internal/test/simulation || $package == "$defaults" ]]; then # so that a seed which fails here fails again
-			show tools/replayable.sh -c -ldflags=-w -o "$(binary "$package")" "$package"
+			show tools/replayable.sh "$in_place" -c -ldflags=-w -o "$(binary "$package")" "$package"
 		else
 			show go test -c -vet=off -ldflags=-w "$tags" "$outside" -o "$(binary "$package")" "$package"
 		fi
