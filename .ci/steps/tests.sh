@@ -1,6 +1,7 @@
 # The steps that run "go test" as it is, in this module and in the nested ones.
 
 step_nested() {
+	show go mod download -C contrib/s3 # TestTutorial runs "go mod tidy" off the network.
 	for module in $(modules); do
 		echo "in $module:"
 		if has_packages "$module"; then

@@ -81,6 +81,7 @@ func TestTutorial(t *testing.T) {
 	t.Parallel()
 	repository, err := filepath.Abs("../..")
 	require.NoError(t, err)
+	needModuleGraph(t, repository)
 	nodePorts := freePorts(t, 2000+os.Getpid()%1000)
 	httpPorts := freePorts(t, nodePorts+1)
 	here := strings.NewReplacer("../kvstore", repository, ":747", fmt.Sprint(":", nodePorts), ":808", fmt.Sprint(":", httpPorts))
@@ -96,12 +97,27 @@ func TestTutorial(t *testing.T) {
 	for _, s := range steps {
 		fmt.Fprintf(&script, "%sprintf '%s'\n", s.commands, separator)
 	}
-	outputs := strings.Split(runShell(t, script.String()), separator)
+	// Go builds the clone under any version. Under the one that kvctl requires, the build cache has it already.
+	commands := regexp.MustCompile(`@v[\d.]+`).ReplaceAllString(script.String(), "@v0.0.0")
+	outputs := strings.Split(runShell(t, commands), separator)
 	require.Len(t, outputs, len(steps)+1)
 	for i, s := range steps {
 		want := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(s.output)), `\.\.\.`, ".*")
 		require.Regexp(t, "(?s)^"+want+"$", strings.TrimSpace(outputs[i]), s.commands)
 	}
+}
+
+// needModuleGraph skips the test, but fails it in CI, if the module cache lacks the go.mod files of old versions that
+// "go mod tidy" reads. No build fetches those, and the test stays off the network.
+func needModuleGraph(t *testing.T, repository string) {
+	graph := exec.Command("go", "mod", "graph", "-C", filepath.Join(repository, "contrib", "s3"))
+	graph.Env = append(os.Environ(), "GOPROXY=off")
+	said, err := graph.CombinedOutput()
+	const advice = `run "go mod download -C contrib/s3" first`
+	if err != nil && os.Getenv("CI") == "" {
+		t.Skipf("%s: %s", advice, said)
+	}
+	require.NoError(t, err, "%s: %s", advice, said)
 }
 
 // withWritesDuringRehearsal has the cluster take writes from before the rehearsal until it has ended. The archive must
