@@ -97,14 +97,14 @@ var graph = map[string]edges{
 	"internal/base/errs":       {imports: []string{"crdt", "internal/base/group", "internal/base/run", "lsm", "replica", "transport"}},
 	"internal/base/access":     {imports: []string{"internal/base/errs", "internal/base/group", "internal/base/run", "internal/secret"}},
 	"internal/room":            {imports: []string{"internal/base/errs", "internal/base/run"}},
-	"internal/store":           {imports: part("internal/base/filename", "internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology"), tests: wholeNodes},
-	"internal/cluster":         {imports: part("internal/base/pace", "internal/cluster/fleet", "internal/store/clock", "gossip", "internal/base/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport"), tests: wholeNodes},
+	"internal/store":           {imports: part("internal/base/filename", "internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology")},
+	"internal/cluster":         {imports: part("internal/base/pace", "internal/cluster/fleet", "internal/store/clock", "gossip", "internal/base/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport")},
 	"internal/coord/owner":     {imports: part("crdt", "internal/base/pace", "internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
 	"internal/base/pace":       {},
 	"internal/store/sums":      {imports: []string{"internal/base/prefetch", "replica", "vclock"}},
 	"internal/repair/hints":    {imports: part("internal/base/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},
-	"internal/repair":          {imports: part("internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/repair/move", "internal/store", "internal/store/sums", "lsm", "merkle"), tests: wholeNodes},
-	"internal/coord":           {imports: part("internal/base/pace", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/cluster", "internal/repair/hints", "internal/coord/keylock", "internal/coord/owner", "internal/store", "lsm"), tests: wholeNodes},
+	"internal/repair":          {imports: part("internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/repair/move", "internal/store", "internal/store/sums", "lsm", "merkle")},
+	"internal/coord":           {imports: part("internal/base/pace", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/cluster", "internal/repair/hints", "internal/coord/keylock", "internal/coord/owner", "internal/store", "lsm")},
 	"internal/store/clock":     {imports: part("internal/base/pace")},
 	"internal/store/throttle":  {imports: part("internal/base/pace", "lsm")},
 	"internal/coord/session":   {imports: part()},
@@ -113,17 +113,17 @@ var graph = map[string]edges{
 	"internal/paxos":           {imports: []string{"internal/base/prefetch", "internal/base/defences", "internal/base/worst", "replica", "ring", "vclock"}, modules: []string{xxhash}, tests: []string{"crdt", "internal/coord/siblings", "internal/store"}},
 	"internal/strong":          {imports: []string{"internal/coord"}},
 	"internal/bridge":          {imports: part("internal/base/settings", "internal/base/access", "internal/base/socket", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
-	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology"), tests: wholeNodes},
-	"internal/inspect":         {imports: part("internal/cluster", "internal/repair/hints", "internal/repair", "internal/store"), tests: wholeNodes},
+	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology")},
+	"internal/inspect":         {imports: part("internal/cluster", "internal/repair/hints", "internal/repair", "internal/store")},
 	"internal/inspect/limits":  {imports: part("internal/base/cgroup", "lsm", "lsm/vfs")},
 	"internal/base/settings":   {imports: []string{"internal/base/filename", "lsm", "lsm/vfs"}},
 	"internal/cluster/fleet":   {imports: []string{"topology"}, tests: []string{"ring"}},
 	"internal/store/series":    {imports: part("lsm/vfs")},
 	"internal/backup/restore":  {imports: part("internal/store/series", "internal/store", "lsm", "lsm/vfs", "topology"), tests: wholeNodes},
 	"internal/backup/archive":  {imports: part("internal/base/filename", "internal/base/pace", "internal/backup/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
-	"internal/backup/archiver": {imports: part("internal/base/filename", "internal/backup/archive", "internal/cluster", "internal/base/pace", "internal/backup/restore", "internal/store", "lsm", "lsm/vfs", "topology"), tests: []string{".", "backup", "internal/test/nodetest/probe", "internal/test/sim", "kvtest", "lock"}},
+	"internal/backup/archiver": {imports: part("internal/base/filename", "internal/backup/archive", "internal/cluster", "internal/base/pace", "internal/backup/restore", "internal/store", "lsm", "lsm/vfs", "topology")},
 	"internal/wire":            {imports: part("internal/base/access", "internal/coord/session", "internal/coord")},
-	"internal/watch":           {imports: part("internal/coord/siblings", "internal/cluster", "internal/coord", "internal/base/group", "internal/coord/owner", "internal/store", "internal/wire", "lsm"), tests: wholeNodes},
+	"internal/watch":           {imports: part("internal/coord/siblings", "internal/cluster", "internal/coord", "internal/base/group", "internal/coord/owner", "internal/store", "internal/wire", "lsm")},
 	"internal/serve":           {imports: part("internal/base/buffers", "internal/base/access", "internal/coord/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
@@ -232,10 +232,15 @@ func checkImports(s source, module string, requires []requirement) []string {
 }
 
 // lookup finds the line of a package: its own, or that of the closest directory
-// with "/...".
+// with "/...". A folder named integration shares its parent's line, and may also open whole nodes.
 func lookup(pkg string) (line string, e edges, ok bool) {
 	if e, ok := graph[pkg]; ok {
 		return pkg, e, true
+	}
+	if tested, ok := strings.CutSuffix(pkg, "/integration"); ok {
+		line, e, ok = lookup(tested)
+		e.tests = slices.Concat(e.tests, wholeNodes, []string{tested, "lock"})
+		return line, e, ok
 	}
 	for dir := path.Dir(pkg); dir != "."; dir = path.Dir(dir) {
 		if e, ok := graph[dir+"/..."]; ok {

@@ -1,0 +1,47 @@
+package integration_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+)
+
+// TestPauseDoesNotMoveTheAgreedTime: a node with a wrong clock goes by the others' time. An answer that a
+// pause has delayed tells that time only roughly, and must not make values expire early.
+func TestPauseDoesNotMoveTheAgreedTime(t *testing.T) {
+	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		wrong, right := probe.Cluster(c.Node(1).DB()), probe.Cluster(c.Node(2).DB())
+		c.Skew(1, time.Hour)
+		sim.Until(c, time.Minute, "the node notices", wrong.ClockWrong)
+		for range 40 {
+			c.Freeze(0, 200*time.Millisecond)
+			for range 13 {
+				time.Sleep(21 * time.Millisecond)
+				require.WithinDuration(t, right.AgreedTime(), wrong.AgreedTime(), 5*time.Millisecond)
+				require.WithinDuration(t, right.Time(), wrong.Time(), 5*time.Millisecond)
+			}
+		}
+	})
+}
+
+// TestSimWrongClockGoesByTheNearest: the first answer of a distant member has waited for its connection, and tells
+// the time only roughly. That of a near member is precise.
+func TestSimWrongClockGoesByTheNearest(t *testing.T) {
+	o := &kvtest.Options{Distance: func(from, to int) time.Duration { return time.Duration((from+to)%2) * 60 * time.Millisecond }}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		c.Stop(0)
+		c.Skew(0, time.Hour)
+		c.Restart(0)
+		wrong, right := probe.Cluster(c.Node(0).DB()), probe.Cluster(c.Node(2).DB())
+		sim.Until(c, time.Minute, "the node is ready", wrong.Ready)
+		for range 100 {
+			require.WithinDuration(t, right.AgreedTime(), wrong.AgreedTime(), 5*time.Millisecond)
+			time.Sleep(21 * time.Millisecond)
+		}
+	})
+}

@@ -1,0 +1,233 @@
+package integration_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/base/older"
+	"example.com/kvstore/internal/check"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
+)
+
+// The scenarios of the seeded bugs of moves. Each has seven members, of which 0, 1 and 2 own all
+// keys at first. The others are proxies.
+
+// bystander is the member that never owns anything.
+const bystander = 6
+
+// amongSeven makes a scenario of a scene.
+func amongSeven(scene func(s *stage) []check.Violation) sim.Scenario {
+	return func(t *testing.T, seed uint64, set func(*kvstore.Options)) (found []check.Violation) {
+		o := kvtest.Options{Nodes: 7, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.SloppyQuorum = i > 2, true }}
+		staged(t, seed, o, set, func(s *stage) { found = scene(s) })
+		return found
+	}
+}
+
+// withVotingProxies plays a scenario in a format before 4, so that a majority can do without the old owners.
+func withVotingProxies(sc sim.Scenario) sim.Scenario {
+	return func(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
+		return sc(t, seed, func(o *kvstore.Options) {
+			older.BeforeFormat3(o)
+			if set != nil {
+				set(o)
+			}
+		})
+	}
+}
+
+// allTo is the change after which only these of the seven own anything.
+func allTo(owners ...int) kvstore.Change {
+	weights := map[string]float64{}
+	for i := range bystander {
+		weights[fmt.Sprint("n", i)] = 0
+	}
+	for _, i := range owners {
+		weights[fmt.Sprint("n", i)] = 1
+	}
+	return kvstore.Change{Weights: weights}
+}
+
+// writtenAfterPull has a write miss the new owners when these have their copies already.
+func writtenAfterPull(s *stage) []check.Violation {
+	s.hold(allTo(3, 4, 5))
+	s.pull()
+	s.without([]int{3, 4, 5}, func() { _ = s.put(0, s.keys[0]) })
+	s.finish()
+	return s.Violations()
+}
+
+// readBeforePull reads while the new owners have nothing.
+func readBeforePull(s *stage) []check.Violation {
+	s.hold(allTo(3, 4, 5))
+	s.look(3)
+	return check.Dominance(s.History())
+}
+
+// readAfterCommit reads through two old owners that have not heard of the move's end.
+func readAfterCommit(s *stage) []check.Violation {
+	s.hold(allTo(3, 4, 5))
+	s.pull()
+	s.ignore(replica.OpTopology, 1, 2)
+	s.finish()
+	sim.Put(s.Cluster, 3, "new", 1) // an older value would be written back, which shows the epoch too
+	s.ignore(replica.OpRead, 0)
+	time.Sleep(time.Microsecond) // calls of one instant are concurrent
+	_, _ = s.Node(1).Get(ctx, "new")
+	return check.Dominance(s.History())
+}
+
+// seenAfterPull has a read find a failed write that came too late for the new owners' copies.
+func seenAfterPull(s *stage) []check.Violation {
+	s.hold(allTo(3, 4, 5))
+	s.pull()
+	s.without([]int{3, 4, 5}, func() {
+		require.Error(s.T, s.put(0, s.keys[0]))
+		s.look(0)
+	})
+	s.finish()
+	return s.Violations()
+}
+
+// writtenInOldEpoch has a coordinator that knows of no move write after the copies were made.
+func writtenInOldEpoch(s *stage) []check.Violation {
+	s.ignore(replica.OpTopology, bystander)
+	s.hold(allTo(3, 4, 5))
+	s.pull()
+	_ = s.put(bystander, s.keys[0])
+	s.heed(replica.OpTopology)
+	s.finish()
+	return s.Violations()
+}
+
+// eachMisses has each of the owners miss what is done to a third of the keys.
+func eachMisses(s *stage, do func(keys []string)) {
+	for i := range 3 {
+		s.without([]int{i}, func() { do(s.keys[6*i : 6*i+6]) })
+	}
+}
+
+// missedPutsMove moves keys of which no old owner has all values.
+func missedPutsMove(s *stage) []check.Violation {
+	eachMisses(s, func(keys []string) { s.write(bystander, keys) })
+	s.change(allTo(3, 4, 5))
+	return s.Violations()
+}
+
+// missedDeletesMove moves deleted keys of which one old owner still has a value.
+func missedDeletesMove(s *stage) []check.Violation {
+	eachMisses(s, func(keys []string) { s.delete(bystander, keys) })
+	s.change(allTo(3, 4, 5))
+	return s.Violations()
+}
+
+// missedPutsStay leaves each key to one of its owners, which may have missed its value.
+func missedPutsStay(s *stage) []check.Violation {
+	eachMisses(s, func(keys []string) { s.write(bystander, keys) })
+	s.change(kvstore.Change{N: 1})
+	return s.Violations()
+}
+
+// lostAfterPull has the new owners lose a key that they have copied.
+func lostAfterPull(s *stage) []check.Violation {
+	s.hold(allTo(3, 4, 5))
+	s.pull()
+	for i := 3; i < 6; i++ {
+		require.NoError(s.T, probe.Erase(s.Node(i).DB(), s.keys[0]))
+	}
+	s.finish()
+	return s.Violations()
+}
+
+// latePull lets nothing be copied for a while.
+func latePull(s *stage) []check.Violation {
+	s.ignore(replica.OpPull)
+	s.ask(allTo(3, 4, 5))
+	time.Sleep(2 * time.Second)
+	s.finish()
+	return s.Violations()
+}
+
+// thereAndBack has keys deleted and forgotten before they return to their first owners.
+func thereAndBack(s *stage) []check.Violation {
+	s.change(allTo(3, 4, 5))
+	s.delete(3, s.keys[:5], kvstore.All)
+	require.Zero(s.T, s.rounds())
+	s.change(allTo(0, 1, 2))
+	return s.Violations()
+}
+
+// roundAfterPull has the old owners try to forget a delete that the new one has missed.
+func roundAfterPull(s *stage) []check.Violation {
+	s.hold(allTo(0, 1, 3))
+	s.pull()
+	s.without([]int{3}, func() { s.delete(0, s.keys[:5]) })
+	s.rounds()
+	s.finish()
+	s.rounds()
+	return append(sim.Differences(s.Cluster, check.Exchanged), s.Violations()...)
+}
+
+// updatedAtOne has two increments at One, before and during a move. Only the key's first owner,
+// which puts them in order, has the earlier one.
+func updatedAtOne(s *stage) []check.Violation {
+	owners := sim.OwnersOf(s.Cluster, "sum")
+	add := func() {
+		_, err := s.Node(owners[1]).DB().Update(ctx, "sum", sim.Increment, kvstore.One)
+		require.NoError(s.T, err)
+	}
+	s.without(owners[1:], add)
+	s.hold(allTo(3, 4, 5))
+	s.SlowDisk(owners[0], 20*time.Millisecond)
+	s.ignore(replica.OpRead, owners[0])
+	add()
+	s.finish()
+	it, err := s.Node(3).DB().Get(ctx, "sum", kvstore.All)
+	require.NoError(s.T, err)
+	if string(it.Value) != "2" {
+		return []check.Violation{{Rule: "K1", Why: fmt.Sprintf("two increments made %q", it.Value)}}
+	}
+	return nil
+}
+
+// onlyHinted moves a key whose last value is in a counted hint and nowhere else.
+func onlyHinted(s *stage) []check.Violation {
+	s.Partition([]int{0, 1, 2})
+	s.awaitDown(bystander, 0, 1, 2)
+	s.write(bystander, s.keys[:1], kvstore.One, kvstore.Sloppy)
+	s.ignore(replica.OpBatch)
+	s.Heal()
+	s.Settle()
+	s.change(allTo(3, 4, 5))
+	s.heed(replica.OpBatch)
+	time.Sleep(15 * time.Second)
+	return s.Violations()
+}
+
+// TestSimDefences switches off one rule of moves after the other, and expects a checker to notice.
+func TestSimDefences(t *testing.T) {
+	roundsAlone := []string{"Exchange", "Hints"}
+	sim.Find(t, []sim.Bug{
+		{Name: "writes do without the new owners", Find: amongSeven(writtenAfterPull), Off: "JointWrites", Backups: roundsAlone, Rule: "K1", Seed: 1},
+		{Name: "reads do without the new owners", Find: withVotingProxies(amongSeven(readAfterCommit)), Off: "JointReads", Rule: "K2", Seed: 1},
+		{Name: "write-backs do without the new owners", Find: amongSeven(seenAfterPull), Off: "JointWriteBack", Backups: roundsAlone, Rule: "K2", Seed: 1},
+		{Name: "reads do without the old owners", Find: amongSeven(readBeforePull), Off: "OldOwners", Rule: "K2", Seed: 1},
+		{Name: "requests of before a move are served", Find: amongSeven(writtenInOldEpoch), Off: "MoveFence", Rule: "K1", Seed: 1},
+		{Name: "a move copies from one old owner", Find: amongSeven(missedPutsMove), Off: "PullAll", Backups: roundsAlone, Rule: "K1", Seed: 1, Check: "pull-all"},
+		{Name: "a move leaves deletes behind", Find: amongSeven(missedDeletesMove), Off: "PullDeletes", Backups: roundsAlone, Rule: "K1", Seed: 1, Check: "pull-all"},
+		{Name: "what a new owner lost is not copied again", Find: amongSeven(lostAfterPull), Off: "PullAgain", Rule: "K1", Seed: 1},
+		{Name: "owners that stay copy nothing", Find: amongSeven(missedPutsStay), Off: "PullStayers", Backups: roundsAlone, Rule: "K1", Seed: 1},
+		{Name: "a move ends before the copies are made", Find: amongSeven(latePull), Off: "AwaitPulls", Rule: "K1", Seed: 1, Check: "commit-on-word"},
+		{Name: "old owners keep what has moved away", Find: amongSeven(thereAndBack), Off: "DropFirst", Rule: "K1", Seed: 1},
+		{Name: "rounds go on during a move", Find: amongSeven(roundAfterPull), Off: "MovePause", Backups: roundsAlone, Rule: "K1", Seed: 1, Check: "joint-quorum"},
+		{Name: "new owners coordinate causal writes", Find: amongSeven(updatedAtOne), Off: "CausalOwners", Backups: roundsAlone, Rule: "K1", Seed: 1},
+		{Name: "counted hints stay with old owners", Find: amongSeven(onlyHinted), Off: "Readdress", Rule: "K1", Seed: 1},
+	})
+}
