@@ -58,7 +58,7 @@ func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions)
 	if ctx == nil || kv == nil {
 		return Comparison{}, errs.Invalidf("Compare needs a context and the cluster")
 	}
-	c := &comparer{Archive: a, CompareOptions: *cmp.Or(o, &CompareOptions{}), kv: kv}
+	c := &comparer{archive: a, CompareOptions: *cmp.Or(o, &CompareOptions{}), kv: kv}
 	err := c.run(ctx)
 	if err == nil && c.Differing > 0 {
 		err = differsError{c.Differing}
@@ -76,7 +76,7 @@ func (e differsError) Error() string {
 func (differsError) Unwrap() error { return kvstore.ErrDataLoss }
 
 type comparer struct {
-	*Archive
+	archive *Archive
 	CompareOptions
 	Comparison
 	kv kvstore.KV
@@ -90,13 +90,13 @@ type comparer struct {
 }
 
 func (c *comparer) run(ctx context.Context) error {
-	latest := c.Archive.At(time.Time{})
+	latest := c.archive.At(time.Time{})
 	reached, err := latest.Reached(ctx)
 	if err != nil {
 		return err
 	}
 	c.Comparison.At = reached
-	if s, known := c.status(ctx); known && s.Restored.IsZero() && c.catalog.Load().History(s.ClusterID) == nil {
+	if s, known := c.status(ctx); known && s.Restored.IsZero() && c.archive.catalog.Load().History(s.ClusterID) == nil {
 		return fmt.Errorf("%w: this is the archive of another cluster; name the one that this cluster writes to", kvstore.ErrInvalid)
 	}
 	err = pairs(latest.Scan(ctx), c.scanLive(ctx), func(pair *change) error {

@@ -105,7 +105,7 @@ func (c *comparer) unchanged(ctx context.Context, suspects []suspect) (left []su
 func (c *comparer) catchUp(ctx context.Context) (*archive.View, error) {
 	const poll = 200 * time.Millisecond
 	s, known := c.status(ctx)
-	now, giveUp := run.Now(), run.Now().Add(c.catalog.Load().Silence()+catchUpWithin)
+	now, giveUp := run.Now(), run.Now().Add(c.archive.catalog.Load().Silence()+catchUpWithin)
 	if known && !s.RestorableUntil.IsZero() {
 		now = s.RestorableUntil.Add(s.Behind) // by the cluster's clock
 	}
@@ -118,10 +118,10 @@ func (c *comparer) catchUp(ctx context.Context) (*archive.View, error) {
 		c.stalled = run.Now().After(giveUp)
 	}
 	if !known { // this waits as long as an upload may take, and fails if the nodes are neither idle nor current
-		_, err := c.view(ctx, now.Add(clockMargin/2))
+		_, err := c.archive.view(ctx, now.Add(clockMargin/2))
 		c.stalled = err != nil
 	}
-	return c.view(ctx, time.Time{})
+	return c.archive.view(ctx, time.Time{})
 }
 
 // judge reports the suspects that the cluster still has as before, and the archive otherwise.

@@ -47,16 +47,16 @@ type Undone struct {
 // It is not atomic. After an error it tells what it has done, and it is safe to repeat. The names of the keys are
 // held in memory.
 func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
-	return (&undo{Archive: a, kv: kv, since: since, until: until}).run(ctx, keys)
+	return (&undo{archive: a, kv: kv, since: since, until: until}).run(ctx, keys)
 }
 
 // PlanUndo is the dry run of Undo: it reads the same, and writes nothing.
 func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
-	return (&undo{Archive: a, kv: kv, since: since, until: until, dry: true}).run(ctx, keys)
+	return (&undo{archive: a, kv: kv, since: since, until: until, dry: true}).run(ctx, keys)
 }
 
 type undo struct {
-	*Archive
+	archive      *Archive
 	kv           kvstore.KV
 	since, until time.Time
 	dry          bool
@@ -84,7 +84,7 @@ func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, erro
 	case u.since.IsZero() || !u.since.Before(u.until):
 		return nil, errs.Invalidf("an undo needs two times; {since|--since} must be in the past, and before {until|--until}")
 	}
-	before, after := u.At(u.since), u.At(u.until)
+	before, after := u.archive.At(u.since), u.archive.At(u.until)
 	reached, err := after.Reached(ctx)
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func (u *undo) checkCluster(ctx context.Context, reached time.Time) (string, err
 		return "", nil
 	}
 	s, err := node.Status(ctx)
-	if err == nil && u.catalog.Load().History(s.Archive.ClusterID) == nil {
+	if err == nil && u.archive.catalog.Load().History(s.Archive.ClusterID) == nil {
 		return "", fmt.Errorf("%w: this is the archive of another cluster than that of %s; name the one that this cluster writes to", kvstore.ErrInvalid, s.NodeID)
 	}
 	if err == nil && max(reached.UnixMilli(), s.Archive.RestorableUntil.Add(time.Second).UnixMilli()) < u.until.UnixMilli() {
@@ -140,14 +140,14 @@ func (u *undo) findDeletes(ctx context.Context, before *Snapshot, cluster string
 	if err != nil {
 		return err
 	}
-	catalog, err := u.catalog.Load().Refresh(ctx)
+	catalog, err := u.archive.catalog.Load().Refresh(ctx)
 	if err != nil {
 		return err
 	}
 	views, err := catalog.Onwards(since, cluster)
 	u.deleted = map[string]time.Time{}
 	for _, v := range views {
-		onwards := u.At(time.Time{})
+		onwards := u.archive.At(time.Time{})
 		onwards.view.Store(v)
 		for it, err := range onwards.under(ctx, call) {
 			if err != nil {

@@ -125,9 +125,9 @@ func bundle(routes []*route, owners []int32, fit func(owner int32) bool) (best *
 
 // doBundled is do for a write that any owner may coordinate.
 func (t *task) doBundled(q *wire.Request, p *wire.Reply) error {
-	underWay := t.bundling.writes.Add(1)
-	defer t.bundling.writes.Add(-1)
-	t.bundled = underWay >= bundleFrom && t.bundlesNow()
+	underWay := t.client.bundling.writes.Add(1)
+	defer t.client.bundling.writes.Add(-1)
+	t.bundled = underWay >= bundleFrom && t.client.bundlesNow()
 	return t.try(func(r *route) error {
 		r.health.writes.Add(1)
 		defer r.health.writes.Add(-1)

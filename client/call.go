@@ -123,7 +123,7 @@ func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
 	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) { // it would take the request for malformed
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older", errs.NotReady, r.Node)
 	}
-	t.bundling.note(q)
+	t.client.bundling.note(q)
 	if !q.Op.Writes() {
 		return t.roundTrip(r, q, p)
 	}
@@ -143,15 +143,15 @@ func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
 
 func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	*p = wire.Reply{}
-	if !t.life.Calls.Enter() {
+	if !t.client.life.Calls.Enter() {
 		return errs.Closed
 	}
-	defer t.life.Calls.Leave()
-	k := t.calls.Get()
+	defer t.client.life.Calls.Leave()
+	k := t.client.calls.Get()
 	if k == nil {
 		return errTooManyCalls
 	}
-	defer t.recycle(k)
+	defer t.client.recycle(k)
 	k.message = q.Append(k.message[:0])
 	if err := t.send(k, r, q.Op); err != nil {
 		return t.failure(r, err, false)
@@ -182,7 +182,7 @@ func (t *task) send(k *call, r *route, op wire.Op) error {
 		if !errors.Is(err, transport.ErrBusy) || clock()-instant(r.health.heard.Load()) > answerWithin {
 			return err
 		}
-		if err := run.Pause(t.ctx, t.jitter(pause)); err != nil {
+		if err := run.Pause(t.ctx, t.client.jitter(pause)); err != nil {
 			return err
 		}
 	}
@@ -194,7 +194,7 @@ func (t *task) wait(k *call, op wire.Op, changes bool) error {
 	r := k.to[0]
 	slow := k.sent[0] + slowAfter(max(r.health.mean(), r.peer.RoundTrip()))
 	k.late.Store(int64(slow))
-	for t.sweeper.wake(); ; {
+	for t.client.sweeper.wake(); ; {
 		if ended := t.ctx.Done(); ended == nil {
 			<-k.wake
 		} else {
@@ -219,7 +219,7 @@ func (t *task) wait(k *call, op wire.Op, changes bool) error {
 		if changes || k.to[1] != nil {
 			continue
 		}
-		if table := t.members.table.Load(); table.ready && now-instant(r.health.heard.Load()) > answerWithin && table.to(r.Node) == nil {
+		if table := t.client.members.table.Load(); table.ready && now-instant(r.health.heard.Load()) > answerWithin && table.to(r.Node) == nil {
 			return errSilent
 		} else if op == wire.Get || op == wire.GetMany && r.health.silent.Load() {
 			t.hedge(k, op, table, now)
@@ -236,10 +236,10 @@ func (t *task) hedge(k *call, op wire.Op, table *table, now instant) {
 	switch {
 	case cost >= costOpen:
 		return
-	case t.hedges.spend():
-		t.count.hedges.Add(1)
-	case k.to[0].health.silent.Load() && t.retries.spend():
-		t.count.retries.Add(1)
+	case t.client.hedges.spend():
+		t.client.count.hedges.Add(1)
+	case k.to[0].health.silent.Load() && t.client.retries.spend():
+		t.client.count.retries.Add(1)
 	default:
 		return
 	}

@@ -24,7 +24,7 @@ type subscriptions struct {
 // A subscription has the watches of one connection. Its goroutine keeps a Listen pending, and
 // sends their steps, one Subscribe at a time so that they stay in order.
 type subscription struct {
-	*Client
+	client  *Client
 	route   *route
 	number  uint64
 	stepped run.Signal
@@ -54,7 +54,7 @@ func (c *Client) subscribe(r *route, begin wire.Step, inbox chan<- news) (*subsc
 	defer c.subscriptions.Unlock()
 	s := c.subscriptions.by[r.peer]
 	if s == nil {
-		s = &subscription{Client: c, route: r, number: c.conversations.Add(1), stepped: run.NewSignal(),
+		s = &subscription{client: c, route: r, number: c.conversations.Add(1), stepped: run.NewSignal(),
 			watches: map[uint64]chan<- news{}, over: make(chan struct{})}
 		if c.subscriptions.by == nil {
 			c.subscriptions.by = map[*transport.Peer]*subscription{}
@@ -69,8 +69,8 @@ func (c *Client) subscribe(r *route, begin wire.Step, inbox chan<- news) (*subsc
 
 // step asks for the next news of a watch, or ends it.
 func (s *subscription) step(step wire.Step) {
-	s.subscriptions.Lock()
-	defer s.subscriptions.Unlock()
+	s.client.subscriptions.Lock()
+	defer s.client.subscriptions.Unlock()
 	s.steps = append(s.steps, step)
 	if step.End {
 		delete(s.watches, step.Watch)
@@ -80,11 +80,11 @@ func (s *subscription) step(step wire.Step) {
 
 func (s *subscription) keep() {
 	s.err = s.converse()
-	s.subscriptions.Lock()
-	if s.subscriptions.by[s.route.peer] == s {
-		delete(s.subscriptions.by, s.route.peer)
+	s.client.subscriptions.Lock()
+	if s.client.subscriptions.by[s.route.peer] == s {
+		delete(s.client.subscriptions.by, s.route.peer)
 	}
-	s.subscriptions.Unlock()
+	s.client.subscriptions.Unlock()
 	close(s.over)
 	_, _ = post(s.route.peer, s.request(false, nil), run.Now().Add(answerWithin)) // else the node gives up by itself
 }
@@ -120,7 +120,7 @@ func (s *subscription) converse() (err error) {
 			confirmed, begun, err = nil, true, cmp.Or(a.lost, a.Err)
 		case a := <-told:
 			told, err = nil, s.deliver(&a, asked)
-		case <-s.life.Context().Done():
+		case <-s.client.life.Context().Done():
 			err = errs.Closed
 		}
 	}
@@ -131,7 +131,7 @@ func (s *subscription) converse() (err error) {
 func (s *subscription) post(q *wire.Request) (<-chan answer, error) {
 	for until := run.Now().Add(answerWithin); ; {
 		answers, err := post(s.route.peer, q, run.Now().Add(answerWithin))
-		if !errors.Is(err, transport.ErrBusy) || run.Now().After(until) || !s.life.Pause(time.Millisecond) {
+		if !errors.Is(err, transport.ErrBusy) || run.Now().After(until) || !s.client.life.Pause(time.Millisecond) {
 			return answers, err
 		}
 	}
@@ -139,10 +139,10 @@ func (s *subscription) post(q *wire.Request) (<-chan answer, error) {
 
 // takeSteps gives those of the next Subscribe. Without any watch left the subscription takes no more.
 func (s *subscription) takeSteps() (steps []wire.Step, left bool) {
-	s.subscriptions.Lock()
-	defer s.subscriptions.Unlock()
+	s.client.subscriptions.Lock()
+	defer s.client.subscriptions.Unlock()
 	if len(s.watches) == 0 {
-		delete(s.subscriptions.by, s.route.peer)
+		delete(s.client.subscriptions.by, s.route.peer)
 		return nil, false
 	}
 	n := 0
@@ -159,8 +159,8 @@ func (s *subscription) deliver(a *answer, asked time.Time) error {
 		return err
 	}
 	s.heard = run.Now()
-	s.subscriptions.Lock()
-	defer s.subscriptions.Unlock()
+	s.client.subscriptions.Lock()
+	defer s.client.subscriptions.Unlock()
 	for _, n := range all {
 		inbox := s.watches[n.Watch]
 		select {

@@ -30,7 +30,7 @@ var errSilent = errors.New("it has stopped answering")
 
 // A task is a caller's call with all its attempts.
 type task struct {
-	*Client
+	client *Client
 	wish
 	ctx      context.Context
 	deadline time.Time
@@ -46,7 +46,7 @@ func (c *Client) begin(ctx context.Context, name, key string, level coord.Level)
 	if ctx == nil {
 		return t, errNoContext
 	}
-	t = task{Client: c, ctx: ctx, name: name, key: key, level: level}
+	t = task{client: c, ctx: ctx, name: name, key: key, level: level}
 	t.local = isLocal(level)
 	if t.keyed = key != "" && name != coord.OpScan; t.keyed {
 		t.token = ring.Token(key)
@@ -84,10 +84,10 @@ func (t *task) addSession(q *wire.Request) {
 
 // try makes attempts at one node after the other, as long as they fail without an effect.
 func (t *task) try(attempt func(*route) error) error {
-	t.count.calls.Add(1)
-	t.retries.earn()
+	t.client.count.calls.Add(1)
+	t.client.retries.earn()
 	if t.name == coord.OpGet {
-		t.hedges.earn()
+		t.client.hedges.earn()
 	}
 	for n, pause := 1, firstBackoff; ; n, pause = n+1, pause*backoffFactor {
 		r, err := t.route()
@@ -100,13 +100,13 @@ func (t *task) try(attempt func(*route) error) error {
 			return err
 		}
 		if _, asked := err.(*kvstore.QuorumError); t.redirect || !asked && errors.Is(err, errs.NotReady) {
-			t.count.redirects.Add(1)
-		} else if t.retries.spend() {
-			t.count.retries.Add(1)
+			t.client.count.redirects.Add(1)
+		} else if t.client.retries.spend() {
+			t.client.count.retries.Add(1)
 		} else {
 			return err
 		}
-		if err := run.Pause(t.ctx, t.jitter(pause)); err != nil {
+		if err := run.Pause(t.ctx, t.client.jitter(pause)); err != nil {
 			return t.failure(nil, err, false)
 		}
 		t.avoid = append(t.avoid, r.Node)
@@ -127,11 +127,11 @@ func repeatable(err error) bool {
 // last resort: it tells why, and may serve reads at One.
 func (t *task) route() (*route, error) {
 	for {
-		last := t.members.table.Load()
+		last := t.client.members.table.Load()
 		r, cost := last.choose(&t.wish, clock())
 		if cost < costNotReady {
 			if t.keyed && cost&costNoOwner != 0 {
-				t.count.indirect.Add(1)
+				t.client.count.indirect.Add(1)
 			}
 			return r, nil
 		}
@@ -140,7 +140,7 @@ func (t *task) route() (*route, error) {
 			wait = silentAfter // for the table to learn of a connection that is lost
 		}
 		until := run.Now().Add(min(wait, t.deadline.Sub(run.Now())-slowSlack))
-		_, err := t.members.await(t.ctx, until, func(next *table) bool {
+		_, err := t.client.members.await(t.ctx, until, func(next *table) bool {
 			return next != last && (!last.ready || len(next.routes) != len(last.routes) || !next.ready)
 		})
 		switch {

@@ -65,13 +65,13 @@ func (u *update) explain(err error) error {
 
 // attempt has the conversation with one node.
 func (u *update) attempt(r *route) error {
-	if err := u.opening.LockBefore(u.ctx, u.deadline); err != nil {
+	if err := u.client.opening.LockBefore(u.ctx, u.deadline); err != nil {
 		return u.failure(nil, err, false)
 	}
 	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
 		u.deadline = end // no other node would wait longer for fn
 	}
-	u.first.Number = u.conversations.Add(1)
+	u.first.Number = u.client.conversations.Add(1)
 	next, over := wire.Request{Op: wire.Next, Number: u.first.Number}, false
 	defer func() { // also when fn panics
 		if !over {
@@ -80,7 +80,7 @@ func (u *update) attempt(r *route) error {
 	}()
 	var p wire.Reply
 	err := u.exchange(r, &u.first, &p)
-	u.opening.Unlock()
+	u.client.opening.Unlock()
 	// Once the node has had a value, only its last reply can say that nothing was stored.
 	for hadValue := false; err == nil && p.More; {
 		u.item = itemOf(u.key, &p.Item)

@@ -27,7 +27,7 @@ var errTooOldToWatch = fmt.Errorf("%w: the nodes that answer run version 0.2.0, 
 func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	call, bad := kvstore.CallOf(opts)
 	return func(yield func(kvstore.Event, error) bool) {
-		w, err := &watcher{Client: c, ctx: ctx, yield: yield}, bad
+		w, err := &watcher{client: c, ctx: ctx, yield: yield}, bad
 		if err == nil {
 			err = w.prepare(&call)
 		}
@@ -48,7 +48,7 @@ var noItem wire.Item
 
 // A watcher is one run of a caller's loop, at one node after the other.
 type watcher struct {
-	*Client
+	client *Client
 	wish
 	ctx    context.Context
 	yield  func(kvstore.Event, error) bool
@@ -72,8 +72,8 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 	if err != nil {
 		return err
 	}
-	if call.Level == kvstore.Default && w.opts.Read != kvstore.Default {
-		w.begin.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.opts.Read), math.MaxInt) // only a named one is refused
+	if call.Level == kvstore.Default && w.client.opts.Read != kvstore.Default {
+		w.begin.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt) // only a named one is refused
 	}
 	w.local, w.keyed = isLocal(w.begin.Level), true
 	if _, ofGroup := group.OfPrefix(call.Prefix); ofGroup {
@@ -98,7 +98,7 @@ func (w *watcher) follow() error {
 			}
 			w.avoid = append(w.avoid, r.Node)
 		}
-		if _, _, err := w.wait(nil, nil, time.After(w.jitter(pause))); err != nil {
+		if _, _, err := w.wait(nil, nil, time.After(w.client.jitter(pause))); err != nil {
 			return err
 		}
 	}
@@ -106,7 +106,7 @@ func (w *watcher) follow() error {
 
 // choose gives the best route that has not been tried since all were, or nil.
 func (w *watcher) choose() *route {
-	t := w.members.table.Load()
+	t := w.client.members.table.Load()
 	if !w.hasUntried(t) {
 		w.avoid = nil
 	}
@@ -136,9 +136,9 @@ func (w *watcher) hasUntried(t *table) bool {
 
 // followAt tells the news of one node. It gives nil when another one is to be tried.
 func (w *watcher) followAt(r *route) error {
-	w.begin.Watch = w.conversations.Add(1)
+	w.begin.Watch = w.client.conversations.Add(1)
 	began, inbox := run.Now(), make(chan news, 1)
-	s, err := w.subscribe(r, w.begin, inbox)
+	s, err := w.client.subscribe(r, w.begin, inbox)
 	if err != nil {
 		return err
 	}
@@ -195,7 +195,7 @@ func appendStates(all []*watch.State[*wire.Item], received []wire.State) []*watc
 
 // leaves reports whether there is another node to try.
 func (w *watcher) leaves(r *route) bool {
-	return slices.ContainsFunc(w.members.table.Load().routes, func(other *route) bool {
+	return slices.ContainsFunc(w.client.members.table.Load().routes, func(other *route) bool {
 		return other.Node != r.Node && other.Watches && other.Ready && (other.near || !w.local)
 	})
 }
@@ -252,7 +252,7 @@ func (w *watcher) tell(n watch.News[*wire.Item]) error {
 // when no node has vouched for the watch for too long, and once more when it finds that waiting will not help.
 func (w *watcher) wait(inbox <-chan news, over <-chan struct{}, pause <-chan time.Time) (n news, ok bool, err error) {
 	for err == nil {
-		if w.life.Stopped() {
+		if w.client.life.Stopped() {
 			return n, false, errs.Closed
 		}
 		if err := run.Ended(w.ctx); err != nil {
@@ -273,7 +273,7 @@ func (w *watcher) wait(inbox <-chan news, over <-chan struct{}, pause <-chan tim
 			w.current, w.stale, w.hopeless = false, true, needsHelp(w.trouble)
 			err = w.tell(watch.News[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.trouble})
 		case <-w.ctx.Done():
-		case <-w.life.Context().Done():
+		case <-w.client.life.Context().Done():
 		}
 	}
 	return n, false, err

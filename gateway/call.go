@@ -32,7 +32,7 @@ const (
 
 // A call is one request. This file bounds the memory and the time that its caller can take.
 type call struct {
-	*handler
+	handler *handler
 	params
 	w    http.ResponseWriter
 	r    *http.Request
@@ -54,9 +54,9 @@ func (c *call) hold(n int) error {
 		return nil
 	}
 	c.held += int64(n)
-	if all := c.buffered.Add(int64(n)); all > c.opts.MaxBufferedBytes && all > c.held {
+	if all := c.handler.buffered.Add(int64(n)); all > c.handler.opts.MaxBufferedBytes && all > c.held {
 		c.release(n)
-		return fmt.Errorf("%w: other requests hold the gateway's %d bytes of buffers; try again", kvstore.ErrOverloaded, c.opts.MaxBufferedBytes)
+		return fmt.Errorf("%w: other requests hold the gateway's %d bytes of buffers; try again", kvstore.ErrOverloaded, c.handler.opts.MaxBufferedBytes)
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func (c *call) hold(n int) error {
 func (c *call) release(n int) {
 	if n > freeBytes {
 		c.held -= int64(n)
-		c.buffered.Add(-int64(n))
+		c.handler.buffered.Add(-int64(n))
 	}
 }
 
@@ -83,17 +83,19 @@ func (c *call) cover(n int) error {
 }
 
 // crowdedOut reports whether the bodies of other requests have left no room at all.
-func (c *call) crowdedOut() bool { return c.buffered.Beside()-c.held > c.opts.MaxBufferedBytes }
+func (c *call) crowdedOut() bool {
+	return c.handler.buffered.Beside()-c.held > c.handler.opts.MaxBufferedBytes
+}
 
 // countsReads reports whether the store is known to count values before it reads them.
 func (c *call) countsReads() bool {
-	_, node := bridge.Observed(c.kv).(*kvstore.DB)
+	_, node := bridge.Observed(c.handler.kv).(*kvstore.DB)
 	return node
 }
 
 // body reads the request's body. Memory is taken as bytes arrive, not when they are announced.
 func (c *call) body() ([]byte, error) {
-	most := c.opts.MaxBodyBytes
+	most := c.handler.opts.MaxBodyBytes
 	switch n := c.r.ContentLength; {
 	case c.r.Body == nil || c.r.Body == http.NoBody:
 		return nil, nil
@@ -102,8 +104,8 @@ func (c *call) body() ([]byte, error) {
 	case n > 0:
 		most = n
 	}
-	_ = http.NewResponseController(c.w).SetReadDeadline(run.Now().Add(c.opts.Patience)) // not every writer has deadlines
-	from := http.MaxBytesReader(c.w, c.r.Body, c.opts.MaxBodyBytes)
+	_ = http.NewResponseController(c.w).SetReadDeadline(run.Now().Add(c.handler.opts.Patience)) // not every writer has deadlines
+	from := http.MaxBytesReader(c.w, c.r.Body, c.handler.opts.MaxBodyBytes)
 	var b []byte
 	for {
 		if len(b) == cap(b) {
@@ -127,16 +129,16 @@ func (c *call) body() ([]byte, error) {
 
 func (c *call) bodyError(err error) error {
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return fmt.Errorf("%w: a body may have %d bytes", kvstore.ErrValueTooLarge, c.opts.MaxBodyBytes)
+		return fmt.Errorf("%w: a body may have %d bytes", kvstore.ErrValueTooLarge, c.handler.opts.MaxBodyBytes)
 	}
 	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
-		return web.Refusal(http.StatusRequestTimeout, "slow_body", fmt.Sprintf("the body did not arrive within %v", c.opts.Patience))
+		return web.Refusal(http.StatusRequestTimeout, "slow_body", fmt.Sprintf("the body did not arrive within %v", c.handler.opts.Patience))
 	}
 	return invalidf("the body is incomplete: %v", err)
 }
 
 // startWriting gives the caller Options.Patience to take what is written next.
-func (c *call) startWriting() { c.setWriteDeadline(run.Now().Add(c.opts.Patience)) }
+func (c *call) startWriting() { c.setWriteDeadline(run.Now().Add(c.handler.opts.Patience)) }
 
 func (c *call) setWriteDeadline(t time.Time) {
 	_ = http.NewResponseController(c.w).SetWriteDeadline(t) // not every writer has deadlines

@@ -135,12 +135,12 @@ func (c *call) writeIf(value []byte) (version kvstore.Version, err error) {
 	var it kvstore.Item
 	switch {
 	case condition != nil && deletes:
-		err = c.kv.Delete(c.ctx, c.key, condition)
+		err = c.handler.kv.Delete(c.ctx, c.key, condition)
 	case condition != nil:
-		version, err = c.kv.Put(c.ctx, c.key, value, append(putOptions, condition)...)
+		version, err = c.handler.kv.Put(c.ctx, c.key, value, append(putOptions, condition)...)
 	default:
 		var wrote kvstore.Item
-		wrote, err = c.kv.Update(c.ctx, c.key, func(current kvstore.Item) ([]byte, error) {
+		wrote, err = c.handler.kv.Update(c.ctx, c.key, func(current kvstore.Item) ([]byte, error) {
 			it = current
 			switch {
 			case !c.ifMatch(it) || !c.ifNoneMatch(it):

@@ -12,7 +12,7 @@ import (
 )
 
 func (c *call) get() error {
-	it, err := c.kv.Get(&c.reading, c.key, c.level)
+	it, err := c.handler.kv.Get(&c.reading, c.key, c.level)
 	if err != nil {
 		if errors.Is(err, kvstore.ErrNotFound) {
 			c.setETag(it.Version.String()) // of the tombstone, for ?replaces=
@@ -58,7 +58,7 @@ func (c *call) put() error {
 	if c.conditional() {
 		version, err = c.writeIf(value)
 	} else {
-		version, err = c.kv.Put(c.ctx, c.key, value, writeOptions[kvstore.PutOption](&c.params)...)
+		version, err = c.handler.kv.Put(c.ctx, c.key, value, writeOptions[kvstore.PutOption](&c.params)...)
 	}
 	if err == nil {
 		c.setETag(version.String())
@@ -74,11 +74,11 @@ func (c *call) delete() error {
 		_, err := c.writeIf(nil)
 		return c.acknowledge(err)
 	}
-	return c.acknowledge(c.kv.Delete(c.ctx, c.key, writeOptions[kvstore.DeleteOption](&c.params)...))
+	return c.acknowledge(c.handler.kv.Delete(c.ctx, c.key, writeOptions[kvstore.DeleteOption](&c.params)...))
 }
 
 func (c *call) touch() error {
-	toucher, ok := c.kv.(kvstore.Toucher)
+	toucher, ok := c.handler.kv.(kvstore.Toucher)
 	switch {
 	case !ok:
 		return notImplemented("the store behind this gateway cannot renew values")

@@ -18,7 +18,7 @@ func (c *call) begin() (end context.CancelFunc) {
 	c.ctx, end = c.r.Context(), func() {}
 	switch {
 	case c.conn != nil:
-		c.ctx = c.life
+		c.ctx = c.handler.life
 	case c.mayHalfClose():
 		if deadline, ok := c.ctx.Deadline(); ok {
 			c.ctx, end = context.WithDeadline(context.WithoutCancel(c.ctx), deadline)
@@ -31,7 +31,7 @@ func (c *call) begin() (end context.CancelFunc) {
 		outer := end
 		c.ctx, end = timed, func() { cancel(); outer() }
 	}
-	c.reading.Begin(c.ctx, c.buffered)
+	c.reading.Begin(c.ctx, c.handler.buffered)
 	c.late = !c.reads() && c.maybeLate()
 	return end
 }
@@ -55,7 +55,7 @@ func (c *call) maybeLate() bool {
 	if c.conn != nil {
 		return pause.Late(c.conn)
 	}
-	return c.served() && c.pauses.Lately()
+	return c.served() && c.handler.pauses.Lately()
 }
 
 // untilLate is a context that ends when it is found that the process has stood still. It is for a

@@ -82,7 +82,7 @@ func (c *call) apply() error {
 	}
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
-	return c.acknowledge(c.kv.Apply(untilLate{ctx, cancel, c}, &b, c.level))
+	return c.acknowledge(c.handler.kv.Apply(untilLate{ctx, cancel, c}, &b, c.level))
 }
 
 func (c *call) getMany() error {
@@ -143,13 +143,13 @@ func (s *stream) sendItems(keys []string) error {
 
 func (s *stream) readItems(keys []string) ([]kvstore.Item, error) {
 	if s.countsReads() {
-		return s.kv.GetMany(&s.reading, keys, s.level)
+		return s.handler.kv.GetMany(&s.reading, keys, s.level)
 	}
 	s.reading.Hurry(false)
-	if err := s.reading.Reserve(&s.reading, run.Now().Add(s.opts.Patience), len(keys)*valueBytes); err != nil {
+	if err := s.reading.Reserve(&s.reading, run.Now().Add(s.handler.opts.Patience), len(keys)*valueBytes); err != nil {
 		return nil, err
 	}
-	items, err := s.kv.GetMany(&s.reading, keys, s.level)
+	items, err := s.handler.kv.GetMany(&s.reading, keys, s.level)
 	size := 0
 	for _, it := range items {
 		size += sizeOf(it)
@@ -179,7 +179,7 @@ func (c *call) scan() error {
 		}
 	}
 	return c.stream(func(s *stream) (failure error) {
-		for it, err := range c.kv.Scan(&c.reading, opts...) {
+		for it, err := range c.handler.kv.Scan(&c.reading, opts...) {
 			if denied := c.authorize(); denied != nil { // a long scan may outlast its grant
 				return denied
 			}

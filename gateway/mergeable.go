@@ -29,7 +29,7 @@ func (c *call) setKind(value []byte) {
 // merging makes an operation of one that needs counters and sets.
 func merging(serve func(*call, kvstore.Mergeable) error) func(*call) error {
 	return func(c *call) error {
-		m, ok := c.kv.(kvstore.Mergeable)
+		m, ok := c.handler.kv.(kvstore.Mergeable)
 		if !ok {
 			return notImplemented("the store behind this gateway has no counters and sets: it is no kvstore.Mergeable")
 		}

@@ -92,7 +92,7 @@ var errCrowded = fmt.Errorf("%w: the gateway serves as many requests as it has c
 
 // serve answers the request, or returns an error and has sent nothing.
 func (c *call) serve(r *route) error {
-	if c.conn != nil && !c.conns.use(c.conn) {
+	if c.conn != nil && !c.handler.conns.use(c.conn) {
 		c.w.Header().Set("Connection", "close")
 		return errCrowded
 	}

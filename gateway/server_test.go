@@ -218,7 +218,7 @@ func TestBodiesCountInFull(t *testing.T) {
 		body, err := c.body()
 		require.NoError(t, err)
 		require.Equal(t, size, len(body))
-		require.LessOrEqual(t, int64(cap(body)), c.buffered.Load()+free, "of %d bytes", size)
+		require.LessOrEqual(t, int64(cap(body)), c.handler.buffered.Load()+free, "of %d bytes", size)
 	}
 }
 

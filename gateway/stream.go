@@ -78,7 +78,7 @@ func (s *stream) watch(produce func(*stream) error) error {
 		return produce(s)
 	}
 	ctx, cancel := context.WithCancel(s.ctx)
-	s.reading.Begin(ctx, s.buffered)
+	s.reading.Begin(ctx, s.handler.buffered)
 	ended := make(chan struct{})
 	stop := context.AfterFunc(s.r.Context(), func() {
 		defer close(ended)

@@ -67,7 +67,7 @@ func (c *call) watchOptions() ([]kvstore.WatchOption, error) {
 // watch answers with server-sent events. The first of them decides the status. A later error is
 // the last event, and the end of the timeout or of the server just ends the answer.
 func (c *call) watch() error {
-	watcher, ok := c.kv.(kvstore.Watcher)
+	watcher, ok := c.handler.kv.(kvstore.Watcher)
 	if !ok {
 		return notImplemented("the store behind this gateway has no watches")
 	}
@@ -75,8 +75,8 @@ func (c *call) watch() error {
 	if err != nil {
 		return err
 	}
-	defer c.watches.running.Add(-1)
-	if most := c.opts.MaxConnections - c.opts.MaxConnections*2/probeShare; c.watches.running.Add(1) > int64(most) && c.conn != nil {
+	defer c.handler.watches.running.Add(-1)
+	if most := c.handler.opts.MaxConnections - c.handler.opts.MaxConnections*2/probeShare; c.handler.watches.running.Add(1) > int64(most) && c.conn != nil {
 		return errTooManyWatches
 	}
 	s := &eventStream{call: c}
@@ -103,7 +103,7 @@ func (c *call) watch() error {
 	case !s.mu.begun:
 		_ = s.write(":", jsonLine(nil)) // for the status
 	}
-	c.setWriteDeadline(run.Now().Add(min(probeEvery, c.opts.Patience))) // for the end of the answer
+	c.setWriteDeadline(run.Now().Add(min(probeEvery, c.handler.opts.Patience))) // for the end of the answer
 	return nil
 }
 
@@ -149,12 +149,12 @@ func (s *eventStream) denied() error {
 
 // awaitDenial returns when the caller has lost the right to watch, or ctx has ended.
 func (s *eventStream) awaitDenial(ctx context.Context) {
-	for changed := s.guard.Judge.Changed(); s.denied() == nil; {
+	for changed := s.handler.guard.Judge.Changed(); s.denied() == nil; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-			changed = s.guard.Judge.Changed()
+			changed = s.handler.guard.Judge.Changed()
 		}
 	}
 	s.moveDeadline(run.Now().Add(probeEvery), true) // a caller may have stopped reading
@@ -175,7 +175,7 @@ func (s *eventStream) attend() (ctx context.Context, end func()) {
 		s.awaitDenial(ctx)
 	})
 	attending.Add(1)
-	stop := context.AfterFunc(s.watches.shutdownOf(server), func() {
+	stop := context.AfterFunc(s.handler.watches.shutdownOf(server), func() {
 		defer attending.Done()
 		cancel()
 		s.moveDeadline(run.Now().Add(probeEvery), true) // a caller may have stopped reading
@@ -258,7 +258,7 @@ func (s *eventStream) writeEvent(head string, data line, flush bool) error {
 	if s.r.Method == http.MethodHead {
 		return nil
 	}
-	s.moveDeadline(run.Now().Add(s.opts.Patience), false)
+	s.moveDeadline(run.Now().Add(s.handler.opts.Patience), false)
 	defer s.moveDeadline(time.Time{}, false)
 	if _, err := io.WriteString(s.w, head); err != nil {
 		return err

@@ -50,8 +50,8 @@ func (s *Server) needsPassword() bool { return s.opts.hasPassword() || s.judge.H
 
 // trustWithoutPassword admits a client for its certificate, which may be nil, or else for its address.
 func (c *conn) trustWithoutPassword(cert *x509.Certificate) {
-	if !c.opts.hasPassword() || c.judge.HasGrants() {
-		c.trust(c.judge.WithoutToken(c.origin(), cert, true))
+	if !c.server.opts.hasPassword() || c.server.judge.HasGrants() {
+		c.trust(c.server.judge.WithoutToken(c.origin(), cert, true))
 	}
 }
 
@@ -67,17 +67,17 @@ func certificateOf(stream *tls.Conn, authorities *x509.CertPool) *x509.Certifica
 // logIn takes a token as the password of the user "default", or of the user that has its grant's name.
 // After a failure the connection is who it was.
 func (c *conn) logIn(user string, password []byte) error {
-	caller := c.judge.WithToken(c.origin(), string(password))
+	caller := c.server.judge.WithToken(c.origin(), string(password))
 	switch {
-	case !c.needsPassword():
-		caller = c.judge.WithoutToken(c.origin(), nil, true)
-	case bridge.SecretMatches(string(password), c.opts.Password, c.opts.SecondPassword):
-		caller = c.judge.Trusted(c.origin(), true)
+	case !c.server.needsPassword():
+		caller = c.server.judge.WithoutToken(c.origin(), nil, true)
+	case bridge.SecretMatches(string(password), c.server.opts.Password, c.server.opts.SecondPassword):
+		caller = c.server.judge.Trusted(c.origin(), true)
 	}
 	if (user == "default" || user != "" && user == caller.Grant()) && c.trust(caller) {
 		return nil
 	}
-	c.judge.TurnedAway(c.origin(), "auth", errWrongPass)
+	c.server.judge.TurnedAway(c.origin(), "auth", errWrongPass)
 	c.wrongPasswords++
 	c.quitting = c.wrongPasswords >= maxWrongPasswords
 	return errWrongPass

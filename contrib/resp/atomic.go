@@ -46,14 +46,14 @@ func atomically(rs []*request) error {
 // one, and again if it turns out to use one.
 func atomicallyAlone(r *request) error {
 	if r.key == "" {
-		r.editOrUndo(r.ctx, &draft{now: r.db.Time()})
+		r.editOrUndo(r.ctx, &draft{now: r.server.db.Time()})
 		key, needed := errors.AsType[keyNeeded](r.err)
 		if !needed {
 			return r.err
 		}
 		r.key, r.err = string(key), nil
 	}
-	r.turns.take([]*request{r})
+	r.server.turns.take([]*request{r})
 	return r.err
 }
 

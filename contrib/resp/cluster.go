@@ -26,7 +26,7 @@ func slotOf(key string) int {
 
 // moved sends the client to the member that has the slot of its key.
 func (r *request) moved(l *layout) replyError {
-	r.redirects.Add(1)
+	r.server.redirects.Add(1)
 	slot := slotOf(r.key)
 	m := l.coordinator(slot)
 	return replyError(fmt.Sprintf("MOVED %d %s:%d", slot, r.hostOf(m), m.port))
@@ -49,7 +49,7 @@ var clusterReplies = map[string]func(*conn, *layout) any{
 
 func cluster(r *request) error {
 	if reply := clusterReplies[r.word(1)]; reply != nil && len(r.args) == 2 {
-		return r.answer(reply(r.conn, r.members.recent(r.ctx)))
+		return r.answer(reply(r.conn, r.server.members.recent(r.ctx)))
 	}
 	if r.word(1) == "KEYSLOT" && len(r.args) == 3 {
 		return r.answer(slotOf(string(r.args[2])))
@@ -68,7 +68,7 @@ func clusterSlots(c *conn, l *layout) any {
 
 func clusterShards(c *conn, l *layout) any {
 	port := "port"
-	if c.opts.TLS != nil {
+	if c.server.opts.TLS != nil {
 		port = "tls-port"
 	}
 	var all []any

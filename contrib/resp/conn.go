@@ -30,7 +30,7 @@ const (
 // A conn is one client's connection. Its fields belong to serve, which lends backlog and share to
 // readAhead while it writes.
 type conn struct {
-	*Server
+	server *Server
 	id     int64
 	socket net.Conn
 	stream net.Conn             // the socket, or TLS over it
@@ -56,7 +56,7 @@ type conn struct {
 }
 
 func newConn(s *Server, socket net.Conn) *conn {
-	c := &conn{Server: s, id: s.accepted.Add(1), socket: socket, stream: socket, opened: time.Now(), ahead: make(chan struct{}, 2)}
+	c := &conn{server: s, id: s.accepted.Add(1), socket: socket, stream: socket, opened: time.Now(), ahead: make(chan struct{}, 2)}
 	if s.opts.TLS == nil {
 		c.direct = directWriter(socket)
 	}
@@ -72,8 +72,8 @@ func (c *conn) cut() { _ = c.socket.Close() }
 
 func (c *conn) serve() {
 	defer c.cut()
-	defer c.budget.set(&c.share, 0)
-	if c.opts.TLS == nil {
+	defer c.server.budget.set(&c.share, 0)
+	if c.server.opts.TLS == nil {
 		c.trustWithoutPassword(nil)
 	} else if !c.handshake() {
 		return
@@ -117,9 +117,9 @@ func (c *conn) answerInput() {
 // handshake reports whether the client may go on. Where certificates are the only credential it
 // needs a verified one, whatever GetConfigForClient has put in the place of Options.TLS.
 func (c *conn) handshake() bool {
-	ctx, cancel := context.WithTimeout(c.ctx, patience)
+	ctx, cancel := context.WithTimeout(c.server.ctx, patience)
 	defer cancel()
-	config, authorities := c.opts.TLS, c.opts.TLS.ClientCAs
+	config, authorities := c.server.opts.TLS, c.server.opts.TLS.ClientCAs
 	if choose := config.GetConfigForClient; choose != nil {
 		config = config.Clone()
 		config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -136,7 +136,7 @@ func (c *conn) handshake() bool {
 		return false
 	}
 	cert := certificateOf(stream, authorities)
-	if cert == nil && verifies(config) && !c.opts.hasPassword() {
+	if cert == nil && verifies(config) && !c.server.opts.hasPassword() {
 		return false
 	}
 	c.trustWithoutPassword(cert)
@@ -160,13 +160,13 @@ func (c *conn) read() bool {
 	if c.backlog.Len() == 0 {
 		c.backlog = bytes.Buffer{}
 	}
-	if need := c.held() - cap(c.in.buf) + size; !c.budget.try(&c.share, need) {
-		c.budget.mark(&c.share, false)
-		if !c.awaitRoom(time.Now().Add(patience), func() bool { return c.budget.try(&c.share, need) }) {
+	if need := c.held() - cap(c.in.buf) + size; !c.server.budget.try(&c.share, need) {
+		c.server.budget.mark(&c.share, false)
+		if !c.awaitRoom(time.Now().Add(patience), func() bool { return c.server.budget.try(&c.share, need) }) {
 			return false
 		}
 	}
-	c.budget.mark(&c.share, true)
+	c.server.budget.mark(&c.share, true)
 	c.in.makeRoom()
 	var from io.Reader = c.stream
 	if c.backlog.Len() > 0 {
@@ -182,14 +182,14 @@ func (c *conn) read() bool {
 		return false
 	}
 	// In this order, since Close sets closing and then a deadline. endInput decides what follows.
-	if c.closing.Load() && c.ending.IsZero() {
+	if c.server.closing.Load() && c.ending.IsZero() {
 		return true
 	}
 	buf := c.in.buf
 	n, err := from.Read(buf[len(buf):cap(buf)])
 	c.in.buf = buf[:len(buf)+n]
 	// Close's deadline may come after the connection has seen closing by itself, and must not cut a pipeline then.
-	wokenByClose := os.IsTimeout(err) && c.closing.Load() && (c.ending.IsZero() || time.Now().Before(deadline))
+	wokenByClose := os.IsTimeout(err) && c.server.closing.Load() && (c.ending.IsZero() || time.Now().Before(deadline))
 	return n > 0 || wokenByClose
 }
 
@@ -205,7 +205,7 @@ func (c *conn) peek(wait time.Duration) error {
 // reserveBacklog reports whether there is room for another read into the backlog. The first needs
 // none, so that it is always known whether the client has sent more.
 func (c *conn) reserveBacklog() bool {
-	return c.backlog.Len() == 0 || c.backlog.Available() >= inputBytes || c.budget.try(&c.share, c.held()+c.backlog.Cap()+inputBytes)
+	return c.backlog.Len() == 0 || c.backlog.Available() >= inputBytes || c.server.budget.try(&c.share, c.held()+c.backlog.Cap()+inputBytes)
 }
 
 func (c *conn) backlogFull() bool { return c.backlog.Len()+inputBytes > maxBacklogBytes }
@@ -227,8 +227,8 @@ func (c *conn) flush() {
 		return
 	}
 	c.withdrawInvitations()
-	c.budget.set(&c.share, c.held())
-	c.budget.mark(&c.share, true)
+	c.server.budget.set(&c.share, c.held())
+	c.server.budget.mark(&c.share, true)
 	for rest := c.writeAtOnce(c.out); len(rest) > 0 && !c.ended; {
 		c.written.Store(false)
 		c.stall.Reset(stallAfter)
@@ -245,8 +245,8 @@ func (c *conn) flush() {
 	if c.out = c.out[:0]; cap(c.out) > 2*flushBytes {
 		c.out = nil
 	}
-	c.budget.set(&c.share, c.held())
-	c.budget.mark(&c.share, false)
+	c.server.budget.set(&c.share, c.held())
+	c.server.budget.mark(&c.share, false)
 }
 
 // writeAtOnce sends what the socket takes without blocking, and gives the rest. That is mostly nothing, so most
@@ -268,7 +268,7 @@ func (c *conn) readAhead() {
 	c.ahead <- struct{}{}
 	for c.trusted() && !c.written.Load() && !c.backlogFull() {
 		room := c.reserveBacklog()
-		c.budget.mark(&c.share, room) // without it, it may be the client that waits
+		c.server.budget.mark(&c.share, room) // without it, it may be the client that waits
 		if !room {
 			time.Sleep(roomPoll)
 		} else if c.readBacklog() != nil {

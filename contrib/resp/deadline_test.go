@@ -13,7 +13,7 @@ func TestCommandsShareDeadlinesThatAreNeverLate(t *testing.T) {
 		const grains, commandsInGrain = 3, 10
 		contexts := map[context.Context]bool{}
 		for range grains * commandsInGrain {
-			r := &request{conn: &conn{Server: s}, cmd: commandsByName["get"]}
+			r := &request{conn: &conn{server: s}, cmd: commandsByName["get"]}
 			require.NoError(t, r.begin())
 			r.end(false)
 			deadline, _ := r.ctx.Deadline()

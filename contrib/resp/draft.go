@@ -151,7 +151,7 @@ func (r *request) step(key string, level kvstore.Consistency, edit func(*draft) 
 	var step bridge.Step
 	var stopped error
 	change := func(it kvstore.Item) ([]byte, error) {
-		d := draft{value: valueOf(it), key: key, hasKey: true, now: r.db.Time()}
+		d := draft{value: valueOf(it), key: key, hasKey: true, now: r.server.db.Time()}
 		d.seen = it.Version.Clock().Past.Join(d.state.Context())
 		stopped = edit(&d)
 		switch {
@@ -161,12 +161,12 @@ func (r *request) step(key string, level kvstore.Consistency, edit func(*draft) 
 			step.SparesUnseen = !d.deleted // A removal undoes only the additions that it has seen.
 			return nil, kvstore.DeleteKey
 		}
-		step.Expires = r.bounded(d.Expires)
+		step.Expires = r.server.bounded(d.Expires)
 		return d.stored(), nil
 	}
 	for inDoubt := false; ; {
 		r.releaseValues()
-		err := r.node.Step(r.claimValues(), key, &step, change, level)
+		err := r.server.node.Step(r.claimValues(), key, &step, change, level)
 		switch {
 		case err == nil:
 			return nil
@@ -188,7 +188,7 @@ func (r *request) tryStep(key string, edit func(*draft) error) (done bool, err e
 	if r.draft != nil {
 		return true, edit(r.draft)
 	}
-	err = r.step(key, r.opts.Write, edit)
+	err = r.step(key, r.server.opts.Write, edit)
 	return err != bridge.ErrNoBallot, err
 }
 
@@ -197,5 +197,5 @@ func (r *request) now() time.Time {
 	if r.draft != nil {
 		return r.draft.now
 	}
-	return r.db.Time()
+	return r.server.db.Time()
 }

@@ -66,7 +66,7 @@ func (r *request) describe(err error, mayHaveWritten bool) replyError {
 	case errors.Is(err, kvstore.ErrNoSpace):
 		code = "OOM "
 	case errors.Is(err, kvstore.ErrNotReady) && r.cmd.keyed():
-		if l := r.members.current(r.conn.ctx); l.redirects() {
+		if l := r.server.members.current(r.conn.server.ctx); l.redirects() {
 			return r.moved(l)
 		}
 		fallthrough

@@ -125,7 +125,7 @@ func TestDelSparesALaterSetOfTheSameValue(t *testing.T) {
 	s := single(t, nil)
 	w := dial(t, s.Addr())
 	w.do("SET k v")
-	r := &request{conn: &conn{Server: s}, ctx: t.Context(), key: "k"}
+	r := &request{conn: &conn{server: s}, ctx: t.Context(), key: "k"}
 	deleted, err := r.load("k", s.opts.Read)
 	require.NoError(t, err)
 	w.pipe("DEL k", "SET k v")

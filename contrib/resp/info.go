@@ -27,17 +27,17 @@ func info(r *request) error {
 			sections = append(sections, "# "+title+"\r\n"+lines(fields...))
 		}
 	}
-	buffered, evicted := r.budget.counts()
+	buffered, evicted := r.server.budget.counts()
 	add("Server", "redis_version", script.RedisVersion, "server_name", "kvstore", "redis_mode", "cluster", "process_id", os.Getpid(),
-		"tcp_port", r.listener.Addr().(*net.TCPAddr).Port, "uptime_in_seconds", int64(time.Since(r.started).Seconds()))
-	add("Clients", "connected_clients", len(r.connections()), "maxclients", r.opts.MaxConnections)
+		"tcp_port", r.server.listener.Addr().(*net.TCPAddr).Port, "uptime_in_seconds", int64(time.Since(r.server.started).Seconds()))
+	add("Clients", "connected_clients", len(r.server.connections()), "maxclients", r.server.opts.MaxConnections)
 	add("Memory", "mem_clients_normal", buffered, "maxmemory_policy", "noeviction")
 	add("Persistence", "loading", 0)
-	add("Stats", "total_connections_received", r.accepted.Load(), "total_commands_processed", r.commands.Load(),
-		"rejected_connections", r.rejected.Load(), "evicted_clients", evicted, "total_redirects", r.redirects.Load())
+	add("Stats", "total_connections_received", r.server.accepted.Load(), "total_commands_processed", r.server.commands.Load(),
+		"rejected_connections", r.server.rejected.Load(), "evicted_clients", evicted, "total_redirects", r.server.redirects.Load())
 	add("Replication", "role", "master", "connected_slaves", 0)
 	add("Cluster", "cluster_enabled", 1)
-	add("Keyspace", "estimated_keys", r.db.EstimatedKeys()) // tools would take a line db0 as exact
+	add("Keyspace", "estimated_keys", r.server.db.EstimatedKeys()) // tools would take a line db0 as exact
 	return r.answer(page(strings.Join(sections, "\r\n")))
 }
 
@@ -59,7 +59,7 @@ func config(r *request) error {
 	patterns := r.texts(2)
 	for _, s := range [][2]string{
 		{"appendonly", "yes"}, {"save", ""}, {"databases", "1"}, {"timeout", "0"},
-		{"maxclients", strconv.Itoa(r.opts.MaxConnections)}, {"maxmemory", "0"}, {"maxmemory-policy", "noeviction"},
+		{"maxclients", strconv.Itoa(r.server.opts.MaxConnections)}, {"maxmemory", "0"}, {"maxmemory-policy", "noeviction"},
 		{"cluster-enabled", "yes"}, {"cluster-require-full-coverage", "no"},
 	} {
 		if slices.ContainsFunc(patterns, func(p string) bool { return match(strings.ToLower(p), s[0]) }) {

@@ -39,7 +39,7 @@ func (r *request) deletePlainly() (existed bool, err error) {
 	}
 	existed, deleted := v.exists(), fingerprint(v)
 	r.releaseValues()
-	if err := r.db.Delete(r.ctx, r.key, r.opts.Write); err != nil {
+	if err := r.server.db.Delete(r.ctx, r.key, r.server.opts.Write); err != nil {
 		return false, err
 	}
 	return existed, uncertain(r.deleteRewritten(deleted))
@@ -68,7 +68,7 @@ func (r *request) deleteRewritten(deleted uint64) error {
 	if seen := now.Version.Clock(); seen.Max() == seen.Past.Floor {
 		return nil // a SET of the same value, after the delete
 	}
-	return r.db.Delete(r.ctx, r.key, r.opts.Write, kvstore.Replaces(now.Version))
+	return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write, kvstore.Replaces(now.Version))
 }
 
 func delMany(r *request) error {

@@ -40,7 +40,7 @@ func (c *conn) held() int {
 // awaitRoom calls try until it succeeds, and reports whether that was in time.
 func (c *conn) awaitRoom(until time.Time, try func() bool) bool {
 	for !try() {
-		if c.ctx.Err() != nil || !time.Now().Before(until) {
+		if c.server.ctx.Err() != nil || !time.Now().Before(until) {
 			return false
 		}
 		time.Sleep(roomPoll)
@@ -55,7 +55,7 @@ func (r *request) keep(bytes int) error {
 	}
 	r.replies.Lock()
 	defer r.replies.Unlock()
-	if !r.budget.try(&r.share, r.held()+bytes-r.kept) {
+	if !r.server.budget.try(&r.share, r.held()+bytes-r.kept) {
 		r.wanted = bytes
 		return errNoRoom
 	}
@@ -85,7 +85,7 @@ func (r *request) trim() {
 	defer r.replies.Unlock()
 	r.replies.bytes -= r.kept - r.replyBytes()
 	r.kept = r.replyBytes()
-	r.budget.set(&r.share, r.held())
+	r.server.budget.set(&r.share, r.held())
 }
 
 // dropReply gives back the reply and all room that the command has.
@@ -98,7 +98,7 @@ func (r *request) dropReply() {
 // claimValues gives the context for the reads of a command for one key.
 func (r *request) claimValues() *bridge.Claim {
 	if r.claim == nil {
-		r.claim = r.reading.Claim(r.ctx)
+		r.claim = r.server.reading.Claim(r.ctx)
 	}
 	return r.claim
 }
@@ -126,7 +126,7 @@ func (r *request) runInRoom() error {
 			return err
 		}
 		if until.IsZero() {
-			until = time.Now().Add(r.timeout)
+			until = time.Now().Add(r.server.timeout)
 		}
 		if !r.awaitRoom(until, func() bool { return r.keep(r.wanted) == nil }) {
 			return bridge.ErrFull

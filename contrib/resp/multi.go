@@ -64,7 +64,7 @@ func (c *conn) readLevel() kvstore.Consistency {
 	if c.tx.watched != nil {
 		return kvstore.Strong
 	}
-	return c.opts.Read
+	return c.server.opts.Read
 }
 
 func multi(r *request) error {
@@ -84,7 +84,7 @@ func (r *request) enqueue() error {
 	if r.tx.bytes+size > clientLimits.bytes {
 		return errorf("a transaction has at most %d bytes", clientLimits.bytes)
 	}
-	if !r.awaitRoom(time.Now().Add(r.timeout), func() bool { return r.budget.try(&r.share, r.held()+size) }) {
+	if !r.awaitRoom(time.Now().Add(r.server.timeout), func() bool { return r.server.budget.try(&r.share, r.held()+size) }) {
 		return replyError(rejected + " there is no room for the transaction now; send all of it again")
 	}
 	args := make([][]byte, len(r.args))

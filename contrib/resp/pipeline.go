@@ -41,7 +41,7 @@ func (w *window) saw(n, bytes int) {
 
 // take queues a command or carries it out.
 func (c *conn) take(r *request) {
-	c.budget.mark(&c.share, false)
+	c.server.budget.mark(&c.share, false)
 	r.err = r.prepare()
 	if c.tx.open && (r.err != nil || !r.cmd.has(unqueued)) { // MULTI has emptied the queue
 		if r.err == nil {
@@ -72,8 +72,8 @@ func (c *conn) take(r *request) {
 // runAlone carries out a command that does not wait in the pipeline.
 func (c *conn) runAlone(r *request) {
 	if r.cmd.keyed() {
-		c.gather.enter(c.node)
-		defer c.gather.leave()
+		c.server.gather.enter(c.server.node)
+		defer c.server.gather.leave()
 	}
 	r.carryOut((*request).runInRoom)
 }
@@ -102,7 +102,7 @@ func (r *request) prepare() error {
 	if err := r.authorize(); err != nil {
 		return err
 	}
-	if l := r.members.latest.Load(); len(keys) > 0 && l.redirects() {
+	if l := r.server.members.latest.Load(); len(keys) > 0 && l.redirects() {
 		return r.moved(l)
 	}
 	if r.cmd.has(scripted) && !r.tx.open {
@@ -131,7 +131,7 @@ func (c *conn) drain() {
 	if len(queue) == 0 {
 		return
 	}
-	c.gather.enter(c.node)
+	c.server.gather.enter(c.server.node)
 	switch {
 	case len(queue) == 1:
 		runInOrder(queue)
@@ -140,7 +140,7 @@ func (c *conn) drain() {
 		lanes := byKey(queue)
 		inParallel(len(lanes), func(i int) { runInOrder(lanes[i]) })
 	}
-	c.gather.leave()
+	c.server.gather.leave()
 	if c.fetches > 0 {
 		bytes := 0
 		for _, r := range queue {
@@ -158,7 +158,7 @@ func (c *conn) drain() {
 
 // finish moves the replies to the output.
 func (c *conn) finish(done ...*request) {
-	c.commands.Add(int64(len(done)))
+	c.server.commands.Add(int64(len(done)))
 	for _, r := range done {
 		c.appendReply(r)
 		r.free()
@@ -181,7 +181,7 @@ func (c *conn) appendReply(r *request) {
 		c.ended = true // no error can follow that byte
 	default:
 		failure := r.failure()
-		c.failures.Add(1)
+		c.server.failures.Add(1)
 		c.noteReply(r, failure)
 		c.out = redcon.AppendError(c.out, string(failure))
 	}
@@ -242,7 +242,7 @@ func runTurn(rs []*request) {
 		r.ctx, r.err = first.ctx, err
 	}
 	if err == nil {
-		first.turns.take(rs)
+		first.server.turns.take(rs)
 	}
 	first.end(rs[len(rs)-1].err != nil)
 }

@@ -38,11 +38,11 @@ func timeoutFor(s kvstore.Settings) time.Duration { return max(minTimeout, s.Max
 // begin gives a command its time, or says why it must not start. end must follow either way.
 func (r *request) begin() error {
 	if !r.cmd.keyed() {
-		r.ctx = r.conn.ctx
+		r.ctx = r.conn.server.ctx
 		return nil
 	}
 	// The deadline comes first: it ends the command if the process stands still after the check.
-	r.ctx = r.commandContext()
+	r.ctx = r.server.commandContext()
 	switch {
 	case r.cmd.has(writes) && bridge.Late(r.socket):
 		return bridge.ErrLate
@@ -93,7 +93,7 @@ func (c *conn) withdrawInvitations() {
 // that has to end does so here, between two pipelines.
 func (c *conn) endInput() {
 	c.overdue.Store(false)
-	if c.ending.IsZero() && (c.closing.Load() || bridge.Late(c.socket)) {
+	if c.ending.IsZero() && (c.server.closing.Load() || bridge.Late(c.socket)) {
 		c.ending = time.Now()
 	}
 	if c.ending.IsZero() && c.invited.at == nil {

@@ -197,7 +197,7 @@ var errGone = errors.New("the client has gone")
 // half and waits. So that byte is sent ahead: a closed socket answers it with a reset.
 func (r *request) checkClient(mark byte) error {
 	if time.Since(r.looked) < lookEvery {
-		return r.conn.ctx.Err()
+		return r.conn.server.ctx.Err()
 	}
 	r.looked = time.Now()
 	if r.marked {
@@ -210,5 +210,5 @@ func (r *request) checkClient(mark byte) error {
 	if r.ended {
 		return errGone
 	}
-	return r.conn.ctx.Err()
+	return r.conn.server.ctx.Err()
 }

@@ -65,10 +65,10 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	base := first.Item // what was shown last
 	for range maxAttempts {
 		if r.passed(expires) {
-			return r.db.Delete(r.ctx, key, r.opts.Write, kvstore.Replaces(base.Version))
+			return r.server.db.Delete(r.ctx, key, r.server.opts.Write, kvstore.Replaces(base.Version))
 		}
 		var stopped error
-		wrote, err := r.db.Update(r.ctx, key, func(it kvstore.Item) (data []byte, _ error) {
+		wrote, err := r.server.db.Update(r.ctx, key, func(it kvstore.Item) (data []byte, _ error) {
 			var at time.Time
 			if base.Found() && overwritten(base, it) {
 				stopped = errUnchanged
@@ -77,7 +77,7 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 			}
 			base = it
 			return data, stopped
-		}, r.putOptions(expires)...)
+		}, r.server.putOptions(expires)...)
 		switch conflict, conflicted := errors.AsType[*kvstore.ConflictError](err); {
 		case err == nil:
 			return uncertain(r.yield(base, wrote))
@@ -109,11 +109,11 @@ func overwritten(before, after kvstore.Item) bool {
 
 // yield deletes what an Update wrote if its base was overwritten or deleted meanwhile.
 func (r *request) yield(base, wrote kvstore.Item) error {
-	now, err := r.node.ReadBase(r.ctx, wrote.Key, r.opts.Write)
+	now, err := r.server.node.ReadBase(r.ctx, wrote.Key, r.server.opts.Write)
 	if err != nil || !now.Found() || !overwritten(base, now) || !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
 		return err
 	}
-	return r.db.Delete(r.ctx, wrote.Key, r.opts.Write, kvstore.Replaces(wrote.Version))
+	return r.server.db.Delete(r.ctx, wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
 }
 
 // takeBack deletes the attempt that a stopped Update has left beside a string, which it might hide.
@@ -122,11 +122,11 @@ func (r *request) takeBack(shown kvstore.Item) error {
 	if crdt.Encoded(valueOf(shown).Value) {
 		return nil // they merge, and the attempt may have changes that the other lacks
 	}
-	now, err := r.node.ReadBase(r.ctx, shown.Key, r.opts.Write)
+	now, err := r.server.node.ReadBase(r.ctx, shown.Key, r.server.opts.Write)
 	for _, sibling := range now.Siblings() {
 		same := func(it kvstore.Item) bool { return it.Version.Equal(sibling.Version) }
 		if shown.Version.After(sibling.Version) && shown.Siblings() != nil && !slices.ContainsFunc(shown.Siblings(), same) {
-			return r.db.Delete(r.ctx, shown.Key, r.opts.Write, kvstore.Replaces(sibling.Version))
+			return r.server.db.Delete(r.ctx, shown.Key, r.server.opts.Write, kvstore.Replaces(sibling.Version))
 		}
 	}
 	return err
@@ -152,7 +152,7 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 		err := edit(r.draft)
 		return made, err
 	}
-	if r.db.KeepsSiblings() { // no SET is a plain put there, so the node would take an empty string for none
+	if r.server.db.KeepsSiblings() { // no SET is a plain put there, so the node would take an empty string for none
 		r.releaseValues()
 		v, err := r.loadBase(key)
 		if err == nil && v.Found() && len(v.Value) == 0 {
@@ -163,7 +163,7 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 		}
 	}
 	for attempt := range maxAttempts {
-		it, err := r.node.Mutate(r.ctx, key, m, r.opts.Write)
+		it, err := r.server.node.Mutate(r.ctx, key, m, r.server.opts.Write)
 		if !errors.Is(err, kvstore.ErrWrongType) || kvstore.OutcomeOf(err) != kvstore.NotApplied {
 			return valueOf(it), err
 		}

@@ -87,7 +87,7 @@ func (r *request) walk(q query, mark byte, visit func(kvstore.Page) (enough bool
 	r.looked = time.Now()
 	reached := from
 	withoutStrings := bridge.StatesOnly[kvstore.ScanOption]() // A set has to be seen, since an empty one is no key.
-	for page, err := range r.db.Pages(claim, from, r.opts.Read, kvstore.Prefix(prefix), withoutStrings) {
+	for page, err := range r.server.db.Pages(claim, from, r.server.opts.Read, kvstore.Prefix(prefix), withoutStrings) {
 		if err := cmp.Or(r.authorize(), caller.Conceal(err)); err != nil { // a long walk may outlast its grant
 			return err
 		}

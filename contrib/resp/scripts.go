@@ -43,7 +43,7 @@ func (r *request) findScript() error {
 		}
 	}
 	if !strings.HasPrefix(r.cmd.name, "evalsha") {
-		r.script, err = r.scripts.Load(r.args[1])
+		r.script, err = r.server.scripts.Load(r.args[1])
 		return fromScript(err)
 	}
 	if r.script = r.scriptNamed(1); r.script == nil {
@@ -53,7 +53,7 @@ func (r *request) findScript() error {
 }
 
 func (r *request) scriptNamed(i int) *script.Script {
-	return r.scripts.Find(strings.ToLower(r.word(i)))
+	return r.server.scripts.Find(strings.ToLower(r.word(i)))
 }
 
 func fromScript(err error) error {
@@ -67,8 +67,8 @@ func fromScript(err error) error {
 func runScript(r *request) error {
 	defer r.halveTime()()
 	select {
-	case r.interpreters <- struct{}{}:
-		defer func() { <-r.interpreters }()
+	case r.server.interpreters <- struct{}{}:
+		defer func() { <-r.server.interpreters }()
 	case <-r.ctx.Done():
 		return errorf("the script was stopped and has changed nothing: it has run out of time behind other scripts; script: %s", r.script.SHA)
 	}
@@ -199,7 +199,7 @@ func manageScripts(r *request) error {
 	}
 	switch {
 	case sub == "LOAD" && n == 3:
-		s, err := r.scripts.Load(r.args[2])
+		s, err := r.server.scripts.Load(r.args[2])
 		if err != nil {
 			return fromScript(err)
 		}
@@ -215,7 +215,7 @@ func manageScripts(r *request) error {
 			return err
 		}
 		ended := r.caller.Load().Administers("script flush")
-		r.scripts.Flush()
+		r.server.scripts.Flush()
 		ended(nil)
 		return r.answer(ok)
 	case sub == "KILL" && n == 2: // their limits end them

@@ -24,7 +24,7 @@ func auth(r *request) (err error) {
 		return errSyntax
 	case len(r.args) == 3:
 		err = r.logIn(string(r.args[1]), r.args[2])
-	case !r.needsPassword():
+	case !r.server.needsPassword():
 		return errorf("AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?")
 	default:
 		err = r.logIn("default", r.args[1])

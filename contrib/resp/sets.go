@@ -37,7 +37,7 @@ func changeSet(rs []*request, add bool) error {
 
 // gatherLowWrites brings to a majority what the node's read level sees beyond one, since a step asks only a majority.
 func (r *request) gatherLowWrites() error {
-	switch r.db.Settings().Read {
+	switch r.server.db.Settings().Read {
 	case kvstore.One, kvstore.LocalOne, kvstore.LocalQuorum, kvstore.Quorum, kvstore.Strong:
 		return nil
 	}
@@ -114,7 +114,7 @@ func (c *setChange) readAndMutate() error {
 
 // deleteEmpty deletes an empty set, and nothing that was added since.
 func (r *request) deleteEmpty(v value) error {
-	return r.db.Delete(r.ctx, r.key, r.opts.Write, kvstore.Replaces(v.Version))
+	return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write, kvstore.Replaces(v.Version))
 }
 
 // asSet gives a set, which is empty if there is no value.

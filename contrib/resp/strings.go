@@ -35,7 +35,7 @@ func getBatch(rs []*request) bool {
 	keys, places := distinctKeys(rs)
 	claim := first.claimValues()
 	claim.Hurry(true)
-	items, err := first.db.GetMany(claim, keys, first.readLevel())
+	items, err := first.server.db.GetMany(claim, keys, first.readLevel())
 	fits := !claim.Short()
 	failures := errorsOfEach(len(keys), err)
 	for i := 0; i < len(rs) && fits; i++ {
@@ -192,23 +192,23 @@ func (r *request) assign(a assignment) error {
 		}
 	}
 	var replaces []kvstore.PutOption
-	if a.keepTTL || r.db.KeepsSiblings() {
-		it, err := r.node.ReadBase(r.claimValues(), r.key, r.opts.Write)
+	if a.keepTTL || r.server.db.KeepsSiblings() {
+		it, err := r.server.node.ReadBase(r.claimValues(), r.key, r.server.opts.Write)
 		if err != nil {
 			return err
 		}
 		if v := valueOf(it); a.keepTTL && v.exists() {
 			a.expires = v.Expires
 		}
-		if r.db.KeepsSiblings() {
+		if r.server.db.KeepsSiblings() {
 			replaces = append(replaces, kvstore.Replaces(it.Version))
 		}
 		r.releaseValues()
 	}
 	if r.passed(a.expires) {
-		return r.db.Delete(r.ctx, r.key, r.opts.Write)
+		return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write)
 	}
-	_, err := r.db.Put(r.ctx, r.key, a.data, append(r.putOptions(a.expires), replaces...)...)
+	_, err := r.server.db.Put(r.ctx, r.key, a.data, append(r.server.putOptions(a.expires), replaces...)...)
 	return err
 }
 
@@ -219,7 +219,7 @@ func (s *Server) batches(n, bytes int) bool {
 
 func setBatch(rs []*request) bool {
 	var b kvstore.Batch
-	s, bytes := rs[0].Server, 0
+	s, bytes := rs[0].server, 0
 	for _, r := range rs {
 		a, err := r.assignment()
 		if bytes += len(r.key) + len(a.data); err != nil || a.keepTTL || r.passed(a.expires) || !s.batches(len(rs), bytes) {
@@ -253,7 +253,7 @@ func mset(r *request) error {
 	if r.draft != nil {
 		return cmp.Or(r.assign(assignment{data: last[r.key]}), r.answer(ok))
 	}
-	if r.answer(ok); !r.batches(len(keys), bytes) {
+	if r.answer(ok); !r.server.batches(len(keys), bytes) {
 		return writeEach(len(keys), func(i int) error {
 			one := r.part(keys[i])
 			one.carryOut(func(one *request) error { return one.assign(assignment{data: last[one.key]}) })
@@ -264,5 +264,5 @@ func mset(r *request) error {
 	for _, key := range keys {
 		b.Put(key, last[key])
 	}
-	return r.db.Apply(r.ctx, &b, r.opts.Write)
+	return r.server.db.Apply(r.ctx, &b, r.server.opts.Write)
 }

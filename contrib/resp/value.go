@@ -88,7 +88,7 @@ func (r *request) load(key string, level kvstore.Consistency) (value, error) {
 
 // loadItem is the read of load at the node. It decodes nothing.
 func (r *request) loadItem(key string, level kvstore.Consistency) (kvstore.Item, error) {
-	it, err := r.db.Get(r.claimValues(), key, level)
+	it, err := r.server.db.Get(r.claimValues(), key, level)
 	if errors.Is(err, kvstore.ErrNotFound) {
 		err = nil
 	}
@@ -100,7 +100,7 @@ func (r *request) loadBase(key string) (value, error) {
 	if r.draft != nil {
 		return r.draft.value, nil
 	}
-	it, err := r.node.ReadBase(r.claimValues(), key, r.opts.Write)
+	it, err := r.server.node.ReadBase(r.claimValues(), key, r.server.opts.Write)
 	return valueOf(it), err
 }
 
@@ -119,15 +119,15 @@ func (r *request) loadEach(keys []string, mark byte, each func(value) error) err
 		}
 		return err
 	}
-	claim := r.reading.Claim(r.conn.ctx)
+	claim := r.server.reading.Claim(r.conn.server.ctx)
 	defer claim.Release()
 	r.looked = time.Now()
 	for some := range claim.Windows(keys, maxFetched) {
 		if err := r.checkClient(mark); err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(claim, r.timeout)
-		items, err := r.db.GetMany(ctx, some, r.readLevel())
+		ctx, cancel := context.WithTimeout(claim, r.server.timeout)
+		items, err := r.server.db.GetMany(ctx, some, r.readLevel())
 		cancel()
 		if claim.Short() {
 			continue

@@ -51,27 +51,27 @@ func (v *View) nearVoters() (n int) {
 // checkConfined confines a node that has looked for the other centres in vain, and frees one that a majority
 // has admitted or that is disputed. A backup is never confined: its whole centre may have been put back.
 func (m *members) checkConfined() {
-	v := m.View()
-	if v == nil || !m.Confined() && m.admitted {
+	v := m.cluster.View()
+	if v == nil || !m.cluster.Confined() && m.admitted {
 		return
 	}
-	confined := !m.admitted && m.undisputed() && !m.loading() && m.fatal.Load() == nil && !m.departing()
-	if !m.Confined() {
-		confined = confined && run.Since(m.opened) > m.cfg.SuspectAfter && v.SpansCentres() && !m.store.Self.FromCopy &&
-			m.clocks.knowsCentre(v) && m.clocks.uncompared() == nil // in this order: readings arrive meanwhile
+	confined := !m.admitted && m.undisputed() && !m.cluster.loading() && m.fatal.Load() == nil && !m.cluster.departing()
+	if !m.cluster.Confined() {
+		confined = confined && run.Since(m.cluster.opened) > m.cluster.cfg.SuspectAfter && v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
+			m.cluster.clocks.knowsCentre(v) && m.cluster.clocks.uncompared() == nil // in this order: readings arrive meanwhile
 	}
 	switch {
-	case confined != m.Confined():
-		m.ready.Store(m.Ready() && m.admitted)
-		m.confined.Store(confined)
+	case confined != m.cluster.Confined():
+		m.cluster.ready.Store(m.cluster.Ready() && m.admitted)
+		m.cluster.confined.Store(confined)
 		m.confinedAt = run.Now()
 		m.publish()
-	case confined && !m.Ready() && run.Since(m.confinedAt) > 2*m.cfg.GossipInterval && m.store.Clock.StartsIn() == 0:
+	case confined && !m.cluster.Ready() && run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartsIn() == 0:
 		// By now it shares a time with its centre, and the nodes that started along with it are confined too.
-		m.life.Logger.Warn("kvstore: no majority of the members is within reach; until it is, this node serves only the levels that its data centre can meet")
-		m.ready.Store(true)
+		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; until it is, this node serves only the levels that its data centre can meet")
+		m.cluster.ready.Store(true)
 	}
-	if m.ReadyAtDefaults() {
+	if m.cluster.ReadyAtDefaults() {
 		m.settle.Do(func() {
 			m.settledAt = run.Now()
 			close(m.settled)
@@ -88,10 +88,10 @@ func (c *clocks) knowsCentre(v *View) bool {
 	others, kept, agree := 0, false, true
 	for i := range v.Nodes {
 		if r, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
-			others, kept, agree = others+1, kept || r.shared, agree && r.apart <= c.life.MaxClockOffset
+			others, kept, agree = others+1, kept || r.shared, agree && r.apart <= c.cluster.life.MaxClockOffset
 		}
 	}
-	return (kept || agree) && vouchedByCentre(others, int(bit(v.votes(c.store.Self.ID))), v.nearVoters())
+	return (kept || agree) && vouchedByCentre(others, int(bit(v.votes(c.cluster.store.Self.ID))), v.nearVoters())
 }
 
 // vouchedByCentre reports whether so many other voters of a data centre are enough for a node with 0 or 1 votes of its own.

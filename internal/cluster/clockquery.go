@@ -34,23 +34,23 @@ const maxStarts = 8
 // ask asks a member for its time, in the long form or the short one.
 func (c *clocks) ask(n *Node, long bool) {
 	sent := run.Now()
-	request := words(c.store.Self.UID, c.store.Self.Actor, c.store.Clock.Reached())
+	request := words(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.Reached())
 	switch {
 	case long && c.wantsHorizons(n.ID):
 		request = append(request, words(withHorizons)...)
 	case long:
 		request = append(request, words(longForm)...)
 	}
-	_ = n.Peer.Call(replica.OpClock, sent.Add(c.life.MaxRequest), request, nil, completion(func(body []byte, err error) {
+	_ = n.Peer.Call(replica.OpClock, sent.Add(c.cluster.life.MaxRequest), request, nil, completion(func(body []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal != nil && replica.Status(refusal.Code) == replica.Duplicate:
-			c.members.noteRival(n, refusal.Text)
+			c.cluster.members.noteRival(n, refusal.Text)
 		case err != nil:
 		case long && len(body) < 32:
 			c.ask(n, false)
 		case len(body) >= 16:
-			if epoch := word(body, 4); epoch > c.View().Number {
-				c.members.hear(n.Addr, epoch)
+			if epoch := word(body, 4); epoch > c.cluster.View().Number {
+				c.cluster.members.hear(n.Addr, epoch)
 			}
 			n.Peer.NoteAnswer(sent)
 			if n.Peer.UsualRoundTrip() == 0 { // A pause may have held up the only answer so far.
@@ -64,44 +64,44 @@ func (c *clocks) ask(n *Node, long bool) {
 func (c *clocks) answered(id string, body []byte, took time.Duration) {
 	theirs := time.Unix(0, int64(word(body, 0)))
 	r := reading{at: run.Now(), wall: theirs.Add(took / 2), within: took / 2, epoch: word(body, 4), starting: len(body)%8 == 1}
-	r.apart = max(r.wall.Sub(c.life.Clock()).Abs()-r.within, 0)
+	r.apart = max(r.wall.Sub(c.cluster.life.Clock()).Abs()-r.within, 0)
 	// Stamps must not follow a time that no member has reached. If either node was frozen the
 	// round trip was long, and nobody knows in which direction.
-	wayBack := min(took, c.life.MaxClockOffset) / 2
+	wayBack := min(took, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
 		r.stamps, r.shared = sharedTime(word(body, 2), wayBack), word(body, 3) != 0
 	} else { // an older version, whose stamps follow its wall clock
 		r.stamps, r.shared = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}, true
 	}
 	r.horizons, r.fromCopy = decodeHorizons(body[min(len(body), 40):])
-	if !defences.OldCopy || !c.store.Clock.RolledBack(word(body, 1)) {
+	if !defences.OldCopy || !c.cluster.store.Clock.RolledBack(word(body, 1)) {
 		c.note(id, r)
 		return
 	}
-	c.life.Workers.Run(func() { // the reading may make the node Trusted, so it comes second
-		if c.store.Damage.MarkOlderCopy("another member knows of later writes") == nil {
+	c.cluster.life.Workers.Run(func() { // the reading may make the node Trusted, so it comes second
+		if c.cluster.store.Damage.MarkOlderCopy("another member knows of later writes") == nil {
 			c.note(id, r)
 		}
 	})
 }
 
 func (c *clocks) answer(request []byte) []byte {
-	wall, reached := uint64(c.life.Clock().UnixNano()), uint64(0)
-	if uid := word(request, 0); len(request) >= 24 && c.View().Node(uid) != nil {
+	wall, reached := uint64(c.cluster.life.Clock().UnixNano()), uint64(0)
+	if uid := word(request, 0); len(request) >= 24 && c.cluster.View().Node(uid) != nil {
 		reached = c.noteStart(uid, start{word(request, 1), word(request, 2)})
 	}
 	switch {
 	case len(request) == 1 && request[0] == askLogDelay:
-		return words(wall, reached, uint64(c.store.Throttle.Delay()))
+		return words(wall, reached, uint64(c.cluster.store.Throttle.Delay()))
 	case len(request) < 32:
 		return words(wall, reached)
 	}
-	stamp, shared := c.store.Clock.Position(c.Ready())
-	reply := words(wall, reached, stamp, bit(shared), c.store.Head(replica.OK).Epoch)
+	stamp, shared := c.cluster.store.Clock.Position(c.cluster.Ready())
+	reply := words(wall, reached, stamp, bit(shared), c.cluster.store.Head(replica.OK).Epoch)
 	if word(request, 3) == withHorizons {
 		reply = c.appendHorizons(reply, word(request, 0))
 	}
-	if !c.Trusted() || c.store.Clock.StartsIn() > 0 {
+	if !c.cluster.Trusted() || c.cluster.store.Clock.StartsIn() > 0 {
 		reply = append(reply, 1)
 	}
 	return reply
@@ -183,10 +183,10 @@ func (c *clocks) takeTurnsLocked(v *View, confirmed bool) map[int]bool {
 		s.turns, s.refusals = map[string]time.Time{}, map[string]time.Time{}
 	}
 	if len(s.order) != len(v.Nodes) {
-		s.order = c.store.Self.Rand(c.store.Self.UID).Perm(len(v.Nodes))
+		s.order = c.cluster.store.Self.Rand(c.cluster.store.Self.UID).Perm(len(v.Nodes))
 	}
 	size, due := len(v.Nodes), map[int]bool{}
-	if confirmed && c.Ready() && !c.Confined() && c.members.currentRival() == nil {
+	if confirmed && c.cluster.Ready() && !c.cluster.Confined() && c.cluster.members.currentRival() == nil {
 		size, s.taken = sampleSize, run.Now()
 	}
 	for n := 0; n < len(s.order) && len(due) < size; n++ {
@@ -199,15 +199,15 @@ func (c *clocks) takeTurnsLocked(v *View, confirmed bool) map[int]bool {
 }
 
 // samplesLocked reports whether readings may be missing only because they were not asked for.
-func (c *clocks) samplesLocked() bool { return c.Ready() && !c.expired(c.mu.sample.taken) }
+func (c *clocks) samplesLocked() bool { return c.cluster.Ready() && !c.expired(c.mu.sample.taken) }
 
 // quorumLocked is how many clocks stand for a majority of the voters.
 func (c *clocks) quorumLocked() int {
-	if c.Confined() {
-		return replica.Majority(c.View().nearVoters())
+	if c.cluster.Confined() {
+		return replica.Majority(c.cluster.View().nearVoters())
 	}
 	if c.samplesLocked() {
 		return replica.Majority(max(len(c.mu.sample.turns), sampleAbove) + 1)
 	}
-	return replica.Majority(c.View().Voters())
+	return replica.Majority(c.cluster.View().Voters())
 }

@@ -24,7 +24,7 @@ const readingsKept = 5
 // clocks compares this node's wall clock, and the time that its stamps follow, with those of
 // the live voters (rule: clock-bound).
 type clocks struct {
-	*Cluster
+	cluster *Cluster
 	// wrong says that the wall clock is not within MaxClockOffset of more than half of all
 	// clocks, its own included. Of two that disagree both are wrong.
 	wrong atomic.Bool
@@ -156,7 +156,7 @@ func (c *Cluster) CheckStamps() error {
 // One that seems dead but is connected is asked too: it may be refusing this node's gossip as a
 // duplicate's. A live one without a connection is asked out of turn, since holderOf needs one.
 func (c *clocks) compare() {
-	v := c.View()
+	v := c.cluster.View()
 	c.mu.Lock()
 	due := c.takeTurnsLocked(v, c.judgeLocked())
 	c.mu.Unlock()
@@ -188,7 +188,7 @@ func (c *clocks) answering() (serving, starting []string) {
 // askStarters asks the voters out of turn that were starting at their last answer.
 func (c *clocks) askStarters() {
 	_, starting := c.answering()
-	v := c.View()
+	v := c.cluster.View()
 	for i := range v.Nodes {
 		if slices.Contains(starting, v.Nodes[i].ID) {
 			c.ask(&v.Nodes[i], true)
@@ -219,15 +219,17 @@ func (c *clocks) dismiss(n *Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.mu.starts, n.UID)
-	if c.View().Ring.Index(n.ID) < 0 {
+	if c.cluster.View().Ring.Index(n.ID) < 0 {
 		delete(c.mu.compared, n.ID)
 	}
 }
 
-func (c *clocks) expired(at time.Time) bool { return run.Since(at) > readingsKept*c.cfg.GossipInterval }
+func (c *clocks) expired(at time.Time) bool {
+	return run.Since(at) > readingsKept*c.cluster.cfg.GossipInterval
+}
 
 func (c *clocks) expireLocked() {
-	v, oldest := c.View(), run.Now().Add(-readingsKept*c.cfg.GossipInterval)
+	v, oldest := c.cluster.View(), run.Now().Add(-readingsKept*c.cluster.cfg.GossipInterval)
 	void := func(id string, at time.Time) bool { return at.Before(oldest) || !v.votes(id) }
 	maps.DeleteFunc(c.mu.readings, func(id string, r reading) bool { return void(id, r.at) })
 	maps.DeleteFunc(c.mu.sample.turns, void)
@@ -238,7 +240,7 @@ func (c *clocks) expireLocked() {
 // as it is now.
 func (c *clocks) judgeLocked() (confirmed bool) {
 	c.expireLocked()
-	wall, now, bound := c.life.Clock(), run.Now(), c.life.MaxClockOffset
+	wall, now, bound := c.cluster.life.Clock(), run.Now(), c.cluster.life.MaxClockOffset
 	offsets := make([]estimate, 1, len(c.mu.readings)+1) // The local clock counts too.
 	closeThen, closeNow := 1, 1
 	for _, r := range c.mu.readings {
@@ -267,7 +269,7 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 	c.split.Store(len(agree) < majority) // first, since writes check it after they have read the time
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
-	if c.Confined() {
+	if c.cluster.Confined() {
 		majority = len(offsets) // most clocks of a centre may still be a minority of all
 	}
 	// A reading that spans a pause is off by up to half of it, so the median only counts against a
@@ -288,7 +290,7 @@ func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
 	if len(c.mu.readings) == 0 || c.countLocked() < c.quorumLocked() {
 		return // what is known runs on
 	}
-	stamp, shared := c.store.Clock.Position(c.Ready())
+	stamp, shared := c.cluster.store.Clock.Position(c.cluster.Ready())
 	byShared := map[bool][]time.Time{}
 	add := func(stamps clock.SharedTime, shared bool) {
 		if stamps != (clock.SharedTime{}) {
@@ -311,7 +313,7 @@ func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
 	if confirmed && t.Before(wall) {
 		t = wall
 	}
-	c.store.Clock.Share(t)
+	c.cluster.store.Clock.Share(t)
 }
 
 // beginSharedTime has a cluster in which nobody has stamped anything begin at the median clock. Otherwise the
@@ -319,11 +321,11 @@ func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
 func (c *clocks) beginSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, shared := c.store.Clock.Position(false)
+	_, shared := c.cluster.store.Clock.Position(false)
 	if shared || len(c.mu.readings) == 0 || !defences.ComparedClock {
 		return
 	}
-	c.store.Clock.Share(c.life.Clock().Add(time.Duration(c.offset.Load())))
+	c.cluster.store.Clock.Share(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
 }
 
 // sharedTime is where stamps stand now that stood at stamp so long ago. It is zero for 0.
@@ -343,12 +345,12 @@ func (c *clocks) known() int {
 	defer c.mu.Unlock()
 	c.expireLocked()
 	if c.samplesLocked() {
-		return c.View().Voters() - len(c.mu.sample.refusals)
+		return c.cluster.View().Voters() - len(c.mu.sample.refusals)
 	}
 	unheard := func(n Node) bool {
-		return !n.Local() && !n.Dead && c.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
+		return !n.Local() && !n.Dead && c.cluster.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
 	}
-	if stamp, _ := c.store.Clock.Position(c.Ready()); stamp == 0 && slices.ContainsFunc(c.View().Nodes, unheard) {
+	if stamp, _ := c.cluster.store.Clock.Position(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
 		return 0
 	}
 	return c.countLocked()
@@ -357,12 +359,12 @@ func (c *clocks) known() int {
 // neverHeardOf reports whether there has been no news of a member for as long as it takes to give one up.
 // Gossip never calls a member dead that died before all others started.
 func (c *clocks) neverHeardOf(id string) bool {
-	_, heard := c.Gossip()[id]
-	return !heard && c.started.Load() && run.Since(c.opened) > c.cfg.deadAfter()
+	_, heard := c.cluster.Gossip()[id]
+	return !heard && c.cluster.started.Load() && run.Since(c.cluster.opened) > c.cluster.cfg.deadAfter()
 }
 
 func (c *clocks) countLocked() int {
-	if c.View().votes(c.store.Self.ID) {
+	if c.cluster.View().votes(c.cluster.store.Self.ID) {
 		return len(c.mu.readings) + 1
 	}
 	return len(c.mu.readings)

@@ -102,10 +102,10 @@ type Cluster struct {
 // New returns a cluster that does nothing before Listen and Start.
 func New(life *run.Life, st *store.Store, cfg Config) *Cluster {
 	c := &Cluster{life: life, store: st, cfg: cfg}
-	c.members = &members{Cluster: c, inbox: make(chan inbound, inboxLen), lastUse: map[string]time.Time{},
+	c.members = &members{cluster: c, inbox: make(chan inbound, inboxLen), lastUse: map[string]time.Time{},
 		settled: make(chan struct{}), learned: run.Now(), rejected: rejected{log: life.Logger}}
 	c.present, c.withdraw = context.WithCancel(context.Background())
-	c.clocks.Cluster = c
+	c.clocks.cluster = c
 	c.clocks.mu.readings, c.clocks.mu.starts = map[string]reading{}, map[uint64][]start{}
 	c.clocks.mu.compared = map[string]bool{}
 	return c

@@ -57,7 +57,7 @@ func (c *Cluster) heardOfOnly(n *Node) bool {
 
 // noteConnections notes to which members this node is connected now, and forgets old stalls.
 func (m *members) noteConnections(now time.Time) {
-	for _, n := range m.View().Nodes {
+	for _, n := range m.cluster.View().Nodes {
 		n.forgive(now)
 		if !n.Local() && n.Peer.Remote().Node != "" {
 			n.Health.connected.Store(now.UnixNano())
@@ -78,16 +78,16 @@ func (m *members) noteRival(from *Node, addr string) {
 		r.since = old.since
 	}
 	m.rival.Store(r)
-	if m.clocks.forget(from.ID); m.clocks.known() < replica.Majority(m.View().Voters()) {
-		m.ready.Store(false)
-		m.trusted.Store(false)
+	if m.cluster.clocks.forget(from.ID); m.cluster.clocks.known() < replica.Majority(m.cluster.View().Voters()) {
+		m.cluster.ready.Store(false)
+		m.cluster.trusted.Store(false)
 	}
-	m.hear(from.Addr, m.View().Number+1) // perhaps this directory was replaced
+	m.hear(from.Addr, m.cluster.View().Number+1) // perhaps this directory was replaced
 }
 
 // currentRival is nil unless this node was refused in one of the last two or three rounds of gossip.
 func (m *members) currentRival() *rival {
-	if r := m.rival.Load(); r != nil && run.Since(r.last) < 5*m.cfg.GossipInterval/2 {
+	if r := m.rival.Load(); r != nil && run.Since(r.last) < 5*m.cluster.cfg.GossipInterval/2 {
 		return r
 	}
 	return nil
@@ -102,10 +102,10 @@ func (r *rival) Error() string {
 // can seem alive. Otherwise it would take over whenever the other one restarts.
 func (m *members) checkRival() error {
 	r := m.currentRival()
-	if r == nil || r.last.Sub(r.since) < 2*m.cfg.deadAfter() || m.Ready() {
+	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.deadAfter() || m.cluster.Ready() {
 		return nil
 	}
-	m.retired.Store(true)
-	m.trusted.Store(false)
+	m.cluster.retired.Store(true)
+	m.cluster.trusted.Store(false)
 	return fmt.Errorf("%w: %w", errs.JoinRefused, r)
 }

@@ -21,23 +21,23 @@ import (
 
 func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state []byte) (err error) {
 	config := topology.Config{
-		Self: self, Name: m.cfg.Cluster, State: state, Chain: chain, Seed: m.seed(),
-		Seeds: m.answering, Outside: m.outside, TakenFor: 2 * m.cfg.deadAfter(),
-		Fence: m.store.JoinFence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.store.JoinFence.Awaited,
+		Self: self, Name: m.cluster.cfg.Cluster, State: state, Chain: chain, Seed: m.cluster.seed(),
+		Seeds: m.answering, Outside: m.outside, TakenFor: 2 * m.cluster.cfg.deadAfter(),
+		Fence: m.cluster.store.JoinFence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.cluster.store.JoinFence.Awaited,
 		Address: m.address, Gone: m.gone, Whole: m.whole,
 		Terms: m.terms(), Survey: m.survey,
 	}
-	if m.Reads(2) {
+	if m.cluster.Reads(2) {
 		config.Upgraded = m.announces(flagFormat2)
 	}
-	if m.Reads(3) {
+	if m.cluster.Reads(3) {
 		config.ReadsBallots = m.announces(flagFormat3)
 	}
-	if m.Reads(4) {
+	if m.cluster.Reads(4) {
 		config.ReadsRoles = m.announces(flagFormat4)
 	}
 	m.agent, err = topology.NewAgent(config)
-	if m.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) { // the state is of a lost epoch
+	if m.cluster.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) { // the state is of a lost epoch
 		config.State = nil
 		m.agent, err = topology.NewAgent(config)
 	}
@@ -53,7 +53,7 @@ func (m *members) openAgent(self topology.Member, chain []*topology.Epoch, state
 // agentTime is the time that the agent is told. An agreement takes four syncs or more, so on a slow disk a proposal
 // would lapse, or be outbid, before it could be chosen.
 func (m *members) agentTime(now time.Time) time.Time {
-	return m.agentClock.At(now, &m.store.Keys.SyncTime)
+	return m.agentClock.At(now, &m.cluster.store.Keys.SyncTime)
 }
 
 // apply carries out what the agent asks for, in order. What the disk does not take stays
@@ -80,21 +80,21 @@ func cannotWrite(err error) bool {
 // its messages (rule: epoch-durable).
 func (m *members) carryOut(e topology.Effects) (err error) {
 	if len(e.Learned) > 0 || e.State != nil {
-		if err := m.store.RaiseFormat(m.agent.Format()); err != nil {
+		if err := m.cluster.store.RaiseFormat(m.agent.Format()); err != nil {
 			return err
 		}
 	}
 	if len(e.Learned) > 0 {
 		err = m.learn(e.Learned, e.State)
 	} else {
-		err = m.store.SaveEpochs(e.State, nil)
+		err = m.cluster.store.SaveEpochs(e.State, nil)
 	}
 	if err != nil {
 		return err
 	}
 	if m.unfence { // not before the epoch that it was raised for is in force here
 		m.unfence = false
-		m.store.JoinFence.Lower()
+		m.cluster.store.JoinFence.Lower()
 	}
 	for _, msg := range e.Send {
 		m.send(msg.Addr, replica.OpTopology, msg.Body)
@@ -109,29 +109,29 @@ func (m *members) carryOut(e topology.Effects) (err error) {
 
 // learn puts new epochs in force.
 func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
-	old := m.View()
+	old := m.cluster.View()
 	joined, chain := old == nil, m.agent.Chain(0)
-	if err := m.store.Enter(chain, state, m.enter); err != nil {
+	if err := m.cluster.store.Enter(chain, state, m.enter); err != nil {
 		return err
 	}
 	m.learned = run.Now()
 	if !joined {
 		m.forgetDismissed(old)
-	} else if m.mux != nil {
+	} else if m.cluster.mux != nil {
 		m.seeds.home.Store(nil)
 		m.seeds.fresh.Store(true)
 		m.inquiries.reset()
 		m.hangUpOnStrangers()
 	}
 	m.checkMembership()
-	if err := m.cfg.CheckOptions(m.View()); joined && err != nil {
-		m.life.Logger.Error("kvstore: this node has joined, but its options do not fit the cluster", "err", err)
+	if err := m.cluster.cfg.CheckOptions(m.cluster.View()); joined && err != nil {
+		m.cluster.life.Logger.Error("kvstore: this node has joined, but its options do not fit the cluster", "err", err)
 		m.unfit.Store(&err)
 	}
 	m.saveIdentity(chain)
 	for _, e := range epochs {
-		m.life.Logger.Info("kvstore: new epoch", "epoch", e.Number, "members", len(e.Members))
-		m.cfg.EpochLearned(e.Number, len(e.Members))
+		m.cluster.life.Logger.Info("kvstore: new epoch", "epoch", e.Number, "members", len(e.Members))
+		m.cluster.cfg.EpochLearned(e.Number, len(e.Members))
 	}
 	return nil
 }
@@ -143,10 +143,10 @@ func (m *members) saveIdentity(chain []*topology.Epoch) {
 	save := func() {
 		m.savingIdentity.Lock()
 		defer m.savingIdentity.Unlock()
-		m.store.SaveIdentity(*m.newestChain.Load())
+		m.cluster.store.SaveIdentity(*m.newestChain.Load())
 	}
-	if m.store.Keys.SyncTime.IsSlow() {
-		m.life.Go(save)
+	if m.cluster.store.Keys.SyncTime.IsSlow() {
+		m.cluster.life.Go(save)
 	} else {
 		save()
 	}
@@ -154,35 +154,35 @@ func (m *members) saveIdentity(chain []*topology.Epoch) {
 
 // checkMembership takes this node out of service if it is no member, or about to be none.
 func (m *members) checkMembership() {
-	v := m.View()
-	switch uid := m.store.Self.UID; {
+	v := m.cluster.View()
+	switch uid := m.cluster.store.Self.UID; {
 	case v.Self >= 0 && !v.Departing(int(v.Self)):
 		return
 	case v.Self >= 0:
 		if !v.Standing(int(v.Self)).Lost {
 			m.departed.Store(new(run.Now()))
 		}
-	case m.cfg.Rejoin && m.mux != nil && m.comesBack():
+	case m.cluster.cfg.Rejoin && m.cluster.mux != nil && m.comesBack():
 		m.fail(fmt.Errorf("%w: this node is no member any more; %w", errs.JoinRefused, ErrReopen))
 	case v.Successor(uid) != uid:
 		m.fail(wording.Errorf("%w: %w; it has taken this one's place while this node was away, and has its data: this directory is not needed any more; if that node is gone too, start this one with {Options.Rejoin|--rejoin}", errs.JoinRefused, topology.ErrNameTaken))
 	default:
 		m.fail(errDismissed)
 	}
-	m.ready.Store(false)
+	m.cluster.ready.Store(false)
 }
 
 // comesBack reports whether a node with Rejoin that finds itself dismissed is to join again. One that
 // was told to leave while this process ran stays out, unless a policy chooses the members.
 func (m *members) comesBack() bool {
-	return m.cfg.Policy.Owners > 0 || m.wasLeaving || m.settledAt.IsZero() && !m.Trusted()
+	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || m.settledAt.IsZero() && !m.cluster.Trusted()
 }
 
 // askSeedForEpoch has a member that hears from too few voters ask one of its seeds for a newer epoch. All
 // the members that it knows may have been replaced while it was away.
 func (m *members) askSeedForEpoch() {
-	v, seeds := m.View(), m.seeds.addrs()
-	if v.Policy.Owners == 0 || len(seeds) == 0 || m.clocks.known() >= replica.Majority(v.Voters()) {
+	v, seeds := m.cluster.View(), m.seeds.addrs()
+	if v.Policy.Owners == 0 || len(seeds) == 0 || m.cluster.clocks.known() >= replica.Majority(v.Voters()) {
 		return
 	}
 	m.seedTurn++
@@ -191,18 +191,18 @@ func (m *members) askSeedForEpoch() {
 
 // askForEpoch asks the node at addr for the epochs after the newest one of this member.
 func (m *members) askForEpoch(addr string) {
-	v := m.View()
+	v := m.cluster.View()
 	self := v.Members[v.Self]
-	self.Addr = m.mux.Addr()
+	self.Addr = m.cluster.mux.Addr()
 	m.send(addr, replica.OpTopology, topology.Inquiry(self, v.Number))
 }
 
 // forgetDismissed drops what is kept about the members of an earlier view that are none any more.
 func (m *members) forgetDismissed(old *View) {
 	for _, n := range old.Nodes {
-		if m.View().Node(n.UID) == nil && !n.Local() {
+		if m.cluster.View().Node(n.UID) == nil && !n.Local() {
 			m.lastUse[n.Addr] = run.Now() // so that closeIdle ends the dialing
-			m.clocks.dismiss(&n)
+			m.cluster.clocks.dismiss(&n)
 		}
 	}
 }
@@ -262,14 +262,14 @@ func (m *members) gone(member topology.Member) (gone, sure bool) {
 	if g, ok := m.gossipOf(member); ok {
 		return g.State == gossip.Dead, g.State != gossip.Suspect
 	}
-	gone = run.Since(m.learned) > m.cfg.deadAfter()
+	gone = run.Since(m.learned) > m.cluster.cfg.deadAfter()
 	return gone, gone
 }
 
 // whole reports whether a member is known not to be in the middle of a replacement.
 func (m *members) whole(member topology.Member) bool {
-	if member.UID == m.store.Self.UID {
-		return !m.store.Damage.Replacing()
+	if member.UID == m.cluster.store.Self.UID {
+		return !m.cluster.store.Damage.Replacing()
 	}
 	g, _ := m.gossipOf(member)
 	return len(g.Meta) >= metaLen && !meta(g.Meta).has(flagReplacing) || !defences.OneReplacement
@@ -308,17 +308,17 @@ func (e *elapsed) now(agreed *clock.SharedTime, horizon time.Time, firstStart bo
 // It is also 0 while a member is known to run an older version. That would never show a stripped value,
 // but would not purge it either.
 func (m *members) expiredBefore() int64 {
-	v, agreed := m.View(), m.clocks.agreed.Load()
+	v, agreed := m.cluster.View(), m.cluster.clocks.agreed.Load()
 	if agreed == nil {
 		return 0
 	}
-	elapsed := m.elapsed.now(agreed, vclock.StampTime(m.store.Horizons.Lowest()), m.store.Self.Starts <= 1)
+	elapsed := m.elapsed.now(agreed, vclock.StampTime(m.cluster.store.Horizons.Lowest()), m.cluster.store.Self.Starts <= 1)
 	older := func(g gossip.Member) bool {
 		return len(g.Meta) > 0 && !meta(g.Meta).has(flagStrips) && v.Ring.Index(g.ID) >= 0
 	}
-	if m.store.Horizons.Age() < stalledHorizon || slices.ContainsFunc(m.gossip.Members(), older) {
+	if m.cluster.store.Horizons.Age() < stalledHorizon || slices.ContainsFunc(m.gossip.Members(), older) {
 		return 0
 	}
-	now := min(m.life.Clock().UnixMilli(), agreed.Time.Add(run.Since(agreed.At)).UnixMilli(), elapsed.UnixMilli())
-	return now - (stripAfter + 2*m.life.MaxClockOffset).Milliseconds()
+	now := min(m.cluster.life.Clock().UnixMilli(), agreed.Time.Add(run.Since(agreed.At)).UnixMilli(), elapsed.UnixMilli())
+	return now - (stripAfter + 2*m.cluster.life.MaxClockOffset).Milliseconds()
 }

@@ -40,7 +40,7 @@ type meeting struct {
 
 // meetSeeds takes in what the handshakes with the seeds have told.
 func (m *members) meetSeeds(now time.Time) {
-	if m.View() != nil {
+	if m.cluster.View() != nil {
 		return
 	}
 	meet := &m.meeting
@@ -49,7 +49,7 @@ func (m *members) meetSeeds(now time.Time) {
 	}
 	silent := m.seeds.unanswered()
 	for _, addr := range m.seeds.addrs() {
-		p := m.mux.Peer(addr)
+		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
 		silent = silent || id.Node == "" && p.Err() == nil
 		if id.Cluster != [16]byte{} && m.seeds.vouch(addr, id.Cluster) {
@@ -74,9 +74,9 @@ func (meet *meeting) sole() (cluster [16]byte, ok bool) {
 func (m *members) answering() (all []string) {
 	sole, _ := m.meeting.sole()
 	for _, addr := range m.seeds.addrs() {
-		id := m.mux.Peer(addr).Remote()
+		id := m.cluster.mux.Peer(addr).Remote()
 		wanted := id.Cluster == [16]byte{} || id.Cluster == sole && m.meeting.heardAll
-		if wanted && id.Node != "" && id.Boot != m.store.Self.Actor && m.seeds.vouch(addr, id.Cluster) {
+		if wanted && id.Node != "" && id.Boot != m.cluster.store.Self.Actor && m.seeds.vouch(addr, id.Cluster) {
 			all = append(all, addr)
 		}
 	}
@@ -86,7 +86,7 @@ func (m *members) answering() (all []string) {
 // heeds reports whether the agent is to get a message. No cluster admits a node that does not
 // answer it, so this also holds back one that a seed has joined since its handshake.
 func (m *members) heeds(msg []byte) bool {
-	if m.View() != nil {
+	if m.cluster.View() != nil {
 		return true
 	}
 	meet := &m.meeting
@@ -96,11 +96,13 @@ func (m *members) heeds(msg []byte) bool {
 	}
 	m.meetSeeds(run.Now())
 	meet.metMember = true
-	isSender := func(addr string) bool { return m.mux.Peer(addr).Remote().Addr == from && m.seeds.vouch(addr, cluster) }
+	isSender := func(addr string) bool {
+		return m.cluster.mux.Peer(addr).Remote().Addr == from && m.seeds.vouch(addr, cluster)
+	}
 	for _, addr := range m.seeds.addrs() {
 		if isSender(addr) {
 			meet.clusters[from] = cluster
-			meet.memberBoots[m.mux.Peer(addr).Remote().Boot] = true
+			meet.memberBoots[m.cluster.mux.Peer(addr).Remote().Boot] = true
 		}
 	}
 	if sole, ok := meet.sole(); ok {
@@ -218,7 +220,7 @@ func (v *View) foreign(id *transport.Identity) bool {
 
 // incognito is transport.Config.Incognito.
 func (m *members) incognito(other transport.Identity) bool {
-	v := m.View()
+	v := m.cluster.View()
 	if !v.foundedAlone() || m.fatal.Load() != nil {
 		return false
 	}
@@ -229,12 +231,12 @@ func (m *members) incognito(other transport.Identity) bool {
 // inquiring reports whether the connection to addr is only for an inquiry. The node there takes
 // this one for no member, and would believe its gossip.
 func (m *members) inquiring(addr string) bool {
-	return m.inquiries.all[addr].open && m.View() != nil
+	return m.inquiries.all[addr].open && m.cluster.View() != nil
 }
 
 // arrived tells the loop of a member that has dialed this node, unless it is one of its own.
 func (m *members) arrived(c transport.Conn) {
-	id, v := c.Remote(), m.View()
+	id, v := c.Remote(), m.cluster.View()
 	if id.Role == transport.RoleNode && id.Cluster != [16]byte{} && id.Addr != "" && (v == nil || v.Voters() == 1 || v.foreign(&id)) {
 		m.queue(inbound{knock: &id})
 	}
@@ -243,7 +245,7 @@ func (m *members) arrived(c transport.Conn) {
 // knocked deals with what arrived has told.
 func (m *members) knocked(now time.Time, id *transport.Identity) {
 	m.meetSeeds(now)
-	switch v := m.View(); {
+	switch v := m.cluster.View(); {
 	case v == nil && len(m.meeting.clusters) == 0 && m.seeds.home.Load() == nil, v.foundedAlone() && v.foreign(id):
 		m.openInquiry(now, id.Addr)
 		m.inquire(now)
@@ -254,11 +256,11 @@ func (m *members) knocked(now time.Time, id *transport.Identity) {
 }
 
 func (m *members) openInquiry(now time.Time, addr string) {
-	if _, free := m.inquiries.state(addr); !free || addr == m.mux.Addr() {
+	if _, free := m.inquiries.state(addr); !free || addr == m.cluster.mux.Addr() {
 		return
 	}
-	if m.View() != nil {
-		m.mux.Peer(addr).Close() // it was refused, and would wait before it dials again
+	if m.cluster.View() != nil {
+		m.cluster.mux.Peer(addr).Close() // it was refused, and would wait before it dials again
 	}
 	m.inquiries.set(addr, inquiry{open: true, until: now.Add(inquireFor)})
 }
@@ -267,7 +269,7 @@ func (m *members) closeInquiry(now time.Time, addr string) {
 	wasIncognito := m.inquiring(addr)
 	m.inquiries.set(addr, inquiry{until: now.Add(inquiryRest)})
 	if wasIncognito {
-		m.mux.Peer(addr).Close()
+		m.cluster.mux.Peer(addr).Close()
 	}
 	m.hangUpOnStrangers()
 }
@@ -275,8 +277,8 @@ func (m *members) closeInquiry(now time.Time, addr string) {
 // hangUpOnStrangers closes the connections from other clusters that no inquiry needs, so that the
 // next handshake tells them what this node is.
 func (m *members) hangUpOnStrangers() {
-	v := m.View()
-	m.mux.HangUp(func(id transport.Identity) bool {
+	v := m.cluster.View()
+	m.cluster.mux.HangUp(func(id transport.Identity) bool {
 		return id.Role == transport.RoleNode && v.foreign(&id) && !m.inquiries.all[id.Addr].open
 	})
 }
@@ -284,9 +286,9 @@ func (m *members) hangUpOnStrangers() {
 // inquire lets time pass for the inquiries. Seeds of another cluster need not knock: they may not
 // know where this node is now.
 func (m *members) inquire(now time.Time) {
-	if m.View().foundedAlone() {
+	if m.cluster.View().foundedAlone() {
 		for _, addr := range m.seeds.addrs() {
-			if errors.Is(m.mux.Peer(addr).Err(), transport.ErrWrongCluster) {
+			if errors.Is(m.cluster.mux.Peer(addr).Err(), transport.ErrWrongCluster) {
 				m.openInquiry(now, addr)
 			}
 		}
@@ -300,9 +302,9 @@ func (m *members) inquire(now time.Time) {
 		case in.open && !now.Before(in.next):
 			in.next = now.Add(inquireEvery)
 			m.inquiries.set(addr, in)
-			self := topology.Member{Addr: m.mux.Addr(), UID: m.store.Self.UID}
-			self.ID, m.lastUse[addr] = m.store.Self.ID, now
-			_ = m.mux.Peer(addr).Send(replica.OpTopology, nil, topology.Inquiry(self, in.since))
+			self := topology.Member{Addr: m.cluster.mux.Addr(), UID: m.cluster.store.Self.UID}
+			self.ID, m.lastUse[addr] = m.cluster.store.Self.ID, now
+			_ = m.cluster.mux.Peer(addr).Send(replica.OpTopology, nil, topology.Inquiry(self, in.since))
 		}
 	}
 }
@@ -328,7 +330,7 @@ func (m *members) stepInquiry(now time.Time, msg []byte) (taken bool, err error)
 		return false, nil
 	}
 	m.closeInquiry(now, from)
-	switch v := m.View(); {
+	switch v := m.cluster.View(); {
 	case v == nil && m.listedExactly(e):
 		m.first, m.meeting.metMember = nil, true
 		m.seeds.home.Store(e)
@@ -346,19 +348,19 @@ func (m *members) stepInquiry(now time.Time, msg []byte) (taken bool, err error)
 
 // listedExactly reports whether e has a member with this node's name and address.
 func (m *members) listedExactly(e *topology.Epoch) bool {
-	member, ok := e.Member(m.store.Self.ID)
-	return ok && member.Addr == m.mux.Addr()
+	member, ok := e.Member(m.cluster.store.Self.ID)
+	return ok && member.Addr == m.cluster.mux.Addr()
 }
 
 // placeIn reports whether this node, which has founded a cluster, was started in the place of a
 // member of e, and gives the name under which it belongs there. Names and addresses are used
 // again, so one of them alone counts only together with another sign.
 func (m *members) placeIn(e *topology.Epoch, from string) (id string, ok bool) {
-	self, seeds, unwritten := &m.store.Self, m.seeds.addrs(), m.store.Unwritten()
+	self, seeds, unwritten := &m.cluster.store.Self, m.seeds.addrs(), m.cluster.store.Unwritten()
 	isSeed := slices.Contains(seeds, from) || slices.ContainsFunc(e.Members, func(o topology.Member) bool { return slices.Contains(seeds, o.Addr) })
 	for i, member := range e.Members {
 		sameName := member.ID == self.ID
-		sameAddr := member.Addr == m.mux.Addr() && member.Addr == m.View().Members[0].Addr
+		sameAddr := member.Addr == m.cluster.mux.Addr() && member.Addr == m.cluster.View().Members[0].Addr
 		switch {
 		case e.Standing(i).Lost, len(e.Members) == 1:
 		case sameName && sameAddr,
@@ -374,11 +376,11 @@ func (m *members) placeIn(e *topology.Epoch, from string) (id string, ok bool) {
 
 // yield takes the node out of service, over restarts too, and gives the reason.
 func (m *members) yield(c store.Claim) error {
-	m.ready.Store(false)
-	m.trusted.Store(false)
-	if err := m.store.SaveClaim(c); err != nil {
-		m.life.Logger.Warn("kvstore: the directory does not remember that another cluster has claimed this node", "err", err)
-	} else if c.ID == m.store.Self.ID && m.store.Unwritten() {
+	m.cluster.ready.Store(false)
+	m.cluster.trusted.Store(false)
+	if err := m.cluster.store.SaveClaim(c); err != nil {
+		m.cluster.life.Logger.Warn("kvstore: the directory does not remember that another cluster has claimed this node", "err", err)
+	} else if c.ID == m.cluster.store.Self.ID && m.cluster.store.Unwritten() {
 		return wording.Errorf("%w: this node was started empty and has formed a cluster, but the members at %s know it as one of theirs; %w",
 			errs.JoinRefused, strings.Join(m.othersIn(c.Epoch), ","), ErrReopen)
 	}
@@ -388,13 +390,13 @@ func (m *members) yield(c store.Claim) error {
 // claimed tells what to do about a claim that the node cannot follow by itself.
 func (m *members) claimed(c store.Claim) error {
 	writes := ""
-	if !m.store.Unwritten() {
+	if !m.cluster.store.Unwritten() {
 		writes = wording.Of(" The writes that it has taken are only in this directory: move it away, and {Restore|'kvctl restore'} makes a node of it to export them from.")
 	}
 	return wording.Errorf("%w: this node was started empty and has formed a second cluster, where another one expects its member %q. "+
 		"To join that one, start it with an empty directory, {Options.NodeID|--node-id} %s and {Options.Seeds|--seeds} %s.%s "+
 		"To keep it apart instead, stop that cluster or remove the member there, delete %s, and start it again",
-		errs.JoinRefused, c.ID, c.ID, strings.Join(m.othersIn(c.Epoch), ","), writes, m.store.ClaimPath())
+		errs.JoinRefused, c.ID, c.ID, strings.Join(m.othersIn(c.Epoch), ","), writes, m.cluster.store.ClaimPath())
 }
 
 // othersIn are the addresses of a few members of e.
@@ -405,7 +407,7 @@ func (m *members) othersIn(e *topology.Epoch) []string {
 
 // standingClaim is the reason for which an earlier start has taken the node out of service, or nil.
 func (m *members) standingClaim() error {
-	if c, ok := m.store.Claim(); ok && m.mux != nil && m.View().foundedAlone() {
+	if c, ok := m.cluster.store.Claim(); ok && m.cluster.mux != nil && m.cluster.View().foundedAlone() {
 		return m.claimed(c)
 	}
 	return nil
@@ -460,7 +462,7 @@ func (m *members) findMisfits(v *View, now time.Time) {
 		}
 		found[addr] = s
 		if s.misfit != before[addr].misfit {
-			m.life.Logger.Error("kvstore: "+wording.Of(misfitAdvice[s.misfit]), attrs...)
+			m.cluster.life.Logger.Error("kvstore: "+wording.Of(misfitAdvice[s.misfit]), attrs...)
 		}
 	}
 	for i := range v.Nodes {
@@ -476,12 +478,12 @@ func (m *members) findMisfits(v *View, now time.Time) {
 
 // sight judges the node at an address by its last handshake, and gives the zero sighting if it fits.
 func (m *members) sight(v *View, addr string, ifForeign misfit, before sighting, now time.Time) sighting {
-	p := m.mux.Peer(addr)
+	p := m.cluster.mux.Peer(addr)
 	id := p.Remote()
 	switch {
 	case errors.Is(p.Err(), transport.ErrWrongCluster), v.foreign(&id):
 		return sighting{ifForeign, now}
-	case id.Cluster == v.Cluster && id.Node == m.store.Self.ID && id.Boot != m.store.Self.Actor:
+	case id.Cluster == v.Cluster && id.Node == m.cluster.store.Self.ID && id.Boot != m.cluster.store.Self.Actor:
 		return sighting{twin, now}
 	case id.Cluster == v.Cluster, now.Sub(before.at) > misfitLasts:
 		return sighting{}

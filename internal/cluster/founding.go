@@ -26,37 +26,37 @@ const foundSoon = time.Second
 // is no seed to ask first it saves the epoch and gives it as a chain.
 func (m *members) prepareFounding(self topology.Member) ([]*topology.Epoch, error) {
 	switch former := m.former(); {
-	case former != nil && m.mux == nil:
+	case former != nil && m.cluster.mux == nil:
 		return nil, errs.Invalidf("{Options.Listen|--listen} is empty, but the node has yet to join its cluster again; set the address that the members reach it at")
 	case former != nil:
 		m.seeds.home.Store(former)
 		return nil, nil
-	case len(m.cfg.Seeds) > 0 && !m.cfg.Bootstrap:
+	case len(m.cluster.cfg.Seeds) > 0 && !m.cluster.cfg.Bootstrap:
 		return nil, nil
 	}
 	var id [16]byte
-	draw := m.store.Self.Rand(m.store.Self.Starts)
+	draw := m.cluster.store.Self.Rand(m.cluster.store.Self.Starts)
 	binary.LittleEndian.PutUint64(id[:], draw.Uint64())
 	binary.LittleEndian.PutUint64(id[8:], self.UID) // another directory forms another cluster, whatever Options.Seed is
-	first, err := topology.Bootstrap(id, m.cfg.Cluster, self, m.cfg.Partitions, m.cfg.N, m.cfg.SloppyQuorum)
+	first, err := topology.Bootstrap(id, m.cluster.cfg.Cluster, self, m.cluster.cfg.Partitions, m.cluster.cfg.N, m.cluster.cfg.SloppyQuorum)
 	if err != nil {
 		return nil, errs.Invalidf("%w", err)
 	}
-	first.Ballots, first.Roles = m.Reads(3), m.Reads(4)
-	first.Policy = m.cfg.Policy
+	first.Ballots, first.Roles = m.cluster.Reads(3), m.cluster.Reads(4)
+	first.Policy = m.cluster.cfg.Policy
 	if m.seeds.others() {
 		m.first = first
 		return nil, nil
 	}
-	first.Origin, _, err = m.cfg.Origin.Choose(true)
+	first.Origin, _, err = m.cluster.cfg.Origin.Choose(true)
 	if err != nil {
 		return nil, err
 	}
-	if err := m.store.RaiseFormat(first.Format()); err != nil {
+	if err := m.cluster.store.RaiseFormat(first.Format()); err != nil {
 		return nil, err
 	}
 	chain := []*topology.Epoch{first}
-	return chain, m.store.SaveFirst(chain)
+	return chain, m.cluster.store.SaveFirst(chain)
 }
 
 // found forms the cluster that Options.Bootstrap asks for, unless a seed is a member of one.
@@ -70,7 +70,7 @@ func (m *members) found(t time.Time) error {
 	}
 	silent := m.seeds.missing()
 	for _, addr := range m.seeds.addrs() {
-		p := m.mux.Peer(addr)
+		p := m.cluster.mux.Peer(addr)
 		id, err := p.Remote(), p.Err()
 		switch {
 		case id.Cluster != [16]byte{}:
@@ -82,13 +82,13 @@ func (m *members) found(t time.Time) error {
 			p.Close() // it is starting, and says only on the next connection what it is
 			m.foundAt = t.Add(foundAfter)
 			return nil
-		case id.Boot == m.store.Self.Actor: // a name of this node: the next connection may lead to another one
+		case id.Boot == m.cluster.store.Self.Actor: // a name of this node: the next connection may lead to another one
 			silent = true
 		case id.Node == "" && !nobodyListens(err) && !errs.Is(err, transport.ErrWrongCluster):
 			silent = true
 		}
 	}
-	origin, _, unknown := m.cfg.Origin.Choose(false)
+	origin, _, unknown := m.cluster.cfg.Origin.Choose(false)
 	if silent && t.Before(m.foundAt) || unknown != nil {
 		return nil
 	}
@@ -104,8 +104,8 @@ const grownWithin, knockWithin = foundSoon * 3 / 4, 3 * time.Second
 // askIfGrown sets how long mayHaveGrown doubts the newest epoch of the directory.
 func (m *members) askIfGrown(e *topology.Epoch) {
 	switch {
-	case e.Voters() > 1 || m.mux == nil:
-	case m.store.Self.FromCopy:
+	case e.Voters() > 1 || m.cluster.mux == nil:
+	case m.cluster.store.Self.FromCopy:
 		m.askUntil = run.Now().Add(knockWithin)
 	case m.seeds.others() || len(e.Members) > 1:
 		m.askUntil = run.Now().Add(grownWithin)
@@ -135,16 +135,16 @@ func (m *members) mayHaveGrown(v *View) (may bool) {
 	if v.Voters() > 1 || !run.Now().Before(m.askUntil) {
 		return false
 	}
-	if may = m.seeds.missing() || m.store.Self.FromCopy; !m.started.Load() {
+	if may = m.seeds.missing() || m.cluster.store.Self.FromCopy; !m.cluster.started.Load() {
 		return true
 	}
 	for _, addr := range m.contacts() {
-		p := m.mux.Peer(addr)
+		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
 		if id.Node == "" && p.Err() == nil {
 			p.Dial()
 			may = true
-		} else if id.Cluster == v.Cluster && id.Boot != m.store.Self.Actor {
+		} else if id.Cluster == v.Cluster && id.Boot != m.cluster.store.Self.Actor {
 			if may = true; !m.askedGrown {
 				m.hear(addr, v.Number+1)
 				m.askedGrown = true
@@ -168,13 +168,13 @@ func (m *members) terms() topology.Terms {
 	if m.former() != nil {
 		return topology.Terms{}
 	}
-	return topology.Terms{Expect: m.cfg.Expect, Partitions: m.cfg.Partitions, N: m.cfg.N, Sloppy: m.cfg.SloppyQuorum, Policy: m.cfg.Policy}
+	return topology.Terms{Expect: m.cluster.cfg.Expect, Partitions: m.cluster.cfg.Partitions, N: m.cluster.cfg.N, Sloppy: m.cluster.cfg.SloppyQuorum, Policy: m.cluster.cfg.Policy}
 }
 
 // survey tells the agent what names and handshakes say about the seeds.
 func (m *members) survey() topology.Survey {
 	var s topology.Survey
-	s.Origin, s.Source, s.Wait = m.cfg.Origin.Choose(false)
+	s.Origin, s.Source, s.Wait = m.cluster.cfg.Origin.Choose(false)
 	if m.seeds.missing() { // first: a name may be found meanwhile
 		s.Wait = errors.New("the seeds cannot be counted until each name has an address")
 	}
@@ -183,7 +183,7 @@ func (m *members) survey() topology.Survey {
 	}
 	s.Addrs = m.seeds.listed()
 	for _, addr := range m.seeds.addrs() {
-		p := m.mux.Peer(addr)
+		p := m.cluster.mux.Peer(addr)
 		switch id := p.Remote(); {
 		case id.Cluster != [16]byte{}:
 			s.Member, m.meeting.metMember = true, true
@@ -203,7 +203,7 @@ func (m *members) survey() topology.Survey {
 func (m *members) notFormed(waiting error) error {
 	why := append(reasons{waiting}, m.seeds.trouble()...)
 	for _, addr := range m.seeds.addrs() {
-		if err := m.mux.Peer(addr).Err(); err != nil {
+		if err := m.cluster.mux.Peer(addr).Err(); err != nil {
 			why = append(why, fmt.Errorf("%s: %w", addr, err))
 		}
 	}
@@ -242,22 +242,22 @@ func (c *Cluster) loading() bool { return c.store.Loading.Pending() != nil }
 
 // enter publishes an epoch that has just come into force.
 func (m *members) enter() {
-	m.hasLoaded = m.hasLoaded || m.loading()
-	m.cfg.Origin.Entered(m.store.Place().Epoch)
+	m.hasLoaded = m.hasLoaded || m.cluster.loading()
+	m.cluster.cfg.Origin.Entered(m.cluster.store.Place().Epoch)
 	m.publish()
 }
 
 // checkOrigin fails if this node would have to form a cluster, and never may.
 func (m *members) checkOrigin() error {
-	if m.View() != nil || m.first == nil && m.terms().Expect == 0 || len(m.meeting.clusters) > 0 {
+	if m.cluster.View() != nil || m.first == nil && m.terms().Expect == 0 || len(m.meeting.clusters) > 0 {
 		return nil
 	}
-	_, _, err := m.cfg.Origin.Choose(false)
+	_, _, err := m.cluster.cfg.Origin.Choose(false)
 	if err == nil {
 		return nil
 	}
 	m.waiting.Store(&err)
-	if errs.Is(err, errs.NotReady, errs.Unavailable) || run.Since(m.opened) < refuseAfter {
+	if errs.Is(err, errs.NotReady, errs.Unavailable) || run.Since(m.cluster.opened) < refuseAfter {
 		return nil
 	}
 	return restoreFailure{err}

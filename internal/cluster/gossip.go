@@ -40,27 +40,27 @@ func (b meta) isOf(uid uint64) bool { return len(b) < 16 || word(b, 1) == uid }
 
 func (m *members) ownMeta() meta {
 	var epoch uint64
-	if place := m.store.Place(); place != nil {
+	if place := m.cluster.store.Place(); place != nil {
 		epoch = place.Number
 	}
 	var flags byte
-	if m.Reads(2) {
+	if m.cluster.Reads(2) {
 		flags |= flagFormat2
 	}
-	if m.Reads(3) {
+	if m.cluster.Reads(3) {
 		flags |= flagFormat3 | flagStrips
 	}
-	if m.Reads(4) {
+	if m.cluster.Reads(4) {
 		flags |= flagFormat4
 	}
-	if m.store.Damage.Replacing() {
+	if m.cluster.store.Damage.Replacing() {
 		flags |= flagReplacing
 	}
 	if m.logSpeed.degraded {
 		flags |= flagDegraded
 	}
 	flags |= m.volumeFlags
-	return append(words(epoch, m.store.Self.UID), flags)
+	return append(words(epoch, m.cluster.store.Self.UID), flags)
 }
 
 // advertise has gossip spread this node's meta if it has changed.
@@ -74,14 +74,14 @@ func (m *members) advertise() {
 // gossips reports whether this node takes part in gossip. Only members do: a node that was
 // refused must not be taken for the member whose name it has.
 func (m *members) gossips() bool {
-	v := m.View()
+	v := m.cluster.View()
 	return m.gossip != nil && v != nil && v.Self >= 0
 }
 
 func (m *members) tickGossip(now time.Time) {
 	before := m.volumeFlags
 	m.volumeFlags = m.judgeVolume()
-	speedChanged := m.logSpeed.sample(m.store.Throttle.Delay())
+	speedChanged := m.logSpeed.sample(m.cluster.store.Throttle.Delay())
 	if speedChanged || m.volumeFlags != before {
 		m.publish()
 	}
@@ -95,10 +95,10 @@ func (m *members) tickGossip(now time.Time) {
 
 // judgeVolume gives flagFull and flagSlowSyncs, as far as they hold now.
 func (m *members) judgeVolume() (flags byte) {
-	if m.store.Engine().Full() != nil {
+	if m.cluster.store.Engine().Full() != nil {
 		flags |= flagFull
 	}
-	if m.store.Keys.SyncTime.IsSlow() {
+	if m.cluster.store.Keys.SyncTime.IsSlow() {
 		flags |= flagSlowSyncs
 	}
 	return flags
@@ -147,16 +147,16 @@ func (m *members) noteChanges() {
 	if len(changes) == 0 {
 		return
 	}
-	known := m.View()
+	known := m.cluster.View()
 	for _, c := range changes {
 		if c.State != c.Before {
-			m.life.Logger.Info("kvstore: member", "peer", c.ID, "state", c.State.String(), "before", c.Before.String())
-			m.cfg.MemberChanged(c.ID, c.Addr, c.Before.String(), c.State.String())
+			m.cluster.life.Logger.Info("kvstore: member", "peer", c.ID, "state", c.State.String(), "before", c.Before.String())
+			m.cluster.cfg.MemberChanged(c.ID, c.Addr, c.Before.String(), c.State.String())
 		}
-		if c.State == gossip.Alive && c.ID != m.store.Self.ID {
+		if c.State == gossip.Alive && c.ID != m.cluster.store.Self.ID {
 			// It is alive: dial again without waiting out the backoff. But one that is
 			// closing still has calls to answer.
-			if p := m.mux.Peer(c.Addr); !p.Up() && !errors.Is(p.Err(), transport.ErrLeaving) {
+			if p := m.cluster.mux.Peer(c.Addr); !p.Up() && !errors.Is(p.Err(), transport.ErrLeaving) {
 				p.Close()
 			}
 			m.greet(c.Addr)
@@ -204,13 +204,13 @@ func (s *logSpeed) sample(delay time.Duration) (changed bool) {
 const keyAddresses = "cluster/addresses"
 
 func (m *members) savedAddresses() []string {
-	return strings.FieldsFunc(string(m.store.Keys.Get(keyAddresses)), func(r rune) bool { return r == '\n' })
+	return strings.FieldsFunc(string(m.cluster.store.Keys.Get(keyAddresses)), func(r rune) bool { return r == '\n' })
 }
 
 // saveAddresses keeps them for the next start, when all seeds may have moved too. After a failure
 // the next change tries again.
 func (m *members) saveAddresses() {
-	v := m.View()
+	v := m.cluster.View()
 	var moved []string
 	for i, n := range v.Nodes {
 		if !n.Local() && n.Addr != v.Members[i].Addr {
@@ -218,14 +218,14 @@ func (m *members) saveAddresses() {
 		}
 	}
 	if moved != nil && !slices.Equal(moved, m.savedAddresses()) {
-		_ = m.store.Keys.Set(store.Bytes(keyAddresses, []byte(strings.Join(moved, "\n"))))
+		_ = m.cluster.store.Keys.Set(store.Bytes(keyAddresses, []byte(strings.Join(moved, "\n"))))
 	}
 }
 
 // greet tells a member directly that this node has restarted. Gossip takes some rounds to reach
 // all, and by then the next node may have been stopped.
 func (m *members) greet(addr string) {
-	if m.store.Self.Starts > 1 && !m.Ready() && m.gossips() && !slices.Contains(m.greeted, addr) {
+	if m.cluster.store.Self.Starts > 1 && !m.cluster.Ready() && m.gossips() && !slices.Contains(m.greeted, addr) {
 		m.greeted = append(m.greeted, addr)
 		m.sendGossip(m.gossip.Greet(run.Now(), addr))
 	}

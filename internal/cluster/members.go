@@ -29,7 +29,7 @@ const (
 // members runs the two state machines of membership: gossip for who is alive, and the
 // topology agent for who owns what.
 type members struct {
-	*Cluster
+	cluster    *Cluster
 	confinedAt time.Time // owned by the loop
 	hasLoaded  bool      // this start has loaded restored data
 	admitted   bool      // a majority of all voters has made this node ready
@@ -96,12 +96,12 @@ type inbound struct {
 
 // open sets both machines up from what the directory knows.
 func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err error) {
-	me := &m.store.Self
-	m.seeds = newSeeds(m.cfg.Seeds, addr, m.ready.Load)
+	me := &m.cluster.store.Self
+	m.seeds = newSeeds(m.cluster.cfg.Seeds, addr, m.cluster.ready.Load)
 	m.meeting.clusters, m.meeting.memberBoots = map[string][16]byte{}, map[uint64]bool{}
 	m.inquiries.reset()
 	m.savingIdentity = run.NewSemaphore(1)
-	self := topology.Member{Addr: addr, UID: me.UID, Node: ring.Node{ID: me.ID, Zone: m.cfg.Zone, DataCenter: m.cfg.DataCenter, Weight: m.cfg.Weight}}
+	self := topology.Member{Addr: addr, UID: me.UID, Node: ring.Node{ID: me.ID, Zone: m.cluster.cfg.Zone, DataCenter: m.cluster.cfg.DataCenter, Weight: m.cluster.cfg.Weight}}
 	if len(chain) == 0 {
 		if chain, err = m.prepareFounding(self); err != nil {
 			return err
@@ -111,13 +111,13 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 		return err
 	}
 	if len(chain) > 0 {
-		if err := m.store.Resume(chain, m.agent.State()); err != nil {
+		if err := m.cluster.store.Resume(chain, m.agent.State()); err != nil {
 			return err
 		}
 	}
-	if m.mux != nil {
+	if m.cluster.mux != nil {
 		m.gossip = gossip.New(gossip.Config{ID: me.ID, Addr: addr, Incarnation: me.Starts, Seeds: m.seeds.addrs(),
-			Interval: m.cfg.GossipInterval, SuspectAfter: m.cfg.SuspectAfter, Seed: m.seed(), Meta: m.ownMeta()})
+			Interval: m.cluster.cfg.GossipInterval, SuspectAfter: m.cluster.cfg.SuspectAfter, Seed: m.cluster.seed(), Meta: m.ownMeta()})
 	}
 	if len(chain) == 0 {
 		m.agent.Join(m.agentTime(run.Now()))
@@ -125,7 +125,7 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 	}
 	m.askIfGrown(chain[len(chain)-1])
 	m.enter()
-	v := m.View()
+	v := m.cluster.View()
 	m.wasLeaving = v.Self >= 0 && v.Standing(int(v.Self)).Leaving
 	if m.claim = m.standingClaim(); m.claim != nil {
 		m.fail(m.claim)
@@ -159,19 +159,19 @@ func (m *members) loop() {
 	// What came during a tick goes before the next one. Else a slow disk, for which a tick may wait,
 	// would keep the node from hearing anybody.
 	backlog := 0
-	for !m.life.Stopped() && m.claim == nil {
+	for !m.cluster.life.Stopped() && m.claim == nil {
 		var err error
 		if backlog--; backlog < 0 && !run.Now().Before(due) {
 			err = m.tick()
 			due, backlog = m.nextTick(), len(m.inbox)
-		} else if in, none := run.Wait(m.life.Context(), due, m.inbox); none != nil {
+		} else if in, none := run.Wait(m.cluster.life.Context(), due, m.inbox); none != nil {
 			continue
 		} else if err = m.step(in); in.op != replica.OpGossip {
 			due = run.Earlier(due, m.nextTick())
 		}
 		if err != nil {
 			m.fail(err)
-			m.ready.Store(false) // without this loop its view of the others stands still
+			m.cluster.ready.Store(false) // without this loop its view of the others stands still
 			return
 		}
 		m.noteChanges()
@@ -214,14 +214,14 @@ func (m *members) tick() error {
 	m.inquire(now)
 	if m.gossips() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
-		m.clocks.compare()
+		m.cluster.clocks.compare()
 		m.askSeedForEpoch()
-		m.store.SetExpiredBefore(m.expiredBefore())
+		m.cluster.store.SetExpiredBefore(m.expiredBefore())
 		m.noteConnections(now)
 		m.closeIdle(now)
 	}
 	if m.awaitsStarters() {
-		m.clocks.askStarters()
+		m.cluster.clocks.askStarters()
 	}
 	if err := m.checkRival(); err != nil {
 		return err
@@ -244,11 +244,11 @@ func (m *members) tick() error {
 	}
 	// An owner takes writes before it has compared its wall clock. If that is fast, a ceiling by it would keep
 	// the next start from taking writes for as long (rule: compared-first).
-	if !m.ClockCompared() {
+	if !m.cluster.ClockCompared() {
 		return nil
 	}
 	// A disk that hangs keeps the loop here, so that the others take the node for dead.
-	if err := m.store.Clock.Refresh(); !cannotWrite(err) {
+	if err := m.cluster.store.Clock.Refresh(); !cannotWrite(err) {
 		return err
 	}
 	return nil
@@ -256,8 +256,8 @@ func (m *members) tick() error {
 
 func (m *members) nextTick() time.Time {
 	t := run.Now()
-	next := t.Add(m.cfg.GossipInterval)
-	if !m.ready.Load() || m.agent.Busy() || m.inquiries.anyOpen() || len(m.pending) > 0 {
+	next := t.Add(m.cluster.cfg.GossipInterval)
+	if !m.cluster.ready.Load() || m.agent.Busy() || m.inquiries.anyOpen() || len(m.pending) > 0 {
 		next = t.Add(busyEvery)
 	}
 	if m.gossips() && m.gossip.Next().Before(next) {
@@ -268,22 +268,22 @@ func (m *members) nextTick() time.Time {
 
 // send is best effort: both protocols repeat themselves.
 func (m *members) send(addr string, op replica.Op, body []byte) {
-	if m.mux == nil || m.inquiring(addr) {
+	if m.cluster.mux == nil || m.inquiring(addr) {
 		return
 	}
 	m.lastUse[addr] = run.Now()
-	_ = m.mux.Peer(addr).Send(op, nil, body)
+	_ = m.cluster.mux.Peer(addr).Send(op, nil, body)
 }
 
 // closeIdle closes unused connections to addresses that are neither a member's nor a seed's.
 func (m *members) closeIdle(now time.Time) {
 	keep := m.seeds.addrs()
-	for _, n := range m.View().Nodes {
+	for _, n := range m.cluster.View().Nodes {
 		keep = append(keep, n.Addr)
 	}
 	for addr, used := range m.lastUse {
 		if now.Sub(used) > peerIdle && !slices.Contains(keep, addr) {
-			m.mux.Peer(addr).Close()
+			m.cluster.mux.Peer(addr).Close()
 			delete(m.lastUse, addr)
 		}
 	}
@@ -293,9 +293,9 @@ func (m *members) closeIdle(now time.Time) {
 // were when they joined and when they were last seen.
 func (m *members) contacts() []string {
 	addrs := m.seeds.addrs()
-	if place := m.store.Place(); place != nil {
+	if place := m.cluster.store.Place(); place != nil {
 		for _, member := range place.Members {
-			if member.ID != m.store.Self.ID && !slices.Contains(addrs, member.Addr) {
+			if member.ID != m.cluster.store.Self.ID && !slices.Contains(addrs, member.Addr) {
 				addrs = append(addrs, member.Addr)
 			}
 		}

@@ -17,16 +17,16 @@ import (
 // appendHorizons adds to a reply whether this node runs on a backup, and the horizons of the
 // partitions that it shares with the member uid, as pairs of a number of partitions and their stamp.
 func (c *clocks) appendHorizons(reply []byte, uid uint64) []byte {
-	v := c.View()
+	v := c.cluster.View()
 	if v.Node(uid) == nil {
 		return reply
 	}
 	// A copy that was found out has forgotten its horizons, but they still expose an older one.
-	proven, horizons := c.store.Horizons.Proven(), make([]vclock.Dot, v.Ring.Partitions())
+	proven, horizons := c.cluster.store.Horizons.Proven(), make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
 		horizons[p] = proven[p]
 	}
-	reply = append(reply, words(bit(c.store.Self.FromCopy))...)
+	reply = append(reply, words(bit(c.cluster.store.Self.FromCopy))...)
 	for _, run := range replica.FloorRuns(horizons) {
 		reply = append(reply, words(uint64(run.Count), run.Floor.Stamp)...)
 	}
@@ -68,12 +68,12 @@ func (c *clocks) uncompared() (waiting map[string]reading) {
 // a newer epoch wait until it is in force here: this node may have given the partitions up.
 func (c *clocks) compareHorizons() {
 	for id, r := range c.uncompared() {
-		v := c.View()
+		v := c.cluster.View()
 		i := v.Ring.Index(id)
 		if i < 0 || r.epoch > v.Number {
 			continue
 		}
-		if why := c.whyOlder(v, v.Nodes[i].UID, &r); why != "" && c.store.Damage.MarkOlderCopy(why) != nil {
+		if why := c.whyOlder(v, v.Nodes[i].UID, &r); why != "" && c.cluster.store.Damage.MarkOlderCopy(why) != nil {
 			c.forget(id) // the next reading tries again
 			continue
 		}
@@ -86,11 +86,11 @@ func (c *clocks) compareHorizons() {
 // whyOlder tells how a reading of the member uid shows that this directory is an older copy, or "".
 func (c *clocks) whyOlder(v *View, uid uint64, r *reading) string {
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
-	partitions := v.Shared(uid).Intersect(unchanged).Without(c.store.Damage.Incomplete())
+	partitions := v.Shared(uid).Intersect(unchanged).Without(c.cluster.store.Damage.Incomplete())
 	switch {
-	case c.store.Horizons.AboveClosed(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
+	case c.cluster.store.Horizons.AboveClosed(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
-	case c.store.Self.FromCopy && !r.fromCopy && !c.Trusted() && partitions.Len() > 0 && v.Ring.Replicated():
+	case c.cluster.store.Self.FromCopy && !r.fromCopy && !c.cluster.Trusted() && partitions.Len() > 0 && v.Ring.Replicated():
 		return "it is a backup, and another owner has gone on since"
 	}
 	return ""

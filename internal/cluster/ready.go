@@ -45,8 +45,8 @@ func (c *Cluster) departing() bool {
 // undisputed reports whether this node is a member, and nobody says that its epoch is over or
 // that another process has its place (rules: current-epoch, one-holder).
 func (m *members) undisputed() bool {
-	v := m.View()
-	return v != nil && v.Self >= 0 && m.clocks.newestEpoch() <= v.Number && m.currentRival() == nil
+	v := m.cluster.View()
+	return v != nil && v.Self >= 0 && m.cluster.clocks.newestEpoch() <= v.Number && m.currentRival() == nil
 }
 
 // Serving gives the view to coordinate a call in, or why there is none.
@@ -116,50 +116,50 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 // voters, has compared clocks, epochs and horizons with them, and the time has passed its earlier stamps.
 // Voters that are still starting do not count, since they would refuse the first calls.
 func (m *members) checkReady() {
-	m.clocks.compareHorizons() // also those of members that answer later
-	v := m.View()
-	if m.Ready() && !m.Confined() || v == nil || v.Self < 0 || m.loading() || m.mayHaveGrown(v) {
+	m.cluster.clocks.compareHorizons() // also those of members that answer later
+	v := m.cluster.View()
+	if m.cluster.Ready() && !m.cluster.Confined() || v == nil || v.Self < 0 || m.cluster.loading() || m.mayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())
-	if m.clocks.known() < majority || m.clocks.uncompared() != nil || !m.undisputed() { // in this order: readings arrive meanwhile
+	if m.cluster.clocks.known() < majority || m.cluster.clocks.uncompared() != nil || !m.undisputed() { // in this order: readings arrive meanwhile
 		return
 	}
-	if !m.Trusted() {
-		m.clocks.beginSharedTime()
-		m.store.Ballots.DateStart(run.Since(m.opened))
-		m.trusted.Store(true)
+	if !m.cluster.Trusted() {
+		m.cluster.clocks.beginSharedTime()
+		m.cluster.store.Ballots.DateStart(run.Since(m.cluster.opened))
+		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
-		if m.store.Self.FromCopy {
-			_ = m.store.ConfirmCopy() // else the next start doubts its data without need
+		if m.cluster.store.Self.FromCopy {
+			_ = m.cluster.store.ConfirmCopy() // else the next start doubts its data without need
 		}
 	}
-	serving, starting := m.clocks.answering()
+	serving, starting := m.cluster.clocks.answering()
 	// In a larger cluster a majority of the voters need not be one of each key's owners.
-	if len(starting) > 0 && m.awaitsStarters() && m.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
+	if len(starting) > 0 && m.awaitsStarters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}
 	if len(starting) > 0 && m.hasLoaded { // the other founders are still loading
 		return
 	}
 	// A sole voter waits too if it has a joiner, which would share the lead of its stamps.
-	if len(v.Nodes) > 1 && m.store.Clock.StartsIn() > 0 {
+	if len(v.Nodes) > 1 && m.cluster.store.Clock.StartsIn() > 0 {
 		return
 	}
 	alive := 0
-	if v.votes(m.store.Self.ID) {
+	if v.votes(m.cluster.store.Self.ID) {
 		alive++
 	}
 	if len(v.Nodes) > 1 {
 		for _, g := range m.gossip.Members() {
-			if slices.Contains(serving, g.ID) && g.State == gossip.Alive && m.mux.Peer(g.Addr).Up() {
+			if slices.Contains(serving, g.ID) && g.State == gossip.Alive && m.cluster.mux.Peer(g.Addr).Up() {
 				alive++
 			}
 		}
 	}
-	if alive >= majority && !m.departing() {
+	if alive >= majority && !m.cluster.departing() {
 		m.admitted = true
-		m.ready.Store(true)
+		m.cluster.ready.Store(true)
 		m.settle.Do(func() {
 			m.settledAt = run.Now()
 			close(m.settled)
@@ -169,7 +169,7 @@ func (m *members) checkReady() {
 
 // awaitsStarters reports whether this node expects voters that have started along with it in a moment.
 func (m *members) awaitsStarters() bool {
-	return !m.Ready() && m.Trusted() && run.Since(m.trustedAt) < m.cfg.SuspectAfter
+	return !m.cluster.Ready() && m.cluster.Trusted() && run.Since(m.trustedAt) < m.cluster.cfg.SuspectAfter
 }
 
 // fail notes the first reason why this node can't take its place.
@@ -179,7 +179,7 @@ func (m *members) fail(err error) {
 		if err == errDismissed || err == ErrDeserted {
 			level = slog.LevelWarn
 		}
-		m.life.Logger.Log(m.life.Context(), level, "kvstore: this node does not take part in the cluster", "err", err)
+		m.cluster.life.Logger.Log(m.cluster.life.Context(), level, "kvstore: this node does not take part in the cluster", "err", err)
 		m.settle.Do(func() { close(m.settled) })
 	}
 }
@@ -276,11 +276,11 @@ func (m *members) notMember() error {
 	}
 	outside := 0
 	for _, addr := range addrs {
-		p := m.mux.Peer(addr)
+		p := m.cluster.mux.Peer(addr)
 		switch err := p.Err(); {
 		case err != nil:
 			why = append(why, fmt.Errorf("%s: %w", addr, err))
-		case p.Remote().Node == "" || p.Remote().Boot == m.store.Self.Actor: // silent, or this node
+		case p.Remote().Node == "" || p.Remote().Boot == m.cluster.store.Self.Actor: // silent, or this node
 		case m.outside(addr):
 			outside++
 		default:
@@ -288,9 +288,9 @@ func (m *members) notMember() error {
 		}
 	}
 	switch allOutside := outside > 0 && outside == len(addrs) && why == nil; {
-	case allOutside && m.cfg.Policy.Owners > 0: // That excludes Bootstrap.
+	case allOutside && m.cluster.cfg.Policy.Owners > 0: // That excludes Bootstrap.
 		return wording.Errorf("all seeds answer, and none is a member of a cluster; if there is none yet, or its instances have all stopped, start all of these nodes with {Options.Expect|--expect}")
-	case allOutside && !m.cfg.Bootstrap:
+	case allOutside && !m.cluster.cfg.Bootstrap:
 		return wording.Errorf("all seeds answer, and none is a member of a cluster; if there is none yet, start one of these nodes, and only one, with {Options.Bootstrap|--bootstrap}, or all of them with {Options.Expect|--expect}")
 	case why != nil && outside == 0:
 		return fmt.Errorf("no seed answers: %w", why)
@@ -397,7 +397,7 @@ type reported struct {
 
 // report logs trouble that no call would show to somebody who can mend it.
 func (m *members) report(t time.Time) {
-	r, log := &m.reported, m.life.Logger
+	r, log := &m.reported, m.cluster.life.Logger
 	if t.Before(r.next) {
 		return
 	}
@@ -405,7 +405,7 @@ func (m *members) report(t time.Time) {
 		r.notReady = t.Add(notReadyEvery)
 	}
 	r.next = t.Add(reportEvery)
-	if wrong := m.clocks.wrong.Load(); wrong != r.clock {
+	if wrong := m.cluster.clocks.wrong.Load(); wrong != r.clock {
 		r.clock = wrong
 		if wrong {
 			log.Error("kvstore: " + wrongClock)
@@ -413,10 +413,10 @@ func (m *members) report(t time.Time) {
 			log.Info("kvstore: the clock of this node is right again")
 		}
 	}
-	v := m.View()
-	if !m.ready.Load() && m.fatal.Load() == nil && !t.Before(r.notReady) {
+	v := m.cluster.View()
+	if !m.cluster.ready.Load() && m.fatal.Load() == nil && !t.Before(r.notReady) {
 		r.notReady = t.Add(notReadyEvery)
-		log.Warn("kvstore: still not ready", "err", m.NotReady())
+		log.Warn("kvstore: still not ready", "err", m.cluster.NotReady())
 	}
 	if v == nil {
 		return
@@ -424,7 +424,7 @@ func (m *members) report(t time.Time) {
 	m.findMisfits(v, t)
 	m.checkFixedSeeds(v, t)
 	for _, addr := range m.seeds.addrs() {
-		if p := m.mux.Peer(addr); v.Alone() && t.Sub(m.learned) < foundAfter && p.Remote().Node != "" && m.outside(addr) {
+		if p := m.cluster.mux.Peer(addr); v.Alone() && t.Sub(m.learned) < foundAfter && p.Remote().Node != "" && m.outside(addr) {
 			p.Close() // it may have formed a cluster too: the next connection tells
 		}
 	}

@@ -28,8 +28,8 @@ func (c *Cluster) ComesBack() bool { return c.cfg.ComesBack }
 
 // former is the last epoch of the directory that this one replaces, or nil if that binds this node to no cluster.
 func (m *members) former() *topology.Epoch {
-	e := m.store.Self.Former
-	if e != nil && m.cfg.ComesBack && fleet.Deserted(e) {
+	e := m.cluster.store.Self.Former
+	if e != nil && m.cluster.cfg.ComesBack && fleet.Deserted(e) {
 		return nil
 	}
 	return e
@@ -50,7 +50,7 @@ func (m *members) checkDeserted(now time.Time) error {
 	if now.Sub(m.desertedAt) >= desertedAfter {
 		return ErrDeserted
 	}
-	if m.View() != nil { // It may only have missed the epoch in which the standbys took over.
+	if m.cluster.View() != nil { // It may only have missed the epoch in which the standbys took over.
 		for _, addr := range m.seeds.addrs() {
 			m.askForEpoch(addr)
 		}
@@ -60,17 +60,17 @@ func (m *members) checkDeserted(now time.Time) error {
 
 // isDeserted reports whether this node waits for a cluster that none of its seeds can bring back.
 func (m *members) isDeserted() bool {
-	v := m.View()
+	v := m.cluster.View()
 	switch {
-	case !m.cfg.ComesBack || m.mux == nil:
+	case !m.cluster.cfg.ComesBack || m.cluster.mux == nil:
 		return false
 	case v == nil:
 		isMember := func(id transport.Identity) bool { return id.Cluster != [16]byte{} || m.meeting.memberBoots[id.Boot] }
 		return m.meeting.metMember && m.former() == nil && m.noSeed(isMember)
-	case !m.mayBeDeserted(v) || !m.undisputed():
+	case !m.cluster.mayBeDeserted(v) || !m.undisputed():
 		return false
 	}
-	heardOf := m.Gossip()
+	heardOf := m.cluster.Gossip()
 	mayOwn := func(id transport.Identity) bool {
 		i := v.Ring.Index(id.Node)
 		if i < 0 { // A member that this node does not know is of a later epoch.
@@ -92,7 +92,7 @@ func (m *members) noSeed(is func(transport.Identity) bool) bool {
 		if addr == m.seeds.own {
 			continue
 		}
-		p := m.mux.Peer(addr)
+		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
 		if id.Node == "" {
 			p.Dial()

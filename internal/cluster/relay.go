@@ -36,9 +36,9 @@ const (
 
 // relays has the claims and the requests that wait for each other.
 type relays struct {
-	*Cluster
-	lastID atomic.Uint64
-	mu     struct {
+	cluster *Cluster
+	lastID  atomic.Uint64
+	mu      struct {
 		sync.Mutex
 		waiting map[uint64]*half // by id
 		bytes   int
@@ -53,7 +53,7 @@ type half struct {
 }
 
 func (rs *relays) init(c *Cluster) {
-	rs.Cluster, rs.mu.waiting = c, map[uint64]*half{}
+	rs.cluster, rs.mu.waiting = c, map[uint64]*half{}
 	c.Handle(opRelay, rs.serveRelay)
 	c.Handle(opPassOn, rs.servePassOn)
 	c.Handle(opClaim, rs.serveClaim)
@@ -80,12 +80,12 @@ func (rs *relays) serveRelay(r Request) {
 		return
 	}
 	for uid := range slices.Chunk(owners, 8) {
-		if n := rs.View().Reach(word(uid, 0)); n != nil {
+		if n := rs.cluster.View().Reach(word(uid, 0)); n != nil {
 			_ = n.Peer.Send(opPassOn, slices.Concat(label, uid), request[8:]) // else its claim fails
 		}
 	}
 	r.Op, r.Body = label[8], request
-	rs.handlers[r.Op](r)
+	rs.cluster.handlers[r.Op](r)
 }
 
 func (rs *relays) servePassOn(r Request) {
@@ -110,7 +110,7 @@ func (rs *relays) meet(id uint64, h *half) {
 	}
 	r := h.claim
 	r.Op, r.Body, r.Arrived = other.request[0], other.request[1:], run.Now()
-	rs.handlers[r.Op](r)
+	rs.cluster.handlers[r.Op](r)
 }
 
 // pair takes out the half that completes h, or else puts h in if it is no duplicate and there is room.

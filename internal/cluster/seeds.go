@@ -190,7 +190,7 @@ func (m *members) checkFixedSeeds(v *View, now time.Time) {
 			return true
 		}
 		hasOtherAdvice := (*r.misfits.Load())[addr].misfit != 0
-		return hasOtherAdvice || v.Ring.Index(m.mux.Peer(addr).Remote().Node) >= 0
+		return hasOtherAdvice || v.Ring.Index(m.cluster.mux.Peer(addr).Remote().Node) >= 0
 	}
 	needsFixed := len(m.seeds.fixed) > 0 && len(m.seeds.names) == 0 && !v.Alone()
 	if r.seedExisted.IsZero() || !needsFixed || slices.ContainsFunc(m.seeds.fixed, exists) {
@@ -203,7 +203,7 @@ func (m *members) checkFixedSeeds(v *View, now time.Time) {
 	}
 	// A seed may be another name of a member, which nothing else has a reason to dial. One that is down is redialed anyway.
 	for _, addr := range m.seeds.fixed {
-		if p := m.mux.Peer(addr); p.Up() {
+		if p := m.cluster.mux.Peer(addr); p.Up() {
 			p.Dial()
 		}
 	}
@@ -330,21 +330,21 @@ type reach struct {
 // seek connects to the seeds and the members, without backoff, and asks
 // those that answer whether they reach this node.
 func (m *members) seek(t time.Time) {
-	if m.mux == nil || m.ready.Load() || t.Before(m.reach.next) {
+	if m.cluster.mux == nil || m.cluster.ready.Load() || t.Before(m.reach.next) {
 		return
 	}
 	m.reach.next = t.Add(seekEvery)
-	v, asked := m.View(), 0
+	v, asked := m.cluster.View(), 0
 	for _, addr := range m.contacts() {
-		p := m.mux.Peer(addr)
+		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
 		switch {
 		case id.Node == "":
 			p.Dial()
-		case id.Boot != m.store.Self.Actor:
+		case id.Boot != m.cluster.store.Self.Actor:
 			if asked++; asked <= mostAsked {
 				answered := func(body []byte, err error) { m.reach.note(addr, body, err) }
-				_ = p.Call(replica.OpReach, t.Add(m.life.MaxRequest), nil, nil, completion(answered), 0)
+				_ = p.Call(replica.OpReach, t.Add(m.cluster.life.MaxRequest), nil, nil, completion(answered), 0)
 				if v != nil && v.Self >= 0 && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0 {
 					m.hear(addr, v.Number+1) // the members that this node knows may all be gone
 				}
@@ -357,7 +357,7 @@ func (m *members) seek(t time.Time) {
 
 // outside reports whether the node at a seed was no member when it was connected to.
 func (m *members) outside(addr string) bool {
-	return m.mux.Peer(addr).Remote().Cluster == [16]byte{}
+	return m.cluster.mux.Peer(addr).Remote().Cluster == [16]byte{}
 }
 
 // answerReach answers a node that asks whether it is reached. It runs in the connection's
@@ -368,7 +368,7 @@ func (m *members) answerReach(r *transport.Request) {
 		return
 	}
 	m.hear(r.From.Addr, 0) // so that the connection is closed some day
-	p := m.mux.Peer(r.From.Addr)
+	p := m.cluster.mux.Peer(r.From.Addr)
 	id, err := p.Remote(), p.Err()
 	switch {
 	case id.Boot == r.From.Boot && id.Node != "":
@@ -416,7 +416,7 @@ func (m *members) unreached() error {
 		return nil
 	}
 	slices.Sort(all)
-	return wording.Errorf("others cannot reach this node at %s, the address that it tells them; set {Options.Advertise|--advertise} to one at which they can (%s)", m.mux.Addr(), strings.Join(all, "; "))
+	return wording.Errorf("others cannot reach this node at %s, the address that it tells them; set {Options.Advertise|--advertise} to one at which they can (%s)", m.cluster.mux.Addr(), strings.Join(all, "; "))
 }
 
 // reason is the cause of a connection's end in words, without what every such error says.

@@ -182,7 +182,7 @@ func (v *View) groups() (groups []Group) {
 
 // publish makes a new view of the epoch in force and of what gossip knows of its members.
 func (m *members) publish() {
-	place, old := m.store.Place(), m.View()
+	place, old := m.cluster.store.Place(), m.cluster.View()
 	if place == nil {
 		return
 	}
@@ -203,10 +203,10 @@ func (m *members) publish() {
 		}
 		m.snapshotGossip()
 	}
-	states := m.Gossip()
+	states := m.cluster.Gossip()
 	for i, member := range place.Members {
-		n := Node{ID: member.ID, UID: member.UID, Addr: member.Addr, Centre: member.DataCenter, Near: member.DataCenter == m.cfg.DataCenter || int32(i) == place.Self, Health: &Health{}}
-		n.SameZone = n.Near && member.Zone == m.cfg.Zone
+		n := Node{ID: member.ID, UID: member.UID, Addr: member.Addr, Centre: member.DataCenter, Near: member.DataCenter == m.cluster.cfg.DataCenter || int32(i) == place.Self, Health: &Health{}}
+		n.SameZone = n.Near && member.Zone == m.cluster.cfg.Zone
 		if before := old.Node(n.UID); before != nil {
 			n.Health = before.Health
 		}
@@ -215,9 +215,9 @@ func (m *members) publish() {
 			n.Full, n.SlowSyncs = meta(g.Meta).has(flagFull), meta(g.Meta).has(flagSlowSyncs)
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
-		n.OffLimits = !n.Near && m.Confined()
+		n.OffLimits = !n.Near && m.cluster.Confined()
 		if int32(i) != place.Self {
-			n.Peer = m.mux.Peer(n.Addr)
+			n.Peer = m.cluster.mux.Peer(n.Addr)
 		}
 		v.Nodes = append(v.Nodes, n)
 		v.AnyFull = v.AnyFull || n.Full
@@ -231,7 +231,7 @@ func (m *members) publish() {
 	if old != nil {
 		v.carryTraffic(old)
 	}
-	if m.view.Store(v); old != nil {
+	if m.cluster.view.Store(v); old != nil {
 		close(old.replaced)
 	}
 }

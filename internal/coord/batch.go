@@ -68,12 +68,12 @@ func (c *strongCall) advance() error {
 	if b == nil {
 		return c.runPhase(&batch{})
 	}
-	c.queues.Lock()
+	c.coord.queues.Lock()
 	next := b.nextLocked()
 	if next != nil && next != c && next.runsFunction {
 		q.handOverLocked(next)
 	}
-	c.queues.Unlock()
+	c.coord.queues.Unlock()
 	switch {
 	case next == nil:
 		return c.runPhase(b)
@@ -95,9 +95,9 @@ func (c *strongCall) decideAsleep(b *batch) {
 	}
 	c.refusal = c.decideIn(b)
 	if c.refusal != nil {
-		c.queues.Lock()
+		c.coord.queues.Lock()
 		c.queue.handOverLocked(c)
-		c.queues.Unlock()
+		c.coord.queues.Unlock()
 	}
 }
 
@@ -112,7 +112,7 @@ func (p *phase) beginBatch(b *batch) error {
 		return nil
 	}
 	p.chooseBallot(b)
-	asked := p.cluster.AgreedTime()
+	asked := p.coord.cluster.AgreedTime()
 	err := p.getPromises(b)
 	if err == errOutbid {
 		p.noteOutbid(b)
@@ -122,26 +122,26 @@ func (p *phase) beginBatch(b *batch) error {
 		return err
 	}
 	if b.low && !b.found.Chosen {
-		p.findLowWrites(p.ctx, &b.ballot, &b.found, p.deadline)
+		p.coord.findLowWrites(p.ctx, &b.ballot, &b.found, p.deadline)
 	}
 	b.insists = q.voided
-	b.began, b.now = run.Now(), p.cluster.AgreedTime()
-	if err := p.cluster.CheckTime(); err != nil { // The clocks may have lost their majority during the prepare.
-		p.release(&b.ballot)
+	b.began, b.now = run.Now(), p.coord.cluster.AgreedTime()
+	if err := p.coord.cluster.CheckTime(); err != nil { // The clocks may have lost their majority during the prepare.
+		p.coord.release(&b.ballot)
 		return p.failure.Because(err)
 	}
 	// A plain write may have replaced the siblings before one of them expired (rule: sibling-expiry). Reads see to that themselves.
 	if !b.reads && siblings.ThinsOut(b.found.Set, asked, b.now) {
-		p.release(&b.ballot)
+		p.coord.release(&b.ballot)
 		return nil
 	}
 	// Each call needs a stamp for its version, between the record that was found and the ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.Room(), 1))]
 	// Older receipts are dropped, since their calls have ended, even those of a proposer with a slower clock.
-	b.draft = paxos.NewDraft(b.found, p.store.Self.Actor, p.store.Clock.In(-p.life.MaxRequest-2*p.life.MaxClockOffset))
-	p.queues.Lock()
+	b.draft = paxos.NewDraft(b.found, p.coord.store.Self.Actor, p.coord.store.Clock.In(-p.coord.life.MaxRequest-2*p.coord.life.MaxClockOffset))
+	p.coord.queues.Lock()
 	q.batch = b
-	p.queues.Unlock()
+	p.coord.queues.Unlock()
 	return nil
 }
 
@@ -152,8 +152,8 @@ func (p *phase) beginBatch(b *batch) error {
 //  2. While their answers are on their way, a put is acknowledged.
 //  3. The caller of that put begins an Update. In this batch it would be shown the old value.
 func (p *phase) nextBatch(calls []*strongCall) []*strongCall {
-	p.queues.Lock()
-	defer p.queues.Unlock()
+	p.coord.queues.Lock()
+	defer p.coord.queues.Unlock()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
 		if (c.settles == nil) != (first.settles == nil) { // See strongCall.settles.
@@ -193,7 +193,7 @@ func (c *strongCall) decideIn(b *batch) error {
 	d, err := c.resolve(b)
 	addsValue := d.write != nil && !d.write.Tombstone
 	if err == nil && b.view.AnyFull && addsValue && !c.proposal.InDoubt() {
-		err = c.checkRoom(b.targets, b.need, &c.failure)
+		err = c.coord.checkRoom(b.targets, b.need, &c.failure)
 	}
 	switch {
 	case err != nil:

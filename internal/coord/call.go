@@ -15,7 +15,7 @@ import (
 // The coordinator and each outstanding answer hold a reference. The last one returns the call
 // to its pool, which is after the coordinator has left if an owner is slow.
 type call struct {
-	*Coordinator
+	coord   *Coordinator
 	refs    atomic.Int32
 	targets []cluster.Target
 	head    []byte        // memory for the request
@@ -46,14 +46,14 @@ func (c *call) endIfReturnedLocked(answers []Answer, start, now time.Time) {
 func (c *call) wakeLocked() {
 	if c.waiting {
 		c.waiting = false
-		c.cluster.Hold()
+		c.coord.cluster.Hold()
 		c.decided <- struct{}{}
 	}
 }
 
 // awaitAndLock waits until the call is decided or done is closed, and returns with mu held.
 func (c *call) awaitAndLock(done <-chan struct{}) {
-	defer c.cluster.Release()
+	defer c.coord.cluster.Release()
 	if done == nil {
 		<-c.decided
 		c.mu.Lock()

@@ -20,11 +20,11 @@ func (p *phase) endBatch(b *batch) error {
 	if step.Sends() {
 		err = p.sendRecord(b, record, &failure)
 	} else {
-		p.release(&b.ballot)
+		p.coord.release(&b.ballot)
 	}
 
-	p.queues.Lock()
-	defer p.queues.Unlock()
+	p.coord.queues.Lock()
+	defer p.coord.queues.Unlock()
 	q.batch = nil
 	switch {
 	case step.Retries():
@@ -45,7 +45,7 @@ func (p *phase) endBatch(b *batch) error {
 // sendRecord has the record of a batch chosen. Its error and f are those of accept.
 func (p *phase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
 	sent := run.Now()
-	err := p.accept(p.ctx, &b.ballot, b.toSend(record), f, p.deadline)
+	err := p.coord.accept(p.ctx, &b.ballot, b.toSend(record), f, p.deadline)
 	switch err {
 	case nil:
 		p.trim(b, record)
@@ -68,8 +68,8 @@ func (p *phase) conclude(b *batch) (record vclock.Set, step paxos.BatchStep) {
 		*b.last = b.draft.Record()
 	}
 	q, found := p.queue, b.found
-	p.queues.Lock()
-	defer p.queues.Unlock()
+	p.coord.queues.Lock()
+	defer p.coord.queues.Unlock()
 	step = b.factsLocked(q).Next()
 	q.noteStep(b, step)
 	switch step {
@@ -84,7 +84,7 @@ func (p *phase) conclude(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	case paxos.BatchSendExpiry:
 		record = found.Expire()
 	case paxos.BatchSendSeal:
-		p.Counts.Seals.Add(1)
+		p.coord.Counts.Seals.Add(1)
 		record = found.Seal()
 	}
 	return record, step
@@ -158,7 +158,7 @@ func (b *batch) toSend(record vclock.Set) vclock.Set {
 // stay like those of writes at a low level that the ballot has missed.
 func (p *phase) trim(b *batch, record vclock.Set) {
 	if len(b.toSend(record).Siblings) > len(record.Siblings) {
-		_ = p.copyTo(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
+		_ = p.coord.copyTo(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
 	}
 }
 

@@ -76,7 +76,7 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 func openBatch(decisions ...func() error) *queue {
 	coordinator, q := new(Coordinator), queueOf(len(decisions))
 	for i, c := range q.calls {
-		c.Coordinator, c.turn = coordinator, run.NewSignal()
+		c.coord, c.turn = coordinator, run.NewSignal()
 		c.ctx, c.deadline = context.Background(), run.Now().Add(time.Hour)
 		c.decide = func(*paxos.Found, time.Time) (decision, error) { return decision{}, decisions[i]() }
 	}
@@ -135,7 +135,7 @@ func TestNextBatchAwaitsEndedCalls(t *testing.T) {
 	for _, order := range [][]int{{0, 1}, {1, 0}} {
 		coordinator, q, b := new(Coordinator), queueOf(3), new(batch)
 		for _, c := range q.calls {
-			c.Coordinator, c.turn = coordinator, run.NewSignal()
+			c.coord, c.turn = coordinator, run.NewSignal()
 		}
 		waiting := q.calls[0]
 		b.calls = slices.Clone(q.calls[1:])
@@ -143,7 +143,7 @@ func TestNextBatchAwaitsEndedCalls(t *testing.T) {
 			c.decided = b
 		}
 		b.endCallsLocked(q, vclock.Set{})
-		(&phase{Coordinator: coordinator, queue: q}).handBack(b, nil)
+		(&phase{coord: coordinator, queue: q}).handBack(b, nil)
 		for _, i := range order {
 			require.True(t, q.active.ended)
 			b.calls[i].leave()

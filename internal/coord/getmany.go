@@ -115,7 +115,7 @@ func (k *keyRead) copyTo(got *Found, c *copier) {
 
 // A readGroup is keys that are read together.
 type readGroup struct {
-	*Coordinator
+	coord *Coordinator
 	view  *cluster.View
 	keys  []string // of the call
 	reads []keyRead
@@ -148,7 +148,7 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 	if ended != nil || err != nil {
 		return todo
 	}
-	g := readGroup{Coordinator: c, view: v, keys: keys, reads: keyReadSlices.Get(len(todo))[:0]}
+	g := readGroup{coord: c, view: v, keys: keys, reads: keyReadSlices.Get(len(todo))[:0]}
 	defer g.free()
 	var first shares
 	start := run.Now()
@@ -201,7 +201,7 @@ func leftOut(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded 
 // silent, as a single read does. It ends at an answer that the caller has no room for, and gives its size.
 func (g *readGroup) collect(ctx context.Context, first shares, deadline time.Time) (lacksRoom int) {
 	answered := make(chan *share, (1+replica.MaxOwners)*len(g.view.Nodes)) // all that may be asked
-	g.sendShares(g.view, replica.OpReadMany, first, answered, deadline)
+	g.coord.sendShares(g.view, replica.OpReadMany, first, answered, deadline)
 	spareAt, silent := run.Now().Add(first.patience()), slices.Clone(first)
 	for outstanding := len(first); outstanding > 0 && g.pending(); {
 		s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered)
@@ -227,8 +227,8 @@ func (g *readGroup) collect(ctx context.Context, first shares, deadline time.Tim
 				g.askNext(n, &spares, 0)
 			}
 		}
-		g.Counts.SpareReads.Add(uint64(len(spares)))
-		g.sendShares(g.view, replica.OpReadMany, spares, answered, deadline)
+		g.coord.Counts.SpareReads.Add(uint64(len(spares)))
+		g.coord.sendShares(g.view, replica.OpReadMany, spares, answered, deadline)
 		outstanding, spareAt = outstanding+len(spares), run.Now().Add(spares.patience())
 	}
 	return 0
@@ -245,7 +245,7 @@ func (g *readGroup) countShare(ctx context.Context, s *share) (lacksRoom int) {
 	for n, at := range s.slots {
 		k := &g.reads[at.key]
 		answered := s.failed.err == nil && s.reply.Answers[n].Status == replica.OK
-		if answered && g.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) == nil {
+		if answered && g.coord.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) == nil {
 			k.answer(at.target, &s.reply.Answers[n].Record)
 		} else {
 			k.failed |= 1 << at.target

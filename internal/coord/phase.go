@@ -17,7 +17,7 @@ import (
 //  2. When they go on, the oldest call has less than a round trip left. A prepare under its deadline is given up.
 //  3. By then the next call is as old. So every prepare is given up, and the queue never gets shorter.
 type phase struct {
-	*Coordinator
+	coord    *Coordinator
 	queue    *queue
 	ctx      context.Context
 	deadline time.Time
@@ -28,14 +28,14 @@ type phase struct {
 // goroutine takes the turn, and goes on for as long as any call of the queue waits.
 func (c *strongCall) runPhase(b *batch) error {
 	q := c.queue
-	c.queues.Lock()
+	c.coord.queues.Lock()
 	if len(q.calls) == 1 || !defences.SharedPhases {
-		c.queues.Unlock()
-		alone := phase{c.Coordinator, q, c.ctx, c.deadline, &c.failure}
+		c.coord.queues.Unlock()
+		alone := phase{c.coord, q, c.ctx, c.deadline, &c.failure}
 		return alone.carryOut(b)
 	}
-	ctx, cancel := context.WithCancel(c.life.Context())
-	p := &phase{c.Coordinator, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
+	ctx, cancel := context.WithCancel(c.coord.life.Context())
+	p := &phase{c.coord, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
 	for _, call := range q.calls {
 		p.failure.Unknown = p.failure.Unknown || call.failure.Unknown
 		if call.deadline.After(p.deadline) {
@@ -43,9 +43,9 @@ func (c *strongCall) runPhase(b *batch) error {
 		}
 	}
 	q.active, q.cancel = nil, cancel
-	c.queues.Unlock()
+	c.coord.queues.Unlock()
 
-	c.life.Go(func() {
+	c.coord.life.Go(func() {
 		defer cancel()
 		p.handBack(b, p.carryOut(b))
 	})
@@ -64,7 +64,7 @@ func (p *phase) carryOut(b *batch) error {
 // the others try again. Time is not up for a call that is still there.
 func (p *phase) handBack(b *batch, err error) {
 	q := p.queue
-	p.queues.Lock()
+	p.coord.queues.Lock()
 	q.cancel = nil
 	abandoned := q.batch
 	if len(q.calls) > 0 {
@@ -75,9 +75,9 @@ func (p *phase) handBack(b *batch, err error) {
 		}
 		q.handOverLocked(first)
 	}
-	p.queues.Unlock()
+	p.coord.queues.Unlock()
 	if abandoned != nil {
-		p.release(&abandoned.ballot)
+		p.coord.release(&abandoned.ballot)
 	}
 }
 

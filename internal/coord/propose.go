@@ -36,7 +36,7 @@ type decision struct {
 // A strongCall is one caller's way through the ballots of its key. It waits in the key's queue, and
 // decides in each batch that it takes part in, until the decision of one is chosen.
 type strongCall struct {
-	*Coordinator
+	coord    *Coordinator
 	ctx      context.Context
 	deadline time.Time
 
@@ -115,7 +115,7 @@ type outcome struct {
 }
 
 func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level Level, deadline time.Time) *strongCall {
-	return &strongCall{Coordinator: c, ctx: ctx, deadline: deadline, lease: firstLease,
+	return &strongCall{coord: c, ctx: ctx, deadline: deadline, lease: firstLease,
 		failure: Failure{Op: op, Key: key, Level: level}, proposal: paxos.Proposal{Node: c.store.Self.Actor}}
 }
 
@@ -131,12 +131,12 @@ func (c *strongCall) run() (outcome, error) {
 		return c.out, nil
 	}
 	c.failure.Unknown = c.failure.Unknown || c.out.wrote != nil
-	return c.out, c.spread(c.ctx, &c.failure, c.out.chosen, c.deadline)
+	return c.out, c.coord.spread(c.ctx, &c.failure, c.out.chosen, c.deadline)
 }
 
 // checkLevel fails if too few owners are up for a level above a majority, before anything is written.
 func (c *strongCall) checkLevel() error {
-	f, v := &c.failure, c.cluster.View()
+	f, v := &c.failure, c.coord.cluster.View()
 	if f.Level == Quorum || f.Level == Strong || v == nil {
 		return nil
 	}
@@ -216,8 +216,8 @@ func (c *strongCall) writtenUnder(ballot uint64) *vclock.Set {
 // for that, since the read may need a ballot itself.
 func (c *strongCall) resolveDispute() error {
 	c.leave()
-	_, err := c.getHere(c.ctx, c.failure.Key, Quorum)
-	err = c.outbidUnless(c.ctx, &c.failure, c.deadline, kindOf(err))
+	_, err := c.coord.getHere(c.ctx, c.failure.Key, Quorum)
+	err = c.coord.outbidUnless(c.ctx, &c.failure, c.deadline, kindOf(err))
 	if err != errOutbid {
 		return err
 	}

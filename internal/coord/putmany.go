@@ -73,7 +73,7 @@ type keyWrite struct {
 
 // A writeGroup is writes that were sent together.
 type writeGroup struct {
-	*Coordinator
+	coord       *Coordinator
 	start       time.Time
 	keys        []keyWrite
 	answered    chan *share
@@ -107,7 +107,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		failed[i] = err
 		c.Counts.FailedWrites.Add(1)
 	}
-	b := &writeGroup{Coordinator: c, start: run.Now(), keys: keyWriteSlices.Get(len(todo))[:0]}
+	b := &writeGroup{coord: c, start: run.Now(), keys: keyWriteSlices.Get(len(todo))[:0]}
 	var all shares
 	owners := len(v.Holders(0))
 	b.targets, b.answers = targetSlices.Get(owners*len(todo)), answerSlices.Get(owners*len(todo))
@@ -208,7 +208,7 @@ func (b *writeGroup) countNext(ctx context.Context, until time.Time) bool {
 	for n, at := range s.slots {
 		a := s.failed
 		if a.err == nil && defences.BatchStatus {
-			a = b.ackOf(s.reply.Answers[n].Status, s.reply.Answers[n].Dot, s.reply.Epoch)
+			a = b.coord.ackOf(s.reply.Answers[n].Status, s.reply.Answers[n].Dot, s.reply.Epoch)
 		}
 		b.keys[at.key].noteAfter(took, at.target, a)
 	}
@@ -227,7 +227,7 @@ func (b *writeGroup) keepHints(deadline time.Time) {
 		defer b.free()
 		for n := range b.keys {
 			if k := &b.keys[n]; k.acked.Found() {
-				b.hints.Keep(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.missed(k.targets))
+				b.coord.hints.Keep(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.missed(k.targets))
 			}
 		}
 	}
@@ -235,9 +235,9 @@ func (b *writeGroup) keepHints(deadline time.Time) {
 		keep()
 		return
 	}
-	started := b.life.Workers.Run(func() {
+	started := b.coord.life.Workers.Run(func() {
 		// The transport ends every request at the deadline, but a disk that hangs does not.
-		for b.countNext(b.life.Context(), deadline.Add(time.Second)) {
+		for b.countNext(b.coord.life.Context(), deadline.Add(time.Second)) {
 		}
 		keep()
 	})

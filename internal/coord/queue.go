@@ -45,12 +45,12 @@ type queue struct {
 
 // joinLocked puts the call at the end of its key's queue.
 func (c *strongCall) joinLocked() error {
-	q := c.queues.byKey[c.failure.Key]
+	q := c.coord.queues.byKey[c.failure.Key]
 	switch {
 	case q == nil:
 		q = &queue{key: c.failure.Key, active: c}
 		q.calls = q.oneCall[:0]
-		c.queues.byKey[c.failure.Key] = q
+		c.coord.queues.byKey[c.failure.Key] = q
 	case len(q.calls) > keylock.MaxWaiters:
 		return errQueueFull
 	}
@@ -62,7 +62,7 @@ func (c *strongCall) joinLocked() error {
 // awaitTurn waits, in the queue, until the call has the turn or a batch has ended it.
 func (c *strongCall) awaitTurn() (ended bool, err error) {
 	for err == nil {
-		c.queues.Lock()
+		c.coord.queues.Lock()
 		if c.queue == nil && !c.ended {
 			err = c.joinLocked()
 		}
@@ -71,7 +71,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 		if !ended && !hasTurn && c.turn == nil {
 			c.turn = run.NewSignal()
 		}
-		c.queues.Unlock()
+		c.coord.queues.Unlock()
 		if ended || hasTurn {
 			return ended, nil
 		}
@@ -110,13 +110,13 @@ func (q *queue) handOverLocked(to *strongCall) {
 // leave takes the call out of its queue, if it is in it.
 func (c *strongCall) leave() {
 	c.staying.Lock()
-	c.queues.Lock()
+	c.coord.queues.Lock()
 	abandoned := c.leaveLocked()
-	c.queues.Unlock()
+	c.coord.queues.Unlock()
 	c.staying.Unlock()
-	if abandoned != nil && c.life.Calls.Enter() {
-		c.release(&abandoned.ballot)
-		c.life.Calls.Leave()
+	if abandoned != nil && c.coord.life.Calls.Enter() {
+		c.coord.release(&abandoned.ballot)
+		c.coord.life.Calls.Leave()
 	}
 }
 
@@ -154,7 +154,7 @@ func (c *strongCall) leaveLocked() (abandoned *batch) {
 		}
 		return nil
 	}
-	delete(c.queues.byKey, q.key)
+	delete(c.coord.queues.byKey, q.key)
 	if q.active == nil { // A shared phase has the turn, and releases its batch itself.
 		q.cancel()
 		return nil
@@ -171,9 +171,9 @@ func (c *strongCall) runOutside(function func()) {
 		c.leave()
 		close(left)
 	})
-	c.life.Calls.Leave()
+	c.coord.life.Calls.Leave()
 	defer func() { // also if the function panics
-		c.closed = !c.life.Calls.Enter()
+		c.closed = !c.coord.life.Calls.Enter()
 		if !timer.Stop() {
 			<-left
 		}

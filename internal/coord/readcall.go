@@ -84,7 +84,7 @@ type readResult struct {
 }
 
 func (c *Coordinator) newReadCall() *readCall {
-	r := &readCall{call: call{Coordinator: c, decided: make(chan struct{}, 1)}}
+	r := &readCall{call: call{coord: c, decided: make(chan struct{}, 1)}}
 	r.notePromise = r.noteLocalPromise
 	return r
 }
@@ -93,7 +93,7 @@ func (c *Coordinator) newReadCall() *readCall {
 // it reports to f. Afterwards c must not be used.
 func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, start, deadline time.Time) readResult {
 	defer c.release()
-	c.watchdog.wake()
+	c.coord.watchdog.wake()
 	c.refs.Store(1)
 	c.op = replica.OpRead
 	spareAfter := cluster.SpareAfter
@@ -205,7 +205,7 @@ func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult)
 // encodeRequests puts one request for each target into head, all of the same size. With digests only the
 // first owner and the spares are asked for the whole record.
 func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time) {
-	q := replica.Request{Epoch: c.sentIn, Stamp: c.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.asks.Repair}
+	q := replica.Request{Epoch: c.sentIn, Stamp: c.coord.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.asks.Repair}
 	c.head = c.head[:0]
 	for i := range c.targets {
 		q.To = c.targets[i].UID
@@ -282,7 +282,7 @@ func (c *readCall) ask(i int) {
 // prepareLocally asks this node, which is target i, for its promise.
 func (c *readCall) prepareLocally(i int) {
 	c.self = i
-	c.owner.Prepare(c.sentIn, *c.prepare, c.until, c.notePromise)
+	c.coord.owner.Prepare(c.sentIn, *c.prepare, c.until, c.notePromise)
 }
 
 // noteLocalPromise takes this node's answer to the prepare.
@@ -290,19 +290,19 @@ func (c *readCall) noteLocalPromise(status replica.Status, held store.Copy, high
 	if status != replica.OK {
 		held.Horizon = paxos.Dot(higher)
 	}
-	c.note(c.self, held, c.store.Place().Number, errs.FromStatus(status))
+	c.note(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
 }
 
 // readLocally reads the copy of this node, which is target i. It leaves the disk to a worker.
 func (c *readCall) readLocally(i int) {
-	inMemory := c.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) })
+	inMemory := c.coord.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) })
 	if inMemory {
 		return
 	}
-	started := c.store.Go(func() {
-		err := c.store.VisitForCall(c.key, c.until, func(own store.Copy) { c.note(i, own, c.store.Place().Number, nil) })
+	started := c.coord.store.Go(func() {
+		err := c.coord.store.VisitForCall(c.key, c.until, func(own store.Copy) { c.note(i, own, c.coord.store.Place().Number, nil) })
 		if err != nil {
-			c.note(i, store.Copy{}, c.store.Place().Number, err)
+			c.note(i, store.Copy{}, c.coord.store.Place().Number, err)
 		}
 	})
 	if !started {
@@ -318,7 +318,7 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 	}
 	p, err := replica.DecodeReadReply(body)
 	if err == nil {
-		c.cluster.Heard(&p, c.targets[tag].Node)
+		c.coord.cluster.Heard(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)
 	}
 	c.note(int(tag), store.Copy{Record: p.Record, Horizon: p.Dot, Doubts: paxos.Doubts{Contested: p.Open}}, p.Epoch, err)
@@ -328,9 +328,9 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 // With Superseded, held.Horizon is the promise that stands against the prepare.
 func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	if err == nil {
-		err = c.store.Clock.ObserveRecord(&held.Record)
+		err = c.coord.store.Clock.ObserveRecord(&held.Record)
 	} else if err == errs.Superseded {
-		err = cmp.Or(c.store.Clock.Observe(held.Horizon.Stamp), err)
+		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
 	// Another owner has left out the doubts that the request does not ask for. Those of this node go here.
@@ -406,7 +406,7 @@ func (c *readCall) tick(now time.Time) {
 	spare := now.After(c.spareAt) && c.asked < len(c.targets) && defences.SpareReads
 	if spare && c.prepare == nil { // a prepare may only be waiting for its turn
 		c.spareAt = now.Add(patienceFor(c.targets[:c.asked+1]))
-		c.Counts.SpareReads.Add(1)
+		c.coord.Counts.SpareReads.Add(1)
 		c.noteSilentLocked(now)
 	}
 	var awaited []*cluster.Node
@@ -474,5 +474,5 @@ func (c *readCall) release() {
 	c.prepare, c.prepared.Key = nil, ""
 	c.asksAll = false
 	c.dispensable = false
-	c.reads.Put(c)
+	c.coord.reads.Put(c)
 }

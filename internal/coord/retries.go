@@ -64,7 +64,7 @@ func (p *phase) backOff() error {
 	}
 	if failed := p.queue.failed; failed >= 3 {
 		longest := min(time.Millisecond<<min(failed-3, 16), maxPause)
-		_ = run.Pause(p.ctx, time.Duration(p.draw()%uint64(longest))) // the context is judged below
+		_ = run.Pause(p.ctx, time.Duration(p.coord.draw()%uint64(longest))) // the context is judged below
 	}
 	if hasTime(p.ctx, p.deadline) {
 		return nil
@@ -88,7 +88,7 @@ func (p *phase) chooseBallot(b *batch) {
 	q, key := p.queue, p.failure.Key
 	reads, inDoubt := true, false
 	var above uint64
-	p.queues.Lock()
+	p.coord.queues.Lock()
 	for _, call := range b.calls {
 		reads = reads && call.reads
 		inDoubt = inDoubt || call.proposal.InDoubt()
@@ -96,25 +96,25 @@ func (p *phase) chooseBallot(b *batch) {
 		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
 	lease := min(max(q.lease, b.calls[0].lease), paxos.MaxLease)
-	p.queues.Unlock()
-	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.draw(), Lease: lease}
-	b.asksAll = q.busy || p.store.Ballots.Held(b.Token, key)
+	p.coord.queues.Unlock()
+	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.coord.draw(), Lease: lease}
+	b.asksAll = q.busy || p.coord.store.Ballots.Held(b.Token, key)
 	b.reads = reads
 	writesNothing := (reads || q.onlySeals) && !inDoubt
 	b.low = writesNothing && q.lows < maxLowBallots && defences.LowSeals
 
 	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
-	switch known := max(p.store.Clock.Sent(), q.above, above); {
+	switch known := max(p.coord.store.Clock.Sent(), q.above, above); {
 	case b.low:
 		q.lows++
-		b.Ballot = paxos.BallotAbove(max(q.lowAbove, above), 1+p.draw()%8)
+		b.Ballot = paxos.BallotAbove(max(q.lowAbove, above), 1+p.coord.draw()%8)
 	case q.failed == 0:
 		b.Ballot = paxos.BallotAbove(known, 0)
 	default:
 		b.leads = q.trip > 0 || q.failed > 1
-		lead := min(time.Millisecond<<min(q.failed, 16)/4+2*q.trip, maxLead, p.life.MaxClockOffset/4)
-		lead = min(lead+q.oneWay, p.life.MaxClockOffset/2)
-		b.Ballot = paxos.BallotAbove(max(known, p.store.Clock.Ahead(lead)), p.draw()%8)
+		lead := min(time.Millisecond<<min(q.failed, 16)/4+2*q.trip, maxLead, p.coord.life.MaxClockOffset/4)
+		lead = min(lead+q.oneWay, p.coord.life.MaxClockOffset/2)
+		b.Ballot = paxos.BallotAbove(max(known, p.coord.store.Clock.Ahead(lead)), p.coord.draw()%8)
 	}
 }
 
@@ -124,9 +124,9 @@ func (c *Coordinator) draw() uint64 { return run.Mix(c.store.Self.Actor + c.draw
 // getPromises prepares the batch's ballot, and notes in the queue what its next ballot must know.
 func (p *phase) getPromises(b *batch) (err error) {
 	q := p.queue
-	p.Counts.Ballots.Add(1)
+	p.coord.Counts.Ballots.Add(1)
 	asked := run.Now()
-	b.found, err = p.prepare(p.ctx, &b.ballot, p.failure, p.deadline)
+	b.found, err = p.coord.prepare(p.ctx, &b.ballot, p.failure, p.deadline)
 	took := run.Since(asked)
 	if err == nil && (q.trip == 0 || took < q.trip) {
 		q.trip = took
@@ -136,7 +136,7 @@ func (p *phase) getPromises(b *batch) (err error) {
 	furthest := cluster.LongestRoundTrip(b.targets)
 	switch {
 	case err == nil && writesAtPresentTime && b.amongPlainWrites(q.trip):
-		p.release(&b.ballot)
+		p.coord.release(&b.ballot)
 		err = errOutbid
 		q.oneWay = furthest / 2
 	case b.refusedBy != 0: // A proposer with a near majority needs no lead.
@@ -213,7 +213,7 @@ func (r *retries) noteLostAccept(took time.Duration) {
 
 // noteOutbid counts a ballot that has failed. A low one is expected to.
 func (p *phase) noteOutbid(b *batch) {
-	p.Counts.Outbid.Add(1)
+	p.coord.Counts.Outbid.Add(1)
 	if !b.low {
 		p.queue.failed++
 	}

@@ -35,7 +35,7 @@ const (
 
 // A Scan reads all keys in the order of their tokens, a page at a time.
 type Scan struct {
-	*Coordinator
+	coord *Coordinator
 
 	level   Level
 	detail  owner.Detail
@@ -69,7 +69,7 @@ type Query struct {
 
 // NewScan begins a scan.
 func (c *Coordinator) NewScan(level Level, q Query) *Scan {
-	s := &Scan{Coordinator: c, level: level, detail: q.Detail, packing: q.Packing, after: q.After, span: maxSpan, wait: firstPageWait}
+	s := &Scan{coord: c, level: level, detail: q.Detail, packing: q.Packing, after: q.After, span: maxSpan, wait: firstPageWait}
 	s.prefix, s.name = q.Prefix+q.NamePrefix, q.NamePrefix
 	s.strikes, s.older = map[uint64]int{}, map[uint64]bool{}
 	s.lo, s.end = group.Tokens(q.Prefix)
@@ -88,9 +88,9 @@ func (s *Scan) Detail() owner.Detail { return s.detail }
 // take the place of the last page in the room.Claim of ctx, if there is one. FreePage should follow.
 func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err error) {
 	f, claim := Failure{Op: OpScan, Key: s.after, Level: s.level}, room.Of(ctx)
-	deadline, err := s.life.Deadline(ctx)
+	deadline, err := s.coord.life.Deadline(ctx)
 	if err == nil {
-		err = claim.Reserve(ctx, deadline, pageCopies*(owner.PageBytes+s.cfg.MaxValueBytes))
+		err = claim.Reserve(ctx, deadline, pageCopies*(owner.PageBytes+s.coord.cfg.MaxValueBytes))
 	}
 	if err != nil {
 		return nil, false, f.Because(err)
@@ -113,8 +113,8 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records []Scanned, more bool, err error) {
 	failed := map[uint64]error{} // by UID: these are not asked for this page again
 	for range MaxAttempts + 2*replica.MaxOwners {
-		v, err := s.Readable(ctx, s.level, deadline)
-		err = cmp.Or(err, s.cluster.CheckTime()) // A scan is never handed over to a node with a better clock.
+		v, err := s.coord.Readable(ctx, s.level, deadline)
+		err = cmp.Or(err, s.coord.cluster.CheckTime()) // A scan is never handed over to a node with a better clock.
 		if err != nil {
 			return nil, false, f.Because(err)
 		}
@@ -146,7 +146,7 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 				return nil, false, f.Because(WaitError(ctx, replica.Pending))
 			}
 			if slices.ContainsFunc(answers, func(a Answer) bool { return a.Err == errs.Stale }) {
-				err := s.cluster.FollowEpoch(ctx, v.Number+1, deadline)
+				err := s.coord.cluster.FollowEpoch(ctx, v.Number+1, deadline)
 				if err == nil {
 					clear(failed)
 					continue
@@ -204,7 +204,7 @@ func (s *Scan) blame(chosen []cluster.Target, answers []Answer, failed map[uint6
 	}
 	if waited {
 		s.wait *= pageWaitFactor
-		s.Counts.SpareReads.Add(1)
+		s.coord.Counts.SpareReads.Add(1)
 	}
 }
 
@@ -213,7 +213,7 @@ func (s *Scan) blame(chosen []cluster.Target, answers []Answer, failed map[uint6
 // that there are others. If too few are left and all the rest are damaged it gives those that
 // are left along with the error, since it matters whether any of them has a good copy.
 func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
-	f.stranded = s.Stranded(f.Level)
+	f.stranded = s.coord.Stranded(f.Level)
 	targets, need, err := choose(v, p, f, nil)
 	if err != nil {
 		return nil, false, err
@@ -312,7 +312,7 @@ func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, f
 	// The first range has shown how long owners take. The page has to arrive well before its deadline.
 	wait, end := max(s.wait, pageWaitFactor*run.Since(began)), began.Add(deadline.Sub(began)/2)
 	for s.lo <= s.end && filled < aheadFill && run.Now().Before(end) {
-		v, reach := s.cluster.View(), float64(s.lo-first)*min(aheadGrowth, (aheadFill-filled)/filled)
+		v, reach := s.coord.cluster.View(), float64(s.lo-first)*min(aheadGrowth, (aheadFill-filled)/filled)
 		wave := s.planAhead(v, v.Ring.Partition(first)+s.span, reach)
 		if len(wave) == 0 {
 			break

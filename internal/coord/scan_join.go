@@ -52,7 +52,7 @@ func (s *Scan) join(pages []page, last []byte) (records []Scanned, differ []int)
 			joined = r.Joined()
 			rec = &joined
 		}
-		if !agreed || s.store.Clock.ObserveRecord(rec) != nil {
+		if !agreed || s.coord.store.Clock.ObserveRecord(rec) != nil {
 			differ = append(differ, len(records))
 		}
 		records = append(records, Scanned{Record: *rec})

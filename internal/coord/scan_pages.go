@@ -63,7 +63,7 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 		tr.step = s.stepFor(tr.owners)
 		form := owner.Form{Detail: s.detail, Step: tr.step}
 		for i, t := range tr.owners {
-			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
+			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.coord.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
 			memory := pageMemory(len(stretches))
 			done := func(got replica.ScanReply, err error) {
 				p := page{ScanReply: got, memory: memory, incoming: t.Incoming, most: form.Bytes()}
@@ -87,7 +87,7 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 				if refused || spent() {
 					done(replica.ScanReply{}, errs.Overloaded)
 				} else {
-					done(s.owner.Page(memory, &q, form, deadline))
+					done(s.coord.owner.Page(memory, &q, form, deadline))
 				}
 			})
 		}
@@ -100,7 +100,7 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 	if len(local) == 0 {
 		return
 	}
-	started := s.store.Go(func() {
+	started := s.coord.store.Go(func() {
 		run.GrowStack()
 		readAll(false)
 	})
@@ -122,7 +122,7 @@ func pageMemory(ranges int) *owner.Memory {
 // do, since the shortest page decides how much of the others is used.
 func (s *Scan) stepFor(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
-		if s.older[t.UID] || s.Stranded(s.level) {
+		if s.older[t.UID] || s.coord.Stranded(s.level) {
 			return 0
 		}
 		step = max(step, t.Health.Allowances.Pages.Next())
@@ -146,7 +146,7 @@ func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, f
 	if s.end == store.LastToken {
 		via = via.Bulk()
 	}
-	err := s.cluster.SendInto(m.Message, to, via, op, msg, nil, deadline, answered)
+	err := s.coord.cluster.SendInto(m.Message, to, via, op, msg, nil, deadline, answered)
 	if err != nil {
 		done(replica.ScanReply{}, err)
 	}
@@ -155,7 +155,7 @@ func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, f
 // request gives the message that asks a node for a page. Stranded and older nodes send full pages of whole values.
 func (s *Scan) request(to *cluster.Node, q *replica.ScanRequest, form owner.Form) (replica.Op, []byte) {
 	switch {
-	case s.Stranded(s.level):
+	case s.coord.Stranded(s.level):
 		return replica.OpScanStranded, q.Append(nil)
 	case form == owner.Form{} || s.older[to.UID]:
 		return replica.OpScan, q.Append(nil)
@@ -250,7 +250,7 @@ func (s *Scan) readAgain(ctx context.Context, records []Scanned, some []int) (go
 		if failed.Load() != nil {
 			return
 		}
-		got, err := s.get(ctx, records[i].Key, s.level)
+		got, err := s.coord.get(ctx, records[i].Key, s.level)
 		if s.detail != owner.Values {
 			got = found(s.detail.Abridge(got.Record), 0) // a copy, which does not keep the whole value in memory
 		}

@@ -145,11 +145,11 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 		if u.runs > MaxReruns {
 			return decision{answer: errs.Conflict}, nil
 		}
-		if u.life.Closing.Load() {
+		if u.coord.life.Closing.Load() {
 			return decision{}, u.failure.Because(errs.Closed)
 		}
 		if u.runs > 0 {
-			u.Counts.Reruns.Add(1)
+			u.coord.Counts.Reruns.Add(1)
 		}
 		if invariants.Enabled {
 			for _, w := range u.written {
@@ -173,7 +173,7 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 	case deletes:
 		return decision{write: &deletion}, nil
 	}
-	value := vclock.Sibling{Value: u.write.Value, Deadline: u.expiry(&u.write.Options)}
+	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiry(&u.write.Options)}
 	if u.write.Step != nil {
 		value.Value = u.added.adopt(f, alive, value.Value)
 	}

@@ -37,7 +37,7 @@ func (e Abort) Unwrap() error { return e.Err }
 
 // A causalUpdate is an Update between its attempts.
 type causalUpdate struct {
-	*Coordinator
+	coord   *Coordinator
 	key     string
 	options Options
 	held    replica.Record // what the owners were last seen to hold
@@ -53,7 +53,7 @@ type causalUpdate struct {
 // updateCausal reads a key, has change make a write of its siblings, and stores that unless it meets
 // values that change has not seen; then it runs change again.
 func (c *Coordinator) updateCausal(ctx context.Context, key string, o Options, change Change) (Updated, error) {
-	u := causalUpdate{Coordinator: c, key: key, options: o, patience: patience}
+	u := causalUpdate{coord: c, key: key, options: o, patience: patience}
 	wrote, err := u.run(ctx, change)
 	if err != nil {
 		return Updated{}, u.outcome(err)
@@ -68,7 +68,7 @@ func (u *causalUpdate) run(ctx context.Context, change Change) (*Updated, error)
 		if err := u.takeTurn(ctx); err != nil {
 			return nil, err
 		}
-		if u.life.Closing.Load() {
+		if u.coord.life.Closing.Load() {
 			return nil, errs.Closed
 		}
 		shown, err := u.shown()
@@ -83,7 +83,7 @@ func (u *causalUpdate) run(ctx context.Context, change Change) (*Updated, error)
 		if wrote, err := u.write(ctx, shown, &w); wrote != nil || err != nil {
 			return wrote, err
 		}
-		u.Counts.Reruns.Add(1)
+		u.coord.Counts.Reruns.Add(1)
 	}
 	return nil, &Conflict{Key: u.key, Held: u.held}
 }
@@ -95,16 +95,16 @@ func (u *causalUpdate) takeTurn(ctx context.Context) (err error) {
 		return nil
 	}
 	deadline, _ := ctx.Deadline()
-	u.unlock, err = u.updating.Lock(ctx, u.key, deadline)
+	u.unlock, err = u.coord.updating.Lock(ctx, u.key, deadline)
 	if err != nil {
 		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errTurn}.Because(err)
 	}
-	if !u.life.Calls.Enter() {
+	if !u.coord.life.Calls.Enter() {
 		return errs.Closed
 	}
-	defer u.life.Calls.Leave()
-	u.probeFirstOwner(u.key)
-	read, err := u.ReadBase(ctx, u.key, &u.options)
+	defer u.coord.life.Calls.Leave()
+	u.coord.probeFirstOwner(u.key)
+	read, err := u.coord.ReadBase(ctx, u.key, &u.options)
 	if err == nil {
 		u.held, err = replica.Join(u.held, read)
 	}
@@ -130,7 +130,7 @@ func (u *causalUpdate) runChange(ctx context.Context, change Change, shown vcloc
 		}
 		u.patience = max(u.patience, 2*run.Since(began))
 	}()
-	return change(shown, u.cluster.AgreedTime())
+	return change(shown, u.coord.cluster.AgreedTime())
 }
 
 // probeFirstOwner probes the owner that will get the write while the key is read, to spare that round trip later.
@@ -207,14 +207,14 @@ func (u *causalUpdate) isStored(s vclock.Sibling) bool { return s.Dot == u.store
 
 // write makes one attempt. It gives nil if that met other values.
 func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*Updated, error) {
-	if !u.life.Calls.Enter() {
+	if !u.coord.life.Calls.Enter() {
 		return nil, errs.Closed
 	}
-	defer u.life.Calls.Leave()
+	defer u.coord.life.Calls.Leave()
 	w.Causal, w.sole = true, true
 	w.Seen = vclock.Version{Past: shown.History}
-	w.Level = u.levelIn(session.Of(ctx), u.key, w.Level)
-	out, err := u.routeCausal(ctx, w)
+	w.Level = u.coord.levelIn(session.Of(ctx), u.key, w.Level)
+	out, err := u.coord.routeCausal(ctx, w)
 	if conflict, ok := err.(*Conflict); ok && !conflict.Unknown {
 		u.held, err = replica.Join(u.held, conflict.Held) // as good as another read
 		return nil, err
@@ -228,7 +228,7 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	u.stored = out.version.Max()
 	u.replaced = shown.Siblings
 	wrote := &Updated{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
-	others := slices.DeleteFunc(siblings.Alive(set, u.cluster.AgreedTime()), u.isStored)
+	others := slices.DeleteFunc(siblings.Alive(set, u.coord.cluster.AgreedTime()), u.isStored)
 	switch i := slices.IndexFunc(set.Siblings, u.isStored); {
 	case i >= 0 && len(others) > 0:
 		return nil, nil

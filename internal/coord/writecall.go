@@ -56,7 +56,7 @@ type writeResult struct {
 }
 
 func (c *Coordinator) newWriteCall() *writeCall {
-	w := &writeCall{call: call{Coordinator: c, decided: make(chan struct{}, 1)}}
+	w := &writeCall{call: call{coord: c, decided: make(chan struct{}, 1)}}
 	w.local = store.Write{Records: make([]replica.KeyRecord, 1), Origin: store.Local, Done: w.localDone}
 	return w
 }
@@ -76,7 +76,7 @@ func (c *writeCall) recordOf(set vclock.Set) replica.Record {
 // no write-back has been synced here already. Afterwards c must not be used.
 func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *Failure, deadline time.Time) writeResult {
 	defer c.release()
-	c.watchdog.wake()
+	c.coord.watchdog.wake()
 	c.refs.Store(int32(1 + len(targets)))
 	c.targets, c.self = append(c.targets[:0], targets...), -1
 	c.mu.Lock()
@@ -100,9 +100,9 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	}
 	c.mu.Unlock()
 
-	q.Epoch, q.Stamp = v.Number, c.store.Clock.At(c.local.Began)
-	if c.store.Lazy() {
-		c.store.Prefetch(lsm.Token(q.Key))
+	q.Epoch, q.Stamp = v.Number, c.coord.store.Clock.At(c.local.Began)
+	if c.coord.store.Lazy() {
+		c.coord.store.Prefetch(lsm.Token(q.Key))
 	}
 	c.fanOut(v, q, need, deadline)
 
@@ -167,7 +167,7 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 		if q.Repair {
 			c.local.Source = replica.WrittenBack
 		}
-		c.owner.Write(&c.local, deadline)
+		c.coord.owner.Write(&c.local, deadline)
 	}
 }
 
@@ -184,7 +184,7 @@ func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, d
 			asked |= 1 << j
 		}
 	}
-	c.cluster.Multicast(to, op, slices.Concat(c.head, value), deadline, func(n int, reply []byte, err error) { c.Complete(tags[n], reply, err) })
+	c.coord.cluster.Multicast(to, op, slices.Concat(c.head, value), deadline, func(n int, reply []byte, err error) { c.Complete(tags[n], reply, err) })
 	return asked
 }
 
@@ -192,7 +192,7 @@ func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, d
 func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadline time.Time) {
 	n, owners := c.targets[i].StandIn, []uint64{c.targets[i].UID}
 	if n.Local() {
-		c.hints.Count(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.ackOf(s, vclock.Dot{}, 0)) })
+		c.coord.hints.Count(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.coord.ackOf(s, vclock.Dot{}, 0)) })
 		return
 	}
 	q.To = n.UID
@@ -216,8 +216,8 @@ func (c *writeCall) Complete(tag uint64, body []byte, err error) {
 		c.note(int(tag), ack{err: err, unsure: true})
 		return
 	}
-	c.cluster.Heard(&p, cmp.Or(c.targets[tag].StandIn, c.targets[tag].Node))
-	a := c.ackOf(p.Status, p.Dot, p.Epoch)
+	c.coord.cluster.Heard(&p, cmp.Or(c.targets[tag].StandIn, c.targets[tag].Node))
+	a := c.coord.ackOf(p.Status, p.Dot, p.Epoch)
 	a.open = p.Open
 	c.note(int(tag), a)
 }
@@ -227,7 +227,7 @@ func (c *writeCall) joinBeside(rec replica.Record) error {
 	if rec.Digest {
 		return replica.ErrMalformed
 	}
-	if err := c.store.Clock.ObserveRecord(&rec); err != nil {
+	if err := c.coord.store.Clock.ObserveRecord(&rec); err != nil {
 		return err
 	}
 	rec.Value = bytes.Clone(rec.Value)
@@ -243,7 +243,7 @@ func (c *writeCall) joinBeside(rec replica.Record) error {
 // localDone takes this node's answer.
 func (c *writeCall) localDone(logErr error) {
 	c.local.Records[0] = replica.KeyRecord{}
-	a := c.ackOf(c.local.Answers[0].Status, c.local.Answers[0].Dot, c.store.Place().Number)
+	a := c.coord.ackOf(c.local.Answers[0].Status, c.local.Answers[0].Dot, c.coord.store.Place().Number)
 	if logErr != nil {
 		a.err = logErr // it says more than the status
 	}
@@ -286,12 +286,12 @@ func (c *writeCall) release() {
 		return
 	}
 	if c.hint.Found() {
-		c.hints.Keep(c.hint, c.tally.missed(c.targets))
+		c.coord.hints.Keep(c.hint, c.tally.missed(c.targets))
 		c.hint.Dot, c.hint.Value = vclock.Dot{}, nil
 	}
 	c.value.release()
 	c.ownOpen = false
-	c.writes.Put(c)
+	c.coord.writes.Put(c)
 }
 
 const (
@@ -334,8 +334,8 @@ func (c *writeCall) holdBackLocked(ctx context.Context, deadline time.Time) {
 	if !c.ahead {
 		return
 	}
-	ahead := c.backlog.writes.Add(1)
-	if ahead <= maxAhead || c.backlog.stuck.Load() {
+	ahead := c.coord.backlog.writes.Add(1)
+	if ahead <= maxAhead || c.coord.backlog.stuck.Load() {
 		return
 	}
 	now := run.Now()
@@ -346,7 +346,7 @@ func (c *writeCall) holdBackLocked(ctx context.Context, deadline time.Time) {
 	c.mu.Unlock()
 	c.awaitAndLock(ctx.Done())
 	if c.ahead && ctx.Err() == nil {
-		c.backlog.stuck.Store(true)
+		c.coord.backlog.stuck.Store(true)
 	}
 }
 
@@ -356,9 +356,9 @@ func (c *writeCall) catchUpLocked(a ack) {
 	if c.ahead {
 		return
 	}
-	c.backlog.writes.Add(-1)
-	if a.err == nil && c.backlog.stuck.Load() {
-		c.backlog.stuck.Store(false)
+	c.coord.backlog.writes.Add(-1)
+	if a.err == nil && c.coord.backlog.stuck.Load() {
+		c.coord.backlog.stuck.Store(false)
 	}
 	c.wakeLocked()
 }

@@ -43,7 +43,7 @@ const (
 
 // A comparison is what two owners compare in one exchange. Each side has its own.
 type comparison struct {
-	*Repair
+	repair *Repair
 	merkle.Range
 	view       *cluster.View
 	asked      ring.Set // the partitions that were asked for
@@ -65,9 +65,9 @@ type comparison struct {
 // begin decides which partitions are compared with the member uid: those named, or all that
 // both own if named is empty. A named one that cannot be compared is an error.
 func (c *comparison) begin(uid uint64, named ring.Set) error {
-	c.horizons = c.store.Horizons.Dots()
+	c.horizons = c.repair.store.Horizons.Dots()
 	c.ownHorizons = slices.Clone(c.horizons)
-	c.incomplete = c.store.Damage.Incomplete()
+	c.incomplete = c.repair.store.Damage.Incomplete()
 	c.partitions = c.view.Shared(uid)
 	if len(named) > 0 {
 		c.partitions = c.partitions.Intersect(named)
@@ -102,17 +102,17 @@ func (c *comparison) horizonRuns(horizons []vclock.Dot) []replica.FloorRun {
 // checkOlderCopy fails if the other side has a horizon above this node's closed timestamp: then
 // its directory is an older copy of itself (rule: older-copy).
 func (c *comparison) checkOlderCopy(theirs []vclock.Dot) error {
-	if !c.store.Horizons.AboveClosed(c.partitions, theirs) {
+	if !c.repair.store.Horizons.AboveClosed(c.partitions, theirs) {
 		return nil
 	}
-	_ = c.store.Damage.MarkOlderCopy("another owner's horizon is above what this node has promised")
+	_ = c.repair.store.Damage.MarkOlderCopy("another owner's horizon is above what this node has promised")
 	return errs.Damaged
 }
 
 // horizonUnmoved reports whether the horizon of partition p is what it was at the beginning.
 // If so, nothing that the other side held then can have been purged here since.
 func (c *comparison) horizonUnmoved(p int) bool {
-	return c.store.Horizons.Dot(p) == c.ownHorizons[p] || !defences.ClosedStamp
+	return c.repair.store.Horizons.Dot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
 // job is what the comparison is paced as. Both sides find the same.
@@ -134,23 +134,23 @@ func (c *comparison) job() pace.Job {
 // has been growing since.
 func (c *comparison) tellDebt() {
 	if c.job() == pace.Round {
-		due := vclock.StampTime(c.store.Clock.In(-c.life.MaxRequest - c.life.MaxClockOffset))
-		c.store.Throttle.Owes(pace.Round, due.Sub(vclock.StampTime(c.lowestHorizon().Stamp)))
+		due := vclock.StampTime(c.repair.store.Clock.In(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
+		c.repair.store.Throttle.Owes(pace.Round, due.Sub(vclock.StampTime(c.lowestHorizon().Stamp)))
 	}
 }
 
 // workUntil is when the work on one message ends. The rest goes into the next one.
 func (c *comparison) workUntil() time.Time {
-	if c.routine && c.store.Throttle.Busy() {
-		return run.Now().Add(c.life.MaxRequest / routineShare)
+	if c.routine && c.repair.store.Throttle.Busy() {
+		return run.Now().Add(c.repair.life.MaxRequest / routineShare)
 	}
-	return run.Now().Add(c.life.MaxRequest / 4)
+	return run.Now().Add(c.repair.life.MaxRequest / 4)
 }
 
 // yield rests after work that began at *since, and resets that. The other side waits meanwhile, so a rest
 // after a slow read must not use up its request.
 func (c *comparison) yield(ctx context.Context, since *time.Time) error {
-	err := run.Pause(ctx, min(c.store.Throttle.Rest(c.job(), run.Since(*since)), c.life.MaxRequest/8))
+	err := run.Pause(ctx, min(c.repair.store.Throttle.Rest(c.job(), run.Since(*since)), c.repair.life.MaxRequest/8))
 	*since = run.Now()
 	return err
 }
@@ -158,7 +158,7 @@ func (c *comparison) yield(ctx context.Context, since *time.Time) error {
 // scan gives the local records of the range, from the tables that have dots above a horizon. It skips
 // partitions that this node holds and that do not take part; a group may be a small part of them.
 func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
-	engine, hi := c.store.Engine(), min(c.Hi, store.LastToken)
+	engine, hi := c.repair.store.Engine(), min(c.Hi, store.LastToken)
 	read, skipped := engine.SalvageAbove, c.view.Held.Without(c.partitions)
 	if !c.salvage {
 		read, skipped = engine.ScanAbove, skipped.Union(c.incomplete)
@@ -202,7 +202,7 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 	horizon := c.lowestHorizon()
 	since, until := run.Now(), c.workUntil()
 	var last uint64 // the token of the record before
-	if c.routine && c.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
+	if c.routine && c.repair.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
 		c.Hi = c.Lo + routineTokens
 	}
 	c.tellDebt()
@@ -266,7 +266,7 @@ func (c *comparison) takesPart(rec *lsm.Record, r *replica.Record) bool {
 // whole reads the key of rec from all tables.
 func (c *comparison) whole(rec lsm.Record) (replica.Record, error) {
 	if !c.salvage {
-		own, err := c.store.Read(rec.Key)
+		own, err := c.repair.store.Read(rec.Key)
 		return own.Record, err
 	}
 	own, err := c.atToken(rec.Token)
@@ -282,9 +282,9 @@ func (c *comparison) atToken(token uint64) (own []replica.KeyRecord, err error) 
 	if token > store.LastToken || !c.partitions.Has(p) {
 		return nil, nil
 	}
-	scan := c.store.Engine().Scan
+	scan := c.repair.store.Engine().Scan
 	if c.salvage {
-		scan = c.store.Engine().Salvage
+		scan = c.repair.store.Engine().Salvage
 	}
 	for rec, err := range scan(token, token) {
 		if err != nil {
@@ -339,8 +339,8 @@ func (c *comparison) missing(r replica.KeyRecord) bool {
 		return false
 	}
 	p := c.view.Partition(r.Key)
-	own, err := c.store.Read(r.Key)
-	return err == nil && own.Dot.Less(r.Dot) && c.store.Horizons.Dot(p) == c.horizons[p]
+	own, err := c.repair.store.Read(r.Key)
+	return err == nil && own.Dot.Less(r.Dot) && c.repair.store.Horizons.Dot(p) == c.horizons[p]
 }
 
 // reportMissing reports those of the received records that are missing. The exchange brings them back
@@ -355,8 +355,8 @@ func (c *comparison) reportMissing(received []replica.KeyRecord) {
 	if records == 0 {
 		return
 	}
-	c.Counts.Damages.Add(1)
-	c.Counts.Missing.Add(uint64(records))
-	c.life.Logger.Error("kvstore: records that this node had are gone, though no file of it is known to be damaged; another owner has them, and brings them back", "records", records)
-	c.events.Damaged(Event{Missing: records})
+	c.repair.Counts.Damages.Add(1)
+	c.repair.Counts.Missing.Add(uint64(records))
+	c.repair.life.Logger.Error("kvstore: records that this node had are gone, though no file of it is known to be damaged; another owner has them, and brings them back", "records", records)
+	c.repair.events.Damaged(Event{Missing: records})
 }

@@ -111,7 +111,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 	defer r.asking.Unlock()
 	v, named := r.cluster.View(), piece.Partitions
 	x := &exchange{ctx: ctx, with: v.Reach(uid), purpose: piece.Purpose, forNeeds: piece.forNeeds, credit: replica.BatchBytes, comparison: comparison{
-		Repair: r, view: v, Range: merkle.Range{Lo: piece.From, Hi: store.LastToken}, cut: r.cutNow(),
+		repair: r, view: v, Range: merkle.Range{Lo: piece.From, Hi: store.LastToken}, cut: r.cutNow(),
 		above: piece.AboveHorizon, routine: piece.Purpose == Routine, salvage: piece.Purpose >= healFromComplete}}
 	switch piece.Purpose {
 	case merge:
@@ -198,7 +198,7 @@ func (x *exchange) run(named ring.Set) error {
 		return err
 	}
 	if x.routine { // What was overwritten since the cut is left for the next exchange.
-		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.store.Engine().Overwritten(t, store.HorizonDot(x.cut)) })
+		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cut)) })
 	}
 	if x.purpose == makeRoom {
 		tokens, err = x.heldTokens(tokens)
@@ -222,7 +222,7 @@ func (x *exchange) run(named ring.Set) error {
 
 // ask sends one message and waits for the answer.
 func (x *exchange) ask(op replica.Op, msg []byte) cluster.Answer {
-	a, err := run.Wait(x.ctx, run.Forever, x.cluster.Ask(x.with, op, msg, nil, x.deadline()))
+	a, err := run.Wait(x.ctx, run.Forever, x.repair.cluster.Ask(x.with, op, msg, nil, x.repair.deadline()))
 	x.result.Bytes += len(msg) + len(a.Body)
 	a.Err = cmp.Or(err, a.Err)
 	return a
@@ -230,8 +230,8 @@ func (x *exchange) ask(op replica.Op, msg []byte) cluster.Answer {
 
 // askForRecords is ask for a message that has records, or whose answer has. One of them may be too large for the usual time.
 func (x *exchange) askForRecords(op replica.Op, msg []byte) cluster.Answer {
-	a := x.cluster.AskStep(x.ctx, x.step, x.with.UID, x.view.Number, op, msg)
-	x.cluster.NoteStep(x.allowance, x.step, a)
+	a := x.repair.cluster.AskStep(x.ctx, x.step, x.with.UID, x.view.Number, op, msg)
+	x.repair.cluster.NoteStep(x.allowance, x.step, a)
 	x.result.Bytes += len(msg) + len(a.Body)
 	return a
 }
@@ -247,7 +247,7 @@ func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOp
 		if err != nil {
 			return nil, opened, err
 		}
-		q := replica.OpenExchange{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), From: x.store.Self.UID,
+		q := replica.OpenExchange{To: x.with.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), From: x.repair.store.Self.UID,
 			Above: x.above, Rest: x.purpose == healFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cut,
 			Count: uint64(len(own)), Floors: x.horizonRuns(x.horizons), Partitions: named}
 		opened, err = cluster.Decode(x.ask(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
@@ -281,7 +281,7 @@ func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOp
 func (x *exchange) end() {
 	if x.session != 0 {
 		msg := replica.AppendAsk(nil, replica.ExchangeEnd, x.session)
-		x.cluster.Ask(x.with, replica.OpExchange, msg, nil, x.deadline())
+		x.repair.cluster.Ask(x.with, replica.OpExchange, msg, nil, x.repair.deadline())
 		x.result.Bytes += len(msg)
 	}
 }
@@ -293,7 +293,7 @@ func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []
 		return nil, err
 	}
 	var salt merkle.Salt // The salt is drawn after both trees were built, so no record can be made to collide under it.
-	for i, draw := 0, x.store.Self.Rand(x.draw()); i < len(salt); i++ {
+	for i, draw := 0, x.repair.store.Self.Rand(x.repair.draw()); i < len(salt); i++ {
 		salt[i] = byte(draw.Uint32())
 	}
 	var found []merkle.Difference
@@ -324,7 +324,7 @@ func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []
 // arrivedSince reports whether memory has by now a record that only the other side had. While
 // clients write, most of what differs is on its way to both.
 func (x *exchange) arrivedSince(d merkle.Difference, salt merkle.Salt) (held bool) {
-	x.store.Engine().Latest(d.Token, func(r lsm.Record) {
+	x.repair.store.Engine().Latest(d.Token, func(r lsm.Record) {
 		if r.Kind == lsm.Causal && len(r.Value) > versionBytes {
 			return // Hashing so large a record would hold up writers, so it counts as a difference.
 		}

@@ -61,7 +61,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 			r.sessions.places.Unlock()
 		}
 	}()
-	s := &session{comparison: comparison{Repair: r, view: v, Range: o.Range, cut: o.Cut, above: o.Above, routine: o.Patient, salvage: o.Rest}}
+	s := &session{comparison: comparison{repair: r, view: v, Range: o.Range, cut: o.Cut, above: o.Above, routine: o.Patient, salvage: o.Rest}}
 	if err := s.begin(o.From, o.Partitions); err != nil {
 		return nil, err
 	}
@@ -122,17 +122,19 @@ func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error)
 }
 
 // outdated reports whether this node has given up, and may be dropping, some of what is compared.
-func (c *comparison) outdated() bool { return c.partitions.Without(c.store.Place().Owned).Len() > 0 }
+func (c *comparison) outdated() bool {
+	return c.partitions.Without(c.repair.store.Place().Owned).Len() > 0
+}
 
 // answerVersions compares what the asker holds at some tokens with what is here now.
 func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
-	m := replica.ExchangeMissing{Reply: s.store.Head(replica.OK)}
+	m := replica.ExchangeMissing{Reply: s.repair.store.Head(replica.OK)}
 	since, until := run.Now(), s.workUntil()
 	size := 0
 	// The first token is always answered, whatever it takes, so that the exchange advances.
 	for i, t := range theirs {
 		if (i+1)%lookupRun == 0 {
-			if err := s.yield(s.life.Context(), &since); err != nil {
+			if err := s.yield(s.repair.life.Context(), &since); err != nil {
 				return nil, errs.NotReady
 			}
 		}

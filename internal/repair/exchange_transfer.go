@@ -30,7 +30,7 @@ const (
 // transfer moves the records at the tokens that differ, for about MaxRequest. It gives how
 // many of the tokens it has finished.
 func (x *exchange) transfer(tokens []uint64) (done int, err error) {
-	for over := x.deadline(); done < len(tokens) && (done == 0 || run.Now().Before(over)); {
+	for over := x.repair.deadline(); done < len(tokens) && (done == 0 || run.Now().Before(over)); {
 		n, err := x.transferSome(tokens[done:], over)
 		if err != nil {
 			return done, err
@@ -77,7 +77,7 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 // tokensAtOnce is about how many tokens this node may ask. What they bring goes into its log at once, and callers'
 // writes queue behind that.
 func (x *exchange) tokensAtOnce() int {
-	step := x.store.Throttle.LogStep(x.job(), replica.BatchBytes)
+	step := x.repair.store.Throttle.LogStep(x.job(), replica.BatchBytes)
 	if step == replica.BatchBytes || x.job() == pace.Heal { // The other side ends its answer at BatchBytes anyway.
 		return math.MaxInt
 	}
@@ -126,9 +126,9 @@ func (x *exchange) receive(records []replica.KeyRecord, tokens int) (pause time.
 	case err != nil || size == 0:
 		return 0, err
 	case x.job() == pace.Heal: // A heal has its share of the log's time, however slow that makes clients' writes.
-		return x.store.Throttle.Rest(pace.Heal, run.Since(began)), nil
+		return x.repair.store.Throttle.Rest(pace.Heal, run.Since(began)), nil
 	}
-	return x.store.Throttle.Charge(x.job(), size), nil
+	return x.repair.store.Throttle.Charge(x.job(), size), nil
 }
 
 // take joins records into the local copy and gives how many were stored.
@@ -137,7 +137,7 @@ func (x *exchange) take(records []replica.KeyRecord) (int, error) {
 		return 0, nil
 	}
 	w := store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged, Valid: x.horizonUnmoved, Owed: x.purpose == merge}
-	err := x.store.TakeAndWait(&w)
+	err := x.repair.store.TakeAndWait(&w)
 	return w.Stored, err
 }
 
@@ -145,7 +145,7 @@ func (x *exchange) take(records []replica.KeyRecord) (int, error) {
 // the token first, and others until the time is over. It gives the keys that are left.
 func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]byte, err error) {
 	for len(keys) > 0 && (lsm.Token(keys[0]) == first || !run.Now().After(over)) {
-		b := replica.Batch{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), Exchanged: true, Session: x.session}
+		b := replica.Batch{To: x.with.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Exchanged: true, Session: x.session}
 		b.Records, keys, err = x.readBatch(keys)
 		if err != nil {
 			return nil, err
@@ -178,7 +178,7 @@ func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [
 		if size > 0 && !run.Now().Before(until) {
 			break
 		}
-		own, err := x.store.Read(keys[0])
+		own, err := x.repair.store.Read(keys[0])
 		if err != nil {
 			return nil, nil, err
 		}
@@ -209,7 +209,7 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 		if i < 0 || horizon.IsZero() || !defences.HealDrop {
 			continue
 		}
-		q := replica.Request{To: x.with.UID, Epoch: x.view.Number, Stamp: x.store.Clock.Now(), Key: key}
+		q := replica.Request{To: x.with.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Key: key}
 		there, err := cluster.Decode(x.askForRecords(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
 		if err != nil {
 			return err
@@ -257,6 +257,6 @@ func (x *exchange) checkKept() error {
 
 // forget gives horizons up. It always fails.
 func (x *exchange) forget(partitions ring.Set) error {
-	x.life.Logger.Info("kvstore: the other owners have gone on since this directory was last synced; all of its records are compared", "partitions", partitions.Len())
-	return cmp.Or(x.store.Horizons.Forget(partitions), errForgot)
+	x.repair.life.Logger.Info("kvstore: the other owners have gone on since this directory was last synced; all of its records are compared", "partitions", partitions.Len())
+	return cmp.Or(x.repair.store.Horizons.Forget(partitions), errForgot)
 }

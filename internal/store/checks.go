@@ -25,7 +25,7 @@ type (
 	contentOf keyDot
 	// wasNewest is the fact that a write has been the newest at an owner.
 	wasNewest struct {
-		*Store
+		store *Store
 		keyDot
 	}
 	// wasBase is the fact that the newest record at an owner has been a strong one which began with a plain write.
@@ -35,7 +35,7 @@ type (
 	// highestOf names the highest dot of a plain or strong write that an owner has stored for a key. A loss or an epoch
 	// may take records away, so it is of one moment.
 	highestOf struct {
-		*Store
+		store *Store
 		Moment
 		token uint64
 	}
@@ -129,8 +129,8 @@ func (r *readCheck) end(c *Copy) {
 	if !c.Dot.Less(r.stored) || c.Causal {
 		return
 	}
-	now, _ := r.highestStored(r.token)
-	mayBePurged := !r.Horizons.purgeable(r.token).Less(r.stored)
-	mayBeLost := now != r.highestOf || r.Damage.Any()
+	now, _ := r.store.highestStored(r.token)
+	mayBePurged := !r.store.Horizons.purgeable(r.token).Less(r.stored)
+	mayBeLost := now != r.highestOf || r.store.Damage.Any()
 	invariants.Check(mayBePurged || mayBeLost, "synced-visible", "reads %v of a key for which it has stored %v", c.Dot, r.stored)
 }

@@ -27,7 +27,7 @@ const (
 )
 
 // An Idle store serves nobody and purges nothing. Package restore reads some and fills another.
-type Idle struct{ *Store }
+type Idle struct{ Store *Store }
 
 // OpenIdle opens the engine in dir.
 func OpenIdle(life *run.Life, cfg Config, dir string) (_ *Idle, err error) {
@@ -51,54 +51,54 @@ func OpenIdle(life *run.Life, cfg Config, dir string) (_ *Idle, err error) {
 }
 
 // Close closes the engine, and records nothing.
-func (s *Idle) Close() error { return s.tree.Close() }
+func (s *Idle) Close() error { return s.Store.tree.Close() }
 
 // Describe gives the contents of a store that is to be read, whose note is on fsys. It empties the
 // memtables, so that only one source's log is in memory.
 func (s *Idle) Describe(fsys vfs.FS) (*Contents, error) {
-	c, err := s.contents(fsys, s.tree.Damaged())
+	c, err := s.Store.contents(fsys, s.Store.tree.Damaged())
 	if err != nil {
 		return nil, err
 	}
-	return c, s.tree.Flush()
+	return c, s.Store.tree.Flush()
 }
 
 // Format is that of the directory, which is never below that of its epochs.
-func (s *Idle) Format() int { return s.tree.Format() }
+func (s *Idle) Format() int { return s.Store.tree.Format() }
 
 // Ceiling is above all that the store's node has stamped, closed or promised.
-func (s *Idle) Ceiling() uint64 { return s.Clock.Resumed() }
+func (s *Idle) Ceiling() uint64 { return s.Store.Clock.Resumed() }
 
 // Add stores records in any order, without judging them.
-func (s *Idle) Add(batch []lsm.Record) error { return s.tree.Apply(batch) }
+func (s *Idle) Add(batch []lsm.Record) error { return s.Store.tree.Apply(batch) }
 
 // Compact must come between Add and Ingest, which may be refused otherwise.
-func (s *Idle) Compact() error { return errs.FromEngine(s.tree.Compact(context.Background())) }
+func (s *Idle) Compact() error { return errs.FromEngine(s.Store.tree.Compact(context.Background())) }
 
 // Ingest writes records, in the engine's order, directly into tables.
 func (s *Idle) Ingest(records iter.Seq[lsm.Record]) error {
-	return errs.FromEngine(s.tree.Ingest(records))
+	return errs.FromEngine(s.Store.tree.Ingest(records))
 }
 
 // FoundLike makes the store the only member of a new cluster with the settings of old.
 // If that were left to Open, a node with Seeds would ask to join the old cluster.
 func (s *Idle) FoundLike(old *topology.Epoch, format int, ceiling uint64) error {
-	if err := s.identify(); err != nil {
+	if err := s.Store.identify(); err != nil {
 		return err
 	}
-	id := s.tree.Identity() // The engine's identity is random, so it can serve as the cluster's.
-	self := topology.Member{UID: s.Self.UID, Node: ring.Node{ID: s.Self.ID, Weight: 1}}
-	first, err := topology.Bootstrap(id, s.cfg.Cluster, self, old.Ring.Partitions(), old.Ring.N(), old.Sloppy)
+	id := s.Store.tree.Identity() // The engine's identity is random, so it can serve as the cluster's.
+	self := topology.Member{UID: s.Store.Self.UID, Node: ring.Node{ID: s.Store.Self.ID, Weight: 1}}
+	first, err := topology.Bootstrap(id, s.Store.cfg.Cluster, self, old.Ring.Partitions(), old.Ring.N(), old.Sloppy)
 	if err != nil {
 		return errs.Invalidf("%w", err)
 	}
 	first.Ballots, first.Roles = format >= 3, format >= 4
-	if err := s.RaiseFormat(first.Format()); err != nil {
+	if err := s.Store.RaiseFormat(first.Format()); err != nil {
 		return err
 	}
 	chain := []*topology.Epoch{first}
-	s.place.Store(newPlace(chain, self.UID))
-	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), Number(keyCeiling, ceiling))...))
+	s.Store.place.Store(newPlace(chain, self.UID))
+	return errs.FromEngine(s.Store.Keys.Set(append(epochSettings(nil, chain), Number(keyCeiling, ceiling))...))
 }
 
 // RemoveAll removes a file or a directory with its contents, or as much of them as it can.

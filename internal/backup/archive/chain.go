@@ -65,7 +65,7 @@ type start struct{ held, logged int64 }
 func (c *class) archivedBy(uid uint64, t *term, b *base, assumed assumption) (held, logged Spans) {
 	var starts []start // of the chains so far
 	wasInTerm := false
-	for _, ch := range c.chains[uid] {
+	for _, ch := range c.history.chains[uid] {
 		from := start{held: c.heldSince(ch, t, b), logged: never}
 
 		// A chain that began before the term has all that was logged in it, unless the node enters it a second time:
@@ -83,7 +83,7 @@ func (c *class) archivedBy(uid uint64, t *term, b *base, assumed assumption) (he
 		from = c.withBridges(from, ch, t, starts)
 		starts = append(starts, from)
 
-		through := c.reach(ch, assumed)
+		through := c.history.reach(ch, assumed)
 		if ch.entered(t.next) < never { // The owner has left the term, and logs nothing more of it.
 			through = never
 		}
@@ -128,7 +128,7 @@ func (c *class) heldSince(ch *chain, t *term, b *base) int64 {
 //
 // TestAPatchBridgesAGapFromItsEndOn stages this.
 func (c *class) withBridges(from start, ch *chain, t *term, earlier []start) start {
-	chains := c.chains[ch.first.UID]
+	chains := c.history.chains[ch.first.UID]
 	for _, patch := range c.patches {
 		if !ch.continues(patch, t) || !patch.extent(c.partition).Bridges {
 			continue

@@ -47,7 +47,7 @@ import (
 
 // A class is the partitions that have had the same owners, bases and patches, and so have the same coverage.
 type class struct {
-	*History
+	history *History
 	// partition is the first of the class, and stands for all.
 	partition int
 	// terms, bases and patches have the newest last.
@@ -76,7 +76,7 @@ type base struct {
 
 // newClass computes the coverage of partition p. placements are the numbers of those that tails refer to, ascending.
 func (h *History) newClass(p int, placements []uint64) *class {
-	c := &class{History: h, partition: p}
+	c := &class{history: h, partition: p}
 	for _, number := range placements {
 		c.addTerm(h.placements[number])
 	}
@@ -95,11 +95,11 @@ func (h *History) newClass(p int, placements []uint64) *class {
 
 // addScans sets the bases and patches that have the class's partitions.
 func (c *class) addScans() {
-	beganEmpty := c.Origin.Cluster == ""
-	if beganEmpty || c.parent != nil {
-		c.bases = append(c.bases, base{ended: c.Tails[0].Began})
+	beganEmpty := c.history.Origin.Cluster == ""
+	if beganEmpty || c.history.parent != nil {
+		c.bases = append(c.bases, base{ended: c.history.Tails[0].Began})
 	}
-	for _, u := range c.scans {
+	for _, u := range c.history.scans {
 		switch x := u.extent(c.partition); {
 		case x == nil:
 		case u.Kind == Base:
@@ -127,7 +127,7 @@ func (b *base) sinceRead(times Spans) Spans {
 // cover gives the times at which b is complete under an assumption, and the owners that count for it.
 func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []uint64) {
 	if b.upload == nil { // Nothing was written before the cluster was founded, so that moment needs no quorum.
-		complete = between(max(c.founded, 1), c.founded)
+		complete = between(max(c.history.founded, 1), c.history.founded)
 	}
 	// noneMissing are the times at which no write of the terms so far is missing.
 	noneMissing := between(0, never)
@@ -182,7 +182,7 @@ func (c *class) archivedByOwners(t *term, b *base, assumed assumption) (held, lo
 // hasEarlierTerms says that it has all writes of the terms before.
 func (c *class) countingOwners(t *term, held, logged map[int32]Spans, hasEarlierTerms bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
-		last := c.LastTail(t.epoch.Members[owner].UID)
+		last := c.history.LastTail(t.epoch.Members[owner].UID)
 		if last == nil {
 			continue
 		}

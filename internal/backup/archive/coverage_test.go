@@ -159,13 +159,13 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	moved := &topology.Epoch{Ring: moving.Target(), Members: moving.Members}
 
 	const next, oldOwnersLearn, newOwnersLearn = 100, 50, 30
-	c := class{History: &History{chains: map[uint64][]*chain{}}, terms: []term{
+	c := class{history: &History{chains: map[uint64][]*chain{}}, terms: []term{
 		{first: 1, next: next, epoch: moving, began: 10, follows: true},
 		{first: next, next: never, epoch: moved, began: oldOwnersLearn, follows: true},
 	}}
 	archives := func(uid uint64, learns int64) {
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: uid}}
-		c.chains[uid] = []*chain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
+		c.history.chains[uid] = []*chain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
 	for uid := uint64(1); uid <= 3; uid++ {
 		archives(uid, oldOwnersLearn)
@@ -204,11 +204,11 @@ func TestAMoveIsCoveredOnlyWhileEachCentreWasInIt(t *testing.T) {
 	require.NoError(t, err)
 
 	const next = 100
-	c := class{History: &History{chains: map[uint64][]*chain{}}}
+	c := class{history: &History{chains: map[uint64][]*chain{}}}
 	for _, m := range members {
 		learns := map[string]int64{"a": 50, "b": 30}[m.DataCenter]
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: m.UID}}
-		c.chains[m.UID] = []*chain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
+		c.history.chains[m.UID] = []*chain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
 	in := c.stillIn(&term{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, asUploaded)
 	require.True(t, in.has(29))

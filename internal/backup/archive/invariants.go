@@ -25,11 +25,11 @@ func (h *History) checkCoverage(placements []uint64) {
 
 // checkLastPartition wants the class's last partition to have, by itself, the coverage that was computed for the first.
 func (c *class) checkLastPartition(placements []uint64) {
-	p := len(c.classOf) - 1
-	for c.classOf[p] != c {
+	p := len(c.history.classOf) - 1
+	for c.history.classOf[p] != c {
 		p--
 	}
-	own := c.newClass(p, placements)
+	own := c.history.newClass(p, placements)
 	invariants.Check(slices.Equal(own.covered, c.covered), "archive-covers",
 		"partition %d is covered at %v, but its class at %v", p, own.covered, c.covered)
 }
@@ -37,14 +37,14 @@ func (c *class) checkLastPartition(placements []uint64) {
 // checkReadQuorum wants a covered time to have a term in which the owners whose tails end before it are no majority.
 // They could otherwise have acknowledged a write that the archive lacks.
 func (c *class) checkReadQuorum(at int64) {
-	hasQuorum := at == c.founded
+	hasQuorum := at == c.history.founded
 	for i, t := range c.terms {
 		isOver := i+1 < len(c.terms) && c.terms[i+1].follows && c.terms[i+1].began <= at
 		if at < t.began || isOver {
 			continue
 		}
 		isSilent := func(owner int32) bool {
-			return !slices.ContainsFunc(c.chains[t.epoch.Members[owner].UID], func(ch *chain) bool {
+			return !slices.ContainsFunc(c.history.chains[t.epoch.Members[owner].UID], func(ch *chain) bool {
 				return ch.last.Through >= at || ch.entered(t.next) < never
 			})
 		}
@@ -58,13 +58,13 @@ func (c *class) checkCountingOwners() {
 	if len(c.terms) == 0 {
 		return
 	}
-	e, counting, lastChange := c.terms[len(c.terms)-1].epoch, c.Counting(c.partition), c.LastChange()
+	e, counting, lastChange := c.terms[len(c.terms)-1].epoch, c.history.Counting(c.partition), c.history.LastChange()
 	groups := slices.Concat(restore.Quorums(e.Ring, c.partition), restore.Quorums(e.Target(), c.partition))
 	for _, uid := range counting {
-		at := c.LastTail(uid).Through
+		at := c.history.LastTail(uid).Through
 		isBehind := func(owner int32) bool {
 			other := e.Members[owner].UID
-			return !slices.Contains(counting, other) || c.LastTail(other).Through < at
+			return !slices.Contains(counting, other) || c.history.LastTail(other).Through < at
 		}
 		if at >= lastChange && !hasMajority(groups, isBehind) {
 			invariants.Check(c.covered.has(at), "archive-covers",

@@ -59,16 +59,16 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.voids(b) })
 
 	if b.upload == nil {
-		n.Suspect = c.holesUntil > 0 || c.Origin.Partial
+		n.Suspect = c.history.holesUntil > 0 || c.history.Origin.Partial
 	} else {
-		n.Suspect = b.upload.From <= c.holesUntil
+		n.Suspect = b.upload.From <= c.history.holesUntil
 	}
 
 	// Sizes are scaled to a node's share of the partitions, which is what a tail has.
-	r := c.Epoch.Ring
+	r := c.history.Epoch.Ring
 	token, _ := r.Range(c.partition)
 	p, owners := c.planWith(b, token, never), 0
-	for _, m := range c.Epoch.Members {
+	for _, m := range c.history.Epoch.Members {
 		if m.Weight > 0 {
 			owners++
 		}
@@ -85,8 +85,8 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 		}
 	}
 	// Tails stay while a base's horizon has not passed them, with their deleted values and their need of a key.
-	pins := slices.ContainsFunc(c.Tails, func(u *Upload) bool { return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id) })
-	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || b.upload == nil && c.parent != nil)
+	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool { return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id) })
+	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || b.upload == nil && c.history.parent != nil)
 	n.Outdated = horizon > b.horizon && (spared > cost+slackBytes || n.Stale) || n.Stale && rekey
 	return n
 }

@@ -63,10 +63,10 @@ func (c *class) incompleteBases(reached, at int64) (found []*Upload) {
 
 func (c *class) planWith(b *base, token uint64, at int64) plan {
 	p := plan{hi: store.LastToken, base: b.upload, horizon: b.horizon, ended: b.ended}
-	if b.upload == nil && c.parent != nil {
-		p = (&View{At: c.Origin.At, Reached: c.Origin.Reached, history: c.parent}).plan(token)
+	if b.upload == nil && c.history.parent != nil {
+		p = (&View{At: c.history.Origin.At, Reached: c.history.Origin.Reached, history: c.history.parent}).plan(token)
 	}
-	_, hi := c.Epoch.Ring.Range(c.Epoch.Ring.Partition(token))
+	_, hi := c.history.Epoch.Ring.Range(c.history.Epoch.Ring.Partition(token))
 	p.hi, p.sources = min(p.hi, hi), append(p.sources, c.sources(b, at)...)
 	return p
 }
@@ -83,7 +83,7 @@ func (c *class) sources(b *base, at int64) (found []source) {
 			clear(holders)
 		}
 	}
-	for _, u := range slices.Concat(c.Tails, c.patches) {
+	for _, u := range slices.Concat(c.history.Tails, c.patches) {
 		if holders[u.UID] && u.mayCount(b.horizon, at) {
 			found = append(found, source{u, at})
 		}

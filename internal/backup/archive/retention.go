@@ -64,7 +64,7 @@ func sortForDeleting(names []Name) {
 
 // A retention is what stays of one cluster.
 type retention struct {
-	*History
+	history *History
 	// bases are the uploads that some class keeps. firstState says that one keeps the state that the cluster began with.
 	bases      map[*Upload]bool
 	firstState bool
@@ -74,7 +74,7 @@ type retention struct {
 
 // retain chooses what the times since from need.
 func (h *History) retain(from, spacing int64) *retention {
-	r := &retention{History: h, bases: map[*Upload]bool{}, tailsFrom: from}
+	r := &retention{history: h, bases: map[*Upload]bool{}, tailsFrom: from}
 	for _, c := range h.classes {
 		for _, b := range c.basesToKeep(from, spacing) {
 			if b.upload == nil {
@@ -101,7 +101,7 @@ func (r *retention) reliesOn(u *Upload) bool {
 		return r.bases[u]
 	}
 	mayNeedIt := func(m Mark) bool { return m.Epoch > 0 && m.Placement <= u.Stream }
-	return slices.ContainsFunc(r.Tails, func(tail *Upload) bool {
+	return slices.ContainsFunc(r.history.Tails, func(tail *Upload) bool {
 		return tail.Through >= r.tailsFrom && slices.ContainsFunc(tail.Marks, mayNeedIt)
 	})
 }
@@ -113,7 +113,7 @@ func (r *retention) isObsolete(n Name, u *Upload) bool {
 	if n.Kind != Base {
 		return isOld
 	}
-	isIntact := slices.Contains(r.scans, u)
+	isIntact := slices.Contains(r.history.scans, u)
 	return (isOld || isIntact) && !r.wouldBeMissed(n)
 }
 
@@ -125,16 +125,16 @@ func (r *retention) isObsolete(n Name, u *Upload) bool {
 //
 // TestTheLastBaseOfANodeStaysUntilAllIsCovered stages this. If the node's tails go too, nothing names the base any more.
 func (r *retention) wouldBeMissed(base Name) bool {
-	last := r.LastTail(base.UID)
+	last := r.history.LastTail(base.UID)
 	isNamed := last != nil && last.Through >= r.tailsFrom && base.Through >= last.Scanned
-	return isNamed && base.Through > r.Covered.Last()
+	return isNamed && base.Through > r.history.Covered.Last()
 }
 
 // basesToKeep chooses the bases that cover all that is covered since a time. Of those that only make a restore
 // faster it keeps the newest, and one for each spacing. For each time that two pruners keep, both keep
 // one same base that covers it, if their times differ by no more than spacing.
 func (c *class) basesToKeep(since, spacing int64) (kept []base) {
-	if len(c.bases) == 0 || c.end() < since {
+	if len(c.bases) == 0 || c.history.end() < since {
 		return nil
 	}
 

@@ -32,11 +32,11 @@ func (c *class) addTerm(e *topology.Epoch) {
 			return
 		}
 		// If a tail has marked the epoch just before, then its placement is known, and has made the last term.
-		_, t.follows = c.epochs[t.first-1]
+		_, t.follows = c.history.epochs[t.first-1]
 		last.next = t.first
 	}
 	t.forced = slices.ContainsFunc(e.Holders(c.partition), func(i int32) bool { return e.Standing(int(i)).Expelled })
-	for _, chains := range c.chains {
+	for _, chains := range c.history.chains {
 		for _, ch := range chains {
 			t.began = min(t.began, ch.entered(t.first))
 		}
@@ -83,9 +83,9 @@ func (c *class) stillIn(t *term, assumed assumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64
-		for _, ch := range c.chains[t.epoch.Members[owner].UID] {
+		for _, ch := range c.history.chains[t.epoch.Members[owner].UID] {
 			if ch.marks[0].Epoch < t.next {
-				last = max(last, min(c.reach(ch, assumed), ch.entered(t.next)))
+				last = max(last, min(c.history.reach(ch, assumed), ch.entered(t.next)))
 			}
 		}
 		in[owner] = between(0, last)

@@ -71,8 +71,8 @@ const (
 // New begins to collect what the node logs. It must precede cluster.Listen.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
-	a.tails = tails{Archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), left: st.Hold.Resume(), free: new(batch)}
-	a.maintenance = maintenance{Archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
+	a.tails = tails{archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), left: st.Hold.Resume(), free: new(batch)}
+	a.maintenance = maintenance{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.KnowsDirectory(cfg.LocalState.get().Directory)
 	a.collector.init(a, a.tails.left.Through)
 	st.Tap(a.collector.see)

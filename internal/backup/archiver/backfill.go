@@ -64,8 +64,8 @@ var errVanished = errors.New("kvstore: objects that this node has just written a
 
 // audit reads what is new in the archive. The reports are in the order of v.Nodes, and may be missing.
 func (u *maintenance) audit(ctx context.Context, v *cluster.View, reports []report) (*audit, error) {
-	err := u.tails.flush(ctx, always)
-	last := u.lastTail()
+	err := u.archiver.tails.flush(ctx, always)
+	last := u.archiver.lastTail()
 	now := auditScope{last.Stream, archive.PlacementOf(v.Epoch)}
 	if now != u.audited {
 		u.audited, u.uncountedSince, u.patched, u.own = now, run.Now(), nil, nil
@@ -79,17 +79,17 @@ func (u *maintenance) audit(ctx context.Context, v *cluster.View, reports []repo
 		return nil, err
 	}
 	u.catalog = catalog
-	s := &audit{View: v, self: u.store.Self.UID, history: catalog.History(last.Cluster), shared: true}
+	s := &audit{View: v, self: u.archiver.store.Self.UID, history: catalog.History(last.Cluster), shared: true}
 	if s.history == nil || !s.has(last.Stream, last.Through) {
-		u.tails.connected.Store(false) // so that it sends its placement again
+		u.archiver.tails.connected.Store(false) // so that it sends its placement again
 		u.conclude(nil, false)
 		return nil, errVanished
 	}
 	u.own = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
-	if held := u.store.Hold.Point(); held != nil && held.Stream != last.Stream && s.has(held.Stream, held.Through) {
+	if held := u.archiver.store.Hold.Point(); held != nil && held.Stream != last.Stream && s.has(held.Stream, held.Through) {
 		s.gap = held
 	}
-	u.note(auditing, cmp.Or(s.findAble(reports), u.trouble(s.history)))
+	u.archiver.note(auditing, cmp.Or(s.findAble(reports), u.trouble(s.history)))
 	u.compareSource(ctx, last)
 	s.mixed = s.isMixed(reports, last.Through)
 	return s, nil
@@ -165,7 +165,7 @@ func (u *maintenance) tellOfHarmless() {
 	newest := u.catalog.Flaws[len(u.catalog.Flaws)-1]
 	if newest.Error() != u.toldFlaw {
 		u.toldFlaw = newest.Error()
-		u.life.Logger.Warn("kvstore: the archive does without a missing object; unless you have moved it away, see that nothing else deletes there", "err", newest)
+		u.archiver.life.Logger.Warn("kvstore: the archive does without a missing object; unless you have moved it away, see that nothing else deletes there", "err", newest)
 	}
 }
 
@@ -255,19 +255,19 @@ type conditions struct {
 
 func (u *maintenance) conditions(s *audit) conditions {
 	waited := run.Since(cmp.Or(u.uncountedSince, run.Now()))
-	c := conditions{closing: u.life.Stopped()}
-	engine := u.store.Engine().Metrics()
-	c.tailsBegan = u.lastTail().Began
+	c := conditions{closing: u.archiver.life.Stopped()}
+	engine := u.archiver.store.Engine().Metrics()
+	c.tailsBegan = u.archiver.lastTail().Began
 	// A node that closes leaves its bases to the others, unless it has dropped writes that they may lack too.
 	// It then begins with a patch, which also counts for a base that another owner stores after this node has closed.
-	c.lastChance = c.closing && u.tails.overflowed.Load() != 0 && !s.Alone()
+	c.lastChance = c.closing && u.archiver.tails.overflowed.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.lastChance {
-		c.leavesToOthers = c.closing || waited < othersWait+u.Every
+		c.leavesToOthers = c.closing || waited < othersWait+u.archiver.Every
 		large := int64(engine.TableBytes)+engine.MemtableBytes > smallBytes
 		isDown := func(n cluster.Node) bool { return !n.Up() }
 		c.awaitsRound = waited < roundWithin && large && !slices.ContainsFunc(s.Nodes, isDown)
 	}
-	c.putBack = u.LocalState.get().PutBack
+	c.putBack = u.archiver.LocalState.get().PutBack
 	return c
 }
 
@@ -331,14 +331,14 @@ func (u *maintenance) tasks(s *audit) (_ []task, allCount bool) {
 	patch := task{kind: archive.Patch, job: pace.Archive, partitions: s.Ring.NewSet()}
 	base := task{kind: archive.Base, job: pace.Archive, partitions: s.Ring.NewSet()}
 	renewal := task{kind: archive.Base, job: pace.Routine, partitions: s.Ring.NewSet()}
-	needOf := u.catalog.Needs(s.history, u.collector.now(), u.Keep)
-	incomplete := u.store.Damage.Incomplete()
+	needOf := u.catalog.Needs(s.history, u.archiver.collector.now(), u.archiver.Keep)
+	incomplete := u.archiver.store.Damage.Incomplete()
 	c := u.conditions(s)
 	allCount = true
 	hasMadeUp := true // for the writes that this node has dropped
 	wakes := false
 	for p := range s.Owned.All() {
-		horizon := u.store.Horizons.At(p).Recorded
+		horizon := u.archiver.store.Horizons.At(p).Recorded
 		need := needOf(p, horizon)
 		have := partitionState{Need: need, partition: p, ownHorizon: horizon, counting: s.history.Counting(p), leftBehind: need.Term > s.Number}
 		counts := need.Based && slices.Contains(have.counting, s.self)
@@ -376,10 +376,10 @@ func (u *maintenance) tasks(s *audit) (_ []task, allCount bool) {
 		u.wakeRounds()
 	}
 	if hasMadeUp {
-		u.tails.overflowed.CompareAndSwap(u.audited.stream, 0)
+		u.archiver.tails.overflowed.CompareAndSwap(u.audited.stream, 0)
 	}
 	if bridge.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
-		u.tails.bridged.Store(u.audited.stream)
+		u.archiver.tails.bridged.Store(u.audited.stream)
 	}
 	bridge.gap, bridge.partitions = u.bridges.oldest(s, bridge.partitions)
 	return []task{bridge, patch, base, renewal}, allCount
@@ -387,13 +387,13 @@ func (u *maintenance) tasks(s *audit) (_ []task, allCount bool) {
 
 // wakeRounds has the horizons rise although nobody writes, and this node look at them soon.
 func (u *maintenance) wakeRounds() {
-	_, _ = u.store.Clock.Next(u.life.Context(), 0, run.Now().Add(u.life.MaxRequest)) // the next audit tries again
+	_, _ = u.archiver.store.Clock.Next(u.archiver.life.Context(), 0, run.Now().Add(u.archiver.life.MaxRequest)) // the next audit tries again
 	u.wroteAt = run.Now()
 }
 
 // conclude publishes the result of an audit, which is nil if it has not found this node's tails.
 func (u *maintenance) conclude(s *audit, allCount bool) {
-	next := auditResult{auditScope: u.audited, at: u.collector.now()}
+	next := auditResult{auditScope: u.audited, at: u.archiver.collector.now()}
 	if s != nil {
 		last := s.history.Covered.Last()
 		kept := min(u.pruner.KeepFrom(u.catalog, next.at), last) // earlier times may be pruned before the next audit
@@ -403,24 +403,24 @@ func (u *maintenance) conclude(s *audit, allCount bool) {
 	if allCount {
 		u.uncountedSince, next.since = time.Time{}, s.history.LastChange()
 		next.countingStreams, _ = s.countingStreams()
-		u.LocalState.change(func(r *savedState) { r.PutBack = 0 })
+		u.archiver.LocalState.change(func(r *savedState) { r.PutBack = 0 })
 	}
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.mu.auditResult = next
+	u.archiver.mu.Lock()
+	defer u.archiver.mu.Unlock()
+	u.archiver.mu.auditResult = next
 	if !allCount && (s == nil || len(u.catalog.Flaws) > 0) {
-		u.mu.told, u.mu.uploaded = 0, 0
+		u.archiver.mu.told, u.archiver.mu.uploaded = 0, 0
 	}
 }
 
 // backfillAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone or has dropped writes.
 func (u *maintenance) backfillAtClose(ctx context.Context) error {
 	// If the last tail was full, the gap behind it shows only with the next one.
-	if u.Counts() && !u.collector.hasNews() || !u.cluster.TrustedHere() {
+	if u.archiver.Counts() && !u.archiver.collector.hasNews() || !u.archiver.cluster.TrustedHere() {
 		return nil
 	}
 	for {
-		s, err := u.audit(ctx, u.cluster.View(), nil)
+		s, err := u.audit(ctx, u.archiver.cluster.View(), nil)
 		if err == nil {
 			err = u.backfill(ctx, s)
 		}

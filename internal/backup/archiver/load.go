@@ -107,7 +107,7 @@ func (r *Restorer) load(ctx context.Context) error {
 	if r.Source == nil || r.Source.At != origin.Asked || (r.Source.Remote == nil) != (origin.At == 0) {
 		return errs.Invalidf("this node's cluster is being restored to %s; start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with, also if it had no time, or else with an empty directory", archive.Format(origin.Reached))
 	}
-	l := loader{Restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
+	l := loader{restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
 	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached), "partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
 	for {
 		if r.Source.Remote == nil {
@@ -139,12 +139,12 @@ func (r *Restorer) load(ctx context.Context) error {
 
 // A loader stores the pending partitions.
 type loader struct {
-	*Restorer
-	place  *store.Place
-	origin archive.Origin
-	view   *archive.View
-	began  time.Time
-	bytes  atomic.Int64
+	restorer *Restorer
+	place    *store.Place
+	origin   archive.Origin
+	view     *archive.View
+	began    time.Time
+	bytes    atomic.Int64
 }
 
 // A readFunc gives an intake the records from the token lo to hi, and tells their size.
@@ -152,8 +152,8 @@ type readFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
 // inShares divides the pending partitions into ranges, and loads these side by side.
 func (l *loader) inShares(ctx context.Context, load func(context.Context, ring.Set) error) error {
-	pending := l.Store.Loading.Pending().List()
-	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.loaders+1))
+	pending := l.restorer.Store.Loading.Pending().List()
+	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.restorer.loaders+1))
 	return sideBySide(ctx, shares, func(ctx context.Context, share []uint32) error {
 		return load(ctx, l.place.Ring.NewSet(share...))
 	})
@@ -180,7 +180,7 @@ func sideBySide(ctx context.Context, shares [][]uint32, load func(context.Contex
 }
 
 func (l *loader) fromBackups(ctx context.Context, copies *restore.Copies) error {
-	if l.originOf(copies) != l.origin {
+	if l.restorer.originOf(copies) != l.origin {
 		return fmt.Errorf("%w: these are other backups than the restore began with; give all nodes the same", errs.Incompatible)
 	}
 	read := func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
@@ -189,7 +189,7 @@ func (l *loader) fromBackups(ctx context.Context, copies *restore.Copies) error 
 			highest, bytes = max(highest, rec.Max.Stamp), bytes+len(rec.Key)+len(rec.Value)
 			return in.Add(rec)
 		})
-		l.Store.Clock.Adopt(highest)
+		l.restorer.Store.Clock.Adopt(highest)
 		return bytes, err
 	}
 	return l.inShares(ctx, func(ctx context.Context, share ring.Set) error { return l.ingest(ctx, share, read) })
@@ -197,7 +197,7 @@ func (l *loader) fromBackups(ctx context.Context, copies *restore.Copies) error 
 
 func (l *loader) fromArchive(ctx context.Context) error {
 	if l.view == nil {
-		catalog, err := l.Source.Remote.Empty().Refresh(ctx)
+		catalog, err := l.restorer.Source.Remote.Empty().Refresh(ctx)
 		if err == nil {
 			l.view, err = catalog.ViewOf(l.origin)
 		}
@@ -217,7 +217,7 @@ func (l *loader) fromArchive(ctx context.Context) error {
 		return nil
 	}
 	for _, flaw := range l.view.Flaws() {
-		l.Life.Logger.Error("kvstore: the archive has a flaw; other objects had all that the restore needed", "err", flaw)
+		l.restorer.Life.Logger.Error("kvstore: the archive has a flaw; other objects had all that the restore needed", "err", flaw)
 	}
 	return nil
 }
@@ -225,7 +225,7 @@ func (l *loader) fromArchive(ctx context.Context) error {
 // tellLosses names the objects that a partial restore has done without, and this node's partitions that are the worse for it.
 func (l *loader) tellLosses() {
 	for _, flaw := range l.view.Flaws() {
-		l.Life.Logger.Error("kvstore: the restore has done without a flawed object, or some pages of it", "err", flaw)
+		l.restorer.Life.Logger.Error("kvstore: the restore has done without a flawed object, or some pages of it", "err", flaw)
 	}
 	var lacking []int
 	for p := range l.place.Owned.All() {
@@ -238,8 +238,8 @@ func (l *loader) tellLosses() {
 	}
 	text := fmt.Sprintf("the restore was partial: keys of any age may be missing or outdated in %d of %d partitions (%s); the log names the objects",
 		len(lacking), l.place.Ring.Partitions(), runs(lacking))
-	l.lacks.Store(&text)
-	l.Life.Logger.Error("kvstore: " + text)
+	l.restorer.lacks.Store(&text)
+	l.restorer.Life.Logger.Error("kvstore: " + text)
 }
 
 // runs words ascending numbers like "3, 7-9".
@@ -296,7 +296,7 @@ func (l *loader) fromView(ctx context.Context, share ring.Set) error {
 func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) error {
 	for share.Len() > 0 && ctx.Err() == nil {
 		done, bytes, until := l.place.Ring.NewSet(), 0, run.Now().Add(chunkTime)
-		err := l.Store.Loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
+		err := l.restorer.Store.Loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
 			for p := range share.All() {
 				lo, hi := l.place.Tokens(p)
 				n, err := read(in, lo, hi)
@@ -315,8 +315,8 @@ func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) erro
 			return err
 		}
 		share = share.Without(done)
-		l.progress.Store(nil)
-		l.Life.Logger.Info("kvstore: "+l.Progress().Error(), "bytes", l.bytes.Add(int64(bytes)))
+		l.restorer.progress.Store(nil)
+		l.restorer.Life.Logger.Info("kvstore: "+l.restorer.Progress().Error(), "bytes", l.bytes.Add(int64(bytes)))
 	}
 	return run.Ended(ctx)
 }

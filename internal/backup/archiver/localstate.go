@@ -103,13 +103,13 @@ var errPutBack = errors.New("kvstore: this node runs on an older copy of its dir
 
 // compareDirectory finds out, once in a start, whether the directory was put back. last is the node's newest tail, if it has any.
 func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
-	known := t.LocalState.get()
-	if known.Start == t.store.Self.Actor {
+	known := t.archiver.LocalState.get()
+	if known.Start == t.archiver.store.Self.Actor {
 		return nil
 	}
 	isOlder := last.Cluster != "" && known.IsBackup
 	if last.Cluster != "" && !isOlder {
-		tail, err := t.Remote.Head(ctx, last)
+		tail, err := t.archiver.Remote.Head(ctx, last)
 		if _, flawed := errors.AsType[*archive.Flaw](err); err != nil && !flawed {
 			return err
 		}
@@ -121,15 +121,15 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 		}
 	}
 	if isOlder {
-		if err := t.store.Hold.Release(); err != nil { // no patch may bridge from the tails that were given up
+		if err := t.archiver.store.Hold.Release(); err != nil { // no patch may bridge from the tails that were given up
 			return err
 		}
 		t.left = store.HoldTail{}
-		t.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
+		t.archiver.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
 	}
-	now := max(t.collector.now(), last.Through+1)
-	t.LocalState.change(func(r *savedState) {
-		r.Start, r.Since = t.store.Self.Actor, now
+	now := max(t.archiver.collector.now(), last.Through+1)
+	t.archiver.LocalState.change(func(r *savedState) {
+		r.Start, r.Since = t.archiver.store.Self.Actor, now
 		r.Ceiling, r.Closing, r.IsBackup = 0, false, false
 		if isOlder {
 			r.PutBack = now
@@ -141,11 +141,11 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 // compareMembers fails if the whole cluster has gone back behind a change of its members. No base can make up for that,
 // since the archive would go on expecting the tails of the later owners.
 func (t *tails) compareMembers(ctx context.Context) error {
-	catalog, err := t.Remote.Empty().Refresh(ctx)
+	catalog, err := t.archiver.Remote.Empty().Refresh(ctx)
 	if err != nil {
 		return err
 	}
-	epoch := t.store.Place().Epoch
+	epoch := t.archiver.store.Place().Epoch
 	if h := catalog.History(archive.ClusterOf(epoch)); h != nil && !h.LeadsTo(epoch) {
 		return wording.Errorf("%w: the cluster was put back to before a change of its members, which its archive cannot follow; "+
 			"give all members an empty directory or prefix as {Options.Archive|--archive}", errs.Incompatible)
@@ -156,28 +156,28 @@ func (t *tails) compareMembers(ctx context.Context) error {
 // compareBucket tells if the archive has nothing of the cluster, although this node has archived before. Another bucket is
 // taken for the operator's choice. The same directory is more likely the mount point of a volume that is missing.
 func (t *tails) compareBucket(listing *archive.Catalog, cluster string) {
-	known, dir := t.LocalState.get(), t.Remote.Directory()
+	known, dir := t.archiver.LocalState.get(), t.archiver.Remote.Directory()
 	switch {
 	case listing.HasCluster(cluster) || !known.Stored && t.left.Stream == 0:
 	case dir != "" && dir == known.Directory:
-		t.note(finding, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; "+
+		t.archiver.note(finding, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; "+
 			"if its volume is not mounted, stop this node, move the new files onto the volume, mount it, and start the node; if it is lost, restart this node", dir))
 	default:
-		t.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; unless that is meant, check its address and volume")
+		t.archiver.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; unless that is meant, check its address and volume")
 	}
 }
 
 // compareSource tells if a service that is to come back by itself would look for another archive than this one.
 func (u *maintenance) compareSource(ctx context.Context, last *archive.Upload) {
-	if u.ComesBackFrom == nil || u.sourceCompared {
+	if u.archiver.ComesBackFrom == nil || u.sourceCompared {
 		return
 	}
-	_, err := u.ComesBackFrom.Head(ctx, last.Name)
+	_, err := u.archiver.ComesBackFrom.Head(ctx, last.Name)
 	if err == nil {
 		u.sourceCompared = true
-		u.note(returning, nil)
+		u.archiver.note(returning, nil)
 	} else if _, flawed := errors.AsType[*archive.Flaw](err); flawed {
-		u.note(returning, wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, so the cluster would not come back "+
+		u.archiver.note(returning, wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, so the cluster would not come back "+
 			"after a stop of all instances; give it the same bucket and keys as {Options.Archive|--archive}"))
 	}
 }

@@ -34,8 +34,8 @@ type auditScope struct{ stream, placement uint64 }
 
 // maintenance does all but tails. Its fields are owned by loop, and after that by Close.
 type maintenance struct {
-	*Archiver
-	wake run.Signal
+	archiver *Archiver
+	wake     run.Signal
 	// auditWanted says that an audit is due, since an upload has failed or another member has made a base. Anybody may set it.
 	auditWanted atomic.Bool
 
@@ -67,28 +67,28 @@ func (a *Archiver) auditScope() auditScope {
 }
 
 func (u *maintenance) loop() {
-	ctx := u.life.Context()
+	ctx := u.archiver.life.Context()
 	for next := run.Forever; ; next = u.nextAudit() {
 		wakeAt := next
 		if !u.remindAt.IsZero() && u.remindAt.Before(next) {
 			wakeAt = u.remindAt
 		}
 		_, _ = run.Wait(ctx, wakeAt, u.wake)
-		if u.life.Stopped() {
+		if u.archiver.life.Stopped() {
 			return
 		}
 		wanted := u.auditWanted.Swap(false)
-		isDue := wanted || u.auditScope() != u.audited || !run.Now().Before(next)
+		isDue := wanted || u.archiver.auditScope() != u.audited || !run.Now().Before(next)
 		if !isDue {
 			isDue = u.poll(ctx)
 		}
 		if isDue {
 			u.maintain(ctx)
 		} else if !u.remindAt.IsZero() && !run.Now().Before(u.remindAt) {
-			u.remind(ctx, u.cluster.View(), run.Since(u.auditedAt))
+			u.remind(ctx, u.archiver.cluster.View(), run.Since(u.auditedAt))
 		}
 		u.takeFresh()
-		if archive.NextFold(u.own, false, u.Keep) != nil {
+		if archive.NextFold(u.own, false, u.archiver.Keep) != nil {
 			var err error
 			u.own, err = u.fold(ctx, u.own, false)
 			u.noteCleaning(ctx, err)
@@ -99,12 +99,12 @@ func (u *maintenance) loop() {
 // poll lists the bucket after the heartbeat of an idle node, whose audits are hours apart. It reports
 // whether another cluster has written there, or an upload has gone that no other node may have folded.
 func (u *maintenance) poll(ctx context.Context) (changed bool) {
-	last := u.lastTail()
+	last := u.archiver.lastTail()
 	if !last.Idle || min(run.Since(u.auditedAt), run.Since(u.polledAt)) < archive.Heartbeat/2 {
 		return false
 	}
 	u.polledAt = run.Now()
-	listing, err := u.Remote.ListUpTo(ctx, last.Name)
+	listing, err := u.archiver.Remote.ListUpTo(ctx, last.Name)
 	if err != nil {
 		return false // the next heartbeat shows whether the bucket is in trouble
 	}
@@ -116,7 +116,7 @@ func (u *maintenance) poll(ctx context.Context) (changed bool) {
 }
 
 func (u *maintenance) nextAudit() time.Time {
-	owners := time.Duration(u.store.Place().Voters())
+	owners := time.Duration(u.archiver.store.Place().Voters())
 	pause := idleAudit * owners
 	switch {
 	case u.unfinished:
@@ -126,7 +126,7 @@ func (u *maintenance) nextAudit() time.Time {
 	case u.auditedAt.Sub(u.wroteAt) < busyFor:
 		pause = busyAudit * owners
 	}
-	return u.auditedAt.Add(min(pause, max(archive.Grace(u.Keep), time.Second)) + u.store.Self.Jitter())
+	return u.auditedAt.Add(min(pause, max(archive.Grace(u.archiver.Keep), time.Second)) + u.archiver.store.Self.Jitter())
 }
 
 // backOff is the pause before another look at something that has been amiss for so long.
@@ -135,13 +135,13 @@ func backOff(lasted time.Duration) time.Duration { return min(max(lasted/4, soon
 // maintain audits the archive and does a bounded part of what it needs.
 func (u *maintenance) maintain(ctx context.Context) {
 	defer func() { u.auditedAt = run.Now() }()
-	v := u.cluster.View()
-	reports := u.ask(ctx, v, u.collector.now())
+	v := u.archiver.cluster.View()
+	reports := u.archiver.ask(ctx, v, u.archiver.collector.now())
 	s, err := u.audit(ctx, v, reports)
 	if err == nil {
 		err = u.backfill(ctx, s)
 	}
-	u.note(backfilling, err)
+	u.archiver.note(backfilling, err)
 	if err != nil {
 		u.uncountedSince = cmp.Or(u.uncountedSince, run.Now())
 		return
@@ -163,9 +163,9 @@ func (u *maintenance) maintain(ctx context.Context) {
 // those whose tails a new base has left out have to audit. Neither would do so for a long time by itself, so
 // a member that is out of reach is asked again. waited is how long that has gone on.
 func (u *maintenance) remind(ctx context.Context, v *cluster.View, waited time.Duration) {
-	since, isOwed := u.auditResult().since, false
+	since, isOwed := u.archiver.auditResult().since, false
 	var unheard []uint64
-	for i, r := range u.ask(ctx, v, since, u.toNotify...) {
+	for i, r := range u.archiver.ask(ctx, v, since, u.toNotify...) {
 		isOwed = isOwed || v.HoldsData(i) && r.Through < since
 		if uid := v.Nodes[i].UID; r.Through == 0 && slices.Contains(u.toNotify, uid) {
 			unheard = append(unheard, uid)
@@ -173,7 +173,7 @@ func (u *maintenance) remind(ctx context.Context, v *cluster.View, waited time.D
 	}
 	u.toNotify, u.remindAt = unheard, time.Time{}
 	if isOwed {
-		u.remindAt = run.Now().Add(backOff(waited) + u.store.Self.Jitter())
+		u.remindAt = run.Now().Add(backOff(waited) + u.archiver.store.Self.Jitter())
 	}
 }
 
@@ -184,13 +184,13 @@ func (u *maintenance) noteCleaning(ctx context.Context, err error) {
 		without, err = u.catalog.Without(ctx, flaw)
 		u.catalog, u.own, u.unfinished = cmp.Or(without, u.catalog), nil, err == nil
 	}
-	u.note(cleaning, err)
+	u.archiver.note(cleaning, err)
 }
 
 // clean prunes the archive, and folds the tails of streams that have ended, also those of earlier clusters.
 func (u *maintenance) clean(ctx context.Context, v *cluster.View, h *archive.History) error {
 	u.pruner.Rest = u.rest(ctx, pace.Routine)
-	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.auditResult().at); err != nil {
+	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.archiver.auditResult().at); err != nil {
 		return err
 	}
 	ended := map[uint64][]*archive.Upload{}
@@ -217,9 +217,9 @@ func (u *maintenance) clean(ctx context.Context, v *cluster.View, h *archive.His
 
 // takeFresh adds the tails since the last audit to own.
 func (u *maintenance) takeFresh() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	for _, t := range u.mu.fresh {
+	u.archiver.mu.Lock()
+	defer u.archiver.mu.Unlock()
+	for _, t := range u.archiver.mu.fresh {
 		if t.Stream == u.audited.stream && (len(u.own) == 0 || t.From >= u.own[len(u.own)-1].Through) {
 			u.own = append(u.own, t)
 		}
@@ -227,22 +227,22 @@ func (u *maintenance) takeFresh() {
 			u.wroteAt = run.Now()
 		}
 	}
-	u.mu.fresh = nil
+	u.archiver.mu.fresh = nil
 }
 
 // fold makes fewer of the tails of one stream, and gives those.
 func (u *maintenance) fold(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
-		some := archive.NextFold(tails, ended, u.Keep)
+		some := archive.NextFold(tails, ended, u.archiver.Keep)
 		if some == nil {
 			return tails, nil
 		}
-		folded, err := u.Remote.Fold(ctx, some, u.draw(), u.rest(ctx, pace.Routine))
+		folded, err := u.archiver.Remote.Fold(ctx, some, u.archiver.draw(), u.rest(ctx, pace.Routine))
 		if err != nil {
 			return tails, err
 		}
 		for i := 0; i < len(some) && err == nil; i++ {
-			err = u.Remote.Delete(ctx, some[i])
+			err = u.archiver.Remote.Delete(ctx, some[i])
 		}
 		first := slices.Index(tails, some[0])
 		tails = slices.Replace(tails, first, first+len(some), folded)
@@ -254,14 +254,14 @@ func (u *maintenance) fold(ctx context.Context, tails []*archive.Upload, ended b
 
 // rest is a pacer that also ends the job when an audit is more urgent, and hurries it while tails wait to be folded.
 func (u *maintenance) rest(ctx context.Context, job pace.Job) func() error {
-	pause := u.pacer(ctx)
+	pause := u.archiver.pacer(ctx)
 	return func() error {
-		if u.auditScope() != u.audited {
+		if u.archiver.auditScope() != u.audited {
 			return errInterrupted
 		}
-		u.mu.Lock()
-		waiting := len(u.mu.fresh)
-		u.mu.Unlock()
+		u.archiver.mu.Lock()
+		waiting := len(u.archiver.mu.fresh)
+		u.archiver.mu.Unlock()
 		if waiting > archive.FoldTails {
 			return pause(pace.Archive)
 		}

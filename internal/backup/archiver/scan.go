@@ -36,9 +36,9 @@ type scanner struct {
 
 // scan makes one upload of the first partitions of a task, and tells which it has.
 func (u *maintenance) scan(ctx context.Context, place *store.Place, c task) (ring.Set, error) {
-	s := scanner{Writer: u.Remote.NewWriter(ctx, u.name(c.kind, u.audited.stream, u.collector.now())), store: u.store}
+	s := scanner{Writer: u.archiver.Remote.NewWriter(ctx, u.archiver.name(c.kind, u.audited.stream, u.archiver.collector.now())), store: u.archiver.store}
 	defer s.Abandon()
-	step, began, end := u.uploads.Next(), run.Now(), u.tails.end.Load()
+	step, began, end := u.uploads.Next(), run.Now(), u.archiver.tails.end.Load()
 	done, err := u.upload(ctx, &s, place, c, uploadLimit(step))
 	if err != nil {
 		u.shrinkUploads(s.Bytes)
@@ -69,13 +69,13 @@ func (u *maintenance) shrinkUploads(failedAt int64) {
 // upload fills and finishes the upload of s. It takes no further partition once it has so many bytes.
 func (u *maintenance) upload(ctx context.Context, s *scanner, place *store.Place, c task, limit int64) (ring.Set, error) {
 	s.Epoch, s.Rest, s.ReadBack = place.Number, u.rest(ctx, c.job), true
-	if u.store.Engine().Metrics().TableBytes >= leastBlockBytes*uint64(place.Held.Len()) {
+	if u.archiver.store.Engine().Metrics().TableBytes >= leastBlockBytes*uint64(place.Held.Len()) {
 		s.blockBytes = basePageBytes
 	}
 	if c.gap != nil {
 		s.GapStream, s.GapFrom = c.gap.Stream, c.gap.Through
 	}
-	done, began := place.Ring.NewSet(), u.store.Moment(0)
+	done, began := place.Ring.NewSet(), u.archiver.store.Moment(0)
 	for p := range c.partitions.All() {
 		if s.Bytes >= limit {
 			break
@@ -85,15 +85,15 @@ func (u *maintenance) upload(ctx context.Context, s *scanner, place *store.Place
 		}
 		done.Add(p)
 	}
-	if u.store.Moment(0) != began || done.Overlaps(u.store.Damage.Incomplete()) || c.gap != nil && u.store.Hold.Point() != c.held {
+	if u.archiver.store.Moment(0) != began || done.Overlaps(u.archiver.store.Damage.Incomplete()) || c.gap != nil && u.archiver.store.Hold.Point() != c.held {
 		return nil, errInterrupted
 	}
-	s.Through, s.Clock = u.collector.now(), u.store.Clock.Last()
+	s.Through, s.Clock = u.archiver.collector.now(), u.archiver.store.Clock.Last()
 	if _, err := s.Finish(); err != nil {
 		return nil, err
 	}
-	u.tails.scanned.Store(s.Through)
-	u.life.Logger.Debug("kvstore: archived", "kind", c.kind, "partitions", done.Len(), "bytes", s.Bytes)
+	u.archiver.tails.scanned.Store(s.Through)
+	u.archiver.life.Logger.Debug("kvstore: archived", "kind", c.kind, "partitions", done.Len(), "bytes", s.Bytes)
 	return done, nil
 }
 

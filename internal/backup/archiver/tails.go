@@ -35,11 +35,11 @@ const (
 
 // tails uploads the collector's batches, one at a time.
 type tails struct {
-	*Archiver
-	wake    run.Signal
-	wanted  atomic.Int64  // a member waits for a tail through this time
-	scanned atomic.Int64  // see archive.Header
-	bridged atomic.Uint64 // the stream before which no gap is left to bridge
+	archiver *Archiver
+	wake     run.Signal
+	wanted   atomic.Int64  // a member waits for a tail through this time
+	scanned  atomic.Int64  // see archive.Header
+	bridged  atomic.Uint64 // the stream before which no gap is left to bridge
 	// overflowed is the stream that has begun after records were dropped, until the archive has made up for them.
 	overflowed atomic.Uint64
 	// end is that of the present stream.
@@ -58,27 +58,27 @@ type tails struct {
 }
 
 func (t *tails) loop() {
-	ctx, retry := t.life.Context(), firstRetry
-	for !t.life.Stopped() {
-		next := run.Now().Add(t.Every + t.store.Self.Jitter())
+	ctx, retry := t.archiver.life.Context(), firstRetry
+	for !t.archiver.life.Stopped() {
+		next := run.Now().Add(t.archiver.Every + t.archiver.store.Self.Jitter())
 		var err error
 		switch {
-		case !t.collector.hasHeld():
-		case t.cluster.Ready() || t.lastTail().Through != 0:
+		case !t.archiver.collector.hasHeld():
+		case t.archiver.cluster.Ready() || t.archiver.lastTail().Through != 0:
 			err = t.flush(ctx, ifWritten)
-			t.note(sending, err)
+			t.archiver.note(sending, err)
 		default:
-			next = run.Now().Add(firstRetry + t.store.Self.Jitter())
+			next = run.Now().Add(firstRetry + t.archiver.store.Self.Jitter())
 		}
 		switch {
 		case err == nil:
 			retry = firstRetry
 			_, _ = run.Wait(ctx, next, t.wake)
 		case errs.Is(err, errs.Incompatible):
-			t.life.Pause(refusedRetry)
+			t.archiver.life.Pause(refusedRetry)
 		default:
-			t.maintenance.auditWanted.Store(true)
-			t.life.Pause(retry)
+			t.archiver.maintenance.auditWanted.Store(true)
+			t.archiver.life.Pause(retry)
 			retry = min(2*retry, lastRetry)
 		}
 	}
@@ -94,7 +94,7 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 		return err
 	}
 	if when == closing {
-		t.LocalState.change(func(r *savedState) { r.Closing = true })
+		t.archiver.LocalState.change(func(r *savedState) { r.Closing = true })
 	}
 	if t.sending != nil {
 		if err := t.send(ctx, false); err != nil {
@@ -103,13 +103,13 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 	}
 	var hold *store.HoldPoint
 	if when == closing || run.Since(t.heldAt) >= holdEvery {
-		hold, t.heldAt = t.store.Hold.Now(), run.Now()
+		hold, t.heldAt = t.archiver.store.Hold.Now(), run.Now()
 	}
 	if when == ifWritten && !t.isDue() {
 		t.moveHold(hold)
 		return nil
 	}
-	t.sending = t.collector.cut(t.free)
+	t.sending = t.archiver.collector.cut(t.free)
 	if !t.sending.full { // else the horizons may have passed records that were dropped, and a patch from there would lack them
 		t.sending.hold = hold
 	}
@@ -121,11 +121,11 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 }
 
 func (t *tails) isDue() bool {
-	pause := t.Every<<t.empty - t.Every/2
+	pause := t.archiver.Every<<t.empty - t.archiver.Every/2
 	if t.empty == emptyTails {
 		pause = archive.Heartbeat
 	}
-	return t.collector.hasNews() || run.Since(t.sentAt) >= pause || t.stream.Through < t.wanted.Load()
+	return t.archiver.collector.hasNews() || run.Since(t.sentAt) >= pause || t.stream.Through < t.wanted.Load()
 }
 
 // connect makes sure that the bucket is this cluster's.
@@ -133,12 +133,12 @@ func (t *tails) connect(ctx context.Context) error {
 	if t.connected.Load() {
 		return nil
 	}
-	epoch := t.store.Place().Epoch
+	epoch := t.archiver.store.Place().Epoch
 	origin, err := archive.ParseOrigin(epoch.Origin)
 	if err != nil {
 		return err
 	}
-	listing, err := t.Remote.List(ctx)
+	listing, err := t.archiver.Remote.List(ctx)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (t *tails) connect(ctx context.Context) error {
 		return err
 	}
 	// The directory may be an older copy, or the bucket another one than last time.
-	last := listing.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.store.Self.UID })
+	last := listing.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.archiver.store.Self.UID })
 	t.compareBucket(listing, archive.ClusterOf(epoch))
 	if err := t.compareDirectory(ctx, last); err != nil {
 		return err
@@ -159,10 +159,10 @@ func (t *tails) connect(ctx context.Context) error {
 
 // beginStream begins one with the batch, or goes on with the one that the last start has closed.
 func (t *tails) beginStream(b *batch) {
-	stream := t.draw()
+	stream := t.archiver.draw()
 	if t.stream.Stream != 0 {
 		t.overflowed.Store(stream)
-		t.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
+		t.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
 			"from", archive.Format(t.stream.Through), "until", archive.Format(b.marks[0].Time))
 	}
 	t.stream = store.HoldTail{Stream: stream, Began: b.marks[0].Time}
@@ -182,15 +182,15 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	if b.hasNews() {
 		empty = 0
 	}
-	w := t.Remote.NewWriter(ctx, t.name(archive.Tail, t.stream.Stream, b.marks[0].Time))
+	w := t.archiver.Remote.NewWriter(ctx, t.archiver.name(archive.Tail, t.stream.Stream, b.marks[0].Time))
 	defer w.Abandon()
 	w.Through = b.through
 	w.Header = archive.Header{Began: t.stream.Began, Marks: b.marks, Idle: empty == emptyTails && !closed, Closed: closed,
-		Every: t.Every.Milliseconds(), Keep: t.Keep.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.store.Clock.Last(),
-		Start: t.store.Self.Actor, Reached: t.store.Clock.Reached()}
-	pause := t.pacer(ctx)
+		Every: t.archiver.Every.Milliseconds(), Keep: t.archiver.Keep.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.archiver.store.Clock.Last(),
+		Start: t.archiver.store.Self.Actor, Reached: t.archiver.store.Clock.Reached()}
+	pause := t.archiver.pacer(ctx)
 	w.Rest = func() error {
-		if t.collector.isFilling() { // an overflow would cost the writers more
+		if t.archiver.collector.isFilling() { // an overflow would cost the writers more
 			return nil
 		}
 		return pause(pace.Archive)
@@ -207,13 +207,13 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	if u.Idle {
 		t.free = new(batch)
 	}
-	t.mu.Lock()
-	t.mu.last, t.mu.fresh = u, append(t.mu.fresh, u)
-	t.mu.Unlock()
-	t.collector.sent(u.Idle)
-	t.maintenance.wake.Set()
+	t.archiver.mu.Lock()
+	t.archiver.mu.last, t.archiver.mu.fresh = u, append(t.archiver.mu.fresh, u)
+	t.archiver.mu.Unlock()
+	t.archiver.collector.sent(u.Idle)
+	t.archiver.maintenance.wake.Set()
 	t.moveHold(b.hold)
-	t.LocalState.change(func(r *savedState) { r.Stored, r.Missed, r.Directory = true, false, t.Remote.Directory() })
+	t.archiver.LocalState.change(func(r *savedState) { r.Stored, r.Missed, r.Directory = true, false, t.archiver.Remote.Directory() })
 	return nil
 }
 
@@ -224,7 +224,7 @@ func (t *tails) sendPlacements(ctx context.Context, b *batch) error {
 		if m.Placement <= t.placed {
 			continue
 		}
-		w := t.Remote.NewWriter(ctx, t.name(archive.Placement, m.Placement, b.through))
+		w := t.archiver.Remote.NewWriter(ctx, t.archiver.name(archive.Placement, m.Placement, b.through))
 		w.ReadBack = true
 		w.Topology, _ = b.epochs[i].AppendBinary(nil) // it never fails
 		if _, err := w.Finish(); err != nil {
@@ -237,7 +237,7 @@ func (t *tails) sendPlacements(ctx context.Context, b *batch) error {
 
 // moveHold lets compactions purge up to a point before which all is stored, unless a gap has yet to be bridged.
 func (t *tails) moveHold(to *store.HoldPoint) {
-	old := t.store.Hold.Point()
+	old := t.archiver.store.Hold.Point()
 	switch {
 	case to == nil:
 		return
@@ -251,5 +251,5 @@ func (t *tails) moveHold(to *store.HoldPoint) {
 	}
 	t.stream.Epoch = to.Epoch
 	to.HoldTail = t.stream
-	t.store.Hold.Keep(to)
+	t.archiver.store.Hold.Keep(to)
 }

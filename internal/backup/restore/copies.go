@@ -82,7 +82,7 @@ func (c *Copies) open(life *run.Life, fsys vfs.FS, hints *store.Idle, from []str
 			return store.ExplainSource(src.dir, err)
 		}
 	}
-	c.sources = append(c.sources, &source{dir: hints.Dir(), store: hints, borrowed: true, proven: c.Epoch.Ring.NewSet()})
+	c.sources = append(c.sources, &source{dir: hints.Store.Dir(), store: hints, borrowed: true, proven: c.Epoch.Ring.NewSet()})
 	return hints.Compact()
 }
 

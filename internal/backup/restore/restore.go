@@ -83,8 +83,8 @@ func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
 	if err := fsys.SyncDir(dir); err != nil {
 		return errs.FromOpen(dir, errors.Join(err, fsys.Rename(store.DataDir(dir), work)))
 	}
-	s.SaveIdentity([]*topology.Epoch{s.Place().Epoch})
-	life.Logger.Info("kvstore: restored as a new cluster", "directory", dir, "node", s.Self.ID, "from", from)
+	s.Store.SaveIdentity([]*topology.Epoch{s.Store.Place().Epoch})
+	life.Logger.Info("kvstore: restored as a new cluster", "directory", dir, "node", s.Store.Self.ID, "from", from)
 	return nil
 }
 
@@ -126,7 +126,7 @@ func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies stri
 func joinSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Record) bool) error {
 	var sources []*cursor
 	for _, src := range all {
-		next, stop := iter.Pull2(src.store.Engine().Salvage(lo, hi))
+		next, stop := iter.Pull2(src.store.Store.Engine().Salvage(lo, hi))
 		defer stop()
 		sources = append(sources, &cursor{source: src, next: next, used: true})
 	}

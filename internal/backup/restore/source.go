@@ -83,8 +83,8 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 	if src.contents, err = s.Describe(fsys); err != nil {
 		return err
 	}
-	if s.Place().Self >= 0 {
-		src.outdated = s.Moves.Leftover()
+	if s.Store.Place().Self >= 0 {
+		src.outdated = s.Store.Moves.Leftover()
 	}
 	return nil
 }
@@ -102,7 +102,7 @@ func (src *source) close() {
 func (src *cursor) advance() (err error) {
 	for {
 		src.head, err, src.more = src.next()
-		if err != nil || !src.more || src.outdated == nil || !src.outdated.Has(src.store.Place().Ring.Partition(src.head.Token)) {
+		if err != nil || !src.more || src.outdated == nil || !src.outdated.Has(src.store.Store.Place().Ring.Partition(src.head.Token)) {
 			return err
 		}
 	}
@@ -121,7 +121,7 @@ func (src *cursor) record() replica.Record {
 func (src *source) copyHints(to *store.Idle) error {
 	var batch []lsm.Record
 	var size int64
-	for e, err := range src.store.ScanOutbox {
+	for e, err := range src.store.Store.ScanOutbox {
 		if err != nil {
 			return err
 		} else if !bytes.HasPrefix(e.Key, []byte(replica.HintPrefix)) {

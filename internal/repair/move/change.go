@@ -22,7 +22,7 @@ import (
 //
 // Once the goals are agreed the members reach them without it.
 type Change struct {
-	*Mover
+	mover   *Mover
 	request Request
 	// Insist has members that are to be removed declared lost whenever they are down, and not only
 	// if they are at the beginning.
@@ -39,20 +39,20 @@ type Change struct {
 }
 
 // NewChange does nothing before Step. Close must follow.
-func (m *Mover) NewChange(r Request) *Change { return &Change{Mover: m, request: r} }
+func (m *Mover) NewChange(r Request) *Change { return &Change{mover: m, request: r} }
 
 // Step waits a moment, carries the change on, and tells how far it has come.
 func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	if c.began.IsZero() {
 		err = c.begin(ctx)
 	} else {
-		_ = c.cluster.AwaitEpoch(ctx, c.cluster.View().Number+1, run.Now().Add(2*pollAfter(run.Since(c.began))))
+		_ = c.mover.cluster.AwaitEpoch(ctx, c.mover.cluster.View().Number+1, run.Now().Add(2*pollAfter(run.Since(c.began))))
 	}
 	err = cmp.Or(err, run.Ended(ctx))
 	if err == nil && !c.agreed {
 		err = c.agreeIfGathered(ctx)
 	}
-	v := c.cluster.View()
+	v := c.mover.cluster.View()
 	if err == nil && c.agreed {
 		done, err = c.ended(v)
 	}
@@ -64,14 +64,14 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	case err != nil:
 		return c.progress, false, err
 	case done:
-		c.note(ctx, c.survey(ctx, v))
+		c.note(ctx, c.mover.survey(ctx, v))
 		p = Progress{Partitions: c.progress.Total, Total: c.progress.Total, Received: c.progress.Received, Bytes: c.progress.Bytes}
-		return p, true, c.spread(ctx)
+		return p, true, c.mover.spread(ctx)
 	}
-	s := c.survey(ctx, v)
+	s := c.mover.survey(ctx, v)
 	if ctx.Err() == nil {
 		c.note(ctx, s)
-		c.deadEnd = c.adviseRestore(ctx, s)
+		c.deadEnd = c.mover.adviseRestore(ctx, s)
 	}
 	if c.deadEnd != nil {
 		c.progress.Waiting = wording.For(ctx).Tell(c.deadEnd)
@@ -92,7 +92,7 @@ func (c *Change) insist(ctx context.Context, s *survey) error {
 	switch {
 	case len(behind) == 0:
 		c.heard = run.Now()
-	case run.Since(c.heard) > c.cluster.DeadAfter():
+	case run.Since(c.heard) > c.mover.cluster.DeadAfter():
 		return c.agree(ctx, behind...)
 	case slices.ContainsFunc(behind, func(id string) bool { return s.reports[s.Ring.Index(id)].Dead }):
 		return c.agree(ctx)
@@ -124,18 +124,18 @@ func (c *Change) note(ctx context.Context, s *survey) {
 
 // Close lets go of the nodes that were held. Those that have come then join by themselves.
 func (c *Change) Close() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.mover.mu.Lock()
+	defer c.mover.mu.Unlock()
 	for _, id := range c.holding {
-		i := slices.Index(c.mu.holds, id)
-		c.mu.holds = slices.Delete(c.mu.holds, i, i+1)
+		i := slices.Index(c.mover.mu.holds, id)
+		c.mover.mu.holds = slices.Delete(c.mover.mu.holds, i, i+1)
 	}
 	c.holding = nil
 }
 
 func (c *Change) begin(ctx context.Context) error {
 	c.began, c.heard = run.Now(), run.Now()
-	v, err := c.view()
+	v, err := c.mover.view()
 	if err == nil {
 		trial := c.request
 		trial.Add = slices.Clone(trial.Add)
@@ -155,28 +155,28 @@ func (c *Change) begin(ctx context.Context) error {
 	if len(c.request.Add) == 0 {
 		return nil
 	}
-	if !c.cluster.Listens() {
+	if !c.mover.cluster.Listens() {
 		return errs.Invalidf("no node can join this one, which has no {Options.Listen; open|--listen; start} it with an address")
 	}
-	_, away, err := c.look(ctx, c.request.Remove)
+	_, away, err := c.mover.look(ctx, c.request.Remove)
 	if err != nil {
 		return err
 	}
-	c.mu.Lock()
+	c.mover.mu.Lock()
 	c.holding = c.request.added()
-	c.mu.holds = append(c.mu.holds, c.holding...)
-	c.mu.Unlock()
-	return c.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+	c.mover.mu.holds = append(c.mover.mu.holds, c.holding...)
+	c.mover.mu.Unlock()
+	return c.mover.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
 			return nil, nil
 		}
-		return refusal(v.WithHolds(c.store.Self.UID, distinct(append(ownHolds(v), c.holding...))))
+		return refusal(v.WithHolds(c.mover.store.Self.UID, distinct(append(ownHolds(v), c.holding...))))
 	}, away...)
 }
 
 // agreeIfGathered sets the goals, once all nodes that are to be added can take data.
 func (c *Change) agreeIfGathered(ctx context.Context) error {
-	v, gathered := c.cluster.View(), true
+	v, gathered := c.mover.cluster.View(), true
 	var s *survey
 	for _, id := range c.holding {
 		i := v.Ring.Index(id)
@@ -184,7 +184,7 @@ func (c *Change) agreeIfGathered(ctx context.Context) error {
 		case v.Self < 0, i < 0 && !v.OnHold(id), i >= 0 && v.Standing(i).Leaving:
 			return errs.Aborted
 		case i >= 0 && s == nil:
-			s = c.survey(ctx, v)
+			s = c.mover.survey(ctx, v)
 		}
 		gathered = gathered && i >= 0 && s.reports[i].Fit()
 	}
@@ -196,7 +196,7 @@ func (c *Change) agreeIfGathered(ctx context.Context) error {
 
 // agree sets the goals. Of the members to be removed, those that are away or behind become lost.
 func (c *Change) agree(ctx context.Context, behind ...string) error {
-	s, away, err := c.look(ctx, c.remaining(c.cluster.View()))
+	s, away, err := c.mover.look(ctx, c.remaining(c.mover.cluster.View()))
 	away = distinct(append(away, behind...))
 	if err == nil && s.unsure(s.Ring, away).Len() > s.unsure(s.Ring, nil).Len() {
 		err = majorityLost(s.adviseRecovery())
@@ -204,7 +204,7 @@ func (c *Change) agree(ctx context.Context, behind ...string) error {
 	if err != nil {
 		return err
 	}
-	err = c.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+	err = c.mover.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		goals := c.goals(v)
 		goals.Lose = slices.DeleteFunc(slices.Clone(away), func(id string) bool { return !slices.Contains(goals.Leave, id) })
 		if v.Pursues(goals) {
@@ -212,7 +212,7 @@ func (c *Change) agree(ctx context.Context, behind ...string) error {
 		}
 		return c.withGoals(v, goals)
 	})
-	if c.cluster.View().Self < 0 { // this node's own leave has already ended
+	if c.mover.cluster.View().Self < 0 { // this node's own leave has already ended
 		err = nil
 	}
 	c.agreed = c.agreed || err == nil
@@ -226,7 +226,7 @@ func (c *Change) withGoals(v *cluster.View, goals topology.Change) (*topology.Ep
 	if err != nil {
 		return nil, err
 	}
-	return next, c.judgeReplicas(next, c.request.KeepReplicas)
+	return next, c.mover.judgeReplicas(next, c.request.KeepReplicas)
 }
 
 // remaining are the members that are to be removed and are still there. A node that has joined
@@ -264,7 +264,7 @@ func (c *Change) ended(v *cluster.View) (done bool, err error) {
 		done = v.Settled()
 	}
 	if !done && v.Self < 0 {
-		return false, c.cluster.NotReady()
+		return false, c.mover.cluster.NotReady()
 	}
 	return done, nil
 }

@@ -66,7 +66,7 @@ type fetched struct {
 // newFeed begins each of the partitions at its cursor. The caller has to close the feed.
 func (x *pass) newFeed(partitions ring.Set) *feed {
 	f := &feed{pass: x, given: maps.Clone(x.cursors), window: pace.NewWindow(leastWindow)}
-	f.ctx, f.cancel = context.WithCancel(x.life.Context())
+	f.ctx, f.cancel = context.WithCancel(x.mover.life.Context())
 	for _, n := range partitions.List() {
 		p := int(n)
 		lo, hi := x.view.Tokens(p)
@@ -82,7 +82,7 @@ func (f *feed) close() {
 
 // more reports whether the pass goes on. It ends with its epoch.
 func (f *feed) more() bool {
-	return len(f.queue) > 0 && f.ctx.Err() == nil && f.store.Unchanged(f.began) == nil
+	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.Unchanged(f.began) == nil
 }
 
 // next gives the next page, or nil if it could not be had. Then the rest of its partition is left out.
@@ -127,9 +127,9 @@ func (f *feed) next() *page {
 
 // stored ends the use of a page that took this node so long to store, and pauses.
 func (f *feed) stored(pg *page, worked, pause time.Duration) {
-	f.window.Answered(pg.took, worked+pause, f.store.Throttle.Crowded())
-	if pg.took <= f.life.MaxRequest/4 { // Twice the bytes then still leave room for gossip, however much time a page has.
-		f.allowance.Answered(pg.step, pg.took, f.life.MaxRequest)
+	f.window.Answered(pg.took, worked+pause, f.mover.store.Throttle.Crowded())
+	if pg.took <= f.mover.life.MaxRequest/4 { // Twice the bytes then still leave room for gossip, however much time a page has.
+		f.allowance.Answered(pg.step, pg.took, f.mover.life.MaxRequest)
 	}
 	pg.free()
 	f.pause(pause)
@@ -177,9 +177,9 @@ func (f *feed) requestFor(pc *piece) pageRequest {
 
 // shape gives how many pages may be on their way now, and their size.
 func (f *feed) shape() (pages int, size uint64) {
-	size = min(f.pageSize(jobOf(f.fill != nil)), windowBytes/uint64(f.window.Size()))
-	if f.cfg.BytesPerSecond > 0 && f.fill == nil {
-		size = min(size, uint64(f.cfg.BytesPerSecond))
+	size = min(f.mover.pageSize(jobOf(f.fill != nil)), windowBytes/uint64(f.window.Size()))
+	if f.mover.cfg.BytesPerSecond > 0 && f.fill == nil {
+		size = min(size, uint64(f.mover.cfg.BytesPerSecond))
 	}
 	pages, bytes := f.allowance.Next().Shape(f.window.Size(), int(size), leastFull)
 	return pages, uint64(bytes)
@@ -192,7 +192,7 @@ func (f *feed) fetchPiece(r pageRequest) fetched {
 	pg, err := f.fetch(r)
 	if err != nil {
 		// Pages that fill a link for long also hold gossip up, and the source is then given up before they time out.
-		return fetched{err: err, late: errs.Is(err, errs.Timeout) || run.Since(began) >= f.life.MaxRequest}
+		return fetched{err: err, late: errs.Is(err, errs.Timeout) || run.Since(began) >= f.mover.life.MaxRequest}
 	}
 	pg.took = run.Since(began)
 	got, used := fetched{page: pg}, max(uint64(pg.bytes), smallPageBytes)
@@ -276,10 +276,10 @@ func (m *Mover) pageSize(job pace.Job) uint64 {
 
 // restAfter is the pause after a page that took this node so long to store. The sources rest during it too.
 func (x *pass) restAfter(pg *page, worked time.Duration) time.Duration {
-	if x.hurried() {
+	if x.mover.hurried() {
 		return 0
 	}
-	rest := max(pg.pause, x.store.Throttle.Rest(jobOf(x.fill != nil), worked))
+	rest := max(pg.pause, x.mover.store.Throttle.Rest(jobOf(x.fill != nil), worked))
 	return min(rest, atRate(int64(max(pg.bytes, smallPageBytes)), leastRate))
 }
 

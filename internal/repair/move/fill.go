@@ -41,7 +41,7 @@ func CannotFill(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invali
 // unless the epoch has changed or more was lost. Only one goroutine may call it.
 func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	x := &m.filling
-	x.Mover = m
+	x.mover = m
 	x.view = v
 	x.began = job.Began
 	x.fill = job
@@ -82,7 +82,7 @@ func (x *pass) fillSources(p int, first uint64) []cluster.Target {
 func (x *pass) fillChunk(f *feed) error {
 	reached, until := map[int]cursor{}, run.Now().Add(chunkTime)
 	aside := unproven{above: math.MaxUint64}
-	err := x.store.Moves.Ingest(x.view.Place, func(in *store.Intake) error {
+	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) error {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more() && !CannotFill(f.failed); {
 			pg := f.next()
 			if pg == nil {
@@ -120,7 +120,7 @@ func (x *pass) fillChunk(f *feed) error {
 	if done.Len() == 0 {
 		return nil
 	}
-	if err := x.store.Damage.Healed(x.fill.Loss, done, horizons, x.began); errs.Is(err, errs.Overloaded) {
+	if err := x.mover.store.Damage.Healed(x.fill.Loss, done, horizons, x.began); errs.Is(err, errs.Overloaded) {
 		return errs.NotReady
 	} else if err != nil {
 		return err
@@ -160,7 +160,7 @@ const maxForgotten = 1 << 14
 
 // holds reports whether this node may have a record with a token from lo to hi.
 func (x *pass) holds(lo, hi uint64) bool {
-	for range x.store.Engine().Salvage(lo, hi) {
+	for range x.mover.store.Engine().Salvage(lo, hi) {
 		return true
 	}
 	return false
@@ -176,7 +176,7 @@ func (x *pass) forget(pg *page, lo uint64, horizon vclock.Dot) error {
 	}
 	var deletes []replica.KeyRecord
 	end, last := pg.after.next-1, lo
-	for rec, err := range x.store.Engine().Salvage(lo, end) {
+	for rec, err := range x.mover.store.Engine().Salvage(lo, end) {
 		if err != nil {
 			return errs.FromEngine(err)
 		}

@@ -124,7 +124,7 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 		from = slices.Insert(from, 0, puller)
 	}
 	for _, source := range from {
-		if !source.Local() && x.cluster.View().Reach(source.UID) == nil { // before the bulk is sent in vain
+		if !source.Local() && x.mover.cluster.View().Reach(source.UID) == nil { // before the bulk is sent in vain
 			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
 		}
 	}
@@ -211,14 +211,14 @@ type answer struct {
 func (x *pass) ask(a *answer, q replica.Pull, pg *page, into *memory) {
 	p := pg.partition
 	var got cluster.Answer
-	deadline := run.Now().Add(pg.step.Time(x.life.MaxRequest))
-	q.To, q.Stamp = a.source.UID, x.store.Clock.Now()
+	deadline := run.Now().Add(pg.step.Time(x.mover.life.MaxRequest))
+	q.To, q.Stamp = a.source.UID, x.mover.store.Clock.Now()
 	if a.source.Local() {
-		q.Above = x.store.Horizons.At(p).Recorded
-		head, body, err := x.readPage(x.view, &q, new(pageBuffers), deadline)
+		q.Above = x.mover.store.Horizons.At(p).Recorded
+		head, body, err := x.mover.readPage(x.view, &q, new(pageBuffers), deadline)
 		got = cluster.Answer{Body: append(head, body...), Err: err}
 	} else {
-		got = x.cluster.AskBulk(into.body[:0], q.To, q.Epoch, replica.OpPull, q.Append(nil), deadline)
+		got = x.mover.cluster.AskBulk(into.body[:0], q.To, q.Epoch, replica.OpPull, q.Append(nil), deadline)
 		a.bytes = len(got.Body)
 	}
 	a.Pulled, a.err = cluster.Decode(got, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })

@@ -30,7 +30,7 @@ const (
 
 // pullLoop drops what has moved away, and pulls what moves here.
 func (m *Mover) pullLoop() {
-	x := &pass{Mover: m}
+	x := &pass{mover: m}
 	for {
 		v, until := m.cluster.View(), run.Forever
 		m.pulling.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.Pending(v.Place).Len() > 0)
@@ -66,7 +66,7 @@ func (m *Mover) noteOutcome(v *cluster.View, err error) {
 
 // A pass goes once over the partitions that are pending, in the order of their tokens.
 type pass struct {
-	*Mover
+	mover   *Mover
 	view    *cluster.View
 	began   store.Moment
 	loss    store.Loss
@@ -83,14 +83,14 @@ type pass struct {
 }
 
 func (x *pass) run(v *cluster.View) error {
-	damage := &x.store.Damage
+	damage := &x.mover.store.Damage
 	x.view = v
-	x.began = x.store.Moment(v.Number)
+	x.began = x.mover.store.Moment(v.Number)
 	x.loss = damage.Assessed()
-	if valid := x.store.Moment(v.MoveID()); valid != x.valid {
+	if valid := x.mover.store.Moment(v.MoveID()); valid != x.valid {
 		x.cursors, x.valid = map[int]cursor{}, valid
 	}
-	x.measure(func(t *meter) {
+	x.mover.measure(func(t *meter) {
 		if t.move != v.MoveID() {
 			*t = meter{move: v.MoveID(), began: run.Now()}
 		}
@@ -101,8 +101,8 @@ func (x *pass) run(v *cluster.View) error {
 	} else if damage.Since(x.loss) || damage.HealsIn(x.loss) > 0 {
 		return nil // package repair assesses it first
 	}
-	todo := x.store.Moves.Pending(v.Place).Without(x.store.Moves.Leftover())
-	if todo.Len() == 0 || !x.cluster.Trusted() {
+	todo := x.mover.store.Moves.Pending(v.Place).Without(x.mover.store.Moves.Leftover())
+	if todo.Len() == 0 || !x.mover.cluster.Trusted() {
 		return nil
 	}
 	f := x.newFeed(todo)
@@ -117,10 +117,10 @@ func (x *pass) run(v *cluster.View) error {
 
 // chunk stores pages for a while, and then records how far it came.
 func (x *pass) chunk(f *feed) error {
-	defer x.measure(func(t *meter) { t.unsaved = 0 })
+	defer x.mover.measure(func(t *meter) { t.unsaved = 0 })
 	reached, until := map[int]cursor{}, run.Now().Add(chunkTime)
 	var failed error
-	err := x.store.Moves.Ingest(x.view.Place, func(in *store.Intake) (err error) {
+	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) (err error) {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more(); {
 			pg := f.next()
 			if pg == nil {
@@ -138,7 +138,7 @@ func (x *pass) chunk(f *feed) error {
 			reached[pg.partition], size = pg.after, size+pg.bytes
 			x.account(pg, records)
 			worked := run.Since(began)
-			f.stored(pg, worked, max(x.restAfter(pg, worked), atRate(int64(pg.bytes), x.cfg.BytesPerSecond)))
+			f.stored(pg, worked, max(x.restAfter(pg, worked), atRate(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
 		}
 		return nil
 	})
@@ -153,13 +153,13 @@ func (x *pass) take(records []replica.KeyRecord) error {
 	if len(records) == 0 {
 		return nil
 	}
-	return x.store.TakeAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
+	return x.mover.store.TakeAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
 }
 
 // account counts a page that is stored.
 func (x *pass) account(pg *page, records int) {
-	x.Counts.BytesIn.Add(uint64(pg.bytes))
-	x.measure(func(t *meter) {
+	x.mover.Counts.BytesIn.Add(uint64(pg.bytes))
+	x.mover.measure(func(t *meter) {
 		t.records, t.bytes = t.records+int64(records), t.bytes+int64(pg.bytes)
 		if pg.after.done {
 			t.partitions, t.unsaved = t.partitions+1, t.unsaved+1
@@ -171,7 +171,7 @@ func (x *pass) account(pg *page, records int) {
 func (x *pass) pause(d time.Duration) {
 	x.rest += d
 	if began := run.Now(); x.rest > pauseAbove {
-		x.awaitNext(x.view, began.Add(x.rest))
+		x.mover.awaitNext(x.view, began.Add(x.rest))
 		x.rest = max(x.rest-run.Since(began), -maxOverslept) // a new epoch only puts the rest off
 	}
 }
@@ -187,19 +187,19 @@ func (x *pass) record(reached map[int]cursor) error {
 		}
 	}
 	if len(done) > 0 {
-		if err := x.store.Moves.Received(x.view.Place, done, x.loss, x.began); err != nil {
+		if err := x.mover.store.Moves.Received(x.view.Place, done, x.loss, x.began); err != nil {
 			return err
 		}
 	}
 	if len(reached) > 0 {
 		var r replica.Report
-		pending, own := x.store.Moves.Pending(x.view.Place), Progress{Total: x.view.Pulls.Len()}
-		x.measure(func(t *meter) {
+		pending, own := x.mover.store.Moves.Pending(x.view.Place), Progress{Total: x.view.Pulls.Len()}
+		x.mover.measure(func(t *meter) {
 			t.unsaved = 0
 			t.tell(&r, x.view, pending)
 		})
 		own.add(&r)
-		x.cfg.Moved(own)
+		x.mover.cfg.Moved(own)
 	}
 	return nil
 }

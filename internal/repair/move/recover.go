@@ -63,7 +63,7 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		}
 	}
 	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost", "members", gone, "partitions", loss.Unsure.Len(), "without any copy", loss.Gone.Len())
-	c, v := &Change{Mover: m, began: run.Now(), agreed: true}, m.cluster.View()
+	c, v := &Change{mover: m, began: run.Now(), agreed: true}, m.cluster.View()
 	for i, member := range v.Members {
 		if v.Standing(i).Expelled {
 			c.removed = append(c.removed, member.UID)

@@ -14,10 +14,10 @@ const verifyBytes = 256 << 10
 
 // A verifier reads a file from its beginning, and hashes it.
 type verifier struct {
-	*Reader
-	pace func(bytes int) error
-	hash *xxhash.Digest
-	done uint64 // bytes
+	reader *Reader
+	pace   func(bytes int) error
+	hash   *xxhash.Digest
+	done   uint64 // bytes
 }
 
 // Verify reads the whole file once and checks everything: the hash of the file,
@@ -26,7 +26,7 @@ type verifier struct {
 // about to read, and ends with the error that pace returns. Damage is a
 // *base.CorruptError.
 func (r *Reader) Verify(pace func(bytes int) error) error {
-	v := verifier{Reader: r, pace: pace, hash: xxhash.New()}
+	v := verifier{reader: r, pace: pace, hash: xxhash.New()}
 	filter := r.filter
 	if filter == nil {
 		err := v.wait(int(r.foot.index - r.foot.filter))
@@ -50,7 +50,7 @@ func (r *Reader) Verify(pace func(bytes int) error) error {
 // VerifyHash is Verify without a look into the blocks: every byte is the one that
 // was written, if those were right.
 func (r *Reader) VerifyHash(pace func(bytes int) error) error {
-	v := verifier{Reader: r, pace: pace, hash: xxhash.New()}
+	v := verifier{reader: r, pace: pace, hash: xxhash.New()}
 	return v.rest()
 }
 
@@ -66,7 +66,7 @@ func (v *verifier) read(b []byte, off int64) error {
 	if err := v.wait(len(b)); err != nil {
 		return err
 	}
-	if err := ReadAt(v.f, v.name, b, off); err != nil {
+	if err := ReadAt(v.reader.f, v.reader.name, b, off); err != nil {
 		return err
 	}
 	v.hash.Write(b)
@@ -85,22 +85,22 @@ func (v *verifier) readUpTo(end uint64) error {
 
 // rest reads what is left of the file, and compares the hash and the footer.
 func (v *verifier) rest() error {
-	if err := v.readUpTo(v.foot.at); err != nil {
+	if err := v.readUpTo(v.reader.foot.at); err != nil {
 		return err
 	}
-	if found := v.hash.Sum64(); found != v.meta.Hash {
-		return base.Corrupt(v.name, 0, fmt.Sprintf("hash %016x", v.meta.Hash), fmt.Sprintf("%016x", found))
+	if found := v.hash.Sum64(); found != v.reader.meta.Hash {
+		return base.Corrupt(v.reader.name, 0, fmt.Sprintf("hash %016x", v.reader.meta.Hash), fmt.Sprintf("%016x", found))
 	}
-	foot, err := readFooter(v.f, v.meta.ID)
-	if err == nil && foot != v.foot {
-		return base.Corrupt(v.name, int64(v.foot.at), "the footer as it was at opening", "another")
+	foot, err := readFooter(v.reader.f, v.reader.meta.ID)
+	if err == nil && foot != v.reader.foot {
+		return base.Corrupt(v.reader.name, int64(v.reader.foot.at), "the footer as it was at opening", "another")
 	}
 	return err
 }
 
 // records counts all records again, in the order of the file.
 func (v *verifier) records(filter *Filter) error {
-	r := v.Reader
+	r := v.reader
 	found := Meta{ID: r.meta.ID, Bytes: r.meta.Bytes, Hash: r.meta.Hash}
 	var lastKey []byte
 	it := r.Iter(0, math.MaxUint64)
